@@ -1,4 +1,5 @@
-//! The program `etchd`. It chooses the server or one of the other programs; `README.md` is the map of their crates.
+//! The program `etchd`. It chooses the server or one of the other programs; `README.md` is the map of their
+//! crates.
 
 use std::ffi::OsString;
 use std::path::Path;

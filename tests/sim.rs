@@ -1,5 +1,5 @@
-//! The command line of the simulator. `cargo sim --help` lists its options. For `cargo test` it has a few tests, which are
-//! selected as those of any other program.
+//! The command line of the simulator. `cargo sim --help` lists its options. For `cargo test` it has a few
+//! tests, which are selected as those of any other program.
 
 #![allow(clippy::disallowed_methods, reason = "it tells how long a run took")]
 
@@ -85,7 +85,8 @@ struct Selection {
 }
 
 impl Selection {
-    /// Takes one argument of Rust's test harness, and its value from `rest`. Returns false for an unknown option.
+    /// Takes one argument of Rust's test harness, and its value from `rest`. Returns false for an unknown
+    /// option.
     fn take(&mut self, word: &str, rest: &mut impl Iterator<Item = String>) -> bool {
         let (name, value) = word.split_once('=').map_or((word, None), |(name, value)| (name, Some(value)));
         let mut value = || value.map(str::to_owned).or_else(|| rest.next());

@@ -1,5 +1,5 @@
-//! Layout rules that people forget, with what to do instead. They hold for the files that git tracks, so a new file
-//! counts after `git add`.
+//! Layout rules that people forget, with what to do instead. They hold for the files that git tracks, so a
+//! new file counts after `git add`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -13,7 +13,8 @@ fn root() -> &'static Path {
     Path::new(env!("CARGO_MANIFEST_DIR"))
 }
 
-/// The tracked files that are not deleted, relative to the root. It is empty without git, and outside of a clone.
+/// The tracked files that are not deleted, relative to the root. It is empty without git, and outside of a
+/// clone.
 static TRACKED: LazyLock<BTreeSet<PathBuf>> = LazyLock::new(|| {
     let listed = Command::new("git").args(["ls-files", "-z"]).current_dir(root()).output();
     let names = listed.map(|output| output.stdout).unwrap_or_default();
@@ -141,8 +142,8 @@ fn crate_of(file: &str) -> Option<(&str, &str)> {
     file.match_indices('/').find(is_crate).map(|(end, _)| (&file[..end], &file[end + 1..]))
 }
 
-/// The module of a file, after the folder of its crate: `mvcc`, `io` (a file beside the folders), or one in a group of modules,
-/// such as `wire/h2`.
+/// The module of a file, after the folder of its crate: `mvcc`, `io` (a file beside the folders), or one in a
+/// group of modules, such as `wire/h2`.
 fn module_of(file: &str) -> Option<String> {
     let (folder, rest) = crate_of(file.trim_end_matches(".rs"))?;
     let names: Vec<&str> = rest.split('/').collect();
@@ -150,8 +151,8 @@ fn module_of(file: &str) -> Option<String> {
     Some(format!("{folder}/{}", names[..depth.min(names.len())].join("/")))
 }
 
-/// What one module sees must not see it, not even by a third one: each can be read, and tested, without those that
-/// build on it. Between crates the compiler checks this.
+/// What one module sees must not see it, not even by a third one: each can be read, and tested, without those
+/// that build on it. Between crates the compiler checks this.
 fn no_circle_between_the_modules_of_a_crate() {
     let mut sees: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
     let all: BTreeSet<String> = files("src", "rs").iter().map(|path| path.display().to_string()).collect();
@@ -229,7 +230,8 @@ fn expand(rest: &mut std::iter::Peekable<std::str::Chars<'_>>, mut path: String,
     paths.push(path);
 }
 
-/// The file that a path from this file leads to, if it is one of `files`: that of the innermost module on the path.
+/// The file that a path from this file leads to, if it is one of `files`: that of the innermost module on the
+/// path.
 fn target(file: &str, path: &str, files: &BTreeSet<String>) -> Option<String> {
     let mut module = match file.strip_suffix("/mod.rs") {
         Some(folder) => folder.to_owned(),
@@ -418,7 +420,8 @@ fn the_map_names_every_crate_and_each_crate_its_modules() {
     complain(complaints);
 }
 
-/// A name is that of a place in the crate itself, in `src`, or in the repository. In the map it may be in any crate.
+/// A name is that of a place in the crate itself, in `src`, or in the repository. In the map it may be in any
+/// crate.
 fn the_map_and_the_headers_of_crates_name_only_what_exists() {
     let everywhere = || crates().into_iter().chain(["src".into(), String::new()]).collect();
     let headers = crates()

@@ -1,7 +1,7 @@
 //! Servers side by side.
 //!
-//! Always true: servers take turns (A B A B), so that what the machine does meanwhile meets all of them. A difference
-//! counts only if it is larger than what the rounds differ by.
+//! Always true: servers take turns (A B A B), so that what the machine does meanwhile meets all of them. A
+//! difference counts only if it is larger than what the rounds differ by.
 
 use std::sync::mpsc::Sender;
 
@@ -15,8 +15,8 @@ use crate::system;
 /// Fewer rounds say nothing about their spread.
 pub const ROUNDS_MIN: u32 = 3;
 
-/// The 97.5 % quantiles of Student's distribution with 1, 2, 3 and so on degrees of freedom. The last one stands for more,
-/// for which it is a little too careful.
+/// The 97.5 % quantiles of Student's distribution with 1, 2, 3 and so on degrees of freedom. The last one
+/// stands for more, for which it is a little too careful.
 const STUDENT: [f64; 20] = [
     12.706, 4.303, 3.182, 2.776, 2.571, 2.447, 2.365, 2.306, 2.262, 2.228, 2.201, 2.179, 2.160, 2.145, 2.131,
     2.120, 2.110, 2.101, 2.093, 2.086,
@@ -142,9 +142,11 @@ fn quantities(report: &Report) -> Vec<(String, f64)> {
 /// The ratio of two servers' values over all rounds.
 #[derive(Clone, Copy, Debug)]
 pub struct Ratio {
-    /// The mean of the rounds' ratios. It is that of their logarithms, so that it does not matter which server is the first.
+    /// The mean of the rounds' ratios. It is that of their logarithms, so that it does not matter which
+    /// server is the first.
     pub mean: f64,
-    /// The bounds between which the true ratio is with a probability of 95 %; `None` if the rounds are too few.
+    /// The bounds between which the true ratio is with a probability of 95 %; `None` if the rounds are too
+    /// few.
     pub between: Option<[f64; 2]>,
 }
 

@@ -1,6 +1,7 @@
 //! What the servers' processes need, if they run on this machine.
 //!
-//! Always true: all members of the cluster count, also those to which no request goes. Nothing is asked of other machines.
+//! Always true: all members of the cluster count, also those to which no request goes. Nothing is asked of
+//! other machines.
 //! Not here: the tool's own needs (`threads`).
 
 use std::collections::{BTreeMap, HashMap};
@@ -64,8 +65,8 @@ impl Sample {
         self.0.values().map(|used| used.memory_bytes).sum()
     }
 
-    /// What was used since an earlier sample; `None` if there is no process. One that has started meanwhile counts from its
-    /// beginning on, and of one that is gone nothing is known.
+    /// What was used since an earlier sample; `None` if there is no process. One that has started meanwhile
+    /// counts from its beginning on, and of one that is gone nothing is known.
     pub fn since(&self, earlier: &Sample) -> Option<Difference> {
         let mut all = Difference { written_bytes: Some(0), syncs: Some(0), ..Difference::default() };
         for (pid, now) in &self.0 {
@@ -135,7 +136,8 @@ impl Members {
     }
 }
 
-/// Joins the words of a command. Results are sent to others, so the values of flags for passwords are left out.
+/// Joins the words of a command. Results are sent to others, so the values of flags for passwords are left
+/// out.
 fn without_passwords<'a>(words: impl Iterator<Item = &'a str>) -> String {
     let mut is_secret = false;
     let shown = words.map(|word| {

@@ -15,7 +15,8 @@ const FILE_BYTES: u64 = 4 << 20;
 /// The time of one measurement.
 const TIME: Duration = Duration::from_millis(500);
 
-/// Writes to a new file in a folder, syncs after each write, and adds the times in nanoseconds. The file is deleted.
+/// Writes to a new file in a folder, syncs after each write, and adds the times in nanoseconds. The file is
+/// deleted.
 ///
 /// # Errors
 /// The folder can't be written to.
@@ -60,7 +61,8 @@ pub struct DirectFile {
 }
 
 impl DirectFile {
-    /// Makes one in a folder. It has no name, and its blocks are written, so that a write changes nothing but its block.
+    /// Makes one in a folder. It has no name, and its blocks are written, so that a write changes nothing but
+    /// its block.
     ///
     /// # Errors
     /// The folder can't be written to, or its file system has no direct writes.

@@ -8,7 +8,8 @@ use crate::scenario::Scenario;
 
 /// The ready-made scenarios write only below this.
 pub const OWN_PREFIX: &str = "/etchd-bench/";
-/// Kubernetes keeps its objects below this. It can't list a kind of object if one value there is something else.
+/// Kubernetes keeps its objects below this. It can't list a kind of object if one value there is something
+/// else.
 const KUBERNETES: &str = "/registry/";
 /// The option that lets a scenario write there all the same.
 pub const ALLOWANCE: &str = "allow-foreign-keys";
@@ -26,8 +27,8 @@ fn written(scenario: &Scenario) -> impl Iterator<Item = &str> {
     keys.iter().filter(move |(name, keys)| keys.fill || names.contains(name)).map(|(_, keys)| &*keys.prefix)
 }
 
-/// True if any scenario could have written this key, so that what earlier runs have left does not count as foreign.
-/// Such a key ends with a number. In the key of a lock, a slash and a lease follow.
+/// True if any scenario could have written this key, so that what earlier runs have left does not count as
+/// foreign. Such a key ends with a number. In the key of a lock, a slash and a lease follow.
 fn is_of_a_scenario(key: &[u8]) -> bool {
     let is_numbered =
         |key: &[u8]| key.last_chunk::<DIGITS_MIN>().is_some_and(|end| end.iter().all(u8::is_ascii_digit));
@@ -59,7 +60,8 @@ pub fn check(scenario: &Scenario, target: &Target) -> Result<(), String> {
     Ok(())
 }
 
-/// Takes the compactions out of a scenario if the store has keys of others, whose history they would destroy. Says so in that case.
+/// Takes the compactions out of a scenario if the store has keys of others, whose history they would destroy.
+/// Says so in that case.
 ///
 /// # Errors
 /// The server can't be asked.

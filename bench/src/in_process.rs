@@ -1,7 +1,8 @@
 //! What the benches share: requests as a client sends them, a server without sockets and disk, filled stores.
 //!
 //! Owns: [`Client`] (the bytes of HTTP/2 requests), [`Server`] (a shard and the sequencer on one thread).
-//! Takes: bytes. Gives: bytes. Always true: a log write is durable at once, so that only our own work is measured.
+//! Takes: bytes. Gives: bytes. Always true: a log write is durable at once, so that only our own work is
+//! measured.
 //! Not here: measuring.
 
 use std::time::Duration;
@@ -51,7 +52,8 @@ pub fn put_request(key: &[u8], value: &[u8]) -> Vec<u8> {
     [field(1, key), field(2, value)].concat()
 }
 
-/// A client that repeats one method, as h2load does: after the first request all fields are in the HPACK table.
+/// A client that repeats one method, as h2load does: after the first request all fields are in the HPACK
+/// table.
 pub struct Client {
     path: &'static str,
     stream: u32,

@@ -1,4 +1,5 @@
-//! `etchd-bench`, the benchmark tool for servers that speak etcd's API, and what the benches of etchd's own parts share.
+//! `etchd-bench`, the benchmark tool for servers that speak etcd's API, and what the benches of etchd's own
+//! parts share.
 //!
 //! The way of a run, from the command line to the result:
 //!

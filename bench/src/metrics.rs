@@ -26,7 +26,8 @@ const STREAM: u32 = 1;
 pub fn read(endpoint: &Endpoint, access: &Access) -> io::Result<String> {
     let socket = TcpStream::connect_timeout(&endpoint.address, TIMEOUT)?;
     socket.set_read_timeout(Some(TIMEOUT))?;
-    // Without TLS etcd takes all HTTP/2 for gRPC, and with TLS the tool's sessions ask for nothing but HTTP/2.
+    // Without TLS etcd takes all HTTP/2 for gRPC, and with TLS the tool's sessions ask for nothing but
+    // HTTP/2.
     let text = match access.session(endpoint).map_err(io::Error::other)? {
         Some(session) => by_http2(rustls::StreamOwned::new(session, socket), &endpoint.authority)?,
         None => by_http1(socket, &endpoint.authority)?,
@@ -34,7 +35,8 @@ pub fn read(endpoint: &Endpoint, access: &Access) -> io::Result<String> {
     Ok(String::from_utf8_lossy(&text).into_owned())
 }
 
-/// `etchd` or `etcd`, as the metrics of a server show. It is empty if they can't be read, or are those of another server.
+/// `etchd` or `etcd`, as the metrics of a server show. It is empty if they can't be read, or are those of
+/// another server.
 pub fn product(endpoint: &Endpoint, access: &Access) -> &'static str {
     let text = read(endpoint, access).unwrap_or_default();
     let known = [("\netchd_", "etchd"), ("\netcd_server_go_version{server_go_version=\"go", "etcd")];

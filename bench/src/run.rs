@@ -76,7 +76,8 @@ struct Run<'a> {
     is_interrupted: fn() -> bool,
 }
 
-/// Runs a scenario. `text` is what it was read from. An interrupt ends the loads, and the report covers the time up to it.
+/// Runs a scenario. `text` is what it was read from. An interrupt ends the loads, and the report covers the
+/// time up to it.
 ///
 /// # Errors
 /// Says which endpoint can't be used, or why the run could not begin.
@@ -320,7 +321,8 @@ impl Run<'_> {
         })
     }
 
-    /// The resident bytes of the servers on this machine at the end of each interval, until the loads end or `has_failed` is set.
+    /// The resident bytes of the servers on this machine at the end of each interval, until the loads end or
+    /// `has_failed` is set.
     fn watch_memory(
         &self,
         mut found: Members,
@@ -348,7 +350,8 @@ impl Run<'_> {
         let mut last = "no endpoint is given".to_owned();
         let open = |endpoint| {
             let mut control = Control::open(endpoint, &self.target.access)?;
-            // The kernel accepts connections for a frozen server, and a read of keys would wait a minute for it.
+            // The kernel accepts connections for a frozen server, and a read of keys would wait a minute for
+            // it.
             control.version().map(|_| control)
         };
         self.target.endpoints.iter().find_map(|one| open(one).map_err(|why| last = why).ok()).ok_or(last)
@@ -388,7 +391,8 @@ impl Run<'_> {
             let value_bytes = keys.map(|keys| keys.value_size.0).max().unwrap_or(0);
             let mut log = logs.remove(&**prefix).filter(Log::has_writes);
             let values = Values::new(self.shares[0].run, value_bytes);
-            // A cluster that has just lost its leader needs some time. Keys that were looked at are not asked for again.
+            // A cluster that has just lost its leader needs some time. Keys that were looked at are not asked
+            // for again.
             let latest = self.clock.now() + GRACE.as_nanos() as Nanos;
             let now = loop {
                 let result = self.control().and_then(|mut control| {
@@ -492,7 +496,8 @@ fn requests(load: &plan::Load<'_>, record: &Record, seconds: f64) -> Requests {
     }
 }
 
-/// Says how much of an interrupted run has taken place. A command that is left out may be the one that ends a fault.
+/// Says how much of an interrupted run has taken place. A command that is left out may be the one that ends a
+/// fault.
 fn interruption(seconds: f64, planned: Duration, left_out: usize) -> String {
     let commands =
         if left_out > 0 { format!(", and {left_out} of its commands did not run") } else { String::new() };
@@ -503,7 +508,8 @@ fn interruption(seconds: f64, planned: Duration, left_out: usize) -> String {
     )
 }
 
-/// Says which requests and commands failed, what the server did wrong, and where the tool itself was the limit.
+/// Says which requests and commands failed, what the server did wrong, and where the tool itself was the
+/// limit.
 fn warnings(report: &Report) -> Vec<String> {
     let mut warnings = report.failures();
     if !report.is_correct() {

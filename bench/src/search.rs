@@ -1,7 +1,7 @@
 //! The highest rate at which a server keeps a promise.
 //!
-//! Always true: a rate counts as too high only after two runs in a row that broke the promise, because one stall may be
-//! the machine's. When the tool itself was too slow, the search says so and ends.
+//! Always true: a rate counts as too high only after two runs in a row that broke the promise, because one
+//! stall may be the machine's. When the tool itself was too slow, the search says so and ends.
 
 use std::str::FromStr;
 use std::sync::mpsc::Sender;
@@ -61,7 +61,8 @@ pub struct Step {
     pub is_kept: bool,
 }
 
-/// Searches for the highest rate of the promise's load. The other loads stay as they are. `look` sees each run.
+/// Searches for the highest rate of the promise's load. The other loads stay as they are. `look` sees each
+/// run.
 ///
 /// # Errors
 /// Says why a run was not possible, that it was interrupted, or that the tool was the limit.
@@ -133,7 +134,8 @@ fn highest(begin: f64, mut keeps: impl FnMut(f64) -> Result<bool, String>) -> Re
     Ok(kept)
 }
 
-/// A search ends when the lowest rate that was too high is less than so many times the highest one that was kept.
+/// A search ends when the lowest rate that was too high is less than so many times the highest one that was
+/// kept.
 const PRECISION: f64 = 1.05;
 /// Lower rates are not tried.
 const RATE_MIN: f64 = 1.0;

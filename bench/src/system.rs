@@ -9,7 +9,8 @@ use std::process::{Child, Command};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-/// Signals within so many milliseconds are one interrupt. `timeout` sends its signal to the program and to its group.
+/// Signals within so many milliseconds are one interrupt. `timeout` sends its signal to the program and to
+/// its group.
 const SAME_INTERRUPT_MS: u64 = 200;
 
 /// The millisecond of the first interrupt, or 0.
@@ -27,8 +28,8 @@ pub fn own_cpu() -> f64 {
     seconds(libc::CLOCK_THREAD_CPUTIME_ID).expect("every thread has this clock")
 }
 
-/// Seconds of CPU time of a process, with the threads that have ended; `None` if it is gone. `/proc` has the same only in
-/// steps of 10 ms.
+/// Seconds of CPU time of a process, with the threads that have ended; `None` if it is gone. `/proc` has the
+/// same only in steps of 10 ms.
 pub fn cpu_of(pid: u32) -> Option<f64> {
     let mut clock = 0;
     // SAFETY: the place for the clock is valid for the call.
@@ -63,8 +64,8 @@ pub fn give_way() -> io::Result<()> {
     if result == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
 }
 
-/// Asks for the shortest time slice for this thread. A thread that wakes is then less often left waiting behind one that
-/// computes. Kernels before Linux 6.12 ignore the request.
+/// Asks for the shortest time slice for this thread. A thread that wakes is then less often left waiting
+/// behind one that computes. Kernels before Linux 6.12 ignore the request.
 ///
 /// # Errors
 /// The kernel refuses it.
@@ -91,8 +92,8 @@ pub fn readable(fds: impl Iterator<Item = RawFd>, time: Duration) -> Vec<bool> {
     all.iter().map(|one| one.revents != 0).collect()
 }
 
-/// Makes glibc look up host names in `/etc/hosts` and at name servers alone. A statically linked program can crash in the
-/// modules that `nsswitch.conf` names. This has to be called before the first look-up.
+/// Makes glibc look up host names in `/etc/hosts` and at name servers alone. A statically linked program can
+/// crash in the modules that `nsswitch.conf` names. This has to be called before the first look-up.
 #[cfg(target_env = "gnu")]
 pub fn look_names_up_without_modules() {
     unsafe extern "C" {
@@ -117,8 +118,8 @@ pub fn allow_many_files() {
     }
 }
 
-/// From now on the first SIGINT or SIGTERM only makes [`is_interrupted`] true, so that the result so far can be given
-/// and files can be removed. The second one ends the process.
+/// From now on the first SIGINT or SIGTERM only makes [`is_interrupted`] true, so that the result so far can
+/// be given and files can be removed. The second one ends the process.
 pub fn note_interrupts() {
     extern "C" fn note(signal: libc::c_int) {
         let now = (seconds(libc::CLOCK_MONOTONIC).unwrap_or_default() * 1e3) as u64 + 1;

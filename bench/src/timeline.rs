@@ -39,8 +39,8 @@ pub fn wait_until(time: Nanos, clock: Clock, is_interrupted: fn() -> bool) -> bo
     false
 }
 
-/// Runs each command at its time after `begin`, and waits for all of them. `end` is the end of the run. After an interrupt
-/// no command is started, which gives `None`, and none is waited for.
+/// Runs each command at its time after `begin`, and waits for all of them. `end` is the end of the run. After
+/// an interrupt no command is started, which gives `None`, and none is waited for.
 pub fn run(
     faults: &[Fault],
     begin: Nanos,

@@ -32,7 +32,8 @@ fn find(root: &Path) -> Option<(String, Vec<PathBuf>)> {
     let common = common.map_or_else(|_| folder.clone(), |path| folder.join(path.trim_end()));
     let head = folder.join("HEAD");
     let text = fs::read_to_string(&head).ok()?;
-    // The log of HEAD also changes when a branch gets a file of its own, instead of a line in the list of all.
+    // The log of HEAD also changes when a branch gets a file of its own, instead of a line in the list of
+    // all.
     let mut files = vec![head, folder.join("logs/HEAD")];
     let commit = match text.trim_end().strip_prefix("ref: ") {
         None => text,

@@ -18,8 +18,8 @@ use super::sync::{AtomicPtr, AtomicUsize, Lives, Ordering, owned};
 
 /// Bytes by which the prefetch of a buffer is ahead of its writer.
 const PREFETCH_DISTANCE: usize = 1_024;
-/// Bytes of a buffer that its source is asked to prepare at a time. At least as many are asked for ahead of the writer. They are
-/// whole pages on all processors that we know.
+/// Bytes of a buffer that its source is asked to prepare at a time. At least as many are asked for ahead of
+/// the writer. They are whole pages on all processors that we know.
 const PREPARED_BYTES: usize = 256 * 1024;
 /// An append of this many bytes populates its own pages instead. They are whole pages, too.
 const POPULATED_BYTES_MIN: usize = 64 * 1024;
@@ -70,8 +70,8 @@ impl PageSource {
     /// Lets a buffer give back the memory that it has not used when its writer ends.
     ///
     /// # Safety
-    /// `shorten(start, bytes, used)` keeps at least the first `used` of the `bytes` bytes valid. It returns the number with which
-    /// `unmap` has to be called.
+    /// `shorten(start, bytes, used)` keeps at least the first `used` of the `bytes` bytes valid. It returns
+    /// the number with which `unmap` has to be called.
     pub const unsafe fn with_shorten(self, shorten: fn(NonNull<u8>, usize, usize) -> usize) -> PageSource {
         PageSource { shorten, ..self }
     }
@@ -84,7 +84,8 @@ impl PageSource {
         PageSource { map_short_lived: map, ..self }
     }
 
-    /// Has `prepare(start, bytes)` told which part of a buffer will be written soon, and `populate` which long part is written now.
+    /// Has `prepare(start, bytes)` told which part of a buffer will be written soon, and `populate` which
+    /// long part is written now.
     ///
     /// # Safety
     /// Neither function changes a byte.
@@ -320,12 +321,13 @@ impl Appender {
         }
     }
 
-    /// Gets the pages up to `end` with one call. Long appends would overtake another thread that prepares them, and a page
-    /// that this processor has just cleared is still in its cache.
+    /// Gets the pages up to `end` with one call. Long appends would overtake another thread that prepares
+    /// them, and a page that this processor has just cleared is still in its cache.
     #[cold]
     fn populate(&self, end: usize) {
         let from = self.len - self.len % POPULATED_BYTES_MIN;
-        // SAFETY: `from <= self.len <= capacity`, so the result is inside of the allocation or one past its end.
+        // SAFETY: `from <= self.len <= capacity`, so the result is inside of the allocation or one past its
+        // end.
         (self.buffer.source.populate)(unsafe { self.buffer.start.add(from) }, end - from);
     }
 
@@ -450,11 +452,12 @@ impl<T> Directory<T> {
         Some(unsafe { Arc::from_raw(thing) })
     }
 
-    /// Calls `look` with the thing that has this number, if there is one. Unlike [`Directory::get`], it counts no reference.
+    /// Calls `look` with the thing that has this number, if there is one. Unlike [`Directory::get`], it
+    /// counts no reference.
     pub fn look(&self, number: u32, look: impl FnOnce(&T)) {
         let Some(place) = self.place(number) else { return };
-        // SAFETY: the pointer is null or came from `Arc::into_raw`, and the place holds that reference until this call is
-        // over, as the caller of `take` has promised.
+        // SAFETY: the pointer is null or came from `Arc::into_raw`, and the place holds that reference until
+        // this call is over, as the caller of `take` has promised.
         if let Some(thing) = unsafe { place.load(Ordering::Acquire).as_ref() } {
             look(thing);
         }
@@ -463,8 +466,8 @@ impl<T> Directory<T> {
     /// Frees the number and returns the thing that it had.
     ///
     /// # Safety
-    /// No other thread may be inside of `get(number)` or `look(number)`. None may call them before it has learned that the number
-    /// was given to another thing.
+    /// No other thread may be inside of `get(number)` or `look(number)`. None may call them before it has
+    /// learned that the number was given to another thing.
     pub unsafe fn take(&self, number: u32) -> Option<Arc<T>> {
         let thing = self.place(number)?.swap(std::ptr::null_mut(), Ordering::AcqRel);
         if thing.is_null() {

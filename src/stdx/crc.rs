@@ -1,9 +1,10 @@
 //! CRC-32C of inputs in several parts, such as a record or an entry of the log.
 //!
-//! The crate `crc32c` needs some 150 instructions before its first fast step. Unless the whole program is built for SSE 4.2, it also
-//! calls a function for every three words.
+//! The crate `crc32c` needs some 150 instructions before its first fast step. Unless the whole program is
+//! built for SSE 4.2, it also calls a function for every three words.
 
-/// Continues the checksum `crc` over the parts, as `crc32c::crc32c_append` would for each of them. A new one begins with 0.
+/// Continues the checksum `crc` over the parts, as `crc32c::crc32c_append` would for each of them. A new one
+/// begins with 0.
 #[inline]
 pub fn append(crc: u32, parts: &[&[u8]]) -> u32 {
     #[cfg(target_arch = "x86_64")]
@@ -21,7 +22,8 @@ mod x86_64 {
         _mm_cvtsi128_si64,
     };
 
-    /// A long part is summed in blocks of this many bytes. Each third is a page, within which the processor reads ahead.
+    /// A long part is summed in blocks of this many bytes. Each third is a page, within which the processor
+    /// reads ahead.
     const BLOCK_BYTES: usize = 3 * 4_096;
     /// Words of a part from which on three sums are worth the cost of joining them.
     const THIRDS_WORDS_MIN: usize = 15;

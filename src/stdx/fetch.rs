@@ -1,10 +1,13 @@
-//! Bytes of a buffer that lie in a mapped file, and have to be fetched from the disk before a loop may touch them.
+//! Bytes of a buffer that lie in a mapped file, and have to be fetched from the disk before a loop may touch
+//! them.
 //!
-//! An operation names what it is about to read with [`Work::require`](crate::work::Work::require). If some of it is not in memory, the
-//! slice ends. Its caller passes the [`Fetch`] to other threads, and gives the operation no slice until the [`Wait`] is over.
+//! An operation names what it is about to read with [`Work::require`](crate::work::Work::require). If some of
+//! it is not in memory, the slice ends. Its caller passes the [`Fetch`] to other threads, and gives the
+//! operation no slice until the [`Wait`] is over.
 //!
-//! Always true: no result depends on a fetch. The kernel may take a page back at any time, and the thread that touches it then waits
-//! for the disk. An operation therefore requires its bytes only once, so that it can't starve.
+//! Always true: no result depends on a fetch. The kernel may take a page back at any time, and the thread
+//! that touches it then waits for the disk. An operation therefore requires its bytes only once, so that it
+//! can't starve.
 
 use std::ops::Range;
 use std::sync::{Arc, Weak};
@@ -49,7 +52,8 @@ impl Fetch {
         Wait(Arc::downgrade(&self.is_under_way))
     }
 
-    /// Reads the bytes from the disk on the calling thread. The loop that has asked has to be woken afterwards.
+    /// Reads the bytes from the disk on the calling thread. The loop that has asked has to be woken
+    /// afterwards.
     pub fn carry_out(self) {
         load(&self.extents);
     }
@@ -103,7 +107,8 @@ pub mod cold {
             self.map_until(buffer, 0);
         }
 
-        /// Declares that a buffer lies in a file from now on. An operation may have found its bytes in memory a moment ago.
+        /// Declares that a buffer lies in a file from now on. An operation may have found its bytes in memory
+        /// a moment ago.
         pub fn map_in_use(self: &Arc<Cache>, buffer: &AppendBuf) {
             self.map_until(buffer, self.now.load(Relaxed) + 1);
         }

@@ -1,8 +1,8 @@
 //! Finds the flipped bit in bytes whose CRC-32C is wrong.
 //!
-//! A checksum differs in its own way for each single bit that can be flipped, as long as there are fewer than 2^31 bits.
-//! So the difference says which one it was. Greater damage looks like a single flipped bit with a probability of the number
-//! of bits in 2^32.
+//! A checksum differs in its own way for each single bit that can be flipped, as long as there are fewer than
+//! 2^31 bits. So the difference says which one it was. Greater damage looks like a single flipped bit with a
+//! probability of the number of bits in 2^32.
 
 /// The place of a single flipped bit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -18,8 +18,8 @@ pub enum Flipped {
     },
 }
 
-/// Returns the bit whose flip explains why `bytes` bytes have the checksum `computed` instead of the `stored` one. `None` if no
-/// single one does.
+/// Returns the bit whose flip explains why `bytes` bytes have the checksum `computed` instead of the `stored`
+/// one. `None` if no single one does.
 pub fn find(bytes: usize, stored: u32, computed: u32) -> Option<Flipped> {
     let mut difference = stored ^ computed;
     match difference.count_ones() {
@@ -44,8 +44,8 @@ pub fn find(bytes: usize, stored: u32, computed: u32) -> Option<Flipped> {
     None
 }
 
-/// Puts the single flipped bit of `content` right, whose checksum was `stored`. Returns false and changes nothing if the damage
-/// is greater. `checksum` computes the checksum of such bytes.
+/// Puts the single flipped bit of `content` right, whose checksum was `stored`. Returns false and changes
+/// nothing if the damage is greater. `checksum` computes the checksum of such bytes.
 pub fn mend(content: &mut [u8], stored: u32, checksum: impl Fn(&[u8]) -> u32) -> bool {
     match find(content.len(), stored, checksum(content)) {
         None => return false,

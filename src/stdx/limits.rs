@@ -1,5 +1,5 @@
-//! The bounds that users can meet, and the numbers that several files share, each with its unit, its reason and
-//! what happens when it is reached. A number that only tunes one file stands in that file.
+//! The bounds that users can meet, and the numbers that several files share, each with its unit, its reason
+//! and what happens when it is reached. A number that only tunes one file stands in that file.
 //!
 //! Assertions under each group prove at compile time how its bounds relate to each other.
 
@@ -14,8 +14,8 @@ pub mod request {
     /// Bytes of a marshalled log entry, the default of `--max-request-bytes`. A larger request is refused
     /// with `etcdserver: request is too large`.
     pub const REQUEST_BYTES_MAX_DEFAULT: usize = 1_572_864;
-    /// The greatest value of that flag that has an effect, because members of etcd and of etchd take no message of more than
-    /// 512 MiB from each other.
+    /// The greatest value of that flag that has an effect, because members of etcd and of etchd take no
+    /// message of more than 512 MiB from each other.
     pub const REQUEST_BYTES_MAX: usize = 500 << 20;
     /// Bytes that etcd adds to `--max-request-bytes` to get the limit of a gRPC message. A longer message is
     /// refused with ResourceExhausted.
@@ -36,8 +36,8 @@ pub mod request {
     /// Proposals of one shard that the sequencer has not answered yet (the shard's credits). While there are
     /// as many, the shard takes no further requests from its clients.
     pub const PROPOSALS_OUTSTANDING_MAX: usize = 4_096;
-    /// Bytes of those proposals. While they take as much, the shard takes no further requests either. With little
-    /// memory left, all shards share a quarter of that.
+    /// Bytes of those proposals. While they take as much, the shard takes no further requests either. With
+    /// little memory left, all shards share a quarter of that.
     pub const PROPOSAL_BYTES_OUTSTANDING_MAX: usize = 64 << 20;
 }
 
@@ -45,34 +45,37 @@ pub mod request {
 /// purposes are bounded elsewhere: streams by their number, requests that wait to be handled by the
 /// connection's window, and watches by bounds of their own.
 ///
-/// Incomplete messages and the metadata of gRPC are bounded only by `SHARD_HELD_BYTES_MAX` and `--client-max-bytes`. A client
-/// that interleaves thousands of large puts sends the head and a stream's window of each before the first one is complete.
-/// Flow control cannot make it finish one put after the other: the connection's window is shared by all streams, and closing
-/// it would also stop the puts that could finish.
+/// Incomplete messages and the metadata of gRPC are bounded only by `SHARD_HELD_BYTES_MAX` and
+/// `--client-max-bytes`. A client that interleaves thousands of large puts sends the head and a stream's
+/// window of each before the first one is complete. Flow control cannot make it finish one put after the
+/// other: the connection's window is shared by all streams, and closing it would also stop the puts that
+/// could finish.
 pub mod account {
-    /// Bytes of the heads of waiting requests over HTTP/2 that are no gRPC, where a short header block can stand for a
-    /// megabyte, and of complete messages that wait for the end of their requests. A stream that exceeds the bound together
-    /// with others is reset with REFUSED_STREAM.
+    /// Bytes of the heads of waiting requests over HTTP/2 that are no gRPC, where a short header block can
+    /// stand for a megabyte, and of complete messages that wait for the end of their requests. A stream that
+    /// exceeds the bound together with others is reset with REFUSED_STREAM.
     pub const REQUESTS_BYTES_MAX: usize = 3 << 20;
-    /// Bytes of unfinished requests that a connection may hold although its client is over `--client-max-bytes`, so that
-    /// keepalives, logins and an operator's commands may arrive in parts. Beyond them, a request that grows is refused.
+    /// Bytes of unfinished requests that a connection may hold although its client is over
+    /// `--client-max-bytes`, so that keepalives, logins and an operator's commands may arrive in parts.
+    /// Beyond them, a request that grows is refused.
     pub const UNFINISHED_BYTES_FREE: usize = 64 * 1024;
     /// Bytes of an incomplete message that a stream of requests may hold even then. A keepalive is shorter.
     pub const STREAM_BYTES_FREE: usize = 16;
-    /// Bytes that a watch counts for `--client-max-bytes`, with a key and a range end of up to half as many. Longer ones
-    /// count in addition.
+    /// Bytes that a watch counts for `--client-max-bytes`, with a key and a range end of up to half as many.
+    /// Longer ones count in addition.
     pub const WATCH_BYTES: usize = 256;
     /// Bytes of answers that wait to be sent. Most of a long answer lies in the key space and is not counted.
-    /// While more wait, the connection's next requests wait. Answers on streams that the client has paused count
-    /// for `STALLED_SEND_BYTES_MAX` instead, unless the shard or the client is short of memory.
+    /// While more wait, the connection's next requests wait. Answers on streams that the client has paused
+    /// count for `STALLED_SEND_BYTES_MAX` instead, unless the shard or the client is short of memory.
     ///
     /// Long answers that are being made may keep half as much for references to records and for their
     /// requests; a single answer may keep more if the key space makes it that long. When they keep more, the
     /// next long answer waits, while short ones are still made. The requests that wait for this reason may
     /// take half as much, too. When they take more, all requests of the connection wait.
     pub const ANSWERS_BYTES_MAX: usize = 1 << 20;
-    /// Long answers of a connection that are made at the same time. Further ones wait in the same way. The long answer of a
-    /// transaction and the lists about leases are made in one piece, with no other long answer beside them.
+    /// Long answers of a connection that are made at the same time. Further ones wait in the same way. The
+    /// long answer of a transaction and the lists about leases are made in one piece, with no other long
+    /// answer beside them.
     pub const LONG_ANSWERS_MAX: u32 = 4;
     /// Milliseconds for which the other long answers of a connection wait for such an answer. After that
     /// they are made beside it, because a proposal that was lost with its leader stays unanswered for a
@@ -108,8 +111,8 @@ pub mod http2 {
     pub const HEADER_BLOCK_BYTES_MAX: usize = 2 * HEADER_LIST_BYTES_MAX;
     /// CONTINUATION frames of a header block, enough for the longest one. More of them close the connection.
     pub const CONTINUATION_FRAMES_MAX: usize = HEADER_BLOCK_BYTES_MAX / FRAME_BYTES_MAX;
-    /// Bytes of a decoded header list: name, value and 32 for each field. The number is advertised. A request with a
-    /// longer list is refused.
+    /// Bytes of a decoded header list: name, value and 32 for each field. The number is advertised. A request
+    /// with a longer list is refused.
     pub const HEADER_LIST_BYTES_MAX: usize = HTTP1_HEAD_BYTES_MAX;
     /// Bytes of the decoder's dynamic HPACK table.
     pub const HPACK_TABLE_BYTES_MAX: usize = 4_096;
@@ -119,8 +122,8 @@ pub mod http2 {
     /// that clients let further calls wait instead of starting them. A stream beyond it is refused
     /// with REFUSED_STREAM.
     pub const STREAMS_LIVE_MAX: usize = 16_384;
-    /// Streams that watches and keepalives leave to other calls. Such streams do not end, so calls would wait for them for
-    /// ever. When fewer are left, the connection advertises as many more.
+    /// Streams that watches and keepalives leave to other calls. Such streams do not end, so calls would wait
+    /// for them for ever. When fewer are left, the connection advertises as many more.
     pub const STREAMS_FOR_CALLS_MIN: u32 = 8_192;
     /// Live streams that a connection advertises at most, whatever the settings say.
     pub const STREAMS_ADVERTISED_MAX: u32 = 1 << 20;
@@ -131,8 +134,8 @@ pub mod http2 {
     /// When it is closed, further messages wait at the client.
     pub const CONNECTION_WINDOW_BYTES: u32 = 2 << 20;
     /// Bytes of messages longer than a stream's window that a new connection admits at a time; one message is
-    /// always admitted. The others wait for their turn, and each of them holds at most a stream's window here.
-    /// So a client may start any number of them.
+    /// always admitted. The others wait for their turn, and each of them holds at most a stream's window
+    /// here. So a client may start any number of them.
     pub const LONG_MESSAGE_BYTES_AT_ONCE: usize = 4 << 20;
     /// Control replies (acknowledgements of PING and SETTINGS, RST_STREAM) that wait to be sent. More of them
     /// close the connection.
@@ -145,19 +148,20 @@ pub mod http2 {
     /// that its client does not read could silence all the others.
     pub const STREAM_SEND_BYTES_MIN: usize = 4 * 1024;
     /// Bytes of answers that may be queued on a connection when all but `CONNECTION_SEND_BYTES_MAX` of them
-    /// wait for the windows of their own streams. They are enough for 20 paused RangeStreams with their longest
-    /// messages. When there are more, the connection's next requests wait.
+    /// wait for the windows of their own streams. They are enough for 20 paused RangeStreams with their
+    /// longest messages. When there are more, the connection's next requests wait.
     pub const STALLED_SEND_BYTES_MAX: usize = 64 << 20;
     /// Bytes of frames that are ready to be sent and wait for no window (heads, trailers, control frames).
     /// More of them close the connection. From a quarter of this on the session takes no input.
     pub const OUTPUT_BYTES_MAX: usize = 1 << 20;
-    /// Bytes of those frames up to which short answers and messages are appended to them directly. When there are
-    /// more, answers are queued on their streams.
+    /// Bytes of those frames up to which short answers and messages are appended to them directly. When there
+    /// are more, answers are queued on their streams.
     pub const DIRECT_OUTPUT_BYTES_MAX: usize = 64 * 1024;
     /// Bytes of a piece of an answer up to which it is copied together with others. Longer pieces are sent
     /// from where they are.
     pub const COPIED_PIECE_BYTES_MAX: usize = 4 * 1024;
-    /// Bytes of a piece of shared memory up to which it is copied, too. Such a copy takes less memory than the references.
+    /// Bytes of a piece of shared memory up to which it is copied, too. Such a copy takes less memory than
+    /// the references.
     pub const COPIED_SHARED_PIECE_BYTES_MAX: usize = 256;
     /// Size of the bucket for frames without effect (PING, empty DATA, a WINDOW_UPDATE that frees nothing,
     /// and others). Useful frames earn some of them back. A client that empties the bucket
@@ -190,8 +194,9 @@ pub mod http2 {
     /// `FRAME_BYTES_MAX`, because closing a watch is legitimate. A client that empties the bucket
     /// gets ENHANCE_YOUR_CALM.
     pub const RESETS_BURST: u32 = 10_000;
-    /// Milliseconds after which the reset of a stream costs nothing. Its client has waited in vain, as all do during an
-    /// outage, and the number of streams bounds how often that can happen. On a busy connection it may take twice as long.
+    /// Milliseconds after which the reset of a stream costs nothing. Its client has waited in vain, as all do
+    /// during an outage, and the number of streams bounds how often that can happen. On a busy connection it
+    /// may take twice as long.
     pub const RESET_FREE_MILLISECONDS: u64 = 100;
     /// Resets that come back to the bucket of `RESETS_BURST` each second.
     pub const RESETS_PER_SECOND: u32 = 1_000;
@@ -202,14 +207,15 @@ pub mod http2 {
     /// Bytes after `application/grpc+` in `content-type`, which the answer repeats. A longer subtype is
     /// refused with 415.
     pub const CONTENT_SUBTYPE_BYTES_MAX: usize = 128;
-    /// Seconds from a connection's first byte to the end of the preface, from there to the client's SETTINGS and
-    /// its acknowledgement of ours, and for an HTTP/1 head that has begun. A slower client is disconnected.
+    /// Seconds from a connection's first byte to the end of the preface, from there to the client's SETTINGS
+    /// and its acknowledgement of ours, and for an HTTP/1 head that has begun. A slower client is
+    /// disconnected.
     pub const HANDSHAKE_SECONDS: u64 = 10;
     /// Seconds within which a header block, or a frame other than DATA, has to be complete once it has begun.
     /// A slower client gets ENHANCE_YOUR_CALM.
     pub const UNFINISHED_FRAME_SECONDS: u64 = 10;
-    /// Milliseconds for which a server that stops waits for the next request on an idle connection. Over HTTP/2 this holds only for a
-    /// lone member.
+    /// Milliseconds for which a server that stops waits for the next request on an idle connection. Over
+    /// HTTP/2 this holds only for a lone member.
     pub const PARTING_MILLISECONDS: u64 = 100;
     /// Seconds that the clients of a server that stops have to end their connections.
     pub const DRAIN_SECONDS: u64 = 5;
@@ -218,28 +224,29 @@ pub mod http2 {
     /// Seconds that a client has to take the last bytes of a connection that is over. After that the
     /// connection is cut.
     pub const LINGER_SECONDS: u64 = 10;
-    /// Fields of a client's HTTP/1 head, as many as a header list of HTTP/2 can have. More of them are refused with
-    /// 431, and the connection is closed.
+    /// Fields of a client's HTTP/1 head, as many as a header list of HTTP/2 can have. More of them are
+    /// refused with 431, and the connection is closed.
     pub const HTTP1_FIELDS_MAX: usize = HEADER_LIST_BYTES_MAX / 32;
     /// Bytes of an HTTP/1 request body, enough for a request of `REQUEST_BYTES_MAX_DEFAULT` in base64. With a
     /// greater `--max-request-bytes` the limit is twice the longest message. A longer body is refused with
     /// 413, and the connection is closed.
     pub const HTTP_BODY_BYTES_MAX: usize = 4 << 20;
-    /// Bytes of a refused body that are read and discarded, within `LINGER_SECONDS`, so that the client gets to read
-    /// the refusal. When more come, the connection is closed.
+    /// Bytes of a refused body that are read and discarded, within `LINGER_SECONDS`, so that the client gets
+    /// to read the refusal. When more come, the connection is closed.
     pub const HTTP1_SKIPPED_BYTES_MAX: usize = 256 << 20;
-    /// Approximate bytes of an answer's JSON that are written at a time. A shorter answer has a Content-Length; a
-    /// longer one is sent in chunks.
+    /// Approximate bytes of an answer's JSON that are written at a time. A shorter answer has a
+    /// Content-Length; a longer one is sent in chunks.
     pub const JSON_PART_BYTES: usize = 16 * 1024;
     /// Requests for a stream that one body of the JSON gateway may contain. A body with more is refused
     /// with 400.
     pub const JSON_REQUESTS_MAX: usize = 4_096;
     /// Levels of lists and objects in the JSON of a request, as in Go. A body with more is refused with 400.
     pub const JSON_LEVELS_MAX: usize = 10_000;
-    /// Bytes of a client's HTTP/1 head, as in Go. A longer one is refused with 431, and the connection is closed.
+    /// Bytes of a client's HTTP/1 head, as in Go. A longer one is refused with 431, and the connection is
+    /// closed.
     pub const HTTP1_HEAD_BYTES_MAX: usize = (1 << 20) + 4_096;
-    /// Bytes of an HTTP/1 head of another member, which is refused in the same way. So much of a client's input is
-    /// also read ahead while its request is answered.
+    /// Bytes of an HTTP/1 head of another member, which is refused in the same way. So much of a client's
+    /// input is also read ahead while its request is answered.
     pub const HTTP1_SHORT_HEAD_BYTES_MAX: usize = 16 * 1024;
 
     /// Bytes of buffer capacity that a connection keeps for its next request. Capacity beyond that is freed.
@@ -264,8 +271,8 @@ pub mod http2 {
 pub mod slice {
     /// Units for applying entries in one turn.
     pub const APPLY_UNITS: u32 = 1_000;
-    /// Bytes of new records after which a turn begins no further entry. A turn can receive as many. With fewer, a follower would
-    /// take long entries faster than it applies them.
+    /// Bytes of new records after which a turn begins no further entry. A turn can receive as many. With
+    /// fewer, a follower would take long entries faster than it applies them.
     pub const APPLY_BYTES: usize =
         super::shard::RECEIVE_BUFFERS as usize * super::shard::RECEIVE_BUFFER_BYTES;
     /// Units that the requests of one connection may use before the other connections have their turn: for
@@ -276,23 +283,24 @@ pub mod slice {
     /// Units for one event of a client, in addition to those for its bytes and for what is read because
     /// of it.
     pub const EVENT_UNITS: u32 = 8;
-    /// Units that a proposal counts for at least, beyond its request. They stand for the work of the sequencer and of the kernel.
+    /// Units that a proposal counts for at least, beyond its request. They stand for the work of the
+    /// sequencer and of the kernel.
     pub const PROPOSAL_UNITS: u32 = 8;
     /// Units for the beginning of a read. They are enough to answer a page of 500 keys, as Kubernetes asks
     /// for, at once.
     pub const READ_BEGIN_UNITS: u32 = 600;
     /// Units for all long reads of a shard in one turn.
     pub const RANGE_UNITS: u32 = 128;
-    /// Units after which a turn of the sequencer begins no further list of leases, or of the keys of a lease. Each list is made
-    /// in one piece.
+    /// Units after which a turn of the sequencer begins no further list of leases, or of the keys of a lease.
+    /// Each list is made in one piece.
     pub const LEASE_LIST_UNITS: u32 = 1_000;
     /// Units for one slice of cleaning behind a compaction, which takes about 100 us.
     pub const CLEAN_UNITS: u32 = 500;
     /// Nanoseconds from one such slice to the next. The pauses keep the scheduler willing to run the loop at
     /// once. Cleaning a million revisions takes about 7 s.
     pub const CLEAN_INTERVAL_NANOSECONDS: u64 = 300_000;
-    /// Bytes of entries in one message of a leader. A larger entry is sent alone. A member that has got so many gets the next ones
-    /// in a later turn.
+    /// Bytes of entries in one message of a leader. A larger entry is sent alone. A member that has got so
+    /// many gets the next ones in a later turn.
     pub const APPEND_BYTES: usize = 256 << 10;
     /// Units for delivering watch events in a shard, per turn.
     pub const WATCH_UNITS: u32 = 1_000;
@@ -300,50 +308,54 @@ pub mod slice {
 
 /// The shares that clients get where requests wait (`clients::front::schedule::shares`).
 pub mod shares {
-    /// Units for the requests of one client in a turn, while several clients are active. They take about 100 us.
+    /// Units for the requests of one client in a turn, while several clients are active. They take about 100
+    /// us.
     pub const TURN_UNITS: u32 = 256;
     /// Proposals that a client may always have under way on a member while others write, too.
     pub const WINDOW_PROPOSALS_MIN: usize = 64;
     /// Bytes of those proposals. The last one may exceed them.
     pub const WINDOW_BYTES_MIN: usize = 256 << 10;
-    /// A client may have one proposal under way for each time of this length that the quickest recent write took. That is
-    /// about twice the CPU time of a put.
+    /// A client may have one proposal under way for each time of this length that the quickest recent write
+    /// took. That is about twice the CPU time of a put.
     pub const PROPOSAL_NANOSECONDS: u64 = 8_000;
     /// The time for each byte of those proposals, which is that of a disk with 200 MB/s.
     pub const BYTE_NANOSECONDS: u64 = 5;
-    /// Units for applying the proposals that a client has under way on a shard, going by its recent ones. They take some 50 ms.
-    /// One proposal is always allowed.
+    /// Units for applying the proposals that a client has under way on a shard, going by its recent ones.
+    /// They take some 50 ms. One proposal is always allowed.
     pub const APPLY_UNITS_MAX: usize = 1 << 19;
     /// Units for applying those proposals while other clients write, too. They take some milliseconds.
     pub const SHARED_APPLY_UNITS_MAX: usize = 1 << 15;
-    /// Keepalives, health checks and other urgent events that a connection may pass at a time when its client has no share left.
+    /// Keepalives, health checks and other urgent events that a connection may pass at a time when its client
+    /// has no share left.
     pub const URGENT_EVENTS_MAX: u32 = 64;
     /// Bytes of the message of such an event.
     pub const URGENT_BYTES_MAX: usize = 1_024;
     /// Turns in a row in which long reads may give way to requests and to long sends.
     pub const TURNS_WITHOUT_READS_MAX: u32 = 3;
-    /// Milliseconds from which on a late turn counts as a time in which keepalives were not heard, and so does a slow log write
-    /// behind which they wait.
+    /// Milliseconds from which on a late turn counts as a time in which keepalives were not heard, and so
+    /// does a slow log write behind which they wait.
     pub const DEAF_MILLISECONDS_MIN: u64 = 200;
 }
 
 /// When greedy clients pause, and for how long (`clients::front::schedule::pace`, `state::usage::crowding`).
 pub mod pace {
-    /// Units that a client may use on a shard beyond its rate before it is greedy. They are enough for a list of 8 MB or for
-    /// 1,000 puts.
+    /// Units that a client may use on a shard beyond its rate before it is greedy. They are enough for a list
+    /// of 8 MB or for 1,000 puts.
     pub const BURST_UNITS: u64 = 16_384;
     /// Nanoseconds of CPU time that a unit counts for at least.
     pub const UNIT_NANOSECONDS_MIN: u64 = 50;
-    /// Nanoseconds that it counts for at most. The thread also works for watchers and for other members, and this bound keeps
-    /// that work from starving a greedy client.
+    /// Nanoseconds that it counts for at most. The thread also works for watchers and for other members, and
+    /// this bound keeps that work from starving a greedy client.
     pub const UNIT_NANOSECONDS_MAX: u64 = 1_500;
     /// Units from which that time is measured at least.
     pub const MEASURED_UNITS_MIN: u64 = 1_024;
     /// Nanoseconds of each such wait that don't count, because an idle processor may need them to wake.
     pub const WAKE_NANOSECONDS: u64 = 10_000;
-    /// Milliseconds for which they do so. The pauses end the waits, so modest clients feel some waits once in this time.
+    /// Milliseconds for which they do so. The pauses end the waits, so modest clients feel some waits once in
+    /// this time.
     pub const CROWDED_MILLISECONDS: u64 = 5_000;
-    /// Milliseconds for which one request of a modest client makes greedy ones pause. A probe once a second costs them little.
+    /// Milliseconds for which one request of a modest client makes greedy ones pause. A probe once a second
+    /// costs them little.
     pub const MODEST_MILLISECONDS: u64 = 50;
 }
 
@@ -367,8 +379,8 @@ pub mod usage {
 
 /// Bounds on the expiry of leases (`state::lease`, `sequencer::node::leases`).
 pub mod leases {
-    /// Entries that wait in the leader's log, from which on a client of another member may have used up its credits. Its
-    /// keepalives then wait behind its writes, which the leader can't see.
+    /// Entries that wait in the leader's log, from which on a client of another member may have used up its
+    /// credits. Its keepalives then wait behind its writes, which the leader can't see.
     pub const BACKLOG_ENTRIES_MIN: u64 = super::request::PROPOSALS_OUTSTANDING_MAX as u64 / 4;
     /// Bytes of uncommitted entries from which on that may be so.
     pub const BACKLOG_BYTES_MIN: usize = super::request::PROPOSAL_BYTES_OUTSTANDING_MAX / 8;
@@ -376,8 +388,8 @@ pub mod leases {
 
 /// Bounds on what the services Lock and Election keep.
 pub mod locks {
-    /// Seconds for which the deletion of an abandoned key is repeated if it is lost. They are that many election timeouts if
-    /// those are longer. After that the key stays until Unlock or the end of its lease.
+    /// Seconds for which the deletion of an abandoned key is repeated if it is lost. They are that many
+    /// election timeouts if those are longer. After that the key stays until Unlock or the end of its lease.
     pub const WITHDRAWAL_SECONDS: u32 = 30;
 }
 
@@ -407,9 +419,10 @@ pub mod watch {
     /// Bytes that each watch of the stream adds to that, up to `STREAM_QUEUE_BYTES_MAX`, because each watch
     /// has to catch up separately.
     pub const STALLED_QUEUE_BYTES_PER_WATCH: usize = 4 * 1024;
-    /// Responses that such a stream may queue although they take more bytes, as in etcd, so that a compaction does not
-    /// cancel a watch whose client has paused for a moment. Only the first half of `QUEUES_BYTES_MAX` is for these, and a
-    /// stream may have half of what is left of it, which is 10 MiB for a single one.
+    /// Responses that such a stream may queue although they take more bytes, as in etcd, so that a compaction
+    /// does not cancel a watch whose client has paused for a moment. Only the first half of
+    /// `QUEUES_BYTES_MAX` is for these, and a stream may have half of what is left of it, which is 10 MiB for
+    /// a single one.
     pub const STALLED_QUEUE_MESSAGES: usize = 128;
     /// Bytes queued on all watch streams of a shard. Each stream whose client does not read may queue at most
     /// a part of what is left, so it may queue less the fuller the queues are. When nothing is left,
@@ -419,8 +432,8 @@ pub mod watch {
     pub const QUEUES_PARTS: usize = 4;
     /// Bytes that a queued message counts for in addition to its events, for its slot and its envelope.
     pub const MESSAGE_OVERHEAD_BYTES: usize = 64;
-    /// Bytes of copied events in a slice beyond which events also refer to shorter records. One revision may have more previous
-    /// values than fit into the memory.
+    /// Bytes of copied events in a slice beyond which events also refer to shorter records. One revision may
+    /// have more previous values than fit into the memory.
     pub const COPIED_BYTES_MAX: usize = 2 << 20;
     /// Units that one flow of events may use before the next one has its turn.
     pub const QUANTUM_UNITS: u32 = 64;
@@ -447,11 +460,13 @@ pub mod log {
     pub const SEGMENT_BYTES: u64 = 16 << 20;
     /// Bytes of payload in one batch. The remaining entries wait for the next batch.
     pub const BATCH_BYTES_MAX: usize = 4 << 20;
-    /// Bytes of the blocks in which a start holds the entries that it has read. The allocator maps such a block by itself, and
-    /// unmaps it when its entries are applied. Smaller ones would stay in its heap beside the records that are made of them.
+    /// Bytes of the blocks in which a start holds the entries that it has read. The allocator maps such a
+    /// block by itself, and unmaps it when its entries are applied. Smaller ones would stay in its heap
+    /// beside the records that are made of them.
     pub const REPLAY_BLOCK_BYTES: usize = super::shard::MAPPED_BLOCK_BYTES_MIN as usize;
-    /// Bytes of entries that may wait behind a write while they are already applied. Each counts with whole blocks, so these are
-    /// 2,048 small entries. Beyond that, entries are applied when this member's disk has them.
+    /// Bytes of entries that may wait behind a write while they are already applied. Each counts with whole
+    /// blocks, so these are 2,048 small entries. Beyond that, entries are applied when this member's disk has
+    /// them.
     pub const APPLY_LEAD_BYTES_MAX: u64 = 8 << 20;
     /// Bytes of an entry's payload. This is an assertion and no limit for clients, whose requests are refused
     /// far below it: the length fields of the format have 32 bits, and a batch with only this entry has
@@ -471,7 +486,8 @@ pub mod log {
     /// Bytes of each registered buffer. They count against RLIMIT_MEMLOCK, which is 8 MiB by default. A
     /// larger batch uses an unregistered buffer.
     pub const REGISTERED_BUFFER_BYTES: usize = 1 << 20;
-    /// Bytes of the unregistered buffer that is kept for such batches. Only the part that was ever used takes memory.
+    /// Bytes of the unregistered buffer that is kept for such batches. Only the part that was ever used takes
+    /// memory.
     pub const LARGE_BUFFER_BYTES: usize = 2 * BATCH_BYTES_MAX;
     /// Milliseconds for which the server retries to lock the data directory. A killed process holds the lock
     /// for about 40 ms more.
@@ -492,23 +508,24 @@ pub mod raft {
     /// Messages with entries that a member may leave unanswered, as in etcd. It gets no more until
     /// it answers.
     pub const INFLIGHT_MESSAGES_MAX: usize = 512;
-    /// Bytes of payload in those messages. The last one may exceed them. They are more than TCP has under way with
-    /// Linux's default buffers, so that a distant member is no slower for them.
+    /// Bytes of payload in those messages. The last one may exceed them. They are more than TCP has under way
+    /// with Linux's default buffers, so that a distant member is no slower for them.
     pub const INFLIGHT_BYTES_MAX: usize = 8 << 20;
-    /// Bytes of payload that a leader has accepted and that are not committed yet. While there are more, its own
-    /// proposals wait, and those that other members forward are dropped.
+    /// Bytes of payload that a leader has accepted and that are not committed yet. While there are more, its
+    /// own proposals wait, and those that other members forward are dropped.
     pub const UNCOMMITTED_BYTES_MAX: usize = 128 << 20;
     /// Bytes of applied entries that stay in memory for members that are a little behind: about as much as is
-    /// written between two checkpoints. Beside large data, up to `CATCH_UP_ENTRIES` stay, and fewer bytes when the data
-    /// needs the memory. A member that lacks more gets a snapshot. A member without others keeps none.
+    /// written between two checkpoints. Beside large data, up to `CATCH_UP_ENTRIES` stay, and fewer bytes
+    /// when the data needs the memory. A member that lacks more gets a snapshot. A member without others
+    /// keeps none.
     pub const LOG_BYTES_KEPT: usize = 32 << 20;
-    /// Bytes of the whole log in memory, not counting the room that it gets beside large data. When it holds more, and also more
-    /// than `CATCH_UP_ENTRIES`, a member that is catching up needs a snapshot. A follower with more bytes takes no more entries
-    /// until it has applied some.
+    /// Bytes of the whole log in memory, not counting the room that it gets beside large data. When it holds
+    /// more, and also more than `CATCH_UP_ENTRIES`, a member that is catching up needs a snapshot. A follower
+    /// with more bytes takes no more entries until it has applied some.
     pub const LOG_BYTES_MAX: usize = 256 << 20;
-    /// Entries that are kept for members that are behind, the default of `--snapshot-catchup-entries`. For a member that
-    /// is catching up, the leader keeps them however large they are. Otherwise they may take half as much memory as the
-    /// data, because a snapshot is hardly longer than more of them.
+    /// Entries that are kept for members that are behind, the default of `--snapshot-catchup-entries`. For a
+    /// member that is catching up, the leader keeps them however large they are. Otherwise they may take half
+    /// as much memory as the data, because a snapshot is hardly longer than more of them.
     pub const CATCH_UP_ENTRIES: u64 = 5_000;
     /// Members without a vote, the default of `--max-learners`. A further one is refused with `etcdserver:
     /// too many learner members in cluster`.
@@ -544,10 +561,11 @@ pub mod files {
     /// changes. When the disk has less room, requests that add data are refused with `etcdserver: mvcc:
     /// database space exceeded`, while reads, deletes and compactions still work.
     pub const RESERVE_BYTES: u64 = 24 << 20;
-    /// Bytes that have to be free on a full disk before data may be added again: the reserve and a segment of the log.
+    /// Bytes that have to be free on a full disk before data may be added again: the reserve and a segment of
+    /// the log.
     pub const ROOM_AGAIN_BYTES: u64 = RESERVE_BYTES + super::log::SEGMENT_BYTES;
-    /// Bytes of a segment that a start reads at a time. They have to stay in the processor's cache until they are
-    /// checked.
+    /// Bytes of a segment that a start reads at a time. They have to stay in the processor's cache until they
+    /// are checked.
     pub const READ_BYTES: usize = 256 << 10;
 }
 
@@ -557,12 +575,13 @@ pub mod credentials {
     /// bytes. The queue has room for whole fleets of clients that log in at the same time. Further logins are
     /// refused with ResourceExhausted.
     pub const JOBS_WAITING_MAX: usize = 10_000;
-    /// Jobs that a shard hands to the threads at a time. The threads take jobs in the order in which they were handed
-    /// over, so a login waits for the jobs of all shards before its own. Further jobs wait in the shard, in a
-    /// fair order.
+    /// Jobs that a shard hands to the threads at a time. The threads take jobs in the order in which they
+    /// were handed over, so a login waits for the jobs of all shards before its own. Further jobs wait in the
+    /// shard, in a fair order.
     pub const JOBS_AT_ONCE: usize = 4;
-    /// Niceness of the threads for it, relative to the other threads. When those keep all processors busy, many logins at once get
-    /// half as much time as one of them on each processor. One more thread is not nicer, so that a single login does not wait longer.
+    /// Niceness of the threads for it, relative to the other threads. When those keep all processors busy,
+    /// many logins at once get half as much time as one of them on each processor. One more thread is not
+    /// nicer, so that a single login does not wait longer.
     pub const NICENESS: i32 = 3;
 }
 
@@ -588,8 +607,8 @@ pub mod tls {
     /// Threads of a server for handshakes. There are as many as cores, but no more than this; the other cores
     /// are left to the shards.
     pub const THREADS_MAX: usize = 16;
-    /// Threads for handshakes with other members. A handshake that has to ask a name server gets a thread of its
-    /// own.
+    /// Threads for handshakes with other members. A handshake that has to ask a name server gets a thread of
+    /// its own.
     pub const MEMBER_THREADS: usize = 2;
     /// Bytes of capacity that a shard keeps in its buffer for decrypted input. Capacity beyond that is freed.
     pub const KEPT_BYTES: usize = 256 << 10;
@@ -601,13 +620,13 @@ pub mod shard {
     pub const RECEIVE_BUFFERS: u16 = 256;
     /// Bytes of each receive buffer.
     pub const RECEIVE_BUFFER_BYTES: usize = 16 * 1024;
-    /// Bytes of freed blocks that the thread of a core keeps for its next requests. A turn with all its credits in use frees
-    /// about half as much. Beyond it, blocks go back to the system's allocator.
+    /// Bytes of freed blocks that the thread of a core keeps for its next requests. A turn with all its
+    /// credits in use frees about half as much. Beyond it, blocks go back to the system's allocator.
     pub const FREE_BYTES_MAX: usize = 2 << 20;
     /// Bytes of the largest block that is kept in this way.
     pub const FREE_BLOCK_BYTES_MAX: usize = 4 * 1024;
-    /// Bytes from which on the system's allocator maps a block by itself. It keeps twice as many free bytes at the end of each
-    /// heap. The largest request fits into a smaller block.
+    /// Bytes from which on the system's allocator maps a block by itself. It keeps twice as many free bytes
+    /// at the end of each heap. The largest request fits into a smaller block.
     pub const MAPPED_BLOCK_BYTES_MIN: i32 = 2 << 20;
     /// Operations that are queued for one submission. When there are more, the queue is submitted earlier.
     pub const SUBMISSION_ENTRIES: u32 = 512;
@@ -647,9 +666,9 @@ pub mod shard {
     /// Milliseconds for which a new connection is safe from being closed because of `HANDSHAKES_MAX` or
     /// `SPARE_DESCRIPTORS_DIVISOR`.
     pub const HANDSHAKE_GRACE_MILLISECONDS: u64 = 1_000;
-    /// One in this many of the descriptors for a shard's clients is kept from silent connections: those that have
-    /// sent nothing yet, and those of HTTP/1 between two requests. When fewer are free, the ones that have been
-    /// silent for longest are closed. For the very last descriptor there is no grace.
+    /// One in this many of the descriptors for a shard's clients is kept from silent connections: those that
+    /// have sent nothing yet, and those of HTTP/1 between two requests. When fewer are free, the ones that
+    /// have been silent for longest are closed. For the very last descriptor there is no grace.
     pub const SPARE_DESCRIPTORS_DIVISOR: usize = 16;
     /// Bytes that the sessions of a shard hold for their clients: unfinished requests, messages and unsent
     /// answers, without the values that the key space holds anyway.
@@ -663,11 +682,12 @@ pub mod shard {
     /// The bound is lower for a process with little memory, and higher if one request needs that
     /// (`front::Config::held_bytes_max`).
     pub const SHARD_HELD_BYTES_MAX: usize = 512 << 20;
-    /// The sessions of a shard may hold at most one in this many bytes of the memory that the process may have.
+    /// The sessions of a shard may hold at most one in this many bytes of the memory that the process may
+    /// have.
     pub const SHARD_HELD_MEMORY_DIVISOR: u64 = 2;
     /// Seconds for which a client may take nothing while the shard's sessions hold more
-    /// than `SHARD_HELD_BYTES_MAX`. After that it is disconnected; a watch can then resume at its revision. While there
-    /// is memory, a client may pause for any time, as with etcd.
+    /// than `SHARD_HELD_BYTES_MAX`. After that it is disconnected; a watch can then resume at its revision.
+    /// While there is memory, a client may pause for any time, as with etcd.
     pub const STALLED_SECONDS_UNDER_MEMORY_PRESSURE: u64 = 30;
     /// Seconds between two checks for stalled clients.
     pub const STALLED_LOOK_SECONDS: u64 = 10;
@@ -693,18 +713,19 @@ pub mod shard {
 
 /// Bounds on the traffic between members.
 pub mod peers {
-    /// Bytes of a message from another member, or of the head of a snapshot's transfer, as in etcd. A leader puts
-    /// 1 MiB of entries into a message, or one entry of any size, and `--max-request-bytes` may allow far more. A
-    /// longer message closes the connection.
+    /// Bytes of a message from another member, or of the head of a snapshot's transfer, as in etcd. A leader
+    /// puts 1 MiB of entries into a message, or one entry of any size, and `--max-request-bytes` may allow
+    /// far more. A longer message closes the connection.
     pub const FRAME_BYTES_MAX: usize = 512 << 20;
     /// Entries of a message. An entry takes two bytes in the message and sixty in memory. More of them close
     /// the connection.
     pub const ENTRIES_MAX: usize = 1 << 18;
-    /// Bytes that wait on a stream to another member, in addition to one message. Appends and proposals wait for room
-    /// long before. Beyond the bound, messages to that member are dropped, and Raft finds out again which entries it has.
+    /// Bytes that wait on a stream to another member, in addition to one message. Appends and proposals wait
+    /// for room long before. Beyond the bound, messages to that member are dropped, and Raft finds out again
+    /// which entries it has.
     pub const STREAM_BYTES_MAX: usize = 32 << 20;
-    /// A follower forwards proposals while less than one part in this many of that bound waits on its stream to the
-    /// leader. Further ones wait, so that answers to heartbeats never have much in front of them.
+    /// A follower forwards proposals while less than one part in this many of that bound waits on its stream
+    /// to the leader. Further ones wait, so that answers to heartbeats never have much in front of them.
     pub const FORWARDING_PARTS: usize = 32;
     /// Bytes of one write, which has to be sent within `SILENCE_SECONDS`.
     pub const WRITE_BYTES_MAX: usize = 256 << 10;
@@ -725,17 +746,18 @@ pub mod peers {
     /// Seconds for which an idle connection for POST requests or questions is kept. etcd closes it
     /// after `SILENCE_SECONDS`.
     pub const CALL_IDLE_SECONDS: u64 = 4;
-    /// Connections to a member for each kind of question. They are opened one after the other, and only while the
-    /// existing ones are busy. Further questions wait.
+    /// Connections to a member for each kind of question. They are opened one after the other, and only while
+    /// the existing ones are busy. Further questions wait.
     pub const QUESTION_CONNECTIONS_MAX: usize = 16;
-    /// Questions with short answers that are unanswered on one connection. A member sends no more, and reads no more.
+    /// Questions with short answers that are unanswered on one connection. A member sends no more, and reads
+    /// no more.
     pub const PIPELINED_MAX: usize = 256;
     /// Seconds for which input after the last answer of a connection is still read and discarded. After that
     /// the connection is closed.
     pub const LINGER_SECONDS: u64 = 5;
-    /// Connections that others have opened. A member of etchd needs some tens, and one of etcd one more for each
-    /// stream of keepalives that it serves. When there are more, the one that has been without a request for longest is
-    /// closed.
+    /// Connections that others have opened. A member of etchd needs some tens, and one of etcd one more for
+    /// each stream of keepalives that it serves. When there are more, the one that has been without a request
+    /// for longest is closed.
     pub const ACCEPTED_MAX: usize = 4_096;
     /// Bytes of the body of a question from another member. A longer one is refused with 413, and the
     /// connection is closed.
@@ -766,8 +788,8 @@ pub mod mvcc {
     pub const QUOTA_BYTES_ADVISED_MAX: u64 = 8 << 30;
     /// Bytes of a segment of records in memory. A larger record gets a segment of its own size.
     pub const SEGMENT_BYTES: usize = 1 << 20;
-    /// Bytes of the store from which on it grows in huge pages. For fewer, the unused rests of these pages would be a large
-    /// part of the memory.
+    /// Bytes of the store from which on it grows in huge pages. For fewer, the unused rests of these pages
+    /// would be a large part of the memory.
     pub const HUGE_PAGES_FROM_BYTES: usize = 16 << 20;
 }
 
@@ -783,24 +805,28 @@ pub mod import {
     pub const ROOM_BYTES: u64 = 64 << 20;
 }
 
-/// The margin below the limit of the process's memory. When less is left, requests that add data are refused as with a full disk.
+/// The margin below the limit of the process's memory. When less is left, requests that add data are refused
+/// as with a full disk.
 pub mod memory {
     /// The margin is this part of the limit, because a larger server has larger requests and tables.
     pub const MARGIN_PART: u64 = 16;
-    /// Bytes of the least margin, in which a start reads the log: two segments. It is at most a quarter of a small limit.
+    /// Bytes of the least margin, in which a start reads the log: two segments. It is at most a quarter of a
+    /// small limit.
     pub const MARGIN_BYTES_MIN: u64 = 2 * super::log::SEGMENT_BYTES;
-    /// Bytes below which `--memory-bytes` only moves values to files, and is no limit for the keys. No server can run in fewer.
+    /// Bytes below which `--memory-bytes` only moves values to files, and is no limit for the keys. No server
+    /// can run in fewer.
     pub const LIMIT_BYTES_MIN: u64 = 32 << 20;
     /// About the bytes that a member takes without any data or clients.
     pub const EMPTY_MEMBER_BYTES: u64 = 8 << 20;
     /// Bytes of the greatest margin. More would refuse writes that a large machine has room for.
     pub const MARGIN_BYTES_MAX: u64 = 256 << 20;
-    /// Bytes of memory that a shard's growing lists or events have to hold before one of them is given up for lack of memory.
+    /// Bytes of memory that a shard's growing lists or events have to hold before one of them is given up for
+    /// lack of memory.
     pub const LARGE_ANSWER_BYTES_MIN: usize = 1 << 20;
     /// Bytes for each nanosecond by which such answers are taken to grow at most, on all cores together.
     pub const GROWTH_BYTES_PER_NANOSECOND_MAX: u64 = 8;
-    /// A plain request takes at most this many times its size in memory, beside one more version for each key of the store. The
-    /// worst case is a transaction that puts new keys of a few bytes.
+    /// A plain request takes at most this many times its size in memory, beside one more version for each key
+    /// of the store. The worst case is a transaction that puts new keys of a few bytes.
     pub const PLAIN_GROWTH_MAX: u64 = 16;
 }
 
@@ -814,7 +840,8 @@ pub mod fetch {
     pub const UNDER_WAY_PER_CLIENT_MAX: usize = THREADS - 2;
     /// Records that an operation requires at a time. The disk reads them side by side.
     pub const RECORDS_MAX: usize = 64;
-    /// Bytes that an operation requires at a time, unless one record is longer. A write of the log may have to wait for their reads.
+    /// Bytes that an operation requires at a time, unless one record is longer. A write of the log may have
+    /// to wait for their reads.
     pub const BYTES_MAX: usize = 512 * 1024;
     /// Bytes that are fetched, or whose checksum is computed, for one unit of work.
     pub const BYTES_PER_UNIT: usize = 2_048;
@@ -838,12 +865,13 @@ pub mod logging {
 pub mod keys {
     /// Bytes of an answer, as many as etcdctl takes. A longer answer is an error.
     pub const ANSWER_BYTES_MAX: usize = i32::MAX as usize;
-    /// Bytes of a value from the standard input, far more than a server takes by default. A longer value is an error.
+    /// Bytes of a value from the standard input, far more than a server takes by default. A longer value is
+    /// an error.
     pub const VALUE_BYTES_MAX: usize = 256 << 20;
     /// Milliseconds between two of these attempts.
     pub const CONNECT_PAUSE_MILLISECONDS: u64 = 50;
-    /// Seconds without a message after which a watch pings its server. Proxies often close connections after a minute of
-    /// silence, and servers by default allow a ping every five seconds.
+    /// Seconds without a message after which a watch pings its server. Proxies often close connections after
+    /// a minute of silence, and servers by default allow a ping every five seconds.
     pub const QUIET_SECONDS_MAX: u64 = 25;
 }
 
@@ -858,13 +886,14 @@ pub mod discovery {
 
 /// Bounds on traces, which are sent to a collector (`--enable-distributed-tracing`).
 pub mod traces {
-    /// Bytes of finished spans that wait for the thread that sends them, enough for 40,000 without a `tracestate`. Further
-    /// ones are dropped and counted.
+    /// Bytes of finished spans that wait for the thread that sends them, enough for 40,000 without a
+    /// `tracestate`. Further ones are dropped and counted.
     pub const WAITING_BYTES_MAX: usize = 6 << 20;
-    /// Bytes of `tracestate` in the spans of a shard's open requests. Further spans lose theirs, although the trace goes on.
+    /// Bytes of `tracestate` in the spans of a shard's open requests. Further spans lose theirs, although the
+    /// trace goes on.
     pub const OPEN_STATE_BYTES_MAX: usize = 4 << 20;
-    /// Bytes of spans in one request to the collector. Collectors accept messages of 4 MiB, and a connection's window of
-    /// 64 KiB.
+    /// Bytes of spans in one request to the collector. Collectors accept messages of 4 MiB, and a
+    /// connection's window of 64 KiB.
     pub const BATCH_BYTES: usize = 24 << 10;
     /// Bytes of `tracestate`. A longer one is dropped, although the trace goes on.
     pub const STATE_BYTES_MAX: usize = 4 << 10;

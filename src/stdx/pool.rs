@@ -87,8 +87,8 @@ impl Pool {
         Batch { pool: self, taken: RefCell::new(std::array::from_fn(|_| Vec::new())) }
     }
 
-    /// Allocates zeroed memory. If it has to come from a block, `take` finds a place of a size that is a multiple
-    /// of [`STEP`].
+    /// Allocates zeroed memory. If it has to come from a block, `take` finds a place of a size that is a
+    /// multiple of [`STEP`].
     #[inline]
     fn alloc_with(
         &self,
@@ -102,7 +102,8 @@ impl Pool {
             return (NonNull::new(memory).unwrap_or_else(|| handle_alloc_error(layout)), 0);
         };
         let (memory, place) = take(pages, layout.size().next_multiple_of(STEP));
-        // Most places follow each other, and the next lock would wait until the writes to a cold one have ended.
+        // Most places follow each other, and the next lock would wait until the writes to a cold one have
+        // ended.
         prefetch::lines(memory.as_ptr().wrapping_add(PREFETCH_DISTANCE), layout.size());
         // SAFETY: the place belongs to this object alone, and has at least this many bytes.
         unsafe { memory.write_bytes(0, layout.size()) };
@@ -163,8 +164,8 @@ impl Pool {
     /// Frees the memory of an object.
     ///
     /// # Safety
-    /// `memory` and `place` came from [`Allocate::alloc`] of any pool or batch for this layout, and nobody uses the memory
-    /// any more.
+    /// `memory` and `place` came from [`Allocate::alloc`] of any pool or batch for this layout, and nobody
+    /// uses the memory any more.
     #[inline]
     pub unsafe fn free(memory: NonNull<u8>, place: Place, layout: Layout) {
         if place == 0 {
@@ -201,7 +202,8 @@ impl Pool {
 /// A source of memory for objects.
 ///
 /// # Safety
-/// The memory consists of zeros, fits the layout, and belongs to the caller until it is passed to [`Pool::free`].
+/// The memory consists of zeros, fits the layout, and belongs to the caller until it is passed to
+/// [`Pool::free`].
 pub unsafe trait Allocate {
     /// Allocates memory for an object of this layout, whose alignment is at most 8.
     fn alloc(&self, layout: Layout) -> (NonNull<u8>, Place);

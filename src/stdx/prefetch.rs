@@ -17,7 +17,8 @@ pub fn lines<T>(start: *const T, bytes: usize) {
     (0..bytes).step_by(LINE_BYTES).for_each(|offset| line::<false>(start.wrapping_byte_add(offset).cast()));
 }
 
-/// Prefetches such lines only as far as the second level of the cache, which can wait for more of them at once.
+/// Prefetches such lines only as far as the second level of the cache, which can wait for more of them at
+/// once.
 #[inline]
 pub fn far_lines<T>(start: *const T, bytes: usize) {
     (0..bytes).step_by(LINE_BYTES).for_each(|offset| line::<true>(start.wrapping_byte_add(offset).cast()));

@@ -3,8 +3,8 @@
 use std::fs::File;
 use std::io::Write;
 
-/// Prints the reason, and adds it to the file that the variable `ETCHD_SKIPS` names. Cargo hides what a passing test prints, so
-/// `scripts/test` lists that file at its end.
+/// Prints the reason, and adds it to the file that the variable `ETCHD_SKIPS` names. Cargo hides what a
+/// passing test prints, so `scripts/test` lists that file at its end.
 ///
 /// # Panics
 /// Panics if the file can't be written.
@@ -17,8 +17,8 @@ pub fn skip(reason: &str) {
     }
 }
 
-/// Passes on a verdict on how long something took. It is always true if the variable `ETCHD_TEST_UNTIMED` is set, as it is in
-/// the first two sizes of `scripts/test`: on a busy machine such a verdict fails by chance.
+/// Passes on a verdict on how long something took. It is always true if the variable `ETCHD_TEST_UNTIMED` is
+/// set, as it is in the first two sizes of `scripts/test`: on a busy machine such a verdict fails by chance.
 pub fn in_time(verdict: bool) -> bool {
     verdict || std::env::var_os("ETCHD_TEST_UNTIMED").is_some()
 }

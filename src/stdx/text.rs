@@ -3,8 +3,8 @@
 /// The columns of the narrowest usual terminal.
 pub const COLUMNS: usize = 80;
 
-/// Breaks lines of more than [`COLUMNS`] characters at spaces. Each further part of a line begins with `indent` spaces. A word
-/// is never cut, so that a path or a URL can be copied.
+/// Breaks lines of more than [`COLUMNS`] characters at spaces. Each further part of a line begins with
+/// `indent` spaces. A word is never cut, so that a path or a URL can be copied.
 pub fn wrapped(text: &str, indent: usize) -> String {
     let wrap = |line: &str| {
         let (mut parts, mut columns) = (String::new(), 0);
@@ -25,8 +25,8 @@ pub fn wrapped(text: &str, indent: usize) -> String {
     text.split('\n').map(wrap).collect::<Vec<_>>().join("\n")
 }
 
-/// The bytes as one line of text. Control characters, those that change the direction of writing, and bytes that are not UTF-8
-/// become escapes such as `\n`, `\x1b` and `\u{202e}`.
+/// The bytes as one line of text. Control characters, those that change the direction of writing, and bytes
+/// that are not UTF-8 become escapes such as `\n`, `\x1b` and `\u{202e}`.
 pub fn visible(bytes: impl AsRef<[u8]>) -> String {
     let bytes = bytes.as_ref();
     let mut text = String::with_capacity(bytes.len());

@@ -1,4 +1,5 @@
-//! Monotonic time as a value, which only `platform::os::clock` and `testing` create, and conversion of days to dates.
+//! Monotonic time as a value, which only `platform::os::clock` and `testing` create, and conversion of days
+//! to dates.
 
 use std::ops::Add;
 use std::time::Duration;

@@ -16,7 +16,8 @@ const RESIDENCY_UNITS: u32 = 4;
 pub struct Work {
     left: u32,
     granted: u32,
-    /// What has to be fetched before the next slice. It is `None` if the caller can't put the operation aside.
+    /// What has to be fetched before the next slice. It is `None` if the caller can't put the operation
+    /// aside.
     missing: Option<Vec<Extent>>,
 }
 
@@ -27,15 +28,16 @@ impl Work {
         Work { left: units, granted: units, missing: None }
     }
 
-    /// A budget of this many units, which ends when the operation needs something from a file. The caller has to call
-    /// [`Work::take_fetch`] after the slice.
+    /// A budget of this many units, which ends when the operation needs something from a file. The caller has
+    /// to call [`Work::take_fetch`] after the slice.
     #[inline]
     pub fn fetching(units: u32) -> Work {
         Work { left: units, granted: units, missing: Some(Vec::new()) }
     }
 
-    /// Announces that the operation is about to read a part of a buffer. It may announce further parts, and has to end its slice if
-    /// [`Work::must_fetch`] is true then. In the next slice it reads them without announcing them again.
+    /// Announces that the operation is about to read a part of a buffer. It may announce further parts, and
+    /// has to end its slice if [`Work::must_fetch`] is true then. In the next slice it reads them without
+    /// announcing them again.
     #[inline]
     pub fn require(&mut self, buffer: &Arc<AppendBuf>, range: Range<usize>) {
         if buffer.is_in_file() {

@@ -40,7 +40,8 @@ impl Workers {
     }
 
     /// Calls `work` for each part, and returns the results in the order of the parts. A thread takes the next
-    /// part when it has finished one, which costs a lock, so each part should take at least some microseconds.
+    /// part when it has finished one, which costs a lock, so each part should take at least some
+    /// microseconds.
     pub fn map<T: Send, R: Send>(
         self,
         parts: impl IntoIterator<Item = T>,

@@ -173,7 +173,8 @@ pub struct LockCall {
     pub invoked: Time,
     /// When the answer arrived, or when the client gave up.
     pub returned: Time,
-    /// The revision of the answer, if there was one: that of the leader's key for Campaign, and otherwise that of the header.
+    /// The revision of the answer, if there was one: that of the leader's key for Campaign, and otherwise
+    /// that of the header.
     pub told: Option<Revision>,
 }
 
@@ -333,7 +334,8 @@ pub struct GroundTruth {
     pub slack: Time,
     /// When a running member has lost its leader or found another one, and the number of its machine.
     pub lost_leaders: Vec<(Time, usize)>,
-    /// The most messages that a member behind a narrow link, or one that sends to it, has dropped from full streams.
+    /// The most messages that a member behind a narrow link, or one that sends to it, has dropped from full
+    /// streams.
     pub dropped_messages: u64,
     /// The error of the clocks in nanoseconds per second, if it is larger than leases allow for.
     pub clock_error: Time,

@@ -80,7 +80,8 @@ fn check(client: &mut Client, expected: &[(usize, i64)], value: &[u8]) {
     }
 }
 
-/// btrfs copies on write, so space that was reserved for a file is of no use unless that is turned off for the file.
+/// btrfs copies on write, so space that was reserved for a file is of no use unless that is turned off for
+/// the file.
 #[test]
 fn a_log_on_a_full_btrfs_has_the_room_that_was_reserved() {
     let disk = match FileSystem::btrfs("btrfs", 512 << 20) {

@@ -1,4 +1,5 @@
-//! What a newcomer meets: a start in a terminal, the first mistakes, and `etchd get`, `put`, `del` and `watch`.
+//! What a newcomer meets: a start in a terminal, the first mistakes, and `etchd get`, `put`, `del` and
+//! `watch`.
 
 use std::ffi::OsStr;
 use std::fs::{self, File};
@@ -38,7 +39,8 @@ fn in_terminal(mut command: Command) -> Server {
     Server::control(child, Endpoint::Tcp(0))
 }
 
-/// Runs a program in a terminal until it ends. Returns its exit code and what it has shown, all of which fits 80 columns.
+/// Runs a program in a terminal until it ends. Returns its exit code and what it has shown, all of which fits
+/// 80 columns.
 fn shown(command: Command) -> (Option<i32>, String) {
     let mut program = in_terminal(command);
     let (code, text) = (program.wait_exit().code(), program.log());
@@ -194,7 +196,8 @@ fn keys_are_written_read_and_deleted_as_with_etcdctl() {
     assert_eq!(output(&mut client(port, "get odd")), [b"odd\n", hostile.as_bytes(), b"\n"].concat());
     assert_eq!(shown(client(port, "get odd")), (Some(0), "odd\n\\x1b[2J\\xff\\nü".to_owned()));
 
-    // Each value is longer than the first window of HTTP/2, and all together are longer than that of the client.
+    // Each value is longer than the first window of HTTP/2, and all together are longer than that of the
+    // client.
     let value: Vec<u8> = (0..1_400_000_u32).map(|number| (number % 251) as u8).collect();
     for number in 0..4 {
         let mut command = client(port, &format!("put long/{number}"));

@@ -1,4 +1,5 @@
-//! Tests of a server whose segments lie in mapped files that the disk damages, or that it may not ask the kernel about.
+//! Tests of a server whose segments lie in mapped files that the disk damages, or that it may not ask the
+//! kernel about.
 
 use std::fs::{self, File};
 use std::os::unix::fs::FileExt;
@@ -29,7 +30,8 @@ fn with_mapped_keys(command: &mut Command, port: u16) -> (Server, Client) {
     (server, client)
 }
 
-/// Damages the file behind a second key. The server has to end when it reads that key, and not before. Returns its log.
+/// Damages the file behind a second key. The server has to end when it reads that key, and not before.
+/// Returns its log.
 fn ends_at(name: &str, damage: impl FnOnce(&File, u64)) -> String {
     let (scratch, port) = (Scratch::new(name), free_port());
     let (mut server, mut client) = with_mapped_keys(&mut on(&scratch.0.join("data"), port), port);

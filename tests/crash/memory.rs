@@ -86,8 +86,8 @@ fn resident_memory_is_bounded_by_live_data() {
     server.stop();
 }
 
-/// A start loads a large checkpoint on several threads, into mappings that are cut from larger ones. Cleaning then
-/// unmaps them one by one.
+/// A start loads a large checkpoint on several threads, into mappings that are cut from larger ones. Cleaning
+/// then unmaps them one by one.
 #[test]
 fn a_large_checkpoint_is_loaded_whole_and_its_memory_comes_back() {
     let (scratch, port) = (Scratch::new("large-checkpoint"), free_port());

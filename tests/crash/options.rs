@@ -286,8 +286,8 @@ fn requests_are_timed_and_their_ends_are_counted() {
     server.stop();
 }
 
-/// `etchd set` changes a running server. The server writes debug lines from then on, and refuses what the new quota has no
-/// room for.
+/// `etchd set` changes a running server. The server writes debug lines from then on, and refuses what the new
+/// quota has no room for.
 #[test]
 fn settings_change_while_the_server_runs() {
     let (scratch, port) = (Scratch::new("set"), free_port());

@@ -75,8 +75,8 @@ fn a_start_without_flags() {
     two_starts(&scratch, &program, 2379);
 }
 
-/// The commit that `--version` has to name. `None` if git does not tell, for example because the clone belongs to another
-/// user.
+/// The commit that `--version` has to name. `None` if git does not tell, for example because the clone
+/// belongs to another user.
 fn built_from() -> Option<String> {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
     let asked = Command::new("git").args(["rev-parse", "HEAD"]).current_dir(root).output();
@@ -263,7 +263,8 @@ fn answer_slowly(listener: &TcpListener, members: &str, count: usize) {
     }
 }
 
-/// The kernel interrupts the wait for an answer when it cleans up the ring with which the start has tried io_uring.
+/// The kernel interrupts the wait for an answer when it cleans up the ring with which the start has tried
+/// io_uring.
 #[test]
 fn a_new_member_waits_for_the_answers_of_a_distant_one() {
     let scratch = Scratch::new("distant");

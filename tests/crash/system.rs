@@ -261,8 +261,8 @@ pub(crate) fn refuse_calls(command: &mut Command, calls: &[libc::c_long], number
     filter.install(command);
 }
 
-/// Runs the program of `command` as a systemd unit with `SystemCallFilter=~@resources` does: a process that makes one
-/// of these calls is killed at once.
+/// Runs the program of `command` as a systemd unit with `SystemCallFilter=~@resources` does: a process that
+/// makes one of these calls is killed at once.
 pub(crate) fn harden(command: &mut Command) {
     const RESOURCES: [libc::c_long; 11] = [
         libc::SYS_ioprio_set,

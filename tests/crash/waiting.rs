@@ -101,8 +101,8 @@ fn systemd_is_told_that_the_start_goes_on() {
 #[test]
 fn a_signal_ends_a_start_as_process_1() {
     let (scratch, port) = (Scratch::new("process-1"), free_port());
-    // A shell starts background jobs with SIGINT ignored. The server would inherit that from this process, and SIGINT would
-    // not end its start.
+    // A shell starts background jobs with SIGINT ignored. The server would inherit that from this process,
+    // and SIGINT would not end its start.
     // SAFETY: signal takes no pointers, and no other code of this process has an action for SIGINT.
     unsafe { libc::signal(libc::SIGINT, libc::SIG_DFL) };
     for signal in [libc::SIGTERM, libc::SIGINT] {

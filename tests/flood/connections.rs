@@ -54,8 +54,8 @@ fn silent_connections() {
     target.stop();
 }
 
-/// Connections that send one byte. Some of them stay until the handshake times out, and the others are closed when
-/// new connections arrive. None of them disturbs other clients.
+/// Connections that send one byte. Some of them stay until the handshake times out, and the others are closed
+/// when new connections arrive. None of them disturbs other clients.
 #[test]
 fn connections_that_only_begin() {
     let count = affordable(3_000);

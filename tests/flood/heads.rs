@@ -99,7 +99,8 @@ fn a_table_that_churns() {
     });
 }
 
-/// Many open requests, each with a long token of its own. The connection keeps one for each stream that it may have.
+/// Many open requests, each with a long token of its own. The connection keeps one for each stream that it
+/// may have.
 #[test]
 fn large_metadata_on_requests_that_wait() {
     let mut number = 0_u64;

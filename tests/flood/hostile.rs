@@ -24,8 +24,8 @@ pub(crate) const FRAMES: u64 = 1_000_000;
 const FRAMES_MAX: u64 = 2 * FRAMES;
 /// The number of puts that the other client makes during a flood.
 pub(crate) const PUTS: usize = 1_000;
-/// How much the server's resident memory may grow at any moment of a flood: 8 MiB, and the freed blocks that a core keeps.
-/// Those count twice, because they lie scattered and hold on to the pages around them.
+/// How much the server's resident memory may grow at any moment of a flood: 8 MiB, and the freed blocks that
+/// a core keeps. Those count twice, because they lie scattered and hold on to the pages around them.
 pub(crate) const GROWTH_BYTES_MAX: u64 = (8 << 20) + 2 * limits::shard::FREE_BYTES_MAX as u64;
 /// The number of bytes that are written at once.
 const BATCH_BYTES: usize = 64 * 1024;

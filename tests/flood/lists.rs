@@ -71,8 +71,8 @@ fn streamed_lists_with_long_ranges() {
     });
 }
 
-/// 50 transactions of a hundred lists, with answers of 13 MB each. Such an answer is made part by part, so that it takes no
-/// more memory than other floods.
+/// 50 transactions of a hundred lists, with answers of 13 MB each. Such an answer is made part by part, so
+/// that it takes no more memory than other floods.
 #[test]
 fn transactions_of_many_ranges_that_nobody_reads() {
     const RANGES: usize = 100;

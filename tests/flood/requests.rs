@@ -81,7 +81,8 @@ fn streams_that_wait() {
     });
 }
 
-/// The beginning of a message on each of many streams, as in a burst of large puts. Only the shard's bound refuses those.
+/// The beginning of a message on each of many streams, as in a burst of large puts. Only the shard's bound
+/// refuses those.
 #[test]
 fn half_messages() {
     let part = vec![b'h'; 16_000];

@@ -275,8 +275,8 @@ impl FieldSink for Sum {
 
 const VARYING: &[u8] = b"grpc-timeout";
 
-/// Header blocks, one after the other. Each follows its length in two bytes. A second decoder passes over those that have
-/// an outline.
+/// Header blocks, one after the other. Each follows its length in two bytes. A second decoder passes over
+/// those that have an outline.
 pub(crate) fn hpack(input: &[u8]) {
     let (mut decoder, mut passing) = (Decoder::default(), Decoder::default());
     let mut last = (Vec::new(), Vec::new());
@@ -479,8 +479,8 @@ fn recover(input: &[u8]) -> Result<(), Refused> {
     Ok(())
 }
 
-/// The database, the Raft snapshot and the log of a member. The lengths of the first two come first. The input is also
-/// read as the lines that follow the first one in the mark of a received snapshot.
+/// The database, the Raft snapshot and the log of a member. The lengths of the first two come first. The
+/// input is also read as the lines that follow the first one in the mark of a received snapshot.
 pub(crate) fn etcd_files(input: &[u8]) {
     let lines = String::from_utf8_lossy(&input[..input.len().min(4_096)]);
     for known in ["1 2 3 4\n", "1 2 3 4\n5 6\n7 8\n9\n"] {

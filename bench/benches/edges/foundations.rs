@@ -1,8 +1,9 @@
-//! Compares our two edges with three runtimes. On each, a thread sends every message back, at once or when it is durable.
+//! Compares our two edges with three runtimes. On each, a thread sends every message back, at once or when it
+//! is durable.
 //!
-//! All of them write a log in the same way. One block with all messages that have come is written with `O_DIRECT` and a
-//! sync, and the next write begins when that one is done. CPU is that of all threads but the clients', so it includes the
-//! helpers of a runtime, and the kernel's workers for io_uring.
+//! All of them write a log in the same way. One block with all messages that have come is written with
+//! `O_DIRECT` and a sync, and the next write begins when that one is done. CPU is that of all threads but the
+//! clients', so it includes the helpers of a runtime, and the kernel's workers for io_uring.
 
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;

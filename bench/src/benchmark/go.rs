@@ -53,7 +53,8 @@ pub fn bytes(count: u64) -> String {
     if value < 10.0 { format!("{value:.1} {unit}") } else { format!("{value:.0} {unit}") }
 }
 
-/// A number as an integer that is written in front of a key, in Go's variable length with the sign in the lowest bit.
+/// A number as an integer that is written in front of a key, in Go's variable length with the sign in the
+/// lowest bit.
 pub fn put_varint(key: &mut [u8], number: i64) {
     let mut rest = ((number << 1) ^ (number >> 63)).cast_unsigned();
     for place in key {

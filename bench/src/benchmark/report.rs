@@ -17,7 +17,8 @@ const BAR_MAX: usize = 40;
 pub struct Form {
     /// True for all digits of each number.
     pub is_precise: bool,
-    /// The time since 1970, in nanoseconds, at which the run's clock was at 0, if there is a line for each second.
+    /// The time since 1970, in nanoseconds, at which the run's clock was at 0, if there is a line for each
+    /// second.
     pub by_second: Option<u64>,
 }
 

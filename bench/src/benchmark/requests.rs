@@ -144,8 +144,8 @@ pub fn key(number: u64, bytes: usize) -> Vec<u8> {
     key
 }
 
-/// Appends an operation of a transaction: `branch` is 2 for what is done if the comparisons hold, and 3 otherwise.
-/// `kind` is 1 for a read, 2 for a put and 3 for a delete.
+/// Appends an operation of a transaction: `branch` is 2 for what is done if the comparisons hold, and 3
+/// otherwise. `kind` is 1 for a read, 2 for a put and 3 for a delete.
 pub fn add_operation(branch: u32, kind: u32, request: &[u8], transaction: &mut Vec<u8>) {
     let mut operation = Vec::new();
     put_bytes_field(&mut operation, kind, request);

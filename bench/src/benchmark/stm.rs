@@ -195,7 +195,8 @@ impl Running {
     }
 }
 
-/// Appends a comparison of a key: `target` 1 is its creation and 2 its last change, `result` 0 is equal and 2 less.
+/// Appends a comparison of a key: `target` 1 is its creation and 2 its last change, `result` 0 is equal and 2
+/// less.
 fn compare(target: u64, result: u64, key: &[u8], revision: i64, transaction: &mut Vec<u8>) {
     let mut compare = Vec::new();
     put_uint_field(&mut compare, 1, result);
@@ -205,7 +206,8 @@ fn compare(target: u64, result: u64, key: &[u8], revision: i64, transaction: &mu
     put_bytes_field(transaction, 1, &compare);
 }
 
-/// Appends a read of one of those who wait: `order` 1 is the oldest and 2 the newest, up to a revision if it is not 0.
+/// Appends a read of one of those who wait: `order` 1 is the oldest and 2 the newest, up to a revision if it
+/// is not 0.
 fn read_created(order: u64, latest: i64, message: &mut Vec<u8>) {
     put_bytes_field(message, 1, WAITING);
     put_bytes_field(message, 2, &range_end(WAITING));

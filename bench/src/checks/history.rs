@@ -1,7 +1,7 @@
 //! Whether the reads and writes of one key could have happened one after the other.
 //!
-//! The server's revisions already say in which order writes took effect. So no search is needed: reads and writes are
-//! linearizable if none contradicts another one that was over before it began.
+//! The server's revisions already say in which order writes took effect. So no search is needed: reads and
+//! writes are linearizable if none contradicts another one that was over before it began.
 
 use std::collections::HashMap;
 
@@ -71,7 +71,8 @@ fn judge_key(prefix: &str, seen: &[Seen], verdict: &mut Verdict) {
 mod tests {
     use super::*;
 
-    /// The contradictions among operations with these beginnings, ends, revisions, stamps, and whether they write.
+    /// The contradictions among operations with these beginnings, ends, revisions, stamps, and whether they
+    /// write.
     fn contradictions(operations: &[(Nanos, Nanos, i64, Nanos, bool)]) -> u64 {
         let mut seen: Vec<Seen> = operations
             .iter()

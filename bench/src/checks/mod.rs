@@ -1,8 +1,8 @@
 //! Whether the server has kept its promises during the run.
 //!
 //! Owns: what loads have written and seen ([`Log`]), and the judgement at the end.
-//! Always true: a server that is right is never blamed. Times are those of the client, between which the server has acted,
-//! and an answer that never came proves nothing.
+//! Always true: a server that is right is never blamed. Times are those of the client, between which the
+//! server has acted, and an answer that never came proves nothing.
 //! Not here: events of watchers (`load::order`).
 
 mod history;

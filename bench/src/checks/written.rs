@@ -40,7 +40,8 @@ pub struct Found<'a> {
 }
 
 impl Log {
-    /// Compares a key with what was acknowledged. `before` has the versions from before the run. The key is then done.
+    /// Compares a key with what was acknowledged. `before` has the versions from before the run. The key is
+    /// then done.
     pub fn find(&mut self, found: Found<'_>, before: &Versions, values: &Values, verdict: &mut Verdict) {
         let Some(written) = self.written.remove(&found.key) else { return };
         verdict.writes += written.count;

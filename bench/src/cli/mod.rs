@@ -1,7 +1,8 @@
 //! The command line of `etchd-bench`.
 //!
 //! Owns: one file for each subcommand, with its options and what it prints.
-//! Always true: what went wrong is said in one message on stderr, and the exit code is then 1, or 2 for wrong usage.
+//! Always true: what went wrong is said in one message on stderr, and the exit code is then 1, or 2 for wrong
+//! usage.
 //! Not here: the work itself.
 
 mod benchmark;
@@ -17,7 +18,8 @@ use std::process::ExitCode;
 
 use clap::{ArgMatches, Command};
 
-/// The last words of a subcommand that has given only a part of its result. Scripts must not take that for a success.
+/// The last words of a subcommand that has given only a part of its result. Scripts must not take that for a
+/// success.
 const INTERRUPTED: &str = "interrupted, so the result is not whole";
 
 /// A subcommand: its options, and what it does with their values.

@@ -56,8 +56,8 @@ pub fn scenario_options() -> [Arg; 3] {
     ]
 }
 
-/// Makes sure that the scenario may write at these targets, and says how its keys are removed. It says so before the
-/// run, because one that fails or is interrupted leaves keys, too.
+/// Makes sure that the scenario may write at these targets, and says how its keys are removed. It says so
+/// before the run, because one that fails or is interrupted leaves keys, too.
 ///
 /// # Errors
 /// As [`footprint::check`].
@@ -168,8 +168,8 @@ pub fn threads(arguments: &ArgMatches) -> u32 {
 /// Runs the scenario, prints the table and writes the file.
 ///
 /// # Errors
-/// Says what is wrong with the scenario, an endpoint or a file, that the server was wrong or refused everything, or that the run was
-/// interrupted.
+/// Says what is wrong with the scenario, an endpoint or a file, that the server was wrong or refused
+/// everything, or that the run was interrupted.
 pub fn main(arguments: &ArgMatches) -> Result<(), String> {
     let (mut scenario, text) = read_scenario(arguments)?;
     let target = target(arguments)?;

@@ -127,7 +127,8 @@ fn read(file: &Path) -> Result<String, String> {
 /// Measures, prints each row as soon as it is known, and writes the files.
 ///
 /// # Errors
-/// Says what is wrong with an option, a server or a file, that rows have failed, or that the run was interrupted.
+/// Says what is wrong with an option, a server or a file, that rows have failed, or that the run was
+/// interrupted.
 pub fn main(arguments: &ArgMatches) -> Result<(), String> {
     let settings = Settings {
         rounds: *arguments.get_one("rounds").expect("it has a default"),

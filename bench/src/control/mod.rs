@@ -1,6 +1,8 @@
-//! What one careful client does before and after a run: it logs in, asks for versions and members, and reads keys.
+//! What one careful client does before and after a run: it logs in, asks for versions and members, and reads
+//! keys.
 //!
-//! Owns: how servers are reached ([`Endpoint`], [`Access`]), and a connection that makes one call after the other.
+//! Owns: how servers are reached ([`Endpoint`], [`Access`]), and a connection that makes one call after the
+//! other.
 //! Always true: an endpoint that can't be used is named in the error, with the reason.
 //! Not here: anything that is measured.
 
@@ -388,8 +390,8 @@ impl Control {
         Ok(())
     }
 
-    /// Sends requests that create watchers, on a new stream or on the last one, and waits for their answers. Events are read
-    /// only during calls, so their keys must not change meanwhile.
+    /// Sends requests that create watchers, on a new stream or on the last one, and waits for their answers.
+    /// Events are read only during calls, so their keys must not change meanwhile.
     ///
     /// # Errors
     /// The server gives no answer, or ends the stream.
@@ -467,7 +469,8 @@ impl Control {
         Ok(urls)
     }
 
-    /// The first key with this prefix that fits. It finds none if the user may not read all keys with the prefix.
+    /// The first key with this prefix that fits. It finds none if the user may not read all keys with the
+    /// prefix.
     ///
     /// # Errors
     /// The server gives no answer, or refuses the call for another reason.
@@ -499,8 +502,8 @@ impl Control {
         }
     }
 
-    /// Reads the versions of all keys with this prefix and a number. With `value_bytes`, the size of their values, it reads
-    /// these, too, and shows each key to `look`.
+    /// Reads the versions of all keys with this prefix and a number. With `value_bytes`, the size of their
+    /// values, it reads these, too, and shows each key to `look`.
     ///
     /// # Errors
     /// The server gives no answer, or refuses the call.

@@ -4,7 +4,8 @@ use etchd_stdx::prng::Prng;
 
 use crate::scenario::{Keys, Pick};
 
-/// The exponent of the zipfian distribution, as in YCSB: key `n`, counted from 1, is `n^0.99` times as rare as the first.
+/// The exponent of the zipfian distribution, as in YCSB: key `n`, counted from 1, is `n^0.99` times as rare
+/// as the first.
 const ZIPF_EXPONENT: f64 = 0.99;
 /// Weights that are added one by one. The later ones change so slowly that an integral gives their sum.
 const ADDED_WEIGHTS: u64 = 10_000;
@@ -95,8 +96,8 @@ impl Picker {
     }
 }
 
-/// Numbers whose frequencies follow Zipf's law, by the method of Gray and others ("Quickly generating billion-record
-/// synthetic databases", 1994), which is also YCSB's.
+/// Numbers whose frequencies follow Zipf's law, by the method of Gray and others ("Quickly generating
+/// billion-record synthetic databases", 1994), which is also YCSB's.
 struct Zipf {
     count: f64,
     /// The sum of all weights.

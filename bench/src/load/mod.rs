@@ -1,10 +1,12 @@
-//! What one thread of the load generator does: it decides which request is sent when, and records the answers.
+//! What one thread of the load generator does: it decides which request is sent when, and records the
+//! answers.
 //!
 //! Owns: the connections' state, the loads with their due times, the watchers, and all records.
 //! Takes: the time and received bytes. Gives: bytes to send, and the time at which it has to be asked again.
-//! Always true: a latency counts from the time at which the request was due, whatever has held the request up. A request
-//! that is never answered counts, too, with the time up to the end.
-//! Not here: sockets, clocks and threads (`threads`), so that a test with a clock of its own sees exact times.
+//! Always true: a latency counts from the time at which the request was due, whatever has held the request
+//! up. A request that is never answered counts, too, with the time up to the end.
+//! Not here: sockets, clocks and threads (`threads`), so that a test with a clock of its own sees exact
+//! times.
 
 pub mod keys;
 pub mod kinds;
@@ -139,7 +141,8 @@ pub struct Outcome {
 }
 
 impl Worker {
-    /// A thread with these connections, of which the first ones are for many requests. There has to be one of these.
+    /// A thread with these connections, of which the first ones are for many requests. There has to be one of
+    /// these.
     pub fn new(links: Vec<(impl Into<Protocol>, Role)>, loads: Vec<Source>, watchers: Watchers) -> Worker {
         let link = |(protocol, role)| Link {
             role,
@@ -198,8 +201,8 @@ impl Worker {
         self.state.loads.iter_mut().for_each(|load| load.source.pace.end_at(end));
     }
 
-    /// Begins what is due. Gives the time at which the next request is due; `None` if it depends on an answer, or if there
-    /// is none.
+    /// Begins what is due. Gives the time at which the next request is due; `None` if it depends on an
+    /// answer, or if there is none.
     pub fn turn(&mut self, now: Nanos) -> Option<Nanos> {
         self.state.now = now;
         while let Some(at) = self.state.watchers.retries.iter().position(|(due, _)| *due <= now) {
@@ -278,7 +281,8 @@ impl Worker {
         Some(link)
     }
 
-    /// Takes the bytes that a connection has to send, and gives it an empty buffer. What was taken before has to be sent.
+    /// Takes the bytes that a connection has to send, and gives it an empty buffer. What was taken before has
+    /// to be sent.
     pub fn take_output(&mut self, link: usize, empty: Vec<u8>) -> Vec<u8> {
         let link = &mut self.links[link];
         link.connection.take_output(empty, &mut link.departing)
@@ -316,7 +320,8 @@ impl Worker {
         result
     }
 
-    /// Handles the loss of a connection, for this reason. Its bytes are those of a new connection from now on.
+    /// Handles the loss of a connection, for this reason. Its bytes are those of a new connection from now
+    /// on.
     pub fn handle_lost(&mut self, link: usize, why: &str, now: Nanos) {
         self.state.now = now;
         self.state.unread = None;
@@ -333,8 +338,8 @@ impl Worker {
         self.go_on(link);
     }
 
-    /// Sends what follows from answers: further calls of operations, and the next requests of closed loops and of those
-    /// that wait for a connection.
+    /// Sends what follows from answers: further calls of operations, and the next requests of closed loops
+    /// and of those that wait for a connection.
     fn go_on(&mut self, link: usize) {
         for (purpose, call, message) in std::mem::take(&mut self.state.again) {
             self.links[link].connection.call(call.path, &message, call.is_whole(), purpose);
@@ -342,8 +347,8 @@ impl Worker {
         for load in 0..self.state.loads.len() {
             let source = &self.state.loads[load].source;
             let depends = source.pace.is_closed() || source.is_fresh;
-            // A client of a closed loop keeps its connection, as real ones do. If the clients are fewer than the
-            // connections, they go round, so that every endpoint gets requests.
+            // A client of a closed loop keeps its connection, as real ones do. If the clients are fewer than
+            // the connections, they go round, so that every endpoint gets requests.
             let stay = source.pace.concurrency() >= self.shared;
             let mut ended = std::mem::take(&mut self.state.loads[load].ended);
             while depends && let Some(due) = self.due(load).filter(|due| *due <= self.state.now) {
@@ -375,7 +380,8 @@ impl Worker {
         self.state.loads.iter_mut().filter_map(|load| load.source.kind.log()).collect()
     }
 
-    /// Counts the events that slow watchers have not read at the end. `logs` are those of all threads, by prefix.
+    /// Counts the events that slow watchers have not read at the end. `logs` are those of all threads, by
+    /// prefix.
     pub fn count_unread(&mut self, now: Nanos, logs: &BTreeMap<String, Log>) {
         self.state.watchers.count_unread(&self.state.window, now, logs);
     }
@@ -430,7 +436,8 @@ impl Receiver<Purpose> for State {
             Purpose::Request { load, due, note, .. } => (load, due, note),
         };
         let running = &mut self.loads[load];
-        // A request of the warm-up that hangs keeps a closed loop from making any that count, so it counts itself.
+        // A request of the warm-up that hangs keeps a closed loop from making any that count, so it counts
+        // itself.
         let hangs = self.is_over || self.now >= self.window.begin + self.window.interval;
         let due = if hangs && running.source.pace.is_closed() { due.max(self.window.begin) } else { due };
         if self.is_over {

@@ -42,7 +42,8 @@ impl Faults {
     }
 }
 
-/// Checks the events of one watcher. Each put of a key has the next version, so a gap shows without knowing the writers.
+/// Checks the events of one watcher. Each put of a key has the next version, so a gap shows without knowing
+/// the writers.
 pub struct Order {
     baseline: Arc<Baseline>,
     revision: i64,

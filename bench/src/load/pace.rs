@@ -43,7 +43,8 @@ enum How {
 }
 
 impl Pace {
-    /// An open loop. The first request is due `offset` nanoseconds after the beginning, and another one every `interval`.
+    /// An open loop. The first request is due `offset` nanoseconds after the beginning, and another one every
+    /// `interval`.
     pub fn open(offset: f64, interval: f64) -> Pace {
         Pace { how: How::Open { begin: 0, offset, interval, number: 0 }, end: 0, left: u64::MAX, limit: None }
     }
@@ -74,8 +75,8 @@ impl Pace {
         Pace { left: requests, ..self }
     }
 
-    /// Lets requests of a closed loop begin at most once in an interval of so many nanoseconds. After a pause, `burst` of
-    /// them may begin at once.
+    /// Lets requests of a closed loop begin at most once in an interval of so many nanoseconds. After a
+    /// pause, `burst` of them may begin at once.
     pub fn limited(self, interval: f64, burst: u32) -> Pace {
         let burst = (interval * f64::from(burst.max(1) - 1)) as Nanos;
         Pace { limit: Some(Limit { interval: interval as Nanos, burst, next: 0 }), ..self }

@@ -18,7 +18,8 @@ const FILL_BYTES_MAX: usize = 256 << 10;
 /// Transactions that fill keys at once, on each thread.
 const FILL_CONCURRENCY: u32 = 4;
 
-/// Requests of a thread that can have a new connection at the same time. Later ones wait, which their latencies show.
+/// Requests of a thread that can have a new connection at the same time. Later ones wait, which their
+/// latencies show.
 const FRESH_LINKS: usize = 64;
 
 /// The part of the work that is one thread's.
@@ -180,8 +181,8 @@ pub fn roles(scenario: &Scenario, share: Share) -> Vec<Role> {
     roles
 }
 
-/// Makes the worker of a thread, with the connections of [`roles`]. `baselines` has the keys that are watched, by their
-/// prefix, as they are now.
+/// Makes the worker of a thread, with the connections of [`roles`]. `baselines` has the keys that are
+/// watched, by their prefix, as they are now.
 pub fn worker(
     scenario: &Scenario,
     share: Share,

@@ -41,7 +41,8 @@ pub struct Record {
     pub failures: Vec<u64>,
     /// How many requests ended with each error.
     pub errors: BTreeMap<String, u64>,
-    /// Requests that had no answer at the end, or events that slow watchers had not read. Their times count up to the end.
+    /// Requests that had no answer at the end, or events that slow watchers had not read. Their times count
+    /// up to the end.
     pub unanswered: u64,
 }
 

@@ -25,7 +25,8 @@ impl Values {
         Values { run, random }
     }
 
-    /// Appends a value of so many bytes, always the same one for the same time. One that is too short for the stamp has none.
+    /// Appends a value of so many bytes, always the same one for the same time. One that is too short for the
+    /// stamp has none.
     pub fn write(&self, due: Nanos, bytes: usize, out: &mut Vec<u8>) {
         let mut filler = bytes;
         if bytes >= STAMP_BYTES {

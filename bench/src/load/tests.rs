@@ -189,7 +189,8 @@ fn requests_of_many_calls_and_watchers() {
     );
 }
 
-/// Of 100 puts, the last 50 are never read. The run ends with the last answer, 490 ms after the first of these.
+/// Of 100 puts, the last 50 are never read. The run ends with the last answer, 490 ms after the first of
+/// these.
 #[test]
 fn events_that_slow_watchers_leave_unread_count_up_to_the_end() {
     for (load, calls) in [("put", 1), ("lease", 2)] {

@@ -50,8 +50,8 @@ impl Watchers {
         Watchers { run, watchers: Vec::new(), records, retries: Vec::new(), last_event: 0 }
     }
 
-    /// Adds a watcher of one key, or of all keys with this prefix. `place` has the group, the connection, and whether the
-    /// connection is a slow one.
+    /// Adds a watcher of one key, or of all keys with this prefix. `place` has the group, the connection, and
+    /// whether the connection is a slow one.
     pub fn add(
         &mut self,
         place: (usize, usize, bool),
@@ -139,8 +139,8 @@ impl Watchers {
         self.records[self.watchers[watcher].group].failed(window, now, refusal.text);
     }
 
-    /// Counts the events that slow watchers have not read, with the time up to `now`. Without them the result would lack
-    /// the longest delays.
+    /// Counts the events that slow watchers have not read, with the time up to `now`. Without them the result
+    /// would lack the longest delays.
     pub fn count_unread(&mut self, window: &Window, now: Nanos, logs: &BTreeMap<String, Log>) {
         for (group, record) in self.records.iter_mut().enumerate() {
             let slow = || self.watchers.iter().filter(|watcher| watcher.is_slow && watcher.group == group);
@@ -159,8 +159,8 @@ impl Watchers {
         }
     }
 
-    /// Compares what the watchers have seen with the versions at the end, which are by prefix. Gives the faults of
-    /// each group.
+    /// Compares what the watchers have seen with the versions at the end, which are by prefix. Gives the
+    /// faults of each group.
     pub fn finish(&mut self, ends: &BTreeMap<Arc<str>, Arc<Baseline>>) -> Vec<Faults> {
         let mut faults = vec![Faults::default(); self.records.len()];
         for watcher in &mut self.watchers {

@@ -104,7 +104,8 @@ pub type Line = Vec<Option<(f64, f64)>>;
 /// A part of a chart, from one place of the x axis to another, that shows a text when it is pointed at.
 pub type Hint = (f64, f64, String);
 
-/// Draws a chart. `label` says what it shows, for those who can't see it. `marks` are places of the x axis that get a line.
+/// Draws a chart. `label` says what it shows, for those who can't see it. `marks` are places of the x axis
+/// that get a line.
 pub fn draw(label: &str, x: &Axis, y: &Axis, lines: &[Line], hints: &[Hint], marks: &[f64]) -> String {
     let across = |value| LEFT + x.place(value) * (WIDTH - LEFT - RIGHT);
     let down = |value| HEIGHT - BOTTOM - y.place(value) * (HEIGHT - TOP - BOTTOM);

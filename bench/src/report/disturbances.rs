@@ -19,8 +19,8 @@ pub struct Disturbance {
     pub began: f64,
     /// Seconds until it was over.
     pub took: f64,
-    /// The times between which its effects are expected, in whole intervals. Earlier requests are `before` it, up to the
-    /// effects of the command before, and later ones `after` it.
+    /// The times between which its effects are expected, in whole intervals. Earlier requests are `before`
+    /// it, up to the effects of the command before, and later ones `after` it.
     pub during: [f64; 2],
     /// What each load felt, in their order.
     pub felt: Vec<Felt>,

@@ -10,7 +10,8 @@ use super::{Distribution, Report};
 /// Values are nanoseconds, and the readers show milliseconds.
 const NANOS_PER_MILLI: f64 = 1e6;
 
-/// Makes a log with one histogram for each interval of each load and of each group of watchers, whose tag is its name.
+/// Makes a log with one histogram for each interval of each load and of each group of watchers, whose tag is
+/// its name.
 pub fn log(report: &Report) -> String {
     let mut text = Vec::new();
     let mut serializer = V2DeflateSerializer::new();

@@ -66,7 +66,8 @@ pub fn html(report: &Report) -> String {
     page(title, &format!("{seconds} s on {date} at {}", servers.collect::<Vec<_>>().join(", ")), &sections)
 }
 
-/// Makes the page of a comparison. `servers` says what each name stands for, and begins with the server `first`.
+/// Makes the page of a comparison. `servers` says what each name stands for, and begins with the server
+/// `first`.
 pub fn comparison(title: &str, first: &str, servers: &[String], lines: &[compare::Line]) -> String {
     let rows = lines.iter().map(|line| {
         let [low, high] = line.between;

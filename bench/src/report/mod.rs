@@ -122,7 +122,8 @@ pub struct Environment {
 pub struct Cost {
     /// The number of processes.
     pub processes: usize,
-    /// Microseconds of CPU time for each answered request. What watchers, ticks and compactions need is a part of it.
+    /// Microseconds of CPU time for each answered request. What watchers, ticks and compactions need is a
+    /// part of it.
     pub cpu_us_per_request: f64,
     /// Seconds of CPU time.
     pub cpu_seconds: f64,
@@ -223,7 +224,8 @@ impl Report {
         self.verdict.is_clean() && self.watches.iter().all(|watch| watch.faults == Faults::default())
     }
 
-    /// Says for each load how many requests have failed or were never answered, if any. These are the first of the warnings.
+    /// Says for each load how many requests have failed or were never answered, if any. These are the first
+    /// of the warnings.
     pub fn failures(&self) -> Vec<String> {
         let failures = |load: &Requests| {
             let failed: u64 = load.errors.values().sum();

@@ -145,7 +145,8 @@ pub fn time(microseconds: f64) -> String {
     format!("{value:.digits$} {unit}")
 }
 
-/// A rate with at least three digits that count, and thousands apart. Zeros at the end of a fraction are left out.
+/// A rate with at least three digits that count, and thousands apart. Zeros at the end of a fraction are left
+/// out.
 pub fn number(value: f64) -> String {
     if value < 100.0 {
         let places = (2.0 - value.abs().log10().floor()).clamp(1.0, 9.0) as usize;

@@ -38,7 +38,8 @@ pub struct Scenario {
     /// True if the loads and the watchers speak JSON over HTTP/1.1 to the gateway, and not gRPC.
     #[serde(default)]
     pub gateway: bool,
-    /// How large the system is that the counts and rates stand for, if the scenario can be run for another size.
+    /// How large the system is that the counts and rates stand for, if the scenario can be run for another
+    /// size.
     pub size: Option<u32>,
     /// What the size counts, such as `nodes`.
     #[serde(default)]
@@ -145,7 +146,8 @@ pub struct Common<'a> {
     pub pick: Pick,
 }
 
-/// Declares loads with the fields that all of them have. serde refuses unknown fields only if a struct has them itself.
+/// Declares loads with the fields that all of them have. serde refuses unknown fields only if a struct has
+/// them itself.
 macro_rules! loads {
     ($($(#[$about:meta])* $kind:ident { $($(#[$more:meta])* $field:ident: $type:ty,)* })*) => {$(
         $(#[$about])*
@@ -213,7 +215,8 @@ loads! {
         #[serde(default = "one")]
         puts: u32,
     }
-    /// Reads of a key, each followed by a put if the key has not changed meanwhile, and by another try otherwise.
+    /// Reads of a key, each followed by a put if the key has not changed meanwhile, and by another try
+    /// otherwise.
     Update {}
     /// Keys that are put with a lease of their own.
     Lease {
@@ -276,10 +279,12 @@ pub struct Watch {
     pub keys: String,
     /// The number of watchers.
     pub watchers: u32,
-    /// True if each watcher watches one key, the first watcher the first key. Otherwise each watches all of them.
+    /// True if each watcher watches one key, the first watcher the first key. Otherwise each watches all of
+    /// them.
     #[serde(default)]
     pub one_key: bool,
-    /// Bytes that these watchers receive in a second, all of a thread together. Without it, they receive all at once.
+    /// Bytes that these watchers receive in a second, all of a thread together. Without it, they receive all
+    /// at once.
     pub slow: Option<Size>,
 }
 
@@ -302,8 +307,9 @@ impl Scenario {
         format!("{}{}", self.name, size.unwrap_or_default().trim_end())
     }
 
-    /// Makes the scenario stand for a system of another size. Keys, rates, and watchers of single keys grow with it. Lists of
-    /// all keys and watchers of all keys stay as many, because each of them grows by itself.
+    /// Makes the scenario stand for a system of another size. Keys, rates, and watchers of single keys grow
+    /// with it. Lists of all keys and watchers of all keys stay as many, because each of them grows by
+    /// itself.
     ///
     /// # Errors
     /// The scenario has no size, or can't be run with this one.

@@ -1,6 +1,8 @@
-//! A server whose answers take a known time, with which the tool checks itself. It keeps keys as etcd does, and can be wrong about one of them.
+//! A server whose answers take a known time, with which the tool checks itself. It keeps keys as etcd does,
+//! and can be wrong about one of them.
 //!
-//! Time is what the caller says, so that a test knows every latency exactly. [`listen`] serves the same over sockets.
+//! Time is what the caller says, so that a test knows every latency exactly. [`listen`] serves the same over
+//! sockets.
 
 mod sockets;
 
@@ -291,7 +293,8 @@ impl Stub {
         self.sessions[link].send_unary(stream, &answer);
     }
 
-    /// Does the operations of a transaction if the last change of each compared key was at the expected revision.
+    /// Does the operations of a transaction if the last change of each compared key was at the expected
+    /// revision.
     fn transact(&mut self, message: &[u8]) -> Vec<u8> {
         let (mut holds, mut operations) = (true, Vec::new());
         for_each_field(message, |number, value| match (number, value) {

@@ -472,8 +472,8 @@ pub const GROUPS: &[Group] = &[
 pub struct Selection(Vec<String>);
 
 impl Selection {
-    /// A word selects the row with this name, and those whose names go on after it with a hyphen. `all` selects all rows,
-    /// and no word the usual ones.
+    /// A word selects the row with this name, and those whose names go on after it with a hyphen. `all`
+    /// selects all rows, and no word the usual ones.
     ///
     /// # Errors
     /// Names a word that selects nothing.

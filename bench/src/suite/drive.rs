@@ -1,7 +1,8 @@
 //! Sends the requests of the suite, and looks at what the servers' processes need for them.
 //!
-//! Always true: a load in which a request fails, or an answer is wrong, gives no figure. A server that refuses quickly is
-//! not a fast one. Only a write that has timed out can count, and only if the revisions show that it was made.
+//! Always true: a load in which a request fails, or an answer is wrong, gives no figure. A server that
+//! refuses quickly is not a fast one. Only a write that has timed out can count, and only if the revisions
+//! show that it was made.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::channel;
@@ -24,7 +25,8 @@ use crate::wire::Headers;
 const LONG: Duration = Duration::from_secs(3_600);
 /// The time for late answers.
 const GRACE: Duration = Duration::from_secs(60);
-/// Servers are at rest if they use less than a twentieth of a processor for this time. etcd commits every 100 ms.
+/// Servers are at rest if they use less than a twentieth of a processor for this time. etcd commits every 100
+/// ms.
 const REST: Duration = Duration::from_millis(120);
 /// The longest wait for that.
 const REST_WAIT_MAX: Duration = Duration::from_secs(30);
@@ -108,7 +110,8 @@ impl Kind for Numbered {
     }
 }
 
-/// Waits until the processes have done what they put off, such as checkpoints and collections of garbage, and looks at them.
+/// Waits until the processes have done what they put off, such as checkpoints and collections of garbage, and
+/// looks at them.
 pub fn at_rest(pids: &[u32]) -> Sample {
     let (began, mut last) = (Instant::now(), Sample::of(pids));
     loop {
@@ -144,8 +147,8 @@ pub fn send(
     Ok(Spent { requests: answered as f64, seconds, used })
 }
 
-/// Does the same, but ends with the last answer. Gives the number of requests, their seconds, and what the processes had
-/// used before them.
+/// Does the same, but ends with the last answer. Gives the number of requests, their seconds, and what the
+/// processes had used before them.
 ///
 /// # Errors
 /// As [`send`].
@@ -179,7 +182,8 @@ pub fn at_rate(target: &Target, requests: &Requests, rate: f64, count: u64) -> R
     Ok(Distribution::from(&sent.record.latency))
 }
 
-/// Sends requests at random moments for a time, `rate` of them in a second on average, and gives their latencies.
+/// Sends requests at random moments for a time, `rate` of them in a second on average, and gives their
+/// latencies.
 ///
 /// # Errors
 /// As [`send`].

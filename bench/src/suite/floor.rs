@@ -1,8 +1,9 @@
-//! The floor: a bare server that only receives, writes durably and answers. No store can be faster on the same machine.
+//! The floor: a bare server that only receives, writes durably and answers. No store can be faster on the
+//! same machine.
 //!
 //! Owns: its threads, their sockets and their files. It keeps no keys, and gives every call the same answer.
-//! Always true: a put is answered when its bytes are on this member's disk and, with followers, on that of one of them. Any other
-//! call writes nothing, and waits only for the answer of one follower.
+//! Always true: a put is answered when its bytes are on this member's disk and, with followers, on that of
+//! one of them. Any other call writes nothing, and waits only for the answer of one follower.
 
 use std::collections::VecDeque;
 use std::io::{self, Read, Write};

@@ -1,9 +1,9 @@
 //! A fixed set of figures of servers that the tool starts itself, side by side.
 //!
-//! Owns: the servers' processes and files, and the order of the measurements. Takes: a command for each server, and the names
-//! of rows. Gives: the values of each round.
-//! Always true: the servers take turns, and another one is the first in each round. While one is measured, the others are at
-//! rest. A measurement that fails gives no value, and the others go on.
+//! Owns: the servers' processes and files, and the order of the measurements. Takes: a command for each
+//! server, and the names of rows. Gives: the values of each round.
+//! Always true: the servers take turns, and another one is the first in each round. While one is measured,
+//! the others are at rest. A measurement that fails gives no value, and the others go on.
 //! Not here: the command line (`cli`).
 
 pub mod catalog;

@@ -1,7 +1,8 @@
 //! The figures as pages and pictures show them.
 //!
-//! Always true: a value has two digits, and a gain is the quotient of two such values, so that a reader can repeat the division.
-//! A gain has two digits only if the rounds support them, and rounding never flatters it by more than a twentieth.
+//! Always true: a value has two digits, and a gain is the quotient of two such values, so that a reader can
+//! repeat the division. A gain has two digits only if the rounds support them, and rounding never flatters it
+//! by more than a twentieth.
 
 use super::catalog::Unit;
 use super::result::Figure;
@@ -21,7 +22,8 @@ fn with_digits(value: f64, digits: i32, round: fn(f64) -> f64) -> f64 {
     round(value / unit + 1e-9) * unit
 }
 
-/// The median of the rounds in the unit in which it is shown, with two digits, and the size and the name of that unit.
+/// The median of the rounds in the unit in which it is shown, with two digits, and the size and the name of
+/// that unit.
 fn scaled(unit: Unit, rounds: &[f64]) -> (f64, f64, &'static str) {
     let value = median(rounds);
     let (size, name) = match (unit, value) {
@@ -52,7 +54,8 @@ pub fn value(unit: Unit, rounds: &[f64]) -> String {
 pub struct Gain {
     /// The quotient of the two values that are shown.
     pub quotient: f64,
-    /// The bounds between which the true gain lies with a probability of 95 %; `None` if the rounds are too few.
+    /// The bounds between which the true gain lies with a probability of 95 %; `None` if the rounds are too
+    /// few.
     between: Option<[f64; 2]>,
     is_noise: bool,
 }

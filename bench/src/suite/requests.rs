@@ -1,6 +1,7 @@
 //! The requests of the suite, and what their answers have to be like.
 //!
-//! Always true: a key follows from its number alone, and keys with neighbouring numbers lie far apart in the store.
+//! Always true: a key follows from its number alone, and keys with neighbouring numbers lie far apart in the
+//! store.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -18,9 +19,9 @@ const PREFIX: &str = "/registry/pods/";
 pub const NAMESPACES: u64 = 1_000;
 /// So many keys are different.
 const PODS: u64 = 100_000_000;
-/// Steps near the golden ratio, which have no divisor in common with the two numbers above. So each value comes once, and
-/// a few steps already cover all of them evenly. For pods that holds of their last five digits, which are the step from one
-/// key of a namespace to its next one.
+/// Steps near the golden ratio, which have no divisor in common with the two numbers above. So each value
+/// comes once, and a few steps already cover all of them evenly. For pods that holds of their last five
+/// digits, which are the step from one key of a namespace to its next one.
 const NAMESPACE_STEP: u64 = 617;
 const POD_STEP: u64 = 38_261_803;
 /// Bytes of a key.
@@ -50,8 +51,8 @@ pub struct Requests {
     pub is_right: Arc<Judge>,
     /// True if each of them makes a revision.
     pub are_writes: bool,
-    /// True if a write counts whose answer is a timeout, provided that the server has made it all the same. For a single
-    /// call, its time counts in any case.
+    /// True if a write counts whose answer is a timeout, provided that the server has made it all the same.
+    /// For a single call, its time counts in any case.
     pub may_time_out: bool,
 }
 
@@ -185,7 +186,8 @@ pub enum List {
     Page,
 }
 
-/// Reads of many keys at a revision, or at the newest one if it is 0. So many keys have to be there at that revision.
+/// Reads of many keys at a revision, or at the newest one if it is 0. So many keys have to be there at that
+/// revision.
 pub fn lists(list: List, keys: u64, at: i64) -> Requests {
     let first = move |request| match list {
         List::Count | List::SerializableCount => 0,

@@ -1,8 +1,8 @@
 //! Servers that the tool starts itself.
 //!
 //! Owns: the processes of one member or of a cluster, their data and their certificates.
-//! Always true: the shell gets a server's command as it was typed. The tool's flags follow as arguments, which the shell
-//! does not read. Servers listen only at 127.0.0.1, and none outlives the tool.
+//! Always true: the shell gets a server's command as it was typed. The tool's flags follow as arguments,
+//! which the shell does not read. Servers listen only at 127.0.0.1, and none outlives the tool.
 
 use std::ffi::OsString;
 use std::fs::File;
@@ -53,7 +53,8 @@ pub struct Program {
 }
 
 impl Program {
-    /// The command, to which arguments can be added. The shell becomes the server, so that a signal reaches it.
+    /// The command, to which arguments can be added. The shell becomes the server, so that a signal reaches
+    /// it.
     fn shell(&self, group: Option<&ControlGroup>) -> Command {
         let mut shell = Command::new("/bin/sh");
         let (enter, name) =
@@ -160,8 +161,8 @@ pub struct Cluster {
 }
 
 impl Cluster {
-    /// Starts members with empty data directories in `parent`, and waits until each of them serves. With `memory_bytes`,
-    /// each has a control group with that limit.
+    /// Starts members with empty data directories in `parent`, and waits until each of them serves. With
+    /// `memory_bytes`, each has a control group with that limit.
     ///
     /// # Errors
     /// Says why they don't.
@@ -331,7 +332,8 @@ impl Cluster {
         self.members[member].kill();
     }
 
-    /// Stops a member without closing its connections, as if its machine had failed. Only [`Cluster::kill`] ends that.
+    /// Stops a member without closing its connections, as if its machine had failed. Only [`Cluster::kill`]
+    /// ends that.
     pub fn freeze(&self, member: usize) {
         self.members[member].child.iter().for_each(system::freeze);
     }
@@ -352,7 +354,8 @@ impl Cluster {
         self.members[0].group.as_ref().map(|group| group.bytes)
     }
 
-    /// If the kernel has killed a member, doubles the limit of the first one and starts it again. Returns true if it has.
+    /// If the kernel has killed a member, doubles the limit of the first one and starts it again. Returns
+    /// true if it has.
     ///
     /// # Errors
     /// It does not serve even with much more memory.
@@ -381,8 +384,8 @@ impl Cluster {
         }
     }
 
-    /// Adds a learner to a single member without TLS, with the same flags and limit. Waits until `serves` succeeds with it, shows
-    /// the time so far and the ids of both processes to `look`, and removes it again.
+    /// Adds a learner to a single member without TLS, with the same flags and limit. Waits until `serves`
+    /// succeeds with it, shows the time so far and the ids of both processes to `look`, and removes it again.
     ///
     /// # Errors
     /// Says why it does not serve.
@@ -446,7 +449,8 @@ impl Cluster {
         self.members.iter().filter_map(|member| member.child.as_ref().map(Child::id)).collect()
     }
 
-    /// How a member is reached by so many threads. Its clients know no earlier TLS session that they could resume.
+    /// How a member is reached by so many threads. Its clients know no earlier TLS session that they could
+    /// resume.
     ///
     /// # Errors
     /// A certificate can't be read.
@@ -466,15 +470,17 @@ impl Cluster {
     }
 }
 
-/// Puts a key now and then while a member joins. After a snapshot etcd takes itself to be far behind until it has applied
-/// another entry. It then refuses to publish its own name, and so would never serve in a cluster without writes.
+/// Puts a key now and then while a member joins. After a snapshot etcd takes itself to be far behind until it
+/// has applied another entry. It then refuses to publish its own name, and so would never serve in a cluster
+/// without writes.
 fn beside_puts(mut control: Control, join: impl FnOnce() -> Result<(), String>) -> Result<(), String> {
     let ((running, ended), mut put) = (channel::<()>(), Vec::new());
     put_bytes_field(&mut put, 1, b"/joining");
     std::thread::scope(|scope| {
         scope.spawn(move || {
             while ended.recv_timeout(JOIN_PUT_EVERY) == Err(RecvTimeoutError::Timeout) {
-                // A put may time out beside a large snapshot, which does no harm as long as a later one succeeds.
+                // A put may time out beside a large snapshot, which does no harm as long as a later one
+                // succeeds.
                 drop(control.call(path::PUT, &put));
             }
         });
@@ -483,8 +489,8 @@ fn beside_puts(mut control: Control, join: impl FnOnce() -> Result<(), String>) 
     })
 }
 
-/// Binds a free port, which the kernel then gives to no connection and to nobody who asks for any port. A server can still
-/// listen there, because this socket does not listen and both set `SO_REUSEADDR`.
+/// Binds a free port, which the kernel then gives to no connection and to nobody who asks for any port. A
+/// server can still listen there, because this socket does not listen and both set `SO_REUSEADDR`.
 fn reserve_port() -> std::io::Result<(Socket, u16)> {
     let socket = Socket::new(Domain::IPV4, Type::STREAM, None)?;
     socket.set_reuse_address(true)?;

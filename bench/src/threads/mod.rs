@@ -1,9 +1,9 @@
 //! The threads of the load generator: each has its own runtime and its own connections.
 //!
-//! Owns: sockets, timers, the clock. Takes: workers, which say what is sent when. Gives: the same workers with what they
-//! have recorded.
-//! Always true: a lost connection is made again, and the requests that are due meanwhile wait for it, unless the
-//! orders say to stop.
+//! Owns: sockets, timers, the clock. Takes: workers, which say what is sent when. Gives: the same workers
+//! with what they have recorded.
+//! Always true: a lost connection is made again, and the requests that are due meanwhile wait for it, unless
+//! the orders say to stop.
 //! Not here: decisions about requests (`load`).
 
 mod socket;
@@ -76,7 +76,8 @@ pub struct Orders {
     pub interval: Duration,
     /// The time for late answers.
     pub grace: Duration,
-    /// True if a thread stops when it loses a connection, instead of waiting for a server that may never come back.
+    /// True if a thread stops when it loses a connection, instead of waiting for a server that may never come
+    /// back.
     pub stops_at_loss: bool,
     /// Says whether the user wants the loads to end now.
     pub is_interrupted: fn() -> bool,
@@ -203,7 +204,8 @@ impl Shared {
         self.worker.borrow().is_none()
     }
 
-    /// Ends the connections and waits until their tasks have let go of them, because the runtime would keep them open.
+    /// Ends the connections and waits until their tasks have let go of them, because the runtime would keep
+    /// them open.
     async fn close(self: &Rc<Shared>, alarm: &Alarm) {
         for end in self.ends.borrow().iter().flatten() {
             // The server may have been faster.
@@ -220,8 +222,8 @@ impl Shared {
 
     /// Begins the requests that have become due since [`pace`] has looked.
     ///
-    /// The runtime runs senders before it runs `pace`. Without this, a sender that is busy all the time would take only the
-    /// requests of the turn before, and each would wait for one more round through the kernel.
+    /// The runtime runs senders before it runs `pace`. Without this, a sender that is busy all the time would
+    /// take only the requests of the turn before, and each would wait for one more round through the kernel.
     fn catch_up(&self, now: Nanos) {
         if self.due.get().is_some_and(|due| due <= now) {
             self.due.set(None);
@@ -344,8 +346,8 @@ fn drive(
     })
 }
 
-/// Lets requests begin when they are due, until all are answered or the time for answers is over. Gives the time
-/// from which on none was due, and that of the end.
+/// Lets requests begin when they are due, until all are answered or the time for answers is over. Gives the
+/// time from which on none was due, and that of the end.
 async fn pace(
     shared: &Shared,
     alarm: &Alarm,

@@ -130,8 +130,8 @@ pub struct Reader {
 }
 
 impl Reader {
-    /// Receives some bytes, none at the end of the connection. Some receives also tell for how long the newest bytes lay in
-    /// the socket.
+    /// Receives some bytes, none at the end of the connection. Some receives also tell for how long the
+    /// newest bytes lay in the socket.
     pub async fn read(&mut self) -> io::Result<(&[u8], Option<Nanos>)> {
         let Some(session) = &self.session else { return self.received.read().await };
         if !std::mem::take(&mut self.is_early) {

@@ -1,6 +1,7 @@
 //! What the runtime does not offer: timers that end on time, and the time at which bytes arrived.
 //!
-//! The standard library has neither, and the crates that do would have all of etchd's dependencies built a second time.
+//! The standard library has neither, and the crates that do would have all of etchd's dependencies built a
+//! second time.
 
 #![allow(unsafe_code, reason = "these are system calls")]
 
@@ -69,7 +70,8 @@ pub fn note_arrivals(socket: &impl AsRawFd) -> io::Result<()> {
     if result == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
 }
 
-/// Receives without waiting. Gives the number of bytes, and the time since 1970 at which the newest of them arrived.
+/// Receives without waiting. Gives the number of bytes, and the time since 1970 at which the newest of them
+/// arrived.
 pub fn receive(socket: &impl AsRawFd, buffer: &mut [u8]) -> io::Result<(usize, Option<Duration>)> {
     let mut part = libc::iovec { iov_base: buffer.as_mut_ptr().cast(), iov_len: buffer.len() };
     // Room for one control message with a time, aligned as its head has to be.

@@ -165,13 +165,14 @@ impl<T: Copy> Connection<T> {
         frame::write_window_update(&mut self.output, 0, window - INITIAL_WINDOW);
     }
 
-    /// Lets the server send no more than HTTP/2's initial 64 KiB on each stream, as to a client that never reads.
+    /// Lets the server send no more than HTTP/2's initial 64 KiB on each stream, as to a client that never
+    /// reads.
     pub fn narrow_streams(&mut self) {
         frame::write_settings(&mut self.output, &[(setting::INITIAL_WINDOW_SIZE, INITIAL_WINDOW)]);
     }
 
-    /// Starts a call with its first message, at once or as soon as the server allows another stream. `is_whole` says that
-    /// no message follows.
+    /// Starts a call with its first message, at once or as soon as the server allows another stream.
+    /// `is_whole` says that no message follows.
     pub fn call(&mut self, path: &'static str, message: &[u8], is_whole: bool, call: T) {
         if self.is_leaving || self.streams.len() >= self.streams_max || self.next_stream > STREAM_LAST {
             let message = message.to_vec();
@@ -231,16 +232,16 @@ impl<T: Copy> Connection<T> {
         !self.output.is_empty()
     }
 
-    /// Exchanges the bytes that have to be sent for an empty buffer. The calls whose requests end in them are added to
-    /// `begun`: these no longer wait for a stream or a window.
+    /// Exchanges the bytes that have to be sent for an empty buffer. The calls whose requests end in them are
+    /// added to `begun`: these no longer wait for a stream or a window.
     pub fn take_output(&mut self, empty: Vec<u8>, begun: &mut Vec<T>) -> Vec<u8> {
         debug_assert!(empty.is_empty());
         begun.append(&mut self.begun);
         std::mem::replace(&mut self.output, empty)
     }
 
-    /// Begins anew on another connection. Calls that the server may have received end as unavailable, and the others are
-    /// sent again.
+    /// Begins anew on another connection. Calls that the server may have received end as unavailable, and the
+    /// others are sent again.
     pub fn restart(&mut self, why: &str, receiver: &mut impl Receiver<T>) {
         for (_, stream) in self.streams.drain() {
             receiver.end(stream.call, Err(Refusal { code: UNAVAILABLE, text: why.to_owned() }));
@@ -299,7 +300,8 @@ impl<T: Copy> Connection<T> {
     /// Handles received bytes.
     ///
     /// # Errors
-    /// The server has broken the protocol or closes the connection. [`Connection::restart`] makes it usable again.
+    /// The server has broken the protocol or closes the connection. [`Connection::restart`] makes it usable
+    /// again.
     pub fn receive(
         &mut self,
         mut bytes: &[u8],

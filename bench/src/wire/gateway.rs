@@ -106,7 +106,8 @@ impl<T: Copy> Gateway<T> {
         std::mem::replace(&mut self.output, empty)
     }
 
-    /// Begins anew on another connection. The call that was under way ends as unavailable, and the next one is sent.
+    /// Begins anew on another connection. The call that was under way ends as unavailable, and the next one
+    /// is sent.
     pub fn restart(&mut self, why: &str, receiver: &mut impl Receiver<T>) {
         if let Some(current) = self.current.take() {
             receiver.end(current.call, Err(Refusal { code: UNAVAILABLE, text: why.to_owned() }));
@@ -120,7 +121,8 @@ impl<T: Copy> Gateway<T> {
     /// Handles received bytes.
     ///
     /// # Errors
-    /// The server has broken the protocol or closes the connection. [`Gateway::restart`] makes it usable again.
+    /// The server has broken the protocol or closes the connection. [`Gateway::restart`] makes it usable
+    /// again.
     pub fn receive(&mut self, bytes: &[u8], receiver: &mut impl Receiver<T>) -> Result<(), ConnectionError> {
         self.input.extend_from_slice(bytes);
         let current = self.current.as_mut().ok_or("the server answers without a request")?;

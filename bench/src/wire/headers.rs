@@ -7,8 +7,8 @@ const ENTRY_OVERHEAD_BYTES: usize = 32;
 /// Entries of the static table. The newest entry of the dynamic table has the next index.
 const STATIC_ENTRIES: usize = 61;
 
-/// Makes header blocks. The first request with a field puts the field into the server's table, and later ones name its
-/// place there.
+/// Makes header blocks. The first request with a field puts the field into the server's table, and later ones
+/// name its place there.
 pub struct Headers {
     is_secure: bool,
     /// The index of the name in the static table, or 0, then the name and the value.

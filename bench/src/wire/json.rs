@@ -1,6 +1,7 @@
 //! Protobuf as the JSON of the gateway, and back, as the schema of the API describes it.
 //!
-//! The server converts in the other directions, with code of its own. So a fault in one of the two can't hide in the other.
+//! The server converts in the other directions, with code of its own. So a fault in one of the two can't hide
+//! in the other.
 
 use std::sync::LazyLock;
 

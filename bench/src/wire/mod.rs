@@ -1,8 +1,9 @@
-//! The client's side of gRPC over HTTP/2, with many calls at once on a connection, and that of the JSON gateway.
+//! The client's side of gRPC over HTTP/2, with many calls at once on a connection, and that of the JSON
+//! gateway.
 //!
 //! Owns: the state of a connection.
-//! Always true: a request's header block is as short as that of a real client, because repeated fields are in the
-//! server's table. A call that has begun ends exactly once, whatever the server sends.
+//! Always true: a request's header block is as short as that of a real client, because repeated fields are in
+//! the server's table. A call that has begun ends exactly once, whatever the server sends.
 //! Not here: sockets and time, and the meaning of a message.
 
 mod connection;

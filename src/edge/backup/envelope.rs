@@ -1,4 +1,5 @@
-//! What is around the contents of each object: a line with its format and its name, a checksum, gzip, and maybe age.
+//! What is around the contents of each object: a line with its format and its name, a checksum, gzip, and
+//! maybe age.
 
 use std::fs::{self, File};
 use std::io::{self, BufRead, BufReader, Read, Write};
@@ -165,7 +166,8 @@ impl Identities {
         })
     }
 
-    /// Writes the contents of an object to `output`, and returns their length. After an error, what was written must not be used.
+    /// Writes the contents of an object to `output`, and returns their length. After an error, what was
+    /// written must not be used.
     pub fn open(
         &self,
         object: &Object,

@@ -1,6 +1,7 @@
 //! `etchd-backup log` shows which keys have changed, and when. It shows no values.
 //!
-//! Always true: where the changes of some time are not known, a line says so, because silence would say that there were none.
+//! Always true: where the changes of some time are not known, a line says so, because silence would say that
+//! there were none.
 
 use std::io::{ErrorKind, IsTerminal, Write, stdout};
 
@@ -36,7 +37,8 @@ struct Log<'a> {
     has_failed: bool,
 }
 
-/// Runs the command. The exit code is 1 if changes are missing or could not be read. A hole between two chains is no failure.
+/// Runs the command. The exit code is 1 if changes are missing or could not be read. A hole between two
+/// chains is no failure.
 pub(crate) fn run(line: &CommandLine) -> Result<i32, Failure> {
     let (selection, is_json) =
         (Selection::of(line)?, line.choice("write-out", &[(false, "table"), (true, "json")])?);
@@ -63,7 +65,8 @@ pub(crate) fn run(line: &CommandLine) -> Result<i32, Failure> {
         // Retention may have removed the beginning of the chain.
         let stored = [chain.bases, chain.changes].map(|it| it.first().map_or(Time::MAX, |it| it.time));
         let first = (extent.first.0, chain.steps().shown(stored[0].min(stored[1])));
-        // A chain that goes on beside this one has the changes that its run has missed, unless it is of a twin.
+        // A chain that goes on beside this one has the changes that its run has missed, unless it is of a
+        // twin.
         let ended = earlier.clone().filter(|it| it.last.1 < first.1).max_by_key(|it| it.last.1);
         match ended.filter(|_| !earlier.clone().any(|it| it.last.1 >= first.1 && it.last.0 >= first.0)) {
             Some(before) => log.gap(chain, before, first)?,
@@ -87,14 +90,16 @@ pub(crate) fn run(line: &CommandLine) -> Result<i32, Failure> {
 }
 
 impl Log<'_> {
-    /// True if a time between these two is wanted, by the last setting of the clock or by that of their own moment.
+    /// True if a time between these two is wanted, by the last setting of the clock or by that of their own
+    /// moment.
     fn is_asked(&self, from: Time, to: Time) -> bool {
         let overlaps = |[one, other]: [Time; 2]| one.min(other) <= self.until && self.since <= one.max(other);
         let then = |steps: &Steps| [from, to].map(|time| steps.shown_then(steps.steady(time)));
         overlaps([from, to]) || self.steps.as_ref().map(then).is_some_and(overlaps)
     }
 
-    /// Shows the changes between two chains from the history in the first base of the later one, and the hole that is left.
+    /// Shows the changes between two chains from the history in the first base of the later one, and the hole
+    /// that is left.
     fn gap(&mut self, chain: Chain<'_>, before: &Span, first: (Revision, Time)) -> Result<(), Failure> {
         let (last, both) = (before.last, [self.backup.catalogue.chain(before.chain), chain]);
         if !self.is_asked(last.1, first.1) {

@@ -19,7 +19,8 @@ pub(crate) struct Resource<'a> {
 }
 
 impl Resource<'_> {
-    /// Reads what follows the prefix of kube-apiserver and its slash. Returns `None` if no object has such a key.
+    /// Reads what follows the prefix of kube-apiserver and its slash. Returns `None` if no object has such a
+    /// key.
     pub fn of(path: &[u8]) -> Option<Resource<'_>> {
         let parts: Vec<&str> = str::from_utf8(path).ok()?.split('/').collect();
         let (kind, rest) = match &parts[..] {

@@ -1,8 +1,9 @@
-//! The program `etchd-backup`, which keeps a backup of etchd or etcd current, and restores any revision of it.
+//! The program `etchd-backup`, which keeps a backup of etchd or etcd current, and restores any revision of
+//! it.
 //!
 //! Owns: its commands, its threads, and the way of objects to a place and back.
-//! Always true: it is an ordinary client. Nothing is restored from an object whose checksum is wrong, and keys reach a terminal only
-//! as text.
+//! Always true: it is an ordinary client. Nothing is restored from an object whose checksum is wrong, and
+//! keys reach a terminal only as text.
 //! Not here: the decisions (`pure/backup/`).
 //!
 //! | module | what it does | what is elsewhere |
@@ -39,8 +40,8 @@ use self::commands::{COMMANDS, Failure, PROGRAM};
 use etchd_tool::command_line::{CommandLine, find_command, nearest};
 use etchd_tool::output::{complain, print};
 
-/// Runs the program with the arguments after its name, and returns the exit code: 0 if it has done all that was asked, 2 if the
-/// arguments are wrong, and otherwise 1.
+/// Runs the program with the arguments after its name, and returns the exit code: 0 if it has done all that
+/// was asked, 2 if the arguments are wrong, and otherwise 1.
 pub fn execute(arguments: &[OsString], commit: &str) -> i32 {
     let word = |nth: usize| arguments.get(nth).map(|word| word.to_string_lossy()).unwrap_or_default();
     let find = |word: &str| COMMANDS.iter().find(|command| command.name == word);

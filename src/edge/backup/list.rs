@@ -20,7 +20,8 @@ pub(crate) fn run(line: &CommandLine) -> Result<i32, Failure> {
     Ok(print(&text).max(spans.is_empty().into()))
 }
 
-/// The spans cluster by cluster, each with the gap before it. A span begins with the revisions of that gap that it has.
+/// The spans cluster by cluster, each with the gap before it. A span begins with the revisions of that gap
+/// that it has.
 fn with_gaps(catalogue: &Catalogue) -> Vec<(Option<Gap>, Span)> {
     let mut gaps = catalogue.gaps().into_iter().peekable();
     let with_gap = |span: Span| {

@@ -1,4 +1,5 @@
-//! Lists a backup, and tells the user which state was found at a point, or why there is none and what is nearest to it.
+//! Lists a backup, and tells the user which state was found at a point, or why there is none and what is
+//! nearest to it.
 
 use crate::commands::Failure;
 use crate::envelope::Identities;

@@ -16,8 +16,8 @@ use etchd_tool::command_line::CommandLine;
 use etchd_tool::output::{print, quoted};
 use etchd_tool::units;
 
-/// Clients may have seen so many revisions beyond the highest one of the backup, and so many more for each millisecond since. The
-/// second part puts a later restore above an earlier one that was never backed up.
+/// Clients may have seen so many revisions beyond the highest one of the backup, and so many more for each
+/// millisecond since. The second part puts a later restore above an earlier one that was never backed up.
 const UNSEEN_MIN: u64 = 1_000_000_000;
 const UNSEEN_PER_MILLISECOND: u64 = 1_000;
 

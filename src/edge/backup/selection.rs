@@ -56,7 +56,8 @@ impl Selection {
         is_named && !begins(&self.excluded)
     }
 
-    /// A key as text that is safe in a terminal. If namespaces are asked for, that is the kind and the name of its object.
+    /// A key as text that is safe in a terminal. If namespaces are asked for, that is the kind and the name
+    /// of its object.
     pub fn shown(&self, key: &[u8]) -> String {
         match self.resource(key) {
             Some(Resource { kind, namespace: Some(namespace), name }) => {

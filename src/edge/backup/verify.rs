@@ -16,7 +16,8 @@ use etchd_tool::output::print;
 /// How often all is read if a run removes objects meanwhile.
 const ATTEMPTS: usize = 3;
 
-/// Runs the command. The exit code is 0 only if something can be restored, and no object is damaged or missing.
+/// Runs the command. The exit code is 0 only if something can be restored, and no object is damaged or
+/// missing.
 pub(crate) fn run(line: &CommandLine) -> Result<i32, Failure> {
     let mut backup = Backup::of(line)?;
     for _ in 1..ATTEMPTS {
@@ -44,7 +45,8 @@ fn verify(backup: &mut Backup) -> Result<i32, Failure> {
     let start = |chain: Chain<'_>| chain.extent().map(|it| it.first.1);
     let began = catalogue.chains().filter(|it| !it.spans().is_empty()).filter_map(start).max();
     for chain in catalogue.chains() {
-        // A run that was stopped before its first base has left nothing that matters, if a later one has gone on.
+        // A run that was stopped before its first base has left nothing that matters, if a later one has gone
+        // on.
         let is_harmless = chain.bases.is_empty() && start(chain) < began;
         for defect in defects(chain) {
             say(if is_harmless { "note" } else { "BAD" }, &defect);
@@ -136,8 +138,8 @@ fn read_all(backup: &Backup) -> Result<Vec<Problem>, String> {
     Ok(problems)
 }
 
-/// Builds the last state of a span from its newest base. If it has an earlier base, that has to give the same keys, which also
-/// proves that the watch has missed nothing in between. The inner error names a difference.
+/// Builds the last state of a span from its newest base. If it has an earlier base, that has to give the same
+/// keys, which also proves that the watch has missed nothing in between. The inner error names a difference.
 fn restore(backup: &Backup, span: &Span) -> Result<Result<String, String>, Problem> {
     let point = Point::Revision(span.last.0);
     let chain = backup.catalogue.chain(span.chain);

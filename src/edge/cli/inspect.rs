@@ -1,4 +1,5 @@
-//! `etchd inspect DIR` describes a data directory for an operator who has to find a problem quickly. It also checks a snapshot.
+//! `etchd inspect DIR` describes a data directory for an operator who has to find a problem quickly. It also
+//! checks a snapshot.
 //!
 //! Owns: nothing.
 //! Takes: a directory. A server may be running with it.
@@ -20,8 +21,9 @@ use etchd_sequencer::etcd::source::{Source, check_snapshot};
 use etchd_stdx::text::wrapped;
 use etchd_tool::command_line::CommandLine;
 
-/// Runs the program and returns the exit code. An inspection gives 0 if a start would continue with the data or the snapshot is good, and
-/// 1 if not. An export gives 0 if it has saved everything, 1 if it has saved nothing, and 3 if something is lost.
+/// Runs the program and returns the exit code. An inspection gives 0 if a start would continue with the data
+/// or the snapshot is good, and 1 if not. An export gives 0 if it has saved everything, 1 if it has saved
+/// nothing, and 3 if something is lost.
 ///
 /// # Errors
 /// What is wrong with the arguments.

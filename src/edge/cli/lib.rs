@@ -1,7 +1,8 @@
 //! The programs of `etchd` for operators, other than the server and `import`.
 //!
 //! Owns: their arguments and what they print.
-//! Always true: they change a running member only through its API, and a data directory only while no server has it.
+//! Always true: they change a running member only through its API, and a data directory only while no server
+//! has it.
 //! Not here: the server (`member`), and how arguments are read and servers are reached (`tool`).
 //!
 //! | module | what it does | what is elsewhere |

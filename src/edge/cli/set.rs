@@ -1,8 +1,10 @@
 //! `etchd set` shows and changes settings of running members.
 //!
 //! Owns: the arguments of the program, and what it prints.
-//! Always true: values are read as a start would read them. A member changes either all settings of a request or none.
-//! Not here: who may change settings (`clients::front::admission`), and what a change does (`sequencer::node`).
+//! Always true: values are read as a start would read them. A member changes either all settings of a request
+//! or none.
+//! Not here: who may change settings (`clients::front::admission`), and what a change does
+//! (`sequencer::node`).
 
 use std::time::Duration;
 

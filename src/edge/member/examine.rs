@@ -1,7 +1,7 @@
 //! Finds out what a start would do with a data directory, for `etchd inspect` and `etchd --check`.
 //!
-//! Always true: nothing is written and no lock is held. Every byte that a start would read is read and checked by the same code.
-//! If that takes long, a terminal shows the progress.
+//! Always true: nothing is written and no lock is held. Every byte that a start would read is read and
+//! checked by the same code. If that takes long, a terminal shows the progress.
 
 use std::fmt::Write;
 use std::path::Path;
@@ -26,8 +26,8 @@ pub enum Found {
     Nothing,
 }
 
-/// Reads a data directory, and adds a description of data of etchd to the report. `log` is the directory of the log
-/// if the log is not in the data directory.
+/// Reads a data directory, and adds a description of data of etchd to the report. `log` is the directory of
+/// the log if the log is not in the data directory.
 ///
 /// # Errors
 /// Returns why a start would refuse the directory.

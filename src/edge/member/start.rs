@@ -22,7 +22,8 @@ pub const PEER_ADDRESS: &str = "--listen-peer-urls";
 
 pub use etchd_platform::os::mapped::DAMAGED_ADVICE;
 
-/// What to do about a list of members that lacks a vote. The member may have committed entries alone, so its data can't be trusted.
+/// What to do about a list of members that lacks a vote. The member may have committed entries alone, so its
+/// data can't be trusted.
 pub const WRONG_LIST_ADVICE: &str = "replace this member: run `etcdctl member remove` and `etcdctl member add` at another one, and start it \
      with an empty data directory. Do not start an earlier release with this data, because that can lose writes";
 

@@ -152,8 +152,8 @@ pub struct Connection {
 }
 
 impl Connection {
-    /// Connects to an endpoint, such as `127.0.0.1:2379` or `https://example.com:2379`, and logs in. `tls` was made from the
-    /// settings of `access`. Each address of a name gets the whole time limits.
+    /// Connects to an endpoint, such as `127.0.0.1:2379` or `https://example.com:2379`, and logs in. `tls`
+    /// was made from the settings of `access`. Each address of a name gets the whole time limits.
     ///
     /// # Errors
     /// Returns the reason why there is no connection.
@@ -187,7 +187,8 @@ impl Connection {
             Connection::first_to_answer(authority, access.dial_timeout, greet)?
         };
         if let Some(login) = &access.login {
-            // etcd's client counts the login as a part of the connection, so its users raise that limit for it.
+            // etcd's client counts the login as a part of the connection, so its users raise that limit for
+            // it.
             connection.timeout = access.request_timeout.max(access.dial_timeout);
             connection.log_in(login)?;
             connection.timeout = access.request_timeout;
@@ -195,7 +196,8 @@ impl Connection {
         Ok(connection)
     }
 
-    /// Tries the addresses of a name in turn. The kernel accepts connections for a process that hangs, so only a greeting counts.
+    /// Tries the addresses of a name in turn. The kernel accepts connections for a process that hangs, so
+    /// only a greeting counts.
     fn first_to_answer(
         authority: &str,
         dial_timeout: Duration,
@@ -234,8 +236,8 @@ impl Connection {
         matches!(self.stream, Stream::Tls(_))
     }
 
-    /// Sends the preface of HTTP/2 and waits for the server's first bytes. Only these show that both sides agree about TLS,
-    /// because in TLS 1.3 a server refuses a client after the handshake.
+    /// Sends the preface of HTTP/2 and waits for the server's first bytes. Only these show that both sides
+    /// agree about TLS, because in TLS 1.3 a server refuses a client after the handshake.
     fn greet(&mut self) -> Result<(), OpenError> {
         /// The first bytes of a record of TLS with an alert. No frame of HTTP/2 is that long.
         const ALERT: [u8; 2] = [21, 3];
@@ -293,8 +295,8 @@ impl Connection {
         self.client.accept_answers_of(bytes_max);
     }
 
-    /// Makes a call that has a stream of answers, and waits for the first one. The server ends the stream with a refusal if it
-    /// loses its leader, because it may hear of no more changes then.
+    /// Makes a call that has a stream of answers, and waits for the first one. The server ends the stream
+    /// with a refusal if it loses its leader, because it may hear of no more changes then.
     ///
     /// # Errors
     /// Returns the reason why the connection can't be used any more.
@@ -305,7 +307,8 @@ impl Connection {
         self.wait(self.timeout).inspect_err(|_| self.note_failure())
     }
 
-    /// Makes a call without arguments that has a stream of answers, and waits for the first one as [`Connection::next_message`] does.
+    /// Makes a call without arguments that has a stream of answers, and waits for the first one as
+    /// [`Connection::next_message`] does.
     ///
     /// # Errors
     /// Returns the reason why the connection can't be used any more.
@@ -325,8 +328,8 @@ impl Connection {
         }
     }
 
-    /// Waits for the next answer of the stream, for as long as the server lives. Whenever there was none for the time `quiet`,
-    /// the server is pinged, and has the time of a call to react.
+    /// Waits for the next answer of the stream, for as long as the server lives. Whenever there was none for
+    /// the time `quiet`, the server is pinged, and has the time of a call to react.
     ///
     /// # Errors
     /// Returns the reason why the connection can't be used any more.

@@ -6,7 +6,8 @@
 //! Gives: [`Completion`]s, in the order in which they happened for each connection and for the log.
 //! Always true: memory that was passed out belongs to the operation until its completion. After
 //! [`SocketIo::close`] no completion names that connection again. An error of the log's disk is final.
-//! Not here: the implementations (`platform::reactor::ring`, `platform::reactor::epoll`, the simulator), and the meaning of the bytes.
+//! Not here: the implementations (`platform::reactor::ring`, `platform::reactor::epoll`, the simulator), and
+//! the meaning of the bytes.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -253,8 +254,8 @@ pub trait SocketIo {
     /// Makes the socket a connection of this loop, and starts to receive on it.
     fn adopt(&mut self, socket: Self::Socket) -> ConnId;
 
-    /// Connects to the host and port of a URL, without waiting for other attempts. [`Completion::Dialled`] reports
-    /// the result, however long that takes.
+    /// Connects to the host and port of a URL, without waiting for other attempts. [`Completion::Dialled`]
+    /// reports the result, however long that takes.
     fn dial(&mut self, token: u64, url: &str);
 
     /// Ends an attempt to connect. A result that was already on its way is still reported.
@@ -265,7 +266,8 @@ pub trait SocketIo {
     /// is ignored if the connection is closed.
     fn send(&mut self, conn: ConnId, pieces: &mut SendPieces);
 
-    /// Stops receiving. Data that was already in progress may still arrive, at most as much as the receive buffers hold.
+    /// Stops receiving. Data that was already in progress may still arrive, at most as much as the receive
+    /// buffers hold.
     fn pause_receive(&mut self, conn: ConnId);
 
     /// Starts to receive again.
@@ -332,8 +334,8 @@ pub trait FileIo {
     /// together may be done in any order.
     fn file_job(&mut self, token: JobToken, job: FileJob);
 
-    /// Fetches records from their files outside of the loop. Any loop may call this. When the fetch has ended, the current
-    /// [`Io::wait`] or else the next one returns [`Completion::Woken`].
+    /// Fetches records from their files outside of the loop. Any loop may call this. When the fetch has
+    /// ended, the current [`Io::wait`] or else the next one returns [`Completion::Woken`].
     fn fetch(&mut self, fetch: Fetch);
 }
 

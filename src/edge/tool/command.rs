@@ -7,7 +7,8 @@ use etchd_stdx::text::wrapped;
 pub struct Command {
     /// The word that starts the program.
     pub name: &'static str,
-    /// The arguments of a usual call. If the first one stands for a file or a folder, it is called `SOURCE` or `DIR`.
+    /// The arguments of a usual call. If the first one stands for a file or a folder, it is called `SOURCE`
+    /// or `DIR`.
     pub arguments: &'static str,
     /// What the program does, in one sentence.
     pub summary: &'static str,
@@ -20,9 +21,10 @@ pub struct Command {
 pub enum Row {
     /// A paragraph.
     Text(&'static str),
-    /// A word that the program takes, what stands for its value, and its meaning. A flag begins with two dashes. `DIR` and
-    /// `FILE` stand for paths, words with `|` between them for themselves, and an empty text for no value. An empty meaning
-    /// is that of the server's flag. Each value of a flag counts if its meaning ends with "It may be given several times."
+    /// A word that the program takes, what stands for its value, and its meaning. A flag begins with two
+    /// dashes. `DIR` and `FILE` stand for paths, words with `|` between them for themselves, and an empty
+    /// text for no value. An empty meaning is that of the server's flag. Each value of a flag counts if its
+    /// meaning ends with "It may be given several times."
     Word(&'static str, &'static str, &'static str),
 }
 
@@ -81,7 +83,8 @@ impl Command {
         self.help_with(program, |_, help| help.to_owned())
     }
 
-    /// Works like [`Command::help`]. `meaning` gets each word with its text in the table, and says what is shown.
+    /// Works like [`Command::help`]. `meaning` gets each word with its text in the table, and says what is
+    /// shown.
     pub fn help_with(&self, program: &str, meaning: fn(&str, &str) -> String) -> String {
         let call = format!("{program} {} {}", self.name, self.arguments);
         let mut page = format!("Usage:\n\n  {}\n{}", call.trim_end(), filled(self.summary, 4));

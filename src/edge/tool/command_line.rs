@@ -1,9 +1,10 @@
 //! Reads the arguments of the programs beside the server, by the rows of their [`Command`].
 //!
-//! As with etcd's own flags, one dash is as good as two, and a value follows `=` or is the next argument. Flags and other words
-//! may come in any order, and `--` ends the flags.
+//! As with etcd's own flags, one dash is as good as two, and a value follows `=` or is the next argument.
+//! Flags and other words may come in any order, and `--` ends the flags.
 //!
-//! No value of a repeated flag is dropped in silence: all of them count, or the last one does and there is a warning.
+//! No value of a repeated flag is dropped in silence: all of them count, or the last one does and there is a
+//! warning.
 
 use std::ffi::{OsStr, OsString};
 use std::io::Write as _;
@@ -15,13 +16,14 @@ use crate::command::{Command, REMOTE, Row};
 /// The flags that have a short name.
 const SHORT: [(&str, &str); 3] = [("h", "help"), ("w", "write-out"), ("y", "yes")];
 
-/// The arguments of a program in their order: each flag with its name, and the other words with `None`. Paths need not be UTF-8.
+/// The arguments of a program in their order: each flag with its name, and the other words with `None`. Paths
+/// need not be UTF-8.
 #[derive(Debug, Default)]
 pub struct CommandLine(pub Vec<(Option<&'static str>, OsString)>);
 
 impl CommandLine {
-    /// Reads the arguments that follow the program's word. Returns `None` if only help is wanted. Warnings go to the
-    /// standard error.
+    /// Reads the arguments that follow the program's word. Returns `None` if only help is wanted. Warnings go
+    /// to the standard error.
     ///
     /// # Errors
     /// A text that names the wrong argument.
@@ -193,7 +195,8 @@ fn without_value(flag: &str) -> String {
     if shown == flag { shown } else { shown + "..." }
 }
 
-/// Says on the standard error that only the last value of a flag or a setting counts. It shows none, as they may be passwords.
+/// Says on the standard error that only the last value of a flag or a setting counts. It shows none, as they
+/// may be passwords.
 pub fn warn_of_repetition(name: &str) {
     drop(writeln!(std::io::stderr(), "warning: {name} is given more than once; only the last one counts"));
 }

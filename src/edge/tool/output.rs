@@ -4,14 +4,16 @@ use std::io::{IsTerminal as _, Write as _};
 
 use etchd_stdx::text::wrapped;
 
-/// Writes a line to the standard error. In a terminal it is broken between words. If that fails, the exit code has to be enough.
+/// Writes a line to the standard error. In a terminal it is broken between words. If that fails, the exit
+/// code has to be enough.
 pub fn complain(text: &str) {
     let mut errors = std::io::stderr();
     let text = if errors.is_terminal() { wrapped(text, 2) } else { text.to_owned() };
     drop(errors.write_all(format!("{text}\n").as_bytes()));
 }
 
-/// Writes to the standard output, and returns the exit code. A reader such as `head` may have gone, which is no failure.
+/// Writes to the standard output, and returns the exit code. A reader such as `head` may have gone, which is
+/// no failure.
 pub fn print(text: &str) -> i32 {
     print_bytes(text.as_bytes())
 }

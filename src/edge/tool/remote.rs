@@ -1,6 +1,7 @@
 //! What the programs have in common that ask running members.
 //!
-//! They take the flags and variables with which etcdctl reaches a server. When TLS fails, the error names the flag that helps.
+//! They take the flags and variables with which etcdctl reaches a server. When TLS fails, the error names the
+//! flag that helps.
 
 use std::fmt;
 use std::io::IsTerminal as _;
@@ -178,8 +179,8 @@ impl Servers {
         self.access.request_timeout
     }
 
-    /// Connects to the servers in their order, as far as the caller reads on. A silent one is overtaken by the
-    /// next. Only logins run side by side, so the caller alone decides where a request goes.
+    /// Connects to the servers in their order, as far as the caller reads on. A silent one is overtaken by
+    /// the next. Only logins run side by side, so the caller alone decides where a request goes.
     pub fn attempts(&self) -> impl Iterator<Item = Attempt> {
         let (sender, results) = mpsc::sync_channel(self.endpoints.len());
         let mut untried = self.endpoints.iter().cloned();
@@ -258,8 +259,8 @@ impl Servers {
     }
 }
 
-/// The addresses of a member that are tried. The flags were chosen for one kind of address, and a password must not go to a plain
-/// one because TLS has failed.
+/// The addresses of a member that are tried. The flags were chosen for one kind of address, and a password
+/// must not go to a plain one because TLS has failed.
 pub fn usable_urls(urls: &[String], is_secure: bool) -> Vec<String> {
     let is_alike = |url: &&String| (url.starts_with("https:") || url.starts_with("unixs:")) == is_secure;
     let has_alike = urls.iter().any(|url| is_alike(&url));
@@ -278,7 +279,8 @@ pub enum CallError {
 }
 
 impl CallError {
-    /// True if a learner has refused the call. It does so before it looks at the request, so nothing was done.
+    /// True if a learner has refused the call. It does so before it looks at the request, so nothing was
+    /// done.
     pub fn is_of_learner(&self) -> bool {
         matches!(self, CallError::Refused(refusal) if refusal.text == NOT_SUPPORTED_FOR_LEARNER.message)
     }

@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-/// A number with three digits at most, after it was divided by `step` until it fits, with the unit that it has then.
+/// A number with three digits at most, after it was divided by `step` until it fits, with the unit that it
+/// has then.
 fn scaled(mut number: f64, step: f64, units: &[&str]) -> String {
     let mut unit = 0;
     while number >= 999.5 && unit + 1 < units.len() {
@@ -23,7 +24,8 @@ pub fn bytes(number: f64) -> String {
     scaled(number, 1_024.0, &[" B", " KiB", " MiB", " GiB", " TiB"])
 }
 
-/// Bytes in at most four columns, such as `1.5M`, with the powers of 1,024 that `--quota-backend-bytes` takes.
+/// Bytes in at most four columns, such as `1.5M`, with the powers of 1,024 that `--quota-backend-bytes`
+/// takes.
 pub fn short_bytes(number: u64) -> String {
     scaled(number as f64, 1_024.0, &["B", "K", "M", "G", "T", "P", "E"])
 }
@@ -33,7 +35,8 @@ pub fn percent(part: f64) -> String {
     format!("{:.0}%", 100.0 * part)
 }
 
-/// Nanoseconds as milliseconds. A member measures from turn to turn, so it can't tell the shortest times apart.
+/// Nanoseconds as milliseconds. A member measures from turn to turn, so it can't tell the shortest times
+/// apart.
 pub fn milliseconds(nanoseconds: u64) -> String {
     if nanoseconds < 100_000 { "<0.1".to_owned() } else { count(nanoseconds as f64 / 1e6) }
 }

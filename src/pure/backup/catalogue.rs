@@ -18,7 +18,8 @@ pub struct Chain<'a> {
     pub notes: &'a [Object],
 }
 
-/// Revisions of one chain, each of which can be restored. Its times are those of the machine's clock as it was last set.
+/// Revisions of one chain, each of which can be restored. Its times are those of the machine's clock as it
+/// was last set.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Span {
     /// The chain that has them.
@@ -177,7 +178,8 @@ impl<'a> Chain<'a> {
         self.notes.last().is_some_and(|note| note.kind == Kind::Kept)
     }
 
-    /// Its first and last revisions and times, whether or not they can be restored. `None` if it has only notes.
+    /// Its first and last revisions and times, whether or not they can be restored. `None` if it has only
+    /// notes.
     pub fn extent(&self) -> Option<Span> {
         let ends = [self.bases, self.changes].map(|objects| [objects.first(), objects.last()]);
         let (ends, steps) = (|| ends.into_iter().flatten().flatten(), self.steps());
@@ -217,7 +219,8 @@ impl<'a> Chain<'a> {
         missing
     }
 
-    /// The objects that give a point, beginning with the newest base that fits. A time is one of the chain's steady clock.
+    /// The objects that give a point, beginning with the newest base that fits. A time is one of the chain's
+    /// steady clock.
     pub fn plan(&self, point: Point) -> Option<Plan<'a>> {
         let fits = |base: &Object, (revision, time): (Revision, Time)| match point {
             Point::Newest => true,
@@ -239,8 +242,8 @@ impl<'a> Chain<'a> {
         Some(Plan { base, changes: &following[..count.min(following.len())] })
     }
 
-    /// The last revision and time that a base can restore, and the changes that follow it without a gap. `None` if it lacks changes
-    /// up to its upper bound.
+    /// The last revision and time that a base can restore, and the changes that follow it without a gap.
+    /// `None` if it lacks changes up to its upper bound.
     pub(crate) fn reach(&self, base: &Object) -> Option<((Revision, Time), &'a [Object])> {
         let is_before = |object: &Object| object.last <= base.after && object.after < base.after;
         let following = &self.changes[self.changes.partition_point(is_before)..];
@@ -263,7 +266,8 @@ impl<'a> Chain<'a> {
 pub(crate) mod tests {
     use super::*;
 
-    /// Reads objects such as `b1:2-3@40`, which is a base of the chain that began at 1, with the bounds 2 and 3 and the time 40.
+    /// Reads objects such as `b1:2-3@40`, which is a base of the chain that began at 1, with the bounds 2 and
+    /// 3 and the time 40.
     pub(crate) fn catalogue(text: &str) -> Catalogue {
         let object = |word: &str| {
             let numbers: Vec<u64> =

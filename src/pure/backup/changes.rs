@@ -12,7 +12,8 @@ pub use etchd_state::api::key_value::KeyValue;
 use etchd_stdx::crc;
 use etchd_stdx::types::{LeaseId, Revision};
 
-/// Whole revisions in their order. Two encoded messages, one after the other, are the message with the contents of both.
+/// Whole revisions in their order. Two encoded messages, one after the other, are the message with the
+/// contents of both.
 #[derive(Message)]
 pub struct Changes {
     /// The revisions, without a gap.

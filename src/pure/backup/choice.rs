@@ -1,7 +1,8 @@
 //! Decides which chain gives the state at a point, or why none may be chosen.
 //!
-//! Clusters that were started with the same flags have the same id, and a restored cluster passes its revisions again. So chains
-//! count as one history only if nothing speaks against it: where several could be meant, their contents are compared.
+//! Clusters that were started with the same flags have the same id, and a restored cluster passes its
+//! revisions again. So chains count as one history only if nothing speaks against it: where several could be
+//! meant, their contents are compared.
 
 use std::cmp::Reverse;
 
@@ -11,7 +12,8 @@ use crate::names::{ChainId, Object, Time};
 use crate::replay::{Problem, Source, State, have_same_events, have_same_keys, replay};
 use etchd_stdx::types::Revision;
 
-/// Milliseconds by which two clocks, or two settings of one, may differ about a state. The earlier state is then given as unsure.
+/// Milliseconds by which two clocks, or two settings of one, may differ about a state. The earlier state is
+/// then given as unsure.
 const SKEW_MAX: Time = 2_000;
 /// Milliseconds by which a chain may end in the future before its clock counts as wrong.
 const AHEAD_MAX: Time = 60_000;
@@ -70,7 +72,8 @@ pub struct Choice<'a, S> {
 }
 
 impl<S: Source> Choice<'_, S> {
-    /// The state at a point. It has [`State::next`] only if that revision may have been made before the point.
+    /// The state at a point. It has [`State::next`] only if that revision may have been made before the
+    /// point.
     ///
     /// # Errors
     /// There is no such state, or more than one.
@@ -99,7 +102,8 @@ impl<S: Source> Choice<'_, S> {
             && latest.last.0 > latest.first.0
             && self.compare(&latest, None, &highest).is_ok()
         {
-            // Only a wrong clock explains this. A restored cluster would have made other changes than the first time.
+            // Only a wrong clock explains this. A restored cluster would have made other changes than the
+            // first time.
             self.warnings.push(Warning::Overtaken(latest));
             span = highest;
         } else if latest.last.1 > self.now.saturating_add(AHEAD_MAX) {
@@ -199,7 +203,8 @@ impl<S: Source> Choice<'_, S> {
         self.last_changes(chain).is_some_and(|last| last.clock_steps as usize > noted)
     }
 
-    /// True if the run of a span was so far behind at its end that a later one may continue it, although their times overlap.
+    /// True if the run of a span was so far behind at its end that a later one may continue it, although
+    /// their times overlap.
     fn lags_behind(&self, span: &Span, later: &Span) -> bool {
         let complete_until = self.last_changes(span.chain).and_then(|last| last.complete_until);
         let steps = self.catalogue.chain(span.chain).steps();
@@ -212,7 +217,8 @@ impl<S: Source> Choice<'_, S> {
         last.find_map(|object| self.source.changes(object).next()?.ok())
     }
 
-    /// Nobody knows when the revisions of a gap were made, so each of its times gives the state before them, as unsure.
+    /// Nobody knows when the revisions of a gap were made, so each of its times gives the state before them,
+    /// as unsure.
     fn in_gap(&mut self, time: Time) -> Result<(Span, State), Refusal> {
         let mut gaps = self.catalogue.gaps();
         gaps.retain(|gap| gap.has(time));
@@ -228,8 +234,8 @@ impl<S: Source> Choice<'_, S> {
         Ok((gap.before, state))
     }
 
-    /// Chains that ran at the same time are of one history only if they have the same contents. Those beside the chosen one
-    /// have to, and of any others that do not, the user is warned.
+    /// Chains that ran at the same time are of one history only if they have the same contents. Those beside
+    /// the chosen one have to, and of any others that do not, the user is warned.
     fn check_twins(&mut self, spans: &[Span], span: &Span, state: &State) -> Result<(), Refusal> {
         let spans: Vec<&Span> = spans.iter().filter(|it| it.chain.cluster == span.chain.cluster).collect();
         let extents: Vec<_> = spans.iter().map(|it| self.catalogue.chain(it.chain).extent()).collect();
@@ -247,7 +253,8 @@ impl<S: Source> Choice<'_, S> {
                 Some(false) if one == span => {
                     return Err(Refusal::Ambiguous(Doubt::Keys, vec![*one, *other]));
                 }
-                // Twins may get the same writes for a while. All keys cost a restore, so they are compared only once without need.
+                // Twins may get the same writes for a while. All keys cost a restore, so they are compared
+                // only once without need.
                 Some(true) if !is_beside || is_compared => {}
                 _ if is_beside => is_compared = self.compare(span, Some(state), other).map(|()| true)?,
                 None if have_same_keys(self.source, both) == Some(true) => {}
@@ -287,7 +294,8 @@ impl<S: Source> Choice<'_, S> {
         self.compare_at(span.last.0.min(other.last.0), span, known, other)
     }
 
-    /// Requires the same keys at a revision. `known` is a state of the first span, which may spare reading it.
+    /// Requires the same keys at a revision. `known` is a state of the first span, which may spare reading
+    /// it.
     fn compare_at(
         &mut self,
         revision: Revision,

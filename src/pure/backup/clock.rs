@@ -1,12 +1,14 @@
 //! The steady clock of a run, and what a time means after the clock of the machine was set.
 //!
-//! A run reads the time of day at its start, and from then on follows no step of it. So the times of a chain have the order of its
-//! revisions, and the right distances. Each step gets a note, from which a reader learns what the machine's clock has shown.
+//! A run reads the time of day at its start, and from then on follows no step of it. So the times of a chain
+//! have the order of its revisions, and the right distances. Each step gets a note, from which a reader
+//! learns what the machine's clock has shown.
 
 use crate::names::{ChainId, Kind, Object, Time};
 use etchd_stdx::time::Monotonic;
 
-/// Milliseconds of the largest step that gets no note. Both clocks are slewed together, so only steps move them apart.
+/// Milliseconds of the largest step that gets no note. Both clocks are slewed together, so only steps move
+/// them apart.
 const UNNOTED_MAX: u64 = 100;
 
 /// A moment by two clocks.
@@ -35,7 +37,8 @@ pub(crate) struct SteadyClock {
 }
 
 impl SteadyClock {
-    /// The steady time of a moment, and the milliseconds of the step that the machine's clock has made since the last call.
+    /// The steady time of a moment, and the milliseconds of the step that the machine's clock has made since
+    /// the last call.
     pub(crate) fn read(&mut self, now: Now) -> (Time, Option<i64>) {
         let shift = now.unix.wrapping_sub(self.start.get_or_insert(now).at(now.monotonic)).cast_signed();
         let step = Some(shift - self.shift).filter(|step| step.unsigned_abs() > UNNOTED_MAX);
@@ -57,7 +60,8 @@ impl SteadyClock {
     }
 }
 
-/// The settings of the machine's clock during a chain, each with the steady time from which it held, and with its shift.
+/// The settings of the machine's clock during a chain, each with the steady time from which it held, and with
+/// its shift.
 pub struct Steps(Vec<(Time, i64)>);
 
 impl Steps {
@@ -91,8 +95,9 @@ impl Steps {
         time.saturating_add_signed(-self.0[self.count()].1)
     }
 
-    /// The steady times that a time of day may mean, in their order. The last setting is taken to be right. An earlier one may have
-    /// been right while it held, because the steady clock stands still while a machine sleeps.
+    /// The steady times that a time of day may mean, in their order. The last setting is taken to be right.
+    /// An earlier one may have been right while it held, because the steady clock stands still while a
+    /// machine sleeps.
     pub fn moments(&self, time: Time) -> Vec<Time> {
         let mut moments = vec![self.steady(time)];
         for pair in self.0.windows(2) {

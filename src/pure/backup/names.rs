@@ -1,10 +1,12 @@
-//! The names of chains and objects. They say all that is needed to plan a restore, and contain nothing of the data.
+//! The names of chains and objects. They say all that is needed to plan a restore, and contain nothing of the
+//! data.
 
 use std::fmt;
 
 use etchd_stdx::types::Revision;
 
-/// Milliseconds of Unix time. In objects and their names they are counted by the [steady clock](crate::clock) of the run.
+/// Milliseconds of Unix time. In objects and their names they are counted by the [steady clock](crate::clock)
+/// of the run.
 pub type Time = u64;
 
 /// Revisions and times in names are below this, so that each has a next one.
@@ -30,15 +32,18 @@ impl fmt::Display for ChainId {
 /// What an object holds. A note has no contents, because its name says everything.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Kind {
-    /// A snapshot, which does not tell its revision. With the changes between the two bounds it gives the state at the second.
+    /// A snapshot, which does not tell its revision. With the changes between the two bounds it gives the
+    /// state at the second.
     Base,
-    /// All events after the first bound, up to the second. With equal bounds it says that nothing has changed up to its time.
+    /// All events after the first bound, up to the second. With equal bounds it says that nothing has changed
+    /// up to its time.
     Changes,
     /// A note that the base with the same upper bound and time also has every state from the lower bound on.
     History,
     /// A note that the clock of the machine was set. Both bounds are what it showed at the time of the note.
     Clock,
-    /// A note that no other chain is known to continue this one, so that its last state stays. Any run may write it.
+    /// A note that no other chain is known to continue this one, so that its last state stays. Any run may
+    /// write it.
     Kept,
 }
 

@@ -11,9 +11,11 @@ use crate::table::Table;
 use etchd_sequencer::etcd::source;
 use etchd_stdx::types::{LeaseId, Revision};
 
-/// The search for TTLs ends after so many objects in a row that have none of them. A lease that ended at once is in no object.
+/// The search for TTLs ends after so many objects in a row that have none of them. A lease that ended at once
+/// is in no object.
 const FRUITLESS_OBJECTS: usize = 300;
-/// The most revisions by which two chains are compared, and the most objects of one of them that are read for it.
+/// The most revisions by which two chains are compared, and the most objects of one of them that are read for
+/// it.
 const COMPARED: (Revision, usize) = (1_000, 64);
 
 /// Why something could not be read.
@@ -49,7 +51,8 @@ impl Problem {
 
 /// Gives the contents of objects.
 pub trait Source {
-    /// The database of a base, and the contents of objects of changes. Together they may be larger than the memory.
+    /// The database of a base, and the contents of objects of changes. Together they may be larger than the
+    /// memory.
     ///
     /// # Errors
     /// The first object that can't be read.
@@ -67,7 +70,8 @@ pub struct State {
     pub base: Object,
     /// The keys.
     pub table: Table,
-    /// For a time: the bounds of the steady time of the next revision. At the end of the objects, the upper one is that time itself.
+    /// For a time: the bounds of the steady time of the next revision. At the end of the objects, the upper
+    /// one is that time itself.
     pub next: Option<(Time, Time)>,
 }
 
@@ -92,8 +96,8 @@ pub fn replay(source: &impl Source, plan: Plan<'_>, point: Point) -> Result<Stat
 }
 
 impl State {
-    /// Looks for the TTLs that the run has learnt only later, and in the next base for those that it had no time to ask for. What
-    /// can't be read stays unknown.
+    /// Looks for the TTLs that the run has learnt only later, and in the next base for those that it had no
+    /// time to ask for. What can't be read stays unknown.
     pub fn find_ttls(&mut self, source: &impl Source, catalogue: &Catalogue) {
         let leases = self.table.leases().into_iter();
         let mut unknown: BTreeSet<LeaseId> =
@@ -128,7 +132,8 @@ impl State {
     }
 }
 
-/// Whether two chains have the same keys at the last revision of the one that ends lower. `None` if one can't give that state.
+/// Whether two chains have the same keys at the last revision of the one that ends lower. `None` if one can't
+/// give that state.
 pub fn have_same_keys(source: &impl Source, chains: [Chain<'_>; 2]) -> Option<bool> {
     let point = Point::Revision(chains[0].spans().pop()?.last.0.min(chains[1].spans().pop()?.last.0));
     let plans = [chains[0].plan(point)?, chains[1].plan(point)?];
@@ -136,8 +141,8 @@ pub fn have_same_keys(source: &impl Source, chains: [Chain<'_>; 2]) -> Option<bo
     Some(table(plans[0])?.difference(&table(plans[1])?).is_none())
 }
 
-/// Whether the last revisions that two chains have in common have the same events. `None` if they can't be read, or prove too
-/// little, because none of them is a put.
+/// Whether the last revisions that two chains have in common have the same events. `None` if they can't be
+/// read, or prove too little, because none of them is a put.
 pub(crate) fn have_same_events(source: &impl Source, chains: [Chain<'_>; 2]) -> Option<bool> {
     let last = chains[0].changes.last()?.last.min(chains[1].changes.last()?.last);
     let first = chains[0].changes[0].after.max(chains[1].changes[0].after).max(last - COMPARED.0);

@@ -1,8 +1,9 @@
 //! Decides what has expired in the folder of a cluster, and which last states stay.
 //!
-//! The time of day is never asked, because it may be wrong. The age of an object is the steady time for which runs have gone on
-//! since it was made. A chain goes as a whole only if another one continues its history. Otherwise its last state stays, and it gets
-//! a note that says so, because the chains that show the difference expire, too.
+//! The time of day is never asked, because it may be wrong. The age of an object is the steady time for which
+//! runs have gone on since it was made. A chain goes as a whole only if another one continues its history.
+//! Otherwise its last state stays, and it gets a note that says so, because the chains that show the
+//! difference expire, too.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -14,8 +15,8 @@ use etchd_stdx::time::Monotonic;
 
 /// A chain that has got no object for so long has ended. A run stores one each minute.
 pub(crate) const SILENCE_OF_ENDED: Duration = Duration::from_secs(180);
-/// So many of the longest pauses between runs add nothing to an age, because a wrong clock looks like a pause. The others count, for
-/// a backup that runs only now and then.
+/// So many of the longest pauses between runs add nothing to an age, because a wrong clock looks like a
+/// pause. The others count, for a backup that runs only now and then.
 const DOUBTED_PAUSES: usize = 3;
 
 /// What a run remembers from one pass to the next.
@@ -81,7 +82,8 @@ impl Retention {
         }
     }
 
-    /// Judges a whole listing of the folder in which `own` is. `empty` has the objects without a byte, and `catalogue` the others.
+    /// Judges a whole listing of the folder in which `own` is. `empty` has the objects without a byte, and
+    /// `catalogue` the others.
     pub fn expired(
         &mut self,
         (catalogue, empty): (&Catalogue, &[Object]),
@@ -202,7 +204,8 @@ impl Entry<'_> {
         self.age.0.saturating_add(self.extent.last.1.saturating_sub(began))
     }
 
-    /// The least age of the end of an earlier chain, counted from where both the revisions and the times of this one have passed it.
+    /// The least age of the end of an earlier chain, counted from where both the revisions and the times of
+    /// this one have passed it.
     fn age_of(&self, earlier: &Span) -> Option<(Time, [Time; DOUBTED_PAUSES])> {
         let (revision, time) = earlier.last;
         let first_beyond = |objects: &[Object]| {
@@ -242,7 +245,8 @@ mod tests {
     #[test]
     fn only_what_is_surely_old_and_continued_goes() {
         const OLD: &str = "b1:2-2@10 c1:2-5@20 b1:6-6@31 c1:5-9@40";
-        // The last chain is the run's own. Each row has the times of the objects that go, and the number of notes.
+        // The last chain is the run's own. Each row has the times of the objects that go, and the number of
+        // notes.
         for (what, later, gone, notes) in [
             ("young", "b50:9-9@51 c50:9-12@150", &[][..], 0),
             ("continued", "b50:9-9@51 c50:9-12@151", &[10, 31, 20, 40], 0),

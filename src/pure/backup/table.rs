@@ -41,8 +41,8 @@ struct Version {
 }
 
 impl Table {
-    /// Reads the database of a base. The table is right once the changes up to the upper bound of the base are applied: a change
-    /// that the base has already does no harm, because the last one of each key counts.
+    /// Reads the database of a base. The table is right once the changes up to the upper bound of the base
+    /// are applied: a change that the base has already does no harm, because the last one of each key counts.
     /// For a revision below that bound, the later records are left out.
     ///
     /// # Errors
@@ -92,8 +92,8 @@ impl Table {
         Ok(())
     }
 
-    /// Applies the next changes up to a point, but at least up to the upper bound of the base. Returns the bounds of the time of the
-    /// first revision that is left out.
+    /// Applies the next changes up to a point, but at least up to the upper bound of the base. Returns the
+    /// bounds of the time of the first revision that is left out.
     ///
     /// # Errors
     /// An event is none that etcd would send.
@@ -167,8 +167,8 @@ impl Table {
         used.map(|id| (id, self.ttls.get(&id).copied())).collect()
     }
 
-    /// Gives the database of a snapshot to `put`, part by part and with its whole length. It is compacted at the revision of the
-    /// table, because a day of history would exceed the quota.
+    /// Gives the database of a snapshot to `put`, part by part and with its whole length. It is compacted at
+    /// the revision of the table, because a day of history would exceed the quota.
     ///
     /// # Errors
     /// The first error of `put`.
@@ -185,8 +185,8 @@ impl Table {
         let mut records: Vec<((Revision, i64), &[u8])> =
             self.keys.values().map(|version| (version.place, &version.record[..])).collect();
         records.sort_unstable_by_key(|(place, _)| *place);
-        // etcdutl takes the revision of a snapshot from its last record. Without a put or a delete at that revision, the file gets a
-        // record without a key, as etcdutl itself makes one.
+        // etcdutl takes the revision of a snapshot from its last record. Without a put or a delete at that
+        // revision, the file gets a record without a key, as etcdutl itself makes one.
         let revision = self.reached.0;
         let lacks_last = revision > records.last().map_or(1, |((main, _), _)| *main);
         let deleted = (lacks_last && self.tombstone.0 == revision).then(|| self.tombstone.1.clone());

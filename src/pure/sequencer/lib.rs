@@ -62,32 +62,32 @@
 //! | 6 | When deletes and a compaction have left files without use, a checkpoint is made, which removes them. Rewritten segments are written in steps that fit. | `node/storage/checkpoints.rs`, `pure/state/checkpoint/writer.rs`, `pure/store/mvcc/origin.rs` |
 //! | 7 | When nothing waits for room and the reserve is there again, it takes all writes. | `node/storage/reserve.rs` |
 //!
-//! A start on a full disk continues in the last segment of the log instead of making a new one. A *failed* write or
-//! sync of the log is something else: it ends the process with exit code 74.
+//! A start on a full disk continues in the last segment of the log instead of making a new one. A *failed*
+//! write or sync of the log is something else: it ends the process with exit code 74.
 //!
-//! The quota (`--quota-backend-bytes`) is separate from the disk. A request that exceeds it waits until the cleaner has
-//! given back what it can. If that is not enough, the member raises the NOSPACE alarm for the whole cluster
-//! (`node/storage/quota.rs`).
+//! The quota (`--quota-backend-bytes`) is separate from the disk. A request that exceeds it waits until the
+//! cleaner has given back what it can. If that is not enough, the member raises the NOSPACE alarm for the
+//! whole cluster (`node/storage/quota.rs`).
 //!
 //! # When a snapshot of the leader is installed
 //!
-//! A member that lacks too much of the log gets the whole state instead. It keeps its own state until the new one is
-//! complete, and then restarts from it within the same process.
+//! A member that lacks too much of the log gets the whole state instead. It keeps its own state until the new
+//! one is complete, and then restarts from it within the same process.
 //!
 //! 1. The leader makes a database in etcd's format from a view, slice by slice, and sends it
 //!    (`edge/member/shard/snapshots.rs`, `pure/consensus/peers/snapshots.rs`).
-//! 2. The member writes it to `member/received-snapshot` while it goes on serving (`etcd/received.rs` gives the jobs,
-//!    `edge/platform/disk/received.rs` carries them out).
-//! 3. When it is complete and durable, Raft gets the message. If Raft takes it, the node stops changing its state
-//!    (`node/install.rs`). Readers still see the old state. Other requests wait.
-//! 4. A mark with the member's term and vote is written to the folder. From here on the next start takes the new state,
-//!    even after a crash.
-//! 5. A thread imports the database beside the old data (`edge/member/import/received.rs`). Readers are served from the
-//!    old state until the new one is in memory, if there is room for both.
-//! 6. Clients are sent away, the loop ends, and the listeners stay open, so that new clients wait. The next start in
-//!    the process puts the new data in the place of the old, removes the mark, and serves (`install_received` in
-//!    `etcd/received.rs`, `edge/member/server/mod.rs`). If it still has to read the new state,
-//!    `edge/member/entrance/unready.rs` tells clients so.
+//! 2. The member writes it to `member/received-snapshot` while it goes on serving (`etcd/received.rs` gives
+//!    the jobs, `edge/platform/disk/received.rs` carries them out).
+//! 3. When it is complete and durable, Raft gets the message. If Raft takes it, the node stops changing its
+//!    state (`node/install.rs`). Readers still see the old state. Other requests wait.
+//! 4. A mark with the member's term and vote is written to the folder. From here on the next start takes the
+//!    new state, even after a crash.
+//! 5. A thread imports the database beside the old data (`edge/member/import/received.rs`). Readers are
+//!    served from the old state until the new one is in memory, if there is room for both.
+//! 6. Clients are sent away, the loop ends, and the listeners stay open, so that new clients wait. The next
+//!    start in the process puts the new data in the place of the old, removes the mark, and serves
+//!    (`install_received` in `etcd/received.rs`, `edge/member/server/mod.rs`). If it still has to read the
+//!    new state, `edge/member/entrance/unready.rs` tells clients so.
 //!
 //! A kill at any step leaves either the old state or the new one.
 #![deny(unsafe_code)]

@@ -1,4 +1,5 @@
-//! The verdict of a shadow, which is a learner that compares its data with the voters', and the report that shows it.
+//! The verdict of a shadow, which is a learner that compares its data with the voters', and the report that
+//! shows it.
 //!
 //! `schema/etchd/shadow.proto` describes the fields, and `schema/disk/directory.md` the file.
 #![allow(missing_docs, reason = "the schema has the descriptions")]
@@ -39,8 +40,8 @@ pub struct Verdict {
 }
 
 impl Verdict {
-    /// The verdict after the leader's snapshot has replaced the data at `time`. The new data is a copy, so earlier
-    /// agreement says nothing about it. A difference stays.
+    /// The verdict after the leader's snapshot has replaced the data at `time`. The new data is a copy, so
+    /// earlier agreement says nothing about it. A difference stays.
     pub fn after_snapshot(self, time: u64) -> Verdict {
         let snapshot_time = if self.equal > 0 { time } else { self.snapshot_time };
         Verdict {

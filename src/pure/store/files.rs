@@ -73,7 +73,8 @@ pub type Encode = Box<dyn FnOnce() -> Vec<u8> + Send>;
 pub enum Content {
     /// The memory of a segment, as it is now.
     Image(Arc<AppendBuf>),
-    /// The memory of a segment that will probably not outlive the next compaction. Its file is not worth a place in the page cache.
+    /// The memory of a segment that will probably not outlive the next compaction. Its file is not worth a
+    /// place in the page cache.
     ShortLived(Arc<AppendBuf>),
     /// Bytes that are made only when the file is written.
     Encoded(Encode),
@@ -134,7 +135,8 @@ pub enum FileJob {
         /// The number of a segment of this size that is not needed any more, and that is renamed to the new
         /// one.
         recycled: Option<u64>,
-        /// Bytes that have to stay free for a checkpoint if that is on the same disk. Otherwise there is no space.
+        /// Bytes that have to stay free for a checkpoint if that is on the same disk. Otherwise there is no
+        /// space.
         leaves: u64,
     },
     /// Removes a segment of the log.
@@ -168,8 +170,8 @@ pub enum FileJob {
         /// Their names.
         names: BTreeSet<FileName>,
     },
-    /// Maps the durable file of a segment at the address of its memory, which the kernel gets back. The segment stays in memory if the
-    /// file is missing or has another size, or if nothing can be mapped.
+    /// Maps the durable file of a segment at the address of its memory, which the kernel gets back. The
+    /// segment stays in memory if the file is missing or has another size, or if nothing can be mapped.
     Map {
         /// The file's name.
         name: FileName,
@@ -202,8 +204,8 @@ pub enum FileJob {
 /// it has the mark.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ReceiveJob {
-    /// Begins an empty file. Everything that was received before is removed. The job fails for lack of space if a
-    /// database of this many bytes could not be taken.
+    /// Begins an empty file. Everything that was received before is removed. The job fails for lack of space
+    /// if a database of this many bytes could not be taken.
     Begin(u64),
     /// Appends these parts to the file. They are durable only after [`ReceiveJob::Sync`].
     Add(Vec<Bytes>),

@@ -1,11 +1,13 @@
 //! Checker C19, which holds these promises of a backup:
 //!
-//! - A restore gives the keys that one cluster had at the revision or time, or it is refused, or it says that it is unsure.
-//! - While the metric is current, a current state can be restored, unless the damage is newer than the last checks of the run.
+//! - A restore gives the keys that one cluster had at the revision or time, or it is refused, or it says that
+//!   it is unsure.
+//! - While the metric is current, a current state can be restored, unless the damage is newer than the last
+//!   checks of the run.
 //! - Nothing removes a state that is not old enough, or the last state of a history.
 //!
-//! Nothing can show that a clock is wrong before it is put right. Nor can names tell two histories apart if one follows the other
-//! both in time and in its revisions.
+//! Nothing can show that a clock is wrong before it is put right. Nor can names tell two histories apart if
+//! one follows the other both in time and in its revisions.
 
 use super::{BEGIN, KEEP, SLOW, STEP, World};
 use crate::history::Violation;
@@ -140,7 +142,8 @@ impl World {
                 let mut restores =
                     cluster.histories.iter().map(|it| it.since).filter(|at| time <= at + 2 * SLOW);
                 if made > time {
-                    // A run that is behind may give a revision the time that its number had in the old history.
+                    // A run that is behind may give a revision the time that its number had in the old
+                    // history.
                     let is_unseen = restores.any(|at| at <= made && !truth.seen_restores.contains(&at));
                     return wrong(&format!("was made at {made}")).filter(|_| !is_unseen);
                 }

@@ -2,11 +2,12 @@
 //!
 //! Owns: the true time, the clusters, the place, and the machines of the runs.
 //! Always true: runs, retention and restores decide with the code of the product.
-//! Not here: envelopes, foreign keys, and the pages of a listing, which `tests/compat/backup_storage.py` tries.
+//! Not here: envelopes, foreign keys, and the pages of a listing, which `tests/compat/backup_storage.py`
+//! tries.
 //!
-//! A seed has one run or two. The second one backs up the same cluster, a twin with the same id, or a foreign cluster. Runs are
-//! killed, clocks step in both directions, and clusters are compacted, restored and lost. The place loses objects and answers, fills
-//! up, and fails in the middle of a pass of retention.
+//! A seed has one run or two. The second one backs up the same cluster, a twin with the same id, or a foreign
+//! cluster. Runs are killed, clocks step in both directions, and clusters are compacted, restored and lost.
+//! The place loses objects and answers, fills up, and fails in the middle of a pass of retention.
 
 mod cluster;
 mod judge;
@@ -38,7 +39,8 @@ const STEP: Time = 50;
 const BEGIN: Time = 6_000_000;
 const CALM: Time = BEGIN + 150_000;
 const END: Time = CALM + 120_000;
-/// Milliseconds for which a question or an answer is under way at most, and after which a silent place is given up.
+/// Milliseconds for which a question or an answer is under way at most, and after which a silent place is
+/// given up.
 const SLOW: Time = 3_000;
 const SILENCE: Time = 10_000;
 /// Milliseconds for which states are kept, in the seeds that remove any.
@@ -55,7 +57,8 @@ struct Plan {
 /// Work that is under way.
 enum Work {
     Asked(Effect),
-    /// A snapshot of this history, with the revision that was read before it. With `true` its contents are fixed.
+    /// A snapshot of this history, with the revision that was read before it. With `true` its contents are
+    /// fixed.
     Snapshot(ChainId, Now, usize, Revision, bool),
     Removal(Expired),
     Done(Outcome),

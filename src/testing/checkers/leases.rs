@@ -10,8 +10,8 @@ const SECOND: Time = 1_000_000_000;
 const SLACK: Time = 500_000_000;
 /// The time that a restart adds to the TTL of a lease.
 const ELECTION: Time = SECOND;
-/// A keepalive can wait this long in the socket of a member behind writes that time out. The member takes it before it sees that its
-/// client has gone.
+/// A keepalive can wait this long in the socket of a member behind writes that time out. The member takes it
+/// before it sees that its client has gone.
 const REQUEST_TIMEOUT: Time = 7 * SECOND;
 
 /// Judges all leases of a run.

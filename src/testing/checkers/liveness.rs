@@ -1,6 +1,6 @@
 //! C12: after the last fault the cluster serves again, even if a minority of its members stays faulty.
-//! Another member takes over if the leader's disk hangs. A member that was removed stops. A client that asks for
-//! less than its share does not wait for greedy ones.
+//! Another member takes over if the leader's disk hangs. A member that was removed stops. A client that asks
+//! for less than its share does not wait for greedy ones.
 
 use crate::history::{Call, Departure, GroundTruth, History, LateLead, Outcome, Time, Violation};
 

@@ -1,5 +1,6 @@
-//! C15: a client that Lock or Campaign has told yes is the only holder, and keeps its key until that is released or its lease
-//! ends, however often the call was repeated. The revisions that successive holders are told rise strictly.
+//! C15: a client that Lock or Campaign has told yes is the only holder, and keeps its key until that is
+//! released or its lease ends, however often the call was repeated. The revisions that successive holders are
+//! told rise strictly.
 
 use bytes::Bytes;
 
@@ -54,7 +55,8 @@ impl<'a> Lines<'a> {
     }
 }
 
-/// True if a revision changes only the key of a lock. This checker judges such revisions instead of C1 and C8.
+/// True if a revision changes only the key of a lock. This checker judges such revisions instead of C1 and
+/// C8.
 pub fn is_of_lock(published: &Published) -> bool {
     matches!(&published.changes[..], [change] if change.kv.key.starts_with(PREFIX.as_bytes()))
 }
@@ -128,8 +130,8 @@ fn judge_yes(call: &LockCall, own: &Tenure<'_>, all: &[Tenure<'_>], truth: &Grou
     Some(format!("{call:?} was told yes while {:?} held the lock", holder.key))
 }
 
-/// Only a release or the end of its lease may delete a key that a client holds, or that several calls have used and that is the
-/// first in line.
+/// Only a release or the end of its lease may delete a key that a client holds, or that several calls have
+/// used and that is the first in line.
 fn judge_deletion(
     tenure: &Tenure<'_>,
     all: &[Tenure<'_>],

@@ -1,6 +1,6 @@
-//! C16: members that form a majority and reach each other take writes within ten election timeouts, however long the
-//! others have been silent. A lease that is renewed at such a member does not end. A slow member makes the leader
-//! wait, and loses no message.
+//! C16: members that form a majority and reach each other take writes within ten election timeouts, however
+//! long the others have been silent. A lease that is renewed at such a member does not end. A slow member
+//! makes the leader wait, and loses no message.
 
 use super::leases::{is_revoked, shortest_life};
 use super::liveness::ANSWER_MAX;

@@ -1,5 +1,6 @@
-//! C11: a client with restricted permissions can do what they allow, and nothing else. Its watches show nothing that is
-//! written after it has lost them. Logs and metrics never contain stored data, because reading them needs no permission.
+//! C11: a client with restricted permissions can do what they allow, and nothing else. Its watches show
+//! nothing that is written after it has lost them. Logs and metrics never contain stored data, because
+//! reading them needs no permission.
 
 use super::replay::may_be_stale;
 use crate::history::{GroundTruth, Guest, History, Outcome, Refusal, Request, ResponseKind, Time, Violation};
@@ -23,8 +24,8 @@ pub fn check(history: &History, truth: &GroundTruth) -> Vec<Violation> {
     wrong.chain(late_event(history, truth, guest, *since)).map(|text| Violation::new("C11", text)).collect()
 }
 
-/// Reports an event that the client has got although it had lost its permissions before the write. A watch that may be older than
-/// authentication is not judged.
+/// Reports an event that the client has got although it had lost its permissions before the write. A watch
+/// that may be older than authentication is not judged.
 fn late_event(history: &History, truth: &GroundTruth, guest: &Guest, since: Time) -> Option<String> {
     let revoked = guest.revoked?;
     let enabled = truth.revision_at(since);

@@ -22,7 +22,8 @@ pub enum Writer {
     Call(usize),
     /// The expiry of this lease.
     Expiry(LeaseId),
-    /// A call of the services Lock and Election, its clean-up, or the end of its lease. Checker C15 judges these.
+    /// A call of the services Lock and Election, its clean-up, or the end of its lease. Checker C15 judges
+    /// these.
     Contender,
     /// One of several calls whose result is unknown.
     Unheard,
@@ -423,7 +424,8 @@ fn refusals(history: &History, truth: &GroundTruth) -> Vec<Violation> {
                         && life.from < call.invoked
                         && life.gone.is_none_or(|gone| gone > call.returned)
                 };
-                // A lease that is revoked or expires, and is granted again within one turn, never disappears from the views.
+                // A lease that is revoked or expires, and is granted again within one turn, never disappears
+                // from the views.
                 let is_replaced = |other: &Call| {
                     let ends_it = match &other.request {
                         Request::Revoke(revoke) => revoke.id == lease,

@@ -1,6 +1,7 @@
 //! The promises of a run whose conditions last, and that has no other faults.
 //!
-//! - C24: the key of a contender goes when all its calls were given up. The world checks that every call ends.
+//! - C24: the key of a contender goes when all its calls were given up. The world checks that every call
+//!   ends.
 //! - C25: a member that answers its puts also answers its linearizable reads, keepalives and locks.
 //! - C26: no member loses its leader. C7 then holds each lease to its time.
 

@@ -1,8 +1,8 @@
-//! Conditions that last for a whole run: far members, a narrow uplink, disks that stall again and again, slow applies, and
-//! firewalls and proxies that refuse connections in one direction.
+//! Conditions that last for a whole run: far members, a narrow uplink, disks that stall again and again, slow
+//! applies, and firewalls and proxies that refuse connections in one direction.
 //!
-//! etcd keeps its leader and answers its clients under each of them. A run that has no other faults is *steady*, and the checkers
-//! C24 to C26 hold it to the same.
+//! etcd keeps its leader and answers its clients under each of them. A run that has no other faults is
+//! *steady*, and the checkers C24 to C26 hold it to the same.
 
 use super::machine::Process;
 use super::outages::FlowLimits;
@@ -117,7 +117,8 @@ impl Conditions {
         self.uplink.filter(|uplink| uplink.machine == from).map_or(u64::MAX, |uplink| uplink.bandwidth)
     }
 
-    /// How much longer a call may take because of these conditions. A lock needs four round trips at a follower.
+    /// How much longer a call may take because of these conditions. A lock needs four round trips at a
+    /// follower.
     fn delay(&self) -> Time {
         let round_trip = self.round_trip + self.uplink.map_or(0, |uplink| uplink.queue);
         let cycles = [self.stalls, self.slow_applies.map(|(_, cycle)| cycle)];
@@ -126,7 +127,8 @@ impl Conditions {
 }
 
 impl Plan {
-    /// Draws lasting conditions for some runs, with a generator of their own. Two in three of these runs are steady.
+    /// Draws lasting conditions for some runs, with a generator of their own. Two in three of these runs are
+    /// steady.
     pub(super) fn draw_conditions(
         &mut self,
         prng: &mut Prng,
@@ -221,7 +223,8 @@ impl Plan {
         for time in [call_every, call_timeout, fault_every, down_time, fault_time, calm_time] {
             *time *= factor;
         }
-        // Only a small window lets clients read for longer than the calls of a cut-off member take to time out.
+        // Only a small window lets clients read for longer than the calls of a cut-off member take to time
+        // out.
         self.rest_time = (45 * self.election).max(if self.window < 65_535 { self.rest_time } else { 0 });
     }
 

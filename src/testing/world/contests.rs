@@ -1,7 +1,7 @@
 //! The programs that compete for a lock and in an election.
 //!
-//! A contender is not tied to a client. Whichever client acts may take its next step, as a library with several endpoints sends
-//! each try to another member. Its earlier calls may still be under way then.
+//! A contender is not tied to a client. Whichever client acts may take its next step, as a library with
+//! several endpoints sends each try to another member. Its earlier calls may still be under way then.
 
 use super::answers;
 use super::{Event, MILLI, World};
@@ -74,7 +74,8 @@ impl World {
         }
     }
 
-    /// Lets a contender give up its calls, and do nothing for so long that the others notice what it has left behind.
+    /// Lets a contender give up its calls, and do nothing for so long that the others notice what it has left
+    /// behind.
     fn rest(&mut self, number: usize) {
         self.contenders[number].rests_until =
             self.now + self.plan.slack() + self.later.below(6 * self.plan.election);
@@ -118,7 +119,8 @@ impl World {
         format!("{}/{:x}", name_of(number), self.contenders[number].lease).into()
     }
 
-    /// Sends a call. Half of those that compete have a deadline, which may pass while their entry is under way.
+    /// Sends a call. Half of those that compete have a deadline, which may pass while their entry is under
+    /// way.
     fn begin_lock_call(&mut self, id: usize, contender: usize, rpc: LockRpc, path: &str, request: &[u8]) {
         let (timeout, key) = (self.call_timeout(), self.key_of(contender));
         let client = &mut self.clients[id];

@@ -1,5 +1,5 @@
-//! The attempts of members to connect to each other. As in the real `Io`, each one goes on until it has a result or
-//! its member gives it up.
+//! The attempts of members to connect to each other. As in the real `Io`, each one goes on until it has a
+//! result or its member gives it up.
 
 use std::collections::{BTreeMap, VecDeque};
 

@@ -1,9 +1,11 @@
 //! Members with a small limit of memory, clients that fill it, and checker C28.
 //!
-//! C28: a member never holds more than its limit, not at a start either. It refuses writes only while its keys are what fills the
-//! memory. Once a majority has the same limit, deletes and compactions lead back to an empty store that takes writes.
+//! C28: a member never holds more than its limit, not at a start either. It refuses writes only while its
+//! keys are what fills the memory. Once a majority has the same limit, deletes and compactions lead back to
+//! an empty store that takes writes.
 //!
-//! The limits are some hundred KiB, and requests, segments, windows and slices of cleaning are smaller to match.
+//! The limits are some hundred KiB, and requests, segments, windows and slices of cleaning are smaller to
+//! match.
 
 use bytes::Bytes;
 
@@ -22,7 +24,8 @@ use etchd_stdx::prng::Prng;
 const BASE_PART: u64 = 16;
 /// The longest request has this part of it.
 const REQUEST_PART: u64 = 64;
-/// For this long a member may refuse writes although its keys leave room, because it measures only once a second.
+/// For this long a member may refuse writes although its keys leave room, because it measures only once a
+/// second.
 const NOTICE_MAX: Time = 3 * SECOND;
 
 /// The limits of a run.
@@ -121,8 +124,8 @@ impl Plan {
         self.rest_time = 10 * SECOND;
         self.rot = false;
         if bug == Some(InjectedBug::M54) {
-            // Only reservations protect a member that is alone. Under this limit, one transaction takes the last free slot of each
-            // key, and the chunks for the next one do not fit.
+            // Only reservations protect a member that is alone. Under this limit, one transaction takes the
+            // last free slot of each key, and the chunks for the next one do not fit.
             let (bytes, growth) = (280 << 10, Growth::History);
             self.limits = Some(Limits { bytes, growth, are_changing: false, small_member: None });
             self.members = 1;
@@ -163,8 +166,8 @@ impl World {
         }
     }
 
-    /// Gives a member that limit just before it measures, because no member can heed a limit that it has not seen. The limit stays
-    /// above what the member holds by a margin.
+    /// Gives a member that limit just before it measures, because no member can heed a limit that it has not
+    /// seen. The limit stays above what the member holds by a margin.
     pub(super) fn set_next_limit(&mut self, member: usize) {
         let machine = &mut self.machines[member];
         if let Some(wanted) = machine.next_memory_limit.take()
@@ -176,7 +179,8 @@ impl World {
         }
     }
 
-    /// Gives all members but the small one the same limit, which is at least the greatest that any may have had.
+    /// Gives all members but the small one the same limit, which is at least the greatest that any may have
+    /// had.
     pub(super) fn even_limits(&mut self) {
         let Some(limits) = self.plan.limits else { return };
         for (number, machine) in self.machines.iter_mut().enumerate() {

@@ -75,7 +75,8 @@ pub(super) struct Machine {
     pub(super) proxy_down_until: Time,
     /// The number of file jobs under way.
     pub(super) file_jobs: u32,
-    /// The limit of memory in a run with limits, and what the member has needed of it after its last turn, in bytes.
+    /// The limit of memory in a run with limits, and what the member has needed of it after its last turn, in
+    /// bytes.
     pub(super) memory_limit: u64,
     pub(super) memory_needed: u64,
     /// The limit that the member gets at its next measurement.

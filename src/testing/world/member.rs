@@ -473,7 +473,8 @@ fn look_at_shard(world: &mut World, front: front::Queues, shared: &Shared) {
     let output = limits::peers::STREAM_BYTES_MAX
         + limits::raft::MESSAGE_BYTES_MAX
         + limits::request::REQUEST_BYTES_MAX_DEFAULT;
-    // Reading pauses only after the turn that has reached the bound, so the input of one turn may come on top.
+    // Reading pauses only after the turn that has reached the bound, so the input of one turn may come on
+    // top.
     let snapshot = links.snapshot_bytes.saturating_sub(buffers * limits::shard::RECEIVE_BUFFER_BYTES);
     let proposals = limits::raft::UNCOMMITTED_BYTES_MAX;
     // Two streams, the posts, a probe, a snapshot, and one for each of six kinds of
@@ -490,7 +491,8 @@ fn look_at_shard(world: &mut World, front: front::Queues, shared: &Shared) {
         ("bytes of unfinished messages", front.session.unfinished_bytes, unfinished),
         ("bytes of a watch stream's events", front.watch_bytes, watch_bytes),
         ("committed entries", node.committed, limits::request::APPLY_BACKLOG_ENTRIES_MAX + all_credits + lag),
-        // The member's own are two about itself, a compaction, the alarm NOSPACE and its end, and its wish for a vote.
+        // The member's own are two about itself, a compaction, the alarm NOSPACE and its end, and its wish
+        // for a vote.
         ("requests that wait for entries", node.waiting, all_credits + 6),
         (
             "keepalives of others that wait for entries",
@@ -611,7 +613,8 @@ impl World {
             && seen.compact_revision > 0
             && self.plan.flags.iter().any(|flags| flags.retention.is_some())
         {
-            // For the checkers, an automatic compaction is the call of a client that has not waited for its answer.
+            // For the checkers, an automatic compaction is the call of a client that has not waited for its
+            // answer.
             let request =
                 Request::Compact(CompactionRequest { revision: seen.compact_revision, physical: false });
             let (client, life, outcome) = (usize::MAX, usize::MAX, Outcome::Unknown);

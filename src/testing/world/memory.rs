@@ -1,6 +1,7 @@
 //! Members with less memory than data: their budget, their mapped files, and checker C17.
 //!
-//! C17: only a durable file with the same bytes is mapped over a segment, and a loop touches no page of it that nobody has asked for.
+//! C17: only a durable file with the same bytes is mapped over a segment, and a loop touches no page of it
+//! that nobody has asked for.
 
 use std::sync::Arc;
 
@@ -13,7 +14,8 @@ use etchd_store::files::FileName;
 use etchd_store::revfile::HEADER_BYTES;
 
 impl World {
-    /// What a member measures that holds so much, in a run with a budget. Without limits, only the budget is small.
+    /// What a member measures that holds so much, in a run with a budget. Without limits, only the budget is
+    /// small.
     pub(super) fn memory_use(&self, member: usize, held: Option<Held>) -> Option<MemoryUse> {
         self.measure(member, held).or(Some(MemoryUse::within(1 << 50, 0, Some(self.plan.memory_budget?))))
     }

@@ -85,7 +85,8 @@ const RECOVERY: Time = 8 * SECOND;
 /// By then the cluster has a leader again, whose disk may hang for the rest of the recovery time.
 const LEADER_BACK: Time = 4 * SECOND;
 
-/// While the disk of a leader hangs, the other members have to serve again after this time, which is when it hands over.
+/// While the disk of a leader hangs, the other members have to serve again after this time, which is when it
+/// hands over.
 const LEADERLESS_MAX: Time = 2 * SECOND;
 
 /// The largest error of a clock in nanoseconds per second: 500 ppm.
@@ -179,7 +180,8 @@ enum Event {
     Errands,
     /// The next cycle of a lasting condition begins.
     Recurs(conditions::Recurrence),
-    /// The operator creates users, until all users of the plan exist, and may take their permissions away later.
+    /// The operator creates users, until all users of the plan exist, and may take their permissions away
+    /// later.
     Users,
     /// The limit of memory of a member changes.
     LimitChanges,
@@ -426,8 +428,8 @@ fn begin(seed: u64, options: Options) -> (Prng, Plan) {
     plan.draw_operation(&mut Prng::new(seed ^ 0x0000_09E8_A700), options.injected_bug);
     plan.draw_flags(&mut Prng::new(seed ^ 0x0000_F1A6_5000), options.injected_bug);
     plan.draw_errands(&mut Prng::new(seed ^ 0x0000_E22A_D500), options.injected_bug);
-    // Beside a faulty member, C12 gives each call a time limit. A few defragmentations, each of which waits for a checkpoint, would
-    // take all of a small number of credits for longer than that.
+    // Beside a faulty member, C12 gives each call a time limit. A few defragmentations, each of which waits
+    // for a checkpoint, would take all of a small number of credits for longer than that.
     if plan.defragments
         && (plan.leader_sticks || !plan.lasting_faults.is_empty())
         && options.injected_bug.is_none()

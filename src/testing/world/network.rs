@@ -749,7 +749,8 @@ impl World {
         }
     }
 
-    /// The address of the client at the other end of a member's connection. `None` if another member is there.
+    /// The address of the client at the other end of a member's connection. `None` if another member is
+    /// there.
     pub(super) fn client_address(&self, member: usize, conn: Key) -> Option<[u8; 4]> {
         let (link, _) = self.machines[member].connections.get(conn)?;
         let LinkOwner::Client(client) = self.network.links[*link].ends[DIALLER].owner else { return None };

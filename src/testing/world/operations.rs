@@ -1,9 +1,11 @@
 //! The stop of a lone member and the flags for operators, with their checkers.
 //!
 //! - C20: a frozen client does not stretch the stop of a lone member.
-//! - C21: a learner that serves never shows too small an age, and keeps no watcher for long while its data is too old.
+//! - C21: a learner that serves never shows too small an age, and keeps no watcher for long while its data is
+//!   too old.
 //! - C22: members that avoid leading do not lead for long while the cluster is calm and has another voter.
-//! - C23: the alarm NOSPACE ends by itself when the data has stayed below the limit for ten seconds, and not before.
+//! - C23: the alarm NOSPACE ends by itself when the data has stayed below the limit for ten seconds, and not
+//!   before.
 
 use std::collections::BTreeMap;
 
@@ -160,7 +162,8 @@ impl World {
         self.observations.applied_max = view.applied.0;
         let has_alarm = view.alarms.has(kind::NO_SPACE);
         let had_alarm = std::mem::replace(&mut self.observations.has_alarm, has_alarm);
-        // A time for which the machine stood still counts towards the least time, and not towards the longest.
+        // A time for which the machine stood still counts towards the least time, and not towards the
+        // longest.
         let since = self.observations.since.get(&(number, self.machines[number].life));
         let below_for = since.map_or(0, |since| self.now - since);
         let lasted = self.lasted(number, had_alarm && view.db_bytes_in_use < SMALL_QUOTA / 100 * 90);

@@ -179,7 +179,8 @@ impl World {
         self.flush(client);
     }
 
-    /// Takes all permissions from the restricted client when it has had them for a while, in one of three ways.
+    /// Takes all permissions from the restricted client when it has had them for a while, in one of three
+    /// ways.
     fn revoke_if_due(&mut self, client: usize, since: Time) {
         if self.now < since + self.plan.election || !self.later.chance(1, 4) {
             return;

@@ -1,5 +1,6 @@
-//! Faults of the network that last: machines that are silent for minutes, and a member behind a narrow link. A run
-//! with one of them has no other faults, so that the healthy majority can be held to its promises all the time.
+//! Faults of the network that last: machines that are silent for minutes, and a member behind a narrow link.
+//! A run with one of them has no other faults, so that the healthy majority can be held to its promises all
+//! the time.
 
 use super::plan::Plan;
 use super::{Event, FOREVER, MILLI, Phase, SECOND, World};
@@ -13,14 +14,15 @@ use etchd_stdx::prng::Prng;
 
 /// The machines fall silent when the cluster has worked for this long.
 const SILENT_AFTER: Time = 6 * SECOND;
-/// Behind a narrow link, windows, messages and streams are smaller by this factor, so that a run can fill them.
+/// Behind a narrow link, windows, messages and streams are smaller by this factor, so that a run can fill
+/// them.
 const SCALE: usize = 64;
 
 /// A fault of the network that lasts as long as the time of faults.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Outage {
-    /// This many machines, fewer than half, neither send nor receive a packet. Now and then one of the others is cut
-    /// off for some seconds.
+    /// This many machines, fewer than half, neither send nor receive a packet. Now and then one of the others
+    /// is cut off for some seconds.
     Silence(usize),
     /// Each connection of a member to the others carries less than the clients write.
     Narrow {
@@ -72,7 +74,8 @@ impl Plan {
         self.streams_max = u32::MAX;
         self.calls_at_once = 8;
         self.lasting_faults.clear();
-        // Repeated heartbeats would make a silent leader seem alive, and repeated rejections would refill a window.
+        // Repeated heartbeats would make a silent leader seem alive, and repeated rejections would refill a
+        // window.
         self.repeat_every = 0;
         if is_silence {
             if injected_bug.is_some() {
@@ -151,7 +154,8 @@ impl World {
         self.expect_majority(until, true);
     }
 
-    /// Notes that the members that are not silent reach each other from that time on, and schedules the end of it.
+    /// Notes that the members that are not silent reach each other from that time on, and schedules the end
+    /// of it.
     fn expect_majority(&mut self, from: Time, was_parted: bool) {
         let mut until = from + 20 * SECOND + self.later.below(25 * SECOND);
         if until + 10 * SECOND < self.truth.calm {

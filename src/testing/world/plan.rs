@@ -136,7 +136,8 @@ pub struct Plan {
     pub log_bytes_kept: usize,
     /// The longest time for which a member is down. With a short log it is often long.
     pub down_time: Time,
-    /// The budget of memory in bytes, beyond which segments move to their files. With `None`, nothing is measured.
+    /// The budget of memory in bytes, beyond which segments move to their files. With `None`, nothing is
+    /// measured.
     pub memory_budget: Option<u64>,
     /// The limits of memory, if they are so small that clients fill them.
     pub limits: Option<Limits>,
@@ -148,8 +149,9 @@ pub struct Plan {
     pub defragments: bool,
     /// Sometimes a client sends this many large requests at once and does not read the answers; 0 for never.
     pub flood: usize,
-    /// If this is not 0, all clients but the first write as fast as they can from one address, each with so many calls under
-    /// way. The first one makes a call at a time from another address, and nothing else happens.
+    /// If this is not 0, all clients but the first write as fast as they can from one address, each with so
+    /// many calls under way. The first one makes a call at a time from another address, and nothing else
+    /// happens.
     pub greed: usize,
     /// True if a third of what clients do is to compete for a lock and in an election.
     pub has_contests: bool,
@@ -563,8 +565,9 @@ impl Plan {
         }
     }
 
-    /// The longest time that the modest client may wait beside greedy ones: for the log write under way, for its own one, and for
-    /// one more that the other client fills, besides the ways to the member and back. A log write takes up to two `disk_delay`.
+    /// The longest time that the modest client may wait beside greedy ones: for the log write under way, for
+    /// its own one, and for one more that the other client fills, besides the ways to the member and back. A
+    /// log write takes up to two `disk_delay`.
     pub(super) fn modest_wait_max(&self) -> Time {
         3 * 2 * self.disk_delay + 4 * self.network_delay
     }
@@ -599,7 +602,8 @@ impl Plan {
     }
 
     /// The approximate length of the longest answer to a single call, in bytes. It belongs to a transaction
-    /// with three ranges over all keys. The lists of a run with limits fit into the memory, and their answers are some times as long.
+    /// with three ranges over all keys. The lists of a run with limits fit into the memory, and their answers
+    /// are some times as long.
     pub(super) fn answer_bytes_max(&self) -> u64 {
         4 * self.keys * (self.value_bytes + 100) + 1_000 + self.limits.map_or(0, |limits| 4 * limits.bytes)
     }

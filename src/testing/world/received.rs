@@ -53,7 +53,8 @@ impl Machine {
                 self.disk.sync(unfinished)?;
                 self.disk.rename(unfinished, MARK)?;
                 self.disk.sync_directory()?;
-                // The mark has the term, so that the member may answer heartbeats while it installs the snapshot.
+                // The mark has the term, so that the member may answer heartbeats while it installs the
+                // snapshot.
                 self.on_disk.0 = InstallMark::parse(&text).map_or(0, |mark| mark.term.0).max(self.on_disk.0);
                 Ok(())
             }

@@ -1,4 +1,5 @@
-//! Shadows, and checker C18: a shadow proposes nothing but its name, finds no difference where there is none, and forgets none.
+//! Shadows, and checker C18: a shadow proposes nothing but its name, finds no difference where there is none,
+//! and forgets none.
 //!
 //! That a shadow's hash never makes a leader raise an alarm is checked by C6, under the injected bug M37.
 
@@ -63,8 +64,8 @@ impl World {
         }
     }
 
-    /// Checks that a committed entry is not a shadow's, unless it has the shadow's name. The id of a request begins with the
-    /// lowest 16 bits of the id of its member.
+    /// Checks that a committed entry is not a shadow's, unless it has the shadow's name. The id of a request
+    /// begins with the lowest 16 bits of the id of its member.
     pub(super) fn check_author(&mut self, entry: &Entry) {
         let Ok(request) = log_payload::decode(&entry.payload) else { return };
         let may_be_of = |machine: &usize| {

@@ -283,7 +283,8 @@ pub(super) fn start(
     let (flags, election_timeout) = (plan.flags_of(number), Duration::from_nanos(plan.election));
     let avoids_leading = flags.avoids_leading && options.injected_bug != Some(InjectedBug::M43);
     let seed = seeds.next_u64();
-    // Some starts are like the first one after an upgrade. With two learners that are away, such a start would wait for them.
+    // Some starts are like the first one after an upgrade. With two learners that are away, such a start
+    // would wait for them.
     let doubts_members =
         seed.is_multiple_of(4) && log.has_checkpoint() && log.has_others() && plan.spares < 2;
     let standard = raft::Config::standard(MemberId(identity.member_id), seed);

@@ -222,9 +222,9 @@ impl<'a> Cluster<'a> {
         if kind == MessageKind::Snapshot { self.report_snapshot(from, to, taken.is_ok()) } else { Ok(()) }
     }
 
-    /// A leader is paused while the others elect a new one. When it continues, it receives old messages: a request for
-    /// a read that was answered long ago, and an answer to a heartbeat of that time. Random events hardly ever lead
-    /// to this case.
+    /// A leader is paused while the others elect a new one. When it continues, it receives old messages: a
+    /// request for a read that was answered long ago, and an answer to a heartbeat of that time. Random
+    /// events hardly ever lead to this case.
     pub(crate) fn answer_late(etcds: &mut RawNodes) -> Result<(), String> {
         let mut cluster = Cluster::of(etcds, 1, 3, false, None)?;
         let arrive_all = |cluster: &mut Cluster| {

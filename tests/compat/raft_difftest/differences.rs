@@ -31,8 +31,8 @@ pub(crate) struct Letter {
 /// A linearizable read that some member has asked for.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Read {
-    /// The highest index that was committed on any member when the read began: no answer may be below it. It is 0 when
-    /// messages are changed on their way, because then anything may count as committed.
+    /// The highest index that was committed on any member when the read began: no answer may be below it. It
+    /// is 0 when messages are changed on their way, because then anything may count as committed.
     pub floor: u64,
     /// True if the request was delivered twice: it may be answered twice, the second time at a later index.
     pub is_repeated: bool,

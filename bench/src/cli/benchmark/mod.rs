@@ -1,4 +1,5 @@
-//! The subcommands of etcd's own `benchmark`: its flags, before or after the name of the subcommand, and its output.
+//! The subcommands of etcd's own `benchmark`: its flags, before or after the name of the subcommand, and its
+//! output.
 
 mod requests;
 mod watches;

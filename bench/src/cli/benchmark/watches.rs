@@ -134,8 +134,8 @@ pub fn watch(arguments: &ArgMatches) -> Result<(), String> {
     let (progress, creations) = watchers.finish()?;
     let text = report(arguments, &driver, "watch-make", creations, created - begin)?;
     print(&format!("Watch creation summary:\n{text}"))?;
-    // As in the original, an event takes next to no time: what counts is how many arrive in a second. With no time at
-    // all, the report would leave out the lines of its percentiles.
+    // As in the original, an event takes next to no time: what counts is how many arrive in a second. With no
+    // time at all, the report would leave out the lines of its percentiles.
     let answered = progress.take_seen().iter().map(|event| Sample { began: event.at, took: 1 }).collect();
     let samples = Samples { answered, ..Samples::default() };
     let text = report(arguments, &driver, "watch-put", samples, driver.clock.now() - created)?;

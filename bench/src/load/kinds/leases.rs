@@ -10,8 +10,8 @@ use super::{Call, Kind, Put, Times, int_field, path, revision};
 use crate::checks::{Event, Log};
 use crate::load::Nanos;
 
-/// Registers keys: grants a lease and puts a key with it. If leases are kept alive, the next request for the same key does
-/// that instead, and registers the key again if its lease is over.
+/// Registers keys: grants a lease and puts a key with it. If leases are kept alive, the next request for the
+/// same key does that instead, and registers the key again if its lease is over.
 pub struct Lease {
     put: Put,
     ttl_seconds: u64,

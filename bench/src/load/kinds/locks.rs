@@ -8,8 +8,8 @@ use crate::checks::{Hold, Log};
 use crate::load::Nanos;
 use crate::load::keys::write_key;
 
-/// Takes a lock, puts the key with the same name, and gives the lock back. Each request that is under way has a lease of
-/// its own, which later requests use again.
+/// Takes a lock, puts the key with the same name, and gives the lock back. Each request that is under way has
+/// a lease of its own, which later requests use again.
 pub struct Lock {
     put: Put,
     ttl_seconds: u64,

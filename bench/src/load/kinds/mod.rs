@@ -63,7 +63,8 @@ pub struct Times {
     pub ended: Nanos,
 }
 
-/// One kind of request. An operation is one call or several, one after the other. Its latency ends with the last answer.
+/// One kind of request. An operation is one call or several, one after the other. Its latency ends with the
+/// last answer.
 pub trait Kind: Send {
     /// Begins an operation that is due now, and appends the message of its first call.
     fn begin(&mut self, due: Nanos, message: &mut Vec<u8>) -> Call;

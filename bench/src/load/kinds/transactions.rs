@@ -57,7 +57,8 @@ impl Kind for Txn {
         }
         let mut keys = Vec::new();
         for _ in 0..self.puts {
-            // etcd refuses to put a key twice in one transaction. The next keys are free, because there are enough.
+            // etcd refuses to put a key twice in one transaction. The next keys are free, because there are
+            // enough.
             let mut number = self.put.picker.pick();
             while keys.contains(&number) {
                 number = (number + 1) % self.put.picker.count();
@@ -87,7 +88,8 @@ impl Kind for Txn {
     }
 }
 
-/// Reads a key and puts it if it has not changed meanwhile, again until that succeeds. So Kubernetes updates its objects.
+/// Reads a key and puts it if it has not changed meanwhile, again until that succeeds. So Kubernetes updates
+/// its objects.
 pub struct Update {
     put: Put,
     run: u64,
@@ -145,7 +147,8 @@ impl Kind for Update {
         }
         let (mut compare, mut name, mut put) = (Vec::new(), Vec::new(), Vec::new());
         write_key(&self.put.picker.prefix, key, &mut name);
-        // The revision of the last change (target 2) is equal (result 0, which is left out) to the one that was read.
+        // The revision of the last change (target 2) is equal (result 0, which is left out) to the one that
+        // was read.
         put_uint_field(&mut compare, 2, 2);
         put_bytes_field(&mut compare, 3, &name);
         put_int_field(&mut compare, 6, revision);

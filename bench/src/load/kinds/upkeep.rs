@@ -29,7 +29,8 @@ impl Kind for Churn {
     }
 }
 
-/// Learns the newest revision by a read, and then compacts at the one that the read before has learned, as Kubernetes does.
+/// Learns the newest revision by a read, and then compacts at the one that the read before has learned, as
+/// Kubernetes does.
 pub struct Compact {
     picker: Picker,
     /// The revision of the last read, and that of the next compaction. They are 0 while there is none.

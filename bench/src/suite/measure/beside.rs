@@ -24,8 +24,9 @@ const CREATED_TOGETHER: u64 = 1_000;
 /// Runs of puts among which some have to meet a checkpoint, the puts of each, and the bytes of their values.
 const CHECKPOINT_RUNS: (usize, u64, usize) = (64, 500, 4_000);
 
-/// Makes one request after the other until some work is done, and gives their microseconds. With `every`, they are due at
-/// this interval, and count from then. The client wakes promptly, because its wait for a processor is not the server's.
+/// Makes one request after the other until some work is done, and gives their microseconds. With `every`,
+/// they are due at this interval, and count from then. The client wakes promptly, because its wait for a
+/// processor is not the server's.
 pub(super) fn calls_during<T>(
     control: &mut Control,
     requests: &Requests,
@@ -36,7 +37,8 @@ pub(super) fn calls_during<T>(
     std::thread::scope(|scope| {
         let client = scope.spawn(|| -> Values {
             if every.is_some() {
-                // Where the system refuses that, the figure contains more of the client's own wait for a processor.
+                // Where the system refuses that, the figure contains more of the client's own wait for a
+                // processor.
                 let _ = system::wake_promptly();
             }
             let (mut took, mut due) = (Vec::new(), Instant::now());
@@ -92,7 +94,8 @@ pub fn get_beside_lists(subject: &mut Subject<'_>) -> Values {
     beside_lists(subject, &gets(Which::Hot), false)
 }
 
-/// The p99 of gets and of puts beside clients that list but give way to all other threads. What remains is the server's part.
+/// The p99 of gets and of puts beside clients that list but give way to all other threads. What remains is
+/// the server's part.
 pub fn nice_lists(subject: &mut Subject<'_>) -> Values {
     let get = beside_lists(subject, &gets(Which::Hot), true)?;
     Ok([get, beside_lists(subject, &puts(Which::Hot, VALUE_BYTES), true)?].concat())
@@ -103,7 +106,8 @@ pub fn snapshot(subject: &mut Subject<'_>) -> Values {
     beside_snapshot(subject, subject)
 }
 
-/// The p99 of puts while another server of the same size sends a snapshot. That is the part of the machine and of the receiver.
+/// The p99 of puts while another server of the same size sends a snapshot. That is the part of the machine
+/// and of the receiver.
 pub fn other_snapshot(subject: &mut Subject<'_>) -> Values {
     let cluster = subject.cluster.another(&subject.settings.folder)?;
     beside_snapshot(subject, &Subject::new(cluster, subject.settings, subject.keys)?)
@@ -121,7 +125,8 @@ pub fn compaction(subject: &mut Subject<'_>) -> Values {
     p99_during(subject, &puts(Which::Hot, VALUE_BYTES), || subject.compact())
 }
 
-/// The p99 of puts while etchd writes a checkpoint. etcd has none, because it writes its database all the time.
+/// The p99 of puts while etchd writes a checkpoint. etcd has none, because it writes its database all the
+/// time.
 pub fn checkpoint(subject: &mut Subject<'_>) -> Values {
     let names = || -> BTreeSet<PathBuf> {
         let files = subject.cluster.folder.files().into_iter().map(|(path, _)| path);
@@ -148,7 +153,8 @@ pub fn stalled_watchers(subject: &mut Subject<'_>) -> Values {
 
 /// The p50 of puts of a key whose watchers read nothing, and have a connection each.
 pub fn stalled_connections(subject: &mut Subject<'_>) -> Values {
-    // The kernel takes megabytes for each socket. A watcher that has one for itself would not stall for a long time.
+    // The kernel takes megabytes for each socket. A watcher that has one for itself would not stall for a
+    // long time.
     beside_stalled(subject, STALLED, true)
 }
 

@@ -71,13 +71,15 @@ pub fn above_disk(subject: &mut Subject<'_>) -> Values {
     Ok(vec![median(&puts) - median(&writes)])
 }
 
-/// The time of a put above that of the disk, for a client that has come second. A server may give it to another processor.
+/// The time of a put above that of the disk, for a client that has come second. A server may give it to
+/// another processor.
 pub fn second_above_disk(subject: &mut Subject<'_>) -> Values {
     let _first = warm(subject, &gets(Which::Hot))?;
     above_disk(subject)
 }
 
-/// The CPU for many clients that connect at once, the time until all are served, and p99 of the puts beside them.
+/// The CPU for many clients that connect at once, the time until all are served, and p99 of the puts beside
+/// them.
 pub fn crowd(subject: &mut Subject<'_>) -> Values {
     let (put, get) = (puts(Which::Hot, VALUE_BYTES), gets(Which::Hot));
     let (mut control, pids) = (warm(subject, &put)?, subject.cluster.pids());

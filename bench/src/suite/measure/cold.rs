@@ -1,4 +1,5 @@
-//! A server whose data is eight times its memory. A server that the kernel kills gets twice the memory, and tries again.
+//! A server whose data is eight times its memory. A server that the kernel kills gets twice the memory, and
+//! tries again.
 
 use std::time::Instant;
 
@@ -14,11 +15,12 @@ use etchd_stdx::prng::Prng;
 /// Bytes of a value.
 const COLD_VALUE_BYTES: usize = 4_096;
 
-/// Keys that are put before the tool looks whether the server still lives. Each has a request of its own, because etcd keeps its
-/// last 5,000 requests in memory.
+/// Keys that are put before the tool looks whether the server still lives. Each has a request of its own,
+/// because etcd keeps its last 5,000 requests in memory.
 const FILLED_TOGETHER: u64 = 100_000;
 
-/// Namespaces that a list reads, one with each request, as clients list in pages. They have 100,000 of 2,100,000 keys.
+/// Namespaces that a list reads, one with each request, as clients list in pages. They have 100,000 of
+/// 2,100,000 keys.
 const LISTED_NAMESPACES: u64 = 48;
 
 /// Gets that are under way for their rate.
@@ -60,8 +62,8 @@ pub(super) fn fill(subject: &mut Subject<'_>) -> Result<(), String> {
     Ok(())
 }
 
-/// The p50 of a lone client's gets of random keys, of reading one block of the server's files from the disk, and of gets of one key.
-/// They alternate, so that all find the machine in the same state.
+/// The p50 of a lone client's gets of random keys, of reading one block of the server's files from the disk,
+/// and of gets of one key. They alternate, so that all find the machine in the same state.
 pub fn lone_get(subject: &mut Subject<'_>) -> Values {
     surviving(subject, |subject| {
         let (requests, files) = (gets(subject.random()), subject.cluster.folder.files());
@@ -102,7 +104,8 @@ fn list_some(subject: &Subject<'_>, first: u64) -> Result<f64, String> {
     Ok(began.elapsed().as_secs_f64() * 1e6)
 }
 
-/// The time of a list, alone and beside a lone client's puts, and the p99 of that client's puts and gets without and with a list.
+/// The time of a list, alone and beside a lone client's puts, and the p99 of that client's puts and gets
+/// without and with a list.
 pub fn list(subject: &mut Subject<'_>) -> Values {
     surviving(subject, |subject| {
         let first = |nth: u64| (3 * subject.turns + nth) * LISTED_NAMESPACES;
@@ -121,7 +124,8 @@ pub fn list(subject: &mut Subject<'_>) -> Values {
     })
 }
 
-/// The major faults of the threads that serve, for a million keys that were read at random so far. Only etchd counts them.
+/// The major faults of the threads that serve, for a million keys that were read at random so far. Only etchd
+/// counts them.
 pub fn faults(subject: &mut Subject<'_>) -> Values {
     let target = subject.leader()?;
     let text =
@@ -131,7 +135,8 @@ pub fn faults(subject: &mut Subject<'_>) -> Values {
     Ok(vec![faults.unwrap_or(f64::NAN) * 1e6 / subject.cold_reads as f64])
 }
 
-/// The CPU and the written bytes of a put of a random key, and the time of the compaction that follows so many puts.
+/// The CPU and the written bytes of a put of a random key, and the time of the compaction that follows so
+/// many puts.
 pub fn put(subject: &mut Subject<'_>) -> Values {
     const PUTS: u64 = 50_000;
     surviving(subject, |subject| {

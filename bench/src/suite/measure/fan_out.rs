@@ -67,7 +67,8 @@ impl Audience {
         let (running, ended) = channel::<()>();
         std::thread::scope(|scope| {
             let client = scope.spawn(move || -> Result<f64, String> {
-                // Where the system refuses that, the figure contains more of the client's own wait for a processor.
+                // Where the system refuses that, the figure contains more of the client's own wait for a
+                // processor.
                 let _ = system::wake_promptly();
                 let (requests, mut slowest) = (gets(Which::Hot), 0_f64);
                 while ended.recv_timeout(PAUSE) == Err(RecvTimeoutError::Timeout) {
@@ -94,7 +95,8 @@ pub fn event(subject: &mut Subject<'_>) -> Values {
         watcher.watch(&[requests::watch(KEY)], true)?;
         audience.watchers.push(watcher);
     }
-    // The first event does not count, because the rest of a server's greeting may lie in the sockets before it.
+    // The first event does not count, because the rest of a server's greeting may lie in the sockets before
+    // it.
     audience.put()?;
     audience.check()?;
     let (mut slowest, mut last, mut cpu_seconds) = (Vec::new(), Vec::new(), 0.0);

@@ -1,5 +1,5 @@
-//! What modest clients get beside greedy ones. Each greedy client has a loopback address of its own, by which servers can
-//! tell it from the others.
+//! What modest clients get beside greedy ones. Each greedy client has a loopback address of its own, by which
+//! servers can tell it from the others.
 
 use std::net::Ipv4Addr;
 use std::time::{Duration, Instant};
@@ -26,7 +26,8 @@ const MODEST_WRITER: Shape = Shape { connections: 1, streams: 256 };
 
 /// The modest clients' requests count after this time, in which the greedy ones connect.
 const WARMUP: Duration = Duration::from_millis(500);
-/// They count for so many times the length of a load (`--time`), so that a p99 rests on some dozens of requests.
+/// They count for so many times the length of a load (`--time`), so that a p99 rests on some dozens of
+/// requests.
 const COUNTED_TIMES: u32 = 5;
 
 /// The time without writes after which a server's disk is at rest.
@@ -49,8 +50,8 @@ fn target_from(subject: &Subject<'_>, host: u8) -> Result<Target, String> {
     Ok(target)
 }
 
-/// The p99 of each kind of request during some work, of those that are due between [`WARMUP`] and `time`. Each kind has a
-/// client of its own.
+/// The p99 of each kind of request during some work, of those that are due between [`WARMUP`] and `time`.
+/// Each kind has a client of its own.
 fn p99s_during(subject: &Subject<'_>, kinds: &[Requests], time: Duration, work: Job<'_, ()>) -> Values {
     let Some((first, rest)) = kinds.split_first() else { return work().map(|()| Vec::new()) };
     let others = || p99s_during(subject, rest, time, work);
@@ -93,9 +94,9 @@ fn churn_watches(target: &Target, time: Duration) -> Result<(), String> {
     Ok(())
 }
 
-/// The p99 of gets, keepalives and puts beside a client that lists everything in a loop, one that writes without a pause,
-/// and one that opens and closes watches. The keys a second of the first and the puts a second of the second follow. The
-/// modest clients go on until the last list has ended.
+/// The p99 of gets, keepalives and puts beside a client that lists everything in a loop, one that writes
+/// without a pause, and one that opens and closes watches. The keys a second of the first and the puts a
+/// second of the second follow. The modest clients go on until the last list has ended.
 pub fn neighbours(subject: &mut Subject<'_>) -> Values {
     let keys = subject.settings.keys / 2;
     if subject.keys < keys {

@@ -49,7 +49,8 @@ pub fn put_hot(subject: &mut Subject<'_>) -> Values {
     subject.send(&puts(Which::Hot, VALUE_BYTES), MANY, subject.a_while()).map(cpu_and_rate)
 }
 
-/// CPU and rate of the puts of etcd's own `benchmark`, which uses etcd's Go client. Without that program there are no values.
+/// CPU and rate of the puts of etcd's own `benchmark`, which uses etcd's Go client. Without that program
+/// there are no values.
 pub fn go_put(subject: &mut Subject<'_>) -> Values {
     let Some(program) = &subject.settings.benchmark else { return Ok(vec![f64::NAN; 2]) };
     let (endpoint, pids) = (subject.leader()?.endpoints.remove(0).authority, subject.cluster.pids());
@@ -75,7 +76,8 @@ pub fn put_random(subject: &mut Subject<'_>) -> Values {
     subject.send(&puts(subject.random(), VALUE_BYTES), MANY, Until::Count(subject.batch())).map(cpu_and_rate)
 }
 
-/// Bytes that are written for 1,000 puts. The load is so long that it includes what a server writes only now and then.
+/// Bytes that are written for 1,000 puts. The load is so long that it includes what a server writes only now
+/// and then.
 pub fn written(subject: &mut Subject<'_>) -> Values {
     let spent = subject.send(&puts(subject.random(), VALUE_BYTES), MANY, Until::Count(subject.keys / 2))?;
     Ok(vec![spent.used.written_bytes.map_or(f64::NAN, |bytes| bytes as f64 * 1e3 / spent.requests)])
@@ -93,7 +95,8 @@ pub fn put_new(subject: &mut Subject<'_>) -> Values {
 pub fn txn_new(subject: &mut Subject<'_>) -> Values {
     let keys = 2 * subject.batch();
     let (requests, count) = requests::transactions(subject.keys..subject.keys + keys, TXN_VALUE_BYTES);
-    // A hundred thousand keys are under way. On a busy machine etcd needs longer for them than it lets a client wait.
+    // A hundred thousand keys are under way. On a busy machine etcd needs longer for them than it lets a
+    // client wait.
     let requests = Requests { may_time_out: true, ..requests };
     let spent = subject.send(&requests, MANY, Until::Count(count))?;
     subject.keys += keys;

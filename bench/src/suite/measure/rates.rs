@@ -1,4 +1,5 @@
-//! How long clients wait at the rates of real clusters. Requests are due at set moments, whatever the server does.
+//! How long clients wait at the rates of real clusters. Requests are due at set moments, whatever the server
+//! does.
 
 use std::sync::mpsc::{RecvTimeoutError, channel};
 use std::time::Duration;
@@ -22,7 +23,8 @@ const HUGE_WRITERS: Shape = Shape { connections: 4, streams: 16 };
 /// The load beside compactions lasts for so many times `--time`, and there are so many compactions meanwhile.
 pub const LONG_TIMES: u32 = 120;
 const COMPACTIONS: u32 = 3;
-/// Requests a second between far members. Their interval is no divisor of a round trip, so they meet all of its phases.
+/// Requests a second between far members. Their interval is no divisor of a round trip, so they meet all of
+/// its phases.
 const FAR: f64 = 130.0;
 
 fn at_rate(target: &Target, requests: &Requests, rate: f64, time: Duration) -> Result<Distribution, String> {
@@ -54,7 +56,8 @@ pub fn get(target: &Target, settings: &Settings) -> Values {
     p50_and_p99(target, settings, &gets(Which::Hot).of_any_value(), ORDINARY)
 }
 
-/// p50 and p99 of linearizable gets at a follower, and their quotient. At even intervals no get would meet the one before it.
+/// p50 and p99 of linearizable gets at a follower, and their quotient. At even intervals no get would meet
+/// the one before it.
 pub fn follower_get(subject: &mut Subject<'_>) -> Values {
     let (cluster, settings) = (&mut subject.cluster, subject.settings);
     let follower = (cluster.leader()? + 1) % cluster.pids().len();
@@ -120,7 +123,8 @@ pub fn beside_compactions(subject: &mut Subject<'_>) -> Values {
     })
 }
 
-/// The round trips between far members that a put, a get and a keepalive take, each at the leader and at a follower.
+/// The round trips between far members that a put, a get and a keepalive take, each at the leader and at a
+/// follower.
 pub fn round_trips(subject: &mut Subject<'_>) -> Values {
     let (cluster, settings) = (&mut subject.cluster, subject.settings);
     let leader = cluster.leader()?;

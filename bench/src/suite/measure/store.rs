@@ -13,8 +13,8 @@ use crate::suite::servers::Cluster;
 const BLOCK_BYTES: u64 = 512;
 /// The time between two puts while a cluster has no leader.
 const PUT_EVERY: Duration = Duration::from_millis(2);
-/// The keys that a new member gets, and the bytes of their values. Each has a put of its own, and they are so many that the log
-/// no longer has the first ones. So they don't follow `--keys`.
+/// The keys that a new member gets, and the bytes of their values. Each has a put of its own, and they are so
+/// many that the log no longer has the first ones. So they don't follow `--keys`.
 const JOIN_KEYS: u64 = 50_000;
 const JOIN_VALUE_BYTES: usize = 4_000;
 /// The pause after a new member has failed to serve. More attempts would add to its CPU time.

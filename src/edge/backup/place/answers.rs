@@ -1,6 +1,7 @@
 //! Changes the answers of a storage before the library reads them.
 //!
-//! XML escapes each `<` of a text, so elements are found without a parser. What is not recognized stays, and the library judges it.
+//! XML escapes each `<` of a text, so elements are found without a parser. What is not recognized stays, and
+//! the library judges it.
 
 use http::StatusCode;
 use object_store::client::{HttpError, HttpErrorKind, HttpResponse};
@@ -18,7 +19,8 @@ pub(super) async fn clean(mut answer: HttpResponse, is_listing: bool) -> Result<
         return Err(refuse(&format!("the bucket is in another region; set AWS_REGION={region}")));
     }
     if status.is_success() && !is_listing {
-        // rclone sends a range with the status of a whole object, and the library would not resume a download with that.
+        // rclone sends a range with the status of a whole object, and the library would not resume a download
+        // with that.
         if answer.headers().contains_key(http::header::CONTENT_RANGE) {
             *answer.status_mut() = StatusCode::PARTIAL_CONTENT;
         }
@@ -31,7 +33,8 @@ pub(super) async fn clean(mut answer: HttpResponse, is_listing: bool) -> Result<
     Ok(HttpResponse::from_parts(head, cleaned.into()))
 }
 
-/// The library gives up a whole page at a key such as `logs//x`, and takes `x/` for `x`. No object of a backup has such a key.
+/// The library gives up a whole page at a key such as `logs//x`, and takes `x/` for `x`. No object of a
+/// backup has such a key.
 fn listing(page: &str) -> Result<String, &'static str> {
     if element(page, "IsTruncated") == Some("true")
         && element(page, "NextContinuationToken").is_none_or(str::is_empty)

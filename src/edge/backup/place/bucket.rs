@@ -27,8 +27,9 @@ const REMOVALS_MAX: usize = 1_000;
 pub(super) struct Bucket {
     pub description: String,
     pub store: Box<dyn ObjectStore>,
-    /// Sends checksums, and removes each object with a request of its own. It is asked for what `store` was refused: Object Lock
-    /// demands checksums, which other storage does not know, and some storage can't remove several objects at once.
+    /// Sends checksums, and removes each object with a request of its own. It is asked for what `store` was
+    /// refused: Object Lock demands checksums, which other storage does not know, and some storage can't
+    /// remove several objects at once.
     fallback: Box<dyn ObjectStore>,
     needs_checksums: AtomicBool,
 }
@@ -39,7 +40,8 @@ impl Bucket {
         let Settings { builder, prefix, description, timeout } = settings;
         let retry =
             RetryConfig { max_retries: 3, retry_timeout: Duration::from_secs(300), ..RetryConfig::default() };
-        // Plain HTTP is allowed, because it is used only for an endpoint that the user has written with http://.
+        // Plain HTTP is allowed, because it is used only for an endpoint that the user has written with
+        // http://.
         let builder =
             builder.with_allow_http(true).with_retry(retry).with_http_connector(Connector::new(timeout));
         let store = builder.clone().build()?;
@@ -67,7 +69,8 @@ impl Bucket {
         let mut unknown: BTreeSet<_> = objects.iter().map(path).collect();
         let Some(first) = unknown.first().cloned() else { return Ok(Vec::new()) };
         let (mut sizes, mut offset) = (BTreeMap::new(), first.to_string());
-        // A listing begins after its offset, and rclone heeds only one that is a key. So a HEAD asks for the first object.
+        // A listing begins after its offset, and rclone heeds only one that is a key. So a HEAD asks for the
+        // first object.
         match self.size(&first).await {
             // A shortened name is just before the whole one.
             Err(error) if is_denied(&error) => offset.truncate(offset.len() - 1),
@@ -78,7 +81,8 @@ impl Bucket {
         }
         let mut listing =
             self.store.list_with_offset(Some(&objects[0].chain.to_string().into()), &offset.into());
-        // Not every storage lists in the order of names, so a later name does not show that an object is missing.
+        // Not every storage lists in the order of names, so a later name does not show that an object is
+        // missing.
         while !unknown.is_empty()
             && let Some(found) = listing.try_next().await?
         {

@@ -1,5 +1,5 @@
-//! A folder as a place. The library only reads it: its listing enters foreign folders, and its unfinished files can't be told from
-//! those of a run that was killed.
+//! A folder as a place. The library only reads it: its listing enters foreign folders, and its unfinished
+//! files can't be told from those of a run that was killed.
 
 use std::fs::{self, DirBuilder, File, Permissions};
 use std::io::{self, ErrorKind, Read};
@@ -48,7 +48,8 @@ impl Folder {
         Ok(Folder { store: LocalFileSystem::new_with_prefix(&root)?, root })
     }
 
-    /// Makes the folder if it is missing, and removes the unfinished files that nobody writes. Each can be as long as a base.
+    /// Makes the folder if it is missing, and removes the unfinished files that nobody writes. Each can be as
+    /// long as a base.
     pub fn open_for_run(path: &Path) -> io::Result<Folder> {
         make(path, DirBuilder::new().recursive(true).mode(0o700))?;
         let folder = Folder::open(path)?;
@@ -142,7 +143,8 @@ impl Folder {
         })
     }
 
-    /// Gives the names in a folder. One that a run has just removed has none, but a link to nothing may hide a part of the backup.
+    /// Gives the names in a folder. One that a run has just removed has none, but a link to nothing may hide
+    /// a part of the backup.
     fn names(&self, folder: &str, mut take: impl FnMut(&str) -> Result<(), String>) -> Result<(), String> {
         let path = self.root.join(folder);
         let entries =

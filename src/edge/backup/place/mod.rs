@@ -1,7 +1,8 @@
 //! The place of a backup: a folder, or a path in S3-compatible storage. All calls wait for their results.
 //!
 //! Owns: the connections to the storage, and their timeouts.
-//! Always true: an object is stored as a whole or not at all, a listing is whole or it fails, and no error repeats a secret.
+//! Always true: an object is stored as a whole or not at all, a listing is whole or it fails, and no error
+//! repeats a secret.
 //! Not here: what is stored or removed, and when a failed write is repeated (`etchd_backup_core`).
 //!
 //! | file | job |
@@ -56,8 +57,8 @@ enum Storage {
 }
 
 impl Place {
-    /// The place that `--to` or `--from` names. For `--to`, a folder is made if it is missing, and is cleared of the unfinished
-    /// files of runs that were killed.
+    /// The place that `--to` or `--from` names. For `--to`, a folder is made if it is missing, and is cleared
+    /// of the unfinished files of runs that were killed.
     ///
     /// # Errors
     /// The arguments are wrong, or the folder can't be used.
@@ -104,9 +105,9 @@ impl Place {
         }
     }
 
-    /// The stored bytes of each of some objects of one chain, or `None` if the place says that it is gone. Up to 1,000 neighbours
-    /// in the order of names cost a HEAD and a page of a listing, and a single one only the HEAD. Only the first `None` is
-    /// confirmed; later ones may be due to a listing that lags.
+    /// The stored bytes of each of some objects of one chain, or `None` if the place says that it is gone. Up
+    /// to 1,000 neighbours in the order of names cost a HEAD and a page of a listing, and a single one only
+    /// the HEAD. Only the first `None` is confirmed; later ones may be due to a listing that lags.
     ///
     /// # Errors
     /// The place is away, or gives no right to list. For a single object the right to read is enough.
@@ -156,8 +157,8 @@ impl Place {
         })
     }
 
-    /// Removes objects in their order, and stops at the first failure. One that is gone already counts as removed. A bucket takes
-    /// them in batches of 1,000, within which there is no order.
+    /// Removes objects in their order, and stops at the first failure. One that is gone already counts as
+    /// removed. A bucket takes them in batches of 1,000, within which there is no order.
     pub fn remove(&self, objects: &[Object]) -> Result<(), String> {
         match &self.storage {
             Storage::Folder(folder) => folder.remove(objects),
@@ -200,7 +201,8 @@ pub(crate) struct Download<'a> {
 }
 
 impl Download<'_> {
-    /// The library resumes a download only a few times, and only in its first minutes. This goes on while each attempt brings bytes.
+    /// The library resumes a download only a few times, and only in its first minutes. This goes on while
+    /// each attempt brings bytes.
     async fn next_part(&mut self) -> object_store::Result<Option<Bytes>> {
         if let Ok(part) = self.parts.try_next().await {
             return Ok(part);

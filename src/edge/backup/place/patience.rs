@@ -1,7 +1,7 @@
 //! How long the storage may be silent.
 //!
-//! A lost answer should cost little, and a slow storage has to get through. Both look alike at first, so patience is short, grows with
-//! each timeout, and shrinks with quick answers.
+//! A lost answer should cost little, and a slow storage has to get through. Both look alike at first, so
+//! patience is short, grows with each timeout, and shrinks with quick answers.
 
 use std::collections::HashMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -38,7 +38,8 @@ impl Sort {
         }
     }
 
-    /// True for a step of long work, such as a restore or an upload in parts, which one lost answer should not end.
+    /// True for a step of long work, such as a restore or an upload in parts, which one lost answer should
+    /// not end.
     pub fn is_step(&self) -> bool {
         self.method == Method::GET || self.has_query
     }

@@ -1,6 +1,7 @@
 //! What the arguments, the variables of AWS and the file of credentials say about a bucket.
 //!
-//! The library panics at a value that can't be in a request, so each is checked here. No error repeats a value, which may have a key.
+//! The library panics at a value that can't be in a request, so each is checked here. No error repeats a
+//! value, which may have a key.
 
 use std::collections::HashMap;
 use std::path::PathBuf;

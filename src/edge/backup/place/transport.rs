@@ -1,7 +1,7 @@
 //! Sends the requests of the library.
 //!
-//! Its own client bounds the whole time of a request, and takes no other rules for certificates. This one gives up on silence, and
-//! goes to the next address of the storage's name after each failure.
+//! Its own client bounds the whole time of a request, and takes no other rules for certificates. This one
+//! gives up on silence, and goes to the next address of the storage's name after each failure.
 
 use std::net::SocketAddr;
 use std::pin::pin;
@@ -101,7 +101,8 @@ struct Exchange {
 impl Exchange {
     async fn send(&mut self, client: &Client, request: HttpRequest) -> Result<reqwest::Response, HttpError> {
         let ((mut head, body), moved) = (request.into_parts(), Arc::new(Notify::new()));
-        // A redirection is followed only with a body that is not a stream. Only the contents of objects are long.
+        // A redirection is followed only with a body that is not a stream. Only the contents of objects are
+        // long.
         let body = body.as_bytes().cloned().map(Body::from).unwrap_or_else(|| {
             head.headers.insert(CONTENT_LENGTH, body.content_length().into());
             let (moved, parts) = (Arc::clone(&moved), body.into_data_stream());
@@ -126,7 +127,8 @@ impl Exchange {
             self.leave_address();
             let why =
                 format!("the storage was silent for {:.1?}; AWS_TIMEOUT sets this bound", self.patience);
-            // The library repeats a request after a timeout, and tells nobody. Any other kind reaches the caller.
+            // The library repeats a request after a timeout, and tells nobody. Any other kind reaches the
+            // caller.
             let kind = if self.sort.is_step() {
                 tracing::warn!(error = why, "a request has got no answer");
                 HttpErrorKind::Timeout
@@ -143,7 +145,8 @@ impl Exchange {
         HttpError::new(HttpErrorKind::Request, error.without_url())
     }
 
-    /// Replaces the client, whose idle connections lead to the same address. Requests that fail together count once.
+    /// Replaces the client, whose idle connections lead to the same address. Requests that fail together
+    /// count once.
     fn leave_address(&self) {
         let mut current = self.link.current.lock().unwrap_or_else(PoisonError::into_inner);
         let next = self.turn.wrapping_add(1);

@@ -1,7 +1,8 @@
 //! Which certificates of a storage are trusted.
 //!
-//! The rules are those of rustls, with one addition. `openssl req -x509` marks a self-signed certificate as an authority, and rustls
-//! refuses that from a server. Here it is accepted if that very certificate is listed as trusted.
+//! The rules are those of rustls, with one addition. `openssl req -x509` marks a self-signed certificate as
+//! an authority, and rustls refuses that from a server. Here it is accepted if that very certificate is
+//! listed as trusted.
 
 use std::sync::Arc;
 
@@ -15,8 +16,9 @@ use rustls::{CertificateError, ClientConfig, DigitallySignedStruct, Error, RootC
 
 use super::settings::variable;
 
-/// Trusts the files in `AWS_CA_BUNDLE` and `SSL_CERT_FILE`, the text in `AWS_PROXY_CA_CERTIFICATE`, and maybe the system's
-/// authorities. A file that can't be read is named when a certificate is refused, because it may not be needed.
+/// Trusts the files in `AWS_CA_BUNDLE` and `SSL_CERT_FILE`, the text in `AWS_PROXY_CA_CERTIFICATE`, and maybe
+/// the system's authorities. A file that can't be read is named when a certificate is refused, because it may
+/// not be needed.
 pub(super) fn config(with_system: bool) -> ClientConfig {
     let mut listed = if with_system { rustls_native_certs::load_native_certs().certs } else { Vec::new() };
     let mut advice =

@@ -26,9 +26,11 @@ use etchd_tool::messages::{RangeResponse, ResponseHeader, SnapshotResponse};
 use etchd_tool::remote::{CallError, Servers, call, decode, granted_ttl};
 
 const QUIET: Duration = Duration::from_secs(QUIET_SECONDS_MAX);
-/// Bytes of the longest message of a watch without fragments. It holds the deletes of 200,000 keys of 140 bytes.
+/// Bytes of the longest message of a watch without fragments. It holds the deletes of 200,000 keys of 140
+/// bytes.
 pub(super) const MESSAGE_BYTES_MAX: usize = 32 << 20;
-/// A longer message is passed on in fragments of so many bytes, so that the run can end objects and pause within it.
+/// A longer message is passed on in fragments of so many bytes, so that the run can end objects and pause
+/// within it.
 const FRAGMENT_BYTES: usize = 1 << 20;
 
 /// Keeps a connection from one piece of work to the next.
@@ -42,7 +44,8 @@ impl<'a> Caller<'a> {
         Caller { servers, kept: None }
     }
 
-    /// Does work at the server with this number. If that refuses it on an old connection, its token may have ended.
+    /// Does work at the server with this number. If that refuses it on an old connection, its token may have
+    /// ended.
     pub fn with<T>(
         &mut self,
         endpoint: usize,
@@ -78,7 +81,8 @@ fn read_at(connection: &mut Connection, revision: Revision) -> Result<ResponseHe
     call(connection, Rpc::Range, &encode(&request)).map(|RangeResponse { header, .. }| header)
 }
 
-/// The oldest revision up to `last` that is not compacted. No call tells it, short of a watch or a hash of the whole history.
+/// The oldest revision up to `last` that is not compacted. No call tells it, short of a watch or a hash of
+/// the whole history.
 fn oldest(connection: &mut Connection, last: Revision) -> Result<Revision, CallError> {
     let (mut compacted, mut oldest) = (0, last);
     while compacted + 1 < oldest {
@@ -139,7 +143,8 @@ pub(super) fn watch(
     }
 }
 
-/// Takes a snapshot into a temporary file. etcd can't grow its database while it sends one, so it must never wait for the place.
+/// Takes a snapshot into a temporary file. etcd can't grow its database while it sends one, so it must never
+/// wait for the place.
 pub(super) fn take_base(
     servers: &Servers,
     endpoint: usize,

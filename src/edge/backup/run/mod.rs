@@ -1,7 +1,8 @@
 //! `etchd-backup run`: the loop around the state machine, and a thread for each kind of its work.
 //!
 //! Owns: the threads, the connections, and the snapshot that waits for the place.
-//! Always true: the loop waits for nothing but outcomes, so neither a server nor the place holds up other work.
+//! Always true: the loop waits for nothing but outcomes, so neither a server nor the place holds up other
+//! work.
 //! Not here: what is done when (`etchd_backup_core::run`).
 
 mod cluster;
@@ -39,9 +40,11 @@ use etchd_stdx::limits::shard::MAPPED_BLOCK_BYTES_MIN;
 use etchd_tool::command_line::CommandLine;
 use etchd_tool::remote::Servers;
 
-/// Bytes of changes that wait for the place, which leaves room for a message of the watch and all else in 128 MiB.
+/// Bytes of changes that wait for the place, which leaves room for a message of the watch and all else in 128
+/// MiB.
 const WAITING_BYTES_MAX: usize = 48 << 20;
-/// Bytes of the largest state whose keys a run compares before it removes a chain. Their tables take about three times as many.
+/// Bytes of the largest state whose keys a run compares before it removes a chain. Their tables take about
+/// three times as many.
 const COMPARED_BYTES_MAX: usize = 16 << 20;
 /// Outcomes that wait for the loop. With none, the threads would switch for each message of the watch.
 const OUTCOMES_MAX: usize = 2;
@@ -229,8 +232,8 @@ fn worker<'a>(shared: &'a Shared, outcomes: SyncSender<Outcome>, scope: &'a Scop
 }
 
 impl Shared {
-    /// Stores an object, and returns its length. After a failure `sealed` has it for the next attempt: encryption would give another
-    /// length, and the first attempt may still arrive.
+    /// Stores an object, and returns its length. After a failure `sealed` has it for the next attempt:
+    /// encryption would give another length, and the first attempt may still arrive.
     fn store(&self, object: &Object, contents: &[u8], sealed: &mut Option<Bytes>) -> Result<u64, String> {
         let bytes = sealed.take().map_or_else(|| seal(&self.recipients, object, contents), Ok)?;
         let stored = self.reader.place.put(object, bytes.clone()).map(|()| bytes.len() as u64);

@@ -1,4 +1,5 @@
-//! Names the objects of the whole cluster that may belong to a namespace. That is a guess, so it never decides what is written.
+//! Names the objects of the whole cluster that may belong to a namespace. That is a guess, so it never
+//! decides what is written.
 
 use std::collections::BTreeSet;
 

@@ -1,7 +1,7 @@
 //! Compares keys of the backup with those of the running cluster.
 //!
-//! Clusters that were started with the same flags have the same id. So each key that is read is also checked against the history
-//! of the backup.
+//! Clusters that were started with the same flags have the same id. So each key that is read is also checked
+//! against the history of the backup.
 
 use super::past::Past;
 use crate::commands::Failure;
@@ -49,7 +49,8 @@ pub(super) struct Live<'a> {
     pub revision: Revision,
     connection: Connection,
     past: &'a Past,
-    /// They cover all keys that are compared. They are sorted, so a prefix comes before those that it includes.
+    /// They cover all keys that are compared. They are sorted, so a prefix comes before those that it
+    /// includes.
     prefixes: Vec<&'a [u8]>,
     /// The first sign of another history.
     contradiction: Option<String>,
@@ -67,7 +68,8 @@ impl<'a> Live<'a> {
         prefixes.sort_unstable();
         connection.accept_answers_of(ANSWER_BYTES_MAX);
         let mut live = Live { cluster: 0, revision: 0, connection, past, prefixes, contradiction: None };
-        // The selected keys may all be gone or new. Other keys and the cluster's own history tell more, if they may be read.
+        // The selected keys may all be gone or new. Other keys and the cluster's own history tell more, if
+        // they may be read.
         for prefix in live.prefixes.clone().into_iter().chain([&b""[..]]) {
             for revision in [past.start.revision, NOW] {
                 match live.page(range_of_prefix(prefix.to_vec()), revision) {
@@ -99,12 +101,14 @@ impl<'a> Live<'a> {
         }
     }
 
-    /// The fate of each of these sorted keys at a revision. With [`NOW`] they need not all be read at the same one.
+    /// The fate of each of these sorted keys at a revision. With [`NOW`] they need not all be read at the
+    /// same one.
     pub fn fates(&mut self, former: &[&KeyValue], revision: Revision) -> Result<Vec<Fate>, CallError> {
         let mut fates = Vec::with_capacity(former.len());
         while let rest @ [first, ..] = &former[fates.len()..] {
-            // A request stays within a prefix, because the user may have no right to what lies between two. It also ends with
-            // the last key of its page, because etcd counts all keys of a range, whatever the limit.
+            // A request stays within a prefix, because the user may have no right to what lies between two.
+            // It also ends with the last key of its page, because etcd counts all keys of a range, whatever
+            // the limit.
             let prefix = self
                 .prefixes
                 .iter()
@@ -154,7 +158,8 @@ impl<'a> Live<'a> {
     }
 }
 
-/// True for a refusal with this code. [`Code::OutOfRange`] means a revision that is compacted, or in the future.
+/// True for a refusal with this code. [`Code::OutOfRange`] means a revision that is compacted, or in the
+/// future.
 pub(super) fn has_code(error: &CallError, code: Code) -> bool {
     matches!(error, CallError::Refused(refusal) if refusal.code == code as u32)
 }

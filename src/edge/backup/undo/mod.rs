@@ -1,7 +1,8 @@
 //! `etchd-backup undo` puts keys back into a running cluster.
 //!
 //! Owns: the plan, and the file that remembers a preview.
-//! Always true: nothing is written before the whole plan is shown, and each put is guarded by the revision that the plan has seen.
+//! Always true: nothing is written before the whole plan is shown, and each put is guarded by the revision
+//! that the plan has seen.
 //! Not here: which state of the backup a revision or a time means (`etchd_backup_core::choice`).
 //!
 //! | module | what it does |

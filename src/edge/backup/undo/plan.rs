@@ -25,7 +25,8 @@ pub(super) struct Plan<'a> {
 }
 
 impl<'a> Plan<'a> {
-    /// Plans to write what differs now. After a preview, that is only what differed in the same way at its revision.
+    /// Plans to write what differs now. After a preview, that is only what differed in the same way at its
+    /// revision.
     ///
     /// # Errors
     /// The cluster can't be read, or does not have the revision of the preview.

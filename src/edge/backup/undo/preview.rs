@@ -1,7 +1,7 @@
 //! Binds a later command to the plan that a preview has shown.
 //!
-//! The command that a preview prints has its revisions as flags. Somebody who only adds `--yes` has the same command line as a
-//! script that has never asked for a preview, so a file has to tell them apart.
+//! The command that a preview prints has its revisions as flags. Somebody who only adds `--yes` has the same
+//! command line as a script that has never asked for a preview, so a file has to tell them apart.
 
 use std::fs::{self, DirBuilder};
 use std::os::unix::ffi::OsStrExt;
@@ -95,7 +95,8 @@ impl Memory {
     /// The revision of the cluster at the last preview, if there was one.
     ///
     /// # Errors
-    /// That preview was of another state of the backup, as happens with `--time "10m ago"`, or its file is damaged.
+    /// That preview was of another state of the backup, as happens with `--time "10m ago"`, or its file is
+    /// damaged.
     pub fn recall(&self, past: &Past) -> Result<Option<Revision>, Failure> {
         let Some(kept) = self.0.as_ref().and_then(|path| fs::read(path).ok()) else { return Ok(None) };
         let kept = String::from_utf8_lossy(&kept);

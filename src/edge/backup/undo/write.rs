@@ -84,7 +84,8 @@ fn write_batch(connection: &mut Connection, steps: &[Step<'_>], written: &mut Wr
 /// True if a transaction with only some of the keys may be taken.
 fn is_about_keys(refusal: &Refusal) -> bool {
     let is = |code: Code| code as u32 == refusal.code;
-    // gRPC has the same code for a long message as etcd has for a full database, where smaller ones do not help.
+    // gRPC has the same code for a long message as etcd has for a full database, where smaller ones do not
+    // help.
     [Code::InvalidArgument, Code::NotFound, Code::PermissionDenied].into_iter().any(is)
         || is(Code::ResourceExhausted) && refusal.text.contains("larger than max")
 }

@@ -1,4 +1,5 @@
-//! What the program says when it is called `etcdctl`, as in the container image. It is then only the small client.
+//! What the program says when it is called `etcdctl`, as in the container image. It is then only the small
+//! client.
 
 use std::ffi::OsString;
 

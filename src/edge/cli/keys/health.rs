@@ -1,4 +1,5 @@
-//! `etchd endpoint health` asks each server what etcdctl asks it: a linearizable read, and the list of alarms.
+//! `etchd endpoint health` asks each server what etcdctl asks it: a linearizable read, and the list of
+//! alarms.
 
 use std::thread;
 use std::time::Duration;

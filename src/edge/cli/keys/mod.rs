@@ -1,8 +1,8 @@
 //! `etchd get`, `put`, `del`, `watch` and `endpoint health`: enough of etcdctl for first steps and probes.
 //!
 //! Owns: the arguments of these programs, and what they print.
-//! Always true: a pipe gets the bytes that etcdctl prints, and a terminal gets no control character of a key or a value. A change
-//! is sent only once. The exit code is 0 only if a server has done what was asked.
+//! Always true: a pipe gets the bytes that etcdctl prints, and a terminal gets no control character of a key
+//! or a value. A change is sent only once. The exit code is 0 only if a server has done what was asked.
 //! Not here: everything else that etcdctl can do, and how a server is reached (`tool::remote`).
 
 pub mod etcdctl;
@@ -25,7 +25,8 @@ use etchd_tool::messages::{DeleteRangeResponse, PutResponse, RangeResponse};
 use etchd_tool::output::print_bytes;
 use etchd_tool::remote::range_of_prefix;
 
-/// Runs `etchd get`, and returns the exit code: 0 if a server has answered, even without a key, and otherwise 1.
+/// Runs `etchd get`, and returns the exit code: 0 if a server has answered, even without a key, and
+/// otherwise 1.
 ///
 /// # Errors
 /// What is wrong with the arguments.
@@ -64,7 +65,8 @@ pub fn put(line: &CommandLine) -> Result<i32, String> {
     ask(line, Rpc::Put, &request, |PutResponse {}| print_bytes(b"OK\n"))
 }
 
-/// Runs `etchd del`, and returns the exit code: 0 if a server has answered, even if there was no such key, and otherwise 1.
+/// Runs `etchd del`, and returns the exit code: 0 if a server has answered, even if there was no such key,
+/// and otherwise 1.
 ///
 /// # Errors
 /// What is wrong with the arguments.
@@ -76,7 +78,8 @@ pub fn del(line: &CommandLine) -> Result<i32, String> {
     })
 }
 
-/// Reads all of the standard input. As with etcdctl, none at all is an error, because the command before a pipe may have failed.
+/// Reads all of the standard input. As with etcdctl, none at all is an error, because the command before a
+/// pipe may have failed.
 fn read_value() -> Result<Vec<u8>, String> {
     if stdin().is_terminal() {
         eprintln!("Type the value, and end it with Ctrl-D.");

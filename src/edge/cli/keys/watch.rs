@@ -1,4 +1,5 @@
-//! `etchd watch` prints changes until it is interrupted, or says why it can't go on and at which revision another watch can.
+//! `etchd watch` prints changes until it is interrupted, or says why it can't go on and at which revision
+//! another watch can.
 
 use std::io::{ErrorKind, IsTerminal, Write, stdout};
 use std::time::Duration;
@@ -17,7 +18,8 @@ use etchd_tool::messages::WatchResponse;
 use etchd_tool::output::complain;
 use etchd_tool::remote::{decode, refuse_variables};
 
-/// Runs the program, and returns the exit code: 0 if the reader of the output has gone, and 1 if the watch has ended.
+/// Runs the program, and returns the exit code: 0 if the reader of the output has gone, and 1 if the watch
+/// has ended.
 ///
 /// # Errors
 /// What is wrong with the arguments.

@@ -5,7 +5,8 @@ use std::fmt;
 use super::words::{self, Value, Word};
 use etchd_member::config::commands::{self, COMMANDS};
 
-/// What a shell offers besides the candidates. The numbers are those of cobra, the library of etcdctl's command line.
+/// What a shell offers besides the candidates. The numbers are those of cobra, the library of etcdctl's
+/// command line.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum More {
     Files = 0,
@@ -19,7 +20,8 @@ enum More {
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Answer(Vec<(String, String)>, More);
 
-/// The form of cobra: each candidate on a line with its description behind a tab, and the number in the last line.
+/// The form of cobra: each candidate on a line with its description behind a tab, and the number in the last
+/// line.
 impl fmt::Display for Answer {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         for (word, help) in &self.0 {
@@ -47,7 +49,8 @@ impl Value {
     }
 }
 
-/// Completes the last of these words, which follow the program's name. For a flag with `=` the answer has the values alone.
+/// Completes the last of these words, which follow the program's name. For a flag with `=` the answer has the
+/// values alone.
 pub(super) fn complete(typed: &[&str]) -> Answer {
     let (begun, before) = typed.split_last().map_or(("", typed), |(last, before)| (*last, before));
     let command = before.first().and_then(|name| commands::find(name));

@@ -3,8 +3,8 @@
 //! Owns: the scripts for shells, and the form of the manual page.
 //! Takes: the tables of flags and commands (`member::config`).
 //! Gives: texts, and the candidates for a word that a user has begun.
-//! Always true: the scripts contain no text of the tables. They ask the program, so that no shell ever reads a help text as a
-//! part of a program.
+//! Always true: the scripts contain no text of the tables. They ask the program, so that no shell ever reads
+//! a help text as a part of a program.
 //! Not here: what the arguments mean.
 
 mod complete;
@@ -19,8 +19,8 @@ use etchd_stdx::time::civil_date;
 use etchd_tool::command_line::CommandLine;
 use etchd_tool::output::print;
 
-/// The word with which the scripts ask for candidates. It is that of cobra, the library of etcdctl's command line, and so is
-/// the form of the answer.
+/// The word with which the scripts ask for candidates. It is that of cobra, the library of etcdctl's command
+/// line, and so is the form of the answer.
 pub const COMPLETE: &str = "__complete";
 
 const SCRIPTS: [(&str, &str); 3] = [
@@ -67,7 +67,8 @@ pub fn print_page(line: &CommandLine) -> Result<i32, String> {
     }
 }
 
-/// The date of the manual page: today, or that of the release if the variable `SOURCE_DATE_EPOCH` has its seconds since 1970.
+/// The date of the manual page: today, or that of the release if the variable `SOURCE_DATE_EPOCH` has its
+/// seconds since 1970.
 fn date() -> String {
     let of_release = std::env::var("SOURCE_DATE_EPOCH").ok().and_then(|seconds| seconds.parse().ok());
     let (year, month, day) = civil_date(of_release.unwrap_or_else(|| Clock.unix_time().as_secs()) / 86_400);

@@ -73,7 +73,8 @@ impl Advice {
             if wishes.goes_back { back(facts, wishes, &steps) } else { forth(facts, wishes, &steps) };
         advice.obstacles.extend(obstacles(facts, awaited, advice.stage, wishes.goes_back));
         advice.warnings = warnings(facts, advice.stage, wishes.goes_back);
-        // Once voters of both kinds are there, the risk ends sooner if the migration goes on. A single voter is never among others.
+        // Once voters of both kinds are there, the risk ends sooner if the migration goes on. A single voter
+        // is never among others.
         let has_choice = !matches!(advice.stage, Stage::Mixed | Stage::Done)
             && !wishes.goes_back
             && facts.voters().count() > 1;

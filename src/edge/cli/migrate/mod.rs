@@ -1,12 +1,14 @@
-//! `etchd migrate`, which says where a cluster stands on its way from etcd to etchd or back, and what to do next.
+//! `etchd migrate`, which says where a cluster stands on its way from etcd to etchd or back, and what to do
+//! next.
 //!
 //! Owns: the arguments of the program, its judgement, and what it prints.
-//! Always true: it only reads, and keeps no state. The stage follows from the members. No member is named for a replacement
-//! while another one is unhealthy.
+//! Always true: it only reads, and keeps no state. The stage follows from the members. No member is named for
+//! a replacement while another one is unhealthy.
 //! Not here: how a shadow compares its data (`sequencer::node`).
 //!
-//! `survey` asks the cluster, `advice` judges what it has found, `obstacles` and `steps` have the words and the commands for
-//! that, and `output` prints them. `lists` compares the lists of members, and `releases` knows the history of etcd.
+//! `survey` asks the cluster, `advice` judges what it has found, `obstacles` and `steps` have the words and
+//! the commands for that, and `output` prints them. `lists` compares the lists of members, and `releases`
+//! knows the history of etcd.
 
 mod advice;
 mod facts;
@@ -30,8 +32,8 @@ use etchd_tool::spans;
 /// The default of `--after`.
 const TRIAL: Duration = Duration::from_secs(24 * 3_600);
 
-/// Runs the program and returns the exit code: 0 if the next step is safe or none is left, 3 if it is too early, and 1 if
-/// something is in the way or the cluster can't be read.
+/// Runs the program and returns the exit code: 0 if the next step is safe or none is left, 3 if it is too
+/// early, and 1 if something is in the way or the cluster can't be read.
 ///
 /// # Errors
 /// What is wrong with the arguments.
@@ -73,7 +75,8 @@ fn wishes(line: &CommandLine) -> Result<Wishes, String> {
     })
 }
 
-/// The flags with which etcdctl reaches the cluster as this program has. A password is never printed: etcdctl asks for it.
+/// The flags with which etcdctl reaches the cluster as this program has. A password is never printed: etcdctl
+/// asks for it.
 fn etcdctl_flags(line: &CommandLine) -> Result<Vec<(&'static str, String)>, String> {
     let mut flags = Vec::new();
     for flag in ["cacert", "cert", "key", "insecure-skip-tls-verify", "user"] {

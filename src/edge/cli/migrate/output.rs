@@ -18,7 +18,8 @@ const INDENT: usize = 11;
 /// Bytes that the log and the reserve take on a disk, with room for the log to grow.
 const LOG_ROOM_BYTES: u64 = 128 << 20;
 
-/// The bytes of memory in which all values stay, and those of free disk space. The keys count once etchd has counted them.
+/// The bytes of memory in which all values stay, and those of free disk space. The keys count once etchd has
+/// counted them.
 fn needs(facts: &Facts) -> (u64, u64) {
     let keys = facts.members.iter().filter_map(Member::report).map(|report| report.keys).max().unwrap_or(0);
     (

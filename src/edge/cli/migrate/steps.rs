@@ -102,7 +102,8 @@ impl<'a> Steps<'a> {
     pub(crate) fn replace_by_etcd(&self, voter: &Member) -> Step {
         let (name, urls) = (quoted(&voter.listed.name), peer_urls(voter));
         let mut actions = on(voter, [What::Stop, What::Run(words(MOVE_DATA_AWAY))]);
-        // A stop lets calls finish, and a removal breaks them off. But one of two voters can't remove the other alone.
+        // A stop lets calls finish, and a removal breaks them off. But one of two voters can't remove the
+        // other alone.
         let place = usize::from(self.facts.voters().count() > 2);
         actions.insert(place, self.etcdctl(Some(voter), &format!("member remove {:x}", voter.listed.id)));
         let mut add = self.etcdctl_words(Some(voter), "member add --learner");
@@ -206,7 +207,8 @@ impl<'a> Steps<'a> {
         self.facts.cluster_version().map_or("an etcd of the cluster's version".to_owned(), of_version)
     }
 
-    /// The flags with which a member joins under this name. `former` is its entry in the list of members, if it has one.
+    /// The flags with which a member joins under this name. `former` is its entry in the list of members, if
+    /// it has one.
     fn joining(&self, former: Option<&Member>, name: &str, urls: &[String]) -> Vec<String> {
         let others = self
             .facts
@@ -223,8 +225,9 @@ impl<'a> Steps<'a> {
         Action { machine: None, what: What::Run(self.etcdctl_words(leaving, command)) }
     }
 
-    /// A command for the leader, or for another voter if the leader is `leaving`. A follower passes a promotion on without the
-    /// client's certificate. The endpoint is a variable, because etcdctl refuses a flag whose variable is set as well.
+    /// A command for the leader, or for another voter if the leader is `leaving`. A follower passes a
+    /// promotion on without the client's certificate. The endpoint is a variable, because etcdctl refuses a
+    /// flag whose variable is set as well.
     fn etcdctl_words(&self, leaving: Option<&Member>, command: &str) -> Vec<String> {
         let staying =
             self.facts.voters().filter(|voter| leaving.is_none_or(|it| it.listed.id != voter.listed.id));

@@ -88,7 +88,8 @@ pub(super) fn survey(servers: &Servers) -> Result<Facts, Vec<String>> {
 fn ask_first<'a>(servers: &Servers, endpoint: &'a str) -> Result<First<'a>, CallError> {
     let mut connection = servers.connect(endpoint).map_err(CallError::Failed)?;
     let status: StatusResponse = call(&mut connection, Rpc::Status, &[])?;
-    // Without a leader only what the member knows by itself can be read, which is enough to say what is wrong.
+    // Without a leader only what the member knows by itself can be read, which is enough to say what is
+    // wrong.
     let request = MemberListRequest { linearizable: status.leader != 0 };
     let list = call(&mut connection, Rpc::MemberList, &encode(&request))?;
     Ok(First { endpoint, connection, list, status })
@@ -107,9 +108,11 @@ impl Asker<'_> {
         self.servers.connect_with_token(endpoint, self.token.clone())
     }
 
-    /// The answer of a member at the first of the endpoints that is its own, or the failure at the first endpoint.
+    /// The answer of a member at the first of the endpoints that is its own, or the failure at the first
+    /// endpoint.
     fn ask_member(&self, listed: &ListedMember, endpoints: &[String]) -> Result<Answer, String> {
-        // A wrong list can lack the addresses of a member that runs, so the given ones are tried nevertheless.
+        // A wrong list can lack the addresses of a member that runs, so the given ones are tried
+        // nevertheless.
         let mut failure = listed.client_urls.is_empty().then(|| "it has not started".to_owned());
         for endpoint in endpoints {
             match self.ask_at(endpoint, listed.id) {
@@ -152,7 +155,8 @@ impl Asker<'_> {
         Ok(Answer { endpoint: endpoint.to_owned(), status, report, is_behind, list, refusal })
     }
 
-    /// Logs in and reads, as `etcdctl endpoint health` does. A member can tell its status and still refuse every token.
+    /// Logs in and reads, as `etcdctl endpoint health` does. A member can tell its status and still refuse
+    /// every token.
     fn read_as_client(&self, endpoint: &str) -> Result<(), String> {
         let request = RangeRequest { key: "health".into(), ..RangeRequest::default() };
         match call::<RangeResponse>(&mut self.servers.connect(endpoint)?, Rpc::Range, &encode(&request)) {
@@ -172,7 +176,8 @@ fn has_key(connection: &mut Connection, key: &'static str) -> bool {
     call::<RangeResponse>(connection, Rpc::Range, &encode(&request)).is_ok_and(|found| !found.kvs.is_empty())
 }
 
-/// Compares two numbers that can't be read at the same instant. They differ only if neither changes during all attempts.
+/// Compares two numbers that can't be read at the same instant. They differ only if neither changes during
+/// all attempts.
 pub(super) fn compare(mut read: impl FnMut() -> Result<(u64, u64), CallError>) -> Agreement {
     let mut pairs = Vec::new();
     while pairs.len() < ATTEMPTS {

@@ -26,7 +26,8 @@ pub struct Exported {
     pub is_whole: bool,
 }
 
-/// Saves the data in `folder` as the snapshot `file`, which must not exist. `log` is the directory of the log if that is elsewhere.
+/// Saves the data in `folder` as the snapshot `file`, which must not exist. `log` is the directory of the log
+/// if that is elsewhere.
 ///
 /// # Errors
 /// Why nothing was saved.

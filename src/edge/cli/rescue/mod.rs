@@ -1,9 +1,10 @@
 //! Reads data directories of members that do not run, to save their data or to found a new cluster with it.
 //!
 //! Owns: the programs `etchd inspect --export` and `etchd recover`, and what they print.
-//! Always true: nothing is written to a directory that is only read, and no server can begin to use it meanwhile. What a start
-//! would accept is read by the same code.
-//! Not here: the formats, and what can be read of damaged files (`state::checkpoint`, `store::mvcc`, `consensus::wal`).
+//! Always true: nothing is written to a directory that is only read, and no server can begin to use it
+//! meanwhile. What a start would accept is read by the same code.
+//! Not here: the formats, and what can be read of damaged files (`state::checkpoint`, `store::mvcc`,
+//! `consensus::wal`).
 
 mod ask;
 mod export;

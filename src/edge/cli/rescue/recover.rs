@@ -20,7 +20,8 @@ use etchd_tool::command_line::CommandLine;
 /// A data directory, and the directory of its log if that is elsewhere.
 type Place = (PathBuf, Option<PathBuf>);
 
-/// Runs the program and returns the exit code: 0 if there is a cluster of one member now, and 1 if nothing was changed.
+/// Runs the program and returns the exit code: 0 if there is a cluster of one member now, and 1 if nothing
+/// was changed.
 ///
 /// # Errors
 /// What is wrong with the arguments.
@@ -50,7 +51,8 @@ fn places(line: &CommandLine) -> Result<Vec<Place>, String> {
 fn recover(folders: &[Place], is_agreed: bool) -> Result<(), String> {
     let mut found = Vec::new();
     for (folder, log) in folders {
-        // All of them are looked at before anything is said about one, because a server that runs makes all of it pointless.
+        // All of them are looked at before anything is said about one, because a server that runs makes all
+        // of it pointless.
         found.push((folder, Resting::open(folder, log.as_deref())?));
     }
     let (mut survivors, mut places) = (Vec::new(), Vec::new());
@@ -91,7 +93,8 @@ fn recover(folders: &[Place], is_agreed: bool) -> Result<(), String> {
     };
     let verdict = judge(&survivors).map_err(told)?;
     if places.len() > 1 {
-        // Two histories can have numbers that fit. The data is read again, because that of all members may not fit into the memory.
+        // Two histories can have numbers that fit. The data is read again, because that of all members may
+        // not fit into the memory.
         let mut newest = read(&places[verdict.newest].1.data)?;
         for (other, (survivor, (_, _, change))) in survivors.iter().zip(&places).enumerate() {
             let in_newest = change_at(&mut newest, survivor.committed.1);
@@ -217,8 +220,8 @@ fn leave_others(folder: &Path, log: &Path, own: &Member, others: &[&Member]) -> 
         .map_err(|error| error.to_string())
 }
 
-/// The command that gives the new files to the owner of the directory, if they belong to somebody else. The server could not
-/// open them.
+/// The command that gives the new files to the owner of the directory, if they belong to somebody else. The
+/// server could not open them.
 fn wrong_owner(folder: &Path, log: &Path) -> Option<String> {
     let owner = fs::metadata(folder).ok()?;
     let owner = (owner.uid(), owner.gid());
@@ -230,7 +233,8 @@ fn wrong_owner(folder: &Path, log: &Path) -> Option<String> {
     is_wrong.then(|| format!("chown -R {}:{} {}", owner.0, owner.1, places.join(" ")))
 }
 
-/// Says how to go on. A directory does not tell on which machine it will run, so the steps cover that of each member.
+/// Says how to go on. A directory does not tell on which machine it will run, so the steps cover that of each
+/// member.
 fn next_steps(folder: &Path, own: &Member, others: &[&Member], chown: Option<&str>) -> String {
     let chown = chown.map_or_else(String::new, |command| format!("\n   Before that: {command}"));
     let scheme = if own.peer_urls.iter().any(|url| url.starts_with("https:")) { "https" } else { "http" };

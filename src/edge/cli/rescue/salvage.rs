@@ -316,7 +316,8 @@ fn readable(path: &Path) -> Result<Option<Vec<u8>>, String> {
     content.map(Some).map_err(|error| format!("{} can't be read: {error}", path.display()))
 }
 
-/// Maps the file of a segment over its memory if nothing in it is damaged, and the memory may not have room for all.
+/// Maps the file of a segment over its memory if nothing in it is damaged, and the memory may not have room
+/// for all.
 fn leave_in_file(data: &DataDirectory, name: FileName, content: &[u8], salvaged: &SalvagedSegment) {
     let memory = memory::measure();
     if let Some((checked, _)) = &salvaged.segment

@@ -1,4 +1,5 @@
-//! The live view in a terminal. Each member has a thread that asks it, so that one that hangs does not stop the view.
+//! The live view in a terminal. Each member has a thread that asks it, so that one that hangs does not stop
+//! the view.
 
 use std::io::{self, Write};
 use std::sync::Arc;
@@ -24,7 +25,8 @@ use etchd_tool::remote::Servers;
 
 /// The time between two questions to a member.
 const REFRESH: Duration = Duration::from_secs(1);
-/// A search for the largest prefixes reads all records of one member. The pause after it is so many times as long as it took.
+/// A search for the largest prefixes reads all records of one member. The pause after it is so many times as
+/// long as it took.
 const SIZES_PAUSE_FACTOR: u32 = 100;
 const SIZES_PAUSE_MAX: Duration = Duration::from_secs(60);
 /// The time between two looks at the size of the terminal.

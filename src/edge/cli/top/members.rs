@@ -72,7 +72,8 @@ fn ask_for_members(asker: &mut Asker<'_>) -> Result<(u64, Vec<ListedMember>), Fa
     }
 }
 
-/// The members in the order of their names. The one with the id `own` has answered at `endpoint`, with TLS if `is_secure`.
+/// The members in the order of their names. The one with the id `own` has answered at `endpoint`, with TLS if
+/// `is_secure`.
 fn targets(mut members: Vec<ListedMember>, own: u64, endpoint: &str, is_secure: bool) -> Vec<Target> {
     members.sort_by(|a, b| (a.name.is_empty(), &a.name, a.id).cmp(&(b.name.is_empty(), &b.name, b.id)));
     let target = |ListedMember { id, name, client_urls, .. }| {

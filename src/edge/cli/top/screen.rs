@@ -15,7 +15,8 @@ pub(super) const KEYS: &str =
 
 /// The headings of the measures, in their order.
 const MEASURE_HEADINGS: [&str; 5] = ["REQ/S", "BYTES/S", "CPU", "WATCH/S", "EVENT/S"];
-/// Columns of the numbers of a client, and those of a member without and with the further ones of a wide terminal.
+/// Columns of the numbers of a client, and those of a member without and with the further ones of a wide
+/// terminal.
 const ROW_COLUMNS: usize = 47;
 const MEMBER_COLUMNS: [usize; 2] = [48, 68];
 /// Columns from which on a terminal counts as wide.
@@ -101,7 +102,8 @@ fn label(answer: &Answer) -> (String, String) {
     (name, if words.is_empty() { String::new() } else { format!(" ({})", words.join(", ")) })
 }
 
-/// Adds a line for each member. A label that is wider than its column gets a line of its own, so that no trouble is cut off.
+/// Adds a line for each member. A label that is wider than its column gets a line of its own, so that no
+/// trouble is cut off.
 fn members(summary: &Summary<'_>, width: usize, lines: &mut Vec<String>) {
     let is_wide = width >= WIDE;
     let labels: Vec<_> = summary.members.iter().map(label).collect();

@@ -17,7 +17,8 @@ use etchd_tool::units;
 
 const DEPTHS: [(u32, &str); 4] = [(2, "2"), (1, "1"), (3, "3"), (4, "4")];
 
-/// Asks the first server that answers, because all members have the same keys. The exit code is 1 if none does.
+/// Asks the first server that answers, because all members have the same keys. The exit code is 1 if none
+/// does.
 ///
 /// # Errors
 /// What is wrong with the arguments.
@@ -40,8 +41,8 @@ pub fn run(line: &CommandLine) -> Result<i32, String> {
     Ok(1)
 }
 
-/// The rows with their whole prefixes, and with the number of rows that include each. Each is followed by those that it
-/// includes, and the largest come first among their equals.
+/// The rows with their whole prefixes, and with the number of rows that include each. Each is followed by
+/// those that it includes, and the largest come first among their equals.
 fn tree<'a>(prefix: &[u8], sizes: &'a SizeResponse) -> Vec<(Vec<u8>, usize, &'a SizeRow)> {
     let includes = |outer: &SizeRow, inner: &SizeRow| {
         let has_further_levels = !outer.prefix.is_empty() && (outer.prefix != b"/" || !prefix.is_empty());

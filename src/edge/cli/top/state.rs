@@ -1,4 +1,5 @@
-//! The states in which a member refuses requests, and how they are read from a server that tells only its `Status`.
+//! The states in which a member refuses requests, and how they are read from a server that tells only its
+//! `Status`.
 
 use etchd_state::usage::messages::MemberState;
 use etchd_tool::messages::StatusResponse;

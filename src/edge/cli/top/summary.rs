@@ -10,7 +10,8 @@ use super::state::Trouble;
 use etchd_state::usage::messages::{Latency, SizeResponse, TopResponse, UsageRow};
 use etchd_state::usage::{Measure, Window, prefixes, printable};
 
-/// The measures with their names, beginning with the usual one. The first letter of each is its key in the live view.
+/// The measures with their names, beginning with the usual one. The first letter of each is its key in the
+/// live view.
 pub(super) const MEASURES: [(Measure, &str); 5] = [
     (Measure::Time, "cpu"),
     (Measure::Requests, "requests"),

@@ -23,10 +23,12 @@ pub(super) fn readable(bytes: &[u8]) -> String {
     text
 }
 
-/// True if a character can be seen, and leaves the rest of its line as it is. An accent needs a letter to stand on.
+/// True if a character can be seen, and leaves the rest of its line as it is. An accent needs a letter to
+/// stand on.
 fn is_harmless(letter: char, follows_letter: bool) -> bool {
     match letter {
-        // After a letter of a script that runs from right to left, some terminals reverse the order of a row's numbers.
+        // After a letter of a script that runs from right to left, some terminals reverse the order of a
+        // row's numbers.
         '\u{590}'..='\u{8ff}'
         | '\u{fb1d}'..='\u{fdff}'
         | '\u{fe70}'..='\u{feff}'
@@ -43,7 +45,8 @@ fn is_harmless(letter: char, follows_letter: bool) -> bool {
         | '\u{fe00}'..='\u{fe0f}'
         | '\u{ffa0}'
         | '\u{e0000}'..='\u{e0fff}' => false,
-        // The standard library escapes controls, formats, separators and unassigned codes, and accents only at the beginning.
+        // The standard library escapes controls, formats, separators and unassigned codes, and accents only
+        // at the beginning.
         _ if follows_letter => format!("a{letter}").escape_debug().count() == 2,
         _ => letter.escape_debug().len() == 1,
     }
@@ -54,7 +57,8 @@ pub(super) fn prefix(bytes: &[u8]) -> String {
     if bytes.is_empty() { "(no prefix)".to_owned() } else { readable(bytes) }
 }
 
-/// The columns that a terminal takes for a text. Most terminals know no ligatures, so each character counts by itself.
+/// The columns that a terminal takes for a text. Most terminals know no ligatures, so each character counts
+/// by itself.
 pub(super) fn columns(text: &str) -> usize {
     text.chars().map(|letter| letter.width().unwrap_or(0)).sum()
 }
@@ -88,8 +92,8 @@ pub(super) fn fit(text: &str, width: usize) -> String {
     head(&format!("{}..{tail}", head(text, kept / 2)), width).to_owned()
 }
 
-/// Breaks a message into lines at its spaces. The first one begins with `start`, and the others are indented as far. What
-/// does not fit into four lines is left out.
+/// Breaks a message into lines at its spaces. The first one begins with `start`, and the others are indented
+/// as far. What does not fit into four lines is left out.
 pub(super) fn wrap(start: &str, message: &str, width: usize) -> Vec<String> {
     const LINES_MAX: usize = 4;
     let (mut lines, room) = (Vec::<String>::new(), width.saturating_sub(columns(start)));

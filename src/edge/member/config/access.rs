@@ -5,8 +5,8 @@ use etchd_clients::front::{Access, Allowed};
 use etchd_consensus::cluster::urls;
 use etchd_stdx::limits::http2::STREAMS_ADVERTISED_MAX;
 
-/// Reads `--cors` and `--host-whitelist`. As in etcd, an empty `--host-whitelist=` allows no host at all, while an
-/// empty value in a configuration file stands for the default.
+/// Reads `--cors` and `--host-whitelist`. As in etcd, an empty `--host-whitelist=` allows no host at all,
+/// while an empty value in a configuration file stands for the default.
 pub(super) fn access(options: &Options) -> Access {
     let (origins, hosts) = (options.text("cors"), options.text("host-whitelist"));
     let origins = match &*origins {

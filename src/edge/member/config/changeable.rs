@@ -1,4 +1,5 @@
-//! The settings that `etchd set` changes while a member runs: their names, their values as text, and the line in the log.
+//! The settings that `etchd set` changes while a member runs: their names, their values as text, and the line
+//! in the log.
 
 use std::time::Duration;
 
@@ -35,8 +36,8 @@ pub fn words(settings: &SettingsMessage) -> [String; SETTINGS.len()] {
     SETTINGS.map(|(name, value)| format!("{name}={}", value(settings)))
 }
 
-/// Logs who has changed which settings of this member, which differs from its flags until it restarts. The log then gets
-/// its new level.
+/// Logs who has changed which settings of this member, which differs from its flags until it restarts. The
+/// log then gets its new level.
 pub(crate) fn log_change(SettingsChanged { before, after, by }: &SettingsChanged) {
     let (old, new) = (words(&before.into()), words(&after.into()));
     let only = |these: &[String], others: &[String]| {

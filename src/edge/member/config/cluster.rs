@@ -69,7 +69,8 @@ impl Cluster {
         }
     }
 
-    /// True if SRV records name the members. Their peer URLs are then those of the records, and not those of the flags.
+    /// True if SRV records name the members. Their peer URLs are then those of the records, and not those of
+    /// the flags.
     pub fn is_named_by_records(&self) -> bool {
         matches!(self.discovery, Some(Discovery { source: Source::Records { .. }, .. }))
     }

@@ -1,5 +1,5 @@
-//! The table of the programs beside the server, such as `etchd import`, by which their arguments are read, and from
-//! which their help pages, the manual page and the completions of shells are made.
+//! The table of the programs beside the server, such as `etchd import`, by which their arguments are read,
+//! and from which their help pages, the manual page and the completions of shells are made.
 
 use std::fmt::Write as _;
 

@@ -39,9 +39,9 @@ pub struct Service {
     pub token: String,
     /// The addresses of the service (`endpoints`), any of which can be used.
     pub endpoints: Vec<String>,
-    /// How the service is reached: `dial-timeout`, `request-timeout`, `user`, `password`, `cert`, `key`, `cacert` and
-    /// `insecure-skip-tls-verify`. TLS is used for endpoints without a scheme if one of the settings for TLS is given, or
-    /// with `insecure-transport=false`.
+    /// How the service is reached: `dial-timeout`, `request-timeout`, `user`, `password`, `cert`, `key`,
+    /// `cacert` and `insecure-skip-tls-verify`. TLS is used for endpoints without a scheme if one of the
+    /// settings for TLS is given, or with `insecure-transport=false`.
     pub access: Access,
 }
 

@@ -245,7 +245,8 @@ fn setting(name: &str, flag: &'static Flag, value: &Yaml) -> Result<Option<Strin
             items.iter().map(word).collect::<Result<Vec<String>, String>>()?.join(",")
         }
         (_, Yaml::Number { json: number, .. }) if name == "auto-compaction-retention" => number.clone(),
-        // A name or a token may consist of digits. It counts as it is written, since `007` and `7` are different tokens.
+        // A name or a token may consist of digits. It counts as it is written, since `007` and `7` are
+        // different tokens.
         (_, Yaml::Number { written, .. }) => written.clone(),
         (_, _) => return Err(mismatch(value, name, "string", &expected(flag.kind))),
     };

@@ -80,8 +80,9 @@ pub enum Class {
     Ignored,
     /// A flag from long ago. Any value is accepted, with a warning.
     Legacy,
-    /// etcd 3.7 has removed this flag. The old default and the values in the list are accepted, because they ask for
-    /// nothing that is missing. With any other value the server does not start. Like etcd, it ignores the variable.
+    /// etcd 3.7 has removed this flag. The old default and the values in the list are accepted, because they
+    /// ask for nothing that is missing. With any other value the server does not start. Like etcd, it ignores
+    /// the variable.
     Gone(&'static [&'static str]),
     /// Another spelling of the flag with this name.
     Alias(&'static str),

@@ -6,8 +6,8 @@ use super::flags::FLAGS;
 use super::options::Options;
 use etchd_platform::log::{LogConfig, LogFormat, LogLevel, LogOutput, Rotation};
 
-/// True if the operator has said anything about the log. `options` may be those of a start that was refused before all
-/// arguments and variables were read, so these count, too.
+/// True if the operator has said anything about the log. `options` may be those of a start that was refused
+/// before all arguments and variables were read, so these count, too.
 pub fn has_setting(options: &Options, arguments: &[String], environment: &[(String, String)]) -> bool {
     let is_about_log = |name: &str| name.split('-').any(|word| ["log", "logger", "debug"].contains(&word));
     FLAGS.iter().filter(|flag| is_about_log(flag.name)).any(|flag| {

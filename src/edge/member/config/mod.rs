@@ -1,8 +1,9 @@
 //! The configuration: converts flags, environment variables and the configuration file to a checked
 //! [`Config`].
 //!
-//! Owns: the tables of flags and of the other programs' arguments, and the rules between options. Each part of the server has a section, which is a file
-//! here. It reads the part's flags, and gives the part its own configuration.
+//! Owns: the tables of flags and of the other programs' arguments, and the rules between options. Each part
+//! of the server has a section, which is a file here. It reads the part's flags, and gives the part its own
+//! configuration.
 //! Always true: an option that cannot be honoured prevents the start, with an error that names it. No option
 //! is dropped silently. Facts about the machine come in as [`Host`].
 //! Not here: the files that options name, sockets, and the log.

@@ -87,7 +87,8 @@ impl Files<'static> {
 /// Why the arguments do not start a server.
 #[derive(Debug, PartialEq, Eq)]
 pub enum OptionsError {
-    /// Go's parser would stop here. The text goes to standard error, and the exit code is 2. Its first line is etcd's.
+    /// Go's parser would stop here. The text goes to standard error, and the exit code is 2. Its first line
+    /// is etcd's.
     Usage(String),
     /// etcd would log these errors and exit with code 1.
     Refused(Vec<String>, Vec<Notice>),
@@ -364,11 +365,12 @@ pub fn parse_into(
 
 /// Flags that say what the program does, and are no settings of the server.
 const OF_THE_COMMAND: [&str; 4] = ["check", "config-file", "version", "write-out"];
-/// Flags that count beside a configuration file, because `etchd migrate` adds them to the command line of an etcd.
+/// Flags that count beside a configuration file, because `etchd migrate` adds them to the command line of an
+/// etcd.
 const BESIDE_FILE: [&str; 2] = ["shadow", "keep-cluster-version"];
 
-/// Adds those flags or their variables to the settings of a file that lacks them. etcd ignores everything beside a file, so only
-/// etchd's other flags get a warning. Returns the texts about invalid values.
+/// Adds those flags or their variables to the settings of a file that lacks them. etcd ignores everything
+/// beside a file, so only etchd's other flags get a warning. Returns the texts about invalid values.
 fn take_beside_file<'a>(
     settings: &mut Options,
     arguments: &Options,
@@ -400,9 +402,9 @@ fn take_beside_file<'a>(
     errors
 }
 
-/// Takes off quotes that enclose a whole path. `docker --env-file` and some supervisors hand them on as a part of
-/// the value. No other values lose theirs, because etcd computes ids with them. A file whose name really has
-/// quotes is kept, such as the data directory of an earlier start.
+/// Takes off quotes that enclose a whole path. `docker --env-file` and some supervisors hand them on as a
+/// part of the value. No other values lose theirs, because etcd computes ids with them. A file whose name
+/// really has quotes is kept, such as the data directory of an earlier start.
 fn without_quotes(flag: &str, path: String, files: &Files<'_>, notices: &mut Vec<Notice>) -> String {
     let inner = ['"', '\''].iter().find_map(|quote| path.strip_prefix(*quote)?.strip_suffix(*quote));
     let Some(inner) = inner.filter(|_| !(files.exists)(&path)) else { return path };

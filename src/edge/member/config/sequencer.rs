@@ -15,7 +15,8 @@ use etchd_stdx::limits::raft::CATCH_UP_ENTRIES;
 /// The longest election timeout, so that a split vote does not last for minutes.
 const ELECTION_MS_MAX: u64 = 50_000;
 
-/// How often a shadow compares its present data if no compaction can be compared, unless `--corrupt-check-time` is given.
+/// How often a shadow compares its present data if no compaction can be compared, unless
+/// `--corrupt-check-time` is given.
 const SHADOW_INTERVAL: Duration = Duration::from_secs(3_600);
 
 /// The settings of the sequencer.
@@ -31,8 +32,8 @@ pub struct Sequencer {
     pub lease_ttl_seconds_min: i64,
     /// The value of `--snapshot-count`.
     pub snapshot_count: u64,
-    /// The value of `--snapshot-count` if it is not 0 and was given: a checkpoint is made after this many entries even if
-    /// the log has hardly grown.
+    /// The value of `--snapshot-count` if it is not 0 and was given: a checkpoint is made after this many
+    /// entries even if the log has hardly grown.
     pub checkpoint_entries: Option<u64>,
     /// The value of `--snapshot-catchup-entries`. As in etcd, 0 stands for the default.
     pub snapshot_catchup_entries: u64,

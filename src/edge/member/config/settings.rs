@@ -15,8 +15,8 @@ use etchd_sequencer::node::AutoCompaction;
 const LEFT_OUT: [&str; 5] = ["check", "config-file", "discovery-password", "version", "write-out"];
 
 impl Config {
-    /// The value of each flag that is in effect, by the flag's name. Durations are numbers of nanoseconds, and lists
-    /// are joined with commas.
+    /// The value of each flag that is in effect, by the flag's name. Durations are numbers of nanoseconds,
+    /// and lists are joined with commas.
     pub fn in_effect(&self, options: &Options) -> Map<String, Json> {
         let is_current = |group| !matches!(group, Group::Deprecated);
         let flags = FLAGS.iter().filter(|flag| is_current(flag.group) && !LEFT_OUT.contains(&flag.name));

@@ -1,4 +1,5 @@
-//! Where traces go, and which requests are traced: the flags `--enable-distributed-tracing` and `--distributed-tracing-*`.
+//! Where traces go, and which requests are traced: the flags `--enable-distributed-tracing` and
+//! `--distributed-tracing-*`.
 
 use super::ConfigError;
 use super::options::Options;

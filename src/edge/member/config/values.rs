@@ -83,8 +83,8 @@ pub fn parse_uint32(text: &str) -> Result<u32, ValueError> {
     })
 }
 
-/// Parses a number of bytes. It is a number as for [`parse_uint`], or a decimal one with a unit, as GNU's tools read them:
-/// `8G`, `8Gi` and `8GiB` count in powers of 1,024, and `8GB` in powers of 1,000.
+/// Parses a number of bytes. It is a number as for [`parse_uint`], or a decimal one with a unit, as GNU's
+/// tools read them: `8G`, `8Gi` and `8GiB` count in powers of 1,024, and `8GB` in powers of 1,000.
 pub fn parse_size(text: &str) -> Result<u64, ValueError> {
     match digits(text) {
         Err(NumberError::Syntax) => {}

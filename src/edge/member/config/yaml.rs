@@ -1,7 +1,8 @@
 //! Reads YAML as a tree, by the rules of go-yaml 2, which etcd uses for its configuration file.
 //!
-//! Like go-yaml, `libyaml-safer` is a translation of libyaml, so both find the same tokens and refuse the same
-//! texts. What a scalar means, how mappings are merged and which of several equal keys counts is decided here.
+//! Like go-yaml, `libyaml-safer` is a translation of libyaml, so both find the same tokens and refuse the
+//! same texts. What a scalar means, how mappings are merged and which of several equal keys counts is decided
+//! here.
 
 use std::collections::{BTreeMap, HashMap};
 
@@ -12,8 +13,8 @@ use super::values::{parse_int, parse_uint};
 /// The most levels of nesting; a configuration needs four. The limit exists because trees are dropped
 /// recursively.
 const DEPTH_MAX: usize = 100;
-/// The largest size of what may be copied because of anchors and aliases, so that a small file cannot exhaust the
-/// memory. [`size_of`] gives the size of a text.
+/// The largest size of what may be copied because of anchors and aliases, so that a small file cannot exhaust
+/// the memory. [`size_of`] gives the size of a text.
 const COPIES_MAX: usize = 100_000;
 
 /// The size of a text or a key, in units of 64 bytes that were begun.
@@ -111,8 +112,8 @@ fn decoded(bytes: &[u8]) -> Result<String, String> {
     }
 }
 
-/// Refuses a tag that a comma follows at once, at which the library panics. go-yaml takes the comma for a part of the
-/// tag, and finds an error behind it.
+/// Refuses a tag that a comma follows at once, at which the library panics. go-yaml takes the comma for a
+/// part of the tag, and finds an error behind it.
 fn check_tags(text: &str) -> Result<(), String> {
     let may_be_one = |word: &str| word.split_once('!').is_some_and(|(_, rest)| rest.contains(','));
     if !text.split([' ', '\n']).any(may_be_one) {
@@ -147,7 +148,8 @@ fn text_of(error: &Error) -> String {
     }
 }
 
-/// Empties the lines that consist of blanks alone. A tab there is an error for etcd, though nobody can see it.
+/// Empties the lines that consist of blanks alone. A tab there is an error for etcd, though nobody can see
+/// it.
 fn without_tabs_in_empty_lines(text: &str) -> String {
     let lines = text.split_inclusive('\n');
     let is_empty = |line: &str| line.contains('\t') && line.bytes().all(|byte| byte.is_ascii_whitespace());

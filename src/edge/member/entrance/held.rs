@@ -1,4 +1,5 @@
-//! The listeners that systemd holds while a lone member restarts, so that its clients wait and are not refused.
+//! The listeners that systemd holds while a lone member restarts, so that its clients wait and are not
+//! refused.
 
 use std::os::fd::OwnedFd;
 use std::sync::{Mutex, PoisonError};
@@ -10,7 +11,8 @@ use etchd_platform::os::systemd;
 /// The listeners of the last process, until their addresses are asked for.
 static INHERITED: Mutex<Vec<Listener>> = Mutex::new(Vec::new());
 
-/// True if listeners are to be held. With `--socket-reuse-port`, a held one would take clients away from other processes.
+/// True if listeners are to be held. With `--socket-reuse-port`, a held one would take clients away from
+/// other processes.
 pub(crate) fn are_wanted(config: &Config) -> bool {
     systemd::holds_sockets() && !config.addresses.shares_ports
 }

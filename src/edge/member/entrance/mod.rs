@@ -227,8 +227,8 @@ fn jwt(config: &Config) -> Result<Option<Arc<Jwt>>, StartError> {
     Jwt::new(&options).map(|jwt| Some(Arc::new(jwt))).map_err(|error| unusable(error.to_string()))
 }
 
-/// Reads the files of certificates and keys as a start does, and tells what came of each use. Certificates that the
-/// start would make are not made.
+/// Reads the files of certificates and keys as a start does, and tells what came of each use. Certificates
+/// that the start would make are not made.
 pub(crate) fn check_files(config: &Config, tell: &mut dyn FnMut(Result<String, String>)) {
     let is_there = |tls: &Option<Tls>| tls.as_ref().is_some_and(|tls| tls.generated.is_none());
     let mut judge = |what: &str, is_used: Result<bool, StartError>| match is_used {

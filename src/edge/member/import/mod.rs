@@ -39,8 +39,8 @@ use etchd_sequencer::etcd::source::{Error, Source, check_snapshot};
 use etchd_tool::command_line::CommandLine;
 
 /// Imports data that a server has to start with and that is not in etchd's form yet: the state that another
-/// member has sent, or the data of an etcd. Moves the data below `member` if it is not there. `is_listening` is true if clients
-/// are told already why nobody serves them.
+/// member has sent, or the data of an etcd. Moves the data below `member` if it is not there. `is_listening`
+/// is true if clients are told already why nobody serves them.
 ///
 /// # Errors
 /// The obstacle, and what to do about it.
@@ -102,7 +102,8 @@ pub fn run(line: &CommandLine) -> Result<i32, String> {
     Ok(i32::from(result.is_err()))
 }
 
-/// Returns why a start would refuse the data of an etcd in this directory, the lack of it, or a state that another member has sent.
+/// Returns why a start would refuse the data of an etcd in this directory, the lack of it, or a state that
+/// another member has sent.
 pub fn refusal_in(data_dir: &Path, wal_dir: Option<&Path>, flags: StartFlags) -> Option<String> {
     take_over::refusal(data_dir, wal_dir, flags)
         .or_else(|| received::refusal(data_dir))

@@ -11,12 +11,12 @@
 //! member/etchd/                                 etchd's data is in its place (`disk::relocate`)
 //! ```
 //!
-//! A `member` that is a mount point or a symbolic link can't be moved itself. Its content is moved then, and to `member/imported/` if it
-//! is on another file system.
+//! A `member` that is a mount point or a symbolic link can't be moved itself. Its content is moved then, and
+//! to `member/imported/` if it is on another file system.
 //!
 //! All of this happens before the first request is served. The file `source` says which state of etcd's data
-//! etchd has. If etcd's data is found beside etchd's in another state, or at a later time, somebody has put it
-//! there, and only the operator knows which of the two is valid.
+//! etchd has. If etcd's data is found beside etchd's in another state, or at a later time, somebody has put
+//! it there, and only the operator knows which of the two is valid.
 
 use std::fs::{self, DirBuilder};
 use std::io::{self, ErrorKind};
@@ -40,7 +40,8 @@ use etchd_sequencer::etcd::source::Source;
 use etchd_sequencer::node::MemoryUse;
 use etchd_stdx::limits::memory::EMPTY_MEMBER_BYTES;
 
-/// Takes over the data of an etcd, if the directory has any that was not taken over yet. Returns true if it has.
+/// Takes over the data of an etcd, if the directory has any that was not taken over yet. Returns true if it
+/// has.
 ///
 /// # Errors
 /// The obstacle, and what to do about it.
@@ -128,8 +129,9 @@ fn open(data_dir: &Path, wal_dir: Option<&Path>) -> Result<Opened, Failure> {
     source::open(data_dir, wal_dir.filter(|_| !has_log))
 }
 
-/// Refuses data with which etchd would be killed, or would take no write. An etcd needs less, because it leaves its data in a file,
-/// and it could not start again after the take-over. `before` is the memory without the data.
+/// Refuses data with which etchd would be killed, or would take no write. An etcd needs less, because it
+/// leaves its data in a file, and it could not start again after the take-over. `before` is the memory
+/// without the data.
 pub(super) fn check_memory(opened: &Opened, before: MemoryUse) -> Result<(), Failure> {
     // The import reports a source that can't be read.
     let Opened::Member(member) = opened else { return Ok(()) };
@@ -216,7 +218,8 @@ fn import(config: &Config, opened: &Opened) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Moves etcd's data to a place where no etcd looks for it, and returns that place. Data from an earlier take-over gets another name.
+/// Moves etcd's data to a place where no etcd looks for it, and returns that place. Data from an earlier
+/// take-over gets another name.
 pub(super) fn keep(data_dir: &Path) -> Result<PathBuf, Failure> {
     let (member, outside) = (data_dir.join(MEMBER), data_dir.join(IMPORTED));
     let (kept, inside) = (outside.join(MEMBER), member.join(IMPORTED));
@@ -258,7 +261,8 @@ fn is_taken(kept: &Path, member: &Path) -> bool {
     FOLDERS.iter().any(|name| kept.join(name).exists() && member.join(name).exists())
 }
 
-/// Moves etcd's data out of a `member` that can't be moved itself. The next start finishes this if it is interrupted.
+/// Moves etcd's data out of a `member` that can't be moved itself. The next start finishes this if it is
+/// interrupted.
 fn move_content(member: &Path, kept: &Path) -> io::Result<()> {
     DirBuilder::new().recursive(true).mode(0o700).create(kept)?;
     for name in FOLDERS {

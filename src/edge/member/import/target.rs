@@ -7,8 +7,8 @@
 //! ```
 //!
 //! An import that is killed leaves the first two, and the next import of the same source continues after the
-//! segments in the manifest. A received state is made in the folder that has the data which it replaces. All other imports make the
-//! former layout, from which the data is then moved below `member` (`disk::layout`).
+//! segments in the manifest. A received state is made in the folder that has the data which it replaces. All
+//! other imports make the former layout, from which the data is then moved below `member` (`disk::layout`).
 
 use std::fs::{self, DirBuilder, File};
 use std::io;

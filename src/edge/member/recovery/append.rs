@@ -6,8 +6,8 @@ use super::{DataStore, Log, make_segment};
 use etchd_consensus::raft::{Entry, EntryKind, HardState, Ticket};
 use etchd_stdx::types::LogIndex;
 
-/// Appends entries, which the next start finds committed together with everything before them. They are durable when this
-/// returns. After a crash all of them are there, or none.
+/// Appends entries, which the next start finds committed together with everything before them. They are
+/// durable when this returns. After a crash all of them are there, or none.
 ///
 /// # Errors
 /// Returns the error of an operation.

@@ -150,7 +150,8 @@ pub fn open(config: &Config, data: &DataDirectory, loaded: Option<Loaded>) -> Re
     }
 }
 
-/// Refuses a checkpoint of which more has to be in memory than there is, because the kernel would kill the process without a word.
+/// Refuses a checkpoint of which more has to be in memory than there is, because the kernel would kill the
+/// process without a word.
 ///
 /// # Errors
 /// Both figures.
@@ -202,8 +203,8 @@ pub fn recover_error(error: RecoverError<DiskError>, data: &DataDirectory) -> St
     }
 }
 
-/// Refuses a list of members that an earlier release has stored if it has more learners than the cluster can have. etcd refuses
-/// such a list, too.
+/// Refuses a list of members that an earlier release has stored if it has more learners than the cluster can
+/// have. etcd refuses such a list, too.
 ///
 /// # Errors
 /// Both numbers.
@@ -224,8 +225,8 @@ pub fn check_learners(restored: &Restored, learners_max: usize) -> Result<(), St
     })
 }
 
-/// Refuses to go on alone with the data of a member that is not in its own list after the last entry of its log, as `etchd recover`
-/// does. It would take writes, and never start again.
+/// Refuses to go on alone with the data of a member that is not in its own list after the last entry of its
+/// log, as `etchd recover` does. It would take writes, and never start again.
 ///
 /// # Errors
 /// The member was removed, or has not got the entry that adds it.

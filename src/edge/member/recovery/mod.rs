@@ -66,8 +66,9 @@ pub trait DataStore {
     /// The content of a file.
     fn read(&self, name: FileName) -> Result<Vec<u8>, Self::Error>;
 
-    /// Reads and scans the next segments of a checkpoint, and returns them in their order. Those after a damaged one may
-    /// be missing. Calls `on_read` with the bytes that this call has read so far, on any thread.
+    /// Reads and scans the next segments of a checkpoint, and returns them in their order. Those after a
+    /// damaged one may be missing. Calls `on_read` with the bytes that this call has read so far, on any
+    /// thread.
     fn read_segments(
         &self,
         restore: &Restore,
@@ -189,7 +190,8 @@ pub fn read<S: DataStore>(
     read_with(config, store, None, None, hash_seed, on_progress)
 }
 
-/// If `memory` may be too little for the checkpoint beside the log, the entries that the checkpoint contains are left out.
+/// If `memory` may be too little for the checkpoint beside the log, the entries that the checkpoint contains
+/// are left out.
 fn read_with<S: DataStore>(
     config: wal::Config,
     store: &S,
@@ -217,13 +219,14 @@ fn read_with<S: DataStore>(
                 store.segments().map_err(RecoverError::Store)?.iter().map(|(_, bytes)| bytes).sum();
             let bytes = restore.bytes().saturating_add(log_bytes);
             if let Some(memory) = memory.filter(|memory| memory.is_tight_for_start(bytes, restore.keys())) {
-                // Reading the log takes two of its segments for a moment, for which there is room only before the keys are there.
+                // Reading the log takes two of its segments for a moment, for which there is room only before
+                // the keys are there.
                 let payloads = Payloads::after(restore.applied(), memory.room_for_replay(restore.keys()));
                 let log = read_log(config, store, start, Some(payloads), &mut |_, _, _| ());
                 (load(store, restore, &names, on_progress)?, log)
             } else {
-                // The log was written without the page cache, so reading it waits for the disk. It is short, and only
-                // the progress of the checkpoint is shown.
+                // The log was written without the page cache, so reading it waits for the disk. It is short,
+                // and only the progress of the checkpoint is shown.
                 store.read_beside(
                     || load(store, restore, &names, on_progress),
                     |store| read_log(config, store, start, None, &mut |_, _, _| ()),
@@ -333,8 +336,8 @@ pub fn recover<S: DataStore>(
     Ok(Found::Log(Box::new(Log { identity, writer, restored, start, hard_state })))
 }
 
-/// Takes the entries of a log, and returns what Raft resumes with. Returns `None` for a log without entries, which a crash between
-/// its creation and its first batch leaves.
+/// Takes the entries of a log, and returns what Raft resumes with. Returns `None` for a log without entries,
+/// which a crash between its creation and its first batch leaves.
 pub fn take_start(restored: &Restored, recovered: &mut Recovered) -> Option<raft::Start> {
     let applied = restored.applied.1;
     // A higher commit index alone is no reason to write to the log, because everything in a checkpoint was
@@ -351,7 +354,8 @@ pub fn take_start(restored: &Restored, recovered: &mut Recovered) -> Option<raft
 }
 
 /// Returns the log's entries and the position before them. Entries before the segment where reading began may
-/// have been replaced in that segment, or left out. If so, only those that the checkpoint does not contain are returned.
+/// have been replaced in that segment, or left out. If so, only those that the checkpoint does not contain
+/// are returned.
 fn after_checkpoint(restored: &Restored, mut entries: Vec<Entry>) -> ((Term, LogIndex), Vec<Entry>) {
     let before = restored.log.before;
     if entries.first().map_or(before.1 >= restored.applied.1, |first| first.index == before.1.next()) {
@@ -507,7 +511,8 @@ impl Log {
         self.restored.replicated.members.len() + changes > 1
     }
 
-    /// True if the list of members can have come from a snapshot, and is not only what the log has made of nothing.
+    /// True if the list of members can have come from a snapshot, and is not only what the log has made of
+    /// nothing.
     pub fn has_checkpoint(&self) -> bool {
         self.restored.identity.is_some()
     }

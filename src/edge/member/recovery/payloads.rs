@@ -1,7 +1,8 @@
 //! Keeps the payloads of the entries that a start reads within its memory.
 //!
-//! A member that had a higher limit, or none, can leave a log that is longer than its present memory. The payloads then wait for their
-//! turn in temporary files. The log's own segments are not mapped, because they are written again while Raft still has their entries.
+//! A member that had a higher limit, or none, can leave a log that is longer than its present memory. The
+//! payloads then wait for their turn in temporary files. The log's own segments are not mapped, because they
+//! are written again while Raft still has their entries.
 
 use std::collections::VecDeque;
 
@@ -29,7 +30,8 @@ impl Payloads {
         index > self.unwanted
     }
 
-    /// Gives up the unwanted payloads, and moves the new ones that have no room to files. If no file can be made, they stay in memory.
+    /// Gives up the unwanted payloads, and moves the new ones that have no room to files. If no file can be
+    /// made, they stay in memory.
     pub(super) fn place<'a>(
         &mut self,
         payloads: impl Iterator<Item = (LogIndex, &'a mut Bytes)>,

@@ -99,7 +99,8 @@ fn has_remote_name(url: &str) -> bool {
     urls::parse(url).is_ok_and(|url| url.host_port().is_some_and(is_remote))
 }
 
-/// True if each URL of either list is another spelling of one in the other list, or has an address in common with it.
+/// True if each URL of either list is another spelling of one in the other list, or has an address in common
+/// with it.
 fn lead_to_same_places(left: &[String], right: &[String]) -> bool {
     let places = |url: &str| -> Vec<_> {
         let Ok(url) = urls::parse(url) else { return Vec::new() };
@@ -183,8 +184,8 @@ pub(crate) struct Bound<'a> {
     pub monitoring: &'a [String],
 }
 
-/// Tells a person at a terminal where the server listens, where its data is, and what to try next. A write is suggested only
-/// for a new cluster.
+/// Tells a person at a terminal where the server listens, where its data is, and what to try next. A write is
+/// suggested only for a new cluster.
 pub(crate) fn summary(config: &Config, bound: &Bound<'_>, is_new: bool) {
     if !log::is_for_people() {
         return;
@@ -223,7 +224,8 @@ fn any_client_options(config: &Config, addresses: &[String]) -> Option<String> {
     served.find_map(|(listen, address)| client_options(config, listen, address))
 }
 
-/// The options with which etcdctl reaches an address. `None` if it needs files that this server does not know.
+/// The options with which etcdctl reaches an address. `None` if it needs files that this server does not
+/// know.
 fn client_options(config: &Config, listen: &Listen, address: &str) -> Option<String> {
     if let ListenTarget::Unix(path) = &listen.target {
         let is_plain = listen.spoken != tls::Security::Tls;

@@ -1,7 +1,7 @@
 //! `etchd --check`: says what a start with these options would do, and whether it would succeed.
 //!
-//! Always true: no file is written, nobody is served, and no other machine is asked, except for the addresses of
-//! names in `--initial-cluster`. Everything is judged by the code that a start runs.
+//! Always true: no file is written, nobody is served, and no other machine is asked, except for the addresses
+//! of names in `--initial-cluster`. Everything is judged by the code that a start runs.
 
 use std::fs::File;
 use std::io::IsTerminal as _;

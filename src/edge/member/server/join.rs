@@ -86,14 +86,15 @@ fn check_new(bootstrap: &Bootstrap, secure: Option<&Members>) -> Result<(), Star
     Ok(())
 }
 
-/// Lets a member that has lost its data return under its former id, as etcd does, but only once the others have a
-/// leader without it. It no longer knows what it has acknowledged, so its vote could elect a member that lacks
-/// acknowledged writes.
+/// Lets a member that has lost its data return under its former id, as etcd does, but only once the others
+/// have a leader without it. It no longer knows what it has acknowledged, so its vote could elect a member
+/// that lacks acknowledged writes.
 ///
 /// # Errors
 /// Returns an error if no other member leads within `ELECTIONS_AWAITED` election timeouts.
 fn check_return(found: &Bootstrap, secure: Option<&Members>, election: Duration) -> Result<(), StartError> {
-    // Only the leader knows that a lease does not exist. An empty request names the lease 0, which never does.
+    // Only the leader knows that a lease does not exist. An empty request names the lease 0, which never
+    // does.
     let leads = |url: &&String| {
         let answer = request("POST", url, "/leases", secure, TIMEOUT_OF_NEW);
         answer.is_ok_and(|(head, body)| head.status == 404 && body.starts_with(b"lease not found"))
@@ -317,7 +318,8 @@ fn not_a_member() -> Failure {
     )
 }
 
-/// The failure of a connection that was made. A member ends it without an alert if it refuses a certificate after the handshake.
+/// The failure of a connection that was made. A member ends it without an alert if it refuses a certificate
+/// after the handshake.
 fn broken(error: io::Error) -> Failure {
     match error.kind() {
         ErrorKind::UnexpectedEof | ErrorKind::ConnectionReset | ErrorKind::BrokenPipe => advised(

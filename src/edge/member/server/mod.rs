@@ -145,7 +145,8 @@ pub fn serve(config: Config) -> Result<Stop, StartError> {
                 if let Some(signal) = signals::received() {
                     return Ok(Stop::Signal(signal));
                 }
-                // Other threads read the new state, and can't use what the allocator has kept of the former one.
+                // Other threads read the new state, and can't use what the allocator has kept of the former
+                // one.
                 system::return_freed_memory();
                 loaded = kept.loaded;
                 process.unsaved.set(Some(kept.unsaved));
@@ -164,8 +165,8 @@ pub fn serve(config: Config) -> Result<Stop, StartError> {
     }
 }
 
-/// Waits until no other server has the data directory, as etcd does. With `--socket-reuse-port` a successor is started
-/// on purpose before its predecessor stops.
+/// Waits until no other server has the data directory, as etcd does. With `--socket-reuse-port` a successor
+/// is started on purpose before its predecessor stops.
 fn await_predecessor(config: &Config) {
     const WHAT: &str = "waiting until the server that has the data directory ends";
     if is_in_use(&config.storage.data_dir) {
@@ -195,7 +196,8 @@ fn run_until_restart(
         // The limits allow one ring and not one for each core, or not all that is registered with it.
         Err(StartError::SetUp(_, error)) if preference == Preference::Auto => {
             tracing::warn!("{}", pick::falls_back(&error));
-            // A restart within this process keeps this choice, and with it the listeners and the state that was read.
+            // A restart within this process keeps this choice, and with it the listeners and the state that
+            // was read.
             process.config.threads.io = Preference::Epoll;
             serve_by::<Epoll>(Kind::Epoll, process, &mut entrance, None)
         }
@@ -304,12 +306,14 @@ fn files(config: &Config) -> DataDirectory {
     DataDirectory::unlocked(&config.storage.data_dir, config.storage.wal_dir.as_deref())
 }
 
-/// True if the list of members has others, and can have come from a snapshot that an earlier release has installed.
+/// True if the list of members has others, and can have come from a snapshot that an earlier release has
+/// installed.
 fn may_have_wrong_list(log: &Log) -> bool {
     log.has_checkpoint() && log.has_others()
 }
 
-/// Spares later starts the confirmation of that list. Without the note they only ask again, so its failure is no reason to stop.
+/// Spares later starts the confirmation of that list. Without the note they only ask again, so its failure is
+/// no reason to stop.
 fn note_checked_members(data: &DataDirectory) {
     if let Err(error) = data.note_checked_members() {
         tracing::warn!(%error, "this start does not note that the list of members is right");
@@ -489,8 +493,8 @@ fn run_member<I: HostIo>(
     Ok(ended(stopped, core, others, Vec::new(), &loaded))
 }
 
-/// Runs the member until it has replayed its log and the cluster knows its addresses. Returns the reason if the loop
-/// ends before. `goes_on` is true for a restart within this process.
+/// Runs the member until it has replayed its log and the cluster knows its addresses. Returns the reason if
+/// the loop ends before. `goes_on` is true for a restart within this process.
 fn become_ready<I: HostIo>(
     config: &Config,
     identity: Identity,

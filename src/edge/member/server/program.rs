@@ -89,7 +89,8 @@ pub fn run_with(
         .collect();
     let mut given = Options::default();
     let command = options::parse_into(&mut given, &arguments, &environment, &Files::of_this_machine());
-    // Whoever calls the program etcd, reads its log from a pipe, or has set something about the log, expects etcd's form.
+    // Whoever calls the program etcd, reads its log from a pipe, or has set something about the log, expects
+    // etcd's form.
     if Path::new(name()).ends_with("etchd")
         && std::io::stderr().is_terminal()
         && !config::log::has_setting(&given, &arguments, &environment)
@@ -230,8 +231,8 @@ pub(super) fn print(text: &str) -> Exit {
     Exit::Code(if written.is_ok() { 0 } else { 1 })
 }
 
-/// What `--version` prints: etcd's four lines, of which scripts read the first. Where etcd has its commit, there is that of
-/// etchd.
+/// What `--version` prints: etcd's four lines, of which scripts read the first. Where etcd has its commit,
+/// there is that of etchd.
 fn version() -> String {
     format!(
         "etcd Version: {ETCD_VERSION}\nGit SHA: {}\nGo Version: none (etchd, Rust)\nGo OS/Arch: linux/{}\n",

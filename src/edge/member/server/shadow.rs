@@ -28,8 +28,8 @@ pub(super) fn start(config: &Config) -> Result<Option<(ShadowConfig, Verdict)>, 
     Ok(Some((ShadowConfig { delay, present_interval, began: (Clock.now(), Clock.unix_time()) }, verdict)))
 }
 
-/// Ends the agreement so far if the leader's snapshot is about to replace the data. This comes first, so that no kill leaves
-/// the new data with the verdict about the old.
+/// Ends the agreement so far if the leader's snapshot is about to replace the data. This comes first, so that
+/// no kill leaves the new data with the verdict about the old.
 ///
 /// # Errors
 /// The verdict can't be read or written.

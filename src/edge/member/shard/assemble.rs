@@ -53,7 +53,8 @@ pub struct Wiring {
     pub peer_listeners: usize,
     /// Asked each time the first core was woken.
     pub has_to_stop: Option<Condition>,
-    /// Asked in each turn after the member has received the state of another one. Until it is true, clients read the former state.
+    /// Asked in each turn after the member has received the state of another one. Until it is true, clients
+    /// read the former state.
     pub may_restart: Option<Condition>,
     /// The feature gates, for the metrics.
     pub features: Vec<Feature>,

@@ -1,5 +1,5 @@
-//! Messages between cores other than requests and replies: connections, counters, the numbers for metrics, and
-//! the stop.
+//! Messages between cores other than requests and replies: connections, counters, the numbers for metrics,
+//! and the stop.
 //!
 //! The first core has a line to each other core.
 //! Owns: the lines, and counters that are being collected.

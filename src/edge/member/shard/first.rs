@@ -1,5 +1,5 @@
-//! What only the first core does: it runs the sequencer, accepts connections, gathers the metrics, and tells the other cores to
-//! stop.
+//! What only the first core does: it runs the sequencer, accepts connections, gathers the metrics, and tells
+//! the other cores to stop.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -82,8 +82,8 @@ impl<S> FirstCore<S> {
         to_wake[1..].fill(true);
     }
 
-    /// Asks the other cores for their counters if a core wants metrics, and sends all numbers to those that wait for them.
-    /// Returns them if this core is one of these. `own` gives the counters of this core.
+    /// Asks the other cores for their counters if a core wants metrics, and sends all numbers to those that
+    /// wait for them. Returns them if this core is one of these. `own` gives the counters of this core.
     pub(super) fn gather_metrics(
         &mut self,
         own: impl FnOnce() -> ShardCounts,
@@ -102,8 +102,8 @@ impl<S> FirstCore<S> {
         cores.contains(&FIRST).then_some(sources)
     }
 
-    /// Tells the node if this core could not listen to clients: it was `blocked` by a log write of its own, or its turn begins
-    /// `late`, because the last one took long or the thread did not get a processor.
+    /// Tells the node if this core could not listen to clients: it was `blocked` by a log write of its own,
+    /// or its turn begins `late`, because the last one took long or the thread did not get a processor.
     pub(super) fn tell_if_blocked(&mut self, mut blocked: Duration, late: Duration, now: Monotonic) {
         if late >= Duration::from_millis(limits::shares::DEAF_MILLISECONDS_MIN) {
             blocked = blocked.max(late + Duration::from_millis(CATCH_UP_MILLISECONDS));

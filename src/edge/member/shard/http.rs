@@ -107,8 +107,8 @@ impl Http {
         }
     }
 
-    /// Sends the profiles that are ready, and ends those whose clients have gone. As in Go, a client that has only closed
-    /// its own side of the connection gets what was recorded until then.
+    /// Sends the profiles that are ready, and ends those whose clients have gone. As in Go, a client that has
+    /// only closed its own side of the connection gets what was recorded until then.
     fn give_profiles(&mut self, front: &mut Front, now: Monotonic) {
         self.profiles.retain_mut(|(asker, recording)| {
             if !front.is_awaited(asker.from) {

@@ -2,8 +2,8 @@
 //!
 //! Owns: the sockets to and from other members, and the connections that are being made. It passes their
 //! messages and answers to the node, and sends what the node wants to be sent.
-//! Not here: the protocol between members (`consensus::peers`), the meaning of messages (`sequencer::node`), and snapshots
-//! (`snapshots`).
+//! Not here: the protocol between members (`consensus::peers`), the meaning of messages (`sequencer::node`),
+//! and snapshots (`snapshots`).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -251,7 +251,8 @@ impl Links {
         self.messages.push(message);
     }
 
-    /// True if messages are queued, and all of them are appends without entries, as those are that announce a commit.
+    /// True if messages are queued, and all of them are appends without entries, as those are that announce a
+    /// commit.
     pub(super) fn has_only_commits(&self) -> bool {
         let is_empty = |message: &Message| message.kind == MessageKind::Append && message.entries.is_empty();
         !self.messages.is_empty() && self.messages.iter().all(is_empty)
@@ -365,7 +366,8 @@ impl Links {
         Ok(has_news || is_busy || may_forward)
     }
 
-    /// Tells a follower how much the stream to its leader takes. Returns true if proposals have waited for this room.
+    /// Tells a follower how much the stream to its leader takes. Returns true if proposals have waited for
+    /// this room.
     fn tell_forwarding_room(&self, node: &mut Node, now: Monotonic) -> bool {
         let Some(leader) = node.status().leader().filter(|_| !node.status().leads()) else { return false };
         let bytes = self.peers.forwarding_room(leader);

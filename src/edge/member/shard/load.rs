@@ -12,7 +12,8 @@ use etchd_stdx::time::Monotonic;
 pub(super) struct Load {
     pub(super) board: Arc<Board>,
     reported_at: Monotonic,
-    /// `None` before the first report. That one is made at once and has no time, so that clients are not charged for the start.
+    /// `None` before the first report. That one is made at once and has no time, so that clients are not
+    /// charged for the start.
     cpu: Option<Duration>,
     log: LogLoad,
 }
@@ -26,8 +27,8 @@ impl Load {
         self.cpu.is_none() || now >= self.reported_at + REPORT_INTERVAL
     }
 
-    /// Returns what the core, and the log if this core writes it, have done since the last call. `cpu` is the CPU time of the
-    /// core's thread so far.
+    /// Returns what the core, and the log if this core writes it, have done since the last call. `cpu` is the
+    /// CPU time of the core's thread so far.
     pub(super) fn take(
         &mut self,
         cpu: Duration,

@@ -65,7 +65,8 @@ use etchd_stdx::limits;
 use etchd_stdx::mesh::{Reader, Receiver, Sender};
 use etchd_stdx::time::Monotonic;
 
-/// Sends to clients that may leave before the news of a commit. More would delay the clients of the other members.
+/// Sends to clients that may leave before the news of a commit. More would delay the clients of the other
+/// members.
 const SENDS_BEFORE_COMMITS: usize = 2;
 
 /// A shard: its clients, and its connection to the sequencer.
@@ -131,8 +132,8 @@ pub struct Loop<I: Io> {
     role: Role<I::Socket>,
     /// The TLS layer between the sockets and the sessions of this core's clients.
     secure: tls::Clients,
-    /// The wakers of all cores, and whether each core has to be woken. With the flag of this core, its shard and its
-    /// sequencer give each other a turn.
+    /// The wakers of all cores, and whether each core has to be woken. With the flag of this core, its shard
+    /// and its sequencer give each other a turn.
     wakers: Vec<Waker>,
     to_wake: Vec<bool>,
     completions: Vec<Completion<I::Socket>>,
@@ -300,7 +301,8 @@ impl<I: Io> Loop<I> {
         );
     }
 
-    /// Passes on what the shard has for others, and continues its long reads. Returns true if it has more to do at once.
+    /// Passes on what the shard has for others, and continues its long reads. Returns true if it has more to
+    /// do at once.
     fn end_turn_of_shard(&mut self, now: Monotonic) -> bool {
         self.gather_metrics(now);
         let mut busy = self.shard.as_ref().is_some_and(|shard| shard.http.has_want());
@@ -317,7 +319,8 @@ impl<I: Io> Loop<I> {
         busy
     }
 
-    /// Ends the loop if the member has to stop or to restart. Returns true if the first core has more to do at once.
+    /// Ends the loop if the member has to stop or to restart. Returns true if the first core has more to do
+    /// at once.
     fn end_turn_of_first(&mut self, now: Monotonic) -> Result<bool, Stopped> {
         let has_clients = self.has_clients();
         let Role::First(first) = &mut self.role else { return Ok(false) };
@@ -579,8 +582,8 @@ impl<I: Io> Loop<I> {
         busy || (!has_watchers && shard.front.has_watchers())
     }
 
-    /// Tells the other members of a commit after its first answers have left, because each send takes tens of microseconds on a
-    /// core that has just woken. Returns true if the sequencer has more to do.
+    /// Tells the other members of a commit after its first answers have left, because each send takes tens of
+    /// microseconds on a core that has just woken. Returns true if the sequencer has more to do.
     fn announce_commits(&mut self, now: Monotonic) -> bool {
         let Role::First(first) = &mut self.role else { return false };
         if !std::mem::take(&mut first.sequencer.owes_commits) {
@@ -751,7 +754,8 @@ impl Shard {
     }
 }
 
-/// Waits without sleeping until something has completed or `due` has come. That saves the time in which a processor wakes up.
+/// Waits without sleeping until something has completed or `due` has come. That saves the time in which a
+/// processor wakes up.
 fn poll<I: Io>(io: &mut I, due: Option<Monotonic>, completions: &mut Vec<Completion<I::Socket>>) {
     loop {
         io.wait(Some(Duration::ZERO), completions);

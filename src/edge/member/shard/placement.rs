@@ -58,7 +58,8 @@ impl Acceptor {
 
     /// The core for one more connection. If several have the fewest clients, it is the first of them.
     /// Returns `None` if there are too many connections, and logs a warning from time to time.
-    /// `links` of the first core's connections belong to other members. They count for the limit, but not for the choice.
+    /// `links` of the first core's connections belong to other members. They count for the limit, but not for
+    /// the choice.
     pub(crate) fn choose(&mut self, links: u64, now: Monotonic) -> Option<usize> {
         let loads = self.shards.iter().enumerate();
         let loads = loads.filter_map(|(core, load)| Some((load.as_ref()?.connections(), core)));

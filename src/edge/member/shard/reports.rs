@@ -416,7 +416,8 @@ pub(super) fn log_slow(slow: &SlowRequests) {
     );
 }
 
-/// Logs a write of the log that took more than a second, with the line for which operators of etcd search. Returns true if it did.
+/// Logs a write of the log that took more than a second, with the line for which operators of etcd search.
+/// Returns true if it did.
 pub(super) fn log_slow_sync(took: Duration) -> bool {
     let is_slow = took > Duration::from_secs(1);
     if is_slow {

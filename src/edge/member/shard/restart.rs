@@ -9,7 +9,8 @@ use std::time::Duration;
 use super::first::Condition;
 use etchd_stdx::time::Monotonic;
 
-/// The time that clients have to end their connections. It is short, because nobody is served until the restart.
+/// The time that clients have to end their connections. It is short, because nobody is served until the
+/// restart.
 pub(super) const DRAIN_BEFORE_RESTART: Duration = Duration::from_millis(100);
 
 /// How far the restart has come.

@@ -29,8 +29,8 @@ pub(super) enum Form {
 pub(super) struct Scrape(Receiver<BTreeMap<Form, Response>>);
 
 impl Scrape {
-    /// Begins to render the answers in these forms, and wakes the loop when they are ready. `has_names` is true if the metrics may
-    /// name clients and prefixes.
+    /// Begins to render the answers in these forms, and wakes the loop when they are ready. `has_names` is
+    /// true if the metrics may name clients and prefixes.
     pub(super) fn begin(
         sources: Arc<Sources>,
         board: Arc<Board>,
@@ -64,7 +64,8 @@ impl Scrape {
 }
 
 fn compress(text: &[u8]) -> Bytes {
-    // The fastest level makes the text of metrics about an eighth larger than the usual one, in a third of the time.
+    // The fastest level makes the text of metrics about an eighth larger than the usual one, in a third of
+    // the time.
     let mut encoder = GzEncoder::new(Vec::new(), Compression::fast());
     encoder.write_all(text).and_then(|()| encoder.finish()).expect("memory takes all").into()
 }

@@ -49,10 +49,12 @@ pub struct Sequencer {
     memory: Option<Gauge>,
     /// Where the member's files are, for the log.
     pub(crate) folders: Folders,
-    /// True if a lone member keeps its listeners open when it stops, because systemd holds them for the next start.
+    /// True if a lone member keeps its listeners open when it stops, because systemd holds them for the next
+    /// start.
     pub(crate) keeps_listeners: bool,
     pub(super) is_removed: bool,
-    /// True if this turn has left the news of a commit to a further [`Sequencer::turn_links`], so that its replies leave first.
+    /// True if this turn has left the news of a commit to a further [`Sequencer::turn_links`], so that its
+    /// replies leave first.
     pub(super) owes_commits: bool,
     leaderless: Leaderless,
     publisher: Publisher<View, Box<dyn Send>>,
@@ -71,8 +73,8 @@ pub struct Sequencer {
     write_began: Monotonic,
     /// The number of turns with applied entries until the next one that is timed.
     untimed_turns: u32,
-    /// The bytes of records after the last compaction. It is `u64::MAX` at first, so that the first compaction returns what a
-    /// large load has left.
+    /// The bytes of records after the last compaction. It is `u64::MAX` at first, so that the first
+    /// compaction returns what a large load has left.
     bytes_in_use: u64,
     /// The measurements of the disk, for the metrics.
     pub(super) disk: DiskCounts,
@@ -237,7 +239,8 @@ impl Sequencer {
                 Effect::Report(report) => {
                     let compacting = io.now().since(self.compacted_at);
                     if let Report::Compacted { bytes_in_use, .. } = &report {
-                        // Searching the allocator's memory takes time, which is worth it only when there is much to return.
+                        // Searching the allocator's memory takes time, which is worth it only when there is
+                        // much to return.
                         if *bytes_in_use < std::mem::replace(&mut self.bytes_in_use, *bytes_in_use) / 2 {
                             heap::empty_free_lists();
                             background::run(system::return_freed_memory);
@@ -351,8 +354,8 @@ impl Sequencer {
         self.requests.iter().any(|mailbox| !mailbox.is_empty())
     }
 
-    /// The time of the next turn, apart from the links. Shards do not report that they leave an epoch or give up a floor, so the
-    /// sequencer checks that again a little later.
+    /// The time of the next turn, apart from the links. Shards do not report that they leave an epoch or give
+    /// up a floor, so the sequencer checks that again a little later.
     pub fn next_timeout(&self, now: Monotonic) -> Option<Monotonic> {
         let wants_cleaning = self.node.wants_cleaning(None);
         let waits_for_epoch = self.publisher.retired_count() > 0

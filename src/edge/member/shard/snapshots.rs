@@ -1,4 +1,5 @@
-//! Snapshots between members: those that are read from this member's state in slices, and the one that arrives.
+//! Snapshots between members: those that are read from this member's state in slices, and the one that
+//! arrives.
 //!
 //! The header of the crate `sequencer` tells the whole course of an installation.
 
@@ -36,8 +37,8 @@ pub(super) struct Snapshots {
     /// What the message of the last snapshot says about its database.
     described: Option<snap::Snapshot>,
     pub(super) receiver: Receiver,
-    /// The time from which on this member restarts with a received snapshot, after Raft has accepted it. The loop
-    /// takes it.
+    /// The time from which on this member restarts with a received snapshot, after Raft has accepted it. The
+    /// loop takes it.
     pub(super) restart_at: Option<Monotonic>,
     /// Counts refused snapshots, so that the log does not repeat each one.
     failures: Repeats,
@@ -191,8 +192,8 @@ impl Snapshots {
 struct Outgoing {
     /// The floor of cleaning that the snapshot needs.
     floor: Revision,
-    /// The message and the v2 store with which the transfer begins, until the snapshot is measured. That reads all records, and
-    /// the other member would give up a connection that is silent for so long.
+    /// The message and the v2 store with which the transfer begins, until the snapshot is measured. That
+    /// reads all records, and the other member would give up a connection that is silent for so long.
     head: Option<(Message, Vec<u8>)>,
     parts: Parts,
     /// True if there is room to send the next part.

@@ -104,8 +104,8 @@ pub fn vars(text: String) -> Response {
     Response::new(200, vec![("Content-Type", "application/json; charset=utf-8")], text.into_bytes())
 }
 
-/// The text of `/debug/vars` in the form of Go's package `expvar`, with the names that etcd has there. `process` is `None`
-/// if `/proc` cannot be read.
+/// The text of `/debug/vars` in the form of Go's package `expvar`, with the names that etcd has there.
+/// `process` is `None` if `/proc` cannot be read.
 pub fn render(process: Option<&Process>, raft: &RaftStatus) -> String {
     let mut vars = vec![("cmdline", json!(arguments()))];
     if let Some(process) = process {

@@ -20,8 +20,8 @@ use etchd_stdx::time::Monotonic;
 const INTERVAL_MILLISECONDS: u64 = 200;
 /// Milliseconds until a collector that can't be reached is tried again.
 const PAUSE_MILLISECONDS: u64 = 5_000;
-/// Seconds for which a batch is sent again that the collector does not take, as in OpenTelemetry's exporters. It is dropped
-/// then, so that later spans get their turn. No pause that the collector asks for is longer.
+/// Seconds for which a batch is sent again that the collector does not take, as in OpenTelemetry's exporters.
+/// It is dropped then, so that later spans get their turn. No pause that the collector asks for is longer.
 const RETRY_SECONDS_MAX: u64 = 60;
 
 const INTERVAL: Duration = Duration::from_millis(INTERVAL_MILLISECONDS);
@@ -91,7 +91,8 @@ impl Exporter {
         }
     }
 
-    /// Sends the pending spans in batches, as far as the collector takes them. Returns the time until the next attempt.
+    /// Sends the pending spans in batches, as far as the collector takes them. Returns the time until the
+    /// next attempt.
     fn send_all(&mut self, queue: &Queue) -> Duration {
         while !self.pending.is_empty() {
             let (count, bytes) = self.batch();
@@ -105,7 +106,8 @@ impl Exporter {
         INTERVAL
     }
 
-    /// Keeps or removes the first `count` spans, by the result of sending them. Returns the pause that has to follow.
+    /// Keeps or removes the first `count` spans, by the result of sending them. Returns the pause that has to
+    /// follow.
     fn settle(&mut self, queue: &Queue, count: usize, sent: &Sent, now: Monotonic) -> Option<Duration> {
         let (dropped, pause) = match sent {
             Ok(partial) => (partial.as_ref().map_or(0, |(rejected, _)| (count as u64).min(*rejected)), None),
@@ -173,7 +175,8 @@ impl Exporter {
     }
 
     fn send(&mut self, request: &[u8]) -> Sent {
-        // The collector may have closed a connection that was idle for long, so the first failure is no reason to wait.
+        // The collector may have closed a connection that was idle for long, so the first failure is no
+        // reason to wait.
         let known = self.connection.take().and_then(|mut connection| {
             let answer = connection.call(EXPORT, request).ok()?;
             Some((connection, answer))
@@ -197,7 +200,8 @@ impl Exporter {
         })
     }
 
-    /// Reads the certificates for each connection, so that renewed ones are used. If they can't be read, nothing is sent.
+    /// Reads the certificates for each connection, so that renewed ones are used. If they can't be read,
+    /// nothing is sent.
     fn connect(&self) -> Result<Connection, String> {
         let Settings { url, access, headers, .. } = &self.settings;
         let opened = Connection::open(access, &tls::Client::new(&access.security)?, url);
@@ -209,7 +213,8 @@ impl Exporter {
     }
 }
 
-/// The result of a request. If the collector has taken it with objections, it has the number of rejected spans and the reason.
+/// The result of a request. If the collector has taken it with objections, it has the number of rejected
+/// spans and the reason.
 type Sent = Result<Option<(u64, String)>, Failure>;
 
 #[cfg(test)]
@@ -222,7 +227,8 @@ mod tests {
     fn a_batch_is_given_up_after_a_minute_unless_the_collector_is_away() {
         let ((queue, spans), mut exporter) = (queue(), Exporter::new(read(&[]).0));
         let mut now = Monotonic(0);
-        // Each attempt finds one more span. Returns the seconds of the pause, and the number of dropped spans.
+        // Each attempt finds one more span. Returns the seconds of the pause, and the number of dropped
+        // spans.
         let mut attempt = |sent: Sent| {
             queue.push(vec![span()]);
             exporter.pending.extend(spans.try_iter().flatten());

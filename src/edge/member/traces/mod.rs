@@ -1,9 +1,11 @@
 //! Sends the spans of requests to OpenTelemetry's collector (`--enable-distributed-tracing`).
 //!
 //! Owns: the queue of finished spans, the thread that sends them, and OpenTelemetry's variables.
-//! Always true: the thread looks for spans some times a second, so no shard ever wakes it or waits for it. Spans that find no
-//! room in the queue, or that no collector takes, are dropped and counted. No value of a header reaches the log.
-//! Not here: which requests have a span (`clients::front::record`), and the format of spans (`protocol::wire::otlp`).
+//! Always true: the thread looks for spans some times a second, so no shard ever wakes it or waits for it.
+//! Spans that find no room in the queue, or that no collector takes, are dropped and counted. No value of a
+//! header reaches the log.
+//! Not here: which requests have a span (`clients::front::record`), and the format of spans
+//! (`protocol::wire::otlp`).
 
 mod exporter;
 mod settings;
@@ -42,8 +44,8 @@ impl Queue {
             self.dropped.fetch_add(spans.len() as u64, Ordering::Relaxed);
             return;
         }
-        // A list of exact size keeps no spare capacity in the queue. The thread has ended if the server stops, and the spans
-        // of its last moments are lost.
+        // A list of exact size keeps no spare capacity in the queue. The thread has ended if the server
+        // stops, and the spans of its last moments are lost.
         drop(self.sender.send(spans.into_boxed_slice()));
     }
 }
@@ -104,7 +106,8 @@ pub fn dropped() -> u64 {
     QUEUE.get().map_or(0, |queue| queue.dropped.load(Ordering::Relaxed))
 }
 
-/// Sends the spans that wait, before the process ends. A collector that does not take them delays the end only a little.
+/// Sends the spans that wait, before the process ends. A collector that does not take them delays the end
+/// only a little.
 pub fn finish() {
     let Some(queue) = QUEUE.get() else { return };
     let stop = queue.stop.lock().unwrap_or_else(PoisonError::into_inner).take();

@@ -1,4 +1,5 @@
-//! Where spans go and what goes with them: the flags, and those of OpenTelemetry's variables that etcd's exporter reads.
+//! Where spans go and what goes with them: the flags, and those of OpenTelemetry's variables that etcd's
+//! exporter reads.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -28,7 +29,8 @@ pub(super) struct Settings {
 }
 
 impl Settings {
-    /// Also returns the places of what can't be read. As in etcd, that is left out and does not stop the start.
+    /// Also returns the places of what can't be read. As in etcd, that is left out and does not stop the
+    /// start.
     pub(super) fn new(config: &Traces, variable: &dyn Fn(&str) -> Option<String>) -> (Settings, Vec<String>) {
         let mut ignored = Vec::new();
         let set = |name: String| {
@@ -87,7 +89,8 @@ impl Settings {
         (settings, ignored)
     }
 
-    /// A collector's message for the log. It may quote a key that it has refused, also without the `Bearer` before it.
+    /// A collector's message for the log. It may quote a key that it has refused, also without the `Bearer`
+    /// before it.
     pub(super) fn without_secrets(&self, message: &str) -> String {
         let mut is_secret = vec![false; message.len()];
         for secret in self.headers.values().flat_map(|value| value.split_whitespace()) {
@@ -105,8 +108,8 @@ impl Settings {
     }
 }
 
-/// Reads a variable with a list such as `a=1,b=2`. Of equal keys the last one counts. An entry that `read` does not take is
-/// named by its number only, because any part of it may be secret.
+/// Reads a variable with a list such as `a=1,b=2`. Of equal keys the last one counts. An entry that `read`
+/// does not take is named by its number only, because any part of it may be secret.
 fn pairs(
     variable: Option<(String, String)>,
     read: impl Fn(&str, &str) -> Option<(String, String)>,

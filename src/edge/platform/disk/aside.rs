@@ -23,7 +23,8 @@ pub(super) enum PageCache {
 
 /// Chooses the size of the parts from the recent writes of the log.
 ///
-/// Small parts protect small writes of the log. Beside large ones they only cost CPU time and operations of the disk.
+/// Small parts protect small writes of the log. Beside large ones they only cost CPU time and operations of
+/// the disk.
 #[derive(Clone, Copy, Default)]
 pub(super) struct PartSize {
     /// A moving average of the bytes of about four writes.
@@ -41,7 +42,8 @@ impl PartSize {
     }
 }
 
-/// A file that is written part by part, with the pauses of [`give_way`]. The caller has to sync it in the end.
+/// A file that is written part by part, with the pauses of [`give_way`]. The caller has to sync it in the
+/// end.
 pub(super) struct Aside<'a> {
     file: &'a File,
     /// A second descriptor of `file`, with O_DIRECT, as long as that works.
@@ -56,11 +58,13 @@ impl Aside<'_> {
         Aside { file, direct: (cache == PageCache::Bypass).then(open_direct).flatten(), syncs }
     }
 
-    /// Writes a part at an offset that is a multiple of [`BLOCK_BYTES`], and returns how long that took without the pause.
+    /// Writes a part at an offset that is a multiple of [`BLOCK_BYTES`], and returns how long that took
+    /// without the pause.
     pub(super) fn write(&mut self, part: &[u8], offset: u64) -> io::Result<Duration> {
         give_way(self.syncs, || {
             if let Some(direct) = &self.direct {
-                // O_DIRECT takes only whole blocks. It leaves nothing in the cache that could pile up, and so needs no sync.
+                // O_DIRECT takes only whole blocks. It leaves nothing in the cache that could pile up, and so
+                // needs no sync.
                 let (blocks, rest) = part.split_at(part.len() - part.len() % BLOCK_BYTES);
                 match direct.write_all_at(blocks, offset) {
                     Err(error) if refuses_direct(&error) => self.direct = None,
@@ -74,9 +78,9 @@ impl Aside<'_> {
     }
 }
 
-/// Does a step of work on the disk that nobody waits for, and then pauses for as long as that took, unless syncs are off. So
-/// no write of the log has to wait for more than one such step, and the log has half of the disk's time for itself. Returns
-/// how long the step took.
+/// Does a step of work on the disk that nobody waits for, and then pauses for as long as that took, unless
+/// syncs are off. So no write of the log has to wait for more than one such step, and the log has half of the
+/// disk's time for itself. Returns how long the step took.
 pub(super) fn give_way<E>(syncs: Syncs, step: impl FnOnce() -> Result<(), E>) -> Result<Duration, E> {
     let begun = Clock.now();
     step()?;

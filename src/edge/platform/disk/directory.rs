@@ -140,8 +140,9 @@ impl Error for DiskError {
     }
 }
 
-/// Returns the directory of etchd's log if `--wal-dir` gives it one. A directory below `member` names the place of etcd's log in
-/// the data directory, where other files count as etcd's and a take-over moves them. It is used only if it has etchd's log already.
+/// Returns the directory of etchd's log if `--wal-dir` gives it one. A directory below `member` names the
+/// place of etcd's log in the data directory, where other files count as etcd's and a take-over moves them.
+/// It is used only if it has etchd's log already.
 pub fn separate_log(data_dir: &Path, wal_dir: Option<&Path>) -> Option<PathBuf> {
     let (wal_dir, absolute) = (wal_dir?, |path: &Path| std::path::absolute(path).unwrap_or_default());
     let is_segment = |entry: fs::DirEntry| entry.file_name().to_str().and_then(segment_number).is_some();

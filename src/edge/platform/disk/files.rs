@@ -73,8 +73,8 @@ impl DataFiles {
         fs::read(&path).map_err(|error| DiskError::Failed { action: "read", path, error })
     }
 
-    /// Reads and scans the next segments of a checkpoint on several threads, and returns them in their order, up to the
-    /// first that is damaged. Calls `on_read` with the bytes that this call has read so far.
+    /// Reads and scans the next segments of a checkpoint on several threads, and returns them in their order,
+    /// up to the first that is damaged. Calls `on_read` with the bytes that this call has read so far.
     ///
     /// # Errors
     /// A segment can't be read, and none before it is damaged.
@@ -84,7 +84,8 @@ impl DataFiles {
         on_read: &mut (dyn FnMut(u64) + Send),
     ) -> Result<Vec<Result<ScannedSegment, DamageKind>>, DiskError> {
         let (progress, first_failed) = (Mutex::new((0_u64, on_read)), AtomicUsize::new(usize::MAX));
-        // Each thread uses a buffer again. None outlives this call, because the running member would lack its memory.
+        // Each thread uses a buffer again. None outlives this call, because the running member would lack its
+        // memory.
         let buffers = Mutex::new(Vec::<Vec<u8>>::new());
         let buffers = || buffers.lock().unwrap_or_else(PoisonError::into_inner);
         let files = restore.next_segments().into_iter();
@@ -115,8 +116,9 @@ impl DataFiles {
         Ok(segments)
     }
 
-    /// Reads a segment of records into the kind of memory from which it was written, or maps it if there is a buffer for its scan.
-    /// Reads `bytes` bytes, or one more if the file is longer. `scan` gets each part while it is in the processor's cache.
+    /// Reads a segment of records into the kind of memory from which it was written, or maps it if there is a
+    /// buffer for its scan. Reads `bytes` bytes, or one more if the file is longer. `scan` gets each part
+    /// while it is in the processor's cache.
     fn read_image(
         &self,
         name: FileName,
@@ -147,8 +149,8 @@ impl DataFiles {
         read().map_err(|error| DiskError::Failed { action: "read", path: path.clone(), error })
     }
 
-    /// Maps the file of a segment over its memory, unless the file is missing or has another size. The memory has to come from
-    /// [`STORE_PAGES`].
+    /// Maps the file of a segment over its memory, unless the file is missing or has another size. The memory
+    /// has to come from [`STORE_PAGES`].
     ///
     /// # Errors
     /// The file can't be opened.
@@ -166,8 +168,8 @@ impl DataFiles {
         }
     }
 
-    /// Makes a file with this content. The content is durable afterwards, the name is not. Adds the duration of
-    /// each write and of the last sync to `writes`, without the pauses between them.
+    /// Makes a file with this content. The content is durable afterwards, the name is not. Adds the duration
+    /// of each write and of the last sync to `writes`, without the pauses between them.
     pub(super) fn write(
         &self,
         name: FileName,
@@ -256,7 +258,8 @@ impl DataFiles {
         }
     }
 
-    /// Fails with those of the files that are not there. If the folder can't be listed, the next write reports that.
+    /// Fails with those of the files that are not there. If the folder can't be listed, the next write
+    /// reports that.
     pub(super) fn find(&self, mut names: BTreeSet<FileName>) -> Result<(), FileError> {
         let Ok(found) = self.names() else { return Ok(()) };
         found.iter().for_each(|name| _ = names.remove(name));
@@ -314,14 +317,15 @@ impl DataFiles {
         }
     }
 
-    /// Removes a file, if it exists, and pauses. A file system that discards the freed blocks at once keeps the disk busy for
-    /// milliseconds, and a compaction leaves hundreds of files to remove.
+    /// Removes a file, if it exists, and pauses. A file system that discards the freed blocks at once keeps
+    /// the disk busy for milliseconds, and a compaction leaves hundreds of files to remove.
     pub(super) fn remove_and_give_way(&self, name: FileName) -> Result<(), FileError> {
         give_way(self.syncs, || self.remove(name)).map(drop)
     }
 }
 
-/// Passes a file to its scan through a buffer. That is cheaper than its mapping, and an error of the disk is no signal.
+/// Passes a file to its scan through a buffer. That is cheaper than its mapping, and an error of the disk is
+/// no signal.
 fn scan_file(mut file: &File, bytes: usize, buffer: &mut Vec<u8>, scan: &mut Scan<'_>) -> io::Result<()> {
     buffer.resize(buffer.len().max(bytes), 0);
     for at in (0..bytes).step_by(READ_BYTES) {

@@ -29,7 +29,8 @@ const DSYNC_SLOW_WRITES: u32 = 2;
 const DSYNC_PAUSE_WRITES_MIN: u32 = 1_024;
 /// Writes without the flag in the longest pause. Each pause is twice as long as the one before.
 const DSYNC_PAUSE_WRITES_MAX: u32 = 65_536;
-/// Writes with the flag that are judged by the disk's own share of slow writes, after that share has ended a pause.
+/// Writes with the flag that are judged by the disk's own share of slow writes, after that share has ended a
+/// pause.
 const DSYNC_TOLERATED_WRITES: u32 = 4_096;
 
 /// How a write is made durable.
@@ -92,7 +93,8 @@ impl Tally {
 pub(super) struct Flush {
     /// Whether `RWF_DSYNC` works here. `None` before the first write.
     flag_works: Option<bool>,
-    /// One bit for each recent write in the present way, which is set if it was slow. The lowest is the newest.
+    /// One bit for each recent write in the present way, which is set if it was slow. The lowest is the
+    /// newest.
     slow: u64,
     tally: Tally,
     /// During a pause from the flag: the writes with the flag since the pause before.
@@ -183,7 +185,8 @@ impl Flush {
     fn sync_took(&mut self, is_slow: bool, flagged: Tally) {
         let slow = self.count(is_slow);
         if self.tally.writes >= JUDGED_WRITES && self.tally.is_about_as_slow_as(flagged) {
-            // The disk is slow in both ways, as one is that others share, or that limits its operations for each second.
+            // The disk is slow in both ways, as one is that others share, or that limits its operations for
+            // each second.
             self.slow_anyway = slow;
             self.tolerated = DSYNC_TOLERATED_WRITES;
             self.slow = 0;
@@ -310,7 +313,8 @@ mod tests {
 
     #[test]
     fn only_stalls_that_the_flag_causes_are_a_reason() {
-        // Of so many writes in a thousand that are slow with the flag and without it: the percentage that uses the flag.
+        // Of so many writes in a thousand that are slow with the flag and without it: the percentage that
+        // uses the flag.
         let percent_flagged = |with: u64, without: u64| {
             let (mut flush, mut random) = (tried(), Prng::new(7));
             let mut time = |slow| if random.below(1_000) < slow { SLOW } else { QUICK };

@@ -68,9 +68,9 @@ pub fn has_data_of_etcd(data_dir: &Path) -> bool {
     })
 }
 
-/// Waits until no other process takes over the data of an etcd in this directory, and keeps others waiting while the result lives.
-/// The locks in etchd's own folders can't do that, because a take-over moves them. Returns `None` without such data, or if the
-/// folder can't be locked.
+/// Waits until no other process takes over the data of an etcd in this directory, and keeps others waiting
+/// while the result lives. The locks in etchd's own folders can't do that, because a take-over moves them.
+/// Returns `None` without such data, or if the folder can't be locked.
 pub fn lock_for_take_over(data_dir: &Path) -> Option<File> {
     let member = File::open(data_dir.join(MEMBER)).ok().filter(|_| has_data_of_etcd(data_dir))?;
     retry(Duration::MAX, || system::try_lock(member.as_fd())).ok()?.then_some(member)
@@ -81,7 +81,8 @@ pub fn has_note(data_dir: &Path) -> bool {
     data_dir.join(MEMBER).is_file() || is_note(&note_in(data_dir))
 }
 
-/// Returns true if a release with the former layout was the last to start here. Each release writes its own note at a start.
+/// Returns true if a release with the former layout was the last to start here. Each release writes its own
+/// note at a start.
 pub(super) fn has_earlier_note(data_dir: &Path) -> bool {
     begins_with(&note_in(data_dir), EARLIER)
 }

@@ -4,9 +4,10 @@
 //! Owns: how many writes in a row have ended while nothing else arrived.
 //! Takes: what arrived while a write was in progress.
 //! Gives: the decision.
-//! Always true: of the writes that the loop waits for, at most one in [`INLINE_WRITE_THRESHOLD`] delays a request, and
-//! for no longer than that write takes. After such a write the loop waits for none until as many have again
-//! ended while nothing else arrived. So a client that sends requests more often than that is never delayed.
+//! Always true: of the writes that the loop waits for, at most one in [`INLINE_WRITE_THRESHOLD`] delays a
+//! request, and for no longer than that write takes. After such a write the loop waits for none until as many
+//! have again ended while nothing else arrived. So a client that sends requests more often than that is never
+//! delayed.
 //! Not here: clocks and the writes themselves (`writes`).
 //!
 //! If a worker of the kernel makes the write for the loop, the disk's interrupt first wakes the worker, which

@@ -9,8 +9,9 @@
 //! imported/member/              the data of the etcd that was taken over
 //! ```
 //!
-//! Runbooks copy, replace or delete `member`, so everything that a member serves has to lie below it. The *former layout* has the
-//! first four folders in the data directory itself. Earlier releases and imports write it, and `relocate` ends it.
+//! Runbooks copy, replace or delete `member`, so everything that a member serves has to lie below it. The
+//! *former layout* has the first four folders in the data directory itself. Earlier releases and imports
+//! write it, and `relocate` ends it.
 
 use std::fs;
 use std::io;
@@ -23,7 +24,8 @@ pub const MEMBER: &str = "member";
 pub const OWN: &str = "etchd";
 /// The folder that keeps the unchanged data of an etcd.
 pub const IMPORTED: &str = "imported";
-/// A folder that an import creates in the directory that it fills, and that stays there until the import is complete.
+/// A folder that an import creates in the directory that it fills, and that stays there until the import is
+/// complete.
 pub const UNFINISHED_IMPORT: &str = "unfinished-import";
 /// The data that an import has replaced. It is in the folder of the unfinished import.
 pub const REPLACED: &str = "former";
@@ -34,7 +36,8 @@ pub(super) const RECEIVED_MARK: &str = "ready";
 /// The folder for folders that are not needed any more.
 pub(super) const DISCARDED: &str = "to-be-removed";
 
-/// Returns the folder that has etchd's folders, or will have them: `member`, or the data directory itself in the former layout.
+/// Returns the folder that has etchd's folders, or will have them: `member`, or the data directory itself in
+/// the former layout.
 pub fn home(data_dir: &Path) -> PathBuf {
     if has_former_layout(data_dir) { data_dir.to_owned() } else { data_dir.join(MEMBER) }
 }

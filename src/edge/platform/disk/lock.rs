@@ -12,7 +12,8 @@ use super::DiskError;
 use super::layout::own_folder;
 use crate::os::system;
 
-/// Milliseconds for which programs that only read the directory retry, before they say that a server runs with it.
+/// Milliseconds for which programs that only read the directory retry, before they say that a server runs
+/// with it.
 const SHARED_LOCK_RETRY_MILLISECONDS: u64 = 500;
 
 /// Name of the file that a server locks.
@@ -27,7 +28,8 @@ pub fn is_in_use(data_dir: &Path) -> bool {
     is_locked(own_folder(data_dir).join(LOCK)) || is_locked(data_dir.join("member/snap/db"))
 }
 
-/// Takes a lock for reading, or returns false if a server has it. One that has just ended holds it for a moment longer.
+/// Takes a lock for reading, or returns false if a server has it. One that has just ended holds it for a
+/// moment longer.
 pub fn share_lock(lock: &File) -> io::Result<bool> {
     retry(Duration::from_millis(SHARED_LOCK_RETRY_MILLISECONDS), || system::try_lock_shared(lock.as_fd()))
 }

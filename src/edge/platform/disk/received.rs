@@ -22,8 +22,8 @@ use etchd_stdx::limits::peers::SNAPSHOT_BYTES_AHEAD;
 use etchd_stdx::limits::shard::{RECEIVE_BUFFER_BYTES, RECEIVE_BUFFERS};
 use etchd_store::files::ReceiveJob;
 
-/// Bytes of memory that a transfer can take. Reading pauses only after the turn that has reached [`SNAPSHOT_BYTES_AHEAD`], and that
-/// turn may fill all receive buffers and copy them.
+/// Bytes of memory that a transfer can take. Reading pauses only after the turn that has reached
+/// [`SNAPSHOT_BYTES_AHEAD`], and that turn may fill all receive buffers and copy them.
 const TRANSFER_BYTES: u64 =
     (2 * RECEIVE_BUFFERS as usize * RECEIVE_BUFFER_BYTES + SNAPSHOT_BYTES_AHEAD) as u64;
 
@@ -112,8 +112,8 @@ impl ReceivedFiles {
         sync_parent(&self.folder)
     }
 
-    /// Removes the folder and fails unless the disk has room for an import and this many bytes. If a start had no
-    /// space to import the database, this member would be left without any state.
+    /// Removes the folder and fails unless the disk has room for an import and this many bytes. If a start
+    /// had no space to import the database, this member would be left without any state.
     fn require_room(&self, file: &File, bytes: u64) -> io::Result<()> {
         if system::available_bytes(file.as_fd())? < bytes + ROOM_BYTES {
             self.remove()?;
@@ -123,8 +123,8 @@ impl ReceivedFiles {
     }
 
     fn set_mark(&self, text: &str) -> io::Result<()> {
-        // From here on the member's former state does not count, so an earlier release has to find the new one, too. If no link can be
-        // made, there is none to the member's own data either.
+        // From here on the member's former state does not count, so an earlier release has to find the new
+        // one, too. If no link can be made, there is none to the member's own data either.
         if self.former != self.folder && symlink(Path::new(MEMBER).join(RECEIVED), &self.former).is_ok() {
             sync_parent(&self.former)?;
         }
@@ -158,7 +158,8 @@ impl ReceivedFiles {
     }
 }
 
-/// Refuses a database with which each start would be killed. One that would only leave the memory short is taken.
+/// Refuses a database with which each start would be killed. One that would only leave the memory short is
+/// taken.
 fn check_memory(file: &File, memory: MemoryUse) -> io::Result<()> {
     let database = MappedFile::new(file.as_fd())?;
     // The import reports a database that can't be read.

@@ -16,8 +16,9 @@
 //! etchd/                  => etchd.moved/        from here on the directory has the new layout
 //! ```
 //!
-//! Always true: the lock is held. After a kill at any step one complete folder counts, and the next start goes on. Data is removed only
-//! if an equal copy exists. An earlier release finds the same data, except between the last two renames, where it refuses to start.
+//! Always true: the lock is held. After a kill at any step one complete folder counts, and the next start
+//! goes on. Data is removed only if an equal copy exists. An earlier release finds the same data, except
+//! between the last two renames, where it refuses to start.
 
 use std::fs::{self, DirBuilder, File, OpenOptions};
 use std::io::{self, ErrorKind, Read, Write};
@@ -117,13 +118,15 @@ impl Relocation {
         };
         finish().map_err(|error| failed("make the link", &self.from, error))?;
         if is_there(&self.data_dir.join(COPIED)) {
-            // A process that waits for the lock of the original must not get it, because it would go on with the copy.
+            // A process that waits for the lock of the original must not get it, because it would go on with
+            // the copy.
             std::mem::forget(self.lock);
         }
         Ok(Relocated::Moved)
     }
 
-    /// Frees the new place. This comes before the note is rewritten, which tells which of two states is the newer one.
+    /// Frees the new place. This comes before the note is rewritten, which tells which of two states is the
+    /// newer one.
     fn clear_the_way(&self) -> Result<(), DiskError> {
         if !is_there(&self.to) {
             return Ok(());
@@ -219,8 +222,9 @@ impl Relocation {
     }
 }
 
-/// Returns true if a directory has different data in both places, and nothing says which of them counts. Somebody has put one of them
-/// there. If an earlier release has written the note, it was the last to run here, and it serves only the former place.
+/// Returns true if a directory has different data in both places, and nothing says which of them counts.
+/// Somebody has put one of them there. If an earlier release has written the note, it was the last to run
+/// here, and it serves only the former place.
 pub fn two_states(data_dir: &Path) -> bool {
     let (from, to) = (data_dir.join(OWN), data_dir.join(MEMBER).join(OWN));
     has_former_layout(data_dir)
@@ -229,18 +233,21 @@ pub fn two_states(data_dir: &Path) -> bool {
         && !are_equal(&from, &to).unwrap_or(false)
 }
 
-/// Returns true if `member` was deleted from a directory with the former layout, which does not delete its data.
+/// Returns true if `member` was deleted from a directory with the former layout, which does not delete its
+/// data.
 pub fn outlives_member(data_dir: &Path) -> bool {
     has_former_layout(data_dir) && !has_note(data_dir) && !is_there(&data_dir.join(MEMBER))
 }
 
-/// Returns true if `member/snap` is gone although there is data. Deleting `snap` and `wal` deletes only the data of etcd.
+/// Returns true if `member/snap` is gone although there is data. Deleting `snap` and `wal` deletes only the
+/// data of etcd.
 pub fn outlives_snap(data_dir: &Path) -> bool {
     let member = data_dir.join(MEMBER);
     member.join(OWN).exists() && !member.join("snap").exists()
 }
 
-/// Removes what a move or an earlier release has left beside `member`. The caller has the lock, and no received state waits there.
+/// Removes what a move or an earlier release has left beside `member`. The caller has the lock, and no
+/// received state waits there.
 pub(super) fn remove_leftovers(data_dir: &Path) -> io::Result<()> {
     [NEW_LINK, COPIED, RECEIVED, DISCARDED].iter().try_for_each(|name| remove_if_there(&data_dir.join(name)))
 }
@@ -264,7 +271,8 @@ fn failed(action: &'static str, path: &Path, error: io::Error) -> DiskError {
     DiskError::Failed { action, path: path.to_owned(), error }
 }
 
-/// Returns the names in a folder, sorted. The lock is left out, because it only names the last process that has held it.
+/// Returns the names in a folder, sorted. The lock is left out, because it only names the last process that
+/// has held it.
 fn names(folder: &Path) -> io::Result<Vec<PathBuf>> {
     let names = fs::read_dir(folder)?.map(|entry| Ok(PathBuf::from(entry?.file_name())));
     let mut names = names.collect::<io::Result<Vec<_>>>()?;
@@ -279,8 +287,9 @@ fn read_part(file: &File, part: &mut Vec<u8>) -> io::Result<bool> {
     Ok(file.take(SYNC_BYTES as u64).read_to_end(part)? > 0)
 }
 
-/// Copies a file or a folder durably, and drops the copy from the page cache, so that a comparison reads the disk. Every byte is
-/// written, because a log segment that shared its blocks with the original would need room for later writes.
+/// Copies a file or a folder durably, and drops the copy from the page cache, so that a comparison reads the
+/// disk. Every byte is written, because a log segment that shared its blocks with the original would need
+/// room for later writes.
 fn copy(from: &Path, to: &Path, on_step: OnStep<'_>) -> io::Result<()> {
     let kind = fs::symlink_metadata(from)?.file_type();
     if kind.is_dir() {

@@ -305,8 +305,8 @@ impl LogFiles {
     }
 }
 
-/// Makes writes to an empty file of the log stay in its blocks. btrfs copies on write, so that each write would need new space,
-/// although space was reserved for it.
+/// Makes writes to an empty file of the log stay in its blocks. btrfs copies on write, so that each write
+/// would need new space, although space was reserved for it.
 pub(super) fn keep_room_for_writes(file: &File) -> io::Result<()> {
     if system::file_system_kind(file.as_fd())? == BTRFS
         && let Err(error) = system::write_in_place(file.as_fd())

@@ -1,4 +1,5 @@
-//! The file with the verdict of a shadow. It lies beside etchd's own folder, which a snapshot from the leader replaces.
+//! The file with the verdict of a shadow. It lies beside etchd's own folder, which a snapshot from the leader
+//! replaces.
 
 use std::io;
 use std::path::{Path, PathBuf};

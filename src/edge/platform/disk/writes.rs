@@ -64,7 +64,8 @@ pub(crate) struct LogWrites {
     /// How many writes may be in progress at the same time.
     depth: usize,
     pool: Pool,
-    /// One buffer for batches that are too large for `pool`. New memory for each would cost more than the copy into it.
+    /// One buffer for batches that are too large for `pool`. New memory for each would cost more than the
+    /// copy into it.
     large: Pool,
     flush: Flush,
     inline_writes: InlineWrites,

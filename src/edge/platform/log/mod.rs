@@ -1,9 +1,10 @@
-//! The server's log. Its lines have the form that etcd gives them with the library zap, or one for people at a terminal.
+//! The server's log. Its lines have the form that etcd gives them with the library zap, or one for people at
+//! a terminal.
 //!
 //! Owns: the form of a line, the outputs of the log with their queues and threads, and the display of
 //! progress.
-//! Always true: a line that can't be written is lost, and the server continues. Only the threads of this module
-//! wait for an output.
+//! Always true: a line that can't be written is lost, and the server continues. Only the threads of this
+//! module wait for an output.
 //! Not here: what is logged, and when.
 //!
 //! A field `data_dir` is written as `data-dir`, like etcd's own fields. A list that is given as `?list`
@@ -46,7 +47,8 @@ pub const FATAL: &str = "fatal";
 /// The target of steps of a start that a person at a terminal need not read, and that no program waits for.
 pub const ROUTINE: &str = "routine";
 
-/// The target of the lines that end a start in a terminal. They are written as they are, and only if [`is_for_people`].
+/// The target of the lines that end a start in a terminal. They are written as they are, and only if
+/// [`is_for_people`].
 pub const SUMMARY: &str = "summary";
 
 /// The state of the log, if it has the form for people.

@@ -55,8 +55,8 @@ impl LogOutput {
     /// Reads `--log-outputs`.
     ///
     /// # Errors
-    /// Returns an error in etcd's words if the default or the journal is given together with other outputs, or if a
-    /// URL names no file.
+    /// Returns an error in etcd's words if the default or the journal is given together with other outputs,
+    /// or if a URL names no file.
     pub fn parse_list(text: &str) -> Result<Vec<LogOutput>, String> {
         let mut names: Vec<&str> = text.split(',').map(str::trim).collect();
         names.sort_unstable();

@@ -1,11 +1,12 @@
-//! Reads the name of a file in `--log-outputs` as zap does, which is etcd's library for logs: an absolute path, or a URL with
-//! the scheme `file` or with none.
+//! Reads the name of a file in `--log-outputs` as zap does, which is etcd's library for logs: an absolute
+//! path, or a URL with the scheme `file` or with none.
 
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStringExt;
 use std::path::PathBuf;
 
-/// The path that a name stands for. A relative name that is no valid URL is a path as it is, although zap refuses it.
+/// The path that a name stands for. A relative name that is no valid URL is a path as it is, although zap
+/// refuses it.
 ///
 /// # Errors
 /// Returns zap's text for a URL that names no file of this machine, and what is expected.

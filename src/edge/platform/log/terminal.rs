@@ -1,8 +1,8 @@
 //! The form of the log for a person who has started the server in a terminal.
 //!
-//! While the server starts, a line that only informs is its bare message, and [`ROUTINE`] ones are left out. After the
-//! [`SUMMARY`], every line has its time and its fields. Warnings and errors always have their fields. Messages keep their
-//! words, because programs wait for them on terminals, too.
+//! While the server starts, a line that only informs is its bare message, and [`ROUTINE`] ones are left out.
+//! After the [`SUMMARY`], every line has its time and its fields. Warnings and errors always have their
+//! fields. Messages keep their words, because programs wait for them on terminals, too.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 

@@ -1,7 +1,7 @@
 //! The order in which a client tries the addresses of a name.
 //!
-//! The process remembers which ones have failed, so that one which hangs does not cost each new connection a timeout. Members do not
-//! use this for their peers.
+//! The process remembers which ones have failed, so that one which hangs does not cost each new connection a
+//! timeout. Members do not use this for their peers.
 
 use std::net::{SocketAddr, ToSocketAddrs};
 use std::sync::{Mutex, PoisonError};
@@ -12,7 +12,8 @@ const FAILED_MAX: usize = 64;
 /// The latest failure is last.
 static FAILED: Mutex<Vec<SocketAddr>> = Mutex::new(Vec::new());
 
-/// The addresses of `HOST:PORT`, or none if it is unknown. Those that have failed come last, in the order of their failures.
+/// The addresses of `HOST:PORT`, or none if it is unknown. Those that have failed come last, in the order of
+/// their failures.
 pub(crate) fn of(authority: &str) -> Vec<SocketAddr> {
     let mut addresses = authority.to_socket_addrs().map(Vec::from_iter).unwrap_or_default();
     let failed = FAILED.lock().unwrap_or_else(PoisonError::into_inner);

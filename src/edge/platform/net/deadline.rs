@@ -30,8 +30,8 @@ impl Deadline {
 
     /// Calls `attempt` with the time that is left, until it is not interrupted.
     ///
-    /// The kernel never restarts a call on a socket that has a timeout. Signals interrupt such a call, and so does the
-    /// clean-up of an io_uring that the thread has closed some milliseconds before.
+    /// The kernel never restarts a call on a socket that has a timeout. Signals interrupt such a call, and so
+    /// does the clean-up of an io_uring that the thread has closed some milliseconds before.
     ///
     /// # Errors
     /// The error of `attempt`, or TimedOut if no time is left.
@@ -64,8 +64,8 @@ impl Write for DeadlineStream {
         self.write_vectored(&[IoSlice::new(bytes)])
     }
 
-    /// Sends the records of a TLS handshake together. If the server refuses the first one and closes, a second write
-    /// would fail before its alert is read.
+    /// Sends the records of a TLS handshake together. If the server refuses the first one and closes, a
+    /// second write would fail before its alert is read.
     fn write_vectored(&mut self, parts: &[IoSlice<'_>]) -> io::Result<usize> {
         self.end.wait(|rest| {
             self.stream.set_write_timeout(Some(rest))?;
@@ -83,11 +83,12 @@ pub fn is_over(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::TimedOut | io::ErrorKind::WouldBlock)
 }
 
-/// The error of [`finish_call`] if the time is over. After this error alone, the wait for the answer can be continued.
+/// The error of [`finish_call`] if the time is over. After this error alone, the wait for the answer can be
+/// continued.
 pub const NO_ANSWER: &str = "no answer in time";
 
-/// Sends a call that `client` has begun, and waits for its answer. An error means that the connection cannot be used any
-/// more.
+/// Sends a call that `client` has begun, and waits for its answer. An error means that the connection cannot
+/// be used any more.
 pub fn finish_call(client: &mut Client, stream: &mut (impl Read + Write + ?Sized)) -> Result<Answer, String> {
     let failed = |error: io::Error| if is_over(&error) { NO_ANSWER.to_owned() } else { reason(&error) };
     loop {

@@ -1,7 +1,8 @@
 //! Opens connections to other members.
 //!
-//! No attempt waits for another one. One thread connects without blocking, and each host name is looked up by a
-//! thread of its own. They have no timeouts: `consensus::peers` decides how many attempts there are and when they end.
+//! No attempt waits for another one. One thread connects without blocking, and each host name is looked up by
+//! a thread of its own. They have no timeouts: `consensus::peers` decides how many attempts there are and
+//! when they end.
 
 use std::collections::{HashMap, VecDeque};
 use std::io;
@@ -21,7 +22,8 @@ use etchd_consensus::cluster::urls;
 use etchd_consensus::peers::DialFailed;
 use etchd_stdx::time::Monotonic;
 
-/// Milliseconds for which one address of a host name may be silent before the next one is tried beside it (RFC 8305).
+/// Milliseconds for which one address of a host name may be silent before the next one is tried beside it
+/// (RFC 8305).
 const NEXT_ADDRESS_MILLISECONDS: u64 = 250;
 
 type Dialled = (u64, Result<OwnedFd, DialFailed>);
@@ -255,7 +257,8 @@ impl Attempt {
     }
 }
 
-/// Connects to the address in the URL of a member, which may also name a unix socket, and waits for the result.
+/// Connects to the address in the URL of a member, which may also name a unix socket, and waits for the
+/// result.
 ///
 /// # Errors
 /// Nobody listens there, or nobody answered in time.

@@ -96,8 +96,9 @@ impl Listener {
         Listener::bind_within(address, false, patience)
     }
 
-    /// Listens at an address. While it is in use, this tries again, and gives up after `patience`. With `shares_port`, other processes of
-    /// the same user may listen on the port, too, if all of them ask for it.
+    /// Listens at an address. While it is in use, this tries again, and gives up after `patience`. With
+    /// `shares_port`, other processes of the same user may listen on the port, too, if all of them ask for
+    /// it.
     pub fn bind_within(
         address: &ListenAddress,
         shares_port: bool,
@@ -120,7 +121,8 @@ impl Listener {
         Ok(listener)
     }
 
-    /// Takes a listening socket of an earlier process, if it is bound to one of the addresses that are `wanted`. Otherwise it is closed.
+    /// Takes a listening socket of an earlier process, if it is bound to one of the addresses that are
+    /// `wanted`. Otherwise it is closed.
     pub fn inherit(socket: OwnedFd, wanted: &[ListenAddress]) -> Option<Listener> {
         system::socket_option(socket.as_fd(), libc::SOL_SOCKET, libc::SO_ACCEPTCONN)
             .ok()
@@ -200,8 +202,8 @@ pub fn connections_max(limit: u64, reserved: u64) -> Option<u64> {
     (left > 0).then_some(left)
 }
 
-/// Binds once. As in etcd, `0.0.0.0` and `[::]` both stand for all IPv4 and IPv6 addresses, if the machine has
-/// IPv6.
+/// Binds once. As in etcd, `0.0.0.0` and `[::]` both stand for all IPv4 and IPv6 addresses, if the machine
+/// has IPv6.
 fn bind(address: &ListenAddress, shares_port: bool) -> io::Result<OwnedFd> {
     match address {
         ListenAddress::Tcp(address) if address.ip().is_unspecified() => {
@@ -218,8 +220,8 @@ fn bind(address: &ListenAddress, shares_port: bool) -> io::Result<OwnedFd> {
     }
 }
 
-/// Finds out whether a start could listen on an address. Nobody can connect there in the meantime, and no file is
-/// changed.
+/// Finds out whether a start could listen on an address. Nobody can connect there in the meantime, and no
+/// file is changed.
 pub fn try_address(address: &ListenAddress, shares_port: bool) -> Result<(), ListenError> {
     let result = match address {
         ListenAddress::Tcp(_) => bind(address, shares_port).map(drop),
@@ -277,8 +279,8 @@ fn canonical(address: io::Result<SocketAddr>) -> Option<SocketAddr> {
     Some(SocketAddr::new(address.ip().to_canonical(), address.port()))
 }
 
-/// True if the other end of a connection is on the same machine: it uses a socket file, a loopback address, or the
-/// address that it has connected to.
+/// True if the other end of a connection is on the same machine: it uses a socket file, a loopback address,
+/// or the address that it has connected to.
 pub fn is_local(socket: BorrowedFd<'_>) -> bool {
     let Ok(socket) = socket.try_clone_to_owned().map(TcpStream::from) else { return false };
     match (socket.peer_addr(), socket.local_addr()) {

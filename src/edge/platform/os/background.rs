@@ -1,7 +1,9 @@
-//! A thread for work that would make a turn of a loop long: unmapping and preparing memory, and rendering metrics.
+//! A thread for work that would make a turn of a loop long: unmapping and preparing memory, and rendering
+//! metrics.
 //!
 //! Owns: the thread and its queue.
-//! Always true: each job is done once. The jobs of one loop are done in their order, unless the queue is full.
+//! Always true: each job is done once. The jobs of one loop are done in their order, unless the queue is
+//! full.
 //! Not here: work on files (`disk`), which can wait for a disk.
 
 use std::cell::Cell;
@@ -46,8 +48,8 @@ pub fn with_loop<T>(run: impl FnOnce() -> T) -> T {
     result
 }
 
-/// Leaves a job to the background if the calling thread runs a loop. Other threads do it at once, and so does a loop that finds
-/// the queue full.
+/// Leaves a job to the background if the calling thread runs a loop. Other threads do it at once, and so does
+/// a loop that finds the queue full.
 pub fn run(job: impl FnOnce() + Send + 'static) {
     let Some(jobs) = JOBS.get().filter(|_| IS_LOOP.get()) else { return job() };
     if let Err(TrySendError::Full(job) | TrySendError::Disconnected(job)) = jobs.try_send(Box::new(job)) {

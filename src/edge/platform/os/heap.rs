@@ -1,11 +1,12 @@
-//! The program's allocator: lists of freed blocks for the threads of the cores, in front of the system's allocator.
+//! The program's allocator: lists of freed blocks for the threads of the cores, in front of the system's
+//! allocator.
 //!
-//! A turn allocates a few small blocks for each of up to a thousand requests, and frees them together. glibc keeps only seven
-//! freed blocks of each size for a thread, and merges and splits all others. Its tunable for that number is read only from
-//! the environment with which a process begins.
+//! A turn allocates a few small blocks for each of up to a thousand requests, and frees them together. glibc
+//! keeps only seven freed blocks of each size for a thread, and merges and splits all others. Its tunable for
+//! that number is read only from the environment with which a process begins.
 //!
-//! Every small block comes from the system's allocator with the size of its class, so any thread may keep it or give it back.
-//! The blocks of the index come from the memory of the store instead.
+//! Every small block comes from the system's allocator with the size of its class, so any thread may keep it
+//! or give it back. The blocks of the index come from the memory of the store instead.
 
 use std::alloc::{GlobalAlloc, Layout, System};
 use std::cell::Cell;
@@ -16,13 +17,14 @@ use etchd_stdx::limits::shard::{FREE_BLOCK_BYTES_MAX, FREE_BYTES_MAX};
 
 /// Bytes between the sizes of two classes, and the alignment of every block.
 const STEP: usize = 16;
-/// A block of glibc has a header of this many bytes, and together they are a multiple of [`STEP`]. The classes have the sizes
-/// that it would give anyway.
+/// A block of glibc has a header of this many bytes, and together they are a multiple of [`STEP`]. The
+/// classes have the sizes that it would give anyway.
 const HEADER_BYTES: usize = 8;
 const CLASSES: usize = FREE_BLOCK_BYTES_MAX / STEP + 1;
 /// Blocks that are given back at once when the lists are full.
 const EVICTED_BLOCKS: usize = 64;
-/// The index allocates its nodes in blocks of this alignment. All but its first few blocks have more than this many bytes.
+/// The index allocates its nodes in blocks of this alignment. All but its first few blocks have more than
+/// this many bytes.
 const NODES_ALIGNMENT: usize = 64;
 const NODES_BYTES_MIN: usize = 256 * 1024;
 
@@ -148,9 +150,9 @@ impl Lists {
     }
 }
 
-// SAFETY: a block of nodes is a mapping of zeros that begins with a page. Every other block comes from the system's allocator
-// with the layout `outer(layout)`, which is at least as large and as aligned as `layout`, and goes back with the same one. A
-// block is in at most one list, and only while nobody uses it.
+// SAFETY: a block of nodes is a mapping of zeros that begins with a page. Every other block comes from the
+// system's allocator with the layout `outer(layout)`, which is at least as large and as aligned as `layout`,
+// and goes back with the same one. A block is in at most one list, and only while nobody uses it.
 unsafe impl GlobalAlloc for Heap {
     #[inline]
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
@@ -165,7 +167,8 @@ unsafe impl GlobalAlloc for Heap {
     #[inline]
     unsafe fn dealloc(&self, block: *mut u8, layout: Layout) {
         match class_of(layout) {
-            // SAFETY: the caller promises that the block was allocated with this layout, and is not used any more.
+            // SAFETY: the caller promises that the block was allocated with this layout, and is not used any
+            // more.
             Some(class) => LISTS.with(|lists| unsafe { lists.keep(class, block) }),
             None if is_for_nodes(layout) => {
                 huge_pages::unmap(NonNull::new(block).expect("it was allocated"), layout.size())

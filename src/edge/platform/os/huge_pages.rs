@@ -1,18 +1,19 @@
 //! The memory of the store: its records, its entries and its index.
 //!
 //! Owns: for each thread, a region of huge pages from which its mappings are cut once the store is large.
-//! Always true: each mapping is unmapped on its own, also one that was cut from a region. What is left of a region is
-//! unmapped when its thread ends or stops loading.
+//! Always true: each mapping is unmapped on its own, also one that was cut from a region. What is left of a
+//! region is unmapped when its thread ends or stops loading.
 //! Not here: what lies in the memory.
 //!
-//! Requests read a large store at random, and with small pages most of their time goes into walks through page tables. Most
-//! segments and all blocks are too small for huge pages of their own, so they lie side by side. Segments of updates are rarely
-//! read, and stay in small pages, which are cheaper to get.
+//! Requests read a large store at random, and with small pages most of their time goes into walks through
+//! page tables. Most segments and all blocks are too small for huge pages of their own, so they lie side by
+//! side. Segments of updates are rarely read, and stay in small pages, which are cheaper to get.
 //!
-//! Getting pages from the kernel and giving them back takes up to milliseconds, so loops leave both to the background thread. It
-//! prepares memory a little ahead of its use, except for long records. A huge page can cost many times as much as its small pages:
-//! the kernel may have to compact memory for it, and a virtual machine may have given it back to its host. So a loop that has
-//! overtaken the background thread takes small pages, and a growing store pauses its use of huge pages after a slow one.
+//! Getting pages from the kernel and giving them back takes up to milliseconds, so loops leave both to the
+//! background thread. It prepares memory a little ahead of its use, except for long records. A huge page can
+//! cost many times as much as its small pages: the kernel may have to compact memory for it, and a virtual
+//! machine may have given it back to its host. So a loop that has overtaken the background thread takes small
+//! pages, and a growing store pauses its use of huge pages after a slow one.
 
 use std::cell::Cell;
 use std::ptr::NonNull;
@@ -27,16 +28,18 @@ use etchd_stdx::limits::mvcc::HUGE_PAGES_FROM_BYTES;
 
 /// Bytes of addresses that a thread maps at a time for that. Larger segments get a mapping of their own.
 const REGION_BYTES: usize = 128 << 20;
-/// Microseconds of CPU time that the fault of a huge page may take while the store grows. Clearing the page takes about a
-/// tenth of this, and the faults of its small pages about half. Beyond it the store grows in small pages for a while.
+/// Microseconds of CPU time that the fault of a huge page may take while the store grows. Clearing the page
+/// takes about a tenth of this, and the faults of its small pages about half. Beyond it the store grows in
+/// small pages for a while.
 const HUGE_FAULT_MICROSECONDS_MAX: u64 = 2_000;
 /// Bytes that are mapped in small pages after such a fault, before a huge page is tried again.
 const SMALL_BYTES_AFTER_SLOW_FAULT: usize = 64 << 20;
 
 /// The memory of a store.
-// SAFETY: `map` gives private memory of zeros that begins with a page. It gives each part of a region only once, in whole pages,
-// and the kernel unmaps any whole pages of a mapping. `map_small` gives what `map` gives outside of a region, `shorten` keeps the
-// pages that are in use, `prepare` and `populate` change no byte, and `unmap_file` unmaps the same pages as `unmap`.
+// SAFETY: `map` gives private memory of zeros that begins with a page. It gives each part of a region only
+// once, in whole pages, and the kernel unmaps any whole pages of a mapping. `map_small` gives what `map`
+// gives outside of a region, `shorten` keeps the pages that are in use, `prepare` and `populate` change no
+// byte, and `unmap_file` unmaps the same pages as `unmap`.
 pub const STORE_PAGES: PageSource = unsafe {
     PageSource::new(map, unmap)
         .with_shorten(shorten)
@@ -62,8 +65,8 @@ struct Pages(NonNull<u8>, usize);
 unsafe impl Send for Pages {}
 
 impl Pages {
-    /// Lets the kernel give memory to the pages, and returns the CPU time that this took. It does no harm if they were unmapped
-    /// meanwhile.
+    /// Lets the kernel give memory to the pages, and returns the CPU time that this took. It does no harm if
+    /// they were unmapped meanwhile.
     fn populate(self) -> Duration {
         let before = system::thread_cpu_time();
         system::populate(self.0, self.1);
@@ -86,7 +89,8 @@ impl Pages {
 struct Region {
     start: NonNull<u8>,
     bytes: usize,
-    /// The addresses up to which the background thread was asked to prepare the region, and up to which it has done so.
+    /// The addresses up to which the background thread was asked to prepare the region, and up to which it
+    /// has done so.
     asked_to: usize,
     prepared_to: Arc<AtomicUsize>,
 }
@@ -221,8 +225,8 @@ pub(super) fn leaving_bytes() -> u64 {
     LEAVING_BYTES.load(Ordering::Relaxed) as u64
 }
 
-/// Unmaps the pages after the first `used` bytes, and returns the bytes that are left. As parts of a huge page they would take
-/// memory although nothing was written to them.
+/// Unmaps the pages after the first `used` bytes, and returns the bytes that are left. As parts of a huge
+/// page they would take memory although nothing was written to them.
 fn shorten(start: NonNull<u8>, bytes: usize, used: usize) -> usize {
     let kept = whole_pages(used);
     if kept >= bytes {
@@ -302,7 +306,8 @@ mod tests {
         background::start().expect("there is a thread");
         let mut region = Region::new().expect("there is memory");
         let (first, half) = (region.start, HUGE_PAGE_BYTES / 2);
-        // Counts the mappings that a loop gets while the background thread is busy, and then waits for that thread.
+        // Counts the mappings that a loop gets while the background thread is busy, and then waits for that
+        // thread.
         let mut cuts_while_busy = || {
             let ((resume, resumed), (tell, told)) = (channel::<()>(), channel::<()>());
             background::run(move || _ = resumed.recv());

@@ -1,9 +1,10 @@
 //! Files that are mapped in the place of memory: segments, and temporary copies of a long log.
 //!
 //! Owns: the number of such mappings, and what happens when one of them can't be read.
-//! Always true: a mapping that replaces memory has the same bytes at the same addresses, so readers notice nothing. The kernel reads
-//! no more of a file than is asked for.
-//! Not here: which segments are mapped (`sequencer::node`), and the threads that fetch their pages (`reactor::fetches`).
+//! Always true: a mapping that replaces memory has the same bytes at the same addresses, so readers notice
+//! nothing. The kernel reads no more of a file than is asked for.
+//! Not here: which segments are mapped (`sequencer::node`), and the threads that fetch their pages
+//! (`reactor::fetches`).
 
 use std::fs::File;
 use std::io::{self, Write};
@@ -29,7 +30,8 @@ pub const DAMAGED_ADVICE: &str = "keep a copy of the directory, and check the di
                                   one: `etcdctl member remove`, clear its directory, `etcdctl member add`. If it is alone, restore \
                                   a backup, or save what can be read with `etchd inspect DIR --export FILE`";
 
-/// The most bytes that one request for reading ahead is sure to cover. The kernel cuts a longer one to the disk's setting.
+/// The most bytes that one request for reading ahead is sure to cover. The kernel cuts a longer one to the
+/// disk's setting.
 const ANNOUNCED_BYTES_MAX: usize = 128 * 1024;
 
 static COUNT: AtomicUsize = AtomicUsize::new(0);
@@ -41,11 +43,13 @@ static COUNT_MAX: LazyLock<usize> = LazyLock::new(|| {
     allowed.trim().parse().unwrap_or(65_530) / 4 * 3
 });
 
-/// False under `SystemCallFilter=@system-service` of systemd. All bytes then count as absent, and a thread for fetches touches them first.
+/// False under `SystemCallFilter=@system-service` of systemd. All bytes then count as absent, and a thread
+/// for fetches touches them first.
 static MAY_ASK_FOR_PAGES: LazyLock<bool> =
     LazyLock::new(|| system::may_call(&[libc::SYS_mincore]) != Some(false));
 
-/// Finds out how mapped files can be read. That may take a child process, which is cheap only while this one is small.
+/// Finds out how mapped files can be read. That may take a child process, which is cheap only while this one
+/// is small.
 pub fn prepare() {
     LazyLock::force(&MAY_ASK_FOR_PAGES);
 }
@@ -98,7 +102,8 @@ impl Backing for Mapped {
         *MAY_ASK_FOR_PAGES
             && runs(bytes, PAGES_MAX * system::page_bytes()).all(|(start, length)| {
                 let mut pages = [1_u8; PAGES_MAX];
-                // SAFETY: the kernel writes one byte for each page, and there are at most as many. If it fails, all count as resident.
+                // SAFETY: the kernel writes one byte for each page, and there are at most as many. If it
+                // fails, all count as resident.
                 unsafe { libc::mincore(start, length, pages.as_mut_ptr()) };
                 pages[..length.div_ceil(system::page_bytes())].iter().all(|page| page & 1 == 1)
             })
@@ -126,7 +131,8 @@ impl Backing for Mapped {
     }
 }
 
-/// The present path of the file that is mapped at an address. The folder may have been renamed since it was opened.
+/// The present path of the file that is mapped at an address. The folder may have been renamed since it was
+/// opened.
 fn file_at(address: usize) -> Option<String> {
     std::fs::read_to_string("/proc/self/maps").ok()?.lines().find_map(|line| {
         let (start, end) = line.split_once(' ')?.0.split_once('-')?;
@@ -152,8 +158,8 @@ fn fail(what: &str) -> ! {
 
 /// Has the process end with a message when the disk can't deliver a page.
 fn catch_unreadable_pages() {
-    // The signal arises where a thread reads a mapped file, which is never inside of the allocator or the log. The handler may
-    // therefore use both.
+    // The signal arises where a thread reads a mapped file, which is never inside of the allocator or the
+    // log. The handler may therefore use both.
     extern "C" fn handle(_: libc::c_int, info: &libc::siginfo_t, _: *mut libc::c_void) {
         // SAFETY: the information about this signal has an address.
         let file = file_at(unsafe { info.si_addr() }.addr()).unwrap_or_else(|| "a mapped file".to_owned());
@@ -208,7 +214,8 @@ impl Drop for Temporary {
     }
 }
 
-/// Returns a copy of the bytes that lies in a file without a name in this folder. The file ends with the last part of the copy.
+/// Returns a copy of the bytes that lies in a file without a name in this folder. The file ends with the last
+/// part of the copy.
 ///
 /// # Errors
 /// The file system has no room or no such files, or `bytes` is empty.
@@ -229,7 +236,8 @@ pub(crate) fn open(file: &File, name: FileName, bytes: usize) -> Option<Arc<Appe
     Some(Arc::new(buffer))
 }
 
-/// Maps the file of a segment over the segment's memory, unless it can't be mapped. The memory has to come from [`STORE_PAGES`].
+/// Maps the file of a segment over the segment's memory, unless it can't be mapped. The memory has to come
+/// from [`STORE_PAGES`].
 pub(crate) fn replace(image: &AppendBuf, file: &File, name: FileName) {
     let Some(mapped) = map(file, image.len()) else { return };
     image.set_backing(Mapped::new(name));
@@ -239,8 +247,8 @@ pub(crate) fn replace(image: &AppendBuf, file: &File, name: FileName) {
     while done < image.len() {
         let (from, to) = (mapped.as_ptr().wrapping_add(done), start.wrapping_add(done));
         let step = (image.len() - done).min(HUGE_PAGE_BYTES - to.addr() % HUGE_PAGE_BYTES);
-        // SAFETY: the pages at `to` belong to the segment alone, which is never written again, and those at `from` have the same
-        // records. A thread that reads them meanwhile sees the one or the other.
+        // SAFETY: the pages at `to` belong to the segment alone, which is never written again, and those at
+        // `from` have the same records. A thread that reads them meanwhile sees the one or the other.
         let moved =
             unsafe { libc::mremap(from.cast(), step, step, libc::MREMAP_MAYMOVE | libc::MREMAP_FIXED, to) };
         assert!(moved != libc::MAP_FAILED, "a mapping can be moved: {}", io::Error::last_os_error());

@@ -1,8 +1,8 @@
 //! How much memory the process has, and how much it may have.
 //!
 //! Owns: how the figures of the machine and of control groups, in versions 1 and 2, are read.
-//! Always true: cached files do not count as used, because the kernel drops them. A limit that can't be read is ignored. What other
-//! processes take lowers only the budget, never a limit.
+//! Always true: cached files do not count as used, because the kernel drops them. A limit that can't be read
+//! is ignored. What other processes take lowers only the budget, never a limit.
 //! Not here: what a member does when its memory is short (`sequencer::node`).
 
 use std::path::{Path, PathBuf};
@@ -15,13 +15,15 @@ use etchd_sequencer::node::MemoryUse;
 use etchd_stdx::limits::memory::LIMIT_BYTES_MIN;
 use etchd_stdx::time::Monotonic;
 
-/// The least time between two readings of the limits, which can change while the process runs, and between two searches for freed memory.
+/// The least time between two readings of the limits, which can change while the process runs, and between
+/// two searches for freed memory.
 const REFRESH: Duration = Duration::from_secs(1);
 
 /// The value of `--memory-bytes`.
 static CHOSEN: OnceLock<u64> = OnceLock::new();
 
-/// Overrides the limits of the machine and of the control groups for the whole process. A limit that is lower still holds.
+/// Overrides the limits of the machine and of the control groups for the whole process. A limit that is lower
+/// still holds.
 pub fn choose(bytes: u64) {
     CHOSEN.get_or_init(|| bytes);
 }
@@ -65,8 +67,8 @@ pub struct Gauge {
 }
 
 impl Gauge {
-    /// Measures the memory. If it is short, or if the member `is_refusing` writes, what the allocator has kept is given back first. A
-    /// member needs more than its margin to take writes again.
+    /// Measures the memory. If it is short, or if the member `is_refusing` writes, what the allocator has
+    /// kept is given back first. A member needs more than its margin to take writes again.
     pub fn measure(&mut self, is_refusing: bool, now: Monotonic) -> MemoryUse {
         let known = self.limit.filter(|(_, at)| now.since(*at) < REFRESH);
         let (limit, _) = *self.limit.insert(known.unwrap_or_else(|| (Limits::read(), now)));
@@ -106,8 +108,8 @@ pub fn measure() -> MemoryUse {
     Limits::read().with(used_in(Path::new("/")))
 }
 
-/// Returns how many bytes this process may still take without harm to others. It considers the machine's memory and the limit of each
-/// control group that the process is in.
+/// Returns how many bytes this process may still take without harm to others. It considers the machine's
+/// memory and the limit of each control group that the process is in.
 pub fn available() -> u64 {
     available_in(Path::new("/"))
 }
@@ -118,7 +120,8 @@ enum Group {
     V2(PathBuf),
 }
 
-/// Returns the groups of this process and all above them. `root` has `proc` and `sys`; tests use another one than `/`.
+/// Returns the groups of this process and all above them. `root` has `proc` and `sys`; tests use another one
+/// than `/`.
 fn groups(root: &Path) -> Vec<Group> {
     let mut groups = Vec::new();
     for line in read(&root.join("proc/self/cgroup")).lines() {

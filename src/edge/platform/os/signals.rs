@@ -168,8 +168,8 @@ pub fn end_at_once() {
     }
 }
 
-/// Ignores SIGPIPE and SIGXFSZ, because a closed connection and a limit on the size of files are reported as errors, and
-/// like etcd also SIGUSR1 and SIGUSR2. This has to be called at the beginning of the start.
+/// Ignores SIGPIPE and SIGXFSZ, because a closed connection and a limit on the size of files are reported as
+/// errors, and like etcd also SIGUSR1 and SIGUSR2. This has to be called at the beginning of the start.
 ///
 /// # Errors
 ///
@@ -230,8 +230,8 @@ mod tests {
     #[test]
     fn child() {
         let Ok(behaviour) = std::env::var(CHILD) else { return };
-        // `nohup` starts programs with SIGHUP ignored, and a shell starts background jobs with SIGINT ignored. This
-        // process inherits both.
+        // `nohup` starts programs with SIGHUP ignored, and a shell starts background jobs with SIGINT
+        // ignored. This process inherits both.
         set_default(libc::SIGHUP);
         set_default(libc::SIGINT);
         ignore_harmless().unwrap();

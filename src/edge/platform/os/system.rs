@@ -112,8 +112,8 @@ pub(crate) fn prefer_huge_pages<T>(memory: &mut [T]) {
     unsafe { libc::madvise(whole, bytes - skipped, advice) };
 }
 
-/// Lets the kernel give memory to mapped pages in one call, which is cheaper than a fault for each of them. Kernels before
-/// 5.14 refuse that, and the faults happen as always.
+/// Lets the kernel give memory to mapped pages in one call, which is cheaper than a fault for each of them.
+/// Kernels before 5.14 refuse that, and the faults happen as always.
 pub(crate) fn populate(start: NonNull<u8>, bytes: usize) {
     // SAFETY: the call changes no content.
     unsafe { libc::madvise(start.as_ptr().cast(), bytes, libc::MADV_POPULATE_WRITE) };
@@ -136,7 +136,8 @@ pub fn thread_major_faults() -> u64 {
     usage.ru_majflt.unsigned_abs()
 }
 
-/// Returns how long the calling thread has waited for a processor. The numbers are zero if the kernel does not tell them.
+/// Returns how long the calling thread has waited for a processor. The numbers are zero if the kernel does
+/// not tell them.
 pub fn processor_waits() -> ProcessorWaits {
     let mut text = [0; 64];
     let length = std::fs::File::open("/proc/thread-self/schedstat").and_then(|mut file| file.read(&mut text));
@@ -146,8 +147,9 @@ pub fn processor_waits() -> ProcessorWaits {
     ProcessorWaits { nanoseconds: numbers.next().unwrap_or(0), count: numbers.next().unwrap_or(0) }
 }
 
-/// Fixes the size from which on the allocator maps a block by itself. Otherwise glibc raises it with each large block that is
-/// freed, and then keeps up to 64 MiB for each thread that [`return_freed_memory`] does not reach.
+/// Fixes the size from which on the allocator maps a block by itself. Otherwise glibc raises it with each
+/// large block that is freed, and then keeps up to 64 MiB for each thread that [`return_freed_memory`] does
+/// not reach.
 pub fn map_blocks_from(bytes: i32) {
     #[cfg(target_env = "gnu")]
     for (setting, value) in [(libc::M_MMAP_THRESHOLD, bytes), (libc::M_TRIM_THRESHOLD, 2 * bytes)] {
@@ -169,7 +171,8 @@ pub fn return_freed_memory() {
 /// `nsswitch.conf` says. Otherwise glibc would load the modules that are named there, and modules of another
 /// release of glibc crash the program. This has to be called before the first look-up.
 pub fn look_names_up_without_modules() {
-    // Only the last step of a build decides how it is linked. A static program was started without a dynamic loader.
+    // Only the last step of a build decides how it is linked. A static program was started without a dynamic
+    // loader.
     #[cfg(target_env = "gnu")]
     // SAFETY: the call takes no pointers.
     if unsafe { libc::getauxval(libc::AT_BASE) } == 0 {
@@ -344,7 +347,8 @@ pub fn allowed_cpus() -> Vec<usize> {
     (0..libc::CPU_SETSIZE as usize).filter(|cpu| unsafe { libc::CPU_ISSET(*cpu, &set) }).collect()
 }
 
-/// Returns true if the process may change the scheduling of its threads. `SystemCallFilter=~@resources` of systemd forbids that.
+/// Returns true if the process may change the scheduling of its threads. `SystemCallFilter=~@resources` of
+/// systemd forbids that.
 fn may_schedule() -> bool {
     static MAY: OnceLock<bool> = OnceLock::new();
     *MAY.get_or_init(|| {
@@ -353,9 +357,9 @@ fn may_schedule() -> bool {
     })
 }
 
-/// Returns true unless one of these system calls would kill the process, or `None` if that is not known. A filter of system calls
-/// kills without a word in any log, so if there is one, a child process tries first. Each call must have no effect if all its
-/// arguments are 0.
+/// Returns true unless one of these system calls would kill the process, or `None` if that is not known. A
+/// filter of system calls kills without a word in any log, so if there is one, a child process tries first.
+/// Each call must have no effect if all its arguments are 0.
 pub(crate) fn may_call(calls: &[libc::c_long]) -> Option<bool> {
     if field(&std::fs::read_to_string("/proc/self/status").unwrap_or_default(), "Seccomp:") == Some(0) {
         return Some(true);
@@ -418,8 +422,8 @@ pub(crate) fn make_thread_nicer(by: i32) -> io::Result<()> {
     })
 }
 
-/// Lets the calling thread wait for its turn when it wakes, instead of taking the processor from another thread. Its share of the
-/// processors stays the same.
+/// Lets the calling thread wait for its turn when it wakes, instead of taking the processor from another
+/// thread. Its share of the processors stays the same.
 pub(crate) fn never_preempt() -> io::Result<()> {
     change_scheduling(|attributes| attributes.sched_policy = libc::SCHED_BATCH as u32)
 }
@@ -448,9 +452,9 @@ fn change_scheduling(change: impl FnOnce(&mut libc::sched_attr)) -> io::Result<(
     check_size(result as isize).map(drop)
 }
 
-/// Returns a socket that is bound to a TCP address of this machine. `[::]` stands for all IPv6 and IPv4 addresses,
-/// because `net.ipv6.bindv6only` is only the default for sockets that do not set this option themselves. With
-/// `shares_port`, other sockets can be bound there, too, if they also ask for it.
+/// Returns a socket that is bound to a TCP address of this machine. `[::]` stands for all IPv6 and IPv4
+/// addresses, because `net.ipv6.bindv6only` is only the default for sockets that do not set this option
+/// themselves. With `shares_port`, other sockets can be bound there, too, if they also ask for it.
 pub(crate) fn bind_tcp(address: SocketAddr, shares_port: bool) -> io::Result<OwnedFd> {
     let family = if address.is_ipv4() { libc::AF_INET } else { libc::AF_INET6 };
     // SAFETY: the call takes no pointers.
@@ -493,10 +497,12 @@ pub fn may_write(path: &Path) -> io::Result<()> {
     check(result).map(drop)
 }
 
-/// Keeps all memory that this process touches from now on in the machine's memory, so that it is never swapped out.
+/// Keeps all memory that this process touches from now on in the machine's memory, so that it is never
+/// swapped out.
 ///
 /// # Errors
-/// Returns an error if the process may lock only a part of its memory. The rest could not be allocated any more then.
+/// Returns an error if the process may lock only a part of its memory. The rest could not be allocated any
+/// more then.
 pub fn lock_memory() -> io::Result<()> {
     let mut limit = libc::rlimit { rlim_cur: 0, rlim_max: 0 };
     // SAFETY: the kernel writes one rlimit into `limit`.

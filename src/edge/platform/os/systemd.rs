@@ -42,10 +42,12 @@ pub fn notify_starting(what: &str) -> io::Result<()> {
     notify(&path, &format!("EXTEND_TIMEOUT_USEC={}\nSTATUS={what}", START_EXTENSION.as_micros()))
 }
 
-/// The name of our sockets in systemd's store. Those of socket activation have other names, and are left alone.
+/// The name of our sockets in systemd's store. Those of socket activation have other names, and are left
+/// alone.
 const HELD: &str = "etchd-held";
 
-/// True if systemd has a store for descriptors. It sets this variable from version 254 on, and etchd's unit sets it, too.
+/// True if systemd has a store for descriptors. It sets this variable from version 254 on, and etchd's unit
+/// sets it, too.
 pub fn holds_sockets() -> bool {
     is_notified() && env::var("FDSTORE").is_ok_and(|room| room.parse::<u32>().is_ok_and(|room| room > 0))
 }
@@ -65,8 +67,8 @@ pub fn hold(socket: BorrowedFd<'_>) -> io::Result<()> {
     let sender = UnixDatagram::unbound()?;
     sender.connect_addr(&address(&path)?)?;
     let mut part = libc::iovec { iov_base: text.as_ptr().cast_mut().cast(), iov_len: text.len() };
-    // SAFETY: zeros are valid for both structures. The data of a control message follows its head without a gap, and the kernel only
-    // reads memory that lives until the call returns.
+    // SAFETY: zeros are valid for both structures. The data of a control message follows its head without a
+    // gap, and the kernel only reads memory that lives until the call returns.
     let sent = unsafe {
         let (mut rights, mut message) = (std::mem::zeroed::<Rights>(), std::mem::zeroed::<libc::msghdr>());
         rights.head.cmsg_level = libc::SOL_SOCKET;
@@ -82,8 +84,8 @@ pub fn hold(socket: BorrowedFd<'_>) -> io::Result<()> {
     if sent < 0 { Err(io::Error::last_os_error()) } else { Ok(()) }
 }
 
-/// Takes the sockets that systemd has held, and removes them from its store, so that a crash or a failed start closes them. Only the
-/// first call returns any.
+/// Takes the sockets that systemd has held, and removes them from its store, so that a crash or a failed
+/// start closes them. Only the first call returns any.
 pub fn take_held() -> Vec<OwnedFd> {
     /// The first descriptor that systemd passes on.
     const FIRST: libc::c_int = 3;
@@ -94,7 +96,8 @@ pub fn take_held() -> Vec<OwnedFd> {
     }
     let names = env::var("LISTEN_FDNAMES").unwrap_or_default();
     let held = names.split(':').zip(FIRST..).filter(|(name, _)| *name == HELD);
-    // SAFETY: the first call fails for a descriptor that is not open. One that is was inherited, and has no other owner.
+    // SAFETY: the first call fails for a descriptor that is not open. One that is was inherited, and has no
+    // other owner.
     let own = |descriptor| unsafe {
         (libc::fcntl(descriptor, libc::F_SETFD, libc::FD_CLOEXEC) == 0)
             .then(|| OwnedFd::from_raw_fd(descriptor))

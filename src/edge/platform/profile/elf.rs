@@ -1,4 +1,5 @@
-//! Reads what a profile needs of the program and its libraries: the names of functions, and how to unwind their stacks.
+//! Reads what a profile needs of the program and its libraries: the names of functions, and how to unwind
+//! their stacks.
 
 use std::fs::File;
 use std::os::unix::fs::FileExt;
@@ -82,8 +83,8 @@ impl Elf {
         Some(Elf { file, sections, segments })
     }
 
-    /// The distance between the addresses in the file and those in memory, if the part at this position in the file begins
-    /// at `start`.
+    /// The distance between the addresses in the file and those in memory, if the part at this position in
+    /// the file begins at `start`.
     pub(crate) fn bias(&self, position: u64, start: u64) -> Option<u64> {
         let holds = |(offset, size, _): &&(u64, u64, u64)| {
             // Parts are mapped in whole pages, so the mapping may begin in front of its part.

@@ -1,4 +1,5 @@
-//! Writes a profile in pprof's format: a compressed protobuf message (`profile.proto` of github.com/google/pprof).
+//! Writes a profile in pprof's format: a compressed protobuf message (`profile.proto` of
+//! github.com/google/pprof).
 
 use std::collections::HashMap;
 use std::io::Write as _;
@@ -101,7 +102,8 @@ pub(super) fn encode(stacks: &Stacks, period: Duration, begun: Duration, took: D
         let symbol = String::from_utf8_lossy(symbol);
         // This form of the name has no hash at its end.
         let name = texts.number(&format!("{:#}", rustc_demangle::demangle(&symbol)));
-        // pprof takes a name that equals its system name for one of C++, and cuts out the types in angle brackets.
+        // pprof takes a name that equals its system name for one of C++, and cuts out the types in angle
+        // brackets.
         let system_name = texts.number(&symbol);
         message(&mut out, 5, |out| {
             put_uint_field(out, 1, number);

@@ -3,8 +3,8 @@
 //! Owns: the signal SIGPROF with its handler, the timers that send it, and the thread that records a profile.
 //! Takes: how long a profile lasts.
 //! Gives: a compressed profile with the names of functions and threads.
-//! Always true: the handler only copies registers and a part of the stack, so it can interrupt any code. A profile has the
-//! names and addresses of code, and nothing from the memory of the process.
+//! Always true: the handler only copies registers and a part of the stack, so it can interrupt any code. A
+//! profile has the names and addresses of code, and nothing from the memory of the process.
 //! Not here: HTTP (`status::debug`).
 
 mod elf;

@@ -1,8 +1,9 @@
 //! Takes samples of the threads that are running.
 //!
-//! Each thread has a timer that counts its processor time and sends it SIGPROF. The handler copies the registers and the
-//! upper part of the stack, and another thread finds out later what they mean. The copy is made by the kernel, by a write
-//! into a file in memory, so an address that cannot be read ends the copy and not the process.
+//! Each thread has a timer that counts its processor time and sends it SIGPROF. The handler copies the
+//! registers and the upper part of the stack, and another thread finds out later what they mean. The copy is
+//! made by the kernel, by a write into a file in memory, so an address that cannot be read ends the copy and
+//! not the process.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -36,7 +37,8 @@ static COLLECTED: AtomicU64 = AtomicU64::new(0);
 static MISSED: AtomicU64 = AtomicU64::new(0);
 /// True while a profile is recorded.
 static IS_RECORDING: AtomicBool = AtomicBool::new(false);
-/// The file in memory with the stacks of all slots. It is never closed, because a handler may run at any time.
+/// The file in memory with the stacks of all slots. It is never closed, because a handler may run at any
+/// time.
 static FILE: OnceLock<fs::File> = OnceLock::new();
 
 /// What a thread was doing at one moment.
@@ -100,7 +102,8 @@ impl Sampler {
         type Handler = extern "C" fn(libc::c_int, *mut libc::siginfo_t, *mut libc::c_void);
         action.sa_sigaction = handle as Handler as libc::sighandler_t;
         action.sa_flags = libc::SA_SIGINFO | libc::SA_RESTART;
-        // The handler stays for ever, because the last signals may come late, and would end the process without it.
+        // The handler stays for ever, because the last signals may come late, and would end the process
+        // without it.
         // SAFETY: the handler only does what a handler may do.
         if unsafe { libc::sigaction(libc::SIGPROF, &raw const action, null_mut()) } < 0 {
             return Err(io::Error::last_os_error());
@@ -156,8 +159,8 @@ impl Sampler {
 impl Drop for Sampler {
     fn drop(&mut self) {
         self.timers.clear();
-        // Samples that are left belong to no profile. One that a handler is still taking is passed over by the next
-        // profile, which waits for it.
+        // Samples that are left belong to no profile. One that a handler is still taking is passed over by
+        // the next profile, which waits for it.
         while self.take(&mut TakenSample::default()) {}
         IS_RECORDING.store(false, Ordering::SeqCst);
     }
@@ -167,8 +170,8 @@ fn slot_of(number: u64) -> usize {
     usize::try_from(number % SLOTS_COUNT as u64).expect("less than the number of slots")
 }
 
-/// Copies what the interrupted thread is doing. This may interrupt anything, also a part of the allocator, so it takes no
-/// lock and no memory.
+/// Copies what the interrupted thread is doing. This may interrupt anything, also a part of the allocator, so
+/// it takes no lock and no memory.
 extern "C" fn handle(_: libc::c_int, _: *mut libc::siginfo_t, context: *mut libc::c_void) {
     let Some(file) = FILE.get().filter(|_| IS_RECORDING.load(Ordering::Relaxed)) else { return };
     let mut number = BEGUN.load(Ordering::Relaxed);
@@ -191,13 +194,14 @@ extern "C" fn handle(_: libc::c_int, _: *mut libc::siginfo_t, context: *mut libc
     }
     let stack = registers[1] as *const libc::c_void;
     let offset = (index * STACK_BYTES) as libc::off_t;
-    // SAFETY: `errno` belongs to this thread, and the interrupted code must find its own value there. The kernel checks the
-    // addresses that it reads from, and writes only into the file.
+    // SAFETY: `errno` belongs to this thread, and the interrupted code must find its own value there. The
+    // kernel checks the addresses that it reads from, and writes only into the file.
     let copied = unsafe {
         let errno = libc::__errno_location();
         let kept = *errno;
         slot.thread.store(libc::gettid(), Ordering::Relaxed);
-        // The C library's function would let the address sanitizer check a part of the stack that belongs to nobody.
+        // The C library's function would let the address sanitizer check a part of the stack that belongs to
+        // nobody.
         let copied = libc::syscall(libc::SYS_pwrite64, file.as_raw_fd(), stack, STACK_BYTES, offset);
         *errno = kept;
         copied

@@ -41,7 +41,8 @@ pub(super) struct Stacks {
     cache: CacheNative<MayAllocateDuringUnwind>,
     /// The names of the threads.
     pub threads: BTreeMap<i32, String>,
-    /// How often each thread was seen with each stack. A stack has the addresses of instructions, the innermost first.
+    /// How often each thread was seen with each stack. A stack has the addresses of instructions, the
+    /// innermost first.
     pub counts: HashMap<(i32, Vec<u64>), u64>,
 }
 
@@ -61,7 +62,8 @@ impl Stacks {
         stacks
     }
 
-    /// Reads the file of a line in `/proc/self/maps`, if it has instructions. Files that are gone are left out.
+    /// Reads the file of a line in `/proc/self/maps`, if it has instructions. Files that are gone are left
+    /// out.
     fn add_code(&mut self, line: &str) -> Option<()> {
         let mut words = line.splitn(6, ' ').filter(|word| !word.is_empty());
         let (addresses, access, position) = (words.next()?, words.next()?, words.next()?);

@@ -50,7 +50,8 @@ struct Asker {
 struct Queue {
     sender: Sender<Asked>,
     receiver: Mutex<Receiver<Asked>>,
-    /// The semaphore of the first thread, which has the priority of the loops, and that of all the nicer ones.
+    /// The semaphore of the first thread, which has the priority of the loops, and that of all the nicer
+    /// ones.
     first: File,
     nicer: File,
     /// True while the first thread has no job. It then gets the next one.
@@ -165,7 +166,8 @@ fn queue(processors: &[usize]) -> io::Result<&'static Queue> {
             if let Err(error) = start_thread(work) {
                 tracing::warn!(%error, "passwords are checked by fewer threads than there are processors");
                 if started == 0 {
-                    // This thread has to take all jobs, and is never idle again after the one that is kept for it.
+                    // This thread has to take all jobs, and is never idle again after the one that is kept
+                    // for it.
                     first.carry_out(&first.first);
                     first.work();
                 }

@@ -1,8 +1,8 @@
 //! Threads that wait for the disk when records lie in mapped files. All loops of the process share them.
 //!
 //! Owns: the threads, and the queue to them.
-//! Always true: each fetch ends, and its loop is woken afterwards. There are no threads until the first fetch, and the process ends
-//! without waiting for them.
+//! Always true: each fetch ends, and its loop is woken afterwards. There are no threads until the first
+//! fetch, and the process ends without waiting for them.
 //! Not here: how many fetches a loop has under way, and in which order (`clients::front`).
 
 use std::collections::VecDeque;

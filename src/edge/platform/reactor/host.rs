@@ -1,5 +1,5 @@
-//! The common parts of the reactors for real machines (`platform::reactor::ring`, `platform::reactor::epoll`), in addition to the trait
-//! [`Io`].
+//! The common parts of the reactors for real machines (`platform::reactor::ring`,
+//! `platform::reactor::epoll`), in addition to the trait [`Io`].
 //!
 //! Owns: the trait that the server uses, the options from which both reactors are made, and the hook with
 //! which tests cause failures.

@@ -1,5 +1,5 @@
-//! The contract of `platform::io`, against real sockets and files, over each edge that a machine may serve by. Each wait
-//! has an end, so that a lost completion fails, not hangs.
+//! The contract of `platform::io`, against real sockets and files, over each edge that a machine may serve
+//! by. Each wait has an end, so that a lost completion fails, not hangs.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::io::{BufRead, BufReader, ErrorKind, Read, Write};

@@ -90,8 +90,9 @@ pub fn proves_itself(file: &Path, host: IpAddr) -> bool {
     is_for_servers && hosts(&certificate).0.contains(&host)
 }
 
-/// True if the certificate is valid for a host, which is a name or an address, by the rules of Go. webpki would refuse a
-/// pattern with one label behind its star, such as `*.etcd` for the pods of a headless service in Kubernetes.
+/// True if the certificate is valid for a host, which is a name or an address, by the rules of Go. webpki
+/// would refuse a pattern with one label behind its star, such as `*.etcd` for the pods of a headless service
+/// in Kubernetes.
 pub(super) fn names_host(certificate: &[u8], host: &str) -> bool {
     let (addresses, names) = hosts(certificate);
     if let Ok(address) = host.trim_matches(['[', ']']).parse::<IpAddr>() {

@@ -169,14 +169,16 @@ pub enum Mismatch {
     ServerIsEncrypted,
     /// None of the trusted authorities has signed the server's certificate.
     UnknownAuthority,
-    /// The server's certificate is not for the host, but for these names and addresses. They may have any characters.
+    /// The server's certificate is not for the host, but for these names and addresses. They may have any
+    /// characters.
     OtherHosts(Vec<String>),
     /// The server does not accept the client's certificate, or that it has none.
     ClientRefused,
 }
 
 impl Mismatch {
-    /// Explains an error that a stream has given before the server's first data. Returns Go's text if it is an error of TLS.
+    /// Explains an error that a stream has given before the server's first data. Returns Go's text if it is
+    /// an error of TLS.
     pub(crate) fn find<S: Read + Write>(
         stream: &ClientStream<S>,
         error: &io::Error,
@@ -190,7 +192,8 @@ impl Mismatch {
         let mismatch = match of_tls {
             None if is_over(error) => None,
             None | Some(Error::InvalidMessage(_)) if !has_hello => Some(Mismatch::ServerIsPlain),
-            // Servers look at names and at lists of revoked certificates after the handshake, and then just close.
+            // Servers look at names and at lists of revoked certificates after the handshake, and then just
+            // close.
             None => Some(Mismatch::ClientRefused),
             Some(Error::InvalidCertificate(CertificateError::UnknownIssuer)) => {
                 Some(Mismatch::UnknownAuthority)

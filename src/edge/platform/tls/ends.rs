@@ -54,8 +54,8 @@ impl Kind {
     }
 }
 
-/// Certificates in use: the beginning of their flags' names, which is empty or `peer-`, the files, and true if the server has
-/// made the certificate itself.
+/// Certificates in use: the beginning of their flags' names, which is empty or `peer-`, the files, and true
+/// if the server has made the certificate itself.
 pub type Used<'a> = (&'static str, &'a Settings, bool);
 
 /// What the log would say at a start with these certificates, one text for each that has ended or ends soon.
@@ -212,8 +212,8 @@ fn is_due(validity: &Validity, now: u64) -> bool {
     validity.end.saturating_sub(now) < WARNING_SECONDS.min(lifetime / LIFETIME_DIVISOR).max(1)
 }
 
-/// The validity of the certificates in a file (PEM): of the one that ends first. Of several authorities, those
-/// that have ended do not count, because they may be left from the last renewal.
+/// The validity of the certificates in a file (PEM): of the one that ends first. Of several authorities,
+/// those that have ended do not count, because they may be left from the last renewal.
 fn validity(contents: &[u8], kind: Kind) -> Result<Validity, String> {
     let certificates = CertificateDer::pem_slice_iter(contents).filter_map(Result::ok);
     let all: Vec<Validity> =

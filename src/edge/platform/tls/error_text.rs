@@ -15,11 +15,12 @@ pub struct Failure {
 }
 
 impl Failure {
-    /// The failure of a connection between this member, which has shown the certificate of `own`, and another one.
+    /// The failure of a connection between this member, which has shown the certificate of `own`, and another
+    /// one.
     pub(super) fn of_member(error: &Error, own: &Identity) -> Failure {
         let advice = match error {
-            // The alert does not say which rule of the other side was broken. The list of names is the one that has to
-            // change when a cluster grows.
+            // The alert does not say which rule of the other side was broken. The list of names is the one
+            // that has to change when a cluster grows.
             Error::AlertReceived(AlertDescription::BadCertificate) => Some(format!(
                 "the other member refuses the certificate of this one, and its log says why. If it has \
                  --peer-cert-allowed-cn (allowed-cn in a file), add the common name {:?} there on all members, and restart \

@@ -209,13 +209,13 @@ pub(super) fn verify_with(
     builder.dangerous().with_custom_certificate_verifier(Arc::new(MemberVerifier { provider, demands }))
 }
 
-/// Verifies the certificates of servers by the same rules as those of clients. The signature of the handshake is
-/// always checked, so that only the owner of the key can show a certificate.
+/// Verifies the certificates of servers by the same rules as those of clients. The signature of the handshake
+/// is always checked, so that only the owner of the key can show a certificate.
 #[derive(Debug)]
 struct MemberVerifier {
     provider: Arc<CryptoProvider>,
-    /// The authorities that are trusted, and the names of which one has to be in the certificate besides the host.
-    /// `None` accepts every certificate, as etcd's members do with generated ones.
+    /// The authorities that are trusted, and the names of which one has to be in the certificate besides the
+    /// host. `None` accepts every certificate, as etcd's members do with generated ones.
     demands: Option<(Chains, Option<Allowed>)>,
 }
 

@@ -2,8 +2,8 @@
 //! records.
 //!
 //! Owns: certificates, keys and revocation lists as they are in their files at the moment, the times at which
-//! certificates end, the verification of client certificates, handshakes under way, and the keys of established
-//! connections.
+//! certificates end, the verification of client certificates, handshakes under way, and the keys of
+//! established connections.
 //! Takes: received bytes, and answers that are to be encrypted. Gives: clients that have connected, decrypted
 //! data, and records to send.
 //! Always true: signatures of clients' handshakes are made and checked on separate threads, never on one that

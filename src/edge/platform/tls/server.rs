@@ -92,7 +92,8 @@ impl Server {
                 builder.clone().with_client_cert_verifier(of_clients).with_cert_resolver(Arc::clone(&shown));
             // Members don't negotiate a protocol.
             if callers == Callers::Clients {
-                // A proxy that offers both may carry gRPC, which needs HTTP/2. Everything else is served by both.
+                // A proxy that offers both may carry gRPC, which needs HTTP/2. Everything else is served by
+                // both.
                 config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
             }
             // If the processor has no instructions for AES, the client's preference for another cipher is

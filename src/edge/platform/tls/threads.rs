@@ -1,7 +1,7 @@
 //! The threads that make and check signatures, so that no core that serves clients has to.
 //!
-//! Always true: each job comes back once, as long as its shard exists. No thread waits for room in a queue, and
-//! no handshake waits for the name lookups of another one.
+//! Always true: each job comes back once, as long as its shard exists. No thread waits for room in a queue,
+//! and no handshake waits for the name lookups of another one.
 
 use std::io;
 use std::sync::mpsc::{Receiver, Sender, SyncSender, channel, sync_channel};
@@ -97,8 +97,8 @@ impl HandshakeThreads {
     }
 }
 
-/// Does work on a thread of its own, or on this one if the system allows no more threads. `HANDSHAKES_AT_ONCE` bounds
-/// their number, and only clients with a valid certificate get this far.
+/// Does work on a thread of its own, or on this one if the system allows no more threads.
+/// `HANDSHAKES_AT_ONCE` bounds their number, and only clients with a valid certificate get this far.
 fn run_aside<F: FnOnce() + Send + 'static>(work: F) {
     let (give, take) = channel::<F>();
     // A thread that was not started has dropped its receiver.

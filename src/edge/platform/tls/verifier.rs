@@ -1,9 +1,9 @@
 //! Verifies the certificates of clients, and chains of certificates in general.
 //!
 //! AWS-LC verifies the chain. webpki, the verifier that comes with rustls, refuses some kinds of certificates
-//! that etcd accepts and that are common: those of X.509 version 1, certificates of authorities that are shown
-//! by clients and members, and certificates that are themselves listed as trusted. It also accepts signatures of authorities
-//! that must not sign.
+//! that etcd accepts and that are common: those of X.509 version 1, certificates of authorities that are
+//! shown by clients and members, and certificates that are themselves listed as trusted. It also accepts
+//! signatures of authorities that must not sign.
 
 use std::fmt;
 use std::fs;
@@ -32,10 +32,10 @@ use etchd_state::credentials::pem::{Mistake, Wanted};
 
 /// Verifies chains of certificates with a fixed set of authorities.
 ///
-/// It holds the sets of trusted authorities that are tried in turn. The first one has all authorities. If several
-/// authorities have the same name, there is one more set for each of them, without the others of this name. AWS-LC
-/// searches a chain by names and tries only the first authority with a name, and while an authority is being replaced,
-/// two have the same name.
+/// It holds the sets of trusted authorities that are tried in turn. The first one has all authorities. If
+/// several authorities have the same name, there is one more set for each of them, without the others of this
+/// name. AWS-LC searches a chain by names and tries only the first authority with a name, and while an
+/// authority is being replaced, two have the same name.
 pub(super) struct Chains(Vec<Trusted>);
 
 impl Chains {
@@ -150,8 +150,8 @@ impl Allowed {
         Err(Error::InvalidCertificate(CertificateError::NotValidForName))
     }
 
-    /// The names are logged here, because an error of rustls that carries a text would send the other side another alert
-    /// than etcd does.
+    /// The names are logged here, because an error of rustls that carries a text would send the other side
+    /// another alert than etcd does.
     fn log_refusal(&self, certificate: &CertificateDer<'_>) {
         static REPEATS: Repeats = Repeats::new();
         let whose = match self.callers {

@@ -24,8 +24,8 @@ pub(super) enum VerifyError {
     Forgeable,
 }
 
-/// What a certificate is shown for. The values are the extended key usages that allow it; a certificate without the
-/// extension has all usages.
+/// What a certificate is shown for. The values are the extended key usages that allow it; a certificate
+/// without the extension has all usages.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u32)]
 pub(super) enum Purpose {
@@ -63,9 +63,9 @@ impl Trusted {
         Ok(trusted)
     }
 
-    /// Verifies a certificate (DER), with other certificates that may lead to a trusted one, at a time in seconds
-    /// since 1970. As in Go, the first certificate may be of any kind, and each certificate in the chain that lists
-    /// its purposes has to list this one.
+    /// Verifies a certificate (DER), with other certificates that may lead to a trusted one, at a time in
+    /// seconds since 1970. As in Go, the first certificate may be of any kind, and each certificate in the
+    /// chain that lists its purposes has to list this one.
     pub(super) fn verify<'a>(
         &self,
         leaf: &[u8],

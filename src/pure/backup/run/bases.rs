@@ -1,7 +1,8 @@
 //! Decides when a base is taken, and when it may be stored.
 //!
-//! A snapshot comes over a connection of its own, and the cluster may have been restored just before. So it waits until the watch has
-//! delivered its revisions, and until a new watch has then shown that the cluster still has these.
+//! A snapshot comes over a connection of its own, and the cluster may have been restored just before. So it
+//! waits until the watch has delivered its revisions, and until a new watch has then shown that the cluster
+//! still has these.
 
 use std::time::Duration;
 
@@ -40,10 +41,12 @@ pub(super) struct Bases {
     pub users: Option<Users>,
     /// When the first attempt failed after the last base was stored.
     pub failing_since: Option<Monotonic>,
-    /// True from a pause of the watch until it has caught up. The next pause would waste a base, and so delay the one after it.
+    /// True from a pause of the watch until it has caught up. The next pause would waste a base, and so delay
+    /// the one after it.
     pub awaits_watch: bool,
     pub storing: Retry,
-    /// Every snapshot costs the cluster something, so each one delays the next, until all has been calm for a while.
+    /// Every snapshot costs the cluster something, so each one delays the next, until all has been calm for a
+    /// while.
     taking: Retry,
     taken_at: Monotonic,
 }
@@ -80,7 +83,8 @@ impl Bases {
         self.failing_since.get_or_insert(now);
     }
 
-    /// True if bases have failed for so long that the alert has to fire. The users get old meanwhile, and nothing expires.
+    /// True if bases have failed for so long that the alert has to fire. The users get old meanwhile, and
+    /// nothing expires.
     pub(crate) fn is_overdue(&self, config: &Config, now: Monotonic) -> bool {
         self.failing_since.is_some_and(|since| now.since(since) > Bases::gap(config))
     }

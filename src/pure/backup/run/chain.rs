@@ -1,7 +1,7 @@
 //! The chain that a run adds to: it turns the events of watches into whole revisions with their times.
 //!
-//! A restored cluster may have its old id, and may pass the old revision again with other events. So each new watch begins with
-//! revisions that the chain has already, and has to deliver the same events for them.
+//! A restored cluster may have its old id, and may pass the old revision again with other events. So each new
+//! watch begins with revisions that the chain has already, and has to deliver the same events for them.
 
 use std::collections::VecDeque;
 
@@ -32,7 +32,8 @@ pub(super) struct Chain {
     /// The last revision in an earlier object, and the contents of the next one.
     sealed: Revision,
     contents: Vec<u8>,
-    /// Probes that have shown a revision which has not come yet: the revision, and the times of the question and the answer.
+    /// Probes that have shown a revision which has not come yet: the revision, and the times of the question
+    /// and the answer.
     probes: VecDeque<(Revision, Time, Time)>,
     /// Every revision that was made before this time has come.
     pub complete_until: Time,
@@ -105,7 +106,8 @@ impl Chain {
     /// Lets the next watch begin after a compaction, if enough is left to compare.
     pub(crate) fn compacted(&mut self, revision: Revision) -> Result<(), Break> {
         let is_news = self.oldest() < revision;
-        // Older releases of etcd lose the deletes of the compact revision, so that one is spared if it can be.
+        // Older releases of etcd lose the deletes of the compact revision, so that one is spared if it can
+        // be.
         while self.oldest() <= revision && self.recent.forget_oldest() {}
         if is_news && self.oldest() >= revision { Ok(()) } else { Err(Break::Compacted) }
     }
@@ -137,7 +139,8 @@ impl Chain {
 
     /// Notes that the cluster was at a revision between two times.
     pub(crate) fn probed(&mut self, revision: Revision, asked: Time, answered: Time) {
-        // The cluster was restored to a revision that has not come yet. The chain may go on, but not with the times of the old history.
+        // The cluster was restored to a revision that has not come yet. The chain may go on, but not with the
+        // times of the old history.
         if self.probes.back().is_some_and(|(earlier, ..)| *earlier > revision) {
             self.probes.clear();
         }
@@ -201,7 +204,8 @@ impl Chain {
             _ if commit.revision != self.received + 1 => return Err(Break::Restored),
             _ => {
                 self.recent.push(digest);
-                // After a pause of the watch, the first probe that has shown a revision is far closer to its time than its arrival.
+                // After a pause of the watch, the first probe that has shown a revision is far closer to its
+                // time than its arrival.
                 self.time = self.time.max(self.probes.front().map_or(now, |(.., answered)| *answered));
                 self.received = commit.revision;
                 commit.earliest = self.complete_until;
@@ -228,7 +232,8 @@ impl Chain {
         self.contents.len()
     }
 
-    /// True if an object without contents would have a later time than all before it, and so a name of its own.
+    /// True if an object without contents would have a later time than all before it, and so a name of its
+    /// own.
     pub(crate) fn has_later_time(&self) -> bool {
         self.complete_until > self.time
     }

@@ -1,7 +1,8 @@
 //! The objects that a restore of the newest state needs, and the checks that the place still has them.
 //!
-//! Each check asks for the base and for one page of changes, so its cost does not grow with the chain. Every second check takes the
-//! newest changes, which a disk loses most often, and the others go round through all of them.
+//! Each check asks for the base and for one page of changes, so its cost does not grow with the chain. Every
+//! second check takes the newest changes, which a disk loses most often, and the others go round through all
+//! of them.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -13,7 +14,8 @@ use etchd_stdx::time::Monotonic;
 
 /// The objects that one page of a listing of S3 has.
 const PAGE: usize = 1_000;
-/// While changes are stored, checks are so many intervals apart, within the bounds. Otherwise the upper bound holds.
+/// While changes are stored, checks are so many intervals apart, within the bounds. Otherwise the upper bound
+/// holds.
 const INTERVALS: u32 = 10;
 const PAUSE: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(60));
 /// The longest pause after checks that have failed. The run may have only the right to write.

@@ -6,7 +6,8 @@ use super::retry::{PAUSE_MAX, Retry};
 use etchd_stdx::time::Monotonic;
 use etchd_stdx::types::LeaseId;
 
-/// The most leases that are remembered, and the most that wait. Beyond that some are asked for twice, or never.
+/// The most leases that are remembered, and the most that wait. Beyond that some are asked for twice, or
+/// never.
 const LEASES_MAX: usize = 100_000;
 /// The most leases in one piece of work.
 const BATCH: usize = 64;

@@ -16,13 +16,15 @@ use etchd_stdx::types::{LeaseId, Revision};
 pub struct Config {
     /// The number of servers, which are tried in turn. It is above zero.
     pub endpoints: usize,
-    /// The longest time for which an event waits for further ones. The revision of the cluster is read as often.
+    /// The longest time for which an event waits for further ones. The revision of the cluster is read as
+    /// often.
     pub interval: Duration,
     /// The longest time between two bases.
     pub base_interval: Duration,
     /// For how long every revision is kept; `None` keeps all.
     pub keep: Option<Duration>,
-    /// Bytes of changes that wait for the place. Beyond that the watch ends, and the history of the cluster is the buffer.
+    /// Bytes of changes that wait for the place. Beyond that the watch ends, and the history of the cluster
+    /// is the buffer.
     pub waiting_bytes_max: usize,
     /// Bytes of the longest message of a watch that is taken in one piece.
     pub message_bytes_max: usize,
@@ -104,7 +106,8 @@ pub enum Effect {
     Watch(usize, Watch),
     /// Ends the watch. It has no outcome.
     Unwatch,
-    /// Takes a snapshot for this chain, and keeps it in the place of an earlier one. Its time is counted from this moment.
+    /// Takes a snapshot for this chain, and keeps it in the place of an earlier one. Its time is counted from
+    /// this moment.
     TakeBase(usize, ChainId, Now),
     /// Stores that snapshot.
     StoreBase(Object),
@@ -171,7 +174,8 @@ pub enum Break {
 /// The figures of a run.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Status {
-    /// All that the cluster had acknowledged by this time of the machine's clock can be restored; 0 while there is no base.
+    /// All that the cluster had acknowledged by this time of the machine's clock can be restored; 0 while
+    /// there is no base.
     pub safe_until: Time,
     /// The newest revision that can be restored.
     pub revision: Revision,

@@ -1,8 +1,10 @@
 //! The state machine of `etchd-backup run`.
 //!
 //! Owns: the chain that is added to, the changes that wait for the place, and all pauses and repetitions.
-//! Takes: the [`Outcome`] of each piece of work, and a [`Run::turn`] at least every [`TICK`]. Gives: [`Effect`]s.
-//! Always true: objects are stored in their order. What waits is bounded, apart from one revision, and the cluster never waits.
+//! Takes: the [`Outcome`] of each piece of work, and a [`Run::turn`] at least every [`TICK`]. Gives:
+//! [`Effect`]s.
+//! Always true: objects are stored in their order. What waits is bounded, apart from one revision, and the
+//! cluster never waits.
 //! Not here: how the work is done.
 
 mod bases;
@@ -39,7 +41,8 @@ use etchd_stdx::types::Revision;
 pub const TICK: Duration = Duration::from_millis(50);
 /// An object ends when it has this share of the bytes that may wait.
 const OBJECTS_WAITING: usize = 8;
-/// How often a quiet cluster gets an object that says so. The users are looked at as often, which is a write for etcd's log.
+/// How often a quiet cluster gets an object that says so. The users are looked at as often, which is a write
+/// for etcd's log.
 const QUIET_INTERVAL: Duration = Duration::from_secs(60);
 /// How long a base waits for the events of the first revision of a chain.
 const LEARNING_MAX: Duration = Duration::from_secs(2);
@@ -133,7 +136,8 @@ impl Run {
         Status { safe_until: safe_until.map_or(0, |time| self.clock.shown(time)), ..self.status }
     }
 
-    /// Stores what has come without waiting for more. Once nothing is left, it returns whether there is a base for that.
+    /// Stores what has come without waiting for more. Once nothing is left, it returns whether there is a
+    /// base for that.
     pub fn stop(&mut self, now: Monotonic) -> Option<bool> {
         if !std::mem::replace(&mut self.is_stopping, true) {
             self.unwatch();
@@ -234,7 +238,8 @@ impl Run {
         }
     }
 
-    /// Gives a moment the time of the steady clock. If the clock of the machine was set, the chain gets a note.
+    /// Gives a moment the time of the steady clock. If the clock of the machine was set, the chain gets a
+    /// note.
     fn steady(&mut self, now: Now) -> Now {
         #[cfg(feature = "testing")]
         if self.bugs.trusts_clock {
@@ -264,7 +269,8 @@ impl Run {
         self.fail(work, Some(self.endpoint), why);
         self.unwatch();
         self.chain.iter_mut().for_each(Chain::note_absence);
-        // A probe that is under way will fail at the same server, and must not make the run skip the next one.
+        // A probe that is under way will fail at the same server, and must not make the run skip the next
+        // one.
         if self.probing.asked.is_none() {
             self.endpoint = (self.endpoint + 1) % self.config.endpoints;
         }

@@ -1,6 +1,7 @@
 //! Checksums of the last revisions of a chain, which each new watch has to deliver again.
 //!
-//! One revision proves too little, because a restored cluster may well get the same write again. Deletes alone prove even less.
+//! One revision proves too little, because a restored cluster may well get the same write again. Deletes
+//! alone prove even less.
 
 use std::collections::VecDeque;
 

@@ -1,7 +1,8 @@
 //! The watch of a run: whether it asks for fragments, and for how long it may be silent.
 //!
-//! etcd needs quadratic time to cut many small events into fragments. Without them it sends a watcher that is behind 1,000 revisions
-//! in one message, however large they are. So a watch asks for fragments only after a message was too long, until it has caught up.
+//! etcd needs quadratic time to cut many small events into fragments. Without them it sends a watcher that is
+//! behind 1,000 revisions in one message, however large they are. So a watch asks for fragments only after a
+//! message was too long, until it has caught up.
 
 use std::time::Duration;
 
@@ -12,7 +13,8 @@ use etchd_stdx::types::Revision;
 
 /// How long a watch may be silent although it has something to deliver.
 const SILENCE_MAX: Duration = Duration::from_secs(30);
-/// How often that time is doubled for the next watch. A long message takes its time in etcd, and on a narrow link.
+/// How often that time is doubled for the next watch. A long message takes its time in etcd, and on a narrow
+/// link.
 const DOUBLINGS_MAX: u32 = 4;
 /// Events that take this part of the longest message are delivered quickly.
 const SHORT_PART: usize = 8;

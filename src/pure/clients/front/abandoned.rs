@@ -1,10 +1,11 @@
 //! Withdraws the writes and keepalives that wait for a leader when their clients have gone.
 //!
-//! A client whose write has passed its deadline repeats it at another member, and goes on. If this member proposed the first
-//! attempt when it finds a leader again, an old value would replace a newer one, and an old Unlock would free a lock that is held
-//! again. etcd drops such a write, too.
+//! A client whose write has passed its deadline repeats it at another member, and goes on. If this member
+//! proposed the first attempt when it finds a leader again, an old value would replace a newer one, and an
+//! old Unlock would free a lock that is held again. etcd drops such a write, too.
 //!
-//! While a leader is known, it gets each write at once. So writes are not indexed by their streams, and are searched here.
+//! While a leader is known, it gets each write at once. So writes are not indexed by their streams, and are
+//! searched here.
 
 use super::calls::State;
 use super::connections::registry::Connections;
@@ -31,7 +32,8 @@ pub(super) fn give_up_proposals(
     }
 }
 
-/// Tells the sequencer of all keepalives whose stream has ended. If it repeated them, the lock of a dead client would last longer.
+/// Tells the sequencer of all keepalives whose stream has ended. If it repeated them, the lock of a dead
+/// client would last longer.
 #[cold]
 pub(super) fn give_up_renewals(Context { calls, sequencer, has_abandoned_renewals, .. }: &mut Context) {
     *has_abandoned_renewals = false;

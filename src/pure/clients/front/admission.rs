@@ -4,8 +4,8 @@
 //! proof or a refusal.
 //! Always true: only [`admit`] makes an [`Admission`], and it takes the identity of the request at the same
 //! time.
-//! Not here: the rules themselves (`pure/state/auth/rules`), and the check when an entry is applied, which decides
-//! about everything in the log.
+//! Not here: the rules themselves (`pure/state/auth/rules`), and the check when an entry is applied, which
+//! decides about everything in the log.
 
 use std::sync::Arc;
 

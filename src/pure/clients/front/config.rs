@@ -48,18 +48,20 @@ pub struct Config {
     pub is_timed: bool,
     /// The feature gate `PriorityRequest`: requests have the priorities of their RPCs.
     pub has_priorities: bool,
-    /// `--cancel-denied-watches`: a watch or an observer of an election ends when its user may no longer read its keys.
+    /// `--cancel-denied-watches`: a watch or an observer of an election ends when its user may no longer read
+    /// its keys.
     pub cancels_denied_watches: bool,
     /// The figures about clients, which all shards of the member share.
     pub board: Arc<Board>,
-    /// How many of a million requests are recorded whose clients are not traced themselves; `None` if requests are not
-    /// traced at all (`--enable-distributed-tracing`).
+    /// How many of a million requests are recorded whose clients are not traced themselves; `None` if
+    /// requests are not traced at all (`--enable-distributed-tracing`).
     pub traced_per_million: Option<u32>,
     /// The server's version in the answer to Status.
     pub version: &'static str,
     /// The storage's version in the answer to Status.
     pub storage_version: &'static str,
-    /// Signs and verifies tokens (`--auth-token=jwt`). With `None` the members remember the tokens that they give.
+    /// Signs and verifies tokens (`--auth-token=jwt`). With `None` the members remember the tokens that they
+    /// give.
     pub jwt: Option<Arc<Jwt>>,
     /// `--bcrypt-cost`, within the bounds of bcrypt.
     pub bcrypt_cost: u32,
@@ -78,8 +80,8 @@ pub struct Config {
 impl Config {
     /// The configuration of a member's first shard with etcd's defaults.
     ///
-    /// The server, the simulator, the tests and the benches start from it and set what they need, so that a new field is
-    /// written once. `ids` gives the ids of requests, and `seeds` is drawn from three times.
+    /// The server, the simulator, the tests and the benches start from it and set what they need, so that a
+    /// new field is written once. `ids` gives the ids of requests, and `seeds` is drawn from three times.
     pub fn standard(cluster_id: u64, member_id: u64, ids: RequestIds, seeds: &mut Prng) -> Config {
         let mut session = session::Config::new(resolve);
         session.h2.seed = seeds.next_u64();
@@ -117,8 +119,8 @@ impl Config {
         }
     }
 
-    /// The bytes that the sessions of a shard may hold: `SHARD_HELD_BYTES_MAX`, or less in a small container, but always
-    /// enough for the longest request.
+    /// The bytes that the sessions of a shard may hold: `SHARD_HELD_BYTES_MAX`, or less in a small container,
+    /// but always enough for the longest request.
     pub fn held_bytes_max(&self) -> usize {
         let part = self.memory_limit / limits::shard::SHARD_HELD_MEMORY_DIVISOR;
         let most = limits::shard::SHARD_HELD_BYTES_MAX.min(usize::try_from(part).unwrap_or(usize::MAX));
@@ -134,8 +136,8 @@ impl Serves {
             Serves::Grpc => Protocols::Grpc,
             Serves::Http | Serves::Metrics => Protocols::Http,
         };
-        // With TLS, etcd leaves HTTP/2 to Go's HTTP server, which does not count PINGs, unless the listener serves
-        // only gRPC.
+        // With TLS, etcd leaves HTTP/2 to Go's HTTP server, which does not count PINGs, unless the listener
+        // serves only gRPC.
         if peer.is_encrypted && self != Serves::Grpc {
             all.h2.ping_policy = None;
         }
@@ -146,8 +148,8 @@ impl Serves {
 /// The other end of a connection.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Peer {
-    /// Common name of the verified certificate that the client has shown. `None` if it has shown none, or if none was
-    /// asked for (`--client-cert-auth`).
+    /// Common name of the verified certificate that the client has shown. `None` if it has shown none, or if
+    /// none was asked for (`--client-cert-auth`).
     pub common_name: Option<Arc<str>>,
     /// The client's address without its port. `None` if it has none, as on a socket file.
     pub address: Option<Arc<str>>,
@@ -155,7 +157,8 @@ pub struct Peer {
     pub is_local: bool,
     /// True if the client uses TLS.
     pub is_encrypted: bool,
-    /// The server's address and port on this connection, for traces. `None` if it has none, or if nothing is traced.
+    /// The server's address and port on this connection, for traces. `None` if it has none, or if nothing is
+    /// traced.
     pub server: Option<(Arc<str>, u16)>,
 }
 

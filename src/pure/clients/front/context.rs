@@ -70,8 +70,8 @@ pub(super) struct Context {
     pub(super) http: VecDeque<(HttpOrigin, HttpRequest)>,
     /// Calls that go on in the next turn in which the sequencer takes requests. Some may have ended.
     pub(super) steps: VecDeque<Key>,
-    /// The versions that the next gets will find. They belong to one connection and one view, so the list is empty except
-    /// while bytes that have just arrived are handled.
+    /// The versions that the next gets will find. They belong to one connection and one view, so the list is
+    /// empty except while bytes that have just arrived are handled.
     pub(super) found_ahead: VecDeque<(StreamId, Version)>,
     pub(super) leaderless: Leaderless,
     /// True if requests of some connections wait for a leader.
@@ -105,7 +105,8 @@ pub enum LockBug {
 }
 
 impl Context {
-    /// Takes the next call that has waited for the sequencer to take requests. Withdrawals before it are proposed.
+    /// Takes the next call that has waited for the sequencer to take requests. Withdrawals before it are
+    /// proposed.
     pub(super) fn next_step(&mut self, view: &View) -> Option<Call> {
         while self.sequencer.has_credit() {
             let key = self.steps.pop_front()?;
@@ -156,7 +157,8 @@ impl Context {
         self.scheduler.asked(call.origin.client, call.outstanding_bytes);
     }
 
-    /// Begins the ReadIndex that early reads wait for, if none is under way. It counts for the client of `origin`.
+    /// Begins the ReadIndex that early reads wait for, if none is under way. It counts for the client of
+    /// `origin`.
     pub(super) fn catch_up(&mut self, origin: Origin) {
         if self.early_reads.poll_read_index() {
             let call = self.calls.insert(Call::new(origin, State::CatchUp));
@@ -205,7 +207,8 @@ impl Context {
         });
     }
 
-    /// Notes what a connection has used, the bounds that it has reached, and whether its events have to wait for the next turn.
+    /// Notes what a connection has used, the bounds that it has reached, and whether its events have to wait
+    /// for the next turn.
     pub(super) fn note(&mut self, connection: &mut Connection) {
         self.recorder.meter.note(connection);
         connection.memory.set(if self.limits_memory { connection.session.held_bytes() as u64 } else { 0 });
@@ -288,8 +291,8 @@ impl Context {
         }
     }
 
-    /// Cleans up after a contender whose request has failed or whose client has gone. Its key is deleted if no other call can
-    /// have been told yes for it.
+    /// Cleans up after a contender whose request has failed or whose client has gone. Its key is deleted if
+    /// no other call can have been told yes for it.
     pub(super) fn withdraw(&mut self, origin: Origin, contender: &mut Contender) {
         let has_waited = contender.has_rivals;
         self.leave_line(contender);
@@ -308,8 +311,8 @@ impl Context {
         self.steps.push_back(call);
     }
 
-    /// Proposes the withdrawal of a call that was just given up, so that it comes before the client's next request. If that
-    /// repeats the call, it then gets a key of its own, which it can withdraw in its turn.
+    /// Proposes the withdrawal of a call that was just given up, so that it comes before the client's next
+    /// request. If that repeats the call, it then gets a key of its own, which it can withdraw in its turn.
     pub(super) fn hurry_withdrawal(&mut self, view: &View) {
         let is_withdrawal =
             |key: &Key| matches!(self.calls.get(*key), Some(Call { state: State::Withdrawal(_), .. }));
@@ -358,8 +361,8 @@ impl Context {
         self.ask(key, Ask::Propose(proposal));
     }
 
-    /// Handles a reply that no client waits for, because it is about a key that a client has left behind, or is
-    /// shared by early reads. Returns false for other replies.
+    /// Handles a reply that no client waits for, because it is about a key that a client has left behind, or
+    /// is shared by early reads. Returns false for other replies.
     pub(super) fn handle_late_reply(&mut self, call: &mut Call, reply: &Reply) -> bool {
         match &mut call.state {
             State::Contender(contender) if contender.is_abandoned => {

@@ -1,6 +1,7 @@
 //! How long a member that stops waits for its clients.
 //!
-//! The clients of a member of a cluster have others, so it can be patient. While a lone member waits, nobody is served.
+//! The clients of a member of a cluster have others, so it can be patient. While a lone member waits, nobody
+//! is served.
 
 use std::time::Duration;
 

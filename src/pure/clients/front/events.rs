@@ -56,8 +56,8 @@ pub(super) fn take(scope: &mut ConnectionScope<'_>, now: Monotonic) {
     }
 }
 
-/// Handles a few events that overtake waiting calls. The next ones follow when the answers have been sent. Calls that have
-/// ended do not count, because nothing is sent for them.
+/// Handles a few events that overtake waiting calls. The next ones follow when the answers have been sent.
+/// Calls that have ended do not count, because nothing is sent for them.
 #[cold]
 fn take_overtaking(scope: &mut ConnectionScope<'_>, now: Monotonic) {
     let mut left = limits::shares::URGENT_EVENTS_MAX;
@@ -142,7 +142,8 @@ fn handle(scope: &mut ConnectionScope<'_>, event: SessionEvent) {
     }
 }
 
-/// True if the sender of an HTTP request may see the names of clients and keys. It names its user by a token or a certificate.
+/// True if the sender of an HTTP request may see the names of clients and keys. It names its user by a token
+/// or a certificate.
 fn may_see_usage(
     ConnectionScope { context, connection, view }: &mut ConnectionScope<'_>,
     request: &HttpRequest,

@@ -1,7 +1,8 @@
-//! Gives up an answer that is about to take the last memory of the process, because the kernel would kill the member for it.
+//! Gives up an answer that is about to take the last memory of the process, because the kernel would kill the
+//! member for it.
 //!
-//! Two kinds of answers grow with the data before their first byte is sent: a list, and the events of one revision. The memory is
-//! measured only while such an answer is large.
+//! Two kinds of answers grow with the data before their first byte is sent: a list, and the events of one
+//! revision. The memory is measured only while such an answer is large.
 
 use std::time::Duration;
 

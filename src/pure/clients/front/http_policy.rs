@@ -1,5 +1,5 @@
-//! Decides whether an HTTP request is served, before it matters what it asks for. etcd has the same rules: its
-//! access controller checks hosts and origins, and Go's `ServeMux` sends clients to clean paths.
+//! Decides whether an HTTP request is served, before it matters what it asks for. etcd has the same rules:
+//! its access controller checks hosts and origins, and Go's `ServeMux` sends clients to clean paths.
 
 use std::collections::BTreeSet;
 
@@ -25,8 +25,8 @@ pub enum Serves {
 pub struct Access {
     /// The web pages from which browsers may send requests (`--cors`).
     pub origins: Allowed,
-    /// The hosts that requests without TLS may name (`--host-whitelist`). A page that lets its own name lead to
-    /// this server names another one.
+    /// The hosts that requests without TLS may name (`--host-whitelist`). A page that lets its own name lead
+    /// to this server names another one.
     pub hosts: Allowed,
 }
 
@@ -60,12 +60,13 @@ pub enum NotServed {
     Moved(String),
 }
 
-/// The origin that may read an answer, for the field `Access-Control-Allow-Origin`. With `None`, browsers do not
-/// show the answer to the page.
+/// The origin that may read an answer, for the field `Access-Control-Allow-Origin`. With `None`, browsers do
+/// not show the answer to the page.
 pub type AllowedOrigin = Option<String>;
 
 impl Access {
-    /// Applies the rules to a request at a listener of this kind. With `has_gateway`, there are paths below `/v3/`.
+    /// Applies the rules to a request at a listener of this kind. With `has_gateway`, there are paths below
+    /// `/v3/`.
     pub fn check(
         &self,
         request: &HttpRequest,
@@ -104,8 +105,8 @@ impl Access {
         }
     }
 
-    /// True if `--cors` lists this origin. The list needs a port for each, but browsers leave out the usual one, and write
-    /// the host in lower case.
+    /// True if `--cors` lists this origin. The list needs a port for each, but browsers leave out the usual
+    /// one, and write the host in lower case.
     fn names(&self, origin: &str) -> bool {
         let Allowed::These(listed) = &self.origins else { return false };
         listed

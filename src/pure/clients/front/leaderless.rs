@@ -1,14 +1,14 @@
 //! Ends the streams of a member that gets no news, so that their clients continue with another member.
 //!
 //! If no leader is known, this ends the streams that require one (`hasleader`), as in etcd. If the disk is
-//! full, it ends all watches and everything else that waits for events, because an etcd would exit then. So does a
-//! learner whose data is too old.
+//! full, it ends all watches and everything else that waits for events, because an etcd would exit then. So
+//! does a learner whose data is too old.
 //!
 //! Requests that require a leader and come while none is known get one election timeout. In that time streams
-//! begin and are treated like the existing ones, and other requests wait for a leader (see `run`). etcd refuses
-//! both at once. But its members regard a dead leader as alive for that long, while etchd begins the next
-//! election at once. The clients of the dead leader connect to the other members at that very moment, and
-//! must not be refused. A longer wait would keep clients at a member that is cut off.
+//! begin and are treated like the existing ones, and other requests wait for a leader (see `run`). etcd
+//! refuses both at once. But its members regard a dead leader as alive for that long, while etchd begins the
+//! next election at once. The clients of the dead leader connect to the other members at that very moment,
+//! and must not be refused. A longer wait would keep clients at a member that is cut off.
 
 use std::time::Duration;
 
@@ -29,8 +29,8 @@ pub(super) enum Leaderless {
     Electing(Monotonic),
     /// The member gets no news, and its streams end at this time.
     Until(Monotonic),
-    /// The streams have ended, and new ones are refused. Those were the streams for these reasons: there was no leader, and the member
-    /// was left behind.
+    /// The streams have ended, and new ones are refused. Those were the streams for these reasons: there was
+    /// no leader, and the member was left behind.
     Ended([bool; 2]),
 }
 
@@ -45,8 +45,8 @@ impl Leaderless {
         matches!(self, Leaderless::Until(_) | Leaderless::Ended(_))
     }
 
-    /// Checks whether the member gets news. Returns the calls that have to end, and the status for them: waiting
-    /// requests after one election timeout, and streams after the time `wait`.
+    /// Checks whether the member gets news. Returns the calls that have to end, and the status for them:
+    /// waiting requests after one election timeout, and streams after the time `wait`.
     #[inline]
     pub(super) fn turn(
         &mut self,

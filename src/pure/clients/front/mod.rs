@@ -7,13 +7,14 @@
 //! - `schedule`: who the clients are, whose events are next, and how much each may do while others wait;
 //! - `record`: the counters, the figures of `etchd top`, the access log and the spans;
 //! - `request`: a request as a value, which is admitted (`identity`, `admission`) before it does anything;
-//! - `services`: the handlers of the RPCs, one file for each service, except that `locks` has Lock and Election.
+//! - `services`: the handlers of the RPCs, one file for each service, except that `locks` has Lock and
+//!   Election.
 //!
-//! Takes: bytes of connections, replies of the sequencer, views, times. Gives: bytes to send, requests to the sequencer,
-//! HTTP requests, the least revision that reads still need.
-//! Always true: an event of a client goes from its session by `events` and `run` to the handler of its RPC, which answers,
-//! asks the sequencer, or leaves a call that reads (`reads`); a long read holds no view between turns, only its revision as a
-//! floor.
+//! Takes: bytes of connections, replies of the sequencer, views, times. Gives: bytes to send, requests to the
+//! sequencer, HTTP requests, the least revision that reads still need.
+//! Always true: an event of a client goes from its session by `events` and `run` to the handler of its RPC,
+//! which answers, asks the sequencer, or leaves a call that reads (`reads`); a long read holds no view
+//! between turns, only its revision as a floor.
 //! Not here: sockets, the log, what other shards do.
 
 mod abandoned;
@@ -155,9 +156,9 @@ impl Front {
         self.context.scheduler.set_time(now);
     }
 
-    /// Lets the shard read the wall clock's seconds since 1970, the CPU time of its thread, the thread's waits for a
-    /// processor, and the bytes of memory that answers may still take. It reads the first only if signed tokens are accepted, and the
-    /// others only now and then. Calls end whose answers do not fit.
+    /// Lets the shard read the wall clock's seconds since 1970, the CPU time of its thread, the thread's
+    /// waits for a processor, and the bytes of memory that answers may still take. It reads the first only if
+    /// signed tokens are accepted, and the others only now and then. Calls end whose answers do not fit.
     pub fn read_machine(
         &mut self,
         unix_seconds: impl FnOnce() -> u64,
@@ -279,13 +280,15 @@ impl Front {
         self.context.calls.is_reading(|reader| self.context.scheduler.may_read(reader))
     }
 
-    /// Decides whether the rest of this turn belongs to long sends and to requests that wait, or to the long reads.
+    /// Decides whether the rest of this turn belongs to long sends and to requests that wait, or to the long
+    /// reads.
     pub fn gives_way_to_bulk(&mut self) -> bool {
         let (is_reading, has_bulk) = (self.is_reading(), self.has_bulk());
         self.context.scheduler.gives_way_to_bulk(is_reading, has_bulk)
     }
 
-    /// Does one turn of the long reads. Each gets a slice, one after the other, until the turn's work is used up.
+    /// Does one turn of the long reads. Each gets a slice, one after the other, until the turn's work is used
+    /// up.
     pub fn read(&mut self, view: &View) {
         let mut left = self.context.scheduler.take_read_units();
         while left > 0 {
@@ -302,7 +305,8 @@ impl Front {
         }
     }
 
-    /// The time at which [`Front::turn`] and [`Front::report_usage`] have to be called if nothing else happens.
+    /// The time at which [`Front::turn`] and [`Front::report_usage`] have to be called if nothing else
+    /// happens.
     pub fn next_timeout(&self) -> Option<Monotonic> {
         let due = [
             self.connections.next_timeout(),
@@ -321,14 +325,16 @@ impl Front {
         self.context.calls.floor().into_iter().chain(self.context.watches.hub.floor()).min()
     }
 
-    /// True until an HTTP request is answered, or its client has reset it or has closed its side of the connection.
+    /// True until an HTTP request is answered, or its client has reset it or has closed its side of the
+    /// connection.
     pub fn is_awaited(&mut self, origin: HttpOrigin) -> bool {
         let connection = self.connections.get_mut(origin.connection);
         connection
             .is_some_and(|connection| !connection.ended && connection.session.is_unanswered(origin.stream))
     }
 
-    /// Begins a graceful stop: open requests are finished, and no new ones begin. A member that `is_alone` waits less long.
+    /// Begins a graceful stop: open requests are finished, and no new ones begin. A member that `is_alone`
+    /// waits less long.
     pub fn drain(&mut self, is_alone: bool, now: Monotonic) {
         let Drain { patience, .. } = *self.drain.insert(Drain::new(is_alone, now));
         self.context.is_draining = true;
@@ -347,8 +353,8 @@ impl Front {
         self.connections.len() == 0 && self.context.steps.is_empty()
     }
 
-    /// Handles a new client, whose TLS handshake is done if there was one. During a stop it is served, and sent away like
-    /// the others.
+    /// Handles a new client, whose TLS handshake is done if there was one. During a stop it is served, and
+    /// sent away like the others.
     pub fn handle_accepted(&mut self, key: Key, listener: usize, peer: Peer, now: Monotonic) {
         #[cfg(any(test, feature = "testing"))]
         let peer = match self.client_names.get(&listener) {
@@ -420,8 +426,8 @@ impl Front {
         }
     }
 
-    /// Handles replies of the sequencer, each with a view that shows its effect. Successive replies for one connection are
-    /// one visit of it.
+    /// Handles replies of the sequencer, each with a view that shows its effect. Successive replies for one
+    /// connection are one visit of it.
     pub fn handle_replies<'v>(&mut self, replies: impl Iterator<Item = (FromSequencer, &'v View)>) {
         let mut visited = None;
         for (message, view) in replies {
@@ -509,7 +515,8 @@ impl Front {
         outgoing
     }
 
-    /// True if the next turn has something to do for connections: they have much to send, or input or calls that wait.
+    /// True if the next turn has something to do for connections: they have much to send, or input or calls
+    /// that wait.
     pub fn has_bulk(&self) -> bool {
         let Context { scheduler, sequencer, steps, .. } = &self.context;
         self.output.has_bulk()
@@ -613,8 +620,9 @@ impl Front {
         self.context.recorder.take_records(now)
     }
 
-    /// Adds what the shard has counted to the member's board, and adapts the shares to what the other shards and members see.
-    /// `cpu` and `log` are what the core and the log have done since the last call, which should be [`REPORT_INTERVAL`] ago.
+    /// Adds what the shard has counted to the member's board, and adapts the shares to what the other shards
+    /// and members see. `cpu` and `log` are what the core and the log have done since the last call, which
+    /// should be [`REPORT_INTERVAL`] ago.
     pub fn report_usage(&mut self, core: usize, cpu: Duration, log: LogLoad, view: &View, now: Monotonic) {
         let Context { recorder: Recorder { meter, .. }, scheduler: Scheduler { shares, .. }, config, .. } =
             &mut self.context;

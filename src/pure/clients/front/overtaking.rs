@@ -1,9 +1,10 @@
-//! Lets requests that need no leader overtake the waiting calls of their connection while there is none. Requests that
-//! require a leader (`hasleader`) do so too, because they want to be refused soon.
+//! Lets requests that need no leader overtake the waiting calls of their connection while there is none.
+//! Requests that require a leader (`hasleader`) do so too, because they want to be refused soon.
 //!
-//! Calls begin in their order, and when too many wait for the sequencer, the next ones stay in their session. With a leader
-//! that lasts for a moment. Without one it lasts as long as the outage, in which serializable reads are all that a client has.
-//! The connection is then still read, up to its window and its number of streams.
+//! Calls begin in their order, and when too many wait for the sequencer, the next ones stay in their session.
+//! With a leader that lasts for a moment. Without one it lasts as long as the outage, in which serializable
+//! reads are all that a client has. The connection is then still read, up to its window and its number of
+//! streams.
 
 use bytes::Bytes;
 

@@ -1,6 +1,7 @@
 //! Cancels the watches whose users may no longer read their keys.
 //!
-//! Only watches are checked that were created for a user. The end of a token, a new password and `auth enable` therefore end none.
+//! Only watches are checked that were created for a user. The end of a token, a new password and
+//! `auth enable` therefore end none.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -251,8 +251,8 @@ impl Admitted<'_, '_> {
         Handled(Next::Nothing)
     }
 
-    /// Asks the sequencer for a change of the members. If the client cancels its call before a leader has the change, the
-    /// change is given up.
+    /// Asks the sequencer for a change of the members. If the client cancels its call before a leader has the
+    /// change, the change is given up.
     pub(super) fn ask_for_change(self, ask: Ask, member: u64) -> Handled {
         let call = self.responder.open_call(State::Members { changed: member });
         self.responder.context.ask(call, ask);
@@ -271,9 +271,9 @@ impl Admitted<'_, '_> {
         Handled(Next::Nothing)
     }
 
-    /// Like [`Admitted::ask_for`], for an answer that may be long and is made in one piece. The request waits until its connection
-    /// has no other long answer. The next ones wait for it, but only for a limited time, because a request that is lost with
-    /// its leader is answered late.
+    /// Like [`Admitted::ask_for`], for an answer that may be long and is made in one piece. The request waits
+    /// until its connection has no other long answer. The next ones wait for it, but only for a limited time,
+    /// because a request that is lost with its leader is answered late.
     pub(super) fn ask_alone(self, ask: Ask, state: impl FnOnce(Admission) -> State) -> Handled {
         let Responder { context, connection, origin, .. } = self.responder;
         debug_assert!(origin.rpc.row().class.is_made_in_one_piece());
@@ -459,8 +459,8 @@ impl<'a> Responder<'a> {
         self.context.steps.push_back(call);
     }
 
-    /// Watches keys for the server's own purposes. The answer is the first message of the stream, which has to be assigned to a
-    /// call.
+    /// Watches keys for the server's own purposes. The answer is the first message of the stream, which has
+    /// to be assigned to a call.
     pub(super) fn watch(&mut self, watch: &WatchCreate) -> StreamKey {
         let Context { watches, recorder, now, .. } = &mut *self.context;
         let stream = watches.open(*now);
@@ -480,8 +480,8 @@ impl<'a> Responder<'a> {
         }
     }
 
-    /// Waits until the client has room on the request's stream. If the client has cancelled the stream, the request ends
-    /// here, because no event will come for it.
+    /// Waits until the client has room on the request's stream. If the client has cancelled the stream, the
+    /// request ends here, because no event will come for it.
     pub(super) fn wait_for_room(&mut self) -> Slice {
         if self.connection.session.want_room(self.origin.stream) {
             return Slice::NoRoom;

@@ -9,7 +9,8 @@
 //! etcd waits until it has applied the index in the token, which may be any number. With ReadIndex, a wrong
 //! token is found out at once.
 //!
-//! A serializable read of a revision that the member lacks waits only for a limited time (`calls::early_reads`).
+//! A serializable read of a revision that the member lacks waits only for a limited time
+//! (`calls::early_reads`).
 
 use bytes::Bytes;
 
@@ -60,8 +61,9 @@ pub(super) fn begin(request: &mut Request<'_>) {
     context.ask(key, Ask::ReadIndex);
 }
 
-/// How a learner refuses a request. A shadow stays in the list of members for days, and clients of the gateway, such as Patroni, leave
-/// a member only after `Unavailable`. etcd's client for gRPC tries another member only after the usual refusal.
+/// How a learner refuses a request. A shadow stays in the list of members for days, and clients of the
+/// gateway, such as Patroni, leave a member only after `Unavailable`. etcd's client for gRPC tries another
+/// member only after the usual refusal.
 pub(super) fn learner_refusal(view: &View, meta: &Meta) -> Status {
     if view.verdict.is_some() && meta.is_json {
         status::LEARNER_UNAVAILABLE
@@ -143,8 +145,9 @@ pub(super) fn take_message(scope: &mut ConnectionScope<'_>, stream: Key, message
     context.ask(key, Ask::ReadIndex);
 }
 
-/// Handles a message that has waited for ReadIndex. If ReadIndex failed and the token may still be a good one, the stream
-/// ends with that failure. Clients open it again then, while they give up a watch whose token is refused.
+/// Handles a message that has waited for ReadIndex. If ReadIndex failed and the token may still be a good
+/// one, the stream ends with that failure. Clients open it again then, while they give up a watch whose token
+/// is refused.
 fn resume_with_message(scope: &mut ConnectionScope<'_>, stream: Key, message: &Bytes, reply: &Reply) {
     let Some(call) = scope.context.calls.get_mut(stream) else { return };
     call.messages_waiting -= 1;
@@ -199,7 +202,8 @@ pub(super) fn begin_with_leader(scope: &mut ConnectionScope<'_>) {
     }
 }
 
-/// Runs the requests of a connection that wait for their turn, as long as there is room and the turn has work left for them.
+/// Runs the requests of a connection that wait for their turn, as long as there is room and the turn has work
+/// left for them.
 pub(super) fn run_waiting(scope: &mut ConnectionScope<'_>) {
     while let Some(key) = scope.connection.long_answers.waiting.front().copied() {
         let may_go_on = scope.context.calls.get(key).is_none()

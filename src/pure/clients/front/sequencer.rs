@@ -107,9 +107,9 @@ impl SequencerLink {
         self.given_up.push(self.ticket(call));
     }
 
-    /// The next request for the sequencer. Notices are among them, one at a time. They report requests that were given up, and
-    /// tokens that were used recently, which are taken from `tokens_used`. The former need no credit, because those requests
-    /// may hold all of them.
+    /// The next request for the sequencer. Notices are among them, one at a time. They report requests that
+    /// were given up, and tokens that were used recently, which are taken from `tokens_used`. The former need
+    /// no credit, because those requests may hold all of them.
     pub(super) fn poll(&mut self, tokens_used: &mut Vec<Arc<str>>) -> Option<ToSequencer> {
         if !self.is_notifying {
             let notice = if !self.given_up.is_empty() {

@@ -132,8 +132,9 @@ fn call(stream: u32, path: &str, message: &[u8]) -> Vec<u8> {
     [headers(stream, false, &fields), data(stream, true, &framed)].concat()
 }
 
-/// A chunk of a stream that takes several slices keeps its floor until it is complete, even if the connection has no room for
-/// more meanwhile. Without the floor the cleaner would remove versions that the walk still needs.
+/// A chunk of a stream that takes several slices keeps its floor until it is complete, even if the connection
+/// has no room for more meanwhile. Without the floor the cleaner would remove versions that the walk still
+/// needs.
 #[test]
 fn a_chunk_under_way_keeps_its_floor() {
     let mut store = Store::new(1);
@@ -592,7 +593,8 @@ fn a_keepalive_is_answered_with_the_revision_from_before_the_renewal() {
     assert_eq!(answers.map(|frame| frame.payload.to_vec()).collect::<Vec<_>>(), [answer]);
 }
 
-/// Takes what is sent on all connections, like sockets that always have room, and adds the DATA of each stream to `received`.
+/// Takes what is sent on all connections, like sockets that always have room, and adds the DATA of each
+/// stream to `received`.
 fn take_sent(front: &mut Front, view: &View, now: Monotonic, received: &mut BTreeMap<u32, Vec<u8>>) {
     let mut transmit = Transmit::new(limits::shard::SEND_BYTES_MAX, limits::shard::SEND_PIECES_MAX);
     while let Some(outgoing) = front.poll_outgoing(&mut transmit, &mut usize::MAX.clone()) {
@@ -860,7 +862,8 @@ fn gets_that_arrive_together_are_answered_like_single_ones() {
     assert!(waiting.received[&1].windows(5).any(|part| part == b"newer"));
 }
 
-/// A long answer that is ready only after its client has cancelled the request keeps nothing: no event would ever end it.
+/// A long answer that is ready only after its client has cancelled the request keeps nothing: no event would
+/// ever end it.
 #[test]
 fn a_long_answer_for_nobody_is_dropped() {
     let mut lister = Lister::new();
@@ -875,7 +878,8 @@ fn a_long_answer_for_nobody_is_dropped() {
     assert_eq!((lister.front.context.calls.len(), lister.kept()), (0, 0));
 }
 
-/// Lists keep records until the client takes them. Lists that keep too much together are made one after the other.
+/// Lists keep records until the client takes them. Lists that keep too much together are made one after the
+/// other.
 #[test]
 fn lists_that_nobody_takes_wait_and_short_reads_do_not() {
     const LISTS: u32 = 400;
@@ -946,7 +950,8 @@ fn a_transaction_without_an_answer_holds_others_up_for_a_second() {
     assert!(world.front.poll_request().is_none());
 }
 
-/// The reply to a transaction comes together with those to other requests, which must not wait until its answer is made.
+/// The reply to a transaction comes together with those to other requests, which must not wait until its
+/// answer is made.
 #[test]
 fn the_long_answer_of_a_transaction_is_made_in_later_turns() {
     let mut lister = Lister::new();

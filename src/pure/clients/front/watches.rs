@@ -1,7 +1,7 @@
 //! The watch hub, and the calls to which its streams belong.
 //!
-//! Each stream of the hub belongs to one call and is closed with it. `pure/clients/watch` decides which watcher gets
-//! which event.
+//! Each stream of the hub belongs to one call and is closed with it. `pure/clients/watch` decides which
+//! watcher gets which event.
 
 use hashbrown::HashMap;
 

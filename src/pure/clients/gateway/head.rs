@@ -14,8 +14,8 @@ use etchd_protocol::wire::http::names_proxy;
 /// The prefix of fields that become metadata.
 const METADATA: &str = "grpc-metadata-";
 
-/// The part of a path below the gateway's prefix, without percent encoding. `/v3beta/` is the older prefix and
-/// has the same meaning. `None` if the path does not belong to the gateway.
+/// The part of a path below the gateway's prefix, without percent encoding. `/v3beta/` is the older prefix
+/// and has the same meaning. `None` if the path does not belong to the gateway.
 pub(super) fn path_below(path: &str) -> Option<Cow<'_, str>> {
     let path = path.strip_prefix('/')?;
     if !path.contains('%') {
@@ -67,7 +67,8 @@ impl<'a> Fields<'a> {
         }
     }
 
-    /// How long the client waits for the answer, if it has a deadline. Zero means that the deadline has passed.
+    /// How long the client waits for the answer, if it has a deadline. Zero means that the deadline has
+    /// passed.
     ///
     /// # Errors
     /// Returns the answer to a value that is not understood.

@@ -295,8 +295,8 @@ fn fitting<T: TryFrom<i128>>(token: &Token<'_>) -> Option<T> {
     T::try_from(value?).ok()
 }
 
-/// Decodes base64 as Go does after protojson has chosen the alphabet and whether there is padding. Line breaks
-/// are ignored, but count for this choice.
+/// Decodes base64 as Go does after protojson has chosen the alphabet and whether there is padding. Line
+/// breaks are ignored, but count for this choice.
 fn decode(text: &str) -> Option<Vec<u8>> {
     const fn config(padding: DecodePaddingMode) -> GeneralPurposeConfig {
         GeneralPurposeConfig::new().with_decode_padding_mode(padding).with_decode_allow_trailing_bits(true)

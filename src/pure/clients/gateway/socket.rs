@@ -28,7 +28,8 @@ const KEY: GeneralPurpose =
 pub enum Page {
     /// `--cors` names it, it has the server's own address, or the client is no page.
     Trusted,
-    /// `--cors` allows all pages. For them, browsers keep the user's credentials out of requests whose answers they show.
+    /// `--cors` allows all pages. For them, browsers keep the user's credentials out of requests whose
+    /// answers they show.
     Anonymous,
     /// It is not allowed.
     Foreign,
@@ -59,8 +60,9 @@ fn lists(request: &HttpRequest, field: &str, wanted: &str) -> bool {
     words.any(|word| word.trim_ascii().eq_ignore_ascii_case(wanted.as_bytes()))
 }
 
-/// Checks such a request. Browsers let every page open a WebSocket, and add the user's cookies and certificate. A page
-/// that is not allowed therefore gets only what etcd gives it: the streams of watches and of keepalives.
+/// Checks such a request. Browsers let every page open a WebSocket, and add the user's cookies and
+/// certificate. A page that is not allowed therefore gets only what etcd gives it: the streams of watches and
+/// of keepalives.
 ///
 /// # Errors
 /// The HTTP status for a request that breaks a rule.
@@ -92,8 +94,8 @@ pub fn open(request: &HttpRequest, page: Page, has_certificate: bool) -> Result<
     if protocol.starts_with(b"Bearer") {
         fields.push(("Sec-WebSocket-Protocol", "Bearer".to_owned()));
     }
-    // A web page can't set header fields, so its token comes in a cookie or after the name of a protocol. Other clients may
-    // use the same fields as over HTTP.
+    // A web page can't set header fields, so its token comes in a cookie or after the name of a protocol.
+    // Other clients may use the same fields as over HTTP.
     let mut meta = Meta { via_gateway: true, ..Fields(&request.fields).meta() };
     if let Some(token) = cookie.or_else(|| offered_token(protocol)) {
         let client_version = meta.texts.and_then(|texts| texts.client_version.clone());

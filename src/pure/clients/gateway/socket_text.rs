@@ -1,8 +1,8 @@
 //! Finds the requests in the messages of a WebSocket.
 //!
-//! As in etcd, the messages form one text, with a line break after each. So a message may have several requests, and a
-//! request may be split between any two of its tokens. Each byte is searched once for the end of its request, however
-//! short the messages are.
+//! As in etcd, the messages form one text, with a line break after each. So a message may have several
+//! requests, and a request may be split between any two of its tokens. Each byte is searched once for the end
+//! of its request, however short the messages are.
 
 use bytes::Bytes;
 
@@ -16,7 +16,8 @@ pub struct SocketText {
     rpc: Rpc,
     message_bytes_max: usize,
     text: Vec<u8>,
-    /// The bytes of `text` whose requests were taken, and those that were searched for the end of the next one.
+    /// The bytes of `text` whose requests were taken, and those that were searched for the end of the next
+    /// one.
     taken: usize,
     searched: usize,
     /// The number of brackets that are open at `searched`. No string is open there.
@@ -29,7 +30,8 @@ impl SocketText {
         SocketText { rpc, message_bytes_max, text: Vec::new(), taken: 0, searched: 0, depth: 0 }
     }
 
-    /// Searches on. Returns true when the text can be judged: its value has ended, or it can't become a request.
+    /// Searches on. Returns true when the text can be judged: its value has ended, or it can't become a
+    /// request.
     fn search(&mut self) -> bool {
         let mut is_in_string = false;
         while let Some(&byte) = self.text.get(self.searched) {
@@ -98,7 +100,8 @@ impl TextReader for SocketText {
 mod tests {
     use super::*;
 
-    /// The requests in these messages, as the lengths of their protobuf, and then the reason why no more are read.
+    /// The requests in these messages, as the lengths of their protobuf, and then the reason why no more are
+    /// read.
     fn read(rpc: Rpc, messages: &[&str]) -> (Vec<usize>, Option<Unreadable>) {
         let (mut reader, mut lengths) = (SocketText::new(rpc, 20), Vec::new());
         for message in messages {

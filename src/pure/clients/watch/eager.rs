@@ -5,9 +5,10 @@
 //! and the API server requests one at most every 100 ms. So for that long after a request, its stream is told
 //! of new revisions without asking.
 //!
-//! Each notification costs the client CPU time. One therefore leaves at once only when the stream's connection
-//! has read a newer revision. A client with several endpoints may have read it from another member. It then
-//! repeats its request as soon as it may, and only such a stream also gets notifications by a slow timer.
+//! Each notification costs the client CPU time. One therefore leaves at once only when the stream's
+//! connection has read a newer revision. A client with several endpoints may have read it from another
+//! member. It then repeats its request as soon as it may, and only such a stream also gets notifications by a
+//! slow timer.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -22,7 +23,8 @@ use etchd_stdx::work::Work;
 const PERIOD: Duration = Duration::from_millis(100);
 /// A request within this time of the last one shows that a read has waited for it.
 const REPEAT_WITHIN: Duration = Duration::from_millis(110);
-/// The time between two notifications by the timer, and the least time if the connection has read a newer revision.
+/// The time between two notifications by the timer, and the least time if the connection has read a newer
+/// revision.
 const SPACING: Duration = Duration::from_millis(25);
 const SPACING_AFTER_READ: Duration = Duration::from_millis(2);
 /// The most watchers with `progress_notify` on a stream that gets them. Each needs a message of its own.

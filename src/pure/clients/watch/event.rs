@@ -100,8 +100,8 @@ impl Events {
         self.events.len() as u32 - 1
     }
 
-    /// Copies a small record, and refers to a large or an unread one. `start` is the beginning of the part of the text
-    /// that is not finished yet.
+    /// Copies a small record, and refers to a large or an unread one. `start` is the beginning of the part of
+    /// the text that is not finished yet.
     fn put_record(&mut self, record: &RecordRef, start: &mut usize) {
         let bytes = record.kv_len();
         let saves_memory = self.text.len() > COPIED_BYTES_MAX && bytes > COPIED_SHARED_PIECE_BYTES_MAX;
@@ -152,7 +152,8 @@ impl Events {
         self.lists[list as usize].events as usize
     }
 
-    /// About the bytes of further memory that it takes to send all events once: a copy of the text, and pieces for the large records.
+    /// About the bytes of further memory that it takes to send all events once: a copy of the text, and
+    /// pieces for the large records.
     pub(crate) fn bytes_to_send(&self) -> usize {
         const PIECES_BYTES: usize = 200;
         self.text.len() + (self.parts.len() - self.events.len()) * PIECES_BYTES

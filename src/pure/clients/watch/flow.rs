@@ -44,8 +44,8 @@ pub(super) struct Flow {
     /// The flow gets no slice while records are fetched for it.
     pub wait: Wait,
     phase: Phase,
-    /// True if the events of the revision under way have their previous versions. Those that were compacted when it began are
-    /// not shown, except at the head, for which the floor keeps them.
+    /// True if the events of the revision under way have their previous versions. Those that were compacted
+    /// when it began are not shown, except at the head, for which the floor keeps them.
     shows_previous: bool,
     events: Events,
     entries: Vec<Entry>,
@@ -124,7 +124,8 @@ impl Flow {
         self.phase != Phase::Reading
     }
 
-    /// About the bytes of further memory that the events need which were found so far for the revision under way.
+    /// About the bytes of further memory that the events need which were found so far for the revision under
+    /// way.
     pub(crate) fn bytes_to_finish(&self) -> usize {
         if matches!(self.phase, Phase::Matching { .. }) { self.events.bytes_to_send() } else { 0 }
     }
@@ -349,7 +350,8 @@ impl Flow {
         false
     }
 
-    /// Reads some records ahead, or none at the end of the log or of the slice. True if the last record has been read.
+    /// Reads some records ahead, or none at the end of the log or of the slice. True if the last record has
+    /// been read.
     fn read_ahead(&mut self, registry: &Registry, view: &KvView, work: &mut Work) -> bool {
         let mut is_end = false;
         while self.ahead.len() < READ_AHEAD_RECORDS {
@@ -398,7 +400,8 @@ impl Flow {
             None
         };
         let previous = version.map(|version| view.record(version.addr));
-        // A version that is only on the disk stays unread. Only the streams that get it wait for it (`unread.rs`).
+        // A version that is only on the disk stays unread. Only the streams that get it wait for it
+        // (`unread.rs`).
         previous
             .iter()
             .filter(|previous| previous.is_unread())

@@ -240,7 +240,8 @@ impl Hub {
         watchers.filter(|watcher| watcher.flags.has(Flags::OF_USER)).map(|watcher| watcher.id)
     }
 
-    /// Cancels a watch as denied, unless `may_read` accepts its key and its range end. Events that are already queued come first.
+    /// Cancels a watch as denied, unless `may_read` accepts its key and its range end. Events that are
+    /// already queued come first.
     pub fn cancel_unless(
         &mut self,
         key: StreamKey,
@@ -302,8 +303,8 @@ impl Hub {
         }
     }
 
-    /// Notes that the connection of a stream has learnt the view's revision from a read, so that its client may
-    /// wait for that progress. False if reads do not matter until its next progress request.
+    /// Notes that the connection of a stream has learnt the view's revision from a read, so that its client
+    /// may wait for that progress. False if reads do not matter until its next progress request.
     pub fn note_read(&mut self, key: StreamKey, view: &KvView) -> bool {
         self.eager.has_read(key, view.revision())
     }
@@ -357,7 +358,8 @@ impl Hub {
         result
     }
 
-    /// About the bytes of further memory that the events need which were found so far for unfinished revisions.
+    /// About the bytes of further memory that the events need which were found so far for unfinished
+    /// revisions.
     pub fn bytes_to_finish(&self) -> usize {
         [&self.head, &self.near, &self.far].into_iter().map(Flow::bytes_to_finish).sum()
     }
@@ -398,8 +400,9 @@ impl Hub {
 
     /// Takes the next message of a stream, if there is one and if the client's stream has `room` for more
     /// bytes. A message that is larger than the room is returned whole. If there is no room, the stream
-    /// counts as stalled until the client has taken everything, and little is queued on it. A message that has to be read from
-    /// the disk first is not returned, and the stream becomes ready again when that is done.
+    /// counts as stalled until the client has taken everything, and little is queued on it. A message that
+    /// has to be read from the disk first is not returned, and the stream becomes ready again when that is
+    /// done.
     pub fn poll_message(&mut self, key: StreamKey, room: usize) -> Option<WatchMessage> {
         let stream = self.registry.streams.get_mut(key.0)?;
         if room == 0 {
@@ -425,7 +428,8 @@ impl Hub {
         self.registry.streams.get(key.0).map_or(0, |stream| self.registry.room().copied(stream))
     }
 
-    /// The number of a stream's watches, including those that a compaction has cancelled and its client has not.
+    /// The number of a stream's watches, including those that a compaction has cancelled and its client has
+    /// not.
     pub fn watches_of(&self, key: StreamKey) -> usize {
         self.registry.streams.get(key.0).map_or(0, |stream| stream.ids.len() + stream.lost.len())
     }
@@ -451,8 +455,8 @@ impl Hub {
         self.ticks.first().map(|&(time, _)| time).into_iter().chain(self.eager.next_timeout()).min()
     }
 
-    /// Queues the progress notifications that are due. A watch gets a periodic one if it wants them, is synced,
-    /// does not start in the future, and got no event since the last tick. Call this after `pump`.
+    /// Queues the progress notifications that are due. A watch gets a periodic one if it wants them, is
+    /// synced, does not start in the future, and got no event since the last tick. Call this after `pump`.
     /// Notifications that the slice does not reach stay due.
     pub fn handle_timeout(&mut self, now: Monotonic, work: &mut Work) {
         if self.head.is_inside() {

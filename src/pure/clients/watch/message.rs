@@ -136,7 +136,8 @@ impl WatchMessage {
     /// The key of the first event, if there is one.
     pub fn first_key(&self) -> Option<&[u8]> {
         let mut rest = self.pieces().first()?.as_slice();
-        // What `put_event_head` writes consists of pairs of a tag and a number. The last tag is that of the `KeyValue`.
+        // What `put_event_head` writes consists of pairs of a tag and a number. The last tag is that of the
+        // `KeyValue`.
         let mut number = || prost::encoding::decode_varint(&mut rest).ok();
         while (number()?, number()?).0 != 0x12 {}
         pb::first_bytes(if rest.is_empty() { self.pieces().get(1)?.as_slice() } else { rest }, 1)
@@ -148,7 +149,8 @@ impl WatchMessage {
     }
 }
 
-/// Encodes the messages of a stream one after the other in the same memory. Those of one revision share their header.
+/// Encodes the messages of a stream one after the other in the same memory. Those of one revision share their
+/// header.
 pub struct Encoder {
     ids: HeaderIds,
     bytes: Vec<u8>,

@@ -87,8 +87,8 @@ pub struct HubConfig {
     /// True if a stream gets further notifications for a moment after a progress request
     /// (`--watch-progress-eager`).
     pub has_eager_progress: bool,
-    /// The number of connections that get events in one turn of a shard that has little else to do. The events
-    /// of a revision with more watchers than this give way to others.
+    /// The number of connections that get events in one turn of a shard that has little else to do. The
+    /// events of a revision with more watchers than this give way to others.
     pub sends_per_turn: usize,
     /// The size in bytes from which a response is cut, if the client allows it.
     pub fragment_bytes: usize,
@@ -98,7 +98,8 @@ pub struct HubConfig {
     /// The bytes of events that may be queued on a stream whose client does not read. Each of its watches
     /// adds to this.
     pub stalled_queue_bytes: usize,
-    /// The messages that such a stream may queue whatever their size, while the queues of all streams have much room.
+    /// The messages that such a stream may queue whatever their size, while the queues of all streams have
+    /// much room.
     pub stalled_messages: usize,
     /// The bytes of events that may be queued on all streams together.
     pub queues_bytes_max: usize,

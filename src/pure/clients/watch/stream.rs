@@ -87,7 +87,8 @@ pub(super) struct Room {
     pub open_bytes: usize,
     /// The bytes on a stream whose client has not. Each watch adds to this.
     pub stalled_bytes: usize,
-    /// The messages that such a stream may hold beyond its bytes, while less than half of `all_bytes` is used.
+    /// The messages that such a stream may hold beyond its bytes, while less than half of `all_bytes` is
+    /// used.
     pub stalled_messages: usize,
     /// The bytes that are left for all streams together, and those that they have in all.
     pub left_bytes: usize,

@@ -1225,7 +1225,8 @@ fn a_slow_reader_turns_behind_seldom() {
     assert_eq!(scene.hub.counts().became_unsynced, 0);
 }
 
-/// etcd keeps 128 responses for a client that pauses, however long they are, so a compaction takes none of them away.
+/// etcd keeps 128 responses for a client that pauses, however long they are, so a compaction takes none of
+/// them away.
 #[test]
 fn a_stalled_stream_keeps_as_many_responses_as_in_etcd() {
     for (puts, bytes, kept) in [(100, 100_000, 100), (128, 10_000, 128), (140, 10_000, 128)] {

@@ -1,4 +1,5 @@
-//! Reads the previous versions in queued events from the disk, so that only the streams that get them wait for that.
+//! Reads the previous versions in queued events from the disk, so that only the streams that get them wait
+//! for that.
 //!
 //! Owns: the streams whose first message has such records. They take turns, with one fetch at a time.
 //! Always true: the first messages of a stream stay in its queue while it is here.
@@ -70,7 +71,8 @@ impl Unread {
     }
 }
 
-/// Requires as many of the next pieces as are fetched at a time, and returns their number. Every second piece is a record.
+/// Requires as many of the next pieces as are fetched at a time, and returns their number. Every second piece
+/// is a record.
 fn require(stream: &Stream, work: &mut Work) -> usize {
     let mut bytes = 0;
     let pieces = stream.unread_pieces().take(2 * RECORDS_MAX).take_while(|piece| {

@@ -17,7 +17,8 @@ pub use removed_members::RemovedMembers;
 
 use aws_lc_rs::digest::{Context, Digest, SHA1_FOR_LEGACY_USE_ONLY};
 
-/// The version of etcd whose behaviour, commands and data formats this server has. Clients see it as the server's version.
+/// The version of etcd whose behaviour, commands and data formats this server has. Clients see it as the
+/// server's version.
 pub const ETCD_VERSION: &str = "3.7.4";
 /// The version that a new cluster decides on, `major.minor.0`.
 pub const ETCD_CLUSTER_VERSION: &str = "3.7.0";
@@ -37,8 +38,8 @@ pub struct Member {
     pub is_learner: bool,
 }
 
-/// True if two lists have the same members with the same votes and peer URLs. Names and client URLs are left out, because etcd 3.7
-/// drops those that a member of 3.5 has published.
+/// True if two lists have the same members with the same votes and peer URLs. Names and client URLs are left
+/// out, because etcd 3.7 drops those that a member of 3.5 has published.
 pub fn are_same_members(one: &[Member], other: &[Member]) -> bool {
     let is_same =
         |a: &Member, b: &Member| (a.id, a.is_learner, &a.peer_urls) == (b.id, b.is_learner, &b.peer_urls);

@@ -27,7 +27,8 @@ pub struct Verdict {
     pub newest: usize,
     /// The members of the cluster that are not among the survivors.
     pub missing: Vec<Member>,
-    /// True if the newest data has every write that a client was told of. Otherwise the missing members may have had more.
+    /// True if the newest data has every write that a client was told of. Otherwise the missing members may
+    /// have had more.
     pub is_complete: bool,
 }
 
@@ -40,12 +41,13 @@ pub enum Unfit {
     Apart(usize, usize),
     /// These two are the same member. One may have been read with the log of the other.
     Twice(usize, usize),
-    /// These two have different histories, although their ids are those of one cluster. A restore keeps the ids, and begins the terms and
-    /// the entries again.
+    /// These two have different histories, although their ids are those of one cluster. A restore keeps the
+    /// ids, and begins the terms and the entries again.
     Histories(usize, usize),
 }
 
-/// Finds the newest data. Raft elects by the same rule: the highest term of the last entry counts first, then its index.
+/// Finds the newest data. Raft elects by the same rule: the highest term of the last entry counts first, then
+/// its index.
 ///
 /// # Errors
 /// The survivors are not different members of one cluster with one history.
@@ -75,8 +77,8 @@ pub fn judge(survivors: &[Survivor]) -> Result<Verdict, Unfit> {
     })
 }
 
-/// True if the newest log may have all that the other member knows to be committed, as it must in one history. The entries after that
-/// prove nothing, because a later leader may have dropped them.
+/// True if the newest log may have all that the other member knows to be committed, as it must in one
+/// history. The entries after that prove nothing, because a later leader may have dropped them.
 fn may_precede(other: &Survivor, newest: &Survivor) -> bool {
     // An entry raises the revision by one, or leaves it.
     let leads_to = |from: (LogIndex, Revision), to: (LogIndex, Revision)| {
@@ -112,12 +114,14 @@ mod tests {
         };
         let newest = |one, other| judge(&[one, other]).map(|verdict| verdict.newest);
         let before = || at(1, 6, (60, 31), (60, 31));
-        // The revision was raised by the restore, or only by a write, or the restored cluster has the later term.
+        // The revision was raised by the restore, or only by a write, or the restored cluster has the later
+        // term.
         assert_eq!(newest(at(2, 2, (8, 1_000_032), (7, 1_000_031)), before()), Err(Unfit::Histories(0, 1)));
         assert_eq!(newest(at(2, 2, (8, 32), (8, 32)), before()), Err(Unfit::Histories(0, 1)));
         assert_eq!(newest(before(), at(2, 7, (20, 32), (20, 32))), Err(Unfit::Histories(0, 1)));
         assert_eq!(newest(before(), at(2, 7, (90, 1_000_040), (90, 1_000_040))), Err(Unfit::Histories(0, 1)));
-        // A former leader has writes that were never committed, and the newest member has not heard of the last commit.
+        // A former leader has writes that were never committed, and the newest member has not heard of the
+        // last commit.
         assert_eq!(newest(at(2, 5, (70, 45), (50, 25)), before()), Ok(1));
         assert_eq!(newest(at(2, 5, (58, 30), (58, 30)), at(1, 6, (60, 31), (50, 25))), Ok(1));
     }

@@ -79,8 +79,9 @@ impl Url {
         format!("{}{}", self.authority, self.path)
     }
 
-    /// The URL in the one spelling by which it is compared: an address in its shortest form, a name in lower case, and
-    /// the port without leading zeros. Ids of members and clusters are made from [`Url::as_str`] instead, as in etcd.
+    /// The URL in the one spelling by which it is compared: an address in its shortest form, a name in lower
+    /// case, and the port without leading zeros. Ids of members and clusters are made from [`Url::as_str`]
+    /// instead, as in etcd.
     pub fn normalized(&self) -> Url {
         let Some((host, port)) = self.host_port().filter(|_| !self.scheme.is_unix()) else {
             return self.clone();

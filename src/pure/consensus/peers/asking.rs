@@ -17,8 +17,8 @@ use etchd_stdx::limits::peers::{
 };
 use etchd_stdx::time::Monotonic;
 
-/// Unanswered questions on each of the connections from which on another one is opened. A leader of etcd answers
-/// those of one connection one after the other.
+/// Unanswered questions on each of the connections from which on another one is opened. A leader of etcd
+/// answers those of one connection one after the other.
 const PIPELINED_BUSY: usize = 8;
 
 /// Sends the node's questions, and reports exactly one result for each.

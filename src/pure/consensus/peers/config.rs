@@ -5,8 +5,8 @@ use std::time::Duration;
 use crate::raft::MemberId;
 use etchd_stdx::limits::peers::SILENCE_SECONDS;
 
-/// Seconds that another member has to answer a request, besides two election timeouts. After that the request is given up.
-/// Some requests wait there for a linearizable read, which takes up to 5 s besides those.
+/// Seconds that another member has to answer a request, besides two election timeouts. After that the request
+/// is given up. Some requests wait there for a linearizable read, which takes up to 5 s besides those.
 const CALL_SECONDS: u64 = 8;
 
 /// Settings that do not change while a member runs.

@@ -18,7 +18,8 @@ use etchd_protocol::wire::http1::{Body, Refused, take_request};
 use etchd_stdx::limits::peers::{LINGER_SECONDS, PIPELINED_MAX};
 use etchd_stdx::time::Monotonic;
 
-/// Bytes of requests that wait on a connection until earlier ones are answered. More of them close the connection.
+/// Bytes of requests that wait on a connection until earlier ones are answered. More of them close the
+/// connection.
 const PIPELINED_BYTES_MAX: usize = 4 << 20;
 /// Seconds for which another member may leave its connection without a request. After that the connection
 /// is closed.

@@ -40,7 +40,8 @@ pub struct Raft {
     standing: Standing,
     /// While this member leads: index of the entry that began its term.
     pub(super) term_start: LogIndex,
-    /// The commit index at the last change of members. A member that was removed then may have applied that much.
+    /// The commit index at the last change of members. A member that was removed then may have applied that
+    /// much.
     shared_to: LogIndex,
     /// The term and vote that the disk was given last, and the last entry that it was given.
     pub(super) promised: (u64, u64),
@@ -62,11 +63,13 @@ pub struct Raft {
     pub(super) effects: VecDeque<Effect>,
     /// Bytes of applied entries that stay in memory for other members.
     pub(super) log_bytes_kept: usize,
-    /// Bytes that the memory has room for. If they are more, the last [`Config::catch_up_entries`] may take them.
+    /// Bytes that the memory has room for. If they are more, the last [`Config::catch_up_entries`] may take
+    /// them.
     pub(super) catch_up_room: usize,
     /// The bytes of the whole log for which the memory has room.
     pub(super) log_room: usize,
-    /// The members that were active before the leader's last check of the quorum. The engine forgets them at that check.
+    /// The members that were active before the leader's last check of the quorum. The engine forgets them at
+    /// that check.
     pub(super) were_active: Vec<u64>,
     #[cfg(any(test, feature = "testing"))]
     pub(super) injected_bugs: RaftBugs,
@@ -164,8 +167,8 @@ struct Standing {
 /// Why a member can't start with the given state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum StartRefused {
-    /// `before <= applied <= commit <= last` does not hold, the entries have a gap, or an entry has a later term than the hard
-    /// state.
+    /// `before <= applied <= commit <= last` does not hold, the entries have a gap, or an entry has a later
+    /// term than the hard state.
     Log,
     /// There are members, but none of them has a vote.
     NoVoter,
@@ -538,7 +541,8 @@ impl Raft {
         LogIndex(self.engine.raft_log.last_index())
     }
 
-    /// Returns the bytes of the entries that this member has appended as the leader, and that are not committed yet.
+    /// Returns the bytes of the entries that this member has appended as the leader, and that are not
+    /// committed yet.
     pub fn uncommitted_bytes(&self) -> usize {
         self.uncommitted_bytes
     }
@@ -550,8 +554,8 @@ impl Raft {
         progress.map(|progress| LogIndex(progress.matched))
     }
 
-    /// Returns true if a linearizable read needs no ReadIndex, because nobody can have applied more than this member. That is
-    /// not so beside a learner, which may apply a committed entry first and tell its clients.
+    /// Returns true if a linearizable read needs no ReadIndex, because nobody can have applied more than this
+    /// member. That is not so beside a learner, which may apply a committed entry first and tell its clients.
     pub fn reads_locally(&self) -> bool {
         let is_alone = self.is_alone();
         #[cfg(any(test, feature = "testing"))]

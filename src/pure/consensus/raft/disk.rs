@@ -79,8 +79,8 @@ impl Disk {
         self.given
     }
 
-    /// Handles a report that came at the tick `now`. An entry that an open order overrides does not count: the disk is about to lose it,
-    /// and another order may bring the same index and term again later.
+    /// Handles a report that came at the tick `now`. An entry that an open order overrides does not count:
+    /// the disk is about to lose it, and another order may bring the same index and term again later.
     pub(super) fn report(&mut self, persisted: Persisted, now: u64) -> Result<Settled, PersistedRefused> {
         if self.given < persisted.ticket || self.last < persisted.index {
             return Err(PersistedRefused::NotHanded);
@@ -122,8 +122,9 @@ impl Disk {
         }
     }
 
-    /// Returns true if the disk has had work for more than `patience` ticks and has not reported anything, and for
-    /// more than twice as long as another voter needed for that work. It gets more time for large entries.
+    /// Returns true if the disk has had work for more than `patience` ticks and has not reported anything,
+    /// and for more than twice as long as another voter needed for that work. It gets more time for large
+    /// entries.
     pub(super) fn is_stuck(&self, now: u64, patience: u64) -> bool {
         let Some((_, oldest)) = self.open.front() else { return false };
         let Some(copied) = oldest.copied else { return false };

@@ -29,7 +29,8 @@ pub enum Effect {
         after: Option<Ticket>,
     },
     /// Apply these entries in their order, and report it with [`super::Raft::handle_applied`]. They are
-    /// committed. They are on this member's disk, unless [`super::Raft::allow_applying_early`] was called for them.
+    /// committed. They are on this member's disk, unless [`super::Raft::allow_applying_early`] was called for
+    /// them.
     Apply {
         /// The next entries.
         entries: Vec<Entry>,

@@ -19,13 +19,13 @@ use etchd_stdx::types::LogIndex;
 /// other, and this is enough time for one to win.
 const RANK_TICKS: u64 = 2;
 
-/// Election timeouts after which a leader's disk is stuck. Followers of etcd have elected another leader by then, and may sit any
-/// shorter stall out. Meanwhile the others commit without this disk.
+/// Election timeouts after which a leader's disk is stuck. Followers of etcd have elected another leader by
+/// then, and may sit any shorter stall out. Meanwhile the others commit without this disk.
 const STUCK_DISK_ELECTIONS: u64 = 2;
 
-/// Election timeouts for which a leader waits for its stuck disk if the other voters that answer it are no majority. The election
-/// would need several writes of that disk, and a request needs only one. The wait is bounded, because the silent voters may still
-/// reach the others.
+/// Election timeouts for which a leader waits for its stuck disk if the other voters that answer it are no
+/// majority. The election would need several writes of that disk, and a request needs only one. The wait is
+/// bounded, because the silent voters may still reach the others.
 const NEEDED_DISK_ELECTIONS: u64 = 5;
 
 /// The clock of elections.
@@ -43,8 +43,8 @@ pub(super) struct Elections {
     reluctance: u64,
     /// The last tick at which the member knew a leader, or stood for election.
     led_at: u64,
-    /// The tick of each member's last answer to a heartbeat. Answers that are older than half an election timeout are dropped
-    /// at the leader's ticks.
+    /// The tick of each member's last answer to a heartbeat. Answers that are older than half an election
+    /// timeout are dropped at the leader's ticks.
     answered: BTreeMap<MemberId, u64>,
 }
 
@@ -157,8 +157,8 @@ impl Raft {
             Role::PreCandidate | Role::Candidate if !self.is_quiet() => {}
             Role::Follower | Role::PreCandidate | Role::Candidate => {
                 self.engine.tick();
-                // A candidate without pre-vote restarts the engine's count with each term. A member that waits longer than that
-                // candidate would never stand, although only its log may win.
+                // A candidate without pre-vote restarts the engine's count with each term. A member that
+                // waits longer than that candidate would never stand, although only its log may win.
                 let Elections { now, led_at, reluctance, patience, .. } = self.elections;
                 let leaderless = if reluctance > 0 { now - led_at } else { 0 };
                 if leaderless.max(self.engine.election_elapsed as u64) >= patience {
@@ -170,17 +170,18 @@ impl Raft {
         self.settle();
     }
 
-    /// Forgets the leader on a member that could not stand for election: a learner, or a voter whose disk is behind.
-    /// Its clients would otherwise take old data for current.
+    /// Forgets the leader on a member that could not stand for election: a learner, or a voter whose disk is
+    /// behind. Its clients would otherwise take old data for current.
     fn forget_silent_leader(&mut self) {
         if self.role() == Role::Follower {
             self.engine.leader_id = 0;
         }
     }
 
-    /// Reports that a member is gone: its connections have ended and its host refuses new ones, or it was removed. If it was the leader,
-    /// the other members need not wait for the election timeout. They stand for election one after the other,
-    /// in the order of their ids. If the leader is alive after all, its next heartbeat ends this.
+    /// Reports that a member is gone: its connections have ended and its host refuses new ones, or it was
+    /// removed. If it was the leader, the other members need not wait for the election timeout. They stand
+    /// for election one after the other, in the order of their ids. If the leader is alive after all, its
+    /// next heartbeat ends this.
     pub fn handle_peer_dead(&mut self, member: MemberId) {
         if self.leader() != Some(member) || self.leads() {
             return;
@@ -255,8 +256,8 @@ impl Raft {
         }
     }
 
-    /// Returns true if this member leads, and another one should because its disk is stuck. If all disks are slow, nothing is
-    /// gained by that.
+    /// Returns true if this member leads, and another one should because its disk is stuck. If all disks are
+    /// slow, nothing is gained by that.
     pub fn is_disk_stuck(&self) -> bool {
         let is_needed = self.followers().filter(|voter| voter.answers).count() < self.conf_state().quorum();
         let elections = if is_needed { NEEDED_DISK_ELECTIONS } else { STUCK_DISK_ELECTIONS };

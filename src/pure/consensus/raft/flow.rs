@@ -1,9 +1,10 @@
 //! Flow control of the leader: how much each other member is sent before it answers, and when a snapshot is
 //! tried again.
 //!
-//! The engine counts only messages, and sends one more for each answer to a heartbeat. That can be hundreds of
-//! megabytes, more than the stream to a slow member holds. So the engine may send one message at a time, and
-//! only while the member's window here has room. A window is filled over several turns, because that takes milliseconds.
+//! The engine counts only messages, and sends one more for each answer to a heartbeat. That can be hundreds
+//! of megabytes, more than the stream to a slow member holds. So the engine may send one message at a time,
+//! and only while the member's window here has room. A window is filled over several turns, because that
+//! takes milliseconds.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -16,8 +17,8 @@ use super::types::{Entry, MemberId};
 use etchd_stdx::limits::raft::{INFLIGHT_BYTES_MAX, INFLIGHT_MESSAGES_MAX};
 use etchd_stdx::limits::slice::APPEND_BYTES;
 
-/// Bytes of payload in a probe, with which the leader looks for the end of a member's log. A probe is repeated for
-/// each answer to a heartbeat, so a longer one is sent without its entries.
+/// Bytes of payload in a probe, with which the leader looks for the end of a member's log. A probe is
+/// repeated for each answer to a heartbeat, so a longer one is sent without its entries.
 const PROBE_BYTES_MAX: usize = 4 << 10;
 /// Election timeouts of the longest pause after snapshots to a member have failed. The first pause is one
 /// heartbeat interval, and each further one is about twice as long.
@@ -115,8 +116,8 @@ impl Raft {
                 if follows {
                     window.failed_snapshots = 0;
                 }
-                // A message ends before the entry that would exceed the bound. A member that has got all entries is not paused,
-                // because it would miss the news of their commit.
+                // A message ends before the entry that would exceed the bound. A member that has got all
+                // entries is not paused, because it would miss the news of their commit.
                 let is_behind = progress.next_idx <= last;
                 let is_paused = is_behind && window.uncollected > APPEND_BYTES / 2;
                 flow.is_paused |= is_paused;
@@ -151,8 +152,8 @@ impl Raft {
         }
     }
 
-    /// Sends a message without entries that follows the entry `index`. A full window would otherwise stay full
-    /// after the member had dropped its messages, or after its answers were lost.
+    /// Sends a message without entries that follows the entry `index`. A full window would otherwise stay
+    /// full after the member had dropped its messages, or after its answers were lost.
     fn ask_for_acknowledgement(&mut self, to: u64, index: u64) {
         let log = &self.engine.raft_log;
         let Some(log_term) = log.term(index).ok().filter(|term| *term > 0) else {
@@ -172,9 +173,10 @@ impl Raft {
         self.engine.msgs.push(message);
     }
 
-    /// Repeats the probe of a member that is about to be removed, with the newest entries and the commit index. The engine
-    /// would wait for the answer to the first probe. A new leader can commit the removal before that answer arrives, and the
-    /// member could then never answer the client that has asked for its removal. No snapshot is sent for this.
+    /// Repeats the probe of a member that is about to be removed, with the newest entries and the commit
+    /// index. The engine would wait for the answer to the first probe. A new leader can commit the removal
+    /// before that answer arrives, and the member could then never answer the client that has asked for its
+    /// removal. No snapshot is sent for this.
     pub(super) fn send_last_probe(&mut self, member: MemberId) {
         let first = self.engine.raft_log.first_index();
         if self.leads()
@@ -187,8 +189,8 @@ impl Raft {
         }
     }
 
-    /// Lets a member follow the log if it has accepted a probe without entries. The engine waits for an answer
-    /// that acknowledges something new.
+    /// Lets a member follow the log if it has accepted a probe without entries. The engine waits for an
+    /// answer that acknowledges something new.
     pub(super) fn take_accepted_probe(&mut self, answer: &Message) {
         let is_accepted = answer.kind == MessageKind::AppendResponse && !answer.reject;
         if is_accepted
@@ -202,9 +204,9 @@ impl Raft {
         }
     }
 
-    /// Reports whether a snapshot has arrived. Every [`Effect::SendSnapshot`](super::Effect::SendSnapshot) needs
-    /// such a report. The first failure is followed by another attempt at once, and each further one by a pause
-    /// of about twice the length.
+    /// Reports whether a snapshot has arrived. Every [`Effect::SendSnapshot`](super::Effect::SendSnapshot)
+    /// needs such a report. The first failure is followed by another attempt at once, and each further one by
+    /// a pause of about twice the length.
     pub fn handle_snapshot_sent(&mut self, member: MemberId, arrived: bool) {
         if !arrived && let Some(window) = self.flow.windows.get_mut(&member.0) {
             let longest = SNAPSHOT_PAUSE_ELECTIONS_MAX * self.config.election_ticks;

@@ -31,18 +31,18 @@
 //! it is its own quorum.
 //!
 //! **The log in memory** holds the entries that are not applied yet. Before them it keeps `LOG_BYTES_KEPT`
-//! bytes of applied entries for members that are a little behind, or the last [`Config::catch_up_entries`], both
-//! as far as [`Raft::set_catch_up_room`] allows. The log on disk goes back no further, so entries are never read
-//! back from disk: a member that needs older ones gets a snapshot. While a member catches up, with or without a
-//! snapshot, the entries that it still needs stay in memory, up to that number or until the log is full (`LOG_BYTES_MAX`),
-//! but never beyond [`Raft::set_log_room`].
-//! A single member keeps no entry that it has handed out to be applied; the first member that joins it gets a snapshot.
+//! bytes of applied entries for members that are a little behind, or the last [`Config::catch_up_entries`],
+//! both as far as [`Raft::set_catch_up_room`] allows. The log on disk goes back no further, so entries are
+//! never read back from disk: a member that needs older ones gets a snapshot. While a member catches up, with
+//! or without a snapshot, the entries that it still needs stay in memory, up to that number or until the log
+//! is full (`LOG_BYTES_MAX`), but never beyond [`Raft::set_log_room`]. A single member keeps no entry that it
+//! has handed out to be applied; the first member that joins it gets a snapshot.
 //!
 //! Always true: there is at most one leader in a term. An entry that was applied anywhere is in the log of
-//! every later leader. Only committed entries are applied, and a change of members only from this member's disk. No message is
-//! sent before the term, the vote and the entries that it depends on are on disk. A report of the disk counts
-//! only for entries that no open write overrides. Whatever a peer sends causes an error value at worst. The
-//! same seed and the same calls lead to the same effects.
+//! every later leader. Only committed entries are applied, and a change of members only from this member's
+//! disk. No message is sent before the term, the vote and the entries that it depends on are on disk. A
+//! report of the disk counts only for entries that no open write overrides. Whatever a peer sends causes an
+//! error value at worst. The same seed and the same calls lead to the same effects.
 //!
 //! Not here: what an entry means, files, sockets and clocks, the format of the log (`wal`), and the format of
 //! messages (`wire::peer`).

@@ -12,7 +12,8 @@ use super::types::{Entry, EntryKind, Persisted, Ticket};
 use etchd_stdx::limits::raft::LOG_BYTES_MAX;
 use etchd_stdx::types::LogIndex;
 
-/// Bytes of applied entries that one turn removes from the log in memory, beside two entries for each that it applies.
+/// Bytes of applied entries that one turn removes from the log in memory, beside two entries for each that it
+/// applies.
 const FORGOTTEN_BYTES: usize = 256 << 10;
 
 impl Raft {
@@ -58,14 +59,15 @@ impl Raft {
         }
     }
 
-    /// The engine does not allow that entries are applied before they are on disk, so it learns of them later.
+    /// The engine does not allow that entries are applied before they are on disk, so it learns of them
+    /// later.
     fn tell_engine_applied(&mut self) {
         self.engine.commit_apply(self.applied().min(self.persisted()).0);
     }
 
-    /// Lets the entries that the disk was given so far be applied as soon as they are committed, even if their write has not
-    /// ended. A majority has them on disk then. Changes of members still wait for this member's disk. The driver must not complete
-    /// a checkpoint beyond [`Raft::persisted`].
+    /// Lets the entries that the disk was given so far be applied as soon as they are committed, even if
+    /// their write has not ended. A majority has them on disk then. Changes of members still wait for this
+    /// member's disk. The driver must not complete a checkpoint beyond [`Raft::persisted`].
     pub fn allow_applying_early(&mut self) {
         self.early_to = self.given;
     }
@@ -75,14 +77,15 @@ impl Raft {
         LogIndex(self.engine.raft_log.persisted)
     }
 
-    /// Sets the bytes that applied entries may take for members that are away. Beyond `LOG_BYTES_KEPT` only the last
-    /// [`Config::catch_up_entries`](super::Config::catch_up_entries) stay. What exceeds `LOG_BYTES_KEPT` also raises the size
-    /// at which the log is full.
+    /// Sets the bytes that applied entries may take for members that are away. Beyond `LOG_BYTES_KEPT` only
+    /// the last [`Config::catch_up_entries`](super::Config::catch_up_entries) stay. What exceeds
+    /// `LOG_BYTES_KEPT` also raises the size at which the log is full.
     pub fn set_catch_up_room(&mut self, bytes: usize) {
         self.catch_up_room = bytes;
     }
 
-    /// Sets the bytes of the whole log for which the memory has room. Beyond them no applied entry stays, whoever lacks it.
+    /// Sets the bytes of the whole log for which the memory has room. Beyond them no applied entry stays,
+    /// whoever lacks it.
     pub fn set_log_room(&mut self, bytes: usize) {
         self.log_room = bytes;
     }
@@ -92,14 +95,16 @@ impl Raft {
         self.engine.raft_log.store.bytes()
     }
 
-    /// Returns true if a follower has to apply entries before it takes more, and a leader keeps no more for members that catch up.
+    /// Returns true if a follower has to apply entries before it takes more, and a leader keeps no more for
+    /// members that catch up.
     pub(super) fn is_log_full(&self) -> bool {
         let beside_large_data = self.catch_up_room.saturating_sub(self.log_bytes_kept);
         self.log_bytes() > self.log_room.min(LOG_BYTES_MAX.saturating_add(beside_large_data))
     }
 
-    /// Goes on with what is too long for one turn: sends the next entries to members that catch up, and removes applied entries
-    /// that are no longer kept for other members. Call it once in each turn, before [`Raft::poll_effect`].
+    /// Goes on with what is too long for one turn: sends the next entries to members that catch up, and
+    /// removes applied entries that are no longer kept for other members. Call it once in each turn, before
+    /// [`Raft::poll_effect`].
     pub fn resume(&mut self) {
         if std::mem::take(&mut self.flow.is_paused) {
             self.settle();
@@ -163,8 +168,8 @@ impl Raft {
         let is_late = if answer.reject {
             self.contradicts_acknowledged(answer, progress)
         } else {
-            // It was sent before a snapshot. The engine would go back to the acknowledged index and send the snapshot
-            // again.
+            // It was sent before a snapshot. The engine would go back to the acknowledged index and send the
+            // snapshot again.
             progress.state == ProgressState::Probe && answer.index.0 + 1 < progress.next_idx
         };
         if !is_late {
@@ -303,7 +308,8 @@ impl Raft {
     fn applicable(&self) -> LogIndex {
         let (log, committed, persisted) = (&self.engine.raft_log.store, self.committed(), self.persisted());
         let (after, to) = (persisted.max(self.applying), committed.min(self.early_to));
-        // Entries after a snapshot wait until it is installed. A member that is alone drops what it hands out.
+        // Entries after a snapshot wait until it is installed. A member that is alone drops what it hands
+        // out.
         if to <= after || persisted < log.before().1 || self.is_alone() {
             return committed.min(persisted);
         }

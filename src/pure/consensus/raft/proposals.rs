@@ -107,8 +107,9 @@ impl Raft {
         self.forwarding_room = bytes;
     }
 
-    /// Appends requests in order and in one step. A follower forwards them to the leader instead, and leaves those in
-    /// the iterator for which the stream has no room. They may be lost on the way, and no error reports that.
+    /// Appends requests in order and in one step. A follower forwards them to the leader instead, and leaves
+    /// those in the iterator for which the stream has no room. They may be lost on the way, and no error
+    /// reports that.
     ///
     /// # Errors
     /// There is no leader, too many bytes are uncommitted, or the stream to the leader is full.

@@ -362,7 +362,8 @@ impl<'a> BatchEncoder<'a> {
     }
 }
 
-/// Reads a frame whose checksum was compared, without its padding. `None` if this version does not know its kind.
+/// Reads a frame whose checksum was compared, without its padding. `None` if this version does not know its
+/// kind.
 pub(super) fn read_frame(frame: &[u8]) -> Option<Frame<'_>> {
     let (head, payload) = frame.split_at_checked(FRAME_HEADER_BYTES)?;
     let (kind, entry_kind) = FrameKind::from_u8(head[8]).zip(EntryKind::from_u64(u64::from(head[9])))?;

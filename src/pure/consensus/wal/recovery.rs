@@ -419,8 +419,8 @@ impl Recovery {
         self.segments.get(self.at).map(|segment| segment.number)
     }
 
-    /// Passes over the segment that [`Recovery::poll_segment`] named, if it ends before the position where reading
-    /// begins. `bytes` is the size of its file. Returns false if the segment has to be read.
+    /// Passes over the segment that [`Recovery::poll_segment`] named, if it ends before the position where
+    /// reading begins. `bytes` is the size of its file. Returns false if the segment has to be read.
     pub fn skip_segment(&mut self, bytes: u64) -> bool {
         let segment = &mut self.segments[self.at];
         let is_covered = self.stop.is_none() && segment.header.is_some() && segment.end <= self.first_lsn;
@@ -431,8 +431,8 @@ impl Recovery {
         is_covered
     }
 
-    /// Takes the whole file of the segment that [`Recovery::poll_segment`] named. Nothing refers to this image
-    /// afterwards, so a start holds one at a time.
+    /// Takes the whole file of the segment that [`Recovery::poll_segment`] named. Nothing refers to this
+    /// image afterwards, so a start holds one at a time.
     ///
     /// # Errors
     /// The log is certainly damaged.
@@ -465,8 +465,8 @@ impl Recovery {
         Ok(())
     }
 
-    /// The payloads of the entries that have been read, in their order. The caller may put them elsewhere, or give up those that it
-    /// will not use.
+    /// The payloads of the entries that have been read, in their order. The caller may put them elsewhere, or
+    /// give up those that it will not use.
     pub fn payloads_mut(&mut self) -> impl Iterator<Item = (LogIndex, &mut Bytes)> {
         self.state.entries.iter_mut().map(|entry| (entry.index, &mut entry.payload))
     }

@@ -1,7 +1,7 @@
 //! Reads what is left of a damaged log.
 //!
-//! Recovery refuses such a log, because a member must not forget what it has promised. Here nobody continues it: each entry
-//! that is whole counts, also behind the damage.
+//! Recovery refuses such a log, because a member must not forget what it has promised. Here nobody continues
+//! it: each entry that is whole counts, also behind the damage.
 
 use std::collections::{BTreeMap, btree_map};
 
@@ -41,7 +41,8 @@ struct Segment {
     first_lsn: Option<Lsn>,
 }
 
-/// Reads the entries from `start` on. The segments are those of a directory, each with the whole content of its file.
+/// Reads the entries from `start` on. The segments are those of a directory, each with the whole content of
+/// its file.
 pub fn salvage(start: RecoveryStart, segments: Vec<SegmentBlock>) -> SalvagedLog {
     let mut segments: Vec<Segment> = segments
         .into_iter()
@@ -159,8 +160,9 @@ impl Place {
         }
     }
 
-    /// Reads all frames that are whole, up to the offset `used`. `has_header` says that this is where the batch really ends;
-    /// only then is damage to frames looked into. Returns the end of the last frame. Without a header and a frame, that is 0.
+    /// Reads all frames that are whole, up to the offset `used`. `has_header` says that this is where the
+    /// batch really ends; only then is damage to frames looked into. Returns the end of the last frame.
+    /// Without a header and a frame, that is 0.
     fn read(&self, used: usize, has_header: bool, log: &mut SalvagedLog) -> usize {
         let used = used.min(self.image.len());
         let seed = frame_seed(self.salt, self.segment);

@@ -369,7 +369,8 @@ impl Writer {
     /// Returns where recovery has to begin if a checkpoint made now covers everything up to `applied`.
     pub fn start_after(&self, applied: LogIndex) -> RecoveryStart {
         let former = self.former.iter().map(|span| span.start);
-        // The identity and the hard state are in a segment's first batch. An idle log may end with a segment's header.
+        // The identity and the hard state are in a segment's first batch. An idle log may end with a
+        // segment's header.
         let starts = former.chain([self.segment.start]).filter(|start| start.first_lsn < self.durable_to);
         let start = starts.take_while(|start| start.before.1 <= applied).last();
         let start = start.expect("the log goes back to the last checkpoint at least");
@@ -481,8 +482,8 @@ impl Writer {
         }
     }
 
-    /// Returns true if the waiting entries cost at most `bytes_max`, counted by [`Writer::cost_of`], and have their place in a segment
-    /// that exists. They reach the disk then, however full it is.
+    /// Returns true if the waiting entries cost at most `bytes_max`, counted by [`Writer::cost_of`], and have
+    /// their place in a segment that exists. They reach the disk then, however full it is.
     pub fn has_place_for_pending(&self, bytes_max: u64) -> bool {
         let next = if let Next::Ready(next) = self.next { next.bytes } else { 0 };
         let room = next.max(self.segment.bytes - self.segment.offset).saturating_sub(ROOM_RESERVE_BYTES);

@@ -75,8 +75,8 @@ pub(super) struct Http1 {
     /// Input that was not parsed yet.
     pub(super) input: Vec<u8>,
     head: HeadReader,
-    /// The bytes of memory that the head of the current request takes. The application may keep parts of it until it
-    /// has answered.
+    /// The bytes of memory that the head of the current request takes. The application may keep parts of it
+    /// until it has answered.
     head_bytes: usize,
     body: Vec<u8>,
     pub(super) body_bytes_max: usize,

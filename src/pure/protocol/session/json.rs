@@ -103,8 +103,8 @@ pub(super) struct Exchange {
     sizes: Sizes,
 }
 
-/// The sizes of messages that are not completely written yet. They are kept as sums, because a stream may have
-/// thousands of short messages.
+/// The sizes of messages that are not completely written yet. They are kept as sums, because a stream may
+/// have thousands of short messages.
 #[derive(Clone, Copy, Debug, Default)]
 struct Sizes {
     /// Bytes that were received and not written yet.

@@ -345,8 +345,8 @@ impl Session {
         }
     }
 
-    /// The next event, without the calls that have to keep their order. `may_overtake` gets the route, metadata and message of a
-    /// call, and is asked once for each. The other calls stay for `poll_event`.
+    /// The next event, without the calls that have to keep their order. `may_overtake` gets the route,
+    /// metadata and message of a call, and is asked once for each. The other calls stay for `poll_event`.
     pub fn poll_overtaking(
         &mut self,
         may_overtake: impl Fn(u16, &Meta, &[u8]) -> bool,
@@ -426,8 +426,9 @@ impl Session {
 
     /// Begins to shut down: new requests are refused, open ones are completed, and then the session closes.
     ///
-    /// A client of HTTP/2 has `patience` to confirm that it sends no more. HTTP/1 has no way to warn a client, whose next request may be
-    /// on its way. So an idle connection stays for a moment, and a request on it gets an answer that says that it is the last.
+    /// A client of HTTP/2 has `patience` to confirm that it sends no more. HTTP/1 has no way to warn a
+    /// client, whose next request may be on its way. So an idle connection stays for a moment, and a request
+    /// on it gets an answer that says that it is the last.
     pub fn go_away_graceful(&mut self, now: Monotonic, patience: Duration) {
         let idle_until = now + Duration::from_millis(PARTING_MILLISECONDS);
         match &mut self.protocol {
@@ -545,8 +546,8 @@ impl Session {
         }
     }
 
-    /// Asks for one `Room` event when half of the stream's queue is free. Returns false if the stream is gone, so that no
-    /// event will come.
+    /// Asks for one `Room` event when half of the stream's queue is free. Returns false if the stream is
+    /// gone, so that no event will come.
     pub fn want_room(&mut self, stream: StreamId) -> bool {
         match &mut self.protocol {
             Protocol::Http2(rpc) => rpc.want_room(stream),
@@ -555,7 +556,8 @@ impl Session {
         }
     }
 
-    /// Treats an HTTP request as an RPC. The application gets events for it, and answers it like any other RPC.
+    /// Treats an HTTP request as an RPC. The application gets events for it, and answers it like any other
+    /// RPC.
     pub fn begin_json(&mut self, stream: StreamId, call: JsonCall) {
         match &mut self.protocol {
             Protocol::Http2(rpc) => rpc.begin_json(stream, call),
@@ -584,8 +586,8 @@ impl Session {
         }
     }
 
-    /// Answers an HTTP request. The session adds the fields that depend on the connection and on the length of
-    /// the body.
+    /// Answers an HTTP request. The session adds the fields that depend on the connection and on the length
+    /// of the body.
     pub fn respond(
         &mut self,
         now: Monotonic,
@@ -652,8 +654,8 @@ impl Session {
         }
     }
 
-    /// True if the client has sent nothing yet, or speaks HTTP/1 and is between two requests. There is no time limit
-    /// for that, and nothing is lost if such a connection is closed.
+    /// True if the client has sent nothing yet, or speaks HTTP/1 and is between two requests. There is no
+    /// time limit for that, and nothing is lost if such a connection is closed.
     pub fn is_silent(&self) -> bool {
         match &self.protocol {
             Protocol::Sniffing { matched, .. } => *matched == 0,
@@ -663,8 +665,8 @@ impl Session {
         }
     }
 
-    /// True from the client's first byte until it has shown that it speaks the protocol, by a preface and both
-    /// SETTINGS frames or by a first HTTP/1 request head.
+    /// True from the client's first byte until it has shown that it speaks the protocol, by a preface and
+    /// both SETTINGS frames or by a first HTTP/1 request head.
     pub fn is_in_handshake(&self) -> bool {
         match &self.protocol {
             Protocol::Sniffing { matched, .. } => *matched > 0,

@@ -160,7 +160,8 @@ impl Call {
         self.rare.as_ref().map_or(&[], |rare| &rare.subtype)
     }
 
-    /// True if the request is plain gRPC, and nothing has to be released with it once the application knows it.
+    /// True if the request is plain gRPC, and nothing has to be released with it once the application knows
+    /// it.
     fn is_plain(&self) -> bool {
         let is_plain =
             |rare: &Rare| rare.subtype.is_empty() && rare.http.is_none() && rare.taken_meta_bytes == 0;
@@ -633,8 +634,8 @@ impl Rpc {
         }
     }
 
-    /// Takes the message of a unary request without the assembler, if it is all that is left of the request, is not compressed,
-    /// and lies whole at the front of `input`. Most requests arrive like this.
+    /// Takes the message of a unary request without the assembler, if it is all that is left of the request,
+    /// is not compressed, and lies whole at the front of `input`. Most requests arrive like this.
     fn read_only_message(&mut self, stream: StreamId, key: Key, route: u16, input: &mut &[u8]) {
         let bytes_max = self.message_bytes_max;
         let only = |body| only_message(body).filter(|message| message.len() <= bytes_max);
@@ -891,8 +892,8 @@ impl Rpc {
         if self.has_json(key) {
             self.end_json(key, Code::DeadlineExceeded, TEXT);
         } else {
-            // This also applies if the answer was given but waits for flow-control windows, because the client
-            // cannot read it in time.
+            // This also applies if the answer was given but waits for flow-control windows, because the
+            // client cannot read it in time.
             self.cut_answer(key, ResetCode::Cancel, Code::DeadlineExceeded, TEXT);
         }
         if told {

@@ -1,5 +1,5 @@
-//! RPCs over WebSocket, which web pages use for streams. A request over HTTP/1 begins it, and from then on both
-//! sides send frames: the messages of the client are requests in JSON, and each answer is a message.
+//! RPCs over WebSocket, which web pages use for streams. A request over HTTP/1 begins it, and from then on
+//! both sides send frames: the messages of the client are requests in JSON, and each answer is a message.
 
 use std::collections::VecDeque;
 use std::fmt;
@@ -13,7 +13,8 @@ use crate::wire::h2::error::Bound;
 use crate::wire::websocket::{self, Fault, Frame, answer_close, kind, read_frame, write_frame};
 use etchd_stdx::limits::http2::FRAME_BYTES_MAX;
 
-/// Converts the messages of a client to requests in protobuf. A message may have several requests, or a part of one.
+/// Converts the messages of a client to requests in protobuf. A message may have several requests, or a part
+/// of one.
 pub trait TextReader: fmt::Debug + Send {
     /// Takes the text of the next message.
     fn append(&mut self, text: Vec<u8>);
@@ -79,7 +80,8 @@ impl Socket {
         }
     }
 
-    /// Passes on the next request, or what follows from a text that is none. Returns false if more text is needed.
+    /// Passes on the next request, or what follows from a text that is none. Returns false if more text is
+    /// needed.
     fn pass_request(&mut self, json: &mut Exchange) -> bool {
         let Some(next) = self.reader.as_mut().and_then(|reader| reader.take().transpose()) else {
             return false;

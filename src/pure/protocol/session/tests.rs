@@ -165,7 +165,8 @@ fn a_unary_call_the_short_and_the_long_way() {
     assert_eq!(client.session.requests_live(), 0);
 }
 
-/// A body that follows its head in the same bytes is taken on a short way, unless something about it is unusual.
+/// A body that follows its head in the same bytes is taken on a short way, unless something about it is
+/// unusual.
 #[test]
 fn a_request_that_arrives_whole_means_what_it_means_in_parts() {
     let message = framed(b"hello");
@@ -944,7 +945,8 @@ fn many_resets_delay_what_follows_and_more_end_the_connection() {
     assert_eq!(reached(&mut client, Bound::Resets), 1);
 }
 
-/// During an outage a client gives up all its calls. Its keepalives and its next calls must not suffer for that.
+/// During an outage a client gives up all its calls. Its keepalives and its next calls must not suffer for
+/// that.
 #[test]
 fn giving_up_calls_that_have_waited_delays_nothing() {
     const CALLS: u32 = 12_000;

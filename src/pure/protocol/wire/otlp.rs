@@ -1,7 +1,7 @@
 //! The spans of requests in the format of OTLP, OpenTelemetry's protocol (version 1).
 //!
-//! A span says which RPC was called, by whom in the sense of the trace, when, on which of the server's addresses, and how
-//! it ended. It has nothing of the request itself: no key, value, user or token.
+//! A span says which RPC was called, by whom in the sense of the trace, when, on which of the server's
+//! addresses, and how it ended. It has nothing of the request itself: no key, value, user or token.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -86,8 +86,8 @@ pub fn request(resource: &Resource, spans: &[u8]) -> Vec<u8> {
 pub fn span(out: &mut Vec<u8>, span: &Span, unix_nanos: impl Fn(Monotonic) -> u64) {
     /// The kind of a span that serves a request.
     const SERVER: u64 = 2;
-    /// The flags that say that it is known where the parent is, and that it is in another process. Like etcd, this sets
-    /// them for spans without a parent, too.
+    /// The flags that say that it is known where the parent is, and that it is in another process. Like etcd,
+    /// this sets them for spans without a parent, too.
     const HAS_REMOTE: u32 = 1 << 8;
     const IS_REMOTE: u32 = 1 << 9;
     /// The code of a status that is an error.
@@ -120,16 +120,16 @@ pub fn span(out: &mut Vec<u8>, span: &Span, unix_nanos: impl Fn(Monotonic) -> u6
     });
 }
 
-/// The number of spans that an answer to [`EXPORT`] rejects, and the collector's message, which may also be a mere warning.
-/// Returns `None` if it has taken all spans without a word.
+/// The number of spans that an answer to [`EXPORT`] rejects, and the collector's message, which may also be a
+/// mere warning. Returns `None` if it has taken all spans without a word.
 pub fn partial_success(answer: &[u8]) -> Option<(u64, String)> {
     let partial = find_bytes(answer, 1)?;
     let (rejected, text) = (count(partial, 1), find_bytes(partial, 2).unwrap_or_default());
     (rejected > 0 || !text.is_empty()).then(|| (rejected, String::from_utf8_lossy(text).into_owned()))
 }
 
-/// Decides whether a refused request may be sent again, and returns the least time to wait then. `details` is the
-/// `google.rpc.Status` of the refusal, in which a `RetryInfo` may name that time.
+/// Decides whether a refused request may be sent again, and returns the least time to wait then. `details` is
+/// the `google.rpc.Status` of the refusal, in which a `RetryInfo` may name that time.
 pub fn retry_delay(code: u32, details: &[u8]) -> Option<Duration> {
     use Code::{Aborted, Canceled, DataLoss, DeadlineExceeded, OutOfRange, ResourceExhausted, Unavailable};
     let asked = values(details, 3).find_map(|detail| {

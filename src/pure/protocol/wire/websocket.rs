@@ -38,8 +38,8 @@ pub struct Frame {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Fault(pub u16, pub &'static str);
 
-/// Reads a frame from the beginning of `input`. Returns the number of its bytes, too, or `None` if it is still
-/// incomplete.
+/// Reads a frame from the beginning of `input`. Returns the number of its bytes, too, or `None` if it is
+/// still incomplete.
 ///
 /// # Errors
 /// The frame breaks a rule, or its payload is longer than `bytes_max`.

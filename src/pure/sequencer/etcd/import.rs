@@ -214,7 +214,8 @@ impl<'a> Import<'a> {
                 (identity, applied)
             }
         };
-        // A member that is alone decides its cluster's version when it starts. After a take-over it may be told to keep that of etcd.
+        // A member that is alone decides its cluster's version when it starts. After a take-over it may be
+        // told to keep that of etcd.
         let may_keep = options.import_as == ImportAs::ItselfInPlace
             && check_cluster(&tables.membership, identity.member).is_ok();
         if !keeps_others {

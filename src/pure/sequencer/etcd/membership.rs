@@ -1,8 +1,8 @@
 //! The members of a cluster, as etcd's files describe them.
 //!
-//! etcd has up to three lists: one in its database, one in its Raft snapshots, and Raft's own configuration. Only the last
-//! one is always right about who belongs to the cluster and who votes. etchd has one list, from which it derives that
-//! configuration.
+//! etcd has up to three lists: one in its database, one in its Raft snapshots, and Raft's own configuration.
+//! Only the last one is always right about who belongs to the cluster and who votes. etchd has one list, from
+//! which it derives that configuration.
 
 use etchd_consensus::cluster::Member;
 use etchd_consensus::cluster::change::{MembershipError, apply_change};
@@ -23,14 +23,15 @@ pub struct Membership {
 impl Membership {
     /// Applies a log entry that changes the members; `None` if it cannot be understood.
     pub fn apply(&mut self, change: &ConfChange) -> Option<()> {
-        // etcd 3.5 has no other limit. Later releases have their members in the database, and etchd applies the entries
-        // after it again with its own flag.
+        // etcd 3.5 has no other limit. Later releases have their members in the database, and etchd applies
+        // the entries after it again with its own flag.
         let learners_max = limits::raft::LEARNERS_MAX_DEFAULT;
         let result = apply_change(&mut self.members, &mut self.removed, change, learners_max);
         (result != Err(MembershipError::Unreadable)).then_some(())
     }
 
-    /// Corrects who belongs to the cluster and who votes. A member that only Raft knows has no name and no URL.
+    /// Corrects who belongs to the cluster and who votes. A member that only Raft knows has no name and no
+    /// URL.
     pub fn correct(&mut self, conf_state: &ConfState) {
         let corrected = |id: &MemberId| {
             let listed = self.members.iter().find(|member| member.id == id.0).cloned().unwrap_or_default();
@@ -41,8 +42,8 @@ impl Membership {
         self.removed.retain(|id| !conf_state.contains(MemberId(*id)));
     }
 
-    /// Gives Raft's configuration after a change whose effect this list already has. The list shows whether etcd has refused
-    /// the change.
+    /// Gives Raft's configuration after a change whose effect this list already has. The list shows whether
+    /// etcd has refused the change.
     pub fn replay(&self, mut conf_state: ConfState, change: &ConfChange) -> ConfState {
         let id = change.member;
         let is_listed = self.members.iter().any(|member| member.id == id.0);

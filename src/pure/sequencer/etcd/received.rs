@@ -27,8 +27,9 @@ use etchd_stdx::append::PageSource;
 use etchd_stdx::types::{LogIndex, Term};
 use etchd_store::files::ReceiveJob;
 
-/// Snapshots that a member refuses at their beginning after one did not fit, as long as its disk or its memory has
-/// too little room for that one. They take about half a minute. The next one is received, because the store may have shrunk.
+/// Snapshots that a member refuses at their beginning after one did not fit, as long as its disk or its
+/// memory has too little room for that one. They take about half a minute. The next one is received, because
+/// the store may have shrunk.
 const SNAPSHOTS_REFUSED_UNSEEN_MAX: u32 = 12;
 
 /// The result of a job.
@@ -53,8 +54,9 @@ pub struct Receiver {
     outcome: Option<JobResult>,
     /// Bytes of the current database that have come.
     bytes: u64,
-    /// Bytes that the last database had at least when it could not be kept, and the number of further ones that are
-    /// expected to have as many. They are refused at their beginning if there is still too little room.
+    /// Bytes that the last database had at least when it could not be kept, and the number of further ones
+    /// that are expected to have as many. They are refused at their beginning if there is still too little
+    /// room.
     too_large: (u64, u32),
 }
 
@@ -135,8 +137,8 @@ pub struct InstallMark {
     pub term: Term,
     /// The member's vote in that term.
     pub vote: MemberId,
-    /// What the message says about the database, in which etcd 3.5 does not keep the members current. The marks of releases
-    /// up to 0.4 lack it.
+    /// What the message says about the database, in which etcd 3.5 does not keep the members current. The
+    /// marks of releases up to 0.4 lack it.
     pub message: Option<Snapshot>,
 }
 

@@ -17,12 +17,13 @@ const OF_VERSION: u64 = 40;
 /// For each so many bytes of a database, one key fewer is among those whose versions are counted.
 const SAMPLE_BYTES: u64 = 4 << 20;
 
-/// Even the smallest keys take less than this many times their bytes in a database. Data that fits so need not be read.
+/// Even the smallest keys take less than this many times their bytes in a database. Data that fits so need
+/// not be read.
 const GROWTH_MAX: u64 = 8;
 
 impl Source<'_> {
-    /// Returns the memory of a member with this data, if it would refuse writes. `bytes` is the size of the database, and `before` the
-    /// memory without any data.
+    /// Returns the memory of a member with this data, if it would refuse writes. `bytes` is the size of the
+    /// database, and `before` the memory without any data.
     pub fn shortage(&self, bytes: u64, before: MemoryUse) -> Option<MemoryUse> {
         let with = |bytes| MemoryUse { used: before.used.saturating_add(bytes), ..before };
         let data = with(bytes.saturating_mul(GROWTH_MAX))
@@ -31,14 +32,16 @@ impl Source<'_> {
         Some(with(data)).filter(|after| after.is_short() && data >= after.room_for_data_min())
     }
 
-    /// Does the same if the member could not even start. It takes the state of a leader that is only short of memory.
+    /// Does the same if the member could not even start. It takes the state of a leader that is only short of
+    /// memory.
     pub fn excess(&self, bytes: u64, before: MemoryUse) -> Option<MemoryUse> {
         self.shortage(bytes, before).filter(|after| after.used + after.margin() / 8 > after.limit)
     }
 
-    /// The bytes of memory that the keys take, and their records unless those `stay_in_files`. The size of the database says little
-    /// about that, because most of its pages may be free. This reads all records up to the first that is damaged, which an import then
-    /// reports. The lists of versions are counted exactly for one key in `rarity`, which corrects the guess for all.
+    /// The bytes of memory that the keys take, and their records unless those `stay_in_files`. The size of
+    /// the database says little about that, because most of its pages may be free. This reads all records up
+    /// to the first that is damaged, which an import then reports. The lists of versions are counted exactly
+    /// for one key in `rarity`, which corrects the guess for all.
     fn memory_bytes(&self, stay_in_files: bool, rarity: u64) -> u64 {
         let compacted = self.tables.scheduled_compaction.max(self.tables.finished_compaction).unwrap_or(-1);
         let mut bytes: u64 = self.entries.iter().map(|entry| entry.payload.len() as u64).sum();

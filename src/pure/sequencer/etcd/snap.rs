@@ -50,7 +50,8 @@ impl Snapshot {
         is_whole.then_some(Snapshot { metadata, membership })
     }
 
-    /// The members at the time of the snapshot. `stored` has them as the database does, and supplies what the snapshot lacks.
+    /// The members at the time of the snapshot. `stored` has them as the database does, and supplies what the
+    /// snapshot lacks.
     pub fn members_or(&self, stored: Membership) -> Membership {
         let mut membership = match self.membership.clone() {
             Some(own) => {

@@ -115,7 +115,8 @@ impl Parts {
         Parts { snapshot, remaining_bytes: None, part: Vec::new() }
     }
 
-    /// Measures the file for a slice, unless that was done. Gives the bytes that follow the last complete part.
+    /// Measures the file for a slice, unless that was done. Gives the bytes that follow the last complete
+    /// part.
     pub fn measure(&mut self, view: &KvView, work: &mut Work) -> Option<u64> {
         if self.remaining_bytes.is_none()
             && let Step::Done(file_bytes) = self.snapshot.measure(view, work)
@@ -208,7 +209,8 @@ impl AsRef<[u8]> for Stored {
 
 impl Pairs {
     fn new(view: &View) -> Pairs {
-        // From 3.6 on, etcd refuses to start with the storage version of a later release. 3.5 has none, but would keep one.
+        // From 3.6 on, etcd refuses to start with the storage version of a later release. 3.5 has none, but
+        // would keep one.
         let version = view.cluster_version.as_deref().unwrap_or(ETCD_CLUSTER_VERSION);
         let storage_version = (major_minor(version) > Some((3, 5))).then(|| version.to_owned());
         let ids = |is_learner: bool| {

@@ -219,7 +219,8 @@ impl<'a> Source<'a> {
     pub(super) fn resume(&mut self, log: &Log, snapshot: Option<Snapshot>) -> Result<(), Error> {
         // Up to 3.5 the list of members in the database lacks some changes. The list that counts is that of
         // the snapshot with the changes from the log.
-        // A database that etcd 3.5 was restored from may have the storage version of a later release, which 3.5 leaves there.
+        // A database that etcd 3.5 was restored from may have the storage version of a later release, which
+        // 3.5 leaves there.
         let cluster = self.tables.membership.cluster_version.as_deref().and_then(major_minor);
         let is_listed =
             self.tables.storage_version.is_some() && cluster.is_none_or(|cluster| cluster > (3, 5));
@@ -252,8 +253,9 @@ impl<'a> Source<'a> {
         Ok(())
     }
 
-    /// Raft's configuration after the last entry in the database, if the snapshot and the log show it. The database of 3.6 can
-    /// have inherited wrong votes and members from 3.5. The configuration that it stores is outdated after a restore.
+    /// Raft's configuration after the last entry in the database, if the snapshot and the log show it. The
+    /// database of 3.6 can have inherited wrong votes and members from 3.5. The configuration that it stores
+    /// is outdated after a restore.
     fn conf_state(&self, log: &Log, snapshot: Option<Snapshot>) -> Option<ConfState> {
         let (cut, at_cut) = match snapshot {
             Some(Snapshot { metadata, .. }) => (metadata.index, metadata.conf_state?),

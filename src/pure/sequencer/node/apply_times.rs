@@ -38,7 +38,8 @@ impl ApplyTimes {
         self.add_many(operation, !matches!(outcome, Outcome::Failed(_)), took, 1);
     }
 
-    /// Counts a put. Those that succeed show only after [`ApplyTimes::end_slice`], which counts them together.
+    /// Counts a put. Those that succeed show only after [`ApplyTimes::end_slice`], which counts them
+    /// together.
     #[inline]
     pub(super) fn add_put(&mut self, outcome: &Outcome) {
         match outcome {

@@ -57,7 +57,8 @@ impl AutoCompactor {
         compactor
     }
 
-    /// Begins when the member has replayed its log, or when the setting has changed. The history from before the start counts as new.
+    /// Begins when the member has replayed its log, or when the setting has changed. The history from before
+    /// the start counts as new.
     pub(super) fn begin(&mut self, core: &Core) {
         *self = AutoCompactor::new(
             core.config.settings.auto_compaction,

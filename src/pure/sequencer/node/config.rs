@@ -50,8 +50,8 @@ impl Config {
     /// The configuration of a member with etcd's defaults. Only the size of the log decides when a
     /// checkpoint is made.
     ///
-    /// The server, the simulator, the tests and the benches start from it and set what they need, so that a new field
-    /// is written once.
+    /// The server, the simulator, the tests and the benches start from it and set what they need, so that a
+    /// new field is written once.
     pub fn standard(member_id: u64) -> Config {
         Config {
             member_id,
@@ -85,8 +85,8 @@ pub struct ClusterPolicy {
     pub corruption_checks: CorruptionChecks,
     /// `--auto-promote`: a member without a vote asks for one as soon as it has caught up.
     pub asks_for_vote: bool,
-    /// Gate `LeaseCheckpoint`: the interval at which the remaining time of long leases is written to the log, so that the next
-    /// leader goes on with it. `None` turns this off.
+    /// Gate `LeaseCheckpoint`: the interval at which the remaining time of long leases is written to the log,
+    /// so that the next leader goes on with it. `None` turns this off.
     pub notes_lease_times: Option<Duration>,
     /// `--keep-cluster-version`: while this member leads, the cluster's version does not rise.
     pub keeps_version: bool,
@@ -94,8 +94,8 @@ pub struct ClusterPolicy {
     pub learner_age_max: Option<Duration>,
     /// `--auto-disarm`: the member ends its own alarm NOSPACE when the data has stayed well below the quota.
     pub disarms: bool,
-    /// `--force-new-cluster`: this member goes on as the only one, whatever other members the cluster has. Raft has to know
-    /// already that no other one has a vote.
+    /// `--force-new-cluster`: this member goes on as the only one, whatever other members the cluster has.
+    /// Raft has to know already that no other one has a vote.
     pub leaves_others: bool,
 }
 
@@ -123,7 +123,8 @@ pub struct CorruptionChecks {
     pub at_start: bool,
     /// The leader compares the present data at this interval: `--corrupt-check-time`.
     pub present: Option<Duration>,
-    /// The leader compares what was compacted at this interval: gate `CompactHashCheck` and `--compact-hash-check-time`.
+    /// The leader compares what was compacted at this interval: gate `CompactHashCheck` and
+    /// `--compact-hash-check-time`.
     pub compactions: Option<Duration>,
 }
 

@@ -59,8 +59,8 @@ pub struct Core {
     pub(super) requests: Requests,
     /// Entries in ascending order that are committed, but not applied yet.
     pub(super) committed: VecDeque<Entry>,
-    /// The last entry that was in the log when the process began. Its effect and those of all entries before it were reported
-    /// by an earlier process.
+    /// The last entry that was in the log when the process began. Its effect and those of all entries before
+    /// it were reported by an earlier process.
     pub(super) reported_to: LogIndex,
     /// The last entry that was applied, and its term.
     pub(super) applied: LogIndex,
@@ -95,7 +95,8 @@ pub struct Core {
 
 /// The status of the member, for the loop.
 impl Core {
-    /// True once the member has published itself and trusts its list of members, so that clients may be served.
+    /// True once the member has published itself and trusts its list of members, so that clients may be
+    /// served.
     pub fn is_ready(&self) -> bool {
         self.startup == Startup::Ready && !self.doubts_members()
     }
@@ -105,7 +106,8 @@ impl Core {
         self.raft.doubts_members()
     }
 
-    /// True if all learners and a majority of the voters have confirmed that list, so that no later start has to ask.
+    /// True if all learners and a majority of the voters have confirmed that list, so that no later start has
+    /// to ask.
     pub fn has_confirmed_members(&self) -> bool {
         self.has_confirmed_members
     }
@@ -209,7 +211,8 @@ impl Core {
         MemberId(self.config.member_id)
     }
 
-    /// True while this member is a shadow. One that has got a vote is an ordinary member, because the quorum counts on it.
+    /// True while this member is a shadow. One that has got a vote is an ordinary member, because the quorum
+    /// counts on it.
     pub(super) fn is_shadow(&self) -> bool {
         self.started_as_shadow && !self.raft.conf_state().voters.contains(&self.own_id())
     }
@@ -265,7 +268,8 @@ impl Core {
         self.effects.push_back(Effect::File(token, job));
     }
 
-    /// Has the records fetched that a slice has ended for, if there are any. The operation gets no slice until `wait` is over.
+    /// Has the records fetched that a slice has ended for, if there are any. The operation gets no slice
+    /// until `wait` is over.
     #[inline]
     pub(super) fn fetch(&mut self, work: &mut Work, wait: &mut Wait) {
         if let Some(fetch) = work.take_fetch() {
@@ -295,8 +299,8 @@ impl Core {
         self.requests.wait(id, waiter, bytes, timeout);
     }
 
-    /// The bytes of memory that entries of the log take. Those of a member that is alone leave Raft when they are committed, and the
-    /// time grows with their number.
+    /// The bytes of memory that entries of the log take. Those of a member that is alone leave Raft when they
+    /// are committed, and the time grows with their number.
     pub(super) fn log_bytes(&self) -> u64 {
         let committed = self.committed.iter().map(|entry| entry.payload.len() + size_of::<Entry>());
         (self.raft.log_bytes() + if self.raft.is_alone() { committed.sum() } else { 0 }) as u64
@@ -336,7 +340,8 @@ impl Core {
         self.policy.learner_age_max.is_some() && self.raft.conf_state().learners.contains(&self.own_id())
     }
 
-    /// True if this member has applied all that is committed, a leader is known, and the member belongs to the cluster.
+    /// True if this member has applied all that is committed, a leader is known, and the member belongs to
+    /// the cluster.
     pub(super) fn has_caught_up(&self) -> bool {
         let is_abreast = self.committed.is_empty() && self.applied == self.raft.committed();
         is_abreast
@@ -354,7 +359,8 @@ impl Core {
         Some(since + self.request_timeout())
     }
 
-    /// The refusal of a request that is given up. A member that stops does that early if it can't get an answer.
+    /// The refusal of a request that is given up. A member that stops does that early if it can't get an
+    /// answer.
     pub(super) fn late_refusal(&self) -> Refusal {
         if self.stop == Stop::No { Refusal::TimedOut } else { Refusal::Stopped }
     }

@@ -9,13 +9,14 @@ use etchd_stdx::histogram::Histogram;
 /// Counters since the process began. They never decrease.
 #[derive(Clone)]
 pub struct Counters {
-    /// Proposals that were refused for a reason of this member, and those of the member itself that were lost. The shards count
-    /// those of clients that were lost.
+    /// Proposals that were refused for a reason of this member, and those of the member itself that were
+    /// lost. The shards count those of clients that were lost.
     pub proposals_failed: u64,
     /// How often another leader was found while linearizable reads waited for the former one.
     pub read_indexes_failed: u64,
-    /// How often linearizable reads were given up because no leader has confirmed them in time. All that are given up within
-    /// the time for one request count as one, because etcd confirms all waiting reads together.
+    /// How often linearizable reads were given up because no leader has confirmed them in time. All that are
+    /// given up within the time for one request count as one, because etcd confirms all waiting reads
+    /// together.
     pub slow_read_indexes: u64,
     /// How often another leader was found.
     pub leader_changes: u64,

@@ -1,8 +1,8 @@
 //! How old the data of a learner is that serves clients.
 //!
-//! Heartbeats can't tell, because a leader never announces more than the learner has. So the learner asks for a ReadIndex again and
-//! again. When that index is applied, the data is as new as the moment of the question. This finds a lost leader, a deposed one and a
-//! slow line alike.
+//! Heartbeats can't tell, because a leader never announces more than the learner has. So the learner asks for
+//! a ReadIndex again and again. When that index is applied, the data is as new as the moment of the question.
+//! This finds a lost leader, a deposed one and a slow line alike.
 
 use std::time::Duration;
 
@@ -19,7 +19,8 @@ const OPEN_MAX: usize = 64;
 /// The age of the data, and the questions that measure it.
 #[derive(Default)]
 pub(super) struct DataAge {
-    /// All that any client was told before this time is visible. `None` unless the member is a learner that serves.
+    /// All that any client was told before this time is visible. `None` unless the member is a learner that
+    /// serves.
     pub fresh_at: Option<Monotonic>,
     pub is_too_old: bool,
     /// The first turn. A member is ready only after an entry that it has proposed since then.

@@ -46,7 +46,8 @@ pub enum Event {
         /// True if the member has received it.
         has_arrived: bool,
     },
-    /// The leader's snapshot, which ends with this entry, could not be stored. The disk or the memory may have no room for it.
+    /// The leader's snapshot, which ends with this entry, could not be stored. The disk or the memory may
+    /// have no room for it.
     SnapshotRefused(LogIndex),
     /// [`Effect::Restore`] was carried out, so that the next start knows the term and the vote in any case.
     RestoreSaved,
@@ -64,7 +65,8 @@ pub enum Event {
     ApplyTimed(Duration),
     /// The server begins to stop.
     Stopping,
-    /// The server has done its last turn for clients. It takes no more entries, or its log would never end in a busy cluster.
+    /// The server has done its last turn for clients. It takes no more entries, or its log would never end in
+    /// a busy cluster.
     Stopped,
 }
 

@@ -8,17 +8,19 @@ use etchd_store::files::FileName;
 /// The reason why a member can't continue.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum FatalError {
-    /// A part of the member's log is gone. Its vote could elect a leader that lacks writes which clients were told of.
+    /// A part of the member's log is gone. Its vote could elect a leader that lacks writes which clients were
+    /// told of.
     LogLost {
         /// The member has acknowledged its log up to at least this entry.
         acknowledged: LogIndex,
         /// The last entry that it has now.
         last: LogIndex,
     },
-    /// The cluster has decided on this version, which is above the member's own. Its log may hold entries that this member does
-    /// not know.
+    /// The cluster has decided on this version, which is above the member's own. Its log may hold entries
+    /// that this member does not know.
     TooOld(String),
-    /// The member has caught up, and its list of members is still contradicted. It could take a minority for a majority.
+    /// The member has caught up, and its list of members is still contradicted. It could take a minority for
+    /// a majority.
     OtherList {
         /// A member that has another list.
         teller: MemberId,

@@ -1,8 +1,9 @@
 //! Decides whether a busy leader collects proposals until its log write has ended.
 //!
-//! While the leader writes entries that are not committed yet, its followers write them, too. A further entry would wait there for
-//! the next write. If it waits here instead, it shares a message with others, and nobody is woken for it alone. The wait ends with the
-//! leader's write, with the commit, or after [`WAIT`], so that neither a slow disk nor a long round trip stretches it.
+//! While the leader writes entries that are not committed yet, its followers write them, too. A further entry
+//! would wait there for the next write. If it waits here instead, it shares a message with others, and nobody
+//! is woken for it alone. The wait ends with the leader's write, with the commit, or after [`WAIT`], so that
+//! neither a slow disk nor a long round trip stretches it.
 
 use std::time::Duration;
 

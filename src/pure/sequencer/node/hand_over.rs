@@ -1,8 +1,8 @@
-//! Hands the leadership to another voter. Every reason for that comes here, and all but an operator's call share one choice of
-//! the successor.
+//! Hands the leadership to another voter. Every reason for that comes here, and all but an operator's call
+//! share one choice of the successor.
 //!
-//! Each hand-over fails some requests and gives all leases their time again, so none is made where etcd would keep its leader,
-//! unless a flag asks for it.
+//! Each hand-over fails some requests and gives all leases their time again, so none is made where etcd would
+//! keep its leader, unless a flag asks for it.
 
 use super::core::{Core, Stop};
 use super::messages::{Refusal, Reply, Ticket};
@@ -50,7 +50,8 @@ impl HandOver {
         self.calls.first().map(|call| call.until)
     }
 
-    /// Hands over to the best successor. Does nothing if this member does not lead, hands over already, or has no successor.
+    /// Hands over to the best successor. Does nothing if this member does not lead, hands over already, or
+    /// has no successor.
     pub(super) fn begin(&mut self, core: &mut Core, reason: HandOverReason) {
         if !core.raft.is_between_leaders()
             && let Some(to) = self.successor(core, reason)
@@ -61,8 +62,8 @@ impl HandOver {
         }
     }
 
-    /// Chooses among the voters that this leader reaches. Writes wait until the successor has the whole log, so it counts most
-    /// that it answers and keeps up.
+    /// Chooses among the voters that this leader reaches. Writes wait until the successor has the whole log,
+    /// so it counts most that it answers and keeps up.
     fn successor(&self, core: &Core, reason: HandOverReason) -> Option<MemberId> {
         let keeps_up = |voter: &Follower| voter.answers && voter.matched >= self.committed[0];
         let is_willing = |voter: &Follower| !self.avoiders.contains(&voter.id);
@@ -90,7 +91,8 @@ impl HandOver {
         voters.filter(is_better).max_by_key(rank).map(|voter| voter.id)
     }
 
-    /// Hands over if the disk is stuck, if the memory `is_exhausted`, or if this member avoids leading. Call it after each tick of Raft.
+    /// Hands over if the disk is stuck, if the memory `is_exhausted`, or if this member avoids leading. Call
+    /// it after each tick of Raft.
     pub(super) fn tick(&mut self, core: &mut Core, is_exhausted: bool) {
         if core.raft.is_disk_stuck() {
             self.begin(core, HandOverReason::StuckDisk);
@@ -102,8 +104,8 @@ impl HandOver {
         self.committed = [self.committed[1], core.raft.committed()];
     }
 
-    /// A leader that avoids leading first waits, because the former one may be stopping. An attempt that fails holds all writes up
-    /// for an election timeout, so the pauses between attempts grow.
+    /// A leader that avoids leading first waits, because the former one may be stopping. An attempt that
+    /// fails holds all writes up for an election timeout, so the pauses between attempts grow.
     fn has_led_long_enough(&self, core: &Core) -> bool {
         let (since, doublings) = match self.attempts {
             Some(Attempts { count, last_at, .. }) => (Some(last_at), count.min(DOUBLINGS_MAX)),
@@ -124,8 +126,8 @@ impl HandOver {
         }
     }
 
-    /// Answers the calls whose member leads, and those whose time ends at `until` or earlier. A member that stops does not
-    /// wait for calls that another one has overtaken.
+    /// Answers the calls whose member leads, and those whose time ends at `until` or earlier. A member that
+    /// stops does not wait for calls that another one has overtaken.
     pub(super) fn end_calls(&mut self, core: &mut Core, until: Monotonic) {
         let is_over = core.stop != Stop::No && core.has_leader() && !core.leads();
         self.calls.retain(|call| {
@@ -153,7 +155,8 @@ impl HandOver {
     /// True while other members may still send requests to this stopping one that are meant for the leader.
     pub(super) fn delays_stop(&self, core: &Core, now: Monotonic) -> bool {
         self.stopping_since.is_some_and(|since| match self.leader_since.filter(|found| *found >= since) {
-            // The others have learned of the new leader at about the same time, and their last messages are under way.
+            // The others have learned of the new leader at about the same time, and their last messages are
+            // under way.
             Some(found) if !core.leads() => now < found + core.config.heartbeat / 2,
             _ => now < since + core.config.election_timeout && may_commit(core),
         })
@@ -169,13 +172,14 @@ fn transfer(core: &mut Core, to: MemberId, reason: HandOverReason) -> Result<(),
     Ok(())
 }
 
-/// The loss of its connections has made the leader probe a voter that has just stopped. One behind a firewall may only have those
-/// that it has opened itself.
+/// The loss of its connections has made the leader probe a voter that has just stopped. One behind a firewall
+/// may only have those that it has opened itself.
 fn is_reached(core: &Core, voter: &Follower) -> bool {
     voter.is_replicating || core.connected_since(voter.id).is_some()
 }
 
-/// False if this member follows no leader and reaches too few voters, so that no request can end before one of them returns.
+/// False if this member follows no leader and reaches too few voters, so that no request can end before one
+/// of them returns.
 pub(super) fn may_commit(core: &Core) -> bool {
     if !core.leads() {
         return core.has_leader() || core.hears_majority();

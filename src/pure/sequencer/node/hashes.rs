@@ -27,8 +27,8 @@ pub(super) struct Hashes {
     /// The requested hashes. The first one may have begun.
     asked: VecDeque<(Requester, Revision)>,
     walk: Option<Box<HashWalk>>,
-    /// True from the end of a requested hash to the end of the cleaner's next pass. Hashes of data on the disk can take longer than
-    /// the interval of comparisons, and no compaction would ever free its space.
+    /// True from the end of a requested hash to the end of the cleaner's next pass. Hashes of data on the
+    /// disk can take longer than the interval of comparisons, and no compaction would ever free its space.
     pub(super) lets_cleaner_go_first: bool,
     /// True if a key is known to be live at the revision of the last hash that was found.
     pub(super) had_keys: bool,
@@ -49,8 +49,8 @@ pub(super) enum Requester {
 pub(super) type Found = Result<HistoryHash, OutOfReach>;
 
 impl Hashes {
-    /// True if a compaction gets its hash. No member asks for those that are replayed. A hash reads all records, so with records in
-    /// files it is made only if members are to compare such hashes.
+    /// True if a compaction gets its hash. No member asks for those that are replayed. A hash reads all
+    /// records, so with records in files it is made only if members are to compare such hashes.
     pub(super) fn is_wanted_for_compactions(core: &Core) -> bool {
         let are_compared = core.policy.corruption_checks.compactions.is_some() || core.is_shadow();
         core.is_ready() && (core.counters.bytes_in_files == 0 || are_compared)

@@ -15,7 +15,8 @@ use etchd_consensus::raft::{Message, MessageKind};
 pub(super) struct SnapshotInstall {
     /// Requests for which nothing was done yet.
     waiting: Vec<Ticket>,
-    /// True once the term and the vote are on disk for the next start, so that the leader may get answers from this member.
+    /// True once the term and the vote are on disk for the next start, so that the leader may get answers
+    /// from this member.
     pub(super) is_saved: bool,
     is_restarting: bool,
 }

@@ -2,8 +2,9 @@
 //! get a vote.
 //!
 //! A member that does not lead asks the leader for its clients. The leader first has to confirm that it still
-//! leads, and to apply everything that was committed when the question came. A keepalive for a lease that it knows waits only
-//! for a revoke of that lease. A turn lists only so many keys of leases, so that such questions hold up nobody else.
+//! leads, and to apply everything that was committed when the question came. A keepalive for a lease that it
+//! knows waits only for a revoke of that lease. A turn lists only so many keys of leases, so that such
+//! questions hold up nobody else.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -119,8 +120,8 @@ impl LeaderQueries {
         }
     }
 
-    /// Asks the leader the questions that are due, or answers them if this member leads by now. Returns true if another
-    /// turn has to follow at once.
+    /// Asks the leader the questions that are due, or answers them if this member leads by now. Returns true
+    /// if another turn has to follow at once.
     pub(super) fn turn(
         &mut self,
         core: &mut Core,
@@ -201,8 +202,9 @@ impl Leader<'_> {
             return false;
         }
         let reply = match question {
-            // A former leader could renew a lease whose revoke its successor has committed. etcd accepts that for three heartbeat
-            // intervals, and saves this round. Our promise that a renewed lease was not revoked rests on it.
+            // A former leader could renew a lease whose revoke its successor has committed. etcd accepts that
+            // for three heartbeat intervals, and saves this round. Our promise that a renewed lease was not
+            // revoked rests on it.
             Question::RenewLease(_) if !self.reads.has_led_since(core, *came) => return false,
             Question::RenewLease(id) => match (deadlines.renew(*id, core.lease_time()), recipient) {
                 (Renewal::Renewed(ttl), _) => {

@@ -30,7 +30,8 @@ pub(super) struct Leases {
     listers: VecDeque<Ticket>,
     /// The end of the last time in which this member could not listen.
     deaf_until: Monotonic,
-    /// True while a connection of this member that renews leases is not read, because its earlier requests wait.
+    /// True while a connection of this member that renews leases is not read, because its earlier requests
+    /// wait.
     pub(super) are_keepalives_held: bool,
 }
 
@@ -48,7 +49,8 @@ impl Leases {
         self.expired.extend(deadlines.poll_due(now, keys_of));
         let noted = deadlines.poll_checkpoints(now);
         self.noting.retain(|(index, _)| *index > core.applied);
-        // As with revokes, the times must not be forwarded, because the next leader may have renewed the leases.
+        // As with revokes, the times must not be forwarded, because the next leader may have renewed the
+        // leases.
         if !noted.is_empty() && core.leads() {
             let ids = noted.iter().map(|lease| lease.id).collect();
             let (_, payload) = core.encode(Operation::LeaseCheckpoint(noted));
@@ -58,7 +60,8 @@ impl Leases {
         }
     }
 
-    /// True if the next leader could give this lease less than its TTL, because its remaining time is in the log.
+    /// True if the next leader could give this lease less than its TTL, because its remaining time is in the
+    /// log.
     pub(super) fn is_time_noted(&self, core: &Core, id: LeaseId) -> bool {
         core.applier.leases().get(id).is_some_and(|lease| lease.remaining_ttl > 0)
             || self.noting.iter().any(|(_, ids)| ids.contains(&id))
@@ -88,7 +91,8 @@ impl Leases {
         });
     }
 
-    /// Returns the keepalives that have waited for a revoke. The next leader may keep their leases, and has to be asked.
+    /// Returns the keepalives that have waited for a revoke. The next leader may keep their leases, and has
+    /// to be asked.
     pub(super) fn leader_changed(&mut self, core: &Core) -> Vec<(Ticket, LeaseId)> {
         self.expired.clear();
         self.noting.clear();
@@ -141,8 +145,9 @@ impl Leases {
         }
     }
 
-    /// Notes a log write that has lasted until now. A slow one counts only if keepalives wait behind the writes of their
-    /// connections. For the clients of other members, a long backlog in the log is the only sign of that.
+    /// Notes a log write that has lasted until now. A slow one counts only if keepalives wait behind the
+    /// writes of their connections. For the clients of other members, a long backlog in the log is the only
+    /// sign of that.
     pub(super) fn note_write(&mut self, core: &Core, began: Monotonic) {
         let time = core.now.since(began);
         let has_backlog = || {
@@ -156,8 +161,9 @@ impl Leases {
         }
     }
 
-    /// Renews a lease as soon as its keepalive has come, because the answer may have to wait for other members and their disks.
-    /// That is safe even if this member no longer leads: a lease may always last longer than its client was told.
+    /// Renews a lease as soon as its keepalive has come, because the answer may have to wait for other
+    /// members and their disks. That is safe even if this member no longer leads: a lease may always last
+    /// longer than its client was told.
     pub(super) fn keepalive_came(&mut self, core: &Core, id: LeaseId) {
         if let Some(deadlines) = self.deadlines.as_mut()
             && !core.is_alone
@@ -171,8 +177,8 @@ impl Leases {
         self.listers.push_back(ticket);
     }
 
-    /// Answers as many of those requests as a turn has work for, and returns true if some are left. If this member knows the
-    /// deadlines of the leases, the ids are sorted by these.
+    /// Answers as many of those requests as a turn has work for, and returns true if some are left. If this
+    /// member knows the deadlines of the leases, the ids are sorted by these.
     pub(super) fn list_ids(&mut self, core: &mut Core) -> bool {
         let mut work = Work::new(LEASE_LIST_UNITS);
         while !work.is_spent()

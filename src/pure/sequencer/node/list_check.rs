@@ -1,11 +1,12 @@
 //! Has the other members confirm a list of members that may be wrong.
 //!
-//! Releases up to 0.4 took the list from the database in a snapshot, where etcd 3.5 has promoted voters as learners. Such a
-//! member counts too few votes for a majority, and nothing in its own data shows that.
+//! Releases up to 0.4 took the list from the database in a snapshot, where etcd 3.5 has promoted voters as
+//! learners. Such a member counts too few votes for a majority, and nothing in its own data shows that.
 //!
-//! Always true: a member does not begin to lead or to serve while another one contradicts its list, or while two of its learners
-//! have not answered. One voter more than it knows does no harm, because the majorities of the two lists overlap. So it goes on
-//! without one learner, asks that one until it answers, and ends if it has a vote.
+//! Always true: a member does not begin to lead or to serve while another one contradicts its list, or while
+//! two of its learners have not answered. One voter more than it knows does no harm, because the majorities
+//! of the two lists overlap. So it goes on without one learner, asks that one until it answers, and ends if
+//! it has a vote.
 //! Not here: which data directories have such a list (`member::server`).
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -22,7 +23,8 @@ use etchd_consensus::peers::Question;
 use etchd_consensus::raft::MemberId;
 use etchd_stdx::time::Monotonic;
 
-/// A difference has to last for so many election timeouts, in which the other members apply what this one has.
+/// A difference has to last for so many election timeouts, in which the other members apply what this one
+/// has.
 const PATIENCE_ELECTIONS: u32 = 2;
 
 /// The questions to the other members, and their answers.
@@ -81,7 +83,8 @@ impl ListCheck {
         core.effects.extend(others.into_iter().map(ask));
     }
 
-    /// Lets this member go on if enough others agree with its list, and ends the check if nothing more can be learnt.
+    /// Lets this member go on if enough others agree with its list, and ends the check if nothing more can be
+    /// learnt.
     fn count_answers(&mut self, core: &mut Core) {
         self.disputed = None;
         let conf_state = core.raft.conf_state();

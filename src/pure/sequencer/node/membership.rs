@@ -367,8 +367,8 @@ pub(super) fn answer_promotion(core: &mut Core, request: PeerRequest, outcome: &
     core.effects.push_back(Effect::Answer(request, answer));
 }
 
-/// True if another member has one of this member's peer URLs in another spelling. The check of an applied change finds
-/// only equal texts, because members of etcd have to come to the same result.
+/// True if another member has one of this member's peer URLs in another spelling. The check of an applied
+/// change finds only equal texts, because members of etcd have to come to the same result.
 fn respells_url(member: &Member, members: &[Member]) -> bool {
     let mut taken = members.iter().filter(|other| other.id != member.id).flat_map(|other| &other.peer_urls);
     taken.any(|taken| member.peer_urls.iter().any(|url| url != taken && urls::are_same(url, taken)))

@@ -1,4 +1,5 @@
-//! A measurement of the memory, and what follows from it before a member runs. `storage/memory.rs` has the rules for one that runs.
+//! A measurement of the memory, and what follows from it before a member runs. `storage/memory.rs` has the
+//! rules for one that runs.
 
 use etchd_stdx::limits::log::SEGMENT_BYTES;
 use etchd_stdx::limits::memory::{MARGIN_BYTES_MAX, MARGIN_BYTES_MIN, MARGIN_PART};
@@ -15,7 +16,8 @@ pub(super) fn start_bytes(store: &Store) -> u64 {
     store.known_keys() * START_BYTES_PER_KEY + store.bytes_freed_in_pass()
 }
 
-/// About the bytes of memory in which so many bytes of records with so many keys stay, instead of moving to their files.
+/// About the bytes of memory in which so many bytes of records with so many keys stay, instead of moving to
+/// their files.
 pub fn memory_to_hold(records: u64, keys: u64) -> u64 {
     let keys = keys.saturating_mul(KEY_BYTES + START_BYTES_PER_KEY);
     records.saturating_mul(2).saturating_add(keys).saturating_add(MARGIN_BYTES_MAX / 2)
@@ -26,7 +28,8 @@ pub fn memory_to_hold(records: u64, keys: u64) -> u64 {
 pub struct MemoryUse {
     /// The bytes that the keys have to fit into.
     pub limit: u64,
-    /// The bytes beyond which the kernel kills the process. They are more than `limit` if that only slows the process down, or is a flag.
+    /// The bytes beyond which the kernel kills the process. They are more than `limit` if that only slows the
+    /// process down, or is a flag.
     pub hard_limit: u64,
     /// The bytes that the process has and the kernel can't take back. Cached files are not among them.
     pub used: u64,
@@ -50,7 +53,8 @@ impl MemoryUse {
         self.used.saturating_add(self.margin())
     }
 
-    /// The bytes that the data may always take, whatever else fills the memory. Refusing writes would not help then.
+    /// The bytes that the data may always take, whatever else fills the memory. Refusing writes would not
+    /// help then.
     pub fn room_for_data_min(self) -> u64 {
         self.limit / 8
     }
@@ -60,20 +64,23 @@ impl MemoryUse {
         self.hard_limit.saturating_sub(self.used).saturating_sub(self.margin() / 4)
     }
 
-    /// True if a start may lack the memory for so many bytes of records or of the log, with so many keys. It can't know how long the
-    /// keys are and how many versions they have, which may take more memory than the records.
+    /// True if a start may lack the memory for so many bytes of records or of the log, with so many keys. It
+    /// can't know how long the keys are and how many versions they have, which may take more memory than the
+    /// records.
     pub fn is_tight_for_start(self, bytes: u64, keys: u64) -> bool {
         let most = (bytes / 2).saturating_mul(5).saturating_add(keys.saturating_mul(KEY_BYTES));
         most.saturating_add(self.used) > self.budget.unwrap_or(self.limit) / 4 * 3
     }
 
-    /// If a start has to leave a checkpoint of so many bytes and keys in its files, returns the bytes to read at a time.
+    /// If a start has to leave a checkpoint of so many bytes and keys in its files, returns the bytes to read
+    /// at a time.
     pub fn start_step(self, records: u64, keys: u64) -> Option<u64> {
         (self.budget.is_some() && self.is_tight_for_start(records, keys)).then(|| self.margin() / 4)
     }
 
-    /// The bytes of the log that a start may hold in memory beside so many keys, and beside the two copies of a segment that it is
-    /// reading. A member hardly writes more between two checkpoints, unless it had a higher limit then.
+    /// The bytes of the log that a start may hold in memory beside so many keys, and beside the two copies of
+    /// a segment that it is reading. A member hardly writes more between two checkpoints, unless it had a
+    /// higher limit then.
     pub fn room_for_replay(self, keys: u64) -> u64 {
         let keys = keys.saturating_mul(KEY_BYTES + START_BYTES_PER_KEY);
         let left =

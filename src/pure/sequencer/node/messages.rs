@@ -55,7 +55,8 @@ pub struct ToSequencer {
     pub ask: Ask,
 }
 
-// Each put is moved several times in this form, and the compiler calls `memcpy` for a value of more than 128 bytes.
+// Each put is moved several times in this form, and the compiler calls `memcpy` for a value of more than 128
+// bytes.
 const _: () = assert!(size_of::<ToSequencer>() <= 128);
 
 /// The kinds of requests from a shard (see [`ToSequencer`]).
@@ -77,8 +78,8 @@ pub enum Ask {
     Leases,
     /// Change the members. The change's id is that of the request.
     ChangeMembers(ConfChange),
-    /// Refuse the proposals and changes of members with these tickets unless a leader may have them, because their clients
-    /// have gone. Keepalives with these tickets are not repeated.
+    /// Refuse the proposals and changes of members with these tickets unless a leader may have them, because
+    /// their clients have gone. Keepalives with these tickets are not repeated.
     GiveUp(Vec<Ticket>),
     /// Give a learner its vote. Only the leader can decide whether it may have one.
     Promote {
@@ -98,7 +99,8 @@ pub enum Ask {
 }
 
 impl Ask {
-    /// True if the answer depends only on what this member knows now, so that it can be given while a snapshot is installed.
+    /// True if the answer depends only on what this member knows now, so that it can be given while a
+    /// snapshot is installed.
     pub(super) fn is_answered_locally(&self) -> bool {
         match self {
             Ask::Leases | Ask::GiveUp(_) | Ask::TokensUsed(_) => true,
@@ -138,8 +140,8 @@ pub struct FromSequencer {
     pub reply: Reply,
     /// The way of the request's entry through the log, while the access log is on.
     pub stages: Option<Box<Stages>>,
-    /// The units of work that the sequencer has done for the request, mostly to apply its entry. A shard can't tell them from
-    /// the request.
+    /// The units of work that the sequencer has done for the request, mostly to apply its entry. A shard
+    /// can't tell them from the request.
     pub units: u32,
 }
 
@@ -196,7 +198,8 @@ pub enum Refusal {
     TooManyRequests,
     /// The server is stopping: `etcdserver: server stopped`.
     Stopped,
-    /// The other members did not answer in time. A proposal may still be applied. `etcdserver: request timed out`.
+    /// The other members did not answer in time. A proposal may still be applied.
+    /// `etcdserver: request timed out`.
     TimedOut,
     /// No leader was found in time, and the request will never be proposed: `context deadline exceeded`.
     NotProposed,

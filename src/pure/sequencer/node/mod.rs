@@ -7,7 +7,8 @@
 //! the floor of running reads.
 //! Gives: log writes, views, replies, messages, and memory to drop once its readers have left.
 //! Always true: a reply is sent after the view that shows its effect. Nothing is published while an entry is
-//! half applied. Only what is synced on the disks of a majority is applied, and no checkpoint is ahead of this member's log.
+//! half applied. Only what is synced on the disks of a majority is applied, and no checkpoint is ahead of
+//! this member's log.
 //! Not here: sockets, files, clocks, and the encodings for clients.
 //!
 //! [`Node`] determines the order of the steps in a turn. Each part has its state, its methods and its timers,
@@ -125,8 +126,9 @@ use etchd_stdx::work::Work;
 use etchd_store::files::{JobToken, NoSpace};
 use etchd_store::mvcc::{KvView, OutOfReach};
 
-/// Units for the view that is published before an entry that may take long, such as a revoke. They include the nodes of the
-/// index and of the table of leases that the entry has to copy, because the view shares them.
+/// Units for the view that is published before an entry that may take long, such as a revoke. They include
+/// the nodes of the index and of the table of leases that the entry has to copy, because the view shares
+/// them.
 const VIEW_UNITS: u32 = 32;
 
 /// One member.
@@ -419,7 +421,8 @@ impl Node {
             }
             Event::ForwardingRoom(bytes) => core.raft.set_forwarding_room(bytes),
             Event::Unreachable(member) => core.raft.handle_unreachable(member),
-            // If most members seem to be gone at once, their proxies may be restarting. Nobody could be elected meanwhile anyway.
+            // If most members seem to be gone at once, their proxies may be restarting. Nobody could be
+            // elected meanwhile anyway.
             Event::Gone(_) if !core.hears_majority() => {}
             Event::Gone(member) => core.raft.handle_peer_dead(member),
             Event::SnapshotSent { member, has_arrived } => {
@@ -475,8 +478,8 @@ impl Node {
         }
     }
 
-    /// Calls `measure` if the memory of the process has to be measured, and tells it whether writes are refused or wait for lack of memory.
-    /// Without such calls the memory counts as endless.
+    /// Calls `measure` if the memory of the process has to be measured, and tells it whether writes are
+    /// refused or wait for lack of memory. Without such calls the memory counts as endless.
     pub fn watch_memory(&mut self, now: Monotonic, measure: impl FnOnce(bool) -> MemoryUse) {
         if self.storage.wants_memory_measured(&self.core, now) {
             self.core.now = now;
@@ -784,8 +787,8 @@ impl Node {
             self.hand_over.tick(core, self.storage.memory.is_exhausted());
         }
         core.raft.resume();
-        // A leader has to apply the first entry of its term before. It may have published itself to the leader before it,
-        // with whom that was lost.
+        // A leader has to apply the first entry of its term before. It may have published itself to the
+        // leader before it, with whom that was lost.
         let may_publish = !core.leads() || core.applied_term == core.raft.term();
         if core.startup == Startup::Replaying && may_publish && core.has_caught_up() {
             self.publish_if(Startup::Replaying);
@@ -1021,7 +1024,8 @@ impl Node {
         }
     }
 
-    /// Gives up the requests whose time ends at `until` or earlier. `refuse` gets those for which nothing was done.
+    /// Gives up the requests whose time ends at `until` or earlier. `refuse` gets those for which nothing was
+    /// done.
     fn give_up_requests(&mut self, until: Monotonic, mut refuse: impl FnMut(&mut Core, Ticket, Refusal)) {
         while let Some((waiter, is_withdrawn)) = self.core.requests.take_late(until) {
             let core = &mut self.core;

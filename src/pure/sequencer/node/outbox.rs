@@ -1,4 +1,5 @@
-//! Keeps messages of Raft until the entries and votes that they acknowledge are durable, and leaves out needless ones.
+//! Keeps messages of Raft until the entries and votes that they acknowledge are durable, and leaves out
+//! needless ones.
 
 use std::collections::VecDeque;
 
@@ -32,8 +33,9 @@ impl Outbox {
         }
     }
 
-    /// True for an acknowledgement that repeats the last one because the leader has announced a commit. It would wake the leader for
-    /// nothing. A leader that lacks the last one asks again after its next heartbeat, without a new commit, and gets an answer.
+    /// True for an acknowledgement that repeats the last one because the leader has announced a commit. It
+    /// would wake the leader for nothing. A leader that lacks the last one asks again after its next
+    /// heartbeat, without a new commit, and gets an answer.
     fn answers_only_a_commit(&mut self, message: &Message, committed: LogIndex) -> bool {
         let has_committed = std::mem::replace(&mut self.committed, committed) < committed;
         if message.kind != MessageKind::AppendResponse {
@@ -53,8 +55,8 @@ impl Outbox {
         // The tickets need not ascend: a message never overtakes an earlier one.
         let durable = self.held.iter().take_while(|(after, _)| *after <= ticket).count();
         for (_, message) in self.held.drain(..durable) {
-            // In a later term the same write may have replaced the entries that this message acknowledges. The leader of
-            // the earlier term has no use for it any more.
+            // In a later term the same write may have replaced the entries that this message acknowledges.
+            // The leader of the earlier term has no use for it any more.
             let is_outdated = message.kind == MessageKind::AppendResponse && message.term < core.raft.term();
             if !is_outdated {
                 core.effects.push_back(Effect::Send(message));

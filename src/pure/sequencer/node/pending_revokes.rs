@@ -1,7 +1,8 @@
 //! Finds the revokes of leases among the entries that are committed and not applied yet.
 //!
-//! A keepalive has to wait only for a revoke of its own lease. Otherwise a client with expensive writes could hold it up until
-//! the lease has ended. The entries are looked at only when a keepalive finds some, and each of them once.
+//! A keepalive has to wait only for a revoke of its own lease. Otherwise a client with expensive writes could
+//! hold it up until the lease has ended. The entries are looked at only when a keepalive finds some, and each
+//! of them once.
 
 use std::collections::VecDeque;
 
@@ -14,13 +15,14 @@ use etchd_stdx::types::{LeaseId, LogIndex};
 pub(super) struct PendingRevokes {
     /// The last entry that was looked at.
     seen: LogIndex,
-    /// The entries that revoke a lease. `None` stands for an entry whose applying had begun before it was looked at.
+    /// The entries that revoke a lease. `None` stands for an entry whose applying had begun before it was
+    /// looked at.
     found: VecDeque<(LogIndex, Option<LeaseId>)>,
 }
 
 impl PendingRevokes {
-    /// True if an entry after `applied` and up to `until` may revoke the lease. `waiting` are the committed entries whose
-    /// applying has not begun.
+    /// True if an entry after `applied` and up to `until` may revoke the lease. `waiting` are the committed
+    /// entries whose applying has not begun.
     pub(super) fn may_revoke(
         &mut self,
         lease: LeaseId,

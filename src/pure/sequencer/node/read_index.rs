@@ -1,9 +1,9 @@
 //! ReadIndex: finds the log index from which a read is linearizable, without a write to the log.
 //!
 //! The leader confirms with a round of heartbeats that it still leads, and returns the index up to which
-//! entries are committed. Reads that wait when a round begins share it. A read can't use a round that began before it came,
-//! so rounds overlap. A round stays open until its readers are given up, because its answer may only be late.
-//! A member that is alone needs no round (see `View::local_read_ok`).
+//! entries are committed. Reads that wait when a round begins share it. A read can't use a round that began
+//! before it came, so rounds overlap. A round stays open until its readers are given up, because its answer
+//! may only be late. A member that is alone needs no round (see `View::local_read_ok`).
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -15,10 +15,11 @@ use etchd_stdx::types::LogIndex;
 
 /// If the newest round has no answer after this time, another one begins, as in etcd.
 const ROUND_RETRY: Duration = Duration::from_millis(500);
-/// The least time between the beginnings of rounds that overlap. Under load each turn would begin one otherwise.
+/// The least time between the beginnings of rounds that overlap. Under load each turn would begin one
+/// otherwise.
 const SPACING_MIN: Duration = Duration::from_micros(200);
-/// That time is also at least this part of the time over which the open rounds began. A read then waits for a small part of a
-/// round trip, and the number of open rounds grows slowly if none is answered.
+/// That time is also at least this part of the time over which the open rounds began. A read then waits for a
+/// small part of a round trip, and the number of open rounds grows slowly if none is answered.
 const SPACING_PART: u32 = 8;
 
 /// The part that needs a linearizable read.
@@ -77,7 +78,8 @@ impl ReadIndex {
         self.is_wanted || !self.waiting.is_empty()
     }
 
-    /// The time for a round beside the open ones. It is `None` if none is open, or if nobody needs another one.
+    /// The time for a round beside the open ones. It is `None` if none is open, or if nobody needs another
+    /// one.
     fn next_round_at(&self) -> Option<Monotonic> {
         let (oldest, newest) = (self.rounds.front()?.began, self.rounds.back()?.began);
         if self.is_needed() {
@@ -96,8 +98,8 @@ impl ReadIndex {
         self.waiting.push_back((core.now + core.request_timeout(), reader));
     }
 
-    /// Begins a round if one is due. Returns the readers whose time is over. `writing_since` is the beginning of the log write
-    /// that is under way.
+    /// Begins a round if one is due. Returns the readers whose time is over. `writing_since` is the beginning
+    /// of the log write that is under way.
     pub(super) fn turn(&mut self, core: &mut Core, writing_since: Option<Monotonic>) -> Vec<Reader> {
         while core.bugs().forgets_rounds
             && self.rounds.front().is_some_and(|round| round.began + ROUND_RETRY <= core.now)
@@ -116,7 +118,8 @@ impl ReadIndex {
         while self.waiting.front().is_some_and(|(until, _)| *until <= core.now) {
             given_up.extend(self.waiting.pop_front().map(|(_, reader)| reader));
         }
-        // As in etcd, a reader waits without a limit while its member catches up, but not while the disk stands still.
+        // As in etcd, a reader waits without a limit while its member catches up, but not while the disk
+        // stands still.
         if writing_since.is_some_and(|since| core.now.since(since) >= core.request_timeout()) {
             let is_late = |(until, _): &Waiting| *until <= core.now;
             let late = self.known.iter().take_while(|(_, readers)| readers.iter().all(is_late)).count();
@@ -157,8 +160,8 @@ impl ReadIndex {
         });
     }
 
-    /// Handles a round in which a majority has confirmed the leader. Its readers now wait for `index`, and so do those of
-    /// earlier rounds, whose answers may be lost.
+    /// Handles a round in which a majority has confirmed the leader. Its readers now wait for `index`, and so
+    /// do those of earlier rounds, whose answers may be lost.
     pub(super) fn round_confirmed(&mut self, context: u64, index: LogIndex) {
         let Some(place) = self.rounds.iter().rposition(|round| round.context == context) else { return };
         self.confirmed = self.rounds[place].began;

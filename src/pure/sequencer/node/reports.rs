@@ -73,7 +73,8 @@ pub enum Report {
     MemberUpdated(Member),
     /// A learner got its vote.
     MemberPromoted(MemberId),
-    /// The list of members, which an earlier release has stored, is contradicted. This member may only be behind.
+    /// The list of members, which an earlier release has stored, is contradicted. This member may only be
+    /// behind.
     OtherList {
         /// A member that has another list.
         teller: MemberId,
@@ -230,7 +231,8 @@ pub enum Compared {
     Start,
     /// The present data of the leader.
     Present,
-    /// The compactions since the last one that was the same everywhere. Their hashes are known, so that this costs little.
+    /// The compactions since the last one that was the same everywhere. Their hashes are known, so that this
+    /// costs little.
     Compactions,
 }
 

@@ -41,8 +41,8 @@ pub(super) enum Waiter {
     Vote,
 }
 
-/// Hashes the id of a request so that successive ids lie side by side in a table, where the processor foresees them. Only this
-/// member makes the ids that are inserted.
+/// Hashes the id of a request so that successive ids lie side by side in a table, where the processor
+/// foresees them. Only this member makes the ids that are inserted.
 #[derive(Default)]
 struct IdHasher(u64);
 

@@ -1,4 +1,5 @@
-//! The settings that an operator can change while the member runs (`etchd set`). A restart begins with the flags again.
+//! The settings that an operator can change while the member runs (`etchd set`). A restart begins with the
+//! flags again.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,7 +23,8 @@ pub struct Settings {
     pub auto_compaction: AutoCompaction,
     /// The limits for each client.
     pub client_limits: ClientLimits,
-    /// `--greedy-client-percent`: the part of each core that a greedy client gets while it is paced; `None` paces nobody.
+    /// `--greedy-client-percent`: the part of each core that a greedy client gets while it is paced; `None`
+    /// paces nobody.
     pub greedy_percent: Option<u64>,
     /// What the access log has.
     pub access_log: AccessLogSettings,
@@ -189,8 +191,8 @@ impl SettingsChange {
 }
 
 impl From<&Settings> for SettingsMessage {
-    /// The message that changes all settings to these. A negative number means that there is no limit, or that nothing is
-    /// compacted or logged.
+    /// The message that changes all settings to these. A negative number means that there is no limit, or
+    /// that nothing is compacted or logged.
     fn from(settings: &Settings) -> SettingsMessage {
         let nanoseconds =
             |duration: Duration| i64::try_from(duration.as_nanos()).map_or(-1, |time| time.max(1));
@@ -230,7 +232,8 @@ pub enum AutoCompaction {
     Revisions(i64),
 }
 
-/// The levels of the log that differ in etchd. etcd has three levels above `error`, which all are `Fatal` here.
+/// The levels of the log that differ in etchd. etcd has three levels above `error`, which all are `Fatal`
+/// here.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[allow(missing_docs, reason = "the levels are their own words")]
 pub enum LogLevel {

@@ -1,11 +1,11 @@
 //! A shadow: a learner that compares its data with that of the voters, and can't disturb them.
 //!
-//! Always true: a comparison that could not be made never counts as equal, and a difference stays in the verdict. Equal hashes
-//! count only if the shadow keeps up with the voters, and has their list of members.
+//! Always true: a comparison that could not be made never counts as equal, and a difference stays in the
+//! verdict. Equal hashes count only if the shadow keeps up with the voters, and has their list of members.
 //! Not here: how hashes are computed (`hashes`), and the comparisons that raise alarms (`corruption`).
 //!
-//! etcd stores the hashes of its last compactions, so comparing those costs it nothing. For the present data it has to read
-//! its whole database. That is therefore compared seldom, and with one follower.
+//! etcd stores the hashes of its last compactions, so comparing those costs it nothing. For the present data
+//! it has to read its whole database. That is therefore compared seldom, and with one follower.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -27,7 +27,8 @@ use etchd_stdx::types::Revision;
 use etchd_store::files::{FileJob, JobToken, NoSpace};
 use etchd_store::mvcc::HistoryHash;
 
-/// The most hashes of compactions that wait. etcd keeps ten, so with so many the oldest one is compared at once.
+/// The most hashes of compactions that wait. etcd keeps ten, so with so many the oldest one is compared at
+/// once.
 const WAITING_MAX: usize = 5;
 
 /// The comparisons of a shadow, and their verdict.
@@ -40,7 +41,8 @@ pub(super) struct Shadow {
     /// The shortest time between two comparisons of the present data. It grows while they fail.
     pause: Duration,
     running: Option<Running>,
-    /// The last equal comparison of this process, unless the shadow has been behind or had other members since.
+    /// The last equal comparison of this process, unless the shadow has been behind or had other members
+    /// since.
     equal_at: Option<Monotonic>,
     /// When the verdict has to be written, if its file is outdated.
     write_at: Option<Monotonic>,
@@ -113,8 +115,8 @@ pub(super) fn may_send(message: &Message) -> bool {
 }
 
 impl Shadow {
-    /// Continues with the verdict of earlier processes. The first comparison waits, so that a shadow which is started again and
-    /// again does not keep a follower reading.
+    /// Continues with the verdict of earlier processes. The first comparison waits, so that a shadow which is
+    /// started again and again does not keep a follower reading.
     pub(super) fn new(config: ShadowConfig, verdict: Verdict) -> Shadow {
         let began = config.began.0;
         Shadow {
@@ -183,7 +185,8 @@ impl Shadow {
         }
     }
 
-    /// Takes the hash of the present data. A follower learns what is committed with the next heartbeat at the latest.
+    /// Takes the hash of the present data. A follower learns what is committed with the next heartbeat at the
+    /// latest.
     pub(super) fn present_hashed(&mut self, core: &Core, hash: HistoryHash, has_keys: bool) {
         self.present = Present::Hashed(Own { hash, has_keys, due: core.now + 2 * core.config.heartbeat });
     }
@@ -321,8 +324,8 @@ impl Shadow {
         }
     }
 
-    /// Sets the time for the next comparison of the present data. It stands in for compactions that can't be compared: older
-    /// releases of etcd store no hashes, and newer ones lose them by a restart.
+    /// Sets the time for the next comparison of the present data. It stands in for compactions that can't be
+    /// compared: older releases of etcd store no hashes, and newer ones lose them by a restart.
     fn plan_present(&mut self, now: Monotonic, is_of_present: bool, is_decided: bool) {
         let ShadowConfig { delay, present_interval, .. } = self.config;
         self.present = match (self.present, is_of_present, is_decided) {
@@ -361,8 +364,8 @@ fn voters(core: &Core) -> impl Iterator<Item = MemberId> {
     core.members().iter().filter(|member| !member.is_learner).map(|member| MemberId(member.id))
 }
 
-/// The revision that the voters are asked for. For their compact revision they would answer with the hash that the compaction has
-/// stored, or with an error, so they are asked for the present then.
+/// The revision that the voters are asked for. For their compact revision they would answer with the hash
+/// that the compaction has stored, or with an error, so they are asked for the present then.
 fn asked_revision(own: HistoryHash) -> Revision {
     if own.revision == own.compact_revision { 0 } else { own.revision }
 }

@@ -1,4 +1,5 @@
-//! When the entries that are not applied yet were written and committed. This is kept only for the access log.
+//! When the entries that are not applied yet were written and committed. This is kept only for the access
+//! log.
 
 use std::collections::VecDeque;
 

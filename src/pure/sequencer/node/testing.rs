@@ -100,8 +100,8 @@ impl<'a> Testing<'a> {
         &self.core.raft
     }
 
-    /// True while this member leads and can expire leases. It begins with the first entry of its term, and so with a
-    /// quorum.
+    /// True while this member leads and can expire leases. It begins with the first entry of its term, and so
+    /// with a quorum.
     pub fn expires_leases(self) -> bool {
         self.expires_leases
     }

@@ -30,8 +30,8 @@ impl Tokens {
         KeptTokens { tokens, auth_revision: core.applier.auth().revision() }
     }
 
-    /// Takes over the tokens of the last run, unless the entries that this member has skipped have changed users or roles.
-    /// Such a change may have ended some of them.
+    /// Takes over the tokens of the last run, unless the entries that this member has skipped have changed
+    /// users or roles. Such a change may have ended some of them.
     pub(super) fn keep(&mut self, core: &Core, kept: KeptTokens) {
         if kept.auth_revision == core.applier.auth().revision() {
             self.0 = kept.tokens;
@@ -56,8 +56,8 @@ impl Tokens {
     }
 
     /// Updates the tokens after an operation on users. As in etcd, tokens of an earlier process are void, but
-    /// those of logins at other members are valid, even if this member was down or starting then. `index` is that of the
-    /// operation's entry.
+    /// those of logins at other members are valid, even if this member was down or starting then. `index` is
+    /// that of the operation's entry.
     pub(super) fn auth_applied(&mut self, core: &Core, index: LogIndex, answer: &mut AuthAnswer) {
         let is_new = core.is_ready() || index > core.reported_to;
         match answer {

@@ -49,7 +49,8 @@ pub struct View {
     pub serves_as_learner: bool,
     /// For a learner that serves: all that any client was told before this time is in this view.
     pub fresh_at: Option<Monotonic>,
-    /// True if the other members continue without this one, because its disk is full, or because it is a learner whose data is too old.
+    /// True if the other members continue without this one, because its disk is full, or because it is a
+    /// learner whose data is too old.
     pub is_left_behind: bool,
     /// The disk of this member that has no room, if there is one.
     pub full_disk: Option<Disk>,
@@ -133,9 +134,9 @@ impl View {
         self.full_disk.is_some() || self.full_memory.is_some()
     }
 
-    /// The alarms of one kind, or all of them, as the member `own` shows them. Its full disk or memory is shown like the alarm that etcd
-    /// raises when there is no space, because operators and their tools look for that one. It refuses nothing in other
-    /// members, and ends by itself.
+    /// The alarms of one kind, or all of them, as the member `own` shows them. Its full disk or memory is
+    /// shown like the alarm that etcd raises when there is no space, because operators and their tools look
+    /// for that one. It refuses nothing in other members, and ends by itself.
     pub fn shown_alarms(&self, own: u64, of_kind: i32) -> Vec<AlarmMember> {
         let mut alarms = self.alarms.list(of_kind);
         let full = AlarmMember { member_id: own, alarm: kind::NO_SPACE };

@@ -346,7 +346,8 @@ impl WriteField for WatchFilters {
 }
 
 impl<'a> GetView<'a> {
-    /// Decodes a range without allocation. Returns `None` if it has other fields or no key, or cannot be decoded.
+    /// Decodes a range without allocation. Returns `None` if it has other fields or no key, or cannot be
+    /// decoded.
     pub fn decode(message: &'a [u8]) -> Option<GetView<'a>> {
         let mut get = GetView::default();
         let mut reader = Reader::new(message);
@@ -704,7 +705,8 @@ const OPS_OF_LONG_LIST: usize = 16;
 const OPS_RESERVED_MAX: usize = 112;
 
 /// Adds an operation to a list. Gives the operation, the source for its contents, and whether the list is now
-/// too long. `first` is the transaction's first fault so far, and `bytes_left` is the length of the rest of its message.
+/// too long. `first` is the transaction's first fault so far, and `bytes_left` is the length of the rest of
+/// its message.
 #[inline(never)]
 fn push_op<'t, 's>(
     txn: &'t mut TxnRequest,
@@ -724,7 +726,8 @@ fn push_op<'t, 's>(
         ops.pop();
     }
     if ops.len() == OPS_OF_LONG_LIST {
-        // Growing step by step would copy a long list several times. The operations that follow are probably like this one.
+        // Growing step by step would copy a long list several times. The operations that follow are probably
+        // like this one.
         let expected = 1 + bytes_left / from.message.len().max(1);
         ops.reserve(expected.min(OPS_RESERVED_MAX));
     }

@@ -493,7 +493,8 @@ pub fn decode_put(payload: &[u8]) -> Option<(Header<'_>, PutView<'_>)> {
     Some((header, PutView::decode(put).ok()?))
 }
 
-/// The key of a payload that seems to be a put, without decoding the rest of it. This is only good for a prefetch.
+/// The key of a payload that seems to be a put, without decoding the rest of it. This is only good for a
+/// prefetch.
 #[inline]
 pub fn peek_put_key(payload: &[u8]) -> Option<&[u8]> {
     pb::first_bytes(pb::first_bytes(payload, field::PUT)?, 1)

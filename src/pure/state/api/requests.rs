@@ -615,8 +615,8 @@ pub struct HealthCheckRequest {
     pub service: String,
 }
 
-/// The settings of a member, in the request and in the response of `etchdpb.Settings/Change`, where the header comes
-/// first. `schema/etchd/settings.proto` describes the fields.
+/// The settings of a member, in the request and in the response of `etchdpb.Settings/Change`, where the
+/// header comes first. `schema/etchd/settings.proto` describes the fields.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct SettingsMessage {
     pub log_level: String,
@@ -633,8 +633,8 @@ pub struct SettingsMessage {
     pub greedy_percent: i64,
 }
 
-/// A request to the service Lock with the name of the lock and the lease that is to hold it. 0 means that the client has no
-/// lease.
+/// A request to the service Lock with the name of the lock and the lease that is to hold it. 0 means that the
+/// client has no lease.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct LockRequest {
     pub name: Bytes,

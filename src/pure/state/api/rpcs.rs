@@ -35,8 +35,8 @@ pub enum Permission {
     AdminToChange,
     /// The caller must have the role root.
     Admin,
-    /// The caller must have the role root. Without authentication it must be on the same machine as the member.
-    /// To see the usage, a verified certificate is enough then.
+    /// The caller must have the role root. Without authentication it must be on the same machine as the
+    /// member. To see the usage, a verified certificate is enough then.
     Operator,
 }
 
@@ -45,7 +45,8 @@ pub enum Permission {
 pub enum Priority {
     /// Up to `limits::request::APPLY_BACKLOG_ENTRIES_MAX` entries.
     Normal,
-    /// Up to twice as many. LeaseRevoke has this priority with the feature gate `PriorityRequest`, because it reduces the load.
+    /// Up to twice as many. LeaseRevoke has this priority with the feature gate `PriorityRequest`, because it
+    /// reduces the load.
     High,
 }
 
@@ -66,8 +67,8 @@ pub enum Class {
     LeaseList,
     /// Its client waits for other clients, so it never counts as slow.
     Contest,
-    /// No limit refuses it, because operators need it to lift the limits. Logins have their own queue, in which clients take
-    /// turns.
+    /// No limit refuses it, because operators need it to lift the limits. Logins have their own queue, in
+    /// which clients take turns.
     Unlimited,
 }
 

@@ -170,7 +170,8 @@ pub const NO_PASSWORD_USER: Status =
     Status::new(Code::Unknown, "auth: authentication failed, password was given for no password user");
 /// A keep-alive reached a leader that cannot prove that it still is the leader.
 pub const NOT_PRIMARY_LESSOR: Status = Status::new(Code::Unknown, "not a primary lessor");
-/// Somebody on another machine calls a service for operators while authentication is off, so that nobody can prove to be root.
+/// Somebody on another machine calls a service for operators while authentication is off, so that nobody can
+/// prove to be root.
 pub const NOT_LOCAL: Status = Status::new(
     Code::PermissionDenied,
     "etchd: while authentication is off, this can only be done from the machine of the member",
@@ -180,7 +181,8 @@ pub const NO_MEMORY_FOR_ANSWER: Status = Status::new(
     Code::ResourceExhausted,
     "etchd: the answer does not fit into the memory of this member; ask for fewer keys, or raise its limit of memory",
 );
-/// A write would take more memory than is left. Scripts that delete in smaller parts after a refusal look for the words about space.
+/// A write would take more memory than is left. Scripts that delete in smaller parts after a refusal look for
+/// the words about space.
 pub const NO_MEMORY_FOR_REQUEST: Status = Status::new(
     Code::ResourceExhausted,
     "etchd: database space exceeded: the request does not fit into the memory of this member; name fewer keys, or raise its limit of memory",

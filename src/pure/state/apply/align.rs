@@ -1,5 +1,5 @@
-//! Finds out which entries of a log a state already has, by what they have written. Normally the manifest of the checkpoint says
-//! so; this is for the case that it is lost.
+//! Finds out which entries of a log a state already has, by what they have written. Normally the manifest of
+//! the checkpoint says so; this is for the case that it is lost.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -13,8 +13,9 @@ use etchd_store::mvcc::{KeyRange, KvView, LogCursor, RecordRef};
 /// The number of revisions that are compared with the log, from the newest one back.
 const COMPARED_MAX: Revision = 200;
 
-/// Returns the last entry whose effect is in the state. Entries after it that have written nothing may be there, too: they do no
-/// harm when they are applied again. If no entry has written the newest revision, the log begins after the state.
+/// Returns the last entry whose effect is in the state. Entries after it that have written nothing may be
+/// there, too: they do no harm when they are applied again. If no entry has written the newest revision, the
+/// log begins after the state.
 pub fn last_applied(view: &KvView, entries: &BTreeMap<LogIndex, Entry>) -> LogIndex {
     let transactions = last_transactions(view);
     let before = entries.first_key_value().map_or(LogIndex(0), |(first, _)| LogIndex(first.0 - 1));
@@ -28,13 +29,14 @@ pub fn last_applied(view: &KvView, entries: &BTreeMap<LogIndex, Entry>) -> LogIn
         wrote.then(|| agree(&operations[at..], &transactions)).flatten().map(|count| (count, *index))
     };
     let candidates = (0..operations.len()).filter_map(agreement);
-    // Among equal ones, the first entry is safest: what is applied twice in the same order gives the same values.
+    // Among equal ones, the first entry is safest: what is applied twice in the same order gives the same
+    // values.
     let best = candidates.reduce(|best, next| if next.0 >= best.0 { next } else { best });
     best.map_or(before, |(_, index)| index)
 }
 
-/// The records of the newest revisions, the newest one first. `None` stands for a revision of which a compaction has left
-/// nothing.
+/// The records of the newest revisions, the newest one first. `None` stands for a revision of which a
+/// compaction has left nothing.
 fn last_transactions(view: &KvView) -> VecDeque<Option<Vec<RecordRef>>> {
     let first = (view.revision() - COMPARED_MAX).max(1) + 1;
     let mut cursor = LogCursor::at(first);
@@ -57,7 +59,8 @@ fn operation(entry: &Entry) -> Option<Operation> {
     }
 }
 
-/// Compares entries with transactions, both from the newest one back. Returns how many agree, or `None` if one contradicts.
+/// Compares entries with transactions, both from the newest one back. Returns how many agree, or `None` if
+/// one contradicts.
 fn agree(
     operations: &[(LogIndex, Option<Operation>)],
     transactions: &VecDeque<Option<Vec<RecordRef>>>,
@@ -185,7 +188,8 @@ mod tests {
                     replay(&mut state, entry, None).expect("it can be read");
                 }
             }
-            // Only a part of the log is left. With very few entries before the end, others could look like them.
+            // Only a part of the log is left. With very few entries before the end, others could look like
+            // them.
             let first = LogIndex(1 + random.below(end.0 - 10));
             log = log.split_off(&first);
             let view = state.store_mut().view();

@@ -1,9 +1,9 @@
 //! What the calls of Lock and Campaign have lately done to keys that several of them share.
 //!
-//! A mark is a put in a transaction that keeps the value and the lease of a key at version 1. Its record looks like that of a
-//! leader that proclaims its value again, which the observers of an election have to hear of. They must not hear of marks.
-//! A *withdrawal* is a delete in a transaction that names one key as an interval. The calls that wait with that key have to tell it
-//! from Unlock and from the end of their lease.
+//! A mark is a put in a transaction that keeps the value and the lease of a key at version 1. Its record
+//! looks like that of a leader that proclaims its value again, which the observers of an election have to
+//! hear of. They must not hear of marks. A *withdrawal* is a delete in a transaction that names one key as an
+//! interval. The calls that wait with that key have to tell it from Unlock and from the end of their lease.
 //! This knowledge is not replicated, and no entry depends on it.
 
 use std::collections::VecDeque;
@@ -11,8 +11,8 @@ use std::sync::Arc;
 
 use etchd_stdx::types::Revision;
 
-/// Marks that a member remembers, and as many shared keys that a clean-up has deleted. An observer that lags behind by more hears
-/// the leader's value once again, and a waiter fails instead of entering again.
+/// Marks that a member remembers, and as many shared keys that a clean-up has deleted. An observer that lags
+/// behind by more hears the leader's value once again, and a waiter fails instead of entering again.
 const MARKS_MAX: usize = 1_024;
 
 /// The newest marks and withdrawals. A clone costs O(1) and never changes.

@@ -212,7 +212,8 @@ impl Applier {
         self.store.prefetch(keys);
     }
 
-    /// Requires the values of single keys that an operation may read, so that it need not wait for the disk once it has begun.
+    /// Requires the values of single keys that an operation may read, so that it need not wait for the disk
+    /// once it has begun.
     pub fn require_values(&self, operation: &Operation, work: &mut Work) {
         if let Operation::Txn(txn) = operation {
             txn::keys_of_values(txn, &mut |key| self.require_value(key, work));
@@ -336,7 +337,8 @@ impl Applier {
         None
     }
 
-    /// Lets the operation that has begun make no lists for its answer, because nobody gets that. Its effect is the same.
+    /// Lets the operation that has begun make no lists for its answer, because nobody gets that. Its effect
+    /// is the same.
     pub fn forgo_answer(&mut self) {
         match &mut self.running {
             Some(Running::Txn(run)) => run.is_answered = false,

@@ -1,4 +1,5 @@
-//! Estimates the memory that an operation takes if it is applied to the present state. That can be far more than its own size.
+//! Estimates the memory that an operation takes if it is applied to the present state. That can be far more
+//! than its own size.
 
 use super::{Applier, key_range, txn};
 use crate::api::requests::{
@@ -46,12 +47,13 @@ impl std::iter::Sum for Need {
 pub struct Outlook {
     /// The number of entries that may be applied first. With any, each branch of a transaction may be taken.
     pub ahead: usize,
-    /// The bytes that the need is compared with. Below them an estimate may be far too high, which makes it quick.
+    /// The bytes that the need is compared with. Below them an estimate may be far too high, which makes it
+    /// quick.
     pub room: u64,
 }
 
-/// True if a transaction copies no stored value and makes no long list. It then needs a small multiple of its size, and at most one
-/// further version of each key.
+/// True if a transaction copies no stored value and makes no long list. It then needs a small multiple of its
+/// size, and at most one further version of each key.
 pub fn is_plain(txn: &TxnRequest) -> bool {
     txn.success.iter().chain(&txn.failure).all(|op| match op {
         RequestOp::Put(put) => !put.ignore_value,

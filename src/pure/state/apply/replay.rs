@@ -9,8 +9,8 @@ use etchd_consensus::raft::{Entry, EntryKind};
 use etchd_stdx::types::LeaseId;
 use etchd_stdx::work::{Step, Work};
 
-/// Applies an entry as the members of the cluster have done. If leases are lost, `lost_ttl` is the TTL in seconds of those that
-/// the entry needs.
+/// Applies an entry as the members of the cluster have done. If leases are lost, `lost_ttl` is the TTL in
+/// seconds of those that the entry needs.
 ///
 /// # Errors
 /// The entry can't be understood, and nothing was changed.
@@ -33,7 +33,8 @@ pub fn replay(state: &mut Applier, entry: &Entry, lost_ttl: Option<i64>) -> Resu
     }
     match entries::decode(entry)? {
         Content::Nothing => {}
-        // Whether there were too many learners is known only to the cluster. A change that it refused adds one too many here.
+        // Whether there were too many learners is known only to the cluster. A change that it refused adds
+        // one too many here.
         Content::Members(change) => state.change_members(&change, usize::MAX).unwrap_or_default(),
         Content::Operation(operation) => {
             let caller = Caller { name: ROOT, revision: state.auth().revision() };

@@ -92,7 +92,8 @@ impl Account {
     }
 }
 
-/// The permissions of a user at one moment. Two values are equal only if neither the user nor a role of it has changed between them.
+/// The permissions of a user at one moment. Two values are equal only if neither the user nor a role of it
+/// has changed between them.
 #[derive(Clone, Debug)]
 pub struct Permissions(Arc<Account>);
 

@@ -22,8 +22,8 @@ const FORMAT_VERSION: u32 = 1;
 /// The format version of a state with authentication on. Releases that do not know authentication would serve
 /// everybody, so they must refuse this version.
 const AUTH_VERSION: u32 = 2;
-/// The format version of a manifest that may have its marks as lists. Earlier releases take version 2 in any file, and would revive
-/// dead keys.
+/// The format version of a manifest that may have its marks as lists. Earlier releases take version 2 in any
+/// file, and would revive dead keys.
 const LISTS_VERSION: u32 = 3;
 
 /// Bytes of marks above which a manifest has that version, because each checkpoint writes all of them.
@@ -331,7 +331,8 @@ fn frame(magic: [u8; 8], version: u32, body: &[u8]) -> Vec<u8> {
     file
 }
 
-/// Returns a manifest or a state as it was before a single bit of its file was flipped. `None` if the damage is greater.
+/// Returns a manifest or a state as it was before a single bit of its file was flipped. `None` if the damage
+/// is greater.
 pub fn mend(file: &[u8]) -> Option<Vec<u8>> {
     let magic = file.first_chunk::<8>()?;
     let is_near =

@@ -7,7 +7,8 @@
 //! Always true: a manifest gets its final name only when all files that it names are durable. Files that the
 //! durable manifest names are neither changed nor removed. The state of a manifest is that after its
 //! `applied` entry, without any later effect. One checkpoint is under way at a time, and one job of it.
-//! Not here: files, when a checkpoint is due (`sequencer::node`), and the format of the log (`consensus::wal`).
+//! Not here: files, when a checkpoint is due (`sequencer::node`), and the format of the log
+//! (`consensus::wal`).
 //!
 //! `schema/disk/checkpoint.md` describes the files.
 

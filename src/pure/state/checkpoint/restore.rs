@@ -230,8 +230,8 @@ impl Restore {
         self.manifest.applied.1
     }
 
-    /// Has the segments mapped instead of being kept in memory. They are read about `step_bytes` at a time, and the page cache should
-    /// have room for as many.
+    /// Has the segments mapped instead of being kept in memory. They are read about `step_bytes` at a time,
+    /// and the page cache should have room for as many.
     pub fn leave_in_files(&mut self, step_bytes: u64) {
         self.step_bytes = Some(step_bytes);
     }
@@ -241,7 +241,8 @@ impl Restore {
         self.step_bytes.is_some()
     }
 
-    /// The segments that have to be added next, in this order: the place of each among all, its file, and its size in bytes.
+    /// The segments that have to be added next, in this order: the place of each among all, its file, and its
+    /// size in bytes.
     pub fn next_segments(&self) -> Vec<(usize, FileName, u64)> {
         let mut left = self.step_bytes.unwrap_or(u64::MAX).max(1);
         let rest = self.manifest.segments.iter().enumerate().skip(self.added);

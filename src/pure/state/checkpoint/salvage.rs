@@ -7,14 +7,16 @@ use etchd_stdx::workers::Workers;
 use etchd_store::mvcc::{CheckedImage, Loader, Marks, Store};
 use etchd_store::revfile::DeadRecords;
 
-/// The TTL in seconds of a lease that is known only by its keys. It is the longest one, so that no key vanishes.
+/// The TTL in seconds of a lease that is known only by its keys. It is the longest one, so that no key
+/// vanishes.
 pub const LEASE_TTL_UNKNOWN: i64 = LEASE_TTL_SECONDS_MAX;
 
 /// The readable records of a segment, and the marks of the dead ones among them.
 type Segment = (CheckedImage, DeadRecords);
 
-/// Chooses among the segments of a directory without a manifest those that belong together, and returns them in revision
-/// order. Each comes with the number of its file. Where two have the same revisions, the newer file has replaced the older one.
+/// Chooses among the segments of a directory without a manifest those that belong together, and returns them
+/// in revision order. Each comes with the number of its file. Where two have the same revisions, the newer
+/// file has replaced the older one.
 pub fn in_order(mut segments: Vec<(u64, Segment)>) -> Vec<Segment> {
     segments.sort_unstable_by_key(|(file, _)| std::cmp::Reverse(*file));
     let mut chosen: Vec<Segment> = Vec::new();

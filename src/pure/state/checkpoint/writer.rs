@@ -34,7 +34,8 @@ pub enum Done {
     Durable(RecoveryStart),
     /// The disk was full. The previous checkpoint remains valid, and the caller has to try again later.
     NoSpace,
-    /// The disk was full, and the caller should try again at once, because the next checkpoint will write less.
+    /// The disk was full, and the caller should try again at once, because the next checkpoint will write
+    /// less.
     TooLarge,
 }
 
@@ -47,8 +48,9 @@ pub enum Done {
 ///                                                           -> remove what only the former one named
 /// ```
 ///
-/// Segments that cleaning has rewritten need room before their originals give any back. If the disk lacks it, a checkpoint writes only
-/// some of them, and names the originals of the others. The next checkpoint goes on in the room that this one has won.
+/// Segments that cleaning has rewritten need room before their originals give any back. If the disk lacks it,
+/// a checkpoint writes only some of them, and names the originals of the others. The next checkpoint goes on
+/// in the room that this one has won.
 #[derive(Debug, Default)]
 pub struct Checkpointer {
     /// The number of the newest checkpoint that was begun.
@@ -60,7 +62,8 @@ pub struct Checkpointer {
     unnamed: VecDeque<FileName>,
     /// True while a job is under way.
     is_waiting: bool,
-    /// The bytes of rewritten segments that the next checkpoint may write. There is no bound until one has had no room.
+    /// The bytes of rewritten segments that the next checkpoint may write. There is no bound until one has
+    /// had no room.
     step_bytes: Option<u64>,
 }
 
@@ -108,8 +111,8 @@ impl Checkpointer {
         self.step_bytes.is_some()
     }
 
-    /// Divides the rewritten segments whose originals can stand in for them into those that are written now and those that are put off.
-    /// The smallest come first.
+    /// Divides the rewritten segments whose originals can stand in for them into those that are written now
+    /// and those that are put off. The smallest come first.
     fn plan_step<'a>(
         &self,
         segments: &'a [SealedSegment],
@@ -184,7 +187,8 @@ impl Checkpointer {
         self.running = Some(Running { steps, files, written, complete: 0, step, put_off, log });
     }
 
-    /// The next job, or `None` if one is under way or none is left. `is_urgent` is passed on in [`FileJob::Remove`].
+    /// The next job, or `None` if one is under way or none is left. `is_urgent` is passed on in
+    /// [`FileJob::Remove`].
     pub fn poll_job(&mut self, is_urgent: bool) -> Option<FileJob> {
         if self.is_waiting {
             return None;
@@ -232,7 +236,8 @@ impl Checkpointer {
 fn content(segment: &SealedSegment) -> Content {
     let (file, image) = (segment.file, Arc::clone(&segment.image));
     if revfile::check_header(&image.bytes()[..HEADER_BYTES], file).is_err() {
-        // The segment's first file was damaged. Its memory still has the number of that file, which a start would refuse.
+        // The segment's first file was damaged. Its memory still has the number of that file, which a start
+        // would refuse.
         let encode =
             move || [&revfile::header(file)[..HEADER_BYTES], &image.bytes()[HEADER_BYTES..]].concat();
         return Content::Encoded(Box::new(encode));

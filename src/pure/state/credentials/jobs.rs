@@ -63,7 +63,8 @@ pub enum CredentialResult {
     Refused(Status),
 }
 
-/// The error if more than [`etchd_stdx::limits::credentials::JOBS_WAITING_MAX`] jobs wait. etcd has no such limit.
+/// The error if more than [`etchd_stdx::limits::credentials::JOBS_WAITING_MAX`] jobs wait. etcd has no such
+/// limit.
 pub const TOO_MANY_JOBS: Status =
     Status::new(Code::ResourceExhausted, "etcdserver: too many passwords wait to be checked");
 

@@ -24,7 +24,8 @@ pub struct TokenTable {
 }
 
 impl TokenTable {
-    /// The stored token, and the user that it belongs to. A member of etcd before 3.5.3 ends the same token with the next index.
+    /// The stored token, and the user that it belongs to. A member of etcd before 3.5.3 ends the same token
+    /// with the next index.
     pub fn find(&self, token: &str) -> Option<(&Arc<str>, &Arc<str>)> {
         let stored = |token: &str| self.users.find(|key| (**key).cmp(token));
         stored(token).or_else(|| {

@@ -9,15 +9,16 @@ use crate::api::requests::LeaseCheckpoint;
 use etchd_stdx::time::Monotonic;
 use etchd_stdx::types::LeaseId;
 
-/// Leases and keys whose revokes the leader has under way together, which take about a millisecond to apply. Other expired
-/// leases wait for them, so that the writes of clients come in between.
+/// Leases and keys whose revokes the leader has under way together, which take about a millisecond to apply.
+/// Other expired leases wait for them, so that the writes of clients come in between.
 const REVOKE_UNITS_MAX: usize = 1_024;
 /// Revokes that it may have under way however many keys they have, as in etcd.
 const REVOKES_MIN: usize = 16;
 /// Deadlines that one turn looks at. The next turn goes on with the others.
 const DEADLINES_PER_TURN_MAX: usize = 256;
 
-/// How often a lease is looked at that lives on the time of pauses, because a pause that goes on takes that time away again.
+/// How often a lease is looked at that lives on the time of pauses, because a pause that goes on takes that
+/// time away again.
 const LOOK_AGAIN: Duration = Duration::from_millis(500);
 /// The number of leases from which on a new leader spreads their deadlines, as in etcd.
 const SPREAD_FROM: usize = 1_000;
@@ -189,9 +190,9 @@ impl Deadlines {
         }
     }
 
-    /// Notes that keepalives could not be heard for this long. `is_continued` is true if that directly follows the last such
-    /// time. All leases whose revoke is not proposed yet get the time in addition, but one TTL at most between two renewals, and
-    /// nothing if a pause was longer than their TTL.
+    /// Notes that keepalives could not be heard for this long. `is_continued` is true if that directly
+    /// follows the last such time. All leases whose revoke is not proposed yet get the time in addition, but
+    /// one TTL at most between two renewals, and nothing if a pause was longer than their TTL.
     pub fn pause(&mut self, time: Duration, is_continued: bool) {
         self.pauses.add(time, is_continued);
     }
@@ -212,8 +213,9 @@ impl Deadlines {
         self.revoking.len() < REVOKES_MIN || self.revoke_units < REVOKE_UNITS_MAX
     }
 
-    /// The leases whose revoke has to be proposed now, as far as the revokes under way leave room. `keys_of` counts the keys
-    /// of a lease. A lease comes again if its revoke was not applied within 3 s. This is cheap enough to be called in every turn.
+    /// The leases whose revoke has to be proposed now, as far as the revokes under way leave room. `keys_of`
+    /// counts the keys of a lease. A lease comes again if its revoke was not applied within 3 s. This is
+    /// cheap enough to be called in every turn.
     pub fn poll_due(&mut self, now: Monotonic, keys_of: impl Fn(LeaseId) -> usize) -> Vec<LeaseId> {
         let mut due = Vec::new();
         for _ in 0..DEADLINES_PER_TURN_MAX {

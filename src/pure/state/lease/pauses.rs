@@ -6,8 +6,8 @@ use std::time::Duration;
 /// A shorter pause is shorter than every TTL, in nanoseconds.
 const LONG_NANOSECONDS: u64 = 1_000_000_000;
 
-/// All pauses of a term, on a clock that runs only during pauses and counts nanoseconds. A lease remembers that clock's reading
-/// at its last renewal, so that a pause costs O(1) however many leases there are.
+/// All pauses of a term, on a clock that runs only during pauses and counts nanoseconds. A lease remembers
+/// that clock's reading at its last renewal, so that a pause costs O(1) however many leases there are.
 #[derive(Debug, Default)]
 pub(super) struct Pauses {
     latest: Range<u64>,
@@ -34,10 +34,12 @@ impl Pauses {
         self.latest.end += u64::try_from(time.as_nanos()).expect("a process lives less than 584 years");
     }
 
-    /// The time that a lease gets in addition, which was renewed when the clock read `since`. That is the sum of the pauses, but
-    /// one TTL at most. After a pause longer than the TTL it is nothing, because Go's client has given the lease up by then.
+    /// The time that a lease gets in addition, which was renewed when the clock read `since`. That is the sum
+    /// of the pauses, but one TTL at most. After a pause longer than the TTL it is nothing, because Go's
+    /// client has given the lease up by then.
     pub(super) fn earned(&self, since: u64, ttl: Duration) -> Duration {
-        // The renewal may lie within the first of these pauses, and the second one is the longest of the rest.
+        // The renewal may lie within the first of these pauses, and the second one is the longest of the
+        // rest.
         let later = &self.long[self.long.partition_point(|pause| pause.end <= since)..];
         let length = |pause: &Range<u64>| Duration::from_nanos(pause.end - pause.start.max(since));
         if later.iter().take(2).chain([&self.latest]).any(|pause| length(pause) > ttl) {

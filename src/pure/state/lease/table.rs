@@ -9,7 +9,8 @@ use etchd_stdx::prng::Prng;
 use etchd_stdx::types::LeaseId;
 use etchd_store::mvcc::tombstone_bytes;
 
-/// Bytes of tombstones from which on a lease has memory reserved for its end. Those of smaller leases fit into the margin.
+/// Bytes of tombstones from which on a lease has memory reserved for its end. Those of smaller leases fit
+/// into the margin.
 const LARGE_LEASE_BYTES_MIN: u64 = 1 << 20;
 
 /// A lease, as every member knows it.
@@ -60,7 +61,8 @@ impl LeaseTable {
         self.digest
     }
 
-    /// The bytes of memory that have to stay free for the ends of large leases, because nobody can refuse or divide those.
+    /// The bytes of memory that have to stay free for the ends of large leases, because nobody can refuse or
+    /// divide those.
     pub fn reserved_bytes(&self) -> u64 {
         self.reserved_bytes
     }

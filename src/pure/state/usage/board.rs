@@ -28,7 +28,8 @@ impl Window {
         [(Window::Now, "now"), (Window::Minute, "minute"), (Window::Hour, "hour")];
 }
 
-/// For each window, the nanoseconds of its periods, and how many complete ones it has. Each length divides the next one.
+/// For each window, the nanoseconds of its periods, and how many complete ones it has. Each length divides
+/// the next one.
 const PERIODS: [(u64, u64); 3] = [(1_000_000_000, 2), (10_000_000_000, 6), (300_000_000_000, 12)];
 
 /// What the disk of the log has done.
@@ -102,7 +103,8 @@ impl Period {
 /// The periods of one window.
 #[derive(Default)]
 struct Periods {
-    /// The number of the period that has not ended, and what the periods of the next shorter window had in it.
+    /// The number of the period that has not ended, and what the periods of the next shorter window had in
+    /// it.
     open: (u64, Period),
     ended: VecDeque<(u64, Period)>,
 }
@@ -206,8 +208,9 @@ impl Board {
         client
     }
 
-    /// Adds what a core has counted since its last call, in which it has used `cpu`. That time is divided by the units of
-    /// work in `period`. `writers` are some of the clients that have written, and two if there were several.
+    /// Adds what a core has counted since its last call, in which it has used `cpu`. That time is divided by
+    /// the units of work in `period`. `writers` are some of the clients that have written, and two if there
+    /// were several.
     pub fn add(
         &self,
         core: usize,
@@ -237,8 +240,8 @@ impl Board {
         figures.competition
     }
 
-    /// The figures of a window, with the `rows` heaviest clients and prefixes by each measure, and as many clients with the most
-    /// open watches.
+    /// The figures of a window, with the `rows` heaviest clients and prefixes by each measure, and as many
+    /// clients with the most open watches.
     pub fn report(&self, window: Window, rows: usize, now: Monotonic) -> TopResponse {
         let figures = &mut *self.figures();
         figures.end_periods(now);

@@ -38,8 +38,8 @@ pub enum Held {
 #[derive(Debug)]
 pub struct ClientTotals {
     name: Arc<[u8]>,
-    /// The time at which the client's requests so far would have been served at the limit's rate, in nanoseconds. This is the
-    /// generic cell rate algorithm.
+    /// The time at which the client's requests so far would have been served at the limit's rate, in
+    /// nanoseconds. This is the generic cell rate algorithm.
     paid_until: AtomicU64,
     held: [AtomicU64; 2],
     writing_shards: AtomicUsize,

@@ -6,7 +6,8 @@ use std::time::Duration;
 use etchd_stdx::limits::pace::{CROWDED_MILLISECONDS, WAKE_NANOSECONDS};
 use etchd_stdx::time::Monotonic;
 
-/// Milliseconds between two readings of a thread's CPU time, and between two readings of its waits for a processor.
+/// Milliseconds between two readings of a thread's CPU time, and between two readings of its waits for a
+/// processor.
 const LOOK_MILLISECONDS: u64 = 5;
 /// Percent of the time for which a thread may wait beyond that.
 const WAIT_PERCENT_MAX: u64 = 1;
@@ -27,7 +28,8 @@ impl ExpiringFlag {
         self.0.load(Ordering::Relaxed) > now.0
     }
 
-    /// Lets the fact hold for about so many milliseconds. It may end a tenth earlier, so that most calls write nothing.
+    /// Lets the fact hold for about so many milliseconds. It may end a tenth earlier, so that most calls
+    /// write nothing.
     #[inline]
     pub fn renew(&self, milliseconds: u64, now: Monotonic) {
         let nanoseconds = milliseconds * 1_000_000;

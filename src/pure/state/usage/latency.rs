@@ -1,4 +1,5 @@
-//! Durations of requests, in buckets that are a quarter apart. Those of etcd's metrics begin at 1 ms, which is too coarse.
+//! Durations of requests, in buckets that are a quarter apart. Those of etcd's metrics begin at 1 ms, which
+//! is too coarse.
 
 use std::time::Duration;
 

@@ -1,11 +1,12 @@
-//! The load that each client causes, and its keys. `etchd top`, `etchd size` and the limits for clients use these figures.
+//! The load that each client causes, and its keys. `etchd top`, `etchd size` and the limits for clients use
+//! these figures.
 //!
-//! Owns: the [`Board`] that all cores of a member share, with the heaviest clients and prefixes of the last hour and with
-//! what each client has open.
-//! Takes: what each core has counted, a few times a second. Gives: reports, whether clients compete, and whether the
-//! machine is crowded.
-//! Always true: memory is bounded by the connections, whatever clients send. No core takes the board's lock for a request
-//! of a client that it knows, unless the request asks for a report.
+//! Owns: the [`Board`] that all cores of a member share, with the heaviest clients and prefixes of the last
+//! hour and with what each client has open.
+//! Takes: what each core has counted, a few times a second. Gives: reports, whether clients compete, and
+//! whether the machine is crowded.
+//! Always true: memory is bounded by the connections, whatever clients send. No core takes the board's lock
+//! for a request of a client that it knows, unless the request asks for a report.
 //! Not here: counting requests, and who is served next (`clients::front`).
 
 mod board;
@@ -53,7 +54,8 @@ pub fn add(sum: &mut [u64], more: &[u64]) {
     sum.iter_mut().zip(more).for_each(|(sum, more)| *sum = sum.saturating_add(*more));
 }
 
-/// A key or a name as text that is safe in a terminal, a log line and a label: all bytes but printable ASCII are escaped.
+/// A key or a name as text that is safe in a terminal, a log line and a label: all bytes but printable ASCII
+/// are escaped.
 pub fn printable(bytes: &[u8]) -> String {
     bytes.escape_ascii().to_string()
 }

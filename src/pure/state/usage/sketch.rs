@@ -1,8 +1,9 @@
 //! Finds the heaviest of any number of names in bounded memory, by several measures at once.
 //!
-//! This is the algorithm Space-Saving, with evictions in batches. A new name is ranked as if it had as much as the heaviest
-//! name that was evicted, because it may be that one. So a name that has more than one part in `kept` of a measure's total is
-//! never lost. The reported counts are those since the name was last added, and are thus never too high.
+//! This is the algorithm Space-Saving, with evictions in batches. A new name is ranked as if it had as much
+//! as the heaviest name that was evicted, because it may be that one. So a name that has more than one part
+//! in `kept` of a measure's total is never lost. The reported counts are those since the name was last added,
+//! and are thus never too high.
 
 use std::sync::Arc;
 
@@ -35,7 +36,8 @@ impl<const N: usize> Row<N> {
 }
 
 impl<const N: usize> Sketch<N> {
-    /// An empty sketch that keeps at least the `kept` heaviest names of each measure, and at most `2 * N * kept` names.
+    /// An empty sketch that keeps at least the `kept` heaviest names of each measure, and at most
+    /// `2 * N * kept` names.
     pub fn new(kept: usize) -> Sketch<N> {
         Sketch { rows: HashMap::default(), kept, evicted: [0; N] }
     }

@@ -100,7 +100,8 @@ impl Cleaner {
     /// Continues at the floor up to which a checkpoint was cleaned.
     pub(crate) fn resume(&mut self, cleaned: Revision, compact_revision: Revision) {
         self.cleaned = cleaned;
-        // A checkpoint does not say whether the scan after the pass had ended. A pass that is still due brings its own scan.
+        // A checkpoint does not say whether the scan after the pass had ended. A pass that is still due
+        // brings its own scan.
         self.scan =
             (cleaned == compact_revision).then_some(Scan { from: Position::default(), forced: false });
     }
@@ -121,13 +122,14 @@ impl Cleaner {
 }
 
 impl Store {
-    /// Lets cleaning leave segments as they are of which it would have to copy more than so many bytes into memory.
+    /// Lets cleaning leave segments as they are of which it would have to copy more than so many bytes into
+    /// memory.
     pub fn set_copy_bytes_max(&mut self, bytes: u64) {
         self.cleaner.copy_bytes_max = Some(bytes);
     }
 
-    /// The bytes of keys and versions that an unfinished pass has freed. Their records may not be marked as dead yet, so that a start
-    /// from a checkpoint of this moment needs them again.
+    /// The bytes of keys and versions that an unfinished pass has freed. Their records may not be marked as
+    /// dead yet, so that a start from a checkpoint of this moment needs them again.
     pub fn bytes_freed_in_pass(&self) -> u64 {
         self.cleaner.pass.as_ref().map_or(0, |pass| pass.freed_bytes)
     }

@@ -19,8 +19,8 @@ pub struct LogCursor {
     hint: Option<Hint>,
 }
 
-/// Where the record after `after` begins, or an earlier one. The hint is valid as long as the segment is in memory, and does not
-/// keep it there.
+/// Where the record after `after` begins, or an earlier one. The hint is valid as long as the segment is in
+/// memory, and does not keep it there.
 #[derive(Clone, Debug)]
 struct Hint {
     buffer: Weak<AppendBuf>,
@@ -55,8 +55,8 @@ impl LogCursor {
     }
 
     /// Returns the first record after the cursor, with its address, if its main revision is at most
-    /// `revision`, and moves the cursor past it. `end` is the position of the table's last record. The slice ends only if
-    /// something has to be fetched, or if a search through a file has spent it.
+    /// `revision`, and moves the cursor past it. `end` is the position of the table's last record. The slice
+    /// ends only if something has to be fetched, or if a search through a file has spent it.
     #[inline]
     pub(super) fn next(
         &mut self,
@@ -96,7 +96,8 @@ impl LogCursor {
         }
     }
 
-    /// Returns the segment at which the cursor stands and the offset of its next record there, unless the segment lies in a file.
+    /// Returns the segment at which the cursor stands and the offset of its next record there, unless the
+    /// segment lies in a file.
     pub(super) fn place_in_memory(mut self, table: &Table) -> Option<(Arc<AppendBuf>, usize)> {
         let buffer = self.buffer(table).filter(|buffer| !buffer.is_in_file())?;
         let offset = offset_after(&buffer, self.hint?.offset, self.after);
@@ -139,8 +140,9 @@ impl LogCursor {
     }
 }
 
-/// The offset of the first record after a position, searched from the record at `begin` on, or the end of the segment. This reads
-/// one record header after the other, but only for a cursor that starts or jumps, or whose segment was cleaned away.
+/// The offset of the first record after a position, searched from the record at `begin` on, or the end of the
+/// segment. This reads one record header after the other, but only for a cursor that starts or jumps, or
+/// whose segment was cleaned away.
 #[inline]
 fn offset_after(buffer: &AppendBuf, begin: usize, after: Position) -> usize {
     let (mut offset, bytes) = (begin, buffer.bytes());

@@ -15,7 +15,8 @@ use super::{KeyRange, range};
 /// About the bytes of a record beside its key and its value.
 const RECORD_BYTES: u64 = 40;
 
-/// About the bytes that a deleted key takes beside a copy of the key: its record, its version, and its part of the copied index.
+/// About the bytes that a deleted key takes beside a copy of the key: its record, its version, and its part
+/// of the copied index.
 const TOMBSTONE_BYTES: u64 = 128;
 
 /// The lengths of keys up to this many bytes hardly matter beside that.
@@ -64,12 +65,14 @@ impl Footprint {
 }
 
 impl Store {
-    /// About the bytes of memory that all keys and the lists of their versions take. They can't move to files.
+    /// About the bytes of memory that all keys and the lists of their versions take. They can't move to
+    /// files.
     pub fn key_bytes(&self) -> u64 {
         self.footprint.key_bytes
     }
 
-    /// About the bytes of memory that changes have taken since the store was made or loaded, records included. It never falls.
+    /// About the bytes of memory that changes have taken since the store was made or loaded, records
+    /// included. It never falls.
     pub fn grown_bytes(&self) -> u64 {
         self.footprint.grown_bytes
     }
@@ -99,8 +102,9 @@ impl Store {
         }
     }
 
-    /// About the bytes of memory that deleting these keys takes until the next compaction. All keys count as the longest of the store,
-    /// unless that is far too many bytes, and more than `room`. The keys are then looked at, one by one.
+    /// About the bytes of memory that deleting these keys takes until the next compaction. All keys count as
+    /// the longest of the store, unless that is far too many bytes, and more than `room`. The keys are then
+    /// looked at, one by one.
     pub fn tombstones_bytes(&self, keys: &KeyRange, room: u64) -> u64 {
         let count = self.count(keys);
         let most = count * (TOMBSTONE_BYTES + self.footprint.key_length_max as u64);

@@ -98,8 +98,9 @@ impl Keys {
         self.tables[hash.table()].find(spread(kept), same).map(|item| item.entry)
     }
 
-    /// Begins to load the place of a hash in its table into the processor's cache. The table's tag for that place is read at
-    /// once, but nothing depends on it, so that the processor waits for those of many hashes together.
+    /// Begins to load the place of a hash in its table into the processor's cache. The table's tag for that
+    /// place is read at once, but nothing depends on it, so that the processor waits for those of many hashes
+    /// together.
     #[inline]
     pub(crate) fn prefetch(&self, hash: KeyHash) {
         let table = &self.tables[hash.table()];
@@ -119,8 +120,8 @@ impl Keys {
         self.tables[hash.table()].insert_unique(rehash(&item), item, rehash);
     }
 
-    /// The tables in the order of their indexes, so that each can be filled on another thread, and the memory for
-    /// their entries.
+    /// The tables in the order of their indexes, so that each can be filled on another thread, and the memory
+    /// for their entries.
     pub(crate) fn tables(&mut self) -> (impl Iterator<Item = KeyTable<'_>>, &Pool) {
         (self.tables.iter_mut().map(KeyTable), &self.pool)
     }

@@ -92,8 +92,9 @@ impl Loader {
         Loader { store, marks, images: Vec::new(), notes: Vec::new() }
     }
 
-    /// Begins to scan the segment that will be added as the `nth`, counted from 0. `file` is the number of its file,
-    /// and `dead` marks those of its records that are dead. Segments can be scanned in any order, on any threads.
+    /// Begins to scan the segment that will be added as the `nth`, counted from 0. `file` is the number of
+    /// its file, and `dead` marks those of its records that are dead. Segments can be scanned in any order,
+    /// on any threads.
     pub fn scan(&self, nth: usize, file: u64, dead: Option<Arc<DeadRecords>>) -> SegmentScan<'_> {
         let number = u32::try_from(nth).expect("fewer than 2^32 segments");
         SegmentScan::new(&self.store.keys, self.marks.cleaned_revision, number, file, dead)
@@ -135,8 +136,8 @@ impl Loader {
         self.add(scanned)
     }
 
-    /// Gives the keys the versions in the segments that were added since the last call. This reads some of their records again, at
-    /// random, so segments that lie in files should still be in the page cache.
+    /// Gives the keys the versions in the segments that were added since the last call. This reads some of
+    /// their records again, at random, so segments that lie in files should still be in the page cache.
     pub fn gather(&mut self, workers: Workers) {
         let images: Vec<&[u8]> = self.images.iter().map(|image| image.bytes()).collect();
         gather::gather(&mut self.store.keys, std::mem::take(&mut self.notes), &images, workers);

@@ -1,7 +1,8 @@
-//! The files from which cleaning has copied the records of a segment, until the segment has a file of its own.
+//! The files from which cleaning has copied the records of a segment, until the segment has a file of its
+//! own.
 //!
-//! A checkpoint on a disk without room names these files in the place of the segment. It is then the checkpoint that would have been
-//! made without the rewrite.
+//! A checkpoint on a disk without room names these files in the place of the segment. It is then the
+//! checkpoint that would have been made without the rewrite.
 //!
 //! Always true: a record of an original is marked as dead unless its copy is in the segment and alive.
 

@@ -11,9 +11,9 @@ use std::sync::{Mutex, PoisonError};
 use super::KeyRange;
 use etchd_stdx::types::Revision;
 
-/// Pages of lists, of all clients, after which the number of keys that follow is remembered. When there are more,
-/// the oldest are forgotten, and the next pages of those lists at a revision that is not the newest cost as much as
-/// the whole rest of the list.
+/// Pages of lists, of all clients, after which the number of keys that follow is remembered. When there are
+/// more, the oldest are forgotten, and the next pages of those lists at a revision that is not the newest
+/// cost as much as the whole rest of the list.
 const PAGES_REMEMBERED_MAX: usize = 256;
 /// Bytes of a key at which such a page may end. For a longer key nothing is remembered.
 const PAGE_KEY_BYTES_MAX: usize = 4 << 10;

@@ -4,9 +4,9 @@
 //! Always true: the answer is that of one moment, the query's revision, however many views the walk has used.
 //! Not here: leaving values out of an answer (`keys_only`), and whether the revision may be read.
 //!
-//! The answer to a page contains the number of all keys in the interval. The index counts them first, and then
-//! the walk stops at its limit. At an older revision, the index looks at all keys near those that were created
-//! or deleted since. But the keys of successive pages are counted only once (`page_counts`).
+//! The answer to a page contains the number of all keys in the interval. The index counts them first, and
+//! then the walk stops at its limit. At an older revision, the index looks at all keys near those that were
+//! created or deleted since. But the keys of successive pages are counted only once (`page_counts`).
 
 use std::cmp::Ordering;
 use std::collections::BTreeSet;
@@ -134,7 +134,8 @@ impl RangeWalk {
         self.finish(view, work)
     }
 
-    /// Takes the records that a walk in key order and without a limit has found so far. Its answer then lacks them.
+    /// Takes the records that a walk in key order and without a limit has found so far. Its answer then lacks
+    /// them.
     pub fn take_found(&mut self) -> Vec<RecordRef> {
         let Found::InKeyOrder(records) = &mut self.found else {
             unreachable!("sorted records are not in their places yet")
@@ -209,7 +210,8 @@ impl RangeWalk {
         Step::Done(())
     }
 
-    /// Requires the record of an entry together with those that follow it. Returns false if some have to be fetched.
+    /// Requires the record of an entry together with those that follow it. Returns false if some have to be
+    /// fetched.
     fn require_values(&mut self, view: &KvView, entry: Entry<'_>, work: &mut Work) -> bool {
         let RangeQuery { keys, revision, .. } = &self.query;
         if entry.at(*revision).is_none_or(|version| !version.is_live()) {
@@ -342,8 +344,8 @@ impl RangeWalk {
     }
 }
 
-/// The entries of a walk, which are prefetched in groups together with their records. Most intervals are short, so the first
-/// groups are small unless the walk is known to be long.
+/// The entries of a walk, which are prefetched in groups together with their records. Most intervals are
+/// short, so the first groups are small unless the walk is known to be long.
 fn prefetched<'a>(
     view: &KvView,
     mut entries: impl Iterator<Item = Entry<'a>>,

@@ -128,14 +128,15 @@ impl Change<'_> {
 /// A reference to a record, which keeps the record's segment in memory. It holds the `KeyValue` message
 /// exactly as it is sent. Cloning it only increments a reference count, and it may be sent to any thread.
 ///
-/// Making a reference reads nothing. If the segment lies in a file, the first read compares the checksum and the position, and
-/// ends the process if one of them is wrong.
+/// Making a reference reads nothing. If the segment lies in a file, the first read compares the checksum and
+/// the position, and ends the process if one of them is wrong.
 pub struct RecordRef {
     segment: Arc<AppendBuf>,
     /// The offset in the segment, and the bit [`CHECKED`].
     start: AtomicU32,
     length: u32,
-    /// True if the segment was in memory when the reference was made. Its holder then had no reason to require the record.
+    /// True if the segment was in memory when the reference was made. Its holder then had no reason to
+    /// require the record.
     #[cfg(any(test, feature = "testing"))]
     was_in_memory: bool,
 }
@@ -465,7 +466,8 @@ pub(super) struct Checked<'a> {
     pub fields: Fields<'a>,
 }
 
-/// Checks bytes that were read from disk. Returns the record at their front, or `None` if there is no complete one.
+/// Checks bytes that were read from disk. Returns the record at their front, or `None` if there is no
+/// complete one.
 #[inline]
 pub(super) fn check(bytes: &[u8]) -> Option<Checked<'_>> {
     let (position, length) = peek(bytes.get(..HEADER_BYTES)?);

@@ -1,4 +1,5 @@
-//! The log of revisions: segments of records in revision order. Each lies in memory, or in its file that is mapped at the same address.
+//! The log of revisions: segments of records in revision order. Each lies in memory, or in its file that is
+//! mapped at the same address.
 //!
 //! Owns: the segments, their table, and the number of dead bytes in each.
 //! Always true: the positions of segments are disjoint and ascend, and only the last segment may grow. An
@@ -47,8 +48,9 @@ impl Weigh for Segment {}
 /// The segments by the position of their first record.
 pub(super) type Table = Map<Position, Segment>;
 
-/// Marks an address that has the record's length, so that a record in a file can be measured and fetched without being read. Its
-/// other bits are the number, the offset and the length. Any other address has 32 bits for the offset.
+/// Marks an address that has the record's length, so that a record in a file can be measured and fetched
+/// without being read. Its other bits are the number, the offset and the length. Any other address has 32
+/// bits for the offset.
 const WITH_LENGTH: u64 = 1 << 63;
 const NUMBER_BITS: u32 = 18;
 const OFFSET_BITS: u32 = 24;
@@ -98,7 +100,8 @@ pub(super) fn record_at(directory: &Directory<AppendBuf>, addr: Addr) -> RecordR
 const SEGMENTS_WANTED: u64 = 64;
 /// The largest size of a segment, as a multiple of the smallest.
 const SEGMENT_GROWTH_MAX: usize = 8;
-/// Bytes of a record from which on it begins a segment of the largest size. Each file has a cost that few records would have to share.
+/// Bytes of a record from which on it begins a segment of the largest size. Each file has a cost that few
+/// records would have to share.
 const LARGE_RECORD_BYTES: usize = 64 << 10;
 
 /// The segment that is growing.
@@ -113,8 +116,8 @@ struct Dead {
     bytes: u64,
     /// A checkpoint that is being written may share this.
     records: Option<Arc<DeadRecords>>,
-    /// The number of records in the segment that a put wrote over a live key, less the number of its other records. Cleaning
-    /// and loading leave it at 0.
+    /// The number of records in the segment that a put wrote over a live key, less the number of its other
+    /// records. Cleaning and loading leave it at 0.
     update_surplus: i64,
     /// The files in which its records have to die, too.
     origin: Origin,
@@ -129,8 +132,8 @@ pub struct SealedSegment {
     pub image: Arc<AppendBuf>,
     /// Marks the records in it that are dead.
     pub dead: Option<Arc<DeadRecords>>,
-    /// True if most of its records are updates. A key that was changed once is usually changed again, and cleaning moves the
-    /// records that stay to another segment.
+    /// True if most of its records are updates. A key that was changed once is usually changed again, and
+    /// cleaning moves the records that stay to another segment.
     pub is_short_lived: bool,
     /// The segments that cleaning has made it of, if any. Their files can stand in for its own.
     pub originals: Vec<Original>,
@@ -292,7 +295,8 @@ impl Log {
         (self.end.main, self.end.sub + 1)
     }
 
-    /// Adds a segment of a checkpoint, under the number that [`Log::place`] gave it. The log has to end with it.
+    /// Adds a segment of a checkpoint, under the number that [`Log::place`] gave it. The log has to end with
+    /// it.
     pub(crate) fn add_sealed(
         &mut self,
         first: Position,

@@ -1,8 +1,8 @@
 //! The writer of the key space, and its private index.
 //!
 //! Owns: the index, the hash map of keys, the open transaction, the log, and the holds.
-//! Always true: the hash map and the index contain the same entries. A key of the index is live exactly if its
-//! newest version is not a tombstone.
+//! Always true: the hash map and the index contain the same entries. A key of the index is live exactly if
+//! its newest version is not a tombstone.
 //! Not here: reading (`view`, `range`) and reclaiming memory (`clean`).
 
 use std::sync::Arc;
@@ -122,13 +122,14 @@ impl Store {
         }
     }
 
-    /// Loads the entries of keys into the processor's cache, whatever the size of the index. `adds` is true if
-    /// keys without an entry will be added, so that their places in the index are needed, too.
+    /// Loads the entries of keys into the processor's cache, whatever the size of the index. `adds` is true
+    /// if keys without an entry will be added, so that their places in the index are needed, too.
     pub(super) fn look_up<'a>(&self, mut keys: impl Iterator<Item = &'a [u8]>, adds: bool) {
         let (mut found, mut new) = ([None; LOOK_AHEAD], [&[][..]; LOOK_AHEAD]);
         let mut hashes = [KeyHash::default(); LOOK_AHEAD];
         loop {
-            // Each step is a short loop of its own, in which the processor waits for the memory of many keys at once.
+            // Each step is a short loop of its own, in which the processor waits for the memory of many keys
+            // at once.
             let group = new.iter_mut().zip(keys.by_ref());
             let count = group.map(|(place, key)| *place = key).count();
             new[..count].iter().for_each(|key| prefetch::lines(key.as_ptr(), 1));
@@ -283,8 +284,8 @@ impl Store {
             table: self.log.table.clone(),
             end: self.log.end,
             directory: Arc::clone(&self.log.directory),
-            // Later changes of the open transaction may change what its revision shows, so its reads must not leave counts
-            // for others.
+            // Later changes of the open transaction may change what its revision shows, so its reads must not
+            // leave counts for others.
             pages: if self.changes == 0 { Arc::clone(&self.pages) } else { Arc::default() },
             _hold: hold,
         }

@@ -31,9 +31,9 @@ use etchd_stdx::types::Revision;
 
 /// The number of slots in a chunk is 1 or a multiple of this, so that the pool has few sizes.
 const CAPACITY_STEP: u16 = 4;
-/// Each chunk of a growing list is larger than the last one by this part. Keys that are written in turn all get their next chunks at
-/// the same moment, which takes at most this part of their memory again. Less would mean more chunks, and a read at an old revision
-/// looks at one after the other.
+/// Each chunk of a growing list is larger than the last one by this part. Keys that are written in turn all
+/// get their next chunks at the same moment, which takes at most this part of their memory again. Less would
+/// mean more chunks, and a read at an old revision looks at one after the other.
 const GROWTH_PART: u16 = 8;
 /// The most slots in a chunk.
 const CAPACITY_MAX: u16 = 4_096;
@@ -225,7 +225,8 @@ impl<'a> ChunkRef<'a> {
     }
 }
 
-/// The number of slots in the chunk that follows `head`. The chunk of a single tombstone does not set the growth back.
+/// The number of slots in the chunk that follows `head`. The chunk of a single tombstone does not set the
+/// growth back.
 fn next_capacity(head: Option<ChunkRef<'_>>) -> u16 {
     let last_two = std::iter::successors(head, |chunk| chunk.older()).take(2);
     capacity_after(last_two.map(|chunk| chunk.header.capacity).max().unwrap_or(0))
@@ -385,7 +386,8 @@ impl<'a> Entry<'a> {
         }
     }
 
-    /// Adds a version that is newer than all others. Returns the bytes that were allocated for it from `pool`. Only for the writer.
+    /// Adds a version that is newer than all others. Returns the bytes that were allocated for it from
+    /// `pool`. Only for the writer.
     pub(crate) fn append(self, version: Version, pool: &impl Allocate) -> u64 {
         let head = self.head();
         assert!(version.main > self.newest_slot().main(), "mains of a list strictly ascend");
@@ -395,7 +397,8 @@ impl<'a> Entry<'a> {
             head.header.len.store(len as u16 + 1, Ordering::Release);
             return 0;
         }
-        // A key that was deleted rarely gets another version, and deletes have to work when the memory is short.
+        // A key that was deleted rarely gets another version, and deletes have to work when the memory is
+        // short.
         let capacity = if version.is_live() { next_capacity(head) } else { 1 };
         let older = head.map_or(ptr::null_mut(), |head| head.chunk);
         let fresh = Chunk::alloc(capacity, older, pool);
@@ -480,8 +483,8 @@ impl<'a> Entry<'a> {
         has_newer
     }
 
-    /// Makes slot `from` of the chunk `here` the oldest of the list. All older chunks were cut off before. Returns the
-    /// bytes that were allocated.
+    /// Makes slot `from` of the chunk `here` the oldest of the list. All older chunks were cut off before.
+    /// Returns the bytes that were allocated.
     fn cut_inside(
         self,
         newer: Option<ChunkRef<'_>>,
@@ -625,8 +628,8 @@ impl EntryRef {
         EntryRef(whole)
     }
 
-    /// Begins to load the key into the processor's cache. Its length is not known yet, so the end of a long one is
-    /// left out.
+    /// Begins to load the key into the processor's cache. Its length is not known yet, so the end of a long
+    /// one is left out.
     #[inline]
     pub(crate) fn prefetch_key(self) {
         prefetch::lines(self.0.as_ptr().wrapping_byte_add(offset_of!(Front, key_length)), 128);
@@ -639,8 +642,8 @@ impl EntryRef {
         self.prefetch_key();
     }
 
-    /// Begins to load the bytes of a usual key, with `is_whole` also the first version, for a pass over very many entries. It
-    /// is limited by the number of lines that the processor can wait for.
+    /// Begins to load the bytes of a usual key, with `is_whole` also the first version, for a pass over very
+    /// many entries. It is limited by the number of lines that the processor can wait for.
     #[inline]
     pub(crate) fn prefetch_for_pass(self, is_whole: bool) {
         const KEY_BYTES_USUAL: usize = 40;
@@ -694,8 +697,8 @@ impl EntryCell {
     #[inline]
     pub(crate) fn entry(&self) -> Option<Entry<'_>> {
         let whole = NonNull::new(self.0.load(Ordering::Relaxed))?;
-        // SAFETY: an entry is freed only as garbage (fact 2), after all views are gone that can reach it. What
-        // publishes a view also publishes the entries that it can reach.
+        // SAFETY: an entry is freed only as garbage (fact 2), after all views are gone that can reach it.
+        // What publishes a view also publishes the entries that it can reach.
         let front = unsafe { whole.as_ref() };
         front.life.look();
         Some(Entry { whole, front })

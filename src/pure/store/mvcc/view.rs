@@ -84,9 +84,10 @@ impl KvView {
         self.entry(key)?.at(revision).filter(Version::is_live)
     }
 
-    /// Looks up at most [`LOOK_AHEAD`] keys together, so that the processor waits for the memory of all of them at once, and
-    /// begins to load their records. Calls `found` with the tag of a key and with what [`KvView::get`] returns for it at the
-    /// newest revision. Any key may be left out, and all are while the index is small.
+    /// Looks up at most [`LOOK_AHEAD`] keys together, so that the processor waits for the memory of all of
+    /// them at once, and begins to load their records. Calls `found` with the tag of a key and with what
+    /// [`KvView::get`] returns for it at the newest revision. Any key may be left out, and all are while the
+    /// index is small.
     pub fn get_ahead<'a, T: Copy>(
         &self,
         keys: impl Iterator<Item = (T, &'a [u8])>,
@@ -116,8 +117,8 @@ impl KvView {
         }
     }
 
-    /// Moves entries to `places` until these are full, and returns their number. Begins to load the entries into the
-    /// processor's cache, and then the headers of the records that they have at a revision.
+    /// Moves entries to `places` until these are full, and returns their number. Begins to load the entries
+    /// into the processor's cache, and then the headers of the records that they have at a revision.
     pub(super) fn prefetch_entries<'a>(
         &self,
         entries: impl Iterator<Item = Entry<'a>>,
@@ -135,7 +136,8 @@ impl KvView {
         count
     }
 
-    /// Returns the live version that an entry has at a revision, and begins to load the first bytes of its record.
+    /// Returns the live version that an entry has at a revision, and begins to load the first bytes of its
+    /// record.
     #[inline]
     fn prefetch_record(&self, entry: Entry<'_>, revision: Revision, bytes: usize) -> Option<Version> {
         let version = entry.at(revision).filter(Version::is_live)?;
@@ -158,7 +160,8 @@ impl KvView {
         self.next_until(cursor, self.revision, work)
     }
 
-    /// Does what [`KvView::step_record`] does, in one piece. The calling thread waits for a record that lies in a file.
+    /// Does what [`KvView::step_record`] does, in one piece. The calling thread waits for a record that lies
+    /// in a file.
     pub fn next_record(&self, cursor: &mut LogCursor) -> Option<RecordRef> {
         loop {
             if let Step::Done(record) = self.step_record(cursor, &mut Work::new(u32::MAX)) {

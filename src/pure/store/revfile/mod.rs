@@ -88,8 +88,8 @@ impl DeadRecords {
         &self.bits
     }
 
-    /// Returns the marks as a list, which is shorter than the bits where records are long. For each mark it has the number of
-    /// unmarked pieces before it, as a varint.
+    /// Returns the marks as a list, which is shorter than the bits where records are long. For each mark it
+    /// has the number of unmarked pieces before it, as a varint.
     pub fn to_list(&self) -> Vec<u8> {
         let (mut list, mut next) = (Vec::new(), 0);
         for (at, bytes) in self.bits.chunks(8).enumerate() {
@@ -110,7 +110,8 @@ impl DeadRecords {
         list
     }
 
-    /// Reads such a list. Returns `None` if it is cut, or marks something beyond a segment of `segment_bytes`.
+    /// Reads such a list. Returns `None` if it is cut, or marks something beyond a segment of
+    /// `segment_bytes`.
     pub fn from_list(list: &[u8], segment_bytes: u32) -> Option<DeadRecords> {
         let (mut dead, mut offset, mut shift) = (DeadRecords::default(), HEADER_BYTES, 0);
         for byte in list {

@@ -80,7 +80,8 @@ pub struct Feature {
     pub is_on: bool,
 }
 
-/// A copy of the numbers in a scrape, which any thread can render. Totals are counted since the process began.
+/// A copy of the numbers in a scrape, which any thread can render. Totals are counted since the process
+/// began.
 pub struct Sources {
     /// The id of this member.
     pub member_id: u64,

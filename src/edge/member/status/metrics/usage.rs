@@ -1,6 +1,7 @@
 //! The metrics about the heaviest clients and prefixes of the last minute.
 //!
-//! Each family has a few series, which are told apart by their rank. Only a scraper that may see names gets them as labels.
+//! Each family has a few series, which are told apart by their rank. Only a scraper that may see names gets
+//! them as labels.
 
 use prometheus::proto::MetricType;
 

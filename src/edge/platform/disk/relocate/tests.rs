@@ -57,7 +57,8 @@ fn assert_moved(data_dir: &Path) {
     assert_eq!(fs::read_to_string(data_dir.join("imported/member/snap/db")).expect("is kept"), "bolt");
 }
 
-/// Kills the move after each of its steps in turn, and returns these steps. `volume` is where `member` leads to.
+/// Kills the move after each of its steps in turn, and returns these steps. `volume` is where `member` leads
+/// to.
 fn kill_at_each_step(volume: Option<&Path>) -> Vec<&'static str> {
     let mut steps = Vec::new();
     loop {

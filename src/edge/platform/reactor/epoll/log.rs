@@ -3,8 +3,8 @@
 //! Owns: the thread, and the mailboxes to it and back.
 //! Takes: aligned buffers with the places to write them to.
 //! Gives: a completion once the data is durable or has finally failed.
-//! Always true: the thread has one write at a time (`platform::disk::writes` says why), so no write begins after
-//! a failed one. The thread ends together with its [`LogThread`], after its current write.
+//! Always true: the thread has one write at a time (`platform::disk::writes` says why), so no write begins
+//! after a failed one. The thread ends together with its [`LogThread`], after its current write.
 //! Not here: the order of the writes (`platform::disk`), and what is written.
 
 use std::fs::File;

@@ -4,8 +4,8 @@
 //! Takes: a kernel to try, or the values of a test.
 //! Gives: [`Features`].
 //! Always true: a feature counts as present if it was seen to work; the kernel's version does not matter.
-//! Not here: what is done without a feature (`platform::reactor::pick` decides that for the first two, the ring for the
-//! others).
+//! Not here: what is done without a feature (`platform::reactor::pick` decides that for the first two, the
+//! ring for the others).
 
 use std::io;
 use std::os::fd::AsRawFd;
@@ -23,9 +23,11 @@ use crate::reactor::host::Operation;
 /// The features that a kernel has, or that a ring shall use.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Features {
-    /// One receive operation can fill many buffers (Linux 6.0). Without this feature, `platform::reactor::epoll` is used.
+    /// One receive operation can fill many buffers (Linux 6.0). Without this feature,
+    /// `platform::reactor::epoll` is used.
     pub multishot_receive: bool,
-    /// The kernel itself picks receive buffers (Linux 5.19). Without this feature, `platform::reactor::epoll` is used.
+    /// The kernel itself picks receive buffers (Linux 5.19). Without this feature, `platform::reactor::epoll`
+    /// is used.
     pub buffer_rings: bool,
     /// Rings can send each other messages (Linux 5.18). Without this feature, a loop writes to the eventfd of
     /// the one that sleeps.

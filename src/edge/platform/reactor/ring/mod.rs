@@ -67,7 +67,8 @@ pub struct Ring {
     wake: Arc<LoopWake>,
     /// The kernel writes the eventfd's count here. Nothing reads it.
     wake_count: Block,
-    /// The other rings that were sent messages, with their loops. The token of a message is a position in this list.
+    /// The other rings that were sent messages, with their loops. The token of a message is a position in
+    /// this list.
     targets: Vec<(RawFd, Waker)>,
     /// The optional features that are in use.
     features: Features,
@@ -243,7 +244,8 @@ impl Io for Ring {
             self.queue.enter(timeout.map_or(Wait::Forever, Wait::AtMost));
         } else {
             self.queue.enter(Wait::Look);
-            // A single further turn is usual after a send. A yield there would let other programs delay the next request.
+            // A single further turn is usual after a send. A yield there would let other programs delay the
+            // next request.
             let is_busy = mem::replace(&mut self.stayed_awake, true);
             if is_busy && self.log.as_mut().is_some_and(|log| log.writes().give_way()) {
                 // Collects the operations that have ended meanwhile.

@@ -4,7 +4,8 @@
 //! Takes: submissions.
 //! Gives: [`Reaped`] completions in the kernel's order.
 //! Always true: no completion is lost (the feature NODROP is required, and completions that overflow are
-//! fetched). `in_flight` counts the operations whose last completion was not returned yet, apart from messages.
+//! fetched). `in_flight` counts the operations whose last completion was not returned yet, apart from
+//! messages.
 //! Not here: the meaning of a token, and the ownership of the memory that operations use.
 
 use std::collections::VecDeque;
@@ -230,7 +231,8 @@ impl Queue {
     }
 }
 
-/// False for messages. One that arrives was not submitted here, and one that is sent completes only if it fails.
+/// False for messages. One that arrives was not submitted here, and one that is sent completes only if it
+/// fails.
 fn always_completes(operation: Operation) -> bool {
     !matches!(operation, Operation::WakeMessage | Operation::MessageFailed)
 }
@@ -258,8 +260,8 @@ pub(super) enum Plain {
     Cancel(Token),
     /// Cancels all operations.
     CancelAll,
-    /// Adds a completion with this token to another ring. On this ring it completes only if it fails, so that the sender can
-    /// sleep at once.
+    /// Adds a completion with this token to another ring. On this ring it completes only if it fails, so that
+    /// the sender can sleep at once.
     Message(RawFd, Token),
 }
 

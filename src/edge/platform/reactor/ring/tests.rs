@@ -1,4 +1,5 @@
-//! Tests of what only a ring has. `platform::reactor::tests` covers what it shares with `platform::reactor::epoll`.
+//! Tests of what only a ring has. `platform::reactor::tests` covers what it shares with
+//! `platform::reactor::epoll`.
 
 use std::io::Write;
 use std::sync::atomic::{AtomicU64, Ordering};

@@ -1,8 +1,9 @@
 //! Serializable reads of a revision that this member has not applied yet.
 //!
-//! A client may have been told that revision by another member a moment ago, as Go's STM is with each transaction. So the read
-//! waits for one ReadIndex, and runs then with whatever result. It also runs after an election timeout, because a serializable
-//! read has to end without a quorum, too. The reads of a shard share one ReadIndex, so that they can't use up its credits.
+//! A client may have been told that revision by another member a moment ago, as Go's STM is with each
+//! transaction. So the read waits for one ReadIndex, and runs then with whatever result. It also runs after
+//! an election timeout, because a serializable read has to end without a quorum, too. The reads of a shard
+//! share one ReadIndex, so that they can't use up its credits.
 
 use std::collections::VecDeque;
 

@@ -8,7 +8,8 @@ use etchd_stdx::types::Revision;
 pub(crate) struct Login {
     pub admission: Admission,
     pub request: AuthenticateRequest,
-    /// The revision of users and roles at which the password was looked up. The password may have changed since.
+    /// The revision of users and roles at which the password was looked up. The password may have changed
+    /// since.
     pub revision: u64,
     pub phase: Phase,
 }

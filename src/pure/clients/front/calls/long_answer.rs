@@ -1,12 +1,13 @@
-//! An answer that is made part by part, because it is long or because its records have to be fetched from files.
+//! An answer that is made part by part, because it is long or because its records have to be fetched from
+//! files.
 
 use etchd_state::api::responses::{Body, LongList, LongTxn, RangeResponse, Required, TxnResponse, Unsent};
 use etchd_stdx::limits::response::PART_BYTES;
 use etchd_stdx::work::Work;
 use etchd_store::mvcc::RecordRef;
 
-/// A long answer. It is measured first, because a message begins with its length. Then it is made part by part, as the
-/// client takes it, and holds the records that are still to be sent.
+/// A long answer. It is measured first, because a message begins with its length. Then it is made part by
+/// part, as the client takes it, and holds the records that are still to be sent.
 pub(crate) struct LongAnswer {
     message: Message,
     /// The bytes of the whole message, or `None` until it was measured.
@@ -61,7 +62,8 @@ impl LongAnswer {
         matches!(self.message, Message::Encoded(_)) && self.length.is_some_and(|length| length <= PART_BYTES)
     }
 
-    /// Has the next records required again, because the kernel may take them back while the answer waits for its client.
+    /// Has the next records required again, because the kernel may take them back while the answer waits for
+    /// its client.
     pub(crate) fn pause(&mut self) {
         self.required = Required::default();
     }

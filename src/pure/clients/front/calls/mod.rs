@@ -62,7 +62,8 @@ pub enum FetchBug {
 #[derive(Default)]
 pub(crate) struct Calls {
     all: Slab<Call>,
-    /// Long reads that wait for a slice. Clients take turns. Each has one turn for its lists of keys, and one for the rest.
+    /// Long reads that wait for a slice. Clients take turns. Each has one turn for its lists of keys, and one
+    /// for the rest.
     reading: Turns<(ClientKey, bool), VecDeque<Key>>,
     /// Reads that wait for records in files.
     fetches: Fetches,
@@ -135,8 +136,8 @@ impl Calls {
         None
     }
 
-    /// The read that gets the next slice, of those that `may_read`. That gets the client, and whether the read lists keys. The
-    /// call may have ended.
+    /// The read that gets the next slice, of those that `may_read`. That gets the client, and whether the
+    /// read lists keys. The call may have ended.
     pub(crate) fn next_to_read(&mut self, may_read: impl Fn((ClientKey, bool)) -> bool) -> Option<Key> {
         self.reading.pop_of(may_read)
     }
@@ -151,7 +152,8 @@ impl Calls {
         self.reading.owners().filter_map(|(client, is_list)| is_list.then_some(client))
     }
 
-    /// The list that holds most memory, of those that still collect their keys, if these hold at least `bytes_min` together.
+    /// The list that holds most memory, of those that still collect their keys, if these hold at least
+    /// `bytes_min` together.
     pub(crate) fn largest_list(&self, bytes_min: usize) -> Option<Key> {
         let lists = || {
             let reads = self.reading.values().chain(self.fetches.with_floor());
@@ -220,7 +222,8 @@ pub(crate) enum State {
     /// The request is a linearizable read that waits for ReadIndex. It begins when the view shows everything
     /// that any client was told before the request.
     ReadIndex { message: Bytes, meta: Meta },
-    /// The request is a serializable read of a revision that this member may only lack for a moment (see [`early_reads`]).
+    /// The request is a serializable read of a revision that this member may only lack for a moment (see
+    /// [`early_reads`]).
     Early { message: Bytes, meta: Meta },
     /// The call waits for the ReadIndex that such reads share. It has no client of its own.
     CatchUp,
@@ -265,7 +268,8 @@ pub(crate) enum State {
     KeepAlive { unanswered: usize, half_closed: bool, meta: Meta },
     /// A health watch: it has sent the state once and stays open.
     Health,
-    /// The call waits for the transaction that a request to Lock or Election consists of. The answer is only a header.
+    /// The call waits for the transaction that a request to Lock or Election consists of. The answer is only
+    /// a header.
     InnerTxn,
     /// The client competes for a lock or in an election.
     Contender(Box<Contender>),
@@ -352,8 +356,8 @@ impl State {
             | State::Early { .. }
             | State::Message { .. }
             | State::NoLeader { .. } => MemoryPurpose::LongRequests,
-            // These may wait for hours, and must not hold up the other requests of the connection. The numbers of streams and
-            // of watches bound them.
+            // These may wait for hours, and must not hold up the other requests of the connection. The
+            // numbers of streams and of watches bound them.
             State::Contender(_) | State::Observer(_) => MemoryPurpose::Watches,
             _ => MemoryPurpose::LongAnswers,
         }

@@ -113,7 +113,8 @@ impl StreamRead {
     }
 
     fn walk(&mut self, view: &KvView) -> &mut RangeWalk {
-        // etcd sends everything at once when the limit is negative. Records in files may not all fit into memory.
+        // etcd sends everything at once when the limit is negative. Records in files may not all fit into
+        // memory.
         let limit = match self.left() {
             Some(left) => left.min(self.chunk_max),
             None if self.request.limit < 0
@@ -134,9 +135,9 @@ impl StreamRead {
         })
     }
 
-    /// Begins again in the order of keys if these records are the first of several chunks and are sorted by something
-    /// else, which a request without an order may ask for. etcd sorts each chunk and goes on from its last key, so that
-    /// some keys are missing and others come twice.
+    /// Begins again in the order of keys if these records are the first of several chunks and are sorted by
+    /// something else, which a request without an order may ask for. etcd sorts each chunk and goes on from
+    /// its last key, so that some keys are missing and others come twice.
     fn begin_in_key_order(&mut self, found: &RangeResult) -> bool {
         let is_sorted = self.request.sort_target != 0 && !self.is_in_key_order;
         let begins_again = is_sorted && found.more && self.left() != Some(found.records.len() as i64);
@@ -172,7 +173,8 @@ impl StreamRead {
         Chunk { response, is_last }
     }
 
-    /// Doubles or halves the number of records of the next chunk, so that messages approach the request limit.
+    /// Doubles or halves the number of records of the next chunk, so that messages approach the request
+    /// limit.
     pub(crate) fn adapt(&mut self, message_bytes: usize) {
         if message_bytes < self.request_bytes_max / 2 {
             self.chunk_max = self.chunk_max.saturating_mul(2);

@@ -33,7 +33,8 @@ pub(crate) struct Connection {
     pub user: Option<Arc<str>>,
     /// The connection's part of the memory of its client. It is kept up only while that has a limit.
     pub memory: Holding,
-    /// What the connection has counted for the meter, apart from the bytes. Of those, the meter has taken `collected_bytes`.
+    /// What the connection has counted for the meter, apart from the bytes. Of those, the meter has taken
+    /// `collected_bytes`.
     pub usage: Usage,
     pub collected_bytes: u64,
     /// True if the meter knows that the connection may have counted something.
@@ -59,7 +60,8 @@ pub(crate) struct Connection {
     pub is_in_output: bool,
     /// True if the connection is in the queue of those whose events wait.
     pub is_in_input: bool,
-    /// True if the connection is read although its events wait, because later ones may overtake them (`overtaking`).
+    /// True if the connection is read although its events wait, because later ones may overtake them
+    /// (`overtaking`).
     pub is_read_ahead: bool,
     /// True once the client has sent keepalives on this connection.
     pub renews_leases: bool,
@@ -203,8 +205,9 @@ impl Connection {
 
     /// Sets the time by which the socket of a session that is over is closed.
     ///
-    /// A client of HTTP/2 sends window updates while it reads. A closed socket would answer them with a reset, and drop what the kernel
-    /// has not sent yet. So at a stop, a client that has just got a large answer keeps its socket for as long as it is heard.
+    /// A client of HTTP/2 sends window updates while it reads. A closed socket would answer them with a
+    /// reset, and drop what the kernel has not sent yet. So at a stop, a client that has just got a large
+    /// answer keeps its socket for as long as it is heard.
     pub(crate) fn linger(&mut self, is_stopping: bool, now: Monotonic) {
         let is_sent =
             is_stopping && self.session.is_http2() && self.session.wants_close() && !self.is_sending;
@@ -220,7 +223,8 @@ impl Connection {
         }
     }
 
-    /// True if nothing was sent or received for [`FROZEN_SECONDS`] of a stop, and the client does not just wait for the server.
+    /// True if nothing was sent or received for [`FROZEN_SECONDS`] of a stop, and the client does not just
+    /// wait for the server.
     pub(crate) fn is_frozen(&mut self, now: Monotonic) -> bool {
         let traffic = self.sent_bytes + self.received_bytes;
         let takes_nothing = self.is_sending || self.session.unsent_bytes() > 0;
@@ -231,8 +235,8 @@ impl Connection {
             && (takes_nothing || self.calls.is_empty())
     }
 
-    /// Checks whether the client makes progress. Returns true if it has made none for too long and memory is short.
-    /// `share` is what a connection may hold when memory is short, and `None` otherwise.
+    /// Checks whether the client makes progress. Returns true if it has made none for too long and memory is
+    /// short. `share` is what a connection may hold when memory is short, and `None` otherwise.
     pub(crate) fn is_stalled(&mut self, share: Option<usize>, now: Monotonic) -> bool {
         let (sent, received) = (self.sent_bytes, self.received_bytes);
         let takes_nothing = self.is_sending || self.session.unsent_bytes() > 0;

@@ -30,7 +30,8 @@ const SOCKET_BYTES: u64 = 8 << 20;
 pub(crate) struct LongAnswers {
     /// The sum of the weights of the answers that are being made.
     pub weight: u32,
-    /// The last call whose answer the sequencer makes in one piece. The other requests wait for it until this time.
+    /// The last call whose answer the sequencer makes in one piece. The other requests wait for it until this
+    /// time.
     pub alone: Option<(Key, Monotonic)>,
     /// Calls that wait for their turn, in the order in which they came. Some may have ended.
     pub waiting: VecDeque<Key>,

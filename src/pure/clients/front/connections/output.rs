@@ -1,7 +1,7 @@
 //! What the loop has to do for connections: mainly to send their bytes.
 //!
-//! Connections with little to send come before those with much, and in both queues their clients take turns. A connection is in at
-//! most one of the queues, and in none of them while its bytes are being sent.
+//! Connections with little to send come before those with much, and in both queues their clients take turns.
+//! A connection is in at most one of the queues, and in none of them while its bytes are being sent.
 
 use std::collections::VecDeque;
 

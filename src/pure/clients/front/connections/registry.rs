@@ -24,13 +24,15 @@ const GRACE: Duration = Duration::from_millis(HANDSHAKE_GRACE_MILLISECONDS);
 pub(crate) struct Connections {
     slots: Vec<Option<Box<Connection>>>,
     live: usize,
-    /// The shard's part of the descriptors for clients, and the number of connections above which they run low.
+    /// The shard's part of the descriptors for clients, and the number of connections above which they run
+    /// low.
     live_max: usize,
     live_plenty: usize,
     /// The silent connections, by the time since which they are.
     silent: BTreeSet<(Monotonic, Key)>,
     timers: BTreeSet<(Monotonic, Key)>,
-    /// Connections with the times at which they began their handshake, oldest first. Some have finished it since.
+    /// Connections with the times at which they began their handshake, oldest first. Some have finished it
+    /// since.
     handshakes: VecDeque<(Monotonic, Key)>,
     handshakes_live: usize,
     held_bytes: usize,
@@ -164,8 +166,9 @@ impl Connections {
         self.held_bytes_max = bytes;
     }
 
-    /// The bytes that all connections may hold together when memory is short, and `None` otherwise. Clients get equal parts of
-    /// them. Connections that hold less than their parts are still served, and together they hold at most that much again.
+    /// The bytes that all connections may hold together when memory is short, and `None` otherwise. Clients
+    /// get equal parts of them. Connections that hold less than their parts are still served, and together
+    /// they hold at most that much again.
     pub(crate) fn shared_bytes(&self) -> Option<usize> {
         (self.held_bytes > self.held_bytes_max).then_some(self.held_bytes_max / 2)
     }
@@ -185,16 +188,17 @@ impl Connections {
         if self.live > self.live_plenty { self.silent.first().copied() } else { None }
     }
 
-    /// Returns a silent connection that has to be closed because descriptors run low. After a restart all clients
-    /// connect at once, so a young one goes only if the next client would be turned away, and the only one never.
+    /// Returns a silent connection that has to be closed because descriptors run low. After a restart all
+    /// clients connect at once, so a young one goes only if the next client would be turned away, and the
+    /// only one never.
     #[inline]
     pub(crate) fn poll_silent(&self, now: Monotonic) -> Option<Key> {
         let (since, key) = self.next_to_make_room()?;
         (since + GRACE <= now || self.live >= self.live_max && self.silent.len() > 1).then_some(key)
     }
 
-    /// Registers the connection's next timeout if it is earlier than the registered one. A later one is found when the
-    /// earlier one fires.
+    /// Registers the connection's next timeout if it is earlier than the registered one. A later one is found
+    /// when the earlier one fires.
     fn arm(&mut self, connection: &mut Connection) {
         let timeouts = [
             connection.session.next_timeout(),

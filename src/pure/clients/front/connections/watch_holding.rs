@@ -23,7 +23,8 @@ impl WatchHolding {
         WatchHolding { watches, memory, long_keys: BTreeMap::new(), long_key_bytes: 0 }
     }
 
-    /// Notes the bytes of key and range end that the watch with this id has now, which are 0 after it was cancelled.
+    /// Notes the bytes of key and range end that the watch with this id has now, which are 0 after it was
+    /// cancelled.
     pub(crate) fn note_keys(&mut self, id: i64, bytes: usize) {
         self.long_key_bytes -= self.long_keys.remove(&id).unwrap_or(0);
         if bytes > WATCH_BYTES / 2 {

@@ -1,8 +1,9 @@
 //! Requests that compete for a lock or for the lead in an election.
 //!
-//! All keys of a lock or an election begin with its name. The oldest one holds the lock, or leads. A client that wants to be
-//! next adds a key, and then waits for the deletion of the newest key that is older than its own. So a deletion wakes a single
-//! client. Programs that lock with etcd's client library do the same by themselves.
+//! All keys of a lock or an election begin with its name. The oldest one holds the lock, or leads. A client
+//! that wants to be next adds a key, and then waits for the deletion of the newest key that is older than its
+//! own. So a deletion wakes a single client. Programs that lock with etcd's client library do the same by
+//! themselves.
 
 use bytes::Bytes;
 
@@ -44,7 +45,8 @@ pub(crate) struct Contender {
     /// The revision of the transaction that has added or found the key.
     pub entered: Revision,
     pub stage: Stage,
-    /// True if this call has created the key. Otherwise it shares the key of another call with the same lease.
+    /// True if this call has created the key. Otherwise it shares the key of another call with the same
+    /// lease.
     pub is_creator: bool,
     /// True if the lock had other keys at the revision `entered`. The contender is then in its waiting line.
     pub has_rivals: bool,
@@ -167,8 +169,8 @@ pub(crate) fn differs(key: &Bytes, target: i32, operand: CompareOperand) -> Comp
     Compare { result: NOT_EQUAL, ..equals(key, target, operand) }
 }
 
-/// A transaction with one operation, which is done if the key was created at this revision and still exists. With revision 0
-/// it is done if the key does not exist.
+/// A transaction with one operation, which is done if the key was created at this revision and still exists.
+/// With revision 0 it is done if the key does not exist.
 pub(crate) fn if_created(key: &Bytes, created: Revision, operation: RequestOp) -> TxnRequest {
     let compare = equals(key, target::CREATE, CompareOperand::CreateRevision(created));
     TxnRequest { compare: vec![compare], success: vec![operation], failure: Vec::new() }

@@ -1,5 +1,5 @@
-//! What the services Lock and Election share: the entries with which a client begins to compete, and transactions whose answer
-//! is only a header.
+//! What the services Lock and Election share: the entries with which a client begins to compete, and
+//! transactions whose answer is only a header.
 
 use super::contender::{Contender, differs, equals, if_created, target};
 use super::waiting_lines::{prefix, prefix_end};
@@ -83,9 +83,9 @@ pub(crate) fn enter(request: &mut Request<'_>, mut contender: Box<Contender>) ->
     }))
 }
 
-/// The transaction that counts the keys of the lock, after it has added the contender's. If the lease has a key already, the
-/// transaction finds out how old that is, and marks it against the clean-up of its creator (see `locks::withdrawal`). `told` is
-/// the create revision of a key that needs no mark.
+/// The transaction that counts the keys of the lock, after it has added the contender's. If the lease has a
+/// key already, the transaction finds out how old that is, and marks it against the clean-up of its creator
+/// (see `locks::withdrawal`). `told` is the create revision of a key that needs no mark.
 fn entry(rpc: Rpc, contender: &Contender, told: Option<Revision>) -> TxnRequest {
     let (key, value) = (contender.key(), contender.value.clone());
     let only_if = |compare, put| {

@@ -77,8 +77,8 @@ fn search(request: &mut Request<'_>, LeaderRequest { name }: LeaderRequest) -> H
     Ok(admitted.read(State::Observer(Box::new(observer))))
 }
 
-/// Runs a slice of the search for the leader. A client that observes the election is told of the leader here, and the watch for
-/// what follows begins in the next turn.
+/// Runs a slice of the search for the leader. A client that observes the election is told of the leader here,
+/// and the watch for what follows begins in the next turn.
 pub(crate) fn read(to: &mut Responder<'_>, call: &mut Call, work: &mut Work) -> Slice {
     let State::Observer(observer) = &mut call.state else { unreachable!("the caller has found it") };
     let is_begun = !matches!(observer.stage, Stage::Searching(None));

@@ -16,8 +16,8 @@ pub(crate) fn lock(request: &mut Request<'_>) -> HandlerResult {
     contest::enter(request, Box::new(contender))
 }
 
-/// Tells a client that it holds the lock through this key. The revision of the answer is one at which the key was the oldest,
-/// so it is higher than all that earlier holders were told.
+/// Tells a client that it holds the lock through this key. The revision of the answer is one at which the key
+/// was the oldest, so it is higher than all that earlier holders were told.
 pub(crate) fn answer(to: &mut Responder<'_>, contender: &Contender, key: &[u8]) {
     let was_alone = !contender.has_rivals;
     #[cfg(any(test, feature = "testing"))]

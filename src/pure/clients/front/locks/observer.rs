@@ -27,7 +27,8 @@ pub(crate) struct Observer {
 pub(crate) enum Stage {
     /// Looks for the oldest key. The walk begins with the view of its first slice.
     Searching(Option<Box<RangeWalk>>),
-    /// The client was told of this leader's key at this revision, or there was none. What follows has to be watched.
+    /// The client was told of this leader's key at this revision, or there was none. What follows has to be
+    /// watched.
     Found(Option<Bytes>, Revision),
     /// Gets the changes of the leader's key. If `has_leader` is false, it gets all new keys instead.
     Watching { hub_stream: StreamKey, has_leader: bool },

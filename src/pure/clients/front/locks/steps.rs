@@ -1,7 +1,7 @@
 //! The steps of a client that competes with a key, from its first entry until it has the lock or leads.
 //!
-//! In etcd the services Lock and Election are clients of the server that they belong to. So each step is authorized and
-//! admitted like a request of its own, with the metadata of the client's request.
+//! In etcd the services Lock and Election are clients of the server that they belong to. So each step is
+//! authorized and admitted like a request of its own, with the metadata of the client's request.
 
 use bytes::Bytes;
 
@@ -60,7 +60,8 @@ fn add_key(to: Responder<'_>, contender: Box<Contender>) {
     }
 }
 
-/// Runs a slice of the search for older keys. What follows has to wait for the next turn if it needs the sequencer or a watch.
+/// Runs a slice of the search for older keys. What follows has to wait for the next turn if it needs the
+/// sequencer or a watch.
 pub(crate) fn search(to: &mut Responder<'_>, call: &mut Call, work: &mut Work) -> Slice {
     let State::Contender(contender) = &mut call.state else { unreachable!("the caller has found it") };
     if !contender.search(&mut to.context.waiting_lines, &to.view.kv, work) {
@@ -105,7 +106,8 @@ pub(crate) fn resume(to: &mut Responder<'_>, mut contender: Box<Contender>) {
     }
 }
 
-/// Lets a contender wait for the deletion of the key ahead of it, or of its own. Both existed at this revision.
+/// Lets a contender wait for the deletion of the key ahead of it, or of its own. Both existed at this
+/// revision.
 fn wait(to: &mut Responder<'_>, mut contender: Box<Contender>, key: Bytes, revision: Revision) {
     if to.context.is_draining {
         return fail(to, &mut contender, status::STOPPED);

@@ -1,11 +1,12 @@
 //! The keys of contended locks and elections, in the order of their creation.
 //!
-//! The index of the key space is sorted by key, so it finds the key ahead of a waiter only by a walk over all keys of the lock.
-//! The waiters of a shard therefore share one sorted list for each lock. It learns of new keys from the records of the key
-//! space, and of deleted ones when it comes across them. A waiter then costs O(log n).
+//! The index of the key space is sorted by key, so it finds the key ahead of a waiter only by a walk over all
+//! keys of the lock. The waiters of a shard therefore share one sorted list for each lock. It learns of new
+//! keys from the records of the key space, and of deleted ones when it comes across them. A waiter then costs
+//! O(log n).
 //!
-//! Always true: a line has every key that was created up to its revision `known` and still exists. It needs no floor, because
-//! each slice reads only the newest view.
+//! Always true: a line has every key that was created up to its revision `known` and still exists. It needs
+//! no floor, because each slice reads only the newest view.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,8 +16,8 @@ use etchd_stdx::types::Revision;
 use etchd_stdx::work::{Step, Work};
 use etchd_store::mvcc::{KeyRange, KvView, LogCursor, RangeQuery, RangeWalk, Reads, RecordRef};
 
-/// Bytes of the sorted keys that a shard keeps for the waiters of all locks, enough for about 250,000 keys. Each waiter of
-/// a lock that does not fit walks all its keys, as in etcd.
+/// Bytes of the sorted keys that a shard keeps for the waiters of all locks, enough for about 250,000 keys.
+/// Each waiter of a lock that does not fit walks all its keys, as in etcd.
 const LINE_BYTES_MAX: usize = 32 << 20;
 /// Keys of a lock that are listed in one step, which takes about 20 us. Further ones follow in the next step.
 const LISTED_KEYS_MAX: usize = 64;
@@ -51,7 +52,8 @@ struct Line {
     waiters: usize,
     keys: Keys,
     known: Revision,
-    /// The place in the records up to which `keys` has the new ones. It is `None` before the first listing has ended.
+    /// The place in the records up to which `keys` has the new ones. It is `None` before the first listing
+    /// has ended.
     cursor: Option<LogCursor>,
     /// The number of keys that the last listing has found.
     listed: usize,
@@ -161,8 +163,8 @@ impl Line {
         Ok(Step::More)
     }
 
-    /// True if a walk over the keys is the better way to learn of those before `created`: records may have been compacted,
-    /// there are more of them than keys, or deleted keys may have piled up in the line.
+    /// True if a walk over the keys is the better way to learn of those before `created`: records may have
+    /// been compacted, there are more of them than keys, or deleted keys may have piled up in the line.
     fn should_list(&self, created: Revision, view: &KvView) -> bool {
         let keys = self.keys.sorted.len();
         self.cursor.is_none()
@@ -172,7 +174,8 @@ impl Line {
             || keys > 2 * self.listed + LISTED_KEYS_MAX
     }
 
-    /// Lists the next keys. A key that is older than the listing and outlives it is in each view that the listing reads.
+    /// Lists the next keys. A key that is older than the listing and outlives it is in each view that the
+    /// listing reads.
     fn list_some(
         &mut self,
         name: &[u8],

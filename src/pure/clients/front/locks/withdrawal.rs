@@ -1,10 +1,11 @@
 //! The clean-up after a call of Lock or Campaign that has failed, or whose client has gone.
 //!
-//! All calls with the same name and lease share one key, and they may run on different members at once. So a call deletes the
-//! key only if no other one can have been told yes, which the log decides in one of two ways:
+//! All calls with the same name and lease share one key, and they may run on different members at once. So a
+//! call deletes the key only if no other one can have been told yes, which the log decides in one of two
+//! ways:
 //!
-//! - The call has created the key, and the key has not changed since. Every other call changes it: its entry *marks* a key that is
-//!   still at version 1, by a put that keeps the value and the lease.
+//! - The call has created the key, and the key has not changed since. Every other call changes it: its entry
+//!   *marks* a key that is still at version 1, by a put that keeps the value and the lease.
 //! - The lock has an older key. Calls that still wait with the deleted key then enter again.
 //!
 //! Decision 0020 has the reasons.
@@ -21,7 +22,8 @@ use etchd_state::api::requests::{Compare, CompareOperand, DeleteRangeRequest, Re
 use etchd_stdx::time::Monotonic;
 use etchd_stdx::types::Revision;
 
-/// Keys of which a shard remembers that their creators hold them. A call that is repeated for an older one marks it.
+/// Keys of which a shard remembers that their creators hold them. A call that is repeated for an older one
+/// marks it.
 const TOLD_KEYS_MAX: usize = 4_096;
 
 /// The number on the wire for a compare that holds if its left side is the greater one.
@@ -37,8 +39,8 @@ pub(crate) struct Withdrawal {
     pub created: Revision,
     /// True if the call has created the key.
     pub is_creator: bool,
-    /// True if etcd would try this deletion, too. It tries once, for a client without a user that was already waiting. Only
-    /// such a deletion is made while a member may be serving repeated calls without marks.
+    /// True if etcd would try this deletion, too. It tries once, for a client without a user that was already
+    /// waiting. Only such a deletion is made while a member may be serving repeated calls without marks.
     pub is_as_in_etcd: bool,
     /// A deletion that is lost is not repeated after this time.
     pub until: Monotonic,
@@ -60,7 +62,8 @@ impl Withdrawal {
         })
     }
 
-    /// Deletes the key if the lock has an older one. The key is named as an interval, by which members know a withdrawal.
+    /// Deletes the key if the lock has an older one. The key is named as an interval, by which members know a
+    /// withdrawal.
     fn if_waiting(&self) -> TxnRequest {
         let range_end = [&self.key[..], b"\0"].concat().into();
         let delete = DeleteRangeRequest { key: self.key.clone(), range_end, prev_kv: false };
@@ -82,8 +85,9 @@ impl Withdrawal {
     }
 }
 
-/// The newest keys whose creating calls this shard has told yes, by their create revisions. No clean-up can come for these, so
-/// that a holder that asks again on its connection needs no mark and makes no revision, as with etcd.
+/// The newest keys whose creating calls this shard has told yes, by their create revisions. No clean-up can
+/// come for these, so that a holder that asks again on its connection needs no mark and makes no revision, as
+/// with etcd.
 #[derive(Default)]
 pub(crate) struct ToldKeys(BTreeSet<Revision>);
 

@@ -1,6 +1,7 @@
 //! The access log: what single requests did, and where their time went (`--access-log-sample`).
 //!
-//! Always true: a line has no value, password or token. It is complete when its answer was sent, or its connection is gone.
+//! Always true: a line has no value, password or token. It is complete when its answer was sent, or its
+//! connection is gone.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -158,8 +158,8 @@ impl Counters {
         &self.durations
     }
 
-    /// Durations of each RPC's requests in the buckets of [`seconds`], in the order of `Rpc::ALL`; empty if they are not
-    /// measured.
+    /// Durations of each RPC's requests in the buckets of [`seconds`], in the order of `Rpc::ALL`; empty if
+    /// they are not measured.
     pub fn seconds(&self) -> &[Histogram] {
         &self.seconds
     }
@@ -184,8 +184,8 @@ impl Counters {
         &mut self.rpcs[rpc as usize]
     }
 
-    /// Counts a request of a client of this version. Clients may claim any version, so new ones beyond a bound are counted
-    /// as if the client had sent none.
+    /// Counts a request of a client of this version. Clients may claim any version, so new ones beyond a
+    /// bound are counted as if the client had sent none.
     pub(crate) fn count_client(&mut self, rpc: Rpc, version: &str) {
         let is_unary = rpc.row().kind == Kind::Unary;
         // An empty text has no valid address, for which glibc's `memcmp` takes as long as for a cache miss.

@@ -1,7 +1,7 @@
 //! Counts what clients do, and for which keys, until the shard adds it to the member's board.
 //!
-//! Each connection counts all that its client does. Prefixes cost a look into a table for each level, so they are counted
-//! for a sample that has about the same size under any load.
+//! Each connection counts all that its client does. Prefixes cost a look into a table for each level, so they
+//! are counted for a sample that has about the same size under any load.
 
 use std::time::Duration;
 
@@ -183,8 +183,8 @@ impl Meter {
     }
 }
 
-/// The key that a request is counted under, without decoding it. For a transaction that is the key of its first compare, or else
-/// of its first operation.
+/// The key that a request is counted under, without decoding it. For a transaction that is the key of its
+/// first compare, or else of its first operation.
 pub(crate) fn key_of(rpc: Rpc, message: &[u8]) -> Option<&[u8]> {
     match rpc {
         Rpc::Range | Rpc::RangeStream | Rpc::Put | Rpc::DeleteRange => first_bytes(message, 1),

@@ -1,9 +1,11 @@
 //! The recorder hears what happens to requests, and keeps everything that is shown about them.
 //!
 //! A request has [`began`](Recorder::began), [`runs`](Recorder::runs) and [`ran`](Recorder::ran), may be
-//! [`replied`](Recorder::replied) to by the sequencer, is [`answered`](Recorder::answered), and has [`ended`](Recorder::ended).
+//! [`replied`](Recorder::replied) to by the sequencer, is [`answered`](Recorder::answered), and has
+//! [`ended`](Recorder::ended).
 //!
-//! Owns: the `counters` for the metrics, the `meter` for `etchd top`, the `access_log`, and the spans of `traces`.
+//! Owns: the `counters` for the metrics, the `meter` for `etchd top`, the `access_log`, and the spans of
+//! `traces`.
 //! Always true: nothing here changes what a request does, or when it runs.
 //! Not here: the texts of metrics and of log lines (`member::status`, `member::shard`).
 
@@ -32,7 +34,8 @@ use etchd_stdx::time::Monotonic;
 use meter::{Meter, Occasion, Sample, WATCH_EVENT_UNITS, write_units};
 use traces::Tracer;
 
-/// Units for applying a write from which on they count for its prefix. A shorter write counts only by its size.
+/// Units for applying a write from which on they count for its prefix. A shorter write counts only by its
+/// size.
 const LONG_APPLY_UNITS: u32 = 128;
 
 /// What has to be logged or exported about requests that have ended.
@@ -107,7 +110,8 @@ impl Recorder {
         }
     }
 
-    /// The handler of a request is about to run. Returns true if the request is a sample, so that [`Recorder::ran`] has to follow.
+    /// The handler of a request is about to run. Returns true if the request is a sample, so that
+    /// [`Recorder::ran`] has to follow.
     #[inline]
     pub(crate) fn runs(&mut self, origin: &Origin, message: &[u8], view: &View, now: Monotonic) -> bool {
         if let Some(line) = self.access_log.of(origin) {
@@ -136,7 +140,8 @@ impl Recorder {
         }
     }
 
-    /// A call asks the sequencer. A write that may take long to apply keeps its prefix, because its message is gone by then.
+    /// A call asks the sequencer. A write that may take long to apply keeps its prefix, because its message
+    /// is gone by then.
     #[inline]
     pub(crate) fn asks(call: &mut Call, ask: &Ask) {
         if let (Rpc::Txn | Rpc::DeleteRange, Ask::Propose(proposal)) = (call.origin.rpc, ask) {

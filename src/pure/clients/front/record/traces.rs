@@ -1,7 +1,7 @@
 //! The spans of requests that are traced (`--enable-distributed-tracing`).
 //!
-//! A request of a client that is traced itself belongs to the client's trace, and is recorded if that is. Of the other
-//! requests, a part is recorded, each as a trace of its own. The decisions are those of etcd.
+//! A request of a client that is traced itself belongs to the client's trace, and is recorded if that is. Of
+//! the other requests, a part is recorded, each as a trace of its own. The decisions are those of etcd.
 
 use std::collections::BTreeMap;
 

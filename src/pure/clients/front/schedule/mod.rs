@@ -1,27 +1,32 @@
 //! The scheduler decides whose work a shard does next.
 //!
-//! A shard is one thread, and the log is one queue. If both served requests in the order of their arrival, a client with
-//! thousands of calls under way would put all of them in front of another client's single get, or of the keepalive on which a
-//! lock depends. Refusing such a client would need a limit, and nobody knows the right one. So the scheduler refuses nothing. It
-//! hears what requests have cost, and answers whether a client may begin another one. The others stay in their connections, where
-//! flow control slows the client down.
+//! A shard is one thread, and the log is one queue. If both served requests in the order of their arrival, a
+//! client with thousands of calls under way would put all of them in front of another client's single get, or
+//! of the keepalive on which a lock depends. Refusing such a client would need a limit, and nobody knows the
+//! right one. So the scheduler refuses nothing. It hears what requests have cost, and answers whether a
+//! client may begin another one. The others stay in their connections, where flow control slows the client
+//! down.
 //!
 //! Suppose that A has sent 10,000 puts, and B sends a get:
 //!
-//! 1. A's connection gets a part of the turn. It ends after about 100 µs, because another client is active, or earlier if A has
-//!    filled its window of proposals ([`shares`]). The connection then waits in the scheduler's queue and is not read.
+//! 1. A's connection gets a part of the turn. It ends after about 100 µs, because another client is active,
+//!    or earlier if A has filled its window of proposals ([`shares`]). The connection then waits in the
+//!    scheduler's queue and is not read.
 //! 2. B's connection gets its own part, and the get is answered in the same turn.
-//! 3. A sends a keepalive on a second connection. Its [`Class`] lets it go first, although A has no share left.
-//! 4. The sequencer answers some of the puts. A has room again, and a later turn takes its connection out of the queue.
+//! 3. A sends a keepalive on a second connection. Its [`Class`] lets it go first, although A has no share
+//!    left.
+//! 4. The sequencer answers some of the puts. A has room again, and a later turn takes its connection out of
+//!    the queue.
 //!
-//! Long reads get slices at the end of a turn. With `--greedy-client-percent`, A would also pause between its parts while B's
-//! thread waits for a processor ([`pace`]).
+//! Long reads get slices at the end of a turn. With `--greedy-client-percent`, A would also pause between its
+//! parts while B's thread waits for a processor ([`pace`]).
 //!
-//! Owns: the share of each client, the queue of connections whose events wait, and the work that is left in a turn.
-//! Always true: a client that is alone may use the whole core. A connection is in the queue at most once, and clients take turns
-//! there.
-//! Not here: the order of sends (`connections::output`), and the limits that operators set (`state::usage`). Decision 0019 has
-//! the reasons.
+//! Owns: the share of each client, the queue of connections whose events wait, and the work that is left in a
+//! turn.
+//! Always true: a client that is alone may use the whole core. A connection is in the queue at most once, and
+//! clients take turns there.
+//! Not here: the order of sends (`connections::output`), and the limits that operators set (`state::usage`).
+//! Decision 0019 has the reasons.
 
 mod pace;
 pub(crate) mod shares;
@@ -105,7 +110,8 @@ impl Scheduler {
         self.work = Work::new(left.min(EVENTS_UNITS).min(self.units_left(client)));
     }
 
-    /// Ends that part, and returns the units that it has used. A request may have given the connection to another client.
+    /// Ends that part, and returns the units that it has used. A request may have given the connection to
+    /// another client.
     #[inline]
     pub(crate) fn end_part(&mut self, at_beginning: ClientKey, at_end: ClientKey) -> u32 {
         let units = self.work.used();
@@ -123,7 +129,8 @@ impl Scheduler {
         self.shares.asked(client, bytes);
     }
 
-    /// Notes the reply to such a request, which came after so many nanoseconds. The sequencer has done `units` of work for it.
+    /// Notes the reply to such a request, which came after so many nanoseconds. The sequencer has done
+    /// `units` of work for it.
     #[inline]
     pub(crate) fn answered(&mut self, client: ClientKey, bytes: usize, nanoseconds: u64, units: u32) {
         self.charge_pace(client, units.saturating_sub(PROPOSAL_UNITS));
@@ -144,8 +151,8 @@ impl Scheduler {
         }
     }
 
-    /// With authentication only users count for the pace, because a login or a new connection of a greedy user would otherwise
-    /// pass for a modest client.
+    /// With authentication only users count for the pace, because a login or a new connection of a greedy
+    /// user would otherwise pass for a modest client.
     #[inline]
     fn charge_pace(&mut self, client: ClientKey, units: u32) {
         if let Some(pace) = self.pace.as_mut()
@@ -159,14 +166,15 @@ impl Scheduler {
 
 /// What the scheduler answers.
 impl Scheduler {
-    /// True while the current connection may begin any request: its part has work left, and its client has credits.
+    /// True while the current connection may begin any request: its part has work left, and its client has
+    /// credits.
     #[inline]
     pub(crate) fn may_work(&self, client: ClientKey, link: &SequencerLink) -> bool {
         !self.work.is_spent() && self.shares.has_room(client, link)
     }
 
-    /// True if the connection's next event does not have to wait for its client's share. That is also true if it has none,
-    /// because a connection that waits is not read, and its next keepalive would wait, too.
+    /// True if the connection's next event does not have to wait for its client's share. That is also true if
+    /// it has none, because a connection that waits is not read, and its next keepalive would wait, too.
     pub(crate) fn may_go_first(&self, connection: &Connection, view: &View, link: &SequencerLink) -> bool {
         let is_urgent = match connection.session.upcoming() {
             Upcoming::NoRpc => !connection.session.has_unread() && connection.waiting_for_leader.is_empty(),
@@ -211,8 +219,9 @@ impl Scheduler {
             .any(|client| self.shares.has_room(client, link) && self.pause_end(client).is_none())
     }
 
-    /// Decides whether long reads give way in this turn to long sends and to requests that wait (`has_bulk`). A turn does not
-    /// do both, so that new requests do not wait for both. The reads have their turn at least now and then.
+    /// Decides whether long reads give way in this turn to long sends and to requests that wait (`has_bulk`).
+    /// A turn does not do both, so that new requests do not wait for both. The reads have their turn at least
+    /// now and then.
     pub(crate) fn gives_way_to_bulk(&mut self, is_reading: bool, has_bulk: bool) -> bool {
         if !is_reading {
             self.units_since_reads = 0;
@@ -223,16 +232,16 @@ impl Scheduler {
         gives_way
     }
 
-    /// The units of work for this turn of the long reads. They grow with the work for requests since the last such turn, so
-    /// that reads keep their least share.
+    /// The units of work for this turn of the long reads. They grow with the work for requests since the last
+    /// such turn, so that reads keep their least share.
     pub(crate) fn take_read_units(&mut self) -> u32 {
         let requests = std::mem::take(&mut self.units_since_reads).min(EVENTS_UNITS_PER_TURN);
         let units = RANGE_UNITS.max(requests / REQUEST_UNITS_FOR_EACH_READ_UNIT);
         self.active_pace().map_or(units, |pace| units.min(pace.slice_units()))
     }
 
-    /// True if a long read of this client may get a slice. Only lists of keys pause. Operators ask for the other reads, such
-    /// as a backup, which should take no longer beside modest clients.
+    /// True if a long read of this client may get a slice. Only lists of keys pause. Operators ask for the
+    /// other reads, such as a backup, which should take no longer beside modest clients.
     pub(crate) fn may_read(&self, (client, lists_keys): (ClientKey, bool)) -> bool {
         !lists_keys || self.pause_end(client).is_none()
     }
@@ -254,8 +263,8 @@ impl Scheduler {
         self.pace.as_ref().filter(|pace| pace.is_on)
     }
 
-    /// The end of the client's pause, if it makes one. A pause begins with a turn, so that the client's requests can't keep
-    /// its long reads from their part of the turn before.
+    /// The end of the client's pause, if it makes one. A pause begins with a turn, so that the client's
+    /// requests can't keep its long reads from their part of the turn before.
     #[inline]
     fn pause_end(&self, client: ClientKey) -> Option<Monotonic> {
         let pace = self.active_pace().filter(|_| self.shares.units_in_turn(client) == 0)?;

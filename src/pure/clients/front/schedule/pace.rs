@@ -1,12 +1,14 @@
-//! Makes greedy clients pause between short slices of their work, while modest clients would wait for a processor.
+//! Makes greedy clients pause between short slices of their work, while modest clients would wait for a
+//! processor.
 //!
 //! The pace is off unless `--greedy-client-percent` turns it on.
-//! Each client has a leaky bucket of work on each shard. It drains at the rate that corresponds to that part of
-//! the core, and the client is greedy while it overflows. The rate is a part of the thread's CPU time and not a number of requests,
-//! because a unit of work takes between 50 ns and more than a microsecond.
-//! Always true: a client is paced only while it is greedy, another one is modest, and a thread of the member waits for a
-//! processor. Even then it gets its part of the core.
-//! Not here: the queues that leave out a client during its pause (`Scheduler`). Decision 0019 has the reasons.
+//! Each client has a leaky bucket of work on each shard. It drains at the rate that corresponds to that part
+//! of the core, and the client is greedy while it overflows. The rate is a part of the thread's CPU time and
+//! not a number of requests, because a unit of work takes between 50 ns and more than a microsecond.
+//! Always true: a client is paced only while it is greedy, another one is modest, and a thread of the member
+//! waits for a processor. Even then it gets its part of the core.
+//! Not here: the queues that leave out a client during its pause (`Scheduler`). Decision 0019 has the
+//! reasons.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -95,7 +97,8 @@ impl Pace {
         }
     }
 
-    /// Decides whether greedy clients pause in the turn that begins. `percent` is the part of the core that each gets then.
+    /// Decides whether greedy clients pause in the turn that begins. `percent` is the part of the core that
+    /// each gets then.
     pub(crate) fn begin_turn(&mut self, percent: Option<u64>) {
         self.percent = percent.filter(|percent| (1..100).contains(percent));
         self.is_on = self.percent.is_some()
@@ -131,11 +134,13 @@ impl Pace {
             return;
         }
         if !client.greedy.holds(now) {
-            // This client has counted as modest until now. Others that are modest say so again with their next request.
+            // This client has counted as modest until now. Others that are modest say so again with their
+            // next request.
             self.crowding.modest.end();
             self.is_on = false;
         }
-        // A client does not pay later for work that it did while there was room, and one large write causes no long pause.
+        // A client does not pay later for work that it did while there was room, and one large write causes
+        // no long pause.
         let owed = if self.is_on { overflow.min(BURST_UNITS) } else { 0 };
         bucket.0 -= overflow - owed;
         let owed_before = overflow.saturating_sub(units.into());

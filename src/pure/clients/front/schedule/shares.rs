@@ -1,17 +1,18 @@
 //! The clients of a shard, and the share that each of them has of the core and of the way into the log.
 //!
-//! A client is a user, or else a name in a certificate together with an address, or else an address. Its connections share
-//! what it gets.
-//! Always true: a client that is alone may use the whole core, and nearly all credits. No client can take all of them.
+//! A client is a user, or else a name in a certificate together with an address, or else an address. Its
+//! connections share what it gets.
+//! Always true: a client that is alone may use the whole core, and nearly all credits. No client can take all
+//! of them.
 //!
 //! The log has one queue, in the order of arrival, so a share bounds what a client may have in it:
 //!
-//! - **Credits.** A client may take seven for each one that is still free, which leaves some for a newcomer. Urgent requests may
-//!   take fifteen.
-//! - **A window of proposals**, while others write, too. It follows the time of the quickest recent write: a fixed one would cost
-//!   throughput on a slow disk, or add much to the wait on a fast one.
-//! - **Work for applying.** A small transaction can take long to apply. Each reply says how much work its entry was, and a
-//!   client with expensive ones has fewer under way.
+//! - **Credits.** A client may take seven for each one that is still free, which leaves some for a newcomer.
+//!   Urgent requests may take fifteen.
+//! - **A window of proposals**, while others write, too. It follows the time of the quickest recent write: a
+//!   fixed one would cost throughput on a slow disk, or add much to the wait on a fast one.
+//! - **Work for applying.** A small transaction can take long to apply. Each reply says how much work its
+//!   entry was, and a client with expensive ones has fewer under way.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -28,11 +29,12 @@ use etchd_stdx::limits::usage::NAME_BYTES_MAX;
 use etchd_stdx::slab::{Key, Slab};
 use etchd_stdx::time::Monotonic;
 
-/// Requests that a client may have outstanding for each credit that is still free, and bytes for each free byte. A client
-/// that is alone thus gets seven eighths of the credits, and there are always some for another one.
+/// Requests that a client may have outstanding for each credit that is still free, and bytes for each free
+/// byte. A client that is alone thus gets seven eighths of the credits, and there are always some for another
+/// one.
 const CREDITS_FOR_EACH_FREE_ONE: usize = 7;
-/// That number for keepalives and other urgent requests. They pass their client's other requests, and still leave a
-/// sixteenth of the credits to other clients.
+/// That number for keepalives and other urgent requests. They pass their client's other requests, and still
+/// leave a sixteenth of the credits to other clients.
 const URGENT_CREDITS_FOR_EACH_FREE_ONE: usize = 15;
 
 /// A client of this shard. It is valid while the client has a connection here, or waits for the sequencer.
@@ -71,10 +73,11 @@ pub(crate) struct Shares {
     turn: u64,
     /// True while several clients send requests to the member.
     pub(super) is_core_shared: bool,
-    /// While several clients write: the proposals that each may have under way. Its shards get equal parts of them.
+    /// While several clients write: the proposals that each may have under way. Its shards get equal parts of
+    /// them.
     window: Option<Outstanding>,
-    /// The units of work for applying that the proposals of a client may be expected to take together, if that has a
-    /// bound.
+    /// The units of work for applying that the proposals of a client may be expected to take together, if
+    /// that has a bound.
     apply_units_max: Option<usize>,
     /// The shortest time that a proposal took since the shares were last adapted, in nanoseconds.
     quickest: Option<u64>,
@@ -155,7 +158,8 @@ impl Shares {
         }
     }
 
-    /// Notes the reply to such a request, which came after so many nanoseconds. The sequencer has done `units` of work for it.
+    /// Notes the reply to such a request, which came after so many nanoseconds. The sequencer has done
+    /// `units` of work for it.
     #[inline]
     pub(super) fn answered(&mut self, client: ClientKey, bytes: usize, nanoseconds: u64, units: u32) {
         let Some(share) = self.clients.get_mut(client) else { return };

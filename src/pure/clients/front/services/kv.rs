@@ -77,7 +77,8 @@ fn walk_range(admitted: Admitted<'_, '_>, range: &RangeRequest) -> HandlerResult
     Ok(admitted.read(state))
 }
 
-/// Looks up the keys of the gets that a client has sent together, so that each does not wait for memory by itself.
+/// Looks up the keys of the gets that a client has sent together, so that each does not wait for memory by
+/// itself.
 pub(crate) fn get_ahead(session: &Session, kv: &KvView, found: &mut VecDeque<(StreamId, Version)>) {
     let calls = session.waiting_calls(Rpc::Range as u16);
     let keys = calls.filter_map(|(stream, message)| Some((stream, GetView::decode(message)?.key)));

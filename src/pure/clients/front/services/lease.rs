@@ -1,4 +1,5 @@
-//! The service Lease: LeaseGrant, LeaseRevoke, LeaseKeepAlive, LeaseTimeToLive and LeaseLeases, with their answers.
+//! The service Lease: LeaseGrant, LeaseRevoke, LeaseKeepAlive, LeaseTimeToLive and LeaseLeases, with their
+//! answers.
 
 use crate::front::admission::Wanted;
 use crate::front::calls::{Call, State};
@@ -95,8 +96,8 @@ pub(crate) fn keep_alive(request: &mut Request<'_>, stream: Key) -> Result<(), S
     {
         *unanswered += 1;
     }
-    // As in etcd, the answer has the revision from before the renewal. Otherwise a client could be told that its lease lived
-    // at a revision at which it was already revoked.
+    // As in etcd, the answer has the revision from before the renewal. Otherwise a client could be told that
+    // its lease lived at a revision at which it was already revoked.
     let header = admitted.newest_header();
     admitted.ask(Ask::KeepAlive(lease), State::Renewal { lease, of: stream, header });
     pace(&mut request.scope(), stream);

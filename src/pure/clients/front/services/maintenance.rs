@@ -1,4 +1,5 @@
-//! The service Maintenance: Status, Alarm, Hash, HashKV, Snapshot, Defragment and MoveLeader. Downgrade has a file of its own.
+//! The service Maintenance: Status, Alarm, Hash, HashKV, Snapshot, Defragment and MoveLeader. Downgrade has a
+//! file of its own.
 
 use super::downgrade::{shown_storage_version, storage_version};
 use super::kv::status_out_of_reach;
@@ -82,7 +83,8 @@ pub(crate) fn alarm(request: &mut Request<'_>) -> HandlerResult {
     let wanted = if alarm.action == action::GET { Wanted::Nothing } else { Wanted::Entry };
     let mut admitted = request.admit(wanted)?;
     match alarm.action {
-        // A member with a full disk may get nothing into its log, and shows an alarm that the others do not have.
+        // A member with a full disk may get nothing into its log, and shows an alarm that the others do not
+        // have.
         action::GET if admitted.view.local_read_ok || admitted.view.is_full() => {
             let alarms = admitted.view.shown_alarms(admitted.context.config.member_id, alarm.alarm);
             let response = AlarmResponse { header: admitted.newest_header(), alarms: &alarms };

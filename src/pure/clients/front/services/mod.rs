@@ -4,7 +4,8 @@
 //! and from a read to its next slice.
 //! Takes: requests, replies, reads. Gives: answers, and what is left to do.
 //! Always true: each table names every case, so that the compiler reports a new one that is missing.
-//! Not here: Lock and Election (`locks`), when a request runs (`run`), and when a read gets its slice (`reads`).
+//! Not here: Lock and Election (`locks`), when a request runs (`run`), and when a read gets its slice
+//! (`reads`).
 
 pub(crate) mod auth;
 pub(crate) mod cluster;
@@ -42,8 +43,8 @@ use etchd_stdx::work::Work;
 pub(crate) enum Handler {
     /// The RPC has one request message.
     Call(fn(&mut Request<'_>) -> HandlerResult),
-    /// The RPC has one request message, and may be a read that needs a newer view. The second function decides this
-    /// from the message and `--max-txn-ops`.
+    /// The RPC has one request message, and may be a read that needs a newer view. The second function
+    /// decides this from the message and `--max-txn-ops`.
     Read(fn(&mut Request<'_>) -> HandlerResult, fn(&Bytes, usize) -> Freshness),
     /// The RPC has a stream of request messages. The first function creates the call of the stream, and the
     /// second one handles a message.

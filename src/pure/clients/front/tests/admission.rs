@@ -352,8 +352,8 @@ fn a_password_is_not_compared_for_a_client_that_has_gone() {
     assert!(world.front.poll_credential_job().is_none());
 }
 
-/// While authentication is off, everybody could claim to be the operator, so only clients on the same machine may change
-/// settings.
+/// While authentication is off, everybody could claim to be the operator, so only clients on the same machine
+/// may change settings.
 #[test]
 fn settings_are_changed_by_root_or_from_the_same_machine() {
     let operator = |world: &mut World, peer: Peer, meta: &Meta| {

@@ -1,5 +1,5 @@
-//! Tests that answers which are not read, and calls which wait for a leader, do not block the other calls of their connection,
-//! and that such calls can be given up.
+//! Tests that answers which are not read, and calls which wait for a leader, do not block the other calls of
+//! their connection, and that such calls can be given up.
 
 use super::*;
 use etchd_state::api::requests::{PutRequest, RequestOp, TxnRequest, WatchCreateRequest, WatchRequest};

@@ -244,7 +244,8 @@ fn a_waiter_that_has_lost_its_lease_is_told_at_once() {
     }
 }
 
-/// A client goes away before it learns that it has the lock. Its key must not stay, but a key that was there before must.
+/// A client goes away before it learns that it has the lock. Its key must not stay, but a key that was there
+/// before must.
 #[test]
 fn a_key_that_nobody_knows_of_is_deleted() {
     let mut contest = Contest::new();
@@ -279,7 +280,8 @@ fn a_call_whose_client_has_gone_before_it_begins_leaves_nothing() {
     }
 }
 
-/// The sequencer takes few requests at once. All keys are deleted all the same, and a deletion that is lost is repeated.
+/// The sequencer takes few requests at once. All keys are deleted all the same, and a deletion that is lost
+/// is repeated.
 #[test]
 fn keys_are_deleted_within_the_credits() {
     let mut contest = Contest::new();

@@ -18,8 +18,8 @@ impl World {
         key
     }
 
-    /// Sends bytes in the parts in which a socket gives them, until the connection is closed. Requests over HTTP go to
-    /// the gateway.
+    /// Sends bytes in the parts in which a socket gives them, until the connection is closed. Requests over
+    /// HTTP go to the gateway.
     fn upload(&mut self, key: Key, bytes: &[u8]) {
         for part in bytes.chunks(limits::shard::RECEIVE_BUFFER_BYTES) {
             self.send(key, part);

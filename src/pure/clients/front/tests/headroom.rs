@@ -2,7 +2,8 @@
 
 use super::*;
 
-/// Lets one client ask for all keys and another for a few, and gives the number of calls that have ended for lack of memory.
+/// Lets one client ask for all keys and another for a few, and gives the number of calls that have ended for
+/// lack of memory.
 fn refused(rpc: Rpc, room: u64, ask: impl Fn(&[u8]) -> Vec<u8>) -> u64 {
     let mut store = Store::new(1);
     for key in 0..80_000 {

@@ -59,7 +59,8 @@ impl Scene {
         world.settle();
     }
 
-    /// Lets the greedy client send 200 gets in each millisecond, and `other` one, until the first pause or for 50 ms.
+    /// Lets the greedy client send 200 gets in each millisecond, and `other` one, until the first pause or
+    /// for 50 ms.
     fn is_paced_beside(&mut self, other: Key, is_crowded: bool) -> bool {
         (0..50).any(|_| {
             self.tick(is_crowded);
@@ -79,7 +80,8 @@ impl Scene {
         self.world.handled(Rpc::Range, Code::Ok)
     }
 
-    /// Wakes the shard only when it asks for that, as a loop does. The modest client sends a keepalive now and then.
+    /// Wakes the shard only when it asks for that, as a loop does. The modest client sends a keepalive now
+    /// and then.
     fn run_for(&mut self, milliseconds: u32) {
         for _ in 0..milliseconds {
             let (end, stream) = (self.world.now + MILLISECOND, self.stream(1));
@@ -143,7 +145,8 @@ fn a_list_is_paced_until_the_modest_client_is_silent_or_the_machine_has_room() {
         // With a hundredth of the core, the list would take longer than any of these times.
         scene.world.view.settings.greedy_percent = Some(1);
         for stream in [scene.stream(1), scene.stream(1)] {
-            // No key is as new as the request's min_mod_revision, so the list looks at all of them and has a short answer.
+            // No key is as new as the request's min_mod_revision, so the list looks at all of them and has a
+            // short answer.
             let range = b"\x0a\x01k\x12\x01l\x50\x7f";
             let head = headers(stream, false, &request::fields(RANGE, "localhost"));
             scene.world.send(scene.greedy, &[head, data(stream, true, &framed(range))].concat());

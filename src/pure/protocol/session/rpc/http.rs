@@ -20,8 +20,8 @@ use crate::wire::http::Request;
 use etchd_stdx::limits::http2::{FRAME_BYTES_MAX, JSON_PART_BYTES, STREAM_SEND_BYTES_MAX};
 use etchd_stdx::slab::Key;
 
-/// Bytes of JSON that are written before the client takes them. The rest of an answer stays in the form in which
-/// the application has passed it.
+/// Bytes of JSON that are written before the client takes them. The rest of an answer stays in the form in
+/// which the application has passed it.
 const WRITTEN_BYTES_MAX: usize = 2 * JSON_PART_BYTES;
 
 /// What a stream knows of a request that is no gRPC.
@@ -55,8 +55,8 @@ impl Http {
         self.charged
     }
 
-    /// Bytes of the body that are still to come. `window` is what the client may send without our help. If the
-    /// length is not known, the body may need `bytes_max` bytes once the window is used up.
+    /// Bytes of the body that are still to come. `window` is what the client may send without our help. If
+    /// the length is not known, the body may need `bytes_max` bytes once the window is used up.
     pub(super) fn missing_bytes(&self, window: usize, bytes_max: usize) -> usize {
         match self.body_bytes {
             _ if self.request.is_none() => 0,
@@ -193,8 +193,8 @@ impl Rpc {
         HttpStream { connection: &mut self.connection, key, is_bodyless }.respond(status, fields, body);
     }
 
-    /// Notes that the application has given its last answer, and frees what the request has kept. Returns what
-    /// the stream knew of the request.
+    /// Notes that the application has given its last answer, and frees what the request has kept. Returns
+    /// what the stream knew of the request.
     fn settle_http(&mut self, key: Key) -> Option<Box<Http>> {
         let call = self.connection.app_mut(key)?;
         let http = call.rare().http.take();
@@ -244,8 +244,8 @@ impl Rpc {
         self.connection.app(key).and_then(Call::http).is_some_and(|http| http.json.is_some())
     }
 
-    /// Changes the answer to an RPC that came as JSON, and writes what the client can take of it. Returns false,
-    /// and does nothing, if the stream belongs to gRPC.
+    /// Changes the answer to an RPC that came as JSON, and writes what the client can take of it. Returns
+    /// false, and does nothing, if the stream belongs to gRPC.
     pub(super) fn answer_json(&mut self, key: Key, change: impl FnOnce(&mut Exchange)) -> bool {
         let Some(json) = self.connection.app_mut(key).and_then(Call::json_mut) else { return false };
         change(json);
@@ -295,8 +295,8 @@ impl Rpc {
         http.charged = (purpose, charged);
     }
 
-    /// Goes on with an answer in JSON after the client has taken a part of it. Returns false if the application
-    /// does not have to know of the room.
+    /// Goes on with an answer in JSON after the client has taken a part of it. Returns false if the
+    /// application does not have to know of the room.
     pub(super) fn pass_room(&mut self, stream: StreamId) -> bool {
         let Some(key) = self.connection.find(stream) else { return true };
         if self.connection.app(key).and_then(Call::http).is_none() {

@@ -1,8 +1,8 @@
 //! Admits messages that are longer than a stream's window one after the other, so that many incomplete ones
 //! need little memory.
 //!
-//! Not every client can follow that order. A proxy passes frames on as it has received them, so the rest of an
-//! admitted message may lie behind a frame of one that waits. A connection therefore admits more at a time
+//! Not every client can follow that order. A proxy passes frames on as it has received them, so the rest of
+//! an admitted message may lie behind a frame of one that waits. A connection therefore admits more at a time
 //! whenever its admitted messages stand still, and every message that has begun can finish.
 
 use std::collections::VecDeque;
@@ -58,7 +58,8 @@ impl LongMessages {
         (self.doublings < LONG_MESSAGE_DOUBLINGS_MAX).then(|| LONG_MESSAGE_BYTES_AT_ONCE << self.doublings)
     }
 
-    /// The pause grows with the bytes, so that a long round trip or a busy client doubles them only a few times.
+    /// The pause grows with the bytes, so that a long round trip or a busy client doubles them only a few
+    /// times.
     fn pause(&self) -> Duration {
         Duration::from_millis(LONG_MESSAGE_PAUSE_MILLISECONDS << self.doublings)
     }
@@ -137,7 +138,8 @@ impl Rpc {
         }
         let received = self.connection.counters.data_bytes_received;
         let is_quiet = mem::replace(&mut self.long.received_bytes, received) == received;
-        // Requests that wait for the server close the connection's window, and keep its socket from being read.
+        // Requests that wait for the server close the connection's window, and keep its socket from being
+        // read.
         let has_backlog = !self.events.is_empty() || !self.held_calls.is_empty() || self.has_unread();
         let is_held_up = is_quiet && has_backlog;
         if !mem::replace(&mut self.long.is_excused, is_held_up) && !is_held_up {

@@ -12,7 +12,8 @@ impl Rpc {
         if let Some(stream) = self.poll_room() {
             return Some(SessionEvent::Room { stream });
         }
-        // A list that overtakes may have to wait for its turn. Such requests get as much memory again as those before them.
+        // A list that overtakes may have to wait for its turn. Such requests get as much memory again as
+        // those before them.
         let account = &self.connection.account;
         let has_room =
             account.held(MemoryPurpose::LongRequests) / 2 <= account.bytes_max(MemoryPurpose::LongRequests);

@@ -5,7 +5,8 @@ use super::*;
 /// A client that has one frame of each upload in turn to send, and can send none before the earlier ones.
 struct Proxy {
     client: Client,
-    /// The frames that are left, the next one last: the number of its upload, and the offset and length of its bytes.
+    /// The frames that are left, the next one last: the number of its upload, and the offset and length of
+    /// its bytes.
     frames: Vec<(usize, usize, usize)>,
     message: Vec<u8>,
     windows: Vec<usize>,

@@ -61,7 +61,8 @@ pub struct Client {
     initial_window: i64,
     /// The part of the request that waits for room in the windows.
     unsent: VecDeque<u8>,
-    /// Bytes that were received, and for which the server has got no new room yet: on the connection, and on the stream.
+    /// Bytes that were received, and for which the server has got no new room yet: on the connection, and on
+    /// the stream.
     unreturned: [u32; 2],
     answer_bytes_max: usize,
     /// The answers that are complete, and that the caller has not got yet.
@@ -162,8 +163,8 @@ impl Client {
         self.start(path, metadata, message, false)
     }
 
-    /// Starts a call that has a stream of answers, and is the last one on the connection. A refusal is its last answer. With
-    /// `ends_requests`, the server is told that no further request follows.
+    /// Starts a call that has a stream of answers, and is the last one on the connection. A refusal is its
+    /// last answer. With `ends_requests`, the server is told that no further request follows.
     ///
     /// # Errors
     /// The connection accepts no further calls, but a new connection will.
@@ -241,7 +242,8 @@ impl Client {
         self.is_silent
     }
 
-    /// The message `google.rpc.Status` that came with the last refusal. It is empty if there was none that can be read.
+    /// The message `google.rpc.Status` that came with the last refusal. It is empty if there was none that
+    /// can be read.
     pub fn details(&self) -> Vec<u8> {
         // Servers may pad the value or not.
         let digits = self.details.split(|byte| *byte == b'=').next().unwrap_or_default();
@@ -253,8 +255,8 @@ impl Client {
         std::mem::take(&mut self.output)
     }
 
-    /// Handles received bytes. Gives the next answer that is complete. The bytes may have completed several answers of a
-    /// stream, so call this without bytes until there is none, before more are read.
+    /// Handles received bytes. Gives the next answer that is complete. The bytes may have completed several
+    /// answers of a stream, so call this without bytes until there is none, before more are read.
     ///
     /// # Errors
     /// The server breaks the protocol, or gives up the call.
@@ -345,7 +347,8 @@ impl Client {
         Ok(None)
     }
 
-    /// Lets the server send these bytes again, on the connection (0) or on the stream. Few updates do for many frames.
+    /// Lets the server send these bytes again, on the connection (0) or on the stream. Few updates do for
+    /// many frames.
     fn make_room(&mut self, stream: u32, bytes: u32) {
         let unreturned = &mut self.unreturned[usize::from(stream != 0)];
         *unreturned += bytes;

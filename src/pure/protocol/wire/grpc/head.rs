@@ -63,7 +63,8 @@ pub struct Meta {
     pub is_forwarded: bool,
     /// The values of further fields; `None` if the request has none of them.
     pub texts: Option<Arc<Texts>>,
-    /// The client's span that the request belongs to. `None` if the client has named none, or if requests are not traced.
+    /// The client's span that the request belongs to. `None` if the client has named none, or if requests are
+    /// not traced.
     pub trace: Option<Box<TraceContext>>,
 }
 
@@ -222,7 +223,8 @@ pub struct HeadReader {
     content_type: Vec<u8>,
     subtype: Vec<u8>,
     encoding_name: Vec<u8>,
-    /// What else a request has that is no gRPC. Nothing is kept here once the path is known to be that of an RPC.
+    /// What else a request has that is no gRPC. Nothing is kept here once the path is known to be that of an
+    /// RPC.
     authority: Vec<u8>,
     fields: Fields,
     // The values of the last request that had them. A client usually sends the same ones each time.
@@ -233,7 +235,8 @@ pub struct HeadReader {
 }
 
 impl HeadReader {
-    /// A reader that finds the RPCs with `resolver`. If `is_traced` is false, it passes over the fields of traces.
+    /// A reader that finds the RPCs with `resolver`. If `is_traced` is false, it passes over the fields of
+    /// traces.
     pub fn new(resolver: Resolver, is_traced: bool) -> HeadReader {
         HeadReader {
             resolver,
@@ -268,8 +271,8 @@ impl HeadReader {
         }
     }
 
-    /// Takes the head that was read as one of a request that is no gRPC: neither its path nor its content type
-    /// belongs to gRPC. Returns `None` otherwise, and [`HeadReader::finish`] has to decide then.
+    /// Takes the head that was read as one of a request that is no gRPC: neither its path nor its content
+    /// type belongs to gRPC. Returns `None` otherwise, and [`HeadReader::finish`] has to decide then.
     pub fn take_http(&mut self) -> Option<Request> {
         let names_grpc = || self.content_type.windows(GRPC.len()).any(|part| part == GRPC);
         let is_rpc = self.repeated.is_some() || matches!(self.target, Target::Rpc { .. });

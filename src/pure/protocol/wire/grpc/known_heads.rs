@@ -2,7 +2,8 @@
 
 use crate::wire::hpack::Outline;
 
-/// Heads of requests that a connection remembers, so that they are not decoded again. A further one replaces the oldest.
+/// Heads of requests that a connection remembers, so that they are not decoded again. A further one replaces
+/// the oldest.
 const KNOWN_HEADS_MAX: usize = 4;
 
 /// What was read from a head with this outline.

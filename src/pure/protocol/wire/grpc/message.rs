@@ -42,8 +42,8 @@ pub struct Assembler {
 struct Unfinished {
     prefix: [u8; PREFIX_BYTES],
     prefix_have: u8,
-    /// The payload so far. The buffer grows with the bytes that arrive, to less than four times as many, so that a prefix
-    /// alone takes no memory.
+    /// The payload so far. The buffer grows with the bytes that arrive, to less than four times as many, so
+    /// that a prefix alone takes no memory.
     buffer: Vec<u8>,
 }
 
@@ -110,7 +110,8 @@ impl Unfinished {
         let (part, rest) = input.split_at(count);
         *input = rest;
         if self.buffer.capacity() - self.buffer.len() < count {
-            // Each growth may copy the buffer, so the last and largest one is made together with the one before it.
+            // Each growth may copy the buffer, so the last and largest one is made together with the one
+            // before it.
             let doubled = (self.buffer.len() + count).next_power_of_two();
             let capacity = if 2 * doubled >= length { length } else { doubled };
             self.buffer.reserve_exact(capacity - self.buffer.len());

@@ -23,8 +23,9 @@ impl Pressure {
     pub const CLIENT_TEXT: &str =
         "etchd: the member keeps too many bytes for this client (--client-max-bytes)";
 
-    /// The bound that refuses an unfinished request which has just grown to `own` bytes, while all unfinished requests of
-    /// its connection hold `unfinished`. The client's limit is none for a single request, so the others have to exceed it.
+    /// The bound that refuses an unfinished request which has just grown to `own` bytes, while all unfinished
+    /// requests of its connection hold `unfinished`. The client's limit is none for a single request, so the
+    /// others have to exceed it.
     pub fn refuses(self, own: usize, unfinished: usize) -> Option<Bound> {
         if self.is_shard_full {
             return Some(Bound::Memory);
@@ -38,8 +39,8 @@ impl Pressure {
 pub enum MemoryPurpose {
     /// Live streams.
     Streams,
-    /// Incomplete messages and header blocks, input on streams whose requests wait, and metadata that the application has
-    /// not taken yet.
+    /// Incomplete messages and header blocks, input on streams whose requests wait, and metadata that the
+    /// application has not taken yet.
     Messages,
     /// Heads of requests that are no gRPC, and complete messages that wait for the end of their requests.
     Requests,
@@ -47,8 +48,8 @@ pub enum MemoryPurpose {
     Events,
     /// Answers that wait to be sent, without the parts that others hold anyway.
     Answers,
-    /// What lasts as long as a stream: watch events, whose producers have bounds of their own, and long metadata that
-    /// the application has taken.
+    /// What lasts as long as a stream: watch events, whose producers have bounds of their own, and long
+    /// metadata that the application has taken.
     Watches,
     /// What long answers hold until they are made.
     LongAnswers,

@@ -28,7 +28,8 @@ use receive::{Block, Reading, Step};
 /// The options that an operator can set.
 #[derive(Clone, Copy, Debug)]
 pub struct Config {
-    /// The number of live streams, `--max-concurrent-streams`. It is never more than `STREAMS_ADVERTISED_MAX`.
+    /// The number of live streams, `--max-concurrent-streams`. It is never more than
+    /// `STREAMS_ADVERTISED_MAX`.
     pub concurrent_streams_max: u32,
     /// The rules for a client's PINGs. With `None` they only count as frames without effect.
     pub ping_policy: Option<PingPolicy>,
@@ -61,8 +62,8 @@ pub struct SendLimits {
     /// The limit for the connection when all but `connection` bytes wait for the windows of their
     /// own streams.
     pub stalled: usize,
-    /// The limit for the memory that is held only for the connection's answers, without those that wait for the
-    /// windows of their own streams.
+    /// The limit for the memory that is held only for the connection's answers, without those that wait for
+    /// the windows of their own streams.
     pub answers: usize,
 }
 
@@ -176,8 +177,8 @@ pub struct Connection<T> {
     settings_seen: bool,
     /// True if the client has acknowledged our SETTINGS.
     settings_acked: bool,
-    /// The time until which the client's SETTINGS and its acknowledgement have to come. It has no meaning before the
-    /// client's first byte.
+    /// The time until which the client's SETTINGS and its acknowledgement have to come. It has no meaning
+    /// before the client's first byte.
     handshake_until: Monotonic,
     /// The beginning of an incomplete frame head or payload.
     partial: Vec<u8>,
@@ -197,8 +198,8 @@ pub struct Connection<T> {
     /// Frames that are ready to be sent, in their order. They go out before everything in the queues of
     /// the streams.
     pub(super) output: Vec<u8>,
-    /// The capacity with which `output` begins again after it was taken. A client usually asks for as much as before, and
-    /// growing would copy it several times.
+    /// The capacity with which `output` begins again after it was taken. A client usually asks for as much as
+    /// before, and growing would copy it several times.
     pub(super) output_room: usize,
     /// The number of acknowledgements and resets in `output`.
     pub(super) control_replies: usize,
@@ -394,8 +395,8 @@ impl<T: Default> Connection<T> {
         Some(begun_at + Duration::from_secs(UNFINISHED_FRAME_SECONDS))
     }
 
-    /// Ends the connection gracefully: the client is told, and open streams can finish. New ones are served until the client
-    /// has confirmed this, or until `until`.
+    /// Ends the connection gracefully: the client is told, and open streams can finish. New ones are served
+    /// until the client has confirmed this, or until `until`.
     pub fn go_away_graceful(&mut self, until: Monotonic) {
         if self.phase != Phase::Open {
             return;
@@ -463,7 +464,8 @@ impl<T: Default> Connection<T> {
         matches!(self.reading, Reading::Preface { matched: 0 })
     }
 
-    /// True from the client's first byte until its preface, its first SETTINGS and its acknowledgement of ours have come.
+    /// True from the client's first byte until its preface, its first SETTINGS and its acknowledgement of
+    /// ours have come.
     pub fn is_in_handshake(&self) -> bool {
         (!self.settings_seen || !self.settings_acked) && !self.is_silent()
     }
@@ -604,7 +606,8 @@ impl<T: Default> Connection<T> {
         Some(stream)
     }
 
-    /// Counts a stream that has become endless, and advertises more streams if too few are left for other calls.
+    /// Counts a stream that has become endless, and advertises more streams if too few are left for other
+    /// calls.
     pub(super) fn count_endless(&mut self) {
         self.endless_streams += 1;
         let most = self.config.concurrent_streams_max.min(STREAMS_ADVERTISED_MAX);

@@ -71,8 +71,8 @@ impl Bucket {
     }
 }
 
-/// Excuses the resets of streams for which the client has waited. Stream ids grow with time, so no stream needs a time of
-/// its own.
+/// Excuses the resets of streams for which the client has waited. Stream ids grow with time, so no stream
+/// needs a time of its own.
 #[derive(Debug, Default)]
 pub struct Waits {
     /// Streams up to this id are old enough.
@@ -83,7 +83,8 @@ pub struct Waits {
 }
 
 impl Waits {
-    /// Notes that input comes. The input before it came at `before`, and has opened the streams up to `stream_last`.
+    /// Notes that input comes. The input before it came at `before`, and has opened the streams up to
+    /// `stream_last`.
     #[inline]
     pub fn note_input(&mut self, now: Monotonic, before: Monotonic, stream_last: u32) {
         let age = Duration::from_millis(RESET_FREE_MILLISECONDS);
@@ -148,8 +149,8 @@ impl Returns {
 /// The rules for a client's PINGs.
 #[derive(Clone, Copy, Debug)]
 pub struct PingPolicy {
-    /// The shortest time between two PINGs, `--grpc-keepalive-min-time`. It also holds while no stream is open, where
-    /// etcd demands two hours.
+    /// The shortest time between two PINGs, `--grpc-keepalive-min-time`. It also holds while no stream is
+    /// open, where etcd demands two hours.
     pub interval_min: Duration,
 }
 

@@ -54,8 +54,8 @@ impl<T: Default> Connection<T> {
         self.queue_copied(key, false, write);
     }
 
-    /// Like [`Self::send_copied`], for the beginning of a message. No frame has parts of two messages, as with etcd, because
-    /// some clients decode only one message for each frame.
+    /// Like [`Self::send_copied`], for the beginning of a message. No frame has parts of two messages, as
+    /// with etcd, because some clients decode only one message for each frame.
     pub fn begin_message(&mut self, key: Key, write: impl FnOnce(&mut Vec<u8>)) {
         self.queue_copied(key, true, write);
     }
@@ -152,8 +152,9 @@ impl<T: Default> Connection<T> {
         true
     }
 
-    /// Sends one DATA frame with `prefix` and `body` at once, which costs far less than its way through the queue. False if the
-    /// windows or the output do not allow it, or if it would overtake another stream; then nothing was done.
+    /// Sends one DATA frame with `prefix` and `body` at once, which costs far less than its way through the
+    /// queue. False if the windows or the output do not allow it, or if it would overtake another stream;
+    /// then nothing was done.
     #[inline]
     pub fn send_frame(&mut self, key: Key, prefix: &[u8], body: &[u8]) -> bool {
         let length = prefix.len() + body.len();
@@ -246,8 +247,9 @@ impl<T: Default> Connection<T> {
         self.streams.get(key).is_some_and(|stream| stream.sent_bytes > 0)
     }
 
-    /// True when the client takes too little for more answers to be made. Answers that wait for the windows of their own
-    /// streams have a far greater bound than the others, because a program may pause a stream and make calls meanwhile.
+    /// True when the client takes too little for more answers to be made. Answers that wait for the windows
+    /// of their own streams have a far greater bound than the others, because a program may pause a stream
+    /// and make calls meanwhile.
     pub fn is_backlogged(&self) -> bool {
         let (unsent, limits) = (self.unsent_bytes(), self.config.send);
         let ready_bytes_max = if self.account.has_room(MemoryPurpose::Answers) {
@@ -270,8 +272,8 @@ impl<T: Default> Connection<T> {
         self.output.len() + ready.map(Stream::queue_bytes).sum::<usize>() > ready_bytes_max
     }
 
-    /// True if streams that the client has paused may hold more than the bound for answers. A client whose streams begin
-    /// without a window for one frame has paused nothing: it takes no answers at all.
+    /// True if streams that the client has paused may hold more than the bound for answers. A client whose
+    /// streams begin without a window for one frame has paused nothing: it takes no answers at all.
     fn has_memory_for_paused_streams(&self) -> bool {
         self.pressure == Pressure::default()
             && self.peer.initial_window as usize >= FRAME_BYTES_MAX
@@ -322,7 +324,8 @@ impl<T: Default> Connection<T> {
         }
     }
 
-    /// Sends at most `wanted` bytes, with one DATA frame for each message. False if the transmit takes no more parts.
+    /// Sends at most `wanted` bytes, with one DATA frame for each message. False if the transmit takes no
+    /// more parts.
     fn send_data(&mut self, key: Key, wanted: usize, transmit: &mut Transmit) -> bool {
         // Frames that wait in the output have to be sent before this data.
         self.flush_output(transmit);

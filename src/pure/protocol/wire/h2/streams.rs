@@ -57,7 +57,8 @@ pub(super) struct Outbound {
     pub(super) tail: Vec<u8>,
     /// Bytes of the first piece that were already sent. If there is no piece, they belong to the tail.
     pub(super) front_sent: usize,
-    /// The number of bytes that were sent, and the numbers at which the waiting messages begin, except for the first one.
+    /// The number of bytes that were sent, and the numbers at which the waiting messages begin, except for
+    /// the first one.
     pub(super) sent: usize,
     pub(super) message_starts: VecDeque<usize>,
     pub(super) end: End,
@@ -99,8 +100,8 @@ impl Outbound {
         self.message_starts.front().map_or(self.bytes, |next| next - self.sent)
     }
 
-    /// Adds one DATA frame with the next `length` bytes to `transmit`. They have to belong to one message. Returns the bytes of
-    /// memory that this frees.
+    /// Adds one DATA frame with the next `length` bytes to `transmit`. They have to belong to one message.
+    /// Returns the bytes of memory that this frees.
     pub(super) fn send_frame(
         &mut self,
         stream: u32,

@@ -773,7 +773,8 @@ fn streams_above_the_bound_are_refused_and_can_be_tried_again() {
 /// Some clients open a stream for each watch. Their other calls would wait for ever for one of those to end.
 #[test]
 fn endless_streams_leave_room_for_calls() {
-    // The columns are: the operator's limit, the endless streams, whether they end, and the last limit that is advertised.
+    // The columns are: the operator's limit, the endless streams, whether they end, and the last limit that
+    // is advertised.
     for (limit, streams, end, expected) in
         [(u32::MAX, 17_000, false, 32_768), (17_000, 16_999, false, 17_000), (u32::MAX, 17_000, true, 0)]
     {

@@ -30,8 +30,8 @@ pub trait FieldSink {
     /// The name of the field whose value may differ between two requests with the same [`Outline`].
     const VARYING: &'static [u8] = b"";
 
-    /// Starts a new request whose head has this outline, and this value of the varying field. Returns false if it does not
-    /// remember such a head. [`FieldSink::begin`] and the fields follow then.
+    /// Starts a new request whose head has this outline, and this value of the varying field. Returns false
+    /// if it does not remember such a head. [`FieldSink::begin`] and the fields follow then.
     fn repeat(&mut self, _outline: &Outline, _varying: Option<&[u8]>) -> bool {
         false
     }
@@ -43,18 +43,20 @@ pub trait FieldSink {
 /// What [`Decoder::outline`] has found out about a block besides its outline.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Outlined {
-    /// The bytes of the name of the varying field, if the block has it as a literal. The field is in the decoder's buffer.
+    /// The bytes of the name of the varying field, if the block has it as a literal. The field is in the
+    /// decoder's buffer.
     varying_name_bytes: Option<usize>,
     /// True if that field enters the dynamic table.
     is_kept: bool,
 }
 
-/// The block is not valid HPACK. The connection ends with COMPRESSION_ERROR, because the dynamic table no longer
-/// matches that of the peer.
+/// The block is not valid HPACK. The connection ends with COMPRESSION_ERROR, because the dynamic table no
+/// longer matches that of the peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Malformed;
 
-/// Bytes that the rest of a header list may have. `None` once the list was longer than `HEADER_LIST_BYTES_MAX`.
+/// Bytes that the rest of a header list may have. `None` once the list was longer than
+/// `HEADER_LIST_BYTES_MAX`.
 type Left = Option<usize>;
 
 /// The decoder of one connection.
@@ -109,7 +111,8 @@ impl Default for Decoder {
 
 impl Decoder {
     /// Decodes a complete block and passes its fields to `sink`. The result is false if the fields exceed
-    /// `HEADER_LIST_BYTES_MAX`. `sink` then gets only the first ones, and only the dynamic table knows the others.
+    /// `HEADER_LIST_BYTES_MAX`. `sink` then gets only the first ones, and only the dynamic table knows the
+    /// others.
     ///
     /// # Errors
     /// After an error the decoder must not be used any more.
@@ -140,9 +143,9 @@ impl Decoder {
         Ok(left.is_some())
     }
 
-    /// Finds the outline of a block, and leaves the dynamic table as it is. Returns `None` if the block has none: it is malformed
-    /// or long, or it has a literal field other than `varying` that enters the dynamic table or whose name is not in the static
-    /// one.
+    /// Finds the outline of a block, and leaves the dynamic table as it is. Returns `None` if the block has
+    /// none: it is malformed or long, or it has a literal field other than `varying` that enters the dynamic
+    /// table or whose name is not in the static one.
     ///
     /// Either [`Decoder::decode`] or [`Decoder::pass_over`] has to follow.
     #[inline]
@@ -166,7 +169,8 @@ impl Decoder {
     fn outline_anew(&mut self, block: &[u8], varying: &[u8]) -> Option<Outlined> {
         self.outline.clear();
         let (mut rest, mut found) = (block, Outlined::default());
-        // The entries that the rest of the block can name are behind the one that it has added, and were not evicted by it.
+        // The entries that the rest of the block can name are behind the one that it has added, and were not
+        // evicted by it.
         let (mut first_dynamic, mut entries) = (STATIC_TABLE.len(), self.entries.len());
         while let Some(&first) = rest.first() {
             if first & 0x80 != 0 {
@@ -298,8 +302,8 @@ impl Decoder {
         Ok(name_bytes)
     }
 
-    /// Adds the literal in the buffer as described in section 4.4: old entries are evicted first. An entry that is larger than
-    /// the table empties the table and is not added.
+    /// Adds the literal in the buffer as described in section 4.4: old entries are evicted first. An entry
+    /// that is larger than the table empties the table and is not added.
     fn insert(&mut self, name_bytes: usize, tag: u32) {
         let size = self.scratch.len() + ENTRY_OVERHEAD_BYTES;
         let mut spare = self.shrink_to(self.table_bytes_max.saturating_sub(size)).unwrap_or_default();

@@ -1,13 +1,14 @@
 //! What a header block says, in a short form that can be compared with that of an earlier block.
 //!
-//! Clients repeat their heads, but not always in the same bytes. A deadline is a new entry of the dynamic table in each
-//! request, and moves all others. An outline therefore names entries by the order in which they were added.
+//! Clients repeat their heads, but not always in the same bytes. A deadline is a new entry of the dynamic
+//! table in each request, and moves all others. An outline therefore names entries by the order in which they
+//! were added.
 
 /// The most words of an outline. A block with more has none.
 const WORDS_MAX: usize = 24;
 
-/// Two blocks of one connection with equal outlines have the same fields in the same order. Only the value of their varying
-/// field may differ, and it has the same length.
+/// Two blocks of one connection with equal outlines have the same fields in the same order. Only the value of
+/// their varying field may differ, and it has the same length.
 #[derive(Debug, Default)]
 pub struct Outline {
     words: [u64; WORDS_MAX],

@@ -52,8 +52,8 @@ pub struct HeadReader {
 }
 
 impl HeadReader {
-    /// Takes the head of a request from `input`; `None` if it is still incomplete. Between two calls, the input may only
-    /// grow.
+    /// Takes the head of a request from `input`; `None` if it is still incomplete. Between two calls, the
+    /// input may only grow.
     ///
     /// # Errors
     /// The status for a request that cannot be served.

@@ -9,8 +9,8 @@
 //! Go's runtime treats a field as unknown if its wire type is not the one that the message declares. Callers
 //! get the same result when they match on the number and the [`Value`] together and ignore everything else.
 //!
-//! The hottest functions are always inlined, but not in builds for tests: without optimization, each inlined call has its
-//! own part of the stack frame, and deeply nested transactions would overflow the stack.
+//! The hottest functions are always inlined, but not in builds for tests: without optimization, each inlined
+//! call has its own part of the stack frame, and deeply nested transactions would overflow the stack.
 
 mod write;
 
@@ -210,7 +210,8 @@ impl<'a> Reader<'a> {
 fn long_varint(bytes: &[u8]) -> Option<(u64, NonZeroUsize)> {
     const MORE: u64 = 0x8080_8080_8080_8080;
     let (mut value, mut done) = (0, 0);
-    // Each entry of the log has an id of nine or ten bytes, whose first eight are joined in halves without a loop.
+    // Each entry of the log has an id of nine or ten bytes, whose first eight are joined in halves without a
+    // loop.
     if let Some(word) =
         bytes.first_chunk().map(|word| u64::from_le_bytes(*word)).filter(|word| word & MORE == MORE)
     {
@@ -229,14 +230,16 @@ fn long_varint(bytes: &[u8]) -> Option<(u64, NonZeroUsize)> {
     None
 }
 
-/// The contents of the first field of a message, if it has this number and consists of bytes. A later field may replace it.
+/// The contents of the first field of a message, if it has this number and consists of bytes. A later field
+/// may replace it.
 #[inline]
 pub fn first_bytes(message: &[u8], number: u32) -> Option<&[u8]> {
     let mut reader = Reader::new(message);
     if reader.key() == Ok((number, BYTES)) { reader.bytes().ok() } else { None }
 }
 
-/// The contents of the first field with this number, if it consists of bytes and the message can be read up to it.
+/// The contents of the first field with this number, if it consists of bytes and the message can be read up
+/// to it.
 pub fn find_bytes(message: &[u8], number: u32) -> Option<&[u8]> {
     let mut reader = Reader::new(message);
     let field = std::iter::from_fn(|| reader.next().ok()?).find(|field| field.number == number)?;

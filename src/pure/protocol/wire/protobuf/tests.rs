@@ -88,7 +88,8 @@ fn lengths_are_those_of_what_is_written() {
             put_varint(&mut out, value);
             assert_eq!(out.len(), varint_len(value), "{value:#x}");
             assert_eq!(Reader::new(&out).varint(), Ok(value));
-            // A buffer with room is written in another way, and bytes that follow may be read together with the number.
+            // A buffer with room is written in another way, and bytes that follow may be read together with
+            // the number.
             let (mut roomy, mut expected) = (Vec::with_capacity(32), Vec::new());
             put_varint(&mut roomy, value);
             prost::encoding::encode_varint(value, &mut expected);

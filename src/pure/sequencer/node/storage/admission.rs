@@ -1,10 +1,12 @@
 //! Admits requests to the log as far as the memory has room for them (`memory.rs`).
 //!
-//! What a request needs is reserved until it is applied. One that does not fit beside the reservations waits until they are over.
-//! It is refused only if it does not fit alone, by what it needs at that moment. A leader judges the requests of other members in the
-//! same way, because each of them knows only its own. `Storage::propose` also refuses a put that the memory can't hold while it waits.
+//! What a request needs is reserved until it is applied. One that does not fit beside the reservations waits
+//! until they are over. It is refused only if it does not fit alone, by what it needs at that moment. A
+//! leader judges the requests of other members in the same way, because each of them knows only its own.
+//! `Storage::propose` also refuses a put that the memory can't hold while it waits.
 //!
-//! Always true: requests that wait keep their order, and no later one overtakes them. The clean-up of a lock relies on that.
+//! Always true: requests that wait keep their order, and no later one overtakes them. The clean-up of a lock
+//! relies on that.
 
 use std::collections::VecDeque;
 
@@ -42,7 +44,8 @@ pub(super) fn bytes_of(message: &Message) -> u64 {
     message.entries.iter().map(|entry| entry.payload.len() as u64).sum()
 }
 
-/// True while a new leader can't judge requests, because nothing is reserved for the entries of former leaders.
+/// True while a new leader can't judge requests, because nothing is reserved for the entries of former
+/// leaders.
 fn awaits_former_entries(core: &Core, room: &Room) -> bool {
     room.unchecked == 0 && core.leads() && core.applied_term != core.raft.term()
 }
@@ -67,8 +70,8 @@ pub(super) struct Prospects {
     pub is_cleaning: bool,
 }
 
-/// The reservations for other members, and the requests that wait. [`Requests`](crate::node::requests::Requests) has this member's
-/// own reservations.
+/// The reservations for other members, and the requests that wait.
+/// [`Requests`](crate::node::requests::Requests) has this member's own reservations.
 #[derive(Default)]
 pub(crate) struct Admission {
     /// The index of the last entry of each forwarded message, with its bytes, and the sum of those.
@@ -97,8 +100,8 @@ impl Admission {
         }
     }
 
-    /// Judges the proposals of another member, and reserves their bytes if they fit. Those that need a closer look are judged one by
-    /// one after they have waited, because each can change what the next one needs.
+    /// Judges the proposals of another member, and reserves their bytes if they fit. Those that need a closer
+    /// look are judged one by one after they have waited, because each can change what the next one needs.
     pub(super) fn judge_forwarded(
         &mut self,
         core: &Core,
@@ -120,7 +123,8 @@ impl Admission {
         verdict
     }
 
-    /// The bytes that are reserved. A request that has timed out has no reservation, and may still be in the log.
+    /// The bytes that are reserved. A request that has timed out has no reservation, and may still be in the
+    /// log.
     #[inline]
     fn reserved(&self, core: &Core) -> u64 {
         if core.bugs().reserves_nothing {
@@ -129,7 +133,8 @@ impl Admission {
         (core.requests.reserved_bytes() + self.forwarded_bytes).max(core.raft.uncommitted_bytes() as u64)
     }
 
-    /// The most that plain requests of this size can need, if there is so much room that they need not be decoded.
+    /// The most that plain requests of this size can need, if there is so much room that they need not be
+    /// decoded.
     #[inline]
     fn guess(&self, core: &Core, room: &Room, bytes: u64) -> Option<u64> {
         Some(bytes * PLAIN_GROWTH_MAX).filter(|most| self.reserved(core) + most < room.unchecked)
@@ -201,7 +206,8 @@ impl Admission {
         }
     }
 
-    /// Lets a new leader judge those of its own requests again that it has admitted as a follower and could not forward.
+    /// Lets a new leader judge those of its own requests again that it has admitted as a follower and could
+    /// not forward.
     #[inline]
     pub(super) fn recall_unproposed(&mut self, core: &mut Core, memory: &Memory) {
         if memory.room().is_some_and(|room| awaits_former_entries(core, room)) {

@@ -16,18 +16,19 @@ use etchd_store::files::{FileJob, FileName, JobToken, NoSpace};
 
 /// If there was no room for a checkpoint, it is tried again after this time.
 const RETRY: Duration = Duration::from_secs(5);
-/// After this time without a write of the log, fewer new records are enough for a checkpoint. It disturbs nobody then, and a
-/// start loads a record several times as quickly as it replays its entry.
+/// After this time without a write of the log, fewer new records are enough for a checkpoint. It disturbs
+/// nobody then, and a start loads a record several times as quickly as it replays its entry.
 const PAUSE: Duration = Duration::from_millis(100);
 /// Those records have this part of the bytes by which the log has to grow otherwise.
 const PART_IN_PAUSE: u64 = 8;
 
 /// The checkpoints of a member. They are made one after the other. Each begins when the log has grown enough
-/// since the last one began, when a burst of writes has ended, or when files have become useless. Without requests there
-/// are none, so that an idle member does not use its disk.
+/// since the last one began, when a burst of writes has ended, or when files have become useless. Without
+/// requests there are none, so that an idle member does not use its disk.
 pub(crate) struct Checkpoints {
     writer: Checkpointer,
-    /// The state of the checkpoint that has begun, until the log has its last entry. A start needs the log to reach that far.
+    /// The state of the checkpoint that has begun, until the log has its last entry. A start needs the log to
+    /// reach that far.
     taken: Option<Snapshot>,
     /// The end of the log when the last checkpoint began.
     begun_at: Lsn,
@@ -41,7 +42,8 @@ pub(crate) struct Checkpoints {
     retry_at: Option<Monotonic>,
     /// The time at which a checkpoint becomes due if the log is not written until then.
     pause_at: Option<Monotonic>,
-    /// True if there was no room for the last checkpoint that has ended, or for all that it could have written.
+    /// True if there was no room for the last checkpoint that has ended, or for all that it could have
+    /// written.
     lacks_room: bool,
     /// True if a checkpoint has to be made even if the log has not grown.
     is_wanted: bool,
@@ -100,8 +102,9 @@ impl Checkpoints {
         self.lacks_room
     }
 
-    /// The bytes that a new segment of the log has to leave free. A log that took the room for the records which only it holds could
-    /// never shrink. If the checkpoint does not fit anyway, the log comes first, because deletes need it.
+    /// The bytes that a new segment of the log has to leave free. A log that took the room for the records
+    /// which only it holds could never shrink. If the checkpoint does not fit anyway, the log comes first,
+    /// because deletes need it.
     pub(super) fn owed_bytes(&self, core: &Core, log: &Log) -> u64 {
         if self.lacks_room || !log.writer.would_release(log.writer.start_after(core.applied)) {
             return 0;
@@ -121,7 +124,8 @@ impl Checkpoints {
         undurable.map(|(_, image)| image.len() as u64).sum()
     }
 
-    /// About the bytes of memory in which a start would hold the log: now, and once the last checkpoint that has begun is durable.
+    /// About the bytes of memory in which a start would hold the log: now, and once the last checkpoint that
+    /// has begun is durable.
     pub(super) fn replayed_bytes(&self, core: &Core, log: &Log) -> (u64, u64) {
         let since = |(lsn, applied): (Lsn, LogIndex)| {
             log.writer.bytes_since(lsn) + (core.applied.0 - applied.0) * 2 * size_of::<Entry>() as u64

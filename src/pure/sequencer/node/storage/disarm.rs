@@ -1,7 +1,7 @@
 //! Ends this member's alarm NOSPACE when the data has stayed well below its quota (`--auto-disarm`).
 //!
-//! Each member ends only the alarm with its own id, because the others may have other quotas. The leader also ends those whose id no
-//! member has: that of a removed member, or one that came with a restored snapshot.
+//! Each member ends only the alarm with its own id, because the others may have other quotas. The leader also
+//! ends those whose id no member has: that of a removed member, or one that came with a restored snapshot.
 
 use std::time::Duration;
 

@@ -49,16 +49,19 @@ impl Log {
         [idle_batch, self.retry_segment_at].into_iter().flatten().min()
     }
 
-    /// Adds what Raft wants to have on the disk. While the disk is not far behind, a slow write holds up no client.
+    /// Adds what Raft wants to have on the disk. While the disk is not far behind, a slow write holds up no
+    /// client.
     pub(crate) fn append(&mut self, core: &mut Core, persist: Persist) {
         self.writer.append(persist.ticket, Some(persist.hard_state), persist.entries);
-        // A checkpoint waits for the entries that were applied, so these must not wait for the room that a checkpoint makes.
+        // A checkpoint waits for the entries that were applied, so these must not wait for the room that a
+        // checkpoint makes.
         if self.writer.has_place_for_pending(APPLY_LEAD_BYTES_MAX) {
             core.raft.allow_applying_early();
         }
     }
 
-    /// Requests the segments that the log is going to need. `owed` gives the bytes that a new one has to leave free.
+    /// Requests the segments that the log is going to need. `owed` gives the bytes that a new one has to
+    /// leave free.
     pub(super) fn request_segments(&mut self, core: &mut Core, owed: impl Fn(&Core, &Log) -> u64) {
         while let Some(need) = self.writer.poll_segment() {
             let NeedSegment { number, bytes, recycled } = need;

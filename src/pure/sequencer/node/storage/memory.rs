@@ -1,15 +1,19 @@
-//! The owner of the member's memory. It hears measurements, is in one [`State`], and says how much room there is for what.
+//! The owner of the member's memory. It hears measurements, is in one [`State`], and says how much room there
+//! is for what.
 //!
-//! The kernel kills a process that exceeds its limit, and kills it again at each start if its keys are the reason. So nothing takes
-//! much memory unasked. A request is admitted only if there is room for it beside all that were admitted before (`admission.rs`), and
-//! an entry is applied only if there is room for it now ([`Memory::may_apply`]).
+//! The kernel kills a process that exceeds its limit, and kills it again at each start if its keys are the
+//! reason. So nothing takes much memory unasked. A request is admitted only if there is room for it beside
+//! all that were admitted before (`admission.rs`), and an entry is applied only if there is room for it now
+//! ([`Memory::may_apply`]).
 //!
-//! Records can move to their files, and the log can be forgotten. Everything else *lasts*, and so does what the next start and the
-//! ends of large leases will need. All rules count with what that *leaves* of the limit.
+//! Records can move to their files, and the log can be forgotten. Everything else *lasts*, and so does what
+//! the next start and the ends of large leases will need. All rules count with what that *leaves* of the
+//! limit.
 //!
-//! Take a limit of 256 MiB, whose margin is 32 MiB. If 96 MiB last, 160 MiB are left, and 128 MiB beside the margin. Records may keep
-//! half of these, and the log half of the rest. When more keys have left only the margin, puts are refused. Deletes may take half of
-//! it, because they are the way out. The writes of members with more memory are applied until 4 MiB are left.
+//! Take a limit of 256 MiB, whose margin is 32 MiB. If 96 MiB last, 160 MiB are left, and 128 MiB beside the
+//! margin. Records may keep half of these, and the log half of the rest. When more keys have left only the
+//! margin, puts are refused. Deletes may take half of it, because they are the way out. The writes of members
+//! with more memory are applied until 4 MiB are left.
 //!
 //! Always true: a member that nobody measures has endless room.
 
@@ -27,7 +31,8 @@ use etchd_stdx::limits::memory::{LIMIT_BYTES_MIN, PLAIN_GROWTH_MAX};
 use etchd_stdx::limits::raft::LOG_BYTES_KEPT;
 use etchd_stdx::time::Monotonic;
 
-/// The longest time between two measurements, and that for a process which is too small to be short of memory.
+/// The longest time between two measurements, and that for a process which is too small to be short of
+/// memory.
 const INTERVAL: Duration = Duration::from_secs(1);
 const INTERVAL_WHILE_SMALL: Duration = Duration::from_secs(10);
 /// The memory is measured this often while writes could use up the margin.
@@ -38,7 +43,8 @@ const MEASUREMENTS_IN_MARGIN: u64 = 32;
 enum State {
     #[default]
     Roomy,
-    /// Writes are too far ahead of the checkpoints, or the next entry waits for the room that a checkpoint makes.
+    /// Writes are too far ahead of the checkpoints, or the next entry waits for the room that a checkpoint
+    /// makes.
     Holding,
     /// The cleaner's copies of records are too far ahead of them, too.
     Crowded,
@@ -77,7 +83,8 @@ pub(super) struct Rules {
     pub put: Write,
     /// For a leader's entry, and for the put of another member's client.
     pub entry: Write,
-    /// The eighths of the margin that the log may take for other members, beside its part of the spare memory.
+    /// The eighths of the margin that the log may take for other members, beside its part of the spare
+    /// memory.
     log_eighths: u64,
     pub cleaning: Cleaning,
 }
@@ -102,7 +109,8 @@ impl State {
 pub(super) struct Room {
     /// The measurement, in which only what lasts counts as used.
     lasting: MemoryUse,
-    /// The part of that which the store, the leases, the users and the roles count, and the rest of the process.
+    /// The part of that which the store, the leases, the users and the roles count, and the rest of the
+    /// process.
     data: u64,
     others: u64,
     /// The revision of users and roles, and their part of the data.
@@ -110,7 +118,8 @@ pub(super) struct Room {
     margin: u64,
     /// What is left of the limit beside that.
     left: u64,
-    /// The same, but no more than could be made free at this moment, and without what the next entry waits for.
+    /// The same, but no more than could be made free at this moment, and without what the next entry waits
+    /// for.
     reach: u64,
     /// What can be taken at once before the kernel kills the process.
     free: u64,
@@ -118,7 +127,8 @@ pub(super) struct Room {
     before_start_fails: u64,
     /// What answers may take.
     pub for_answer: u64,
-    /// What requests may reserve without being looked at. It is 0 unless each key could get another version, too.
+    /// What requests may reserve without being looked at. It is 0 unless each key could get another version,
+    /// too.
     pub unchecked: u64,
     /// What the store had grown by at that time.
     grown: u64,
@@ -127,8 +137,8 @@ pub(super) struct Room {
 }
 
 impl Room {
-    /// `passing` are the bytes of requests that wait for room, and `wanted` those of an entry that does. `last` is the measurement
-    /// before, with its age.
+    /// `passing` are the bytes of requests that wait for room, and `wanted` those of an entry that does.
+    /// `last` is the measurement before, with its age.
     fn new(
         core: &Core,
         memory: MemoryUse,
@@ -144,7 +154,8 @@ impl Room {
         let known = last.map(|(last, _)| last.auth).filter(|(known, _)| *known == revision);
         let auth = known.unwrap_or_else(|| (revision, need::auth_bytes(core.applier.auth())));
         let data = store.key_bytes() + leases.len() as u64 * LEASE_BYTES + auth.1 + records - movable;
-        // Nothing tells how long the rest lasts. Buffers of clients come and go, so it may grow only with the data, or slowly.
+        // Nothing tells how long the rest lasts. Buffers of clients come and go, so it may grow only with the
+        // data, or slowly.
         let others_max = last.map_or(u64::MAX, |(last, age)| {
             last.others + data.saturating_sub(last.data) + (margin as f64 / 8.0 * age.as_secs_f64()) as u64
         });
@@ -154,7 +165,8 @@ impl Room {
         let lasting = MemoryUse { used: at_start + leases.reserved_bytes(), ..memory };
         let left = memory.limit.saturating_sub(lasting.used);
         let free = memory.hard_limit.saturating_sub(memory.used + store.copy_bytes());
-        // The entries of a member that is alone have all been admitted here. Until a member serves, only the kernel may stop it.
+        // The entries of a member that is alone have all been admitted here. Until a member serves, only the
+        // kernel may stop it.
         let start_limit = if core.is_ready() { memory.limit } else { memory.hard_limit };
         let before_start_fails =
             if core.raft.is_alone() { u64::MAX } else { start_limit.saturating_sub(at_start) };
@@ -187,8 +199,9 @@ impl Room {
         self.free.min(most).saturating_sub(self.margin / 8)
     }
 
-    /// What requests may take that are admitted now. Deletes may take more of the margin than those that add data, because they
-    /// are the way out. The requests of other members may take more than its own, because no two members use exactly the same.
+    /// What requests may take that are admitted now. Deletes may take more of the margin than those that add
+    /// data, because they are the way out. The requests of other members may take more than its own, because
+    /// no two members use exactly the same.
     pub(crate) fn for_writes(&self, core: &Core, adds: bool, are_own: bool) -> u64 {
         let (store, left) = (core.applier.store(), self.left.saturating_sub(self.spent(core)));
         let beyond = |eighths: u64| left.saturating_sub(self.margin / 8 * eighths);
@@ -208,8 +221,9 @@ impl Room {
         (self.reach.saturating_sub(self.margin / 2) / 2).max(self.margin / 16)
     }
 
-    /// The bytes of records that may stay in memory, of so many. All do up to half of the budget. The more there are beyond it, the
-    /// more memory goes to the page cache, which keeps what is read instead of what is new.
+    /// The bytes of records that may stay in memory, of so many. All do up to half of the budget. The more
+    /// there are beyond it, the more memory goes to the page cache, which keeps what is read instead of what
+    /// is new.
     fn for_records(&self, records: u64) -> u64 {
         let of_budget = |budget: u64| budget.saturating_sub(records).max(budget / 8);
         let half_of_spare = self.reach.saturating_sub(self.margin) / 2;
@@ -309,7 +323,8 @@ impl Memory {
         })
     }
 
-    /// The time of the next measurement if nothing is written. Limits change, and so does what other processes take.
+    /// The time of the next measurement if nothing is written. Limits change, and so does what other
+    /// processes take.
     pub(super) fn next_timeout(&self) -> Option<Monotonic> {
         let is_small =
             self.room.as_ref()?.lasting.used < LIMIT_BYTES_MIN && self.room.as_ref()?.unchecked > 0;
@@ -323,7 +338,8 @@ impl Memory {
         let wanted = self.blocked.map_or(0, |blocked| blocked.bytes);
         let last = self.room.as_ref().map(|room| (room, core.now.since(self.marks.at)));
         let mut room = Room::new(core, memory, waiting_bytes, wanted, last);
-        // Nobody has admitted under this limit what a start replays, so its entries wait for the checkpoints as new writes would.
+        // Nobody has admitted under this limit what a start replays, so its entries wait for the checkpoints
+        // as new writes would.
         let may_wait = !core.is_ready() && memory.budget.is_some() && !checkpoints.lacks_room();
         if may_wait && checkpoints.undurable_bytes(core) > room.ahead_max() {
             room.before_start_fails = 0;
@@ -338,8 +354,8 @@ impl Memory {
         let has_too_many = may_move && (in_memory > room.for_records(records) || self.is_blocking());
         let undurable = if has_too_many { checkpoints.undurable_bytes(core) } else { 0 };
         let is_crowded = undurable > ahead_max;
-        // Each file of a checkpoint lessens the unwritten bytes, so writes wait for one segment at a time. A whole checkpoint can take
-        // longer than their timeout.
+        // Each file of a checkpoint lessens the unwritten bytes, so writes wait for one segment at a time. A
+        // whole checkpoint can take longer than their timeout.
         let is_ahead =
             may_move && in_memory > ahead_max / 2 && checkpoints.unwritten_bytes(core) > ahead_max / 2;
         let (since_durable, since_begun) = checkpoints.replayed_bytes(core, log);
@@ -348,7 +364,8 @@ impl Memory {
             checkpoints.want();
         }
 
-        // A shortage ends later than it begins, so that it does not change with each request. A start needs more for a moment.
+        // A shortage ends later than it begins, so that it does not change with each request. A start needs
+        // more for a moment.
         let wanted_left = room.margin + if self.shortage().is_some() { room.margin / 8 } else { 0 };
         let is_short = room.left < wanted_left && (core.is_ready() || !core.raft.is_alone());
         let has_waited = self.blocked.is_some_and(|blocked| blocked.since + INTERVAL <= core.now);
@@ -370,7 +387,8 @@ impl Memory {
         } else {
             spare / 2 + room.margin / 8 * self.rules().log_eighths
         };
-        // Beyond half of the data, a snapshot is hardly longer than the entries. A follower needs room for new ones, too.
+        // Beyond half of the data, a snapshot is hardly longer than the entries. A follower needs room for
+        // new ones, too.
         let for_absent = (records / 2).max(LOG_BYTES_KEPT as u64).min(for_log / 2);
         core.applier.store_mut().set_copy_bytes_max(room.for_entry(false));
         core.raft.set_log_room(usize::try_from(for_log).unwrap_or(usize::MAX));
@@ -397,7 +415,8 @@ impl Memory {
             was_short != self.shortage().is_some() || self.is_exhausted() != (before == State::Exhausted);
     }
 
-    /// Decides about entries or a request of so many bytes. They may take half of what is kept free while entries are applied.
+    /// Decides about entries or a request of so many bytes. They may take half of what is kept free while
+    /// entries are applied.
     #[inline]
     pub(super) fn may_receive(&mut self, core: &Core, bytes: u64) -> bool {
         let Some(room) = &mut self.room else { return true };
@@ -406,14 +425,16 @@ impl Memory {
         fits
     }
 
-    /// Decides about a put of so many bytes in the log. The chunk of versions that it may need fits into what is kept free.
+    /// Decides about a put of so many bytes in the log. The chunk of versions that it may need fits into what
+    /// is kept free.
     #[inline]
     pub(crate) fn may_put(&mut self, core: &Core, put: &PutView<'_>, bytes: usize) -> bool {
         let bytes = if put.ignore_value { core.applier.need_of_put(put, 0).data } else { bytes as u64 };
         self.fits(core, bytes, true)
     }
 
-    /// Decides about any other entry, which has this operation. `is_answered` tells whether a client of this member waits for it.
+    /// Decides about any other entry, which has this operation. `is_answered` tells whether a client of this
+    /// member waits for it.
     pub(crate) fn may_apply(
         &mut self,
         core: &Core,

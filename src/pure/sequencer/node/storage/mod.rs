@@ -1,8 +1,8 @@
 //! The disk and the space for data: decides whether something may be written, and what is done when there is
 //! no room.
 //!
-//! Owns: the log's writer, the checkpoints, the reserve on the disk, the quota, the lack of memory, the move of
-//! segments to their files, and the cleaning after compactions.
+//! Owns: the log's writer, the checkpoints, the reserve on the disk, the quota, the lack of memory, the move
+//! of segments to their files, and the cleaning after compactions.
 //! Always true: only [`Storage::may_write`] decides whether a request may be written. A full disk refuses
 //! requests that add data and accepts those that free space. A client that is refused because there is no
 //! room finds the alarm in the next view.
@@ -177,8 +177,8 @@ impl Storage {
         Prospects { has_checkpoints: !self.is_disk_full(), is_cleaning: self.cleaner.is_at_work() }
     }
 
-    /// True if the disk or the memory has no room for the entries of the leader. The other members continue without this
-    /// one, and should serve its clients.
+    /// True if the disk or the memory has no room for the entries of the leader. The other members continue
+    /// without this one, and should serve its clients.
     pub(super) fn is_left_behind(&self, core: &Core) -> bool {
         !core.is_alone && !core.leads() && (self.log.writer.room() == 0 || self.has_stopped_applying(core))
     }
@@ -188,8 +188,8 @@ impl Storage {
         self.memory.is_exhausted() || core.applied < self.refused_snapshot && !core.leads()
     }
 
-    /// Returns a message of another member if Raft may get it now. Entries are dropped while the member stops or has no room for
-    /// them, and their leader sends them again later. Proposals may wait here.
+    /// Returns a message of another member if Raft may get it now. Entries are dropped while the member stops
+    /// or has no room for them, and their leader sends them again later. Proposals may wait here.
     pub(super) fn take(
         &mut self,
         core: &mut Core,
@@ -222,13 +222,14 @@ impl Storage {
         }
     }
 
-    /// True if proposals of other members have to wait here for the next leader. Raft would not have them judged if that is this member.
+    /// True if proposals of other members have to wait here for the next leader. Raft would not have them
+    /// judged if that is this member.
     fn holds_for_next_leader(&self, core: &Core) -> bool {
         core.raft.is_between_leaders() && self.memory.room().is_some_and(|room| room.unchecked == 0)
     }
 
-    /// Judges the proposals of another member. If they do not fit, that member has more room than this one, and should lead. They
-    /// wait until it does.
+    /// Judges the proposals of another member. If they do not fit, that member has more room than this one,
+    /// and should lead. They wait until it does.
     fn judge_forwarded(
         &mut self,
         core: &mut Core,
@@ -250,7 +251,8 @@ impl Storage {
         verdict
     }
 
-    /// True if a learner should not ask for its vote, with which it would refuse writes or stop those of the whole cluster.
+    /// True if a learner should not ask for its vote, with which it would refuse writes or stop those of the
+    /// whole cluster.
     pub(super) fn is_unfit_to_vote(&self, core: &Core) -> bool {
         !Quota::has_room(core, 0) || self.memory.shortage().is_some()
     }
@@ -260,7 +262,8 @@ impl Storage {
         self.memory.shortage()
     }
 
-    /// The bytes that the requests of all shards may hold until they are answered, as far as the memory is concerned.
+    /// The bytes that the requests of all shards may hold until they are answered, as far as the memory is
+    /// concerned.
     pub(super) fn room_for_requests(&self) -> usize {
         self.memory.room().and_then(|room| usize::try_from(room.for_requests()).ok()).unwrap_or(usize::MAX)
     }
@@ -313,7 +316,8 @@ impl Storage {
     /// Proposes a client's request if it may be written.
     #[inline]
     pub(super) fn propose(&mut self, core: &mut Core, ticket: Ticket, proposal: Proposal) {
-        // A request takes memory while it waits, too. Deletes and compactions are short, and they are the way out.
+        // A request takes memory while it waits, too. Deletes and compactions are short, and they are the way
+        // out.
         let decision = match self.may_write(core, &proposal, self.admission.has_waiting()) {
             MayWrite::Yes(_) | MayWrite::AfterOthers
                 if proposal.cost > 0 && !self.memory.may_receive(core, proposal.payload.len() as u64) =>
@@ -355,7 +359,8 @@ impl Storage {
         }
     }
 
-    /// Decides again about the requests that have waited for room in memory, and gives up those that have waited too long.
+    /// Decides again about the requests that have waited for room in memory, and gives up those that have
+    /// waited too long.
     #[inline]
     pub(super) fn release_held(&mut self, core: &mut Core, hand_over: &mut HandOver) {
         self.admission.release_applied(core);
@@ -494,7 +499,8 @@ impl Storage {
         }
     }
 
-    /// Handles a damaged file of the last checkpoint. The member can go on only if memory still has its content.
+    /// Handles a damaged file of the last checkpoint. The member can go on only if memory still has its
+    /// content.
     pub(super) fn file_damaged(&mut self, core: &mut Core, name: FileName, damage: String) {
         self.scrubber.file_checked();
         if matches!(name, FileName::Records(file) if self.eviction.depends_on(core, file)) {
@@ -505,7 +511,8 @@ impl Storage {
         }
     }
 
-    /// Handles a file that somebody has removed, unless that was a later checkpoint. A mapping still has its content.
+    /// Handles a file that somebody has removed, unless that was a later checkpoint. A mapping still has its
+    /// content.
     pub(super) fn file_missing(&mut self, core: &mut Core, name: FileName) {
         if self.checkpoints.files().contains(&name) {
             core.report(Report::FileDamaged { name, damage: "it was removed".to_owned() });

@@ -1,6 +1,7 @@
 //! Reads every file of the last checkpoint once a day. A file that the disk has damaged is written again
 //! while memory still has its content. Otherwise the next start would find the damage and could not continue
-//! without the file. If the file is mapped, the member stops. Once a minute it looks whether all files are still there.
+//! without the file. If the file is mapped, the member stops. Once a minute it looks whether all files are
+//! still there.
 
 use std::time::Duration;
 

@@ -11,7 +11,8 @@ pub(super) fn leader() -> Desk {
 }
 
 impl Desk {
-    /// Delivers the answer of a member that has the whole log, and runs turns without completing the current write.
+    /// Delivers the answer of a member that has the whole log, and runs turns without completing the current
+    /// write.
     pub(super) fn is_answered_by(&mut self, member: u64, kind: MessageKind, context: Bytes) {
         self.receive_answer(member, kind, context);
         (0..5).for_each(|_| self.turn());

@@ -46,7 +46,8 @@ fn thousand_keys() -> Operation {
 }
 
 impl Desk {
-    /// Lets time pass, and tells the node that it uses so much beside its log, once what its next start needs is added.
+    /// Lets time pass, and tells the node that it uses so much beside its log, once what its next start needs
+    /// is added.
     fn uses(&mut self, used: u64, after: Duration) {
         self.now = self.now + after;
         let core = &self.node.core;
@@ -56,7 +57,8 @@ impl Desk {
         self.node.storage.memory_measured(&mut self.node.core, MemoryUse::within(LIMIT, used, None));
     }
 
-    /// Does the same at once, and again after the checkpoint and the cleaning that the measurement may ask for.
+    /// Does the same at once, and again after the checkpoint and the cleaning that the measurement may ask
+    /// for.
     fn has_memory(&mut self, used: u64) {
         for _ in 0..2 {
             self.uses(used, Duration::ZERO);

@@ -12,7 +12,8 @@ use etchd_stdx::limits::response::BYTES_PER_UNIT;
 use etchd_stdx::work::Work;
 use etchd_store::mvcc::RecordRef;
 
-/// Records lie in the order of revisions, so those of a list lie far apart. The one this far ahead is prefetched.
+/// Records lie in the order of revisions, so those of a list lie far apart. The one this far ahead is
+/// prefetched.
 const PREFETCH_DISTANCE: usize = 8;
 /// Bytes of a record that are prefetched. The processor itself foresees the rest of a longer one.
 const PREFETCH_BYTES_MAX: usize = 512;

@@ -51,8 +51,8 @@ impl<R: StoredKv> Body<R> {
         &mut self.tail
     }
 
-    /// Appends a record's `KeyValue`. A short one is copied. A long one is referenced, and so is one that would have to be read from
-    /// its file.
+    /// Appends a record's `KeyValue`. A short one is copied. A long one is referenced, and so is one that
+    /// would have to be read from its file.
     #[inline]
     pub fn push_record(&mut self, record: &R) {
         if record.kv_len() <= RECORD_COPIED_BYTES_MAX && !record.record().is_some_and(RecordRef::is_unread) {
@@ -66,7 +66,8 @@ impl<R: StoredKv> Body<R> {
         self.pieces.push(Piece::Record(record.clone()));
     }
 
-    /// True if a record still has to be read from its file. Such a message is sent as an [`Unsent`](super::Unsent).
+    /// True if a record still has to be read from its file. Such a message is sent as an
+    /// [`Unsent`](super::Unsent).
     #[inline]
     pub fn has_unread(&self) -> bool {
         self.pieces.iter().filter_map(Piece::record).any(RecordRef::is_unread)

@@ -10,8 +10,8 @@ use etchd_store::mvcc::{RecordRef, require_some};
 pub struct Required(usize);
 
 impl Required {
-    /// Reads `next` from its file, if it lies in one. Returns false if it has to be fetched first, together with some of those that
-    /// follow it. `all` begins with it.
+    /// Reads `next` from its file, if it lies in one. Returns false if it has to be fetched first, together
+    /// with some of those that follow it. `all` begins with it.
     #[inline]
     pub(super) fn read<'a>(
         &mut self,

@@ -48,8 +48,9 @@ fn clash_in_pairs(ops: &[RequestOp]) -> bool {
     })
 }
 
-/// Checks many operations without nested transactions. Keys often share a long front, so they are sorted by their hashes. If
-/// a client makes the hashes collide, the keys decide, which costs no more than a set of them.
+/// Checks many operations without nested transactions. Keys often share a long front, so they are sorted by
+/// their hashes. If a client makes the hashes collide, the keys decide, which costs no more than a set of
+/// them.
 fn clash_in_flat(ops: &[RequestOp]) -> bool {
     let mut deletes = Touched::default();
     deletes.add_deletes(ops);

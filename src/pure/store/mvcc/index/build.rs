@@ -38,8 +38,9 @@ fn fill(leaf: &Leaf, sorted: &[EntryRef], nth: usize, mut each: impl FnMut(Entry
 }
 
 impl Index {
-    /// Makes an index of entries whose keys ascend. Reading all entries is slow, so `visit` can use the occasion: it gets each with its
-    /// newest version, and with what it has noted about that part of the keys. These notes are returned in key order.
+    /// Makes an index of entries whose keys ascend. Reading all entries is slow, so `visit` can use the
+    /// occasion: it gets each with its newest version, and with what it has noted about that part of the
+    /// keys. These notes are returned in key order.
     pub(crate) fn from_sorted<T: Default + Send>(
         sorted: &[EntryRef],
         workers: Workers,

@@ -29,8 +29,8 @@ impl Fences {
         Fences { low: inner.first(at).or(self.low), high }
     }
 
-    /// The number of bytes that all keys between the fences have in common at the front. `None` if there is no
-    /// fence on one side, because any key can be there.
+    /// The number of bytes that all keys between the fences have in common at the front. `None` if there is
+    /// no fence on one side, because any key can be there.
     pub(crate) fn shared(self) -> Option<usize> {
         Some(shared_length(self.low?.entry().key(), self.high?.entry().key()))
     }
@@ -113,8 +113,8 @@ impl Index {
         self.keys += 1;
     }
 
-    /// The fences of the subtree of this height that contains a key. Only a split needs them, and they lie in parts of the nodes
-    /// that a search does not read.
+    /// The fences of the subtree of this height that contains a key. Only a split needs them, and they lie in
+    /// parts of the nodes that a search does not read.
     fn fences(&self, key: &[u8], height: usize) -> Fences {
         let (mut node, mut fences) = (self.root.node, Fences::default());
         for _ in height..self.root.height {
@@ -166,9 +166,9 @@ impl Index {
         path
     }
 
-    /// Marks keys as live or dead since a revision. They must have been the opposite, and successive: no other
-    /// key that was like them may lie between them. The index is searched once for each leaf, not once for
-    /// each key.
+    /// Marks keys as live or dead since a revision. They must have been the opposite, and successive: no
+    /// other key that was like them may lie between them. The index is searched once for each leaf, not once
+    /// for each key.
     pub(crate) fn mark(&mut self, mut entries: &[EntryRef], is_live: bool, revision: Revision) {
         while let Some(first) = entries.first() {
             let path = self.own_path(first.entry().key());

@@ -3,8 +3,8 @@
 //! Like in a leaf, the bytes that all keys below the node have in common are skipped. The node has the
 //! sixteen bytes of each separating key that follow.
 //!
-//! The first and the last node of a level have a fence on one side only, and the root has none. Such a node is
-//! open: any key can get there. It skips what its separating keys have in common, and compares these bytes
+//! The first and the last node of a level have a fence on one side only, and the root has none. Such a node
+//! is open: any key can get there. It skips what its separating keys have in common, and compares these bytes
 //! first.
 
 use std::mem::offset_of;

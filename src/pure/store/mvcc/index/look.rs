@@ -71,9 +71,10 @@ impl<'a> Look<'a> {
         leaf.search(key).ok().map(|at| leaf.entry(at))
     }
 
-    /// Begins to load the nodes that a search for each of these keys reads into the processor's cache, for at most
-    /// [`LOOK_AHEAD`] keys. They go down level by level, so that the processor waits for the memory of all at once.
-    /// Returns for each key the entry that is probably its own. A change copies the nodes, and therefore needs more of them.
+    /// Begins to load the nodes that a search for each of these keys reads into the processor's cache, for at
+    /// most [`LOOK_AHEAD`] keys. They go down level by level, so that the processor waits for the memory of
+    /// all at once. Returns for each key the entry that is probably its own. A change copies the nodes, and
+    /// therefore needs more of them.
     pub(crate) fn prefetch(
         self,
         keys: &[&[u8]],
@@ -97,8 +98,8 @@ impl<'a> Look<'a> {
         keys.iter().zip(nodes).map(move |(key, node)| self.leaf(node).guess(key))
     }
 
-    /// Counts the keys of an interval that were live at a revision, for a slice. Returns their number, and the
-    /// last key up to which they were counted if the slice ended before the interval.
+    /// Counts the keys of an interval that were live at a revision, for a slice. Returns their number, and
+    /// the last key up to which they were counted if the slice ended before the interval.
     ///
     /// Only leaves with keys that were created or deleted after the revision are looked at. All others are
     /// counted in O(log n).

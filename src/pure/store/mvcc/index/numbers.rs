@@ -132,8 +132,8 @@ impl Start for Word {
     }
 }
 
-/// Finds a key among sorted ones, or the place where it would be. `compare` compares the key at a place with the
-/// one that is looked for, and is called only if their starts are equal.
+/// Finds a key among sorted ones, or the place where it would be. `compare` compares the key at a place with
+/// the one that is looked for, and is called only if their starts are equal.
 #[inline]
 pub(super) fn search<S: Start>(
     starts: &[S],

@@ -62,7 +62,8 @@ impl CheckedImage {
     }
 }
 
-/// Checks the records of a segment one after the other, possibly while the rest of the file is still being read.
+/// Checks the records of a segment one after the other, possibly while the rest of the file is still being
+/// read.
 pub(super) struct Checker {
     file: u64,
     /// The offset of the next record.
@@ -78,9 +79,9 @@ impl Checker {
         Checker { file, offset: HEADER_BYTES, last: None, end: Position::default() }
     }
 
-    /// Calls `each` with the offset and the content of every further record in `front`, which is as much of the
-    /// file as was read so far. Returns why it has stopped before the end of `front`, if it has. That is no
-    /// verdict, because the rest of the record may still come.
+    /// Calls `each` with the offset and the content of every further record in `front`, which is as much of
+    /// the file as was read so far. Returns why it has stopped before the end of `front`, if it has. That is
+    /// no verdict, because the rest of the record may still come.
     pub(crate) fn advance(
         &mut self,
         front: &[u8],

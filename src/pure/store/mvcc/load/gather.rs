@@ -1,7 +1,7 @@
 //! Fills the hash map of keys, and gives each key all its versions.
 //!
-//! All records of a key belong to the same hash table. The tables are therefore independent of each other, and
-//! the processor's cache has room for the one that a thread works on.
+//! All records of a key belong to the same hash table. The tables are therefore independent of each other,
+//! and the processor's cache has room for the one that a thread works on.
 
 use super::scan::{Note, NotesByTable};
 use crate::mvcc::keys::{KeyTable, Keys};
@@ -18,8 +18,8 @@ const TOGETHER: usize = 32;
 /// Bytes at the front of a record that hold its header and a key of the usual length.
 const FRONT_BYTES: usize = 128;
 
-/// Adds the records of further segments to the map. They are in revision order, and `images` are the bytes of all
-/// segments, indexed by the number in their addresses.
+/// Adds the records of further segments to the map. They are in revision order, and `images` are the bytes of
+/// all segments, indexed by the number in their addresses.
 pub(super) fn gather(keys: &mut Keys, mut segments: Vec<NotesByTable>, images: &[&[u8]], workers: Workers) {
     // The tables take the entries over, so the notes must not free them, not even after a panic.
     struct Disowned<'a>(&'a mut Vec<NotesByTable>);
@@ -71,7 +71,8 @@ fn add(table: &mut KeyTable<'_>, note: Note, images: &[&[u8]], batch: &Batch<'_>
             let fields = Fields::of_record(&bytes[..length]);
             let version = fields.version(position.main, addr);
             match table.find(hash, |other| other == fields.key) {
-                // Cleaning has removed this key, and has left its tombstone for watchers. The key took no memory any more.
+                // Cleaning has removed this key, and has left its tombstone for watchers. The key took no
+                // memory any more.
                 None if !version.is_live() => {}
                 None => table.insert(hash, EntryRef::alloc(fields.key, version, batch)),
                 Some(older) => append(older, version),

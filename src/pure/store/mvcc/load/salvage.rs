@@ -32,12 +32,14 @@ pub struct LostRecords {
     pub after: Revision,
     /// The revision of the next readable record of the segment; `None` if there is none.
     pub before: Option<Revision>,
-    /// The key and the revision of a record, if a single one is lost and both can still be read. They may be damaged, too.
+    /// The key and the revision of a record, if a single one is lost and both can still be read. They may be
+    /// damaged, too.
     pub change: Option<(Vec<u8>, Revision)>,
 }
 
-/// Reads the records that are left in the file number `file`, which should have the length `expected`. `dead` marks those
-/// that are not needed. `before` is the segment before this one, and `newest` the revision of the whole state.
+/// Reads the records that are left in the file number `file`, which should have the length `expected`. `dead`
+/// marks those that are not needed. `before` is the segment before this one, and `newest` the revision of the
+/// whole state.
 pub fn salvage_segment(
     file: u64,
     content: &[u8],
@@ -110,7 +112,8 @@ struct Salvage<'a> {
 }
 
 impl Salvage<'_> {
-    /// Returns the length of the record at an offset if it is whole and can follow the last one that was kept.
+    /// Returns the length of the record at an offset if it is whole and can follow the last one that was
+    /// kept.
     fn fits(&self, offset: usize) -> Option<usize> {
         let bytes = self.content.get(offset..)?;
         // This comes before the checksum, which costs more.
@@ -126,8 +129,8 @@ impl Salvage<'_> {
         (records::HEADER_BYTES < length && length <= bytes.len()).then_some(length)
     }
 
-    /// Finds the next whole record after a damaged one, which claims to have this length. Where only a search finds it, it may
-    /// lie in the value of a lost record: nobody can tell then.
+    /// Finds the next whole record after a damaged one, which claims to have this length. Where only a search
+    /// finds it, it may lie in the value of a lost record: nobody can tell then.
     fn next_after(&self, offset: usize, length: Option<usize>) -> Option<usize> {
         let claimed = length.map(|length| offset + length);
         let claimed = claimed.filter(|end| *end == self.content.len() || self.fits(*end).is_some());

@@ -1,4 +1,5 @@
-//! Takes from each record of a segment what the hash map of keys needs, while the record is in the processor's cache.
+//! Takes from each record of a segment what the hash map of keys needs, while the record is in the
+//! processor's cache.
 
 use std::sync::Arc;
 
@@ -148,8 +149,8 @@ impl<'a> SegmentScan<'a> {
         SegmentScan { checker: Checker::new(file), noter }
     }
 
-    /// Goes on as far as the file was read. Calling this is optional, and saves time if the new bytes are still
-    /// in the processor's cache. Only [`SegmentScan::finish`] reports damage.
+    /// Goes on as far as the file was read. Calling this is optional, and saves time if the new bytes are
+    /// still in the processor's cache. Only [`SegmentScan::finish`] reports damage.
     pub fn advance(&mut self, front: &[u8]) {
         self.checker.advance(front, |offset, record| self.noter.note(offset, record));
     }

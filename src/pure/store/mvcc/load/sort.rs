@@ -2,8 +2,8 @@
 //!
 //! Reading a key costs a cache miss, so each key is read once in a round and turned into a number. Only keys
 //! with equal numbers need another round. The number describes a key relative to a pivot, which is one of the
-//! keys: how far the two agree, and the seven bytes that follow. A round therefore gets past what most keys have
-//! in common, even if a few keys are quite different.
+//! keys: how far the two agree, and the seven bytes that follow. A round therefore gets past what most keys
+//! have in common, even if a few keys are quite different.
 
 use std::cmp::Ordering;
 
@@ -20,8 +20,8 @@ struct Coded {
 
 /// Bytes of a key in a code. The code's highest byte is the key's rank beside the pivot.
 const CODE_BYTES: usize = 7;
-/// The rank of keys that begin with the whole pivot, and the most bytes of a pivot. Smaller keys have the number of
-/// bytes that agree with the pivot as their rank, and greater keys count down from twice this rank.
+/// The rank of keys that begin with the whole pivot, and the most bytes of a pivot. Smaller keys have the
+/// number of bytes that agree with the pivot as their rank, and greater keys count down from twice this rank.
 const MIDDLE: usize = 127;
 /// Fewer entries than this are sorted by their whole keys.
 const CODED_MIN: usize = 8;

@@ -12,7 +12,8 @@ use etchd_stdx::pool::counted;
 use etchd_stdx::prng::Prng;
 use etchd_stdx::work::{Step, Work};
 
-/// Keys with long and short parts in common, with zeros and the highest byte, and of which many begin with others.
+/// Keys with long and short parts in common, with zeros and the highest byte, and of which many begin with
+/// others.
 fn key(prng: &mut Prng) -> Vec<u8> {
     const PARTS: [&[u8]; 9] = [
         b"/registry/",
@@ -55,7 +56,8 @@ fn keys_are_sorted_whatever_they_have_in_common() {
     assert_sorts(&(0..300).map(|length| vec![b'x'; 40 * length]).collect(), &mut prng);
 }
 
-/// Loads the segments in any order, each in parts of any size. Also returns the keys of leases as they were attached.
+/// Loads the segments in any order, each in parts of any size. Also returns the keys of leases as they were
+/// attached.
 fn load(cut: &Cut, pages: PageSource, workers: Workers, prng: &mut Prng) -> (Store, Vec<(LeaseId, Vec<u8>)>) {
     let mut loader = Loader::new(prng.next_u64(), pages, cut.marks);
     let parts = cut.segments.iter().enumerate().map(|(nth, segment)| (nth, segment, 1 + prng.below(900)));
@@ -111,7 +113,8 @@ fn a_store_is_loaded_as_it_was() {
         for threads in 1..=4 {
             churn(&mut store, &keys, &mut prng);
             let mut cut = store.cut();
-            // The loader guesses by this which records are the oldest of their keys. It must not rely on that.
+            // The loader guesses by this which records are the oldest of their keys. It must not rely on
+            // that.
             cut.marks.cleaned_revision =
                 [cut.marks.cleaned_revision, 0, cut.marks.revision][prng.below(3) as usize];
             let (mut loaded, leased) = load(&cut, PageSource::HEAP, Workers::spawned(threads), &mut prng);

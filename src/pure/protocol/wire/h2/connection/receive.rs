@@ -119,8 +119,9 @@ impl<T: Default> Connection<T> {
         Ok(Step::Done)
     }
 
-    /// Reads the whole body of the stream that [`Received::Head`] has just reported, if it is one plain DATA frame at the front of
-    /// `input`, and `accept` returns something for it. Otherwise this changes nothing, and the frames are read as always.
+    /// Reads the whole body of the stream that [`Received::Head`] has just reported, if it is one plain DATA
+    /// frame at the front of `input`, and `accept` returns something for it. Otherwise this changes nothing,
+    /// and the frames are read as always.
     ///
     /// The bytes of the body have to be returned with `credit`, like those of [`Received::Data`].
     #[inline]
@@ -415,7 +416,8 @@ impl<T: Default> Connection<T> {
         if head.has(flag::END_HEADERS) {
             return self.block_complete(now, block.stream, block.end, &block.bytes, sink);
         }
-        // A block can't be skipped, because later ones depend on it. So a long one that has no memory ends the connection.
+        // A block can't be skipped, because later ones depend on it. So a long one that has no memory ends
+        // the connection.
         let kept = block.bytes.capacity();
         if let Some(bound) = self.pressure.refuses(kept, kept)
             && kept > UNFINISHED_BYTES_FREE
