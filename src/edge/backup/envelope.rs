@@ -57,7 +57,7 @@ fn recipient(key: &str) -> Option<Box<dyn age::Recipient + Send + Sync>> {
 
 impl Recipients {
     /// Reads all values of `--recipient`. The error leaves the value out, which may be a secret key.
-    pub fn of(line: &CommandLine) -> Result<Recipients, String> {
+    pub(crate) fn of(line: &CommandLine) -> Result<Recipients, String> {
         let values = line.0.iter().filter(|(flag, _)| *flag == Some("recipient"));
         let keys = values.map(|(_, key)| recipient(key.to_str()?.trim())).collect::<Option<_>>();
         let recipients = keys
@@ -76,12 +76,12 @@ impl Recipients {
         Encryptor::with_recipients(self.0.iter().map(|key| &**key as _))
     }
 
-    pub fn encrypt(&self) -> bool {
+    pub(crate) fn encrypt(&self) -> bool {
         !self.0.is_empty()
     }
 
     /// Begins to write an object.
-    pub fn seal<W: Write>(&self, object: &Object, output: W) -> io::Result<Sealer<W>> {
+    pub(crate) fn seal<W: Write>(&self, object: &Object, output: W) -> io::Result<Sealer<W>> {
         let output = if self.encrypt() {
             Output::Encrypted(self.encryptor().map_err(io::Error::other)?.wrap_output(output)?)
         } else {
@@ -119,12 +119,12 @@ pub(crate) struct Sealer<W: Write> {
 }
 
 impl<W: Write> Sealer<W> {
-    pub fn write(&mut self, contents: &[u8]) -> io::Result<()> {
+    pub(crate) fn write(&mut self, contents: &[u8]) -> io::Result<()> {
         self.sum.update(contents);
         self.output.write_all(contents)
     }
 
-    pub fn finish(mut self) -> io::Result<W> {
+    pub(crate) fn finish(mut self) -> io::Result<W> {
         self.output.write_all(self.sum.finish().as_ref())?;
         match self.output.finish()? {
             Output::Plain(output) => Ok(output),
@@ -148,7 +148,7 @@ pub(crate) enum Unreadable {
 pub(crate) struct Identities(Vec<Box<dyn age::Identity + Send + Sync>>);
 
 impl Identities {
-    pub fn of(line: &CommandLine) -> Result<Identities, String> {
+    pub(crate) fn of(line: &CommandLine) -> Result<Identities, String> {
         let Some(path) = line.value("identity") else { return Ok(Identities(Vec::new())) };
         if is_key_itself(path) {
             return Err("--identity takes the name of a file, not the secret key itself".to_owned());
@@ -168,7 +168,7 @@ impl Identities {
 
     /// Writes the contents of an object to `output`, and returns their length. After an error, what was
     /// written must not be used.
-    pub fn open(
+    pub(crate) fn open(
         &self,
         object: &Object,
         input: impl Read,

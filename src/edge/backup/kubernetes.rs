@@ -21,7 +21,7 @@ pub(crate) struct Resource<'a> {
 impl Resource<'_> {
     /// Reads what follows the prefix of kube-apiserver and its slash. Returns `None` if no object has such a
     /// key.
-    pub fn of(path: &[u8]) -> Option<Resource<'_>> {
+    pub(crate) fn of(path: &[u8]) -> Option<Resource<'_>> {
         let parts: Vec<&str> = str::from_utf8(path).ok()?.split('/').collect();
         let (kind, rest) = match &parts[..] {
             ["services", "specs", rest @ ..] => ("services".to_owned(), rest),
@@ -41,12 +41,12 @@ impl Resource<'_> {
     }
 
     /// True for the object that is a namespace.
-    pub fn is_namespace(&self) -> bool {
+    pub(crate) fn is_namespace(&self) -> bool {
         self.kind == "namespaces" && self.namespace.is_none()
     }
 
     /// True for the namespace itself, and for what is in it.
-    pub fn is_of(&self, namespace: &str) -> bool {
+    pub(crate) fn is_of(&self, namespace: &str) -> bool {
         self.namespace == Some(namespace) || self.is_namespace() && self.name == namespace
     }
 }

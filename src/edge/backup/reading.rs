@@ -64,7 +64,7 @@ pub(crate) fn revision_of(line: &CommandLine, flag: &str) -> Result<Option<Revis
 
 impl Backup {
     /// Lists the place of `--from`.
-    pub fn of(line: &CommandLine) -> Result<Backup, Failure> {
+    pub(crate) fn of(line: &CommandLine) -> Result<Backup, Failure> {
         let (identities, place) = (Identities::of(line)?, Place::of(line, "from")?);
         let mut objects = Vec::new();
         let listed = place.each(None, |object, _| objects.push(object));
@@ -90,7 +90,7 @@ impl Backup {
     ///
     /// # Errors
     /// What is wrong, and what can be restored instead.
-    pub fn state_at(&mut self, point: Point) -> Result<State, String> {
+    pub(crate) fn state_at(&mut self, point: Point) -> Result<State, String> {
         let (catalogue, now) = (&mut self.catalogue, Clock.unix_millis());
         let mut choice = Choice { catalogue, source: &self.reader, now, warnings: Vec::new() };
         let found = choice.state_at(point);
@@ -111,12 +111,12 @@ impl Backup {
     }
 
     /// A steady time of a chain, as it is printed.
-    pub fn shown(&self, chain: ChainId, time: Time) -> String {
+    pub(crate) fn shown(&self, chain: ChainId, time: Time) -> String {
         format!("{} UTC", exact(self.catalogue.chain(chain).steps().shown(time)))
     }
 
     /// Lines that say which state this is.
-    pub fn describe(&self, state: &State, point: Point) -> String {
+    pub(crate) fn describe(&self, state: &State, point: Point) -> String {
         let (revision, time) = state.table.reached();
         let mut text = match point {
             Point::Time(asked) => format!("time       {} UTC\n", exact(asked)),
@@ -131,7 +131,7 @@ impl Backup {
     }
 
     /// The line about the next revision, if that may have been made before the time that was asked for.
-    pub fn unsure(&self, state: &State) -> String {
+    pub(crate) fn unsure(&self, state: &State) -> String {
         let Some((earliest, latest)) = state.next else { return String::new() };
         let [earliest, latest] =
             [earliest.max(state.chain.began), latest].map(|it| self.shown(state.chain, it));

@@ -21,7 +21,7 @@ impl Selection {
     ///
     /// # Errors
     /// A namespace can't have that name, or the flags do not go together.
-    pub fn of(line: &CommandLine) -> Result<Selection, String> {
+    pub(crate) fn of(line: &CommandLine) -> Result<Selection, String> {
         let all = |flag| line.values(flag).map(|value| value.as_bytes().to_vec()).collect::<Vec<_>>();
         let namespaces = line.values("namespace").map(|name| {
             let valid = name.to_str().filter(|name| !name.is_empty() && name.bytes().all(is_of_name));
@@ -47,7 +47,7 @@ impl Selection {
     }
 
     /// True if the key is selected.
-    pub fn has(&self, key: &[u8]) -> bool {
+    pub(crate) fn has(&self, key: &[u8]) -> bool {
         let begins = |prefixes: &[Vec<u8>]| prefixes.iter().any(|prefix| key.starts_with(prefix));
         let is_named = match &self.namespaces[..] {
             [] => self.prefixes.is_empty() || begins(&self.prefixes),
@@ -58,7 +58,7 @@ impl Selection {
 
     /// A key as text that is safe in a terminal. If namespaces are asked for, that is the kind and the name
     /// of its object.
-    pub fn shown(&self, key: &[u8]) -> String {
+    pub(crate) fn shown(&self, key: &[u8]) -> String {
         match self.resource(key) {
             Some(Resource { kind, namespace: Some(namespace), name }) => {
                 visible(format!("{kind} {namespace}/{name}"))
@@ -69,7 +69,7 @@ impl Selection {
     }
 
     /// The object of Kubernetes that any key holds, if namespaces are asked for.
-    pub fn resource<'a>(&self, key: &'a [u8]) -> Option<Resource<'a>> {
+    pub(crate) fn resource<'a>(&self, key: &'a [u8]) -> Option<Resource<'a>> {
         key.strip_prefix(self.root.as_bytes()).filter(|_| !self.namespaces.is_empty()).and_then(Resource::of)
     }
 }

@@ -36,7 +36,7 @@ fn unfetched(object: &Object) -> impl Fn(String) -> Problem {
 
 impl Reader {
     /// Writes the snapshot of a base to `output`, and returns its length.
-    pub fn read_base(&self, object: &Object, output: &mut impl Write) -> Result<u64, Problem> {
+    pub(crate) fn read_base(&self, object: &Object, output: &mut impl Write) -> Result<u64, Problem> {
         let (mut download, total) = self.place.open(object).map_err(unfetched(object))?;
         let mut progress = Progress::on_terminal(Unit::Bytes);
         let counted = Counted {

@@ -35,7 +35,7 @@ pub(crate) fn in_words(span: Duration) -> String {
         if !number.is_multiple_of(factor) {
             break;
         }
-        number = number / factor;
+        number /= factor;
         unit = larger;
     }
     format!("{number} {unit}{}", if number == 1 { "" } else { "s" })

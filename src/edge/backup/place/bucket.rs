@@ -36,7 +36,7 @@ pub(super) struct Bucket {
 
 impl Bucket {
     /// Makes no request yet.
-    pub fn open(settings: Settings) -> Result<Bucket> {
+    pub(crate) fn open(settings: Settings) -> Result<Bucket> {
         let Settings { builder, prefix, description, timeout } = settings;
         let retry =
             RetryConfig { max_retries: 3, retry_timeout: Duration::from_secs(300), ..RetryConfig::default() };
@@ -54,7 +54,7 @@ impl Bucket {
         Ok(Bucket { description, store, fallback, needs_checksums: AtomicBool::new(false) })
     }
 
-    pub async fn each(&self, cluster: Option<u64>, mut take: impl FnMut(Object, u64)) -> Result<()> {
+    pub(crate) async fn each(&self, cluster: Option<u64>, mut take: impl FnMut(Object, u64)) -> Result<()> {
         let prefix = cluster.map(|cluster| Path::from(format!("{cluster:016x}")));
         let mut listing = self.store.list(prefix.as_ref());
         while let Some(found) = listing.try_next().await? {
@@ -65,7 +65,7 @@ impl Bucket {
         Ok(())
     }
 
-    pub async fn sizes(&self, objects: &[Object]) -> Result<Vec<Option<u64>>> {
+    pub(crate) async fn sizes(&self, objects: &[Object]) -> Result<Vec<Option<u64>>> {
         let mut unknown: BTreeSet<_> = objects.iter().map(path).collect();
         let Some(first) = unknown.first().cloned() else { return Ok(Vec::new()) };
         let (mut sizes, mut offset) = (BTreeMap::new(), first.to_string());
@@ -108,11 +108,11 @@ impl Bucket {
         }
     }
 
-    pub async fn put(&self, object: &Object, contents: PutPayload) -> Result<()> {
+    pub(crate) async fn put(&self, object: &Object, contents: PutPayload) -> Result<()> {
         self.upload(async |store| store.put(&path(object), contents.clone()).await.map(drop)).await
     }
 
-    pub async fn put_file(&self, object: &Object, file: &File) -> Result<()> {
+    pub(crate) async fn put_file(&self, object: &Object, file: &File) -> Result<()> {
         let length = file.metadata().map_err(store_error)?.len();
         let part_bytes = PART_BYTES.max(length.div_ceil(PARTS_MAX));
         let read = |at: u64| {
@@ -152,7 +152,7 @@ impl Bucket {
         send(&self.fallback).await.inspect(|()| self.needs_checksums.store(true, Relaxed))
     }
 
-    pub async fn remove(&self, objects: &[Object]) -> Result<()> {
+    pub(crate) async fn remove(&self, objects: &[Object]) -> Result<()> {
         for batch in objects.chunks(REMOVALS_MAX) {
             if remove_with(&self.store, batch).await.is_err() {
                 remove_with(&self.fallback, batch).await?;

@@ -42,7 +42,7 @@ pub(super) fn meant(given: &Path) -> Result<&Path, &'static str> {
 }
 
 impl Folder {
-    pub fn open(path: &Path) -> io::Result<Folder> {
+    pub(crate) fn open(path: &Path) -> io::Result<Folder> {
         path.read_dir()?;
         let root = path.canonicalize()?;
         Ok(Folder { store: LocalFileSystem::new_with_prefix(&root)?, root })
@@ -50,7 +50,7 @@ impl Folder {
 
     /// Makes the folder if it is missing, and removes the unfinished files that nobody writes. Each can be as
     /// long as a base.
-    pub fn open_for_run(path: &Path) -> io::Result<Folder> {
+    pub(crate) fn open_for_run(path: &Path) -> io::Result<Folder> {
         make(path, DirBuilder::new().recursive(true).mode(0o700))?;
         let folder = Folder::open(path)?;
         // A run needs no right to read or to remove, so failures are passed over.
@@ -68,7 +68,7 @@ impl Folder {
         Ok(folder)
     }
 
-    pub fn each(&self, cluster: Option<u64>, mut take: impl FnMut(Object, u64)) -> Result<(), String> {
+    pub(crate) fn each(&self, cluster: Option<u64>, mut take: impl FnMut(Object, u64)) -> Result<(), String> {
         self.check_presence()?;
         for cluster in cluster.map_or_else(|| self.clusters(), |id| Ok(vec![format!("{id:016x}")]))? {
             self.files(&cluster, |name| {
@@ -83,14 +83,14 @@ impl Folder {
         self.check_presence()
     }
 
-    pub fn sizes(&self, objects: &[Object]) -> Result<Vec<Option<u64>>, String> {
+    pub(crate) fn sizes(&self, objects: &[Object]) -> Result<Vec<Option<u64>>, String> {
         self.check_presence()?;
         let sizes = objects.iter().map(|object| self.size(&object.to_string())).collect();
         self.check_presence().and(sizes)
     }
 
     /// A missing place is not made again, because its disk may have been unmounted.
-    pub fn put(&self, object: &Object, contents: impl Read) -> Result<(), String> {
+    pub(crate) fn put(&self, object: &Object, contents: impl Read) -> Result<(), String> {
         self.check_presence()?;
         let chain = self.root.join(object.chain.to_string());
         // A backup has all secrets of its cluster, so nobody else may enter its folder.
@@ -100,7 +100,7 @@ impl Folder {
             .map_err(at(&chain))
     }
 
-    pub fn remove(&self, objects: &[Object]) -> Result<(), String> {
+    pub(crate) fn remove(&self, objects: &[Object]) -> Result<(), String> {
         for object in objects {
             let path = self.root.join(object.to_string());
             unless_gone(fs::remove_file(&path).and_then(|()| sync_parent(&path))).map_err(at(&path))?;

@@ -62,7 +62,7 @@ impl Place {
     ///
     /// # Errors
     /// The arguments are wrong, or the folder can't be used.
-    pub fn of(line: &CommandLine, flag: &str) -> Result<Place, Failure> {
+    pub(crate) fn of(line: &CommandLine, flag: &str) -> Result<Place, Failure> {
         let given = line
             .value(flag)
             .filter(|place| !place.as_encoded_bytes().trim_ascii().is_empty())
@@ -98,7 +98,7 @@ impl Place {
     ///
     /// # Errors
     /// The listing is not whole, so what was given must not be used.
-    pub fn each(&self, cluster: Option<u64>, take: impl FnMut(Object, u64)) -> Result<(), String> {
+    pub(crate) fn each(&self, cluster: Option<u64>, take: impl FnMut(Object, u64)) -> Result<(), String> {
         match &self.storage {
             Storage::Folder(folder) => folder.each(cluster, take),
             Storage::Bucket(bucket) => self.wait(bucket.each(cluster, take)),
@@ -111,7 +111,7 @@ impl Place {
     ///
     /// # Errors
     /// The place is away, or gives no right to list. For a single object the right to read is enough.
-    pub fn sizes(&self, objects: &[Object]) -> Result<Vec<Option<u64>>, String> {
+    pub(crate) fn sizes(&self, objects: &[Object]) -> Result<Vec<Option<u64>>, String> {
         match &self.storage {
             Storage::Folder(folder) => folder.sizes(objects),
             Storage::Bucket(bucket) => self.wait(bucket.sizes(objects)),
@@ -119,7 +119,7 @@ impl Place {
     }
 
     /// Stores a short object, as a whole or not at all. After an error it may be either.
-    pub fn put(&self, object: &Object, contents: Bytes) -> Result<(), String> {
+    pub(crate) fn put(&self, object: &Object, contents: Bytes) -> Result<(), String> {
         match &self.storage {
             Storage::Folder(folder) => folder.put(object, &contents[..]),
             Storage::Bucket(bucket) => self.wait(bucket.put(object, contents.into())),
@@ -127,7 +127,7 @@ impl Place {
     }
 
     /// Does the same with all of a file, which need not fit into memory.
-    pub fn put_file(&self, object: &Object, mut file: &File) -> Result<(), String> {
+    pub(crate) fn put_file(&self, object: &Object, mut file: &File) -> Result<(), String> {
         match &self.storage {
             Storage::Folder(folder) => {
                 file.rewind().map_err(|error| explain(&error))?;
@@ -138,7 +138,7 @@ impl Place {
     }
 
     /// Begins to read a long object, and gives its length.
-    pub fn open(&self, object: &Object) -> Result<(Download<'_>, u64), String> {
+    pub(crate) fn open(&self, object: &Object) -> Result<(Download<'_>, u64), String> {
         let path = path(object);
         let found = self.wait(self.store().get(&path))?;
         let (length, parts) = (found.meta.size, found.into_stream());
@@ -146,7 +146,7 @@ impl Place {
     }
 
     /// The contents of short objects in their order. Some are fetched ahead.
-    pub fn get_all<'a>(
+    pub(crate) fn get_all<'a>(
         &self,
         objects: &'a [Object],
     ) -> impl Iterator<Item = (&'a Object, Result<Bytes, String>)> {
@@ -159,7 +159,7 @@ impl Place {
 
     /// Removes objects in their order, and stops at the first failure. One that is gone already counts as
     /// removed. A bucket takes them in batches of 1,000, within which there is no order.
-    pub fn remove(&self, objects: &[Object]) -> Result<(), String> {
+    pub(crate) fn remove(&self, objects: &[Object]) -> Result<(), String> {
         match &self.storage {
             Storage::Folder(folder) => folder.remove(objects),
             Storage::Bucket(bucket) => self.wait(bucket.remove(objects)),

@@ -27,7 +27,7 @@ pub(super) struct Sort {
 }
 
 impl Sort {
-    pub fn of(request: &HttpRequest) -> Sort {
+    pub(crate) fn of(request: &HttpRequest) -> Sort {
         let (method, query) = (request.method().clone(), request.uri().query());
         let joins_parts = method == Method::POST && query.is_some_and(|query| query.contains("uploadId="));
         Sort {
@@ -40,7 +40,7 @@ impl Sort {
 
     /// True for a step of long work, such as a restore or an upload in parts, which one lost answer should
     /// not end.
-    pub fn is_step(&self) -> bool {
+    pub(crate) fn is_step(&self) -> bool {
         self.method == Method::GET || self.has_query
     }
 }
@@ -53,17 +53,17 @@ pub(super) struct Patience {
 
 impl Patience {
     /// With `fixed` it is always that long.
-    pub fn new(fixed: Option<Duration>) -> Patience {
+    pub(crate) fn new(fixed: Option<Duration>) -> Patience {
         Patience { fixed, learnt: Mutex::default() }
     }
 
-    pub fn with(&self, sort: &Sort) -> Duration {
+    pub(crate) fn with(&self, sort: &Sort) -> Duration {
         let learnt = if sort.joins_parts { Some(LONGEST) } else { self.learnt().get(sort).copied() };
         self.fixed.or(learnt).unwrap_or(SHORTEST)
     }
 
     /// Notes the longest silence of a request, whether an answer or a timeout has ended it.
-    pub fn note(&self, sort: &Sort, silence: Duration) {
+    pub(crate) fn note(&self, sort: &Sort, silence: Duration) {
         let mut learnt = self.learnt();
         let patience = learnt.entry(sort.clone()).or_default();
         *patience = silence.saturating_mul(GROWTH).max(*patience / 2).clamp(SHORTEST, LONGEST);

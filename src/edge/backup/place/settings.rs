@@ -34,7 +34,7 @@ impl Settings {
     ///
     /// # Errors
     /// A text that names the wrong or missing setting.
-    pub fn of(line: &CommandLine, place: &str) -> Result<Settings, String> {
+    pub(crate) fn of(line: &CommandLine, place: &str) -> Result<Settings, String> {
         let (name, prefix) = bucket_and_path(place)?;
         let mut builder = from_variables()?.with_bucket_name(name);
         if builder.get_config_value(&Key::AccessKeyId).is_none() {

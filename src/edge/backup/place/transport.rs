@@ -40,7 +40,7 @@ pub(super) struct Connector {
 
 impl Connector {
     /// `timeout` is a fixed bound on silence.
-    pub fn new(timeout: Option<Duration>) -> Connector {
+    pub(crate) fn new(timeout: Option<Duration>) -> Connector {
         // This fails only if there is a provider already.
         drop(rustls::crypto::aws_lc_rs::default_provider().install_default());
         Connector { timeout, tls: OnceLock::new() }

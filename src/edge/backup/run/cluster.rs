@@ -40,13 +40,13 @@ pub(super) struct Caller<'a> {
 }
 
 impl<'a> Caller<'a> {
-    pub fn new(servers: &'a Servers) -> Caller<'a> {
+    pub(crate) fn new(servers: &'a Servers) -> Caller<'a> {
         Caller { servers, kept: None }
     }
 
     /// Does work at the server with this number. If that refuses it on an old connection, its token may have
     /// ended.
-    pub fn with<T>(
+    pub(crate) fn with<T>(
         &mut self,
         endpoint: usize,
         work: impl Fn(&mut Connection) -> Result<T, CallError>,
@@ -179,7 +179,7 @@ pub(super) fn take_base(
         sealer.write(&part.blob).map_err(scratch_failed)?;
         sum.update(&part.blob);
         is_whole = part.remaining_bytes == 0;
-        bytes = bytes + part.blob.len() as u64;
+        bytes += part.blob.len() as u64;
         part = decode(connection.next_message(QUIET)).map_err(failed)?;
     }
     if sum.finish().as_ref() != part.blob {

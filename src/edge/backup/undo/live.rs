@@ -33,7 +33,7 @@ pub(super) enum Fate {
 }
 
 impl Fate {
-    pub fn of(former: &KeyValue, later: Option<&KeyValue>) -> Fate {
+    pub(crate) fn of(former: &KeyValue, later: Option<&KeyValue>) -> Fate {
         match later {
             None => Fate::Missing,
             Some(later) if (&later.value, later.lease) == (&former.value, former.lease) => Fate::Same,
@@ -58,7 +58,7 @@ pub(super) struct Live<'a> {
 
 impl<'a> Live<'a> {
     /// Learns which cluster this is, or fails if that can't be read.
-    pub fn open(
+    pub(crate) fn open(
         mut connection: Connection,
         past: &'a Past,
         selection: &'a Selection,
@@ -91,7 +91,7 @@ impl<'a> Live<'a> {
     }
 
     /// Why the backup is not of this cluster, as far as the keys show that were read by now.
-    pub fn why_foreign(&self) -> Option<String> {
+    pub(crate) fn why_foreign(&self) -> Option<String> {
         match self.past.states().map(|state| state.chain.cluster).find(|id| *id != self.cluster) {
             Some(id) => Some(format!("the backup is of the cluster {id:x}, and this is {:x}", self.cluster)),
             None => self
@@ -103,7 +103,7 @@ impl<'a> Live<'a> {
 
     /// The fate of each of these sorted keys at a revision. With [`NOW`] they need not all be read at the
     /// same one.
-    pub fn fates(&mut self, former: &[&KeyValue], revision: Revision) -> Result<Vec<Fate>, CallError> {
+    pub(crate) fn fates(&mut self, former: &[&KeyValue], revision: Revision) -> Result<Vec<Fate>, CallError> {
         let mut fates = Vec::with_capacity(former.len());
         while let rest @ [first, ..] = &former[fates.len()..] {
             // A request stays within a prefix, because the user may have no right to what lies between two.
@@ -130,7 +130,7 @@ impl<'a> Live<'a> {
     }
 
     /// True if a key can be written with this lease, which is 0 for none.
-    pub fn takes_lease(&mut self, lease: LeaseId) -> Result<bool, Failure> {
+    pub(crate) fn takes_lease(&mut self, lease: LeaseId) -> Result<bool, Failure> {
         Ok(lease == 0 || granted_ttl(&mut self.connection, lease).map_err(unreadable)?.is_some())
     }
 

@@ -34,7 +34,7 @@ impl Past {
     ///
     /// # Errors
     /// It lacks one of the states, their order is wrong, or the first has no key of a prefix or a namespace.
-    pub fn read(line: &CommandLine, wishes: &Wishes) -> Result<Past, Failure> {
+    pub(crate) fn read(line: &CommandLine, wishes: &Wishes) -> Result<Past, Failure> {
         let mut backup = Backup::of(line)?;
         let state = backup.state_at(wishes.start).map_err(Failure::Work)?;
         let mut description = wrapped(&backup.describe(&state, wishes.start), 11);
@@ -67,7 +67,7 @@ impl Past {
     }
 
     /// The start, and the end if there is one.
-    pub fn states(&self) -> impl Iterator<Item = &Keys> {
+    pub(crate) fn states(&self) -> impl Iterator<Item = &Keys> {
         std::iter::once(&self.start).chain(&self.end)
     }
 }
@@ -77,7 +77,7 @@ impl Keys {
         Keys { chain, revision: table.reached().0, pairs: table.with_prefix(b"") }
     }
 
-    pub fn get(&self, key: &[u8]) -> Option<&KeyValue> {
+    pub(crate) fn get(&self, key: &[u8]) -> Option<&KeyValue> {
         self.first_from(key).filter(|pair| pair.key == key)
     }
 
@@ -90,7 +90,7 @@ impl Keys {
     }
 
     /// True if no history that has passed through this state can have that version of a key, then or later.
-    pub fn contradicts(&self, later: &KeyValue) -> bool {
+    pub(crate) fn contradicts(&self, later: &KeyValue) -> bool {
         let version = |pair: &KeyValue| (pair.mod_revision, pair.version, pair.value.clone());
         later.create_revision <= self.revision
             && self.get(&later.key).is_none_or(|own| {

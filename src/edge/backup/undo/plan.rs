@@ -30,7 +30,7 @@ impl<'a> Plan<'a> {
     ///
     /// # Errors
     /// The cluster can't be read, or does not have the revision of the preview.
-    pub fn make(
+    pub(crate) fn make(
         live: &mut Live<'_>,
         past: &'a Past,
         wishes: &Wishes,
@@ -80,7 +80,7 @@ impl<'a> Plan<'a> {
     }
 
     /// The last lines before the question.
-    pub fn summary(&self) -> String {
+    pub(crate) fn summary(&self) -> String {
         let text = match self.steps.len() {
             0 => "there is nothing to write".to_owned(),
             count => format!(

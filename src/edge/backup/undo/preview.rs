@@ -74,7 +74,7 @@ pub(super) struct Memory(Option<PathBuf>);
 
 impl Memory {
     /// Names the file by the cluster, and by the flags that choose the keys and the span as they were typed.
-    pub fn of(line: &CommandLine, servers: &Servers, cluster: u64) -> Memory {
+    pub(crate) fn of(line: &CommandLine, servers: &Servers, cluster: u64) -> Memory {
         let flags = ["from", "prefix", "namespace", "etcd-prefix"].iter().chain(&SPAN);
         let values: Vec<Vec<&[u8]>> =
             flags.map(|flag| line.values(flag).map(OsStrExt::as_bytes).collect()).collect();
@@ -86,7 +86,7 @@ impl Memory {
     }
 
     /// Notes that a plan was shown while the cluster had this revision.
-    pub fn keep(&self, past: &Past, revision: Revision) -> io::Result<()> {
+    pub(crate) fn keep(&self, past: &Past, revision: Revision) -> io::Result<()> {
         let path = self.0.as_ref().ok_or_else(|| io::Error::other("HOME is not set"))?;
         DirBuilder::new().recursive(true).mode(0o700).create(path.parent().expect("it is in a folder"))?;
         fs::write(path, format!("{}{revision}\n", revisions(past)))
@@ -97,7 +97,7 @@ impl Memory {
     /// # Errors
     /// That preview was of another state of the backup, as happens with `--time "10m ago"`, or its file is
     /// damaged.
-    pub fn recall(&self, past: &Past) -> Result<Option<Revision>, Failure> {
+    pub(crate) fn recall(&self, past: &Past) -> Result<Option<Revision>, Failure> {
         let Some(kept) = self.0.as_ref().and_then(|path| fs::read(path).ok()) else { return Ok(None) };
         let kept = String::from_utf8_lossy(&kept);
         let revision =
@@ -108,7 +108,7 @@ impl Memory {
     }
 
     /// Ends the preview, whose plan is done. A file that stays only makes a later command more careful.
-    pub fn forget(&self) {
+    pub(crate) fn forget(&self) {
         drop(self.0.as_ref().map(fs::remove_file));
     }
 }

@@ -23,7 +23,7 @@ pub(super) struct Wishes {
 
 impl Wishes {
     /// Reads the arguments, or says what is wrong with them.
-    pub fn of(line: &CommandLine) -> Result<Wishes, String> {
+    pub(crate) fn of(line: &CommandLine) -> Result<Wishes, String> {
         let (selection, start) = (Selection::of(line)?, point(line)?);
         if selection.prefixes.is_empty() && selection.namespaces.is_empty() {
             return Err("--prefix is missing, or --namespace; --prefix \"\" stands for all keys".to_owned());

@@ -181,7 +181,7 @@ impl Registry {
 
     /// Bugs are injected only in tests.
     #[cfg(not(any(test, feature = "testing")))]
-    pub fn has_bug(&self, _injected_bug: WatchBug) -> bool {
+    pub(crate) fn has_bug(&self, _injected_bug: WatchBug) -> bool {
         false
     }
 

@@ -1,4 +1,5 @@
 //! The bugs that a test can inject into the sequencer, and the messages that the simulator's checkers see.
+#![allow(unreachable_pub, reason = "only the feature `testing` exports them")]
 
 #[cfg(any(test, feature = "testing"))]
 use std::collections::VecDeque;
