@@ -22,6 +22,7 @@
 //! | What do `etchd top` and `etchd size` print? | `top/`; `pure/clients/front/services/usage.rs` answers them |
 //! | What can be read of damaged data? | `rescue/salvage.rs` puts it together; each format has a module `salvage` |
 //! | How is a cluster made of what is left after a lost quorum? | `rescue/recover.rs`; `pure/consensus/cluster/survivors.rs` finds the newest data |
+//! | Which step does `etchd migrate` advise next, and why? | `migrate/advice.rs` |
 
 pub mod inspect;
 pub mod keys;

@@ -46,6 +46,10 @@ fn change(settings: &[&str]) -> Result<SettingsMessage, String> {
     for setting in settings {
         let name = setting.split_once('=').map_or(*setting, |(name, _)| name);
         if !SETTINGS.iter().any(|(known, _)| *known == name) {
+            if name == *setting {
+                // It may be a password that has lost its flag.
+                return Err("an argument is no setting, which looks like NAME=VALUE".to_owned());
+            }
             return Err(format!("{name:?} is no setting that can be changed while a server runs"));
         }
         if name == *setting {
@@ -139,6 +143,7 @@ mod tests {
     #[test]
     fn errors_name_the_argument() {
         for (line, text) in [
+            ("secret", "an argument is no setting, which looks like NAME=VALUE"),
             ("name=x", "\"name\" is no setting that can be changed while a server runs"),
             ("log-level", "log-level needs a value: log-level=..."),
             ("client-max-bytes=much", "parse error (expected a size such as 1048576, 512MiB or 8G)"),
