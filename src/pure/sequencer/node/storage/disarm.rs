@@ -40,16 +40,17 @@ impl Disarm {
             *self = Disarm::default();
             return;
         };
+        let bytes = core.applier.store().bytes();
+        let limit = core.config.settings.quota_bytes.map_or(u64::MAX, |quota| quota / 100 * PERCENT);
+        // Deletes add bytes until the next compaction, which may come before the next check.
+        if bytes.total >= limit {
+            self.below_since = None;
+        }
         if self.check_at.is_some_and(|at| core.now < at) {
             return;
         }
         self.check_at = Some(core.now + INTERVAL);
-        let (bytes, limit) = (
-            core.applier.store().bytes(),
-            core.config.settings.quota_bytes.map_or(u64::MAX, |quota| quota / 100 * PERCENT),
-        );
         if bytes.total >= limit {
-            self.below_since = None;
             // Dead bytes count for the quota, and the cleaner leaves some unless it is asked.
             if bytes.retained < limit {
                 cleaner.demand_room();
