@@ -563,6 +563,14 @@ impl Plan {
             }
             None => {}
         }
+        if injected_bug == Some(M35) {
+            // During one fetch, a key has to be overwritten, compacted and cleaned.
+            self.fetch_delay = 200 * MILLI;
+            self.network_delay = 2 * MILLI;
+            self.disk_delay = MILLI;
+            self.clients = self.clients.max(3);
+            self.calls_at_once = 8;
+        }
     }
 
     /// The longest time that the modest client may wait beside greedy ones: for the log write under way, for
