@@ -229,6 +229,8 @@ type watchStream struct {
 	cancel context.CancelFunc
 
 	mu        sync.Mutex
+	creates   []*pb.WatchCreateRequest
+	asked     bool // for progress
 	created   []*pb.WatchResponse
 	progress  []*pb.WatchResponse
 	slots     []*slot // one per watcher that was really created, in that order
@@ -246,7 +248,9 @@ type slot struct {
 	events    []*mvccpb.Event
 	cancelled *pb.WatchResponse
 	lost      int64
-	fragment  bool // the last message announced more of the same revision
+	fragment  bool  // the last message announced more of the same revision
+	notifies  bool  // it has progress_notify
+	told      int64 // the revision of its last progress notification
 }
 
 func (w *side) openWatch() (*watchStream, error) {
@@ -279,7 +283,15 @@ func (w *side) openWatch() (*watchStream, error) {
 	return s, nil
 }
 
-func (s *watchStream) send(r *pb.WatchRequest) error { return s.stream.Send(r) }
+func (s *watchStream) send(r *pb.WatchRequest) error {
+	s.mu.Lock()
+	if create := r.GetCreateRequest(); create != nil {
+		s.creates = append(s.creates, create)
+	}
+	s.asked = s.asked || r.GetProgressRequest() != nil
+	s.mu.Unlock()
+	return s.stream.Send(r)
+}
 
 func (s *watchStream) problem(format string, args ...any) {
 	s.problems = append(s.problems, fmt.Sprintf(format, args...))
@@ -298,6 +310,7 @@ func (s *watchStream) take(r *pb.WatchResponse) {
 				s.problem("id %d created while it is in use", r.WatchId)
 			}
 			w := &slot{id: r.WatchId, lost: s.lost}
+			w.notifies = len(s.created) <= len(s.creates) && s.creates[len(s.created)-1].ProgressNotify
 			s.slots = append(s.slots, w)
 			s.byID[r.WatchId] = w
 		}
@@ -327,10 +340,17 @@ func (s *watchStream) take(r *pb.WatchResponse) {
 		return
 	}
 	if len(r.Events) == 0 {
-		s.problem("message without events for id %d: %s", r.WatchId, dump(r.ProtoReflect()))
+		// After a progress request, etchd goes on notifying the watches that want it: see differences.md.
+		if !s.asked || !w.notifies || w.fragment || r.Header.GetRevision() <= w.told {
+			s.problem("message without events for id %d: %s", r.WatchId, dump(r.ProtoReflect()))
+		}
+		w.told = r.Header.GetRevision()
 		return
 	}
 	first, last := r.Events[0].Kv.ModRevision, r.Events[len(r.Events)-1].Kv.ModRevision
+	if first <= w.told {
+		s.problem("revision %d of id %d after a notification of %d", first, r.WatchId, w.told)
+	}
 	if n := len(w.events); n > 0 && w.events[n-1].Kv.ModRevision == first && !w.fragment {
 		s.problem("revision %d of id %d split over two messages", first, r.WatchId)
 	}
