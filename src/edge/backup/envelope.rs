@@ -63,8 +63,12 @@ impl Recipients {
         let recipients = keys
             .map(Recipients)
             .ok_or("--recipient takes a public key of age-keygen, which begins with age1")?;
+        // An encryptor draws a key, for which a static program needs /dev/urandom.
+        if !recipients.encrypt() {
+            return Ok(recipients);
+        }
         match recipients.encryptor() {
-            Ok(_) | Err(EncryptError::MissingRecipients) => Ok(recipients),
+            Ok(_) => Ok(recipients),
             Err(EncryptError::IncompatibleRecipients { .. }) => {
                 Err("--recipient: post-quantum keys (age1pq1...) can't be mixed with classic ones; give keys of one kind".to_owned())
             }
