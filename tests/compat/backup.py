@@ -502,6 +502,19 @@ def fixture(options, _folder):
     return f"{len(expected)} revisions of format 1 are as they were"
 
 
+def fixture_with_notes(options, _folder):
+    """Reads a backup of 0.5.0 that has each kind of note. Every later release has to pass this unchanged.
+
+    The clock was an hour behind until after revision 3. No run saw the revisions 5 and 6, and then the cluster was replaced.
+    """
+    place = Folder(options.backup, os.path.join(os.path.dirname(FIXTURE), "notes"))
+    assert place.restore("--time", "2027-01-01 07:58:18 UTC")[0] == {b"a": (b"two", 2, 3, 2, 0)}
+    assert place.restore("--revision", 5)[0] == {b"a": (b"four", 2, 5, 4, 0)}
+    check_says(place.ask("list"), "70c93186 may be the end of another history")
+    check_says(place.ask("verify"), "all that list shows can be restored")
+    return "the notes of 0.5.0 mean what they did"
+
+
 def run_scenes(description, usual, long=()):
     """The main function of a script about backups. The long scenes run only if they are named."""
     scenes = {scene.__name__: scene for scene in (*usual, *long)}
@@ -522,4 +535,4 @@ def run_scenes(description, usual, long=()):
 
 
 if __name__ == "__main__":
-    run_scenes(__doc__, (faults, faults_etcd, rewind, errors, keep, fixture))
+    run_scenes(__doc__, (faults, faults_etcd, rewind, errors, keep, fixture, fixture_with_notes))

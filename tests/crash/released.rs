@@ -97,6 +97,8 @@ fn the_data_of_each_release_opens_whole() {
         "4ca0951",
         "4ca0951-auth",
         "manifest-3",
+        "0.5.0",
+        "0.5.0-auth",
     ];
     assert!(released.iter().all(|name| names.contains(*name)), "{names:?}");
     names.iter().for_each(|name| opens(name));

@@ -3,7 +3,7 @@
 
 Usage: make.py ETCHD NAME
 
-ETCHD is the released program, and NAME is the short hash of its commit. The results are NAME.tar.gz, a data directory,
+ETCHD is the released program, and NAME is its version, or up to 0.4 its commit. The results are NAME.tar.gz, a data directory,
 and NAME.json, the answers of the release about its content. NAME-auth.tar.gz and NAME-auth.json are made with
 authentication on, and the server is killed instead of stopped.
 
