@@ -158,7 +158,10 @@ fn no_circle_between_the_modules_of_a_crate() {
     let all: BTreeSet<String> = files("src", "rs").iter().map(|path| path.display().to_string()).collect();
     for file in &all {
         let is_test = file.ends_with("tests.rs") || file.contains("/tests/") || file.contains("/loom/");
-        let Some(module) = module_of(file).filter(|_| !is_test && !file.starts_with("src/testing")) else {
+        if is_test || file.starts_with("src/testing") {
+            continue;
+        }
+        let Some(module) = module_of(file) else {
             continue;
         };
         let seen = paths(&read(Path::new(file)));
@@ -484,9 +487,9 @@ fn doc_comments(text: &str) -> Vec<(usize, String)> {
             is_open = false;
             continue;
         };
-        match comments.last_mut().filter(|_| is_open) {
-            Some((_, comment)) => comment.push_str(words),
-            None => comments.push((number + 1, words.to_owned())),
+        match comments.last_mut() {
+            Some((_, comment)) if is_open => comment.push_str(words),
+            _ => comments.push((number + 1, words.to_owned())),
         }
         is_open = true;
     }

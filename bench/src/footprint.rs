@@ -66,7 +66,10 @@ pub fn check(scenario: &Scenario, target: &Target) -> Result<(), String> {
 /// # Errors
 /// The server can't be asked.
 pub fn spare_history(scenario: &mut Scenario, target: &Target) -> Result<Option<String>, String> {
-    let Some(endpoint) = target.endpoints.first().filter(|_| !scenario.compact.is_empty()) else {
+    if scenario.compact.is_empty() {
+        return Ok(None);
+    }
+    let Some(endpoint) = target.endpoints.first() else {
         return Ok(None);
     };
     let is_foreign = |key: &[u8]| {

@@ -34,7 +34,7 @@ pub fn cpu_of(pid: u32) -> Option<f64> {
     let mut clock = 0;
     // SAFETY: the place for the clock is valid for the call.
     let result = unsafe { libc::clock_getcpuclockid(pid.cast_signed(), &raw mut clock) };
-    seconds(clock).filter(|_| result == 0)
+    if result == 0 { seconds(clock) } else { None }
 }
 
 /// Lets the kernel kill a program when the thread ends that starts it, so that no server outlives the tool.

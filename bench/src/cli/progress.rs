@@ -49,7 +49,10 @@ fn show(heard: &Receiver<News>, shown: Shown) {
             eprintln!("interrupted: the result so far follows, and another Ctrl-C ends at once");
         }
         let line = match heard.recv_timeout(LOOK) {
-            Ok(news) => progress.hear(news, began.elapsed()).filter(|_| shown == Shown::All),
+            Ok(news) => {
+                let line = progress.hear(news, began.elapsed());
+                if shown == Shown::All { line } else { None }
+            }
             Err(RecvTimeoutError::Timeout) => progress.remind(began.elapsed()),
             Err(RecvTimeoutError::Disconnected) => return,
         };

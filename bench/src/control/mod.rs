@@ -118,8 +118,9 @@ enum Secure {
 
 /// What a client of the gateway trusts and shows.
 fn gateway_config(settings: &ClientSettings) -> Result<ClientConfig, Box<dyn std::error::Error>> {
-    let Some(authorities) = settings.authorities.as_ref().filter(|_| !settings.trusts_all) else {
-        return Err("it needs --cacert, and does not take --insecure-skip-tls-verify".into());
+    let authorities = match &settings.authorities {
+        Some(authorities) if !settings.trusts_all => authorities,
+        _ => return Err("it needs --cacert, and does not take --insecure-skip-tls-verify".into()),
     };
     let mut roots = RootCertStore::empty();
     roots.add_parsable_certificates(CertificateDer::pem_file_iter(authorities)?.flatten());
@@ -170,7 +171,10 @@ impl Access {
     /// # Errors
     /// The name of the host can't be in a certificate.
     pub fn session(&self, endpoint: &Endpoint) -> Result<Option<rustls::ClientConnection>, String> {
-        let Some(secure) = self.secure.as_ref().filter(|_| endpoint.is_secure) else { return Ok(None) };
+        if !endpoint.is_secure {
+            return Ok(None);
+        }
+        let Some(secure) = self.secure.as_ref() else { return Ok(None) };
         let session = match secure {
             Secure::Grpc(client) => client.open(endpoint.host(), std::io::empty())?.into_parts().0,
             Secure::Gateway(config) => {
@@ -495,9 +499,9 @@ impl Control {
                     found = Some(key.to_vec());
                 }
             });
-            match next.filter(|_| found.is_none()) {
-                Some(next) => from = next,
-                None => return Ok(found),
+            match next {
+                Some(next) if found.is_none() => from = next,
+                _ => return Ok(found),
             }
         }
     }
@@ -561,7 +565,7 @@ fn read_page(answer: &[u8], mut look: impl FnMut(&[u8])) -> Option<Vec<u8>> {
         (3, Value::Varint(more)) => has_more = more != 0,
         _ => {}
     });
-    next.filter(|_| has_more)
+    if has_more { next } else { None }
 }
 
 #[cfg(test)]

@@ -231,7 +231,8 @@ impl Worker {
     /// When a load's next request is due; `None` if it depends on an answer or on a free connection.
     fn due(&self, load: usize) -> Option<Nanos> {
         let source = &self.state.loads[load].source;
-        source.pace.due().filter(|_| !source.is_fresh || !self.free.is_empty())
+        let due = source.pace.due()?;
+        if source.is_fresh && self.free.is_empty() { None } else { Some(due) }
     }
 
     /// Begins a request on this connection, or else on the next one.

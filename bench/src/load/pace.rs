@@ -84,7 +84,7 @@ impl Pace {
 
     /// The time from which on the rate allows another request, if it has a limit.
     pub fn allowed(&self) -> Option<Nanos> {
-        self.limit.as_ref().filter(|_| self.left > 0).map(Limit::allowed)
+        if self.left > 0 { self.limit.as_ref().map(Limit::allowed) } else { None }
     }
 
     /// Sets the time of the beginning and of the end.

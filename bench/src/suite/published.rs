@@ -84,7 +84,8 @@ impl Gain {
             quotient @ ..2.0 => format!("about {}", two_digits(quotient)),
             quotient => format!("about {}", number(with_digits(quotient, 1, f64::floor))),
         };
-        let bounds = self.between.filter(|_| has_bounds).map(|bounds| bounds.map(two_digits).join(" to "));
+        let bounds =
+            if has_bounds { self.between.map(|bounds| bounds.map(two_digits).join(" to ")) } else { None };
         let notes: Vec<String> =
             bounds.into_iter().chain(self.is_noise.then(|| "noise".to_owned())).collect();
         if notes.is_empty() { gain } else { format!("{gain} ({})", notes.join(", ")) }

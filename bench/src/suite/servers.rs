@@ -201,7 +201,7 @@ impl Cluster {
         let reserved: Result<(Vec<_>, Vec<_>), _> = (0..2 * count).map(|_| reserve_port()).collect();
         let (holders, ports) = reserved.map_err(|error| format!("no free port: {error}"))?;
         let relays: Result<Vec<_>, _> =
-            ports[count..].iter().filter(|_| is_far).copied().map(Relay::to).collect();
+            if is_far { ports[count..].iter().copied().map(Relay::to).collect() } else { Ok(Vec::new()) };
         let relays = relays.map_err(|error| format!("no free port: {error}"))?;
         let peer = |number: usize| {
             format!(

@@ -168,7 +168,7 @@ impl Gate {
         while state.begin.is_none() && !state.has_failed {
             state = self.changed.wait(state).unwrap_or_else(PoisonError::into_inner);
         }
-        state.begin.filter(|_| !state.has_failed)
+        if state.has_failed { None } else { state.begin }
     }
 
     fn fail(&self) {

@@ -136,7 +136,8 @@ impl<T: Copy> Gateway<T> {
             (taken.map_err(|_| MALFORMED)?, response.status, response.keeps_connection());
         // The messages of a stream are lines. An answer that is no stream may have line breaks anywhere.
         let is_stream = current.rpc.response.1 && status == 200;
-        let lines = current.body[known..].iter().rposition(|byte| *byte == b'\n').filter(|_| is_stream);
+        let lines =
+            if is_stream { current.body[known..].iter().rposition(|byte| *byte == b'\n') } else { None };
         let whole = if is_whole { current.body.len() } else { lines.map_or(0, |at| known + at + 1) };
         let text: Vec<u8> = current.body.drain(..whole).collect();
         if is_stream {

@@ -116,7 +116,10 @@ impl Log<'_> {
         if known_after != last.0 {
             self.hole(last, (known_after, first.1))?;
         }
-        let Some(base) = chain.bases.first().filter(|_| known_after < first.0) else { return Ok(()) };
+        if known_after >= first.0 {
+            return Ok(());
+        }
+        let Some(base) = chain.bases.first() else { return Ok(()) };
         let times = (chain.steps().steady(last.1), chain.steps().steady(first.1));
         let text = format!(
             "unsure: no run saw the revisions {} to {}, which were made between {} UTC and the time that they show",

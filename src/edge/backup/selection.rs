@@ -70,6 +70,9 @@ impl Selection {
 
     /// The object of Kubernetes that any key holds, if namespaces are asked for.
     pub(crate) fn resource<'a>(&self, key: &'a [u8]) -> Option<Resource<'a>> {
-        key.strip_prefix(self.root.as_bytes()).filter(|_| !self.namespaces.is_empty()).and_then(Resource::of)
+        if self.namespaces.is_empty() {
+            return None;
+        }
+        key.strip_prefix(self.root.as_bytes()).and_then(Resource::of)
     }
 }

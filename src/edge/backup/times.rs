@@ -48,9 +48,11 @@ pub(crate) fn in_words(span: Duration) -> String {
 pub(crate) fn span_of(line: &CommandLine, flag: &str) -> Result<Option<Duration>, String> {
     let read = |text: &str| {
         spans::above_zero(flag, text).or_else(|refusal| {
+            if flag != "keep" {
+                return Err(refusal);
+            }
             // A backup with `--keep 6M` has to start after an upgrade, and the longer meaning loses nothing.
-            let months =
-                spans::above_zero(flag, &text.replace('M', "months")).ok().filter(|_| flag == "keep");
+            let months = spans::above_zero(flag, &text.replace('M', "months")).ok();
             months.inspect(|_| complain(&format!("warning: {refusal}. It counts as months"))).ok_or(refusal)
         })
     };

@@ -100,8 +100,9 @@ impl Retention {
                 Fate::Goes => drop(cuts.insert(chain.id, None)),
                 fate => {
                     cuts.extend(self.first_needed(entry).map(|base| (chain.id, Some(base))));
-                    let last = chain.bases.last().filter(|_| fate == Fate::Noted);
-                    expired.notes.extend(last.map(|it| Object { kind: Kind::Kept, ..*it }));
+                    if fate == Fate::Noted {
+                        expired.notes.extend(chain.bases.last().map(|it| Object { kind: Kind::Kept, ..*it }));
+                    }
                 }
             }
         }
@@ -169,10 +170,11 @@ impl Retention {
         if entry.chain.is_kept() {
             return Fate::Trimmed;
         }
-        let mut fate = match next.filter(|_| is_replaced) {
-            Some(next) if have_same_keys(source, [entry.chain, next.chain]) == Some(false) => Fate::Noted,
-            Some(_) => Fate::Goes,
-            None => Fate::Trimmed,
+        let mut fate = if is_replaced && let Some(next) = next {
+            let keys_differ = have_same_keys(source, [entry.chain, next.chain]) == Some(false);
+            if keys_differ { Fate::Noted } else { Fate::Goes }
+        } else {
+            Fate::Trimmed
         };
         for other in beside {
             // A run can't afford the keys of a large cluster.

@@ -136,7 +136,8 @@ impl World {
             _ if has_rival && !is_warned => wrong("is chosen among several histories without a word"),
             Point::Revision(wanted) if wanted != found.0 => wrong("is another one"),
             Point::Newest if self.clusters.len() == 1 && !self.plan.restores && !is_warned => {
-                wrong("is not the newest").filter(|_| catalogue.spans().iter().any(|it| it.last.0 > found.0))
+                let has_newer = catalogue.spans().iter().any(|it| it.last.0 > found.0);
+                if has_newer { wrong("is not the newest") } else { None }
             }
             Point::Time(time) if self.knows_clock(chain) => {
                 let mut restores =
@@ -145,7 +146,7 @@ impl World {
                     // A run that is behind may give a revision the time that its number had in the old
                     // history.
                     let is_unseen = restores.any(|at| at <= made && !truth.seen_restores.contains(&at));
-                    return wrong(&format!("was made at {made}")).filter(|_| !is_unseen);
+                    return if is_unseen { None } else { wrong(&format!("was made at {made}")) };
                 }
                 // Nobody knows of revisions that a restore has taken back before a watch delivered them.
                 let (history, revision) = cluster.at(time - STEP);
@@ -156,8 +157,8 @@ impl World {
                 };
                 let is_gone =
                     restores.next().is_none() && cluster.at(time).0.made(found.0, &found.1).is_none();
-                wrong("was outdated")
-                    .filter(|_| state.next.is_none() && (is_gone || is_outdated && !is_taken_back()))
+                let is_wrong = state.next.is_none() && (is_gone || is_outdated && !is_taken_back());
+                if is_wrong { wrong("was outdated") } else { None }
             }
             _ => None,
         }

@@ -397,8 +397,8 @@ impl World {
             Work::Done(outcome) => return machine.handle(outcome, now),
             Work::Asked(Effect::Probe(..)) => Outcome::Probed(server.map(|()| {
                 let (at, shown) = std::mem::replace(&mut process.probed, (now, revision));
-                if let Some(truth) =
-                    process.chain.filter(|_| revision < shown).and_then(|it| self.chains.get_mut(&it))
+                if revision < shown
+                    && let Some(truth) = process.chain.and_then(|it| self.chains.get_mut(&it))
                 {
                     truth
                         .seen_restores

@@ -48,7 +48,10 @@ fn waits(history: &History, truth: &GroundTruth) -> Option<Violation> {
         let is_judged = call.invoked >= truth.settled && !truth.faulty_lives.contains(&call.life);
         is_judged && waited >= ANSWER_MAX
     };
-    let call = history.calls.iter().filter(|_| !truth.faulty_lives.is_empty()).find(is_late)?;
+    if truth.faulty_lives.is_empty() {
+        return None;
+    }
+    let call = history.calls.iter().find(is_late)?;
     let text = format!(
         "client {} has waited since {} for a member that is well: {:?}",
         call.client, call.invoked, call.request

@@ -99,7 +99,10 @@ fn unwanted_key(
         let due = call.returned + PROMPT + truth.slack;
         let is_wanted = calls()
             .any(|other| other.key == call.key && other.invoked <= due && other.returned > call.returned);
-        let (created, is_first) = lines.place(&call.key, due).filter(|_| !is_wanted)?;
+        let (created, is_first) = lines.place(&call.key, due)?;
+        if is_wanted {
+            return None;
+        }
         (!is_first && steady.has(created)).then(|| {
             format!(
                 "{:?} is in line at {due}, although its last call has ended at {}",

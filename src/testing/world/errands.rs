@@ -35,10 +35,12 @@ impl World {
         let pause = self.later.below(self.plan.election);
         self.after(pause, Event::Errands);
         let id = self.later.below(self.clients.len() as u64) as usize;
-        let Some(link) = self.clients[id].link.filter(|_| self.is_ready(id) && self.plan.guest() != Some(id))
-        else {
+        let Some(link) = self.clients[id].link else {
             return;
         };
+        if !self.is_ready(id) || self.plan.guest() == Some(id) {
+            return;
+        }
         let kind = self.later.below(16);
         for _ in 0..=self.later.below(CALLS_MAX) {
             let (path, message) = self.draw_errand(kind, id);

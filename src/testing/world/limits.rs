@@ -157,7 +157,10 @@ impl World {
 
     /// Draws another limit for a member that runs.
     pub(super) fn change_limit(&mut self) {
-        let Some(limits) = self.plan.limits.filter(|_| self.phase == Phase::Faults) else { return };
+        if self.phase != Phase::Faults {
+            return;
+        }
+        let Some(limits) = self.plan.limits else { return };
         self.after(SECOND, Event::LimitChanges);
         let member = self.later.below(self.machines.len() as u64) as usize;
         let wanted = limits.bytes / 2 + self.later.below(limits.bytes);

@@ -272,12 +272,11 @@ impl Member {
 
     /// Checker C24: at the end of a run the member has no call left that waits, and has all its credits.
     pub(super) fn check_leftovers(&mut self, world: &mut World) {
+        let Some(cores) = self.cores.as_mut() else { return };
         // A member that was paused may still be cleaning up after its clients.
-        let Some(cores) =
-            self.cores.as_mut().filter(|_| world.machines[self.number].paused_until < world.truth.settled)
-        else {
+        if world.machines[self.number].paused_until >= world.truth.settled {
             return;
-        };
+        }
         for front in cores.fronts() {
             let (calls, credits) = (front.waiting_calls(), front.queues().requests);
             if !calls.is_empty() || credits > 0 {
@@ -423,7 +422,10 @@ fn repeat(world: &mut World, cores: &mut Cores) {
 
 /// Records for checker C13 how full all queues are after a turn.
 fn look_at_queues(world: &Rc<RefCell<World>>, member: usize, cores: &mut Cores, core: usize) {
-    let links = cores.links().filter(|_| core == FIRST).map(|links| links.queues()).unwrap_or_default();
+    let links = match cores.links() {
+        Some(links) if core == FIRST => links.queues(),
+        _ => Default::default(),
+    };
     if matches!(world.borrow().plan.outage, Some(Outage::Narrow { .. })) {
         let truth = &mut world.borrow_mut().truth;
         truth.dropped_messages = truth.dropped_messages.max(links.dropped);

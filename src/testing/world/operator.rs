@@ -205,7 +205,8 @@ impl World {
             guest.since.get_or_insert(now);
         }
         // A request that was long on its way may give the role back.
-        guest.revoked = guest.revoked.or(Some(revision)).filter(|_| guest.since.is_some() && !has_role);
+        guest.revoked =
+            if guest.since.is_some() && !has_role { guest.revoked.or(Some(revision)) } else { None };
     }
 
     /// Records the members as of the newest entry.

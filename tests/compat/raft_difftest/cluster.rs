@@ -363,7 +363,7 @@ impl<'a> Cluster<'a> {
     fn read(&mut self, id: u64) -> Result<(), String> {
         let context = self.next_number();
         let committed = self.members.values().map(|member| member.raft.committed().0).max();
-        let floor = committed.filter(|_| !self.is_noisy).unwrap_or(0);
+        let floor = if self.is_noisy { 0 } else { committed.unwrap_or(0) };
         self.reads.insert(context, Read { floor, is_repeated: false, index: None });
         if self.raft(id).read_index(context).is_err() {
             return Ok(());

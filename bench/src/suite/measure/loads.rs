@@ -65,9 +65,9 @@ pub fn go_put(subject: &mut Subject<'_>) -> Values {
     let made = subject.cluster.control(0)?.revision()? - first;
     let text = String::from_utf8_lossy(&said.stdout);
     let rate = text.lines().find_map(|line| line.trim().strip_prefix("Requests/sec:")?.trim().parse().ok());
-    match rate.filter(|_| made == count.cast_signed()) {
-        Some(rate) => Ok(vec![used.cpu_seconds * 1e6 / count as f64, rate]),
-        None => Err(format!("`benchmark` has made {made} of {count} puts, and ended with {}", said.status)),
+    match rate {
+        Some(rate) if made == count.cast_signed() => Ok(vec![used.cpu_seconds * 1e6 / count as f64, rate]),
+        _ => Err(format!("`benchmark` has made {made} of {count} puts, and ended with {}", said.status)),
     }
 }
 

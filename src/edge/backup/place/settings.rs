@@ -111,7 +111,10 @@ fn from_variables() -> Result<AmazonS3Builder, String> {
     let mut builder = AmazonS3Builder::new();
     for (name, value) in env::vars_os() {
         let (name, value) = (name.to_string_lossy(), value.to_string_lossy());
-        let key = name.to_ascii_lowercase().parse().ok().filter(|_| name.starts_with("AWS_"));
+        if !name.starts_with("AWS_") {
+            continue;
+        }
+        let key = name.to_ascii_lowercase().parse().ok();
         let (Some(key), value) = (key, value.trim()) else { continue };
         if value.contains(char::is_control) && key != Key::Client(ClientConfigKey::ProxyCaCertificate) {
             return Err(format!("{name} has several lines, or a control character"));

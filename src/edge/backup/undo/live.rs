@@ -118,7 +118,7 @@ impl<'a> Live<'a> {
                 &rest[..rest.partition_point(|pair| pair.key.starts_with(prefix)).min(PAGE_KEYS.into())];
             let end = [&asked[asked.len() - 1].key[..], &[0]].concat();
             let page = self.page((first.key.to_vec(), end), revision)?;
-            let cut = page.kvs.last().filter(|_| page.more);
+            let cut = if page.more { page.kvs.last() } else { None };
             fates.extend(asked.iter().take_while(|pair| cut.is_none_or(|cut| pair.key <= cut.key)).map(
                 |pair| {
                     let found = page.kvs.binary_search_by(|it| it.key.cmp(&pair.key));

@@ -82,7 +82,8 @@ impl Advice {
             Some(rules) if has_choice && !wishes.allows_older_etcd => advice.obstacles.push(format!(
                 "{rules} Upgrade etcd first. If your clients send no such requests, go on with --allow-older-etcd."
             )),
-            rules => advice.warnings.extend(rules.filter(|_| advice.stage != Stage::Done)),
+Some(rules) if advice.stage != Stage::Done => advice.warnings.push(rules),
+_ => {}
         }
         // Everything else rests on one of these lists, and could advise to remove a real voter.
         if let Some(disagreement) = lists::disagreement(facts) {

@@ -81,7 +81,10 @@ fn etcdctl_flags(line: &CommandLine) -> Result<Vec<(&'static str, String)>, Stri
     let mut flags = Vec::new();
     for flag in ["cacert", "cert", "key", "insecure-skip-tls-verify", "user"] {
         let Some(value) = line.text(flag)? else { continue };
-        let shown = value.split_once(':').filter(|_| flag == "user").map_or(value, |(user, _)| user);
+        let shown = match value.split_once(':') {
+            Some((user, _)) if flag == "user" => user,
+            _ => value,
+        };
         flags.push((flag, shown.to_owned()));
     }
     Ok(flags)

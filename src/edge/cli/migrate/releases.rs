@@ -96,8 +96,10 @@ const FAULTS: [Change; 8] = [
 impl Change {
     /// True if the member is an etcd without this change, and that matters in this cluster.
     fn is_missing_in(&self, member: &Member, facts: &Facts) -> bool {
-        let release =
-            member.status().filter(|_| !member.is_etchd()).and_then(|status| release(&status.version));
+        if member.is_etchd() {
+            return false;
+        }
+        let release = member.status().and_then(|status| release(&status.version));
         release.is_some_and(|(place, patch)| patch < self.since[place]) && self.matters_in(facts)
     }
 

@@ -450,9 +450,10 @@ pub fn find(name: &str) -> Option<&'static Command> {
 
 /// The meaning of a word in the table.
 pub fn meaning(word: &str, help: &str) -> String {
-    let of_server = flags::find(word.trim_start_matches("--")).filter(|_| help.is_empty());
-    of_server
-        .map_or_else(|| help.to_owned(), |flag| format!("{} The default is '{}'.", flag.help, flag.default))
+    match flags::find(word.trim_start_matches("--")) {
+        Some(flag) if help.is_empty() => format!("{} The default is '{}'.", flag.help, flag.default),
+        _ => help.to_owned(),
+    }
 }
 
 /// All ways to call `etchd`: the arguments, and what they do.

@@ -142,7 +142,7 @@ impl Notice {
                 tracing::warn!(key = "ETCD_VERSION", %value, "cannot set special environment variable");
             }
             Notice::UnknownVariable(variable) => {
-                let name = variable.split('=').next().filter(|_| log::is_for_people());
+                let name = if log::is_for_people() { variable.split('=').next() } else { None };
                 let what_to_do = name.and_then(hints::for_variable);
                 tracing::warn!(environment_variable = %variable, what_to_do, "unrecognized environment variable");
             }
@@ -407,7 +407,10 @@ fn take_beside_file<'a>(
 /// really has quotes is kept, such as the data directory of an earlier start.
 fn without_quotes(flag: &str, path: String, files: &Files<'_>, notices: &mut Vec<Notice>) -> String {
     let inner = ['"', '\''].iter().find_map(|quote| path.strip_prefix(*quote)?.strip_suffix(*quote));
-    let Some(inner) = inner.filter(|_| !(files.exists)(&path)) else { return path };
+    let Some(inner) = inner else { return path };
+    if (files.exists)(&path) {
+        return path;
+    }
     notices.push(Notice::Adjusted(format!("--{flag}: {path} is in quotes; {inner} is used without them")));
     inner.to_owned()
 }

@@ -96,8 +96,10 @@ pub(crate) fn parse(bytes: &[u8]) -> Result<Document, String> {
 fn decoded(bytes: &[u8]) -> Result<String, String> {
     let wide = |unit: fn([u8; 2]) -> u16| {
         let units: Vec<u16> = bytes[2..].chunks_exact(2).map(|pair| unit([pair[0], pair[1]])).collect();
-        let text = String::from_utf16(&units).ok().filter(|_| bytes.len().is_multiple_of(2));
-        text.ok_or_else(|| "invalid UTF-16".to_owned())
+        match String::from_utf16(&units) {
+            Ok(text) if bytes.len().is_multiple_of(2) => Ok(text),
+            _ => Err("invalid UTF-16".to_owned()),
+        }
     };
     match bytes {
         [0xff, 0xfe, ..] => wide(u16::from_le_bytes),
@@ -337,9 +339,9 @@ fn scalar(text: String, is_plain: bool, tag: Option<&str>) -> Result<Yaml, Strin
         (Some("int"), _) => false,
         _ => true,
     };
-    match tag.filter(|_| !is_right) {
-        Some(tag) => Err(format!("cannot decode `{text}` as a !!{tag}")),
-        None => Ok(value),
+    match tag {
+        Some(tag) if !is_right => Err(format!("cannot decode `{text}` as a !!{tag}")),
+        _ => Ok(value),
     }
 }
 

@@ -39,7 +39,10 @@ pub(super) fn take_received(config: &Config) -> Result<(), StartError> {
 /// Returns why a start would refuse the state that another member has sent.
 pub(super) fn refusal(data_dir: &Path) -> Option<Failure> {
     let files = Files::new(data_dir, None);
-    let mark = files.mark().transpose().filter(|_| !files.target.has_replaced())?;
+    let mark = files.mark().transpose()?;
+    if files.target.has_replaced() {
+        return None;
+    }
     mark.and_then(|mark| files.import(mark, |_, _| Ok(()))).err()
 }
 

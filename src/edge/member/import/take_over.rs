@@ -126,7 +126,7 @@ pub(super) fn refusal(data_dir: &Path, wal_dir: Option<&Path>, flags: StartFlags
 fn open(data_dir: &Path, wal_dir: Option<&Path>) -> Result<Opened, Failure> {
     let log = fs::read_dir(data_dir.join(MEMBER).join("wal"));
     let has_log = log.is_ok_and(|mut files| files.next().is_some());
-    source::open(data_dir, wal_dir.filter(|_| !has_log))
+    source::open(data_dir, if has_log { None } else { wal_dir })
 }
 
 /// Refuses data with which etchd would be killed, or would take no write. An etcd needs less, because it
@@ -162,9 +162,10 @@ fn conflict(data_dir: &Path) -> Option<Failure> {
         return None;
     }
     // The process was killed before it had moved all of the imported data.
-    let imported = imported_state(data_dir).filter(|_| has_former_layout(data_dir));
-    let is_same = || imported == source::state_of_member(data_dir).ok() || member.join(IMPORTED).exists();
-    if imported.is_some() && is_same() {
+    if let Some(imported) = imported_state(data_dir)
+        && has_former_layout(data_dir)
+        && (Some(imported) == source::state_of_member(data_dir).ok() || member.join(IMPORTED).exists())
+    {
         return None;
     }
     let what = format!(

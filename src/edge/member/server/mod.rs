@@ -554,7 +554,8 @@ fn become_ready<I: HostIo>(
 /// The certificates that a server with this configuration uses.
 fn used_certificates(config: &Config) -> impl Iterator<Item = tls::Used<'_>> {
     let is_secure = config.addresses.listen_client.iter().any(|listen| listen.spoken != tls::Security::Plain);
-    let clients = config.security.clients.as_ref().filter(|_| is_secure).map(|clients| ("", clients));
+    let clients =
+        if is_secure { config.security.clients.as_ref().map(|clients| ("", clients)) } else { None };
     let peers = config.security.peers.as_ref().map(|peers| ("peer-", peers));
     let used = clients.into_iter().chain(peers);
     used.map(|(prefix, tls)| (prefix, &tls.settings, tls.generated.is_some()))

@@ -369,7 +369,10 @@ impl Links {
     /// Tells a follower how much the stream to its leader takes. Returns true if proposals have waited for
     /// this room.
     fn tell_forwarding_room(&self, node: &mut Node, now: Monotonic) -> bool {
-        let Some(leader) = node.status().leader().filter(|_| !node.status().leads()) else { return false };
+        let Some(leader) = node.status().leader() else { return false };
+        if node.status().leads() {
+            return false;
+        }
         let bytes = self.peers.forwarding_room(leader);
         node.handle_event(NodeEvent::ForwardingRoom(bytes), now);
         bytes > 0 && node.status().holds_proposals() && !node.is_replaced()

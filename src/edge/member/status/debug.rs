@@ -44,7 +44,10 @@ pub(super) fn decide(method: &str, path: &str, query: &str) -> Option<Step> {
             Step::Answer(Response::not_allowed("GET"))
         });
     }
-    let below = path.strip_prefix("/debug/pprof").filter(|_| profile::is_enabled())?;
+    let below = path.strip_prefix("/debug/pprof")?;
+    if !profile::is_enabled() {
+        return None;
+    }
     let Some(profile) = below.strip_prefix('/') else {
         let moved = Response::new(307, vec![("Location", "/debug/pprof/")], Vec::new());
         return below.is_empty().then_some(Step::Answer(moved));

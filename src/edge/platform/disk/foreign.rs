@@ -72,7 +72,10 @@ pub fn has_data_of_etcd(data_dir: &Path) -> bool {
 /// while the result lives. The locks in etchd's own folders can't do that, because a take-over moves them.
 /// Returns `None` without such data, or if the folder can't be locked.
 pub fn lock_for_take_over(data_dir: &Path) -> Option<File> {
-    let member = File::open(data_dir.join(MEMBER)).ok().filter(|_| has_data_of_etcd(data_dir))?;
+    let member = File::open(data_dir.join(MEMBER)).ok()?;
+    if !has_data_of_etcd(data_dir) {
+        return None;
+    }
     retry(Duration::MAX, || system::try_lock(member.as_fd())).ok()?.then_some(member)
 }
 

@@ -49,8 +49,10 @@ impl Terminal {
             _ if target == ROUTINE => return String::new(),
             _ => return wrapped(&format!("{message}\n"), 2),
         };
-        let clock =
-            time.get(11..19).filter(|_| has_started).map_or_else(String::new, |time| format!("{time}Z "));
+        let clock = match time.get(11..19) {
+            Some(time) if has_started => format!("{time}Z "),
+            _ => String::new(),
+        };
         let mut text = format!("{clock}{label}{message}");
         if label.is_empty() {
             text.extend(others.iter().map(|(name, value)| format!(" {name}={value}")));

@@ -51,7 +51,10 @@ pub fn with_loop<T>(run: impl FnOnce() -> T) -> T {
 /// Leaves a job to the background if the calling thread runs a loop. Other threads do it at once, and so does
 /// a loop that finds the queue full.
 pub fn run(job: impl FnOnce() + Send + 'static) {
-    let Some(jobs) = JOBS.get().filter(|_| IS_LOOP.get()) else { return job() };
+    let Some(jobs) = JOBS.get() else { return job() };
+    if !IS_LOOP.get() {
+        return job();
+    }
     if let Err(TrySendError::Full(job) | TrySendError::Disconnected(job)) = jobs.try_send(Box::new(job)) {
         job();
     }

@@ -180,7 +180,10 @@ fn map_anywhere(file: &File, bytes: usize) -> io::Result<NonNull<u8>> {
     // SAFETY: the call asks for new memory at an address that the kernel chooses.
     let start =
         unsafe { libc::mmap(ptr::null_mut(), bytes, libc::PROT_READ, libc::MAP_SHARED, file.as_raw_fd(), 0) };
-    NonNull::new(start.cast()).filter(|_| start != libc::MAP_FAILED).ok_or_else(io::Error::last_os_error)
+    match NonNull::new(start.cast()) {
+        Some(mapped) if start != libc::MAP_FAILED => Ok(mapped),
+        _ => Err(io::Error::last_os_error()),
+    }
 }
 
 /// Maps the file of a segment. If that fails, no segment is mapped from now on.

@@ -149,7 +149,10 @@ impl Functions {
 }
 
 fn read(file: &File, offset: u64, size: u64) -> Option<Vec<u8>> {
-    let mut bytes = vec![0; usize::try_from(size).ok().filter(|_| size <= SECTION_BYTES_MAX)?];
+    if size > SECTION_BYTES_MAX {
+        return None;
+    }
+    let mut bytes = vec![0; usize::try_from(size).ok()?];
     file.read_exact_at(&mut bytes, offset).ok()?;
     Some(bytes)
 }

@@ -173,7 +173,10 @@ fn slot_of(number: u64) -> usize {
 /// Copies what the interrupted thread is doing. This may interrupt anything, also a part of the allocator, so
 /// it takes no lock and no memory.
 extern "C" fn handle(_: libc::c_int, _: *mut libc::siginfo_t, context: *mut libc::c_void) {
-    let Some(file) = FILE.get().filter(|_| IS_RECORDING.load(Ordering::Relaxed)) else { return };
+    let Some(file) = FILE.get() else { return };
+    if !IS_RECORDING.load(Ordering::Relaxed) {
+        return;
+    }
     let mut number = BEGUN.load(Ordering::Relaxed);
     loop {
         if number.wrapping_sub(COLLECTED.load(Ordering::Acquire)) >= SLOTS_COUNT as u64 {

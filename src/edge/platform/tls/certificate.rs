@@ -104,7 +104,10 @@ pub(super) fn names_host(certificate: &[u8], host: &str) -> bool {
         is_plain && !label.is_empty() && !label.starts_with('-')
     };
     // A star stands for the first label of a well-formed name. All else is compared as text.
-    let domain = host.split_once('.').filter(|_| host.split('.').all(is_label)).map(|(_, domain)| domain);
+    let domain = match host.split_once('.') {
+        Some((_, domain)) if host.split('.').all(is_label) => Some(domain),
+        _ => None,
+    };
     let covers =
         |name: &str| name.strip_prefix("*.").zip(domain).is_some_and(|(a, b)| a.eq_ignore_ascii_case(b));
     !host.is_empty() && names.iter().any(|name| name.eq_ignore_ascii_case(host) || covers(name))

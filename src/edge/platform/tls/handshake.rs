@@ -77,8 +77,9 @@ impl Handshake {
 
     /// True if [`Handshake::admit`] may wait for a name server.
     pub(super) fn needs_lookup(&self, server: &Server, step: &Step) -> bool {
-        let done = self.connection.as_ref().filter(|_| matches!(step.state, State::Done { .. }));
-        done.is_some_and(|connection| server.needs_lookup(connection, self.client.map(|client| client.ip())))
+        let Some(connection) = &self.connection else { return false };
+        matches!(step.state, State::Done { .. })
+            && server.needs_lookup(connection, self.client.map(|client| client.ip()))
     }
 
     /// Decides whether the client is let in, if `step` has completed its handshake.

@@ -144,7 +144,10 @@ impl Server {
 
     /// True if [`Server::admit`] may ask name servers about this client.
     pub(super) fn needs_lookup(&self, connection: &CommonState, client: Option<IpAddr>) -> bool {
-        let leaf = connection.peer_certificates().and_then(<[_]>::first).filter(|_| self.checks_address);
+        if !self.checks_address {
+            return false;
+        }
+        let leaf = connection.peer_certificates().and_then(<[_]>::first);
         leaf.zip(client).is_some_and(|(leaf, client)| address::needs_lookup(leaf, client))
     }
 

@@ -56,7 +56,10 @@ impl Inventory {
     pub(crate) fn check(&mut self, config: &Config, now: Monotonic) -> Option<Effect> {
         let busy_pause = config.interval.saturating_mul(INTERVALS).clamp(PAUSE.0, PAUSE.1);
         let is_due = now.since(self.checked_at) >= if self.has_news { busy_pause } else { PAUSE.1 };
-        let base = self.base.filter(|_| is_due && self.asked.is_empty() && self.retry.is_due(now))?;
+        let base = self.base?;
+        if !is_due || !self.asked.is_empty() || !self.retry.is_due(now) {
+            return None;
+        }
         let first = match self.checks % 2 {
             0 => self.changes.len().saturating_sub(PAGE),
             _ => self.checks / 2 * PAGE,
@@ -78,7 +81,10 @@ impl Inventory {
             None => self.retry.delay(now, FAILED_PAUSE_MAX),
         }
         // After a later base, these objects may have expired.
-        let lengths = lengths.filter(|_| asked.first() == self.base.as_ref())?;
+        if asked.first() != self.base.as_ref() {
+            return None;
+        }
+        let lengths = lengths?;
         let mut pairs = asked.into_iter().zip(lengths);
         pairs.find(|((_, bytes), found)| Some(*bytes) != **found).map(|((object, _), _)| object)
     }

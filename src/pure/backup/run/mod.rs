@@ -416,7 +416,9 @@ impl Run {
             self.seal(now);
         }
         #[cfg(feature = "testing")]
-        let lost = lost.filter(|_| !self.bugs.ignores_losses);
+        if self.bugs.ignores_losses {
+            return;
+        }
         let Some(lost) = lost else { return };
         self.status.safe_until = 0;
         self.status.revision = 0;

@@ -54,8 +54,10 @@ impl Outbox {
 
     /// Begins to store the next object, if that is due.
     pub(crate) fn store(&mut self, now: Monotonic) -> Option<Effect> {
-        let (object, contents, _) =
-            self.objects.front().filter(|_| !self.is_storing && self.retry.is_due(now))?;
+        let (object, contents, _) = self.objects.front()?;
+        if self.is_storing || !self.retry.is_due(now) {
+            return None;
+        }
         self.is_storing = true;
         Some(Effect::Store(*object, contents.clone()))
     }

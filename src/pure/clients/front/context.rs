@@ -330,7 +330,8 @@ impl Context {
         let txn = withdrawal.txn(view.lock_rules);
         #[cfg(any(test, feature = "testing"))]
         let txn = match self.lock_bug {
-            Some(LockBug::DeletesUsedKey) => txn.filter(|_| withdrawal.is_creator).map(|txn| {
+            Some(LockBug::DeletesUsedKey) if !withdrawal.is_creator => None,
+            Some(LockBug::DeletesUsedKey) => txn.map(|txn| {
                 super::locks::contender::if_created(
                     &withdrawal.key,
                     withdrawal.created,

@@ -143,7 +143,7 @@ impl Authenticator {
             Some(text) => self.identify_by_token(known_token, text, view, now),
             None => {
                 // The certificate of a gateway does not say who asked the gateway.
-                let name = peer.common_name.clone().filter(|_| !meta.via_gateway);
+                let name = if meta.via_gateway { None } else { peer.common_name.clone() };
                 let revision = if name.is_some() { view.auth.revision() } else { 0 };
                 Identity { name, revision, ..Identity::default() }
             }

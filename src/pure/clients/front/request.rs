@@ -212,7 +212,7 @@ impl<'a> DerefMut for Admitted<'_, 'a> {
 impl Admitted<'_, '_> {
     /// The user with whose permission a watch of this request has to end, if there is one.
     pub(super) fn watching_user(&self) -> Option<std::sync::Arc<str>> {
-        self.admission.user().filter(|_| self.context.config.cancels_denied_watches).cloned()
+        if self.context.config.cancels_denied_watches { self.admission.user().cloned() } else { None }
     }
 
     /// Answers a unary RPC.

@@ -235,7 +235,10 @@ pub(super) fn integer(text: &[u8]) -> Option<i128> {
         all.extend_from_slice(fraction);
         all.resize(whole.len() + shift, b'0');
     } else {
-        let left = whole.len().checked_sub(shift).filter(|_| fraction.is_empty())?;
+        if !fraction.is_empty() {
+            return None;
+        }
+        let left = whole.len().checked_sub(shift)?;
         if all.split_off(left).iter().any(|digit| *digit != b'0') {
             return None;
         }

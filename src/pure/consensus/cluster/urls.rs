@@ -83,7 +83,10 @@ impl Url {
     /// case, and the port without leading zeros. Ids of members and clusters are made from [`Url::as_str`]
     /// instead, as in etcd.
     pub fn normalized(&self) -> Url {
-        let Some((host, port)) = self.host_port().filter(|_| !self.scheme.is_unix()) else {
+        if self.scheme.is_unix() {
+            return self.clone();
+        }
+        let Some((host, port)) = self.host_port() else {
             return self.clone();
         };
         // The zone names an interface, whose case matters.

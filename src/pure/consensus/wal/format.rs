@@ -422,9 +422,12 @@ pub(super) fn walk_frames<'a>(
         {
             return Err(broken);
         }
-        let Some(frame) = read_frame(&rest[..end]).filter(|_| is_zero(&rest[end..padded])) else {
+        let Some(frame) = read_frame(&rest[..end]) else {
             return Err(broken);
         };
+        if !is_zero(&rest[end..padded]) {
+            return Err(broken);
+        }
         each(frame, at + FRAME_HEADER_BYTES);
         at += padded;
     }
@@ -436,7 +439,10 @@ pub(super) fn walk_frames<'a>(
 /// complete and was damaged later.
 pub(super) fn is_damaged_in_first_sector(header: &BatchHeader, batch: &[u8], broken: BrokenAt) -> bool {
     let (at, used) = (broken.0 as usize, header.used_bytes as usize);
-    let Some(sector) = batch.get(..SECTOR_BYTES).filter(|_| at < SECTOR_BYTES) else { return false };
+    if at >= SECTOR_BYTES {
+        return false;
+    }
+    let Some(sector) = batch.get(..SECTOR_BYTES) else { return false };
     if at == used {
         // All frames are intact, so the fault is in the padding.
         return !is_zero(&sector[at..]);

@@ -68,7 +68,7 @@ pub fn salvage(start: RecoveryStart, segments: Vec<SegmentBlock>) -> SalvagedLog
                 let batch = BatchHeader::decode(&segment.image[at..])?;
                 let is_own = batch.segment == segment.number && salt.is_none_or(|salt| salt == batch.salt);
                 let before = (at - SEGMENT_HEADER_BYTES) as u64;
-                Some((batch.salt, Lsn(batch.lsn.0.checked_sub(before)?))).filter(|_| is_own)
+                if is_own { Some((batch.salt, Lsn(batch.lsn.0.checked_sub(before)?))) } else { None }
             })
         };
         if segment.first_lsn.is_none()

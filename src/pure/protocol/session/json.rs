@@ -251,7 +251,7 @@ impl Exchange {
 
     /// When the answer ends with an error, if the application has not ended it before.
     pub(super) fn deadline(&self) -> Option<Monotonic> {
-        self.deadline.filter(|_| self.end.is_none())
+        if self.end.is_none() { self.deadline } else { None }
     }
 
     /// The bytes of messages that wait to be written.

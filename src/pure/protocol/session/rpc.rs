@@ -356,7 +356,11 @@ impl Rpc {
     }
 
     pub(super) fn upcoming(&self) -> Upcoming {
-        match self.held_calls.front().filter(|_| self.takes_calls()).or(self.events.front()) {
+        let next = match self.held_calls.front() {
+            Some(held) if self.takes_calls() => Some(held),
+            _ => self.events.front(),
+        };
+        match next {
             Some(Pending { is_compressed: true, .. }) => Upcoming::Unknown,
             Some(Pending { what: What::Call | What::Request | What::Message, route, message, .. }) => {
                 Upcoming::Rpc { route: *route, bytes: message.len() }

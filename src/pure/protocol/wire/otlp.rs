@@ -143,7 +143,7 @@ pub fn retry_delay(code: u32, details: &[u8]) -> Option<Duration> {
         return Some(asked.unwrap_or_default());
     }
     // Without the collector's word that this will pass, the request may simply be too large.
-    asked.filter(|_| code == ResourceExhausted as u32)
+    if code == ResourceExhausted as u32 { asked } else { None }
 }
 
 /// The values of a field, as far as the message can be read.

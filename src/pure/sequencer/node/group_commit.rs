@@ -19,7 +19,10 @@ const PROPOSALS_MAX: usize = 32;
 
 /// The time until which the queued proposals wait at most, or `None` if there are none or they need not wait.
 pub(super) fn waits_until(core: &Core, writing_since: Option<Monotonic>) -> Option<Monotonic> {
-    let began = writing_since.filter(|_| !core.is_alone && core.leads())?;
+    let began = writing_since?;
+    if core.is_alone || !core.leads() {
+        return None;
+    }
     let uncommitted = core.raft.last_index().0 - core.raft.committed().0;
     end_of_wait(core.requests.queued(), uncommitted, began, core.now)
 }

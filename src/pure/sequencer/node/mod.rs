@@ -472,9 +472,9 @@ impl Node {
     /// Handles the result of a file job. Errors other than a full disk end the process.
     pub fn handle_file_done(&mut self, token: JobToken, result: Result<(), NoSpace>, now: Monotonic) {
         self.core.now = now;
-        match self.shadow.as_mut().filter(|_| token == JobToken::Verdict) {
-            Some(shadow) => shadow.written(&mut self.core, result),
-            None => self.storage.file_done(&mut self.core, token, result),
+        match self.shadow.as_mut() {
+            Some(shadow) if token == JobToken::Verdict => shadow.written(&mut self.core, result),
+            _ => self.storage.file_done(&mut self.core, token, result),
         }
     }
 

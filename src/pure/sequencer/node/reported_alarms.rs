@@ -64,10 +64,12 @@ impl ReportedAlarms {
 
     /// Continues that search for a slice, and reports its result.
     pub(super) fn turn(&mut self, core: &mut Core) {
-        let Some(walk) = self.largest.as_mut().filter(|_| !core.applier.is_busy() && self.wait.is_over())
-        else {
+        let Some(walk) = self.largest.as_mut() else {
             return;
         };
+        if core.applier.is_busy() || !self.wait.is_over() {
+            return;
+        }
         let mut work = Work::fetching(limits::slice::CLEAN_UNITS);
         if let Step::Done(sizes) = walk.step(&core.applier.store_mut().view(), &mut work) {
             let largest = sizes.largest().into_iter().take(LARGEST_LOGGED);

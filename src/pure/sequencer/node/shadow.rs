@@ -148,9 +148,11 @@ impl Shadow {
             Present::Hashing | Present::Asked => None,
         };
         let comparison = [present, self.compactions.first().map(|own| own.due)].into_iter().flatten().min();
-        let comparison = comparison.filter(|_| self.running.is_none() && core.is_shadow());
-        let caught_up = self.running.as_ref().and_then(|running| running.until).filter(|_| core.is_shadow());
-        [comparison, caught_up, self.write_at.filter(|_| !self.is_writing)].into_iter().flatten().min()
+        let comparison = if self.running.is_none() && core.is_shadow() { comparison } else { None };
+        let caught_up =
+            if core.is_shadow() { self.running.as_ref().and_then(|running| running.until) } else { None };
+        let write_at = if self.is_writing { None } else { self.write_at };
+        [comparison, caught_up, write_at].into_iter().flatten().min()
     }
 
     /// Begins what is due.

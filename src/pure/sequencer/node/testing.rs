@@ -130,8 +130,11 @@ impl<'a> Testing<'a> {
 impl Core {
     /// Applies the injected bug M37 to committed entries.
     pub(super) fn change_values_by_bug(&self, mut entries: Vec<Entry>) -> Vec<Entry> {
+        if !self.bugs.shadow_changes_values {
+            return entries;
+        }
         let is_hit = |entry: &&mut Entry| entry.kind == EntryKind::Normal && entry.index.0.is_multiple_of(16);
-        for entry in entries.iter_mut().filter(|_| self.bugs.shadow_changes_values).filter(is_hit) {
+        for entry in entries.iter_mut().filter(is_hit) {
             let Ok(mut request) = log_payload::decode(&entry.payload) else { continue };
             if let Operation::Put(put) = &mut request.operation {
                 put.value = put.value.iter().map(|byte| byte ^ 1).collect();

@@ -116,8 +116,10 @@ pub(super) fn changed(core: &mut Core, index: LogIndex, from: Option<Arc<str>>) 
 /// contain the downgrade that has allowed this member to replace a newer one.
 pub(super) fn check_own(core: &mut Core) {
     let own = major_minor(&core.config.cluster_version);
-    let cluster = core.applier.cluster_version().filter(|_| core.is_ready());
-    if let Some(cluster) = cluster.filter(|cluster| own < major_minor(cluster)) {
+    if let Some(cluster) = core.applier.cluster_version()
+        && core.is_ready()
+        && own < major_minor(cluster)
+    {
         core.fatal_error = Some(FatalError::TooOld(cluster.to_string()));
     }
 }

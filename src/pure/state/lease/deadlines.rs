@@ -241,7 +241,7 @@ impl Deadlines {
 
     /// The lease that [`Deadlines::poll_due`] has to look at next, and when.
     fn next_look(&self) -> Option<(Monotonic, LeaseId)> {
-        let expiring = self.by_time.first().filter(|_| self.may_revoke_more());
+        let expiring = if self.may_revoke_more() { self.by_time.first() } else { None };
         expiring.into_iter().chain(self.revoking.first()).min().copied()
     }
 

@@ -119,8 +119,9 @@ impl LogCursor {
         let after = self.after;
         if let Some((_, segment)) = table.last_while(|first| *first <= after) {
             let is_hinted = hinted.is_some_and(|hinted| Arc::ptr_eq(&hinted, &segment.buffer));
-            let Some(hint) = self.hint.as_mut().filter(|_| is_hinted) else {
-                return Some(self.set_hint(segment));
+            let hint = match &mut self.hint {
+                Some(hint) if is_hinted => hint,
+                _ => return Some(self.set_hint(segment)),
             };
             hint.has_jumped = false;
             hint.required = Required::default();

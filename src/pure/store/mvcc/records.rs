@@ -201,7 +201,10 @@ impl RecordRef {
     /// Reads the record from its file, unless that was done before.
     #[cold]
     pub fn check(&self) {
-        let Some(file) = self.segment.backing().filter(|_| self.is_unread()) else { return };
+        let Some(file) = self.segment.backing() else { return };
+        if !self.is_unread() {
+            return;
+        }
         let (segment, offset) = (self.segment.bytes(), self.offset());
         let record = segment[offset..].get(..self.length as usize).unwrap_or_default();
         #[cfg(any(test, feature = "testing"))]

@@ -638,7 +638,10 @@ fn pages_at_an_old_revision_cost_what_they_show() {
             units += work.used();
             assert_eq!(found.count as usize, keys - seen, "behind {seen}");
             seen += found.records.len();
-            let Some(last) = found.records.last().filter(|_| found.more) else { break };
+            if !found.more {
+                break;
+            }
+            let Some(last) = found.records.last() else { break };
             from = [last.key(), &[0]].concat().into();
         }
         assert_eq!(seen, keys);

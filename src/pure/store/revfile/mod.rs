@@ -115,7 +115,10 @@ impl DeadRecords {
     pub fn from_list(list: &[u8], segment_bytes: u32) -> Option<DeadRecords> {
         let (mut dead, mut offset, mut shift) = (DeadRecords::default(), HEADER_BYTES, 0);
         for byte in list {
-            offset += usize::from(byte & 0x7f).checked_shl(shift).filter(|_| shift <= 28)? * RECORD_BYTES_MIN;
+            if shift > 28 {
+                return None;
+            }
+            offset += usize::from(byte & 0x7f).checked_shl(shift)? * RECORD_BYTES_MIN;
             (offset < segment_bytes as usize).then_some(())?;
             shift += 7;
             if byte & 0x80 == 0 {

@@ -137,12 +137,12 @@ impl LogWriter {
             let length = u32::try_from(buffer.len()).expect("batches are far below 4 GiB");
             let flags = next.durability.write_flags();
             let is_registered = self.registered && buffer.capacity() == REGISTERED_BUFFER_BYTES;
-            let entry = match buffer.pool_number().filter(|_| is_registered) {
-                Some(number) => opcode::WriteFixed::new(file, address, length, number)
+            let entry = match buffer.pool_number() {
+                Some(number) if is_registered => opcode::WriteFixed::new(file, address, length, number)
                     .offset(next.offset)
                     .rw_flags(flags)
                     .build(),
-                None => opcode::Write::new(file, address, length).offset(next.offset).rw_flags(flags).build(),
+                _ => opcode::Write::new(file, address, length).offset(next.offset).rw_flags(flags).build(),
             };
             // SAFETY: the buffer's block does not move when the list of writes does, and nothing else uses it
             // until the completion was handled in `written`.

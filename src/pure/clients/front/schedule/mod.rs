@@ -267,7 +267,10 @@ impl Scheduler {
     /// requests can't keep its long reads from their part of the turn before.
     #[inline]
     fn pause_end(&self, client: ClientKey) -> Option<Monotonic> {
-        let pace = self.active_pace().filter(|_| self.shares.units_in_turn(client) == 0)?;
+        let pace = self.active_pace()?;
+        if self.shares.units_in_turn(client) != 0 {
+            return None;
+        }
         pace.pause_end(&self.shares.get(client)?.bucket)
     }
 

@@ -217,7 +217,9 @@ impl Shares {
     /// Notes work for the client's requests in this turn.
     #[inline]
     pub(super) fn worked(&mut self, client: ClientKey, units: u32) {
-        if let Some(Share { worked, .. }) = self.clients.get_mut(client).filter(|_| units > 0) {
+        if let Some(Share { worked, .. }) = self.clients.get_mut(client)
+            && units > 0
+        {
             *worked = (self.turn, units.saturating_add(if worked.0 == self.turn { worked.1 } else { 0 }));
         }
     }
@@ -242,7 +244,7 @@ impl Shares {
         // While no write ends, a window helps nobody and would hold back the client's reads.
         self.apply_units_max =
             window.map(|_| if is_log_shared { SHARED_APPLY_UNITS_MAX } else { APPLY_UNITS_MAX });
-        self.window = window.filter(|_| is_log_shared);
+        self.window = if is_log_shared { window } else { None };
     }
 }
 

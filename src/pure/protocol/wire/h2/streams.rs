@@ -121,7 +121,7 @@ impl Outbound {
             let (start, piece) = (self.front_sent, self.queue.front());
             let whole = piece.map_or(&self.tail[..], Piece::as_slice);
             let (end, piece_end) = (whole.len().min(start + left), whole.len());
-            let referenced = piece.filter(|_| end - start > COPIED_PIECE_BYTES_MAX);
+            let referenced = if end - start > COPIED_PIECE_BYTES_MAX { piece } else { None };
             transmit.copy(|copied| {
                 head.take().into_iter().for_each(|write| write(copied));
                 if referenced.is_none() {

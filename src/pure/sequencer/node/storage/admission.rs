@@ -94,9 +94,9 @@ impl Admission {
         prospects: Prospects,
     ) -> Verdict {
         let Some(room) = memory.room() else { return Verdict::Fits(0) };
-        match self.guess(core, room, proposal.payload.len() as u64).filter(|_| proposal.is_plain) {
-            Some(bytes) => Verdict::Fits(bytes),
-            None => self.judge(core, memory, &proposal.payload, true, prospects),
+        match self.guess(core, room, proposal.payload.len() as u64) {
+            Some(bytes) if proposal.is_plain => Verdict::Fits(bytes),
+            _ => self.judge(core, memory, &proposal.payload, true, prospects),
         }
     }
 

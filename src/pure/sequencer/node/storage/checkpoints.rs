@@ -150,7 +150,7 @@ impl Checkpoints {
     pub(super) fn turn(&mut self, core: &mut Core, log: &mut Log, is_disk_full: bool) {
         let bytes = core.applier.store().bytes().total;
         let has_many = bytes >= self.records_bytes + core.config.checkpoint_log_bytes / PART_IN_PAUSE;
-        let pause_at = log.resting_since().filter(|_| has_many).map(|since| since + PAUSE);
+        let pause_at = if has_many { log.resting_since().map(|since| since + PAUSE) } else { None };
         self.pause_at = pause_at.filter(|at| *at > core.now);
         let is_needed = log.writer.bytes_since(self.begun_at) >= core.config.checkpoint_log_bytes
             || core.applied.0 - self.applied.0 >= core.config.checkpoint_entries

@@ -44,8 +44,10 @@ impl Log {
     }
 
     pub(super) fn next_timeout(&self) -> Option<Monotonic> {
-        let idle_since = self.idle_since.filter(|_| self.writer.needs_idle_batch());
-        let idle_batch = idle_since.map(|since| since + IDLE_BATCH_AFTER);
+        let idle_batch = match self.idle_since {
+            Some(since) if self.writer.needs_idle_batch() => Some(since + IDLE_BATCH_AFTER),
+            _ => None,
+        };
         [idle_batch, self.retry_segment_at].into_iter().flatten().min()
     }
 
@@ -110,7 +112,7 @@ impl Log {
 
     /// The time at which the last write ended, unless another one is under way.
     pub(super) fn resting_since(&self) -> Option<Monotonic> {
-        self.written_at.filter(|_| self.writing_since.is_none())
+        if self.writing_since.is_none() { self.written_at } else { None }
     }
 
     /// Handles the completion of a write, which is durable now.

@@ -294,7 +294,8 @@ impl Memory {
 
     /// The last measurement, if clients may add nothing.
     pub(super) fn shortage(&self) -> Option<MemoryUse> {
-        self.room.filter(|_| self.rules().put == Write::Refused).map(|room| room.lasting)
+        let room = self.room?;
+        if self.rules().put == Write::Refused { Some(room.lasting) } else { None }
     }
 
     /// True if this member has stopped applying entries.
@@ -403,7 +404,8 @@ impl Memory {
         let before = std::mem::replace(&mut self.state, state);
         let was_short = before.rules().put == Write::Refused;
         self.room = Some(room);
-        match (self.blocked.filter(|_| self.is_exhausted() && before != state), was_short, self.shortage()) {
+        let newly_blocked = if self.is_exhausted() && before != state { self.blocked } else { None };
+        match (newly_blocked, was_short, self.shortage()) {
             (Some(Blocked { bytes, is_lasting, .. }), ..) => {
                 core.report(Report::EntryWaits { needed: bytes, left: room.for_entry(is_lasting) });
             }

@@ -32,7 +32,7 @@ pub(super) struct Scrubber {
 
 impl Scrubber {
     pub(super) fn next_timeout(&self) -> Option<Monotonic> {
-        self.next.min(self.find_at).filter(|_| !self.is_checking)
+        if self.is_checking { None } else { self.next.min(self.find_at) }
     }
 
     /// Starts to read the next file if it is due.

@@ -19,7 +19,7 @@ const LEAVES_PER_PART: usize = if cfg!(test) { 3 } else { 512 };
 /// entry and its newest version.
 fn fill(leaf: &Leaf, sorted: &[EntryRef], nth: usize, mut each: impl FnMut(EntryRef, &Version)) -> Totals {
     let rest = &sorted[nth * KEYS..];
-    let fences = Fences { low: Some(rest[0]).filter(|_| nth > 0), high: rest.get(KEYS).copied() };
+    let fences = Fences { low: (nth > 0).then_some(rest[0]), high: rest.get(KEYS).copied() };
     let (skipped, mut totals) = (fences.shared().unwrap_or(0), Totals::default());
     let items = rest.iter().take(KEYS).enumerate().map(|(at, entry)| {
         // The next leaf needs these, up to its upper fence.
@@ -50,7 +50,7 @@ impl Index {
         let leaves = sorted.iter().step_by(KEYS).enumerate().map(|(nth, first)| {
             // The first leaf is there already.
             let node = if nth == 0 { index.root.node } else { index.leaves.make() };
-            Child { first: Some(*first).filter(|_| nth > 0), node, totals: Totals::default() }
+            Child { first: (nth > 0).then_some(*first), node, totals: Totals::default() }
         });
         let mut level: Vec<Child> = leaves.collect();
         let notes = workers.map(level.chunks_mut(LEAVES_PER_PART).enumerate(), |(part, children)| {

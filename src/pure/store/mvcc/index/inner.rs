@@ -201,7 +201,7 @@ impl Inner {
         self.is_open.set(u32::from(fences.shared().is_none()));
         self.len.set(children.len() as u32);
         for (at, child) in children.iter().enumerate() {
-            self.set(at, Child { first: child.first.filter(|_| at > 0), ..*child });
+            self.set(at, Child { first: if at > 0 { child.first } else { None }, ..*child });
         }
         self.skip_if_open();
     }

@@ -138,7 +138,8 @@ impl<'a> Look<'a> {
             let first = from.map_or(0, |from| inner.search(from.key));
             let last = end.map_or(inner.len() - 1, |end| inner.search(end));
             for at in first..=last {
-                let (from, end) = (from.filter(|_| at == first), end.filter(|_| at == last));
+                let from = if at == first { from } else { None };
+                let end = if at == last { end } else { None };
                 self.count_below(inner.node(at), height - 1, inner.totals(at), from, end, count)?;
             }
             return Ok(());

@@ -177,7 +177,8 @@ impl Held {
         );
         for _ in 0..12 {
             let revision = self.low + prng.below((self.high - self.low + 1) as u64) as Revision;
-            let (from, to) = (key(prng), Some(key(prng)).filter(|_| prng.chance(4, 5)));
+            let (from, to) = (key(prng), key(prng));
+            let to = prng.chance(4, 5).then_some(to);
             assert_eq!(
                 look.find(&from).map(|entry| entry.reference()),
                 model.get(&from).map(|(entry, _)| *entry)

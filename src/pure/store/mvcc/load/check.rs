@@ -90,9 +90,9 @@ impl Checker {
         while self.offset < front.len() {
             let offset = self.offset;
             // An address has 32 bits for the offset.
-            let Some(record) = records::check(&front[offset..]).filter(|_| u32::try_from(offset).is_ok())
-            else {
-                return Some(SegmentDamage::Record { offset });
+            let record = match records::check(&front[offset..]) {
+                Some(record) if u32::try_from(offset).is_ok() => record,
+                _ => return Some(SegmentDamage::Record { offset }),
             };
             if record.position <= self.end {
                 return Some(SegmentDamage::Order { offset });
