@@ -206,7 +206,7 @@ impl InjectedBug {
             InjectedBug::M31 => ("M31", "C16", "attempts to connect wait behind those to silent members"),
             InjectedBug::M32 => ("M32", "C16", "the leader sends a slow member more than its stream holds"),
             InjectedBug::M34 => ("M34", "C17", "a segment is mapped before its file is durable"),
-            InjectedBug::M35 => ("M35", "C1", "a read that waits for records in files has no floor"),
+            InjectedBug::M35 => ("M35", "C1", "a read that waits for records in files pins no revision"),
             InjectedBug::M36 => ("M36", "C12", "a read does not go on after its fetch"),
             InjectedBug::M37 => ("M37", "C18", "a shadow applies some puts with another value"),
             InjectedBug::M38 => ("M38", "C18", "a shadow that is over its quota raises the alarm"),

@@ -118,7 +118,7 @@ fn check_version(view: &KvView, key: usize, version: Option<Version>, known: Opt
     }
 }
 
-/// A range that takes many turns, and keeps its revision as a floor.
+/// A range that takes many turns, and pins its revision.
 struct LongRead {
     walk: RangeWalk,
     keys: (usize, usize),
@@ -207,7 +207,7 @@ impl Shard<'_> {
         }
         let view = views.load();
         if delivered.is_none() && prng.chance(1, 40) {
-            // The floor of the watcher begins here.
+            // From here on the watcher pins a revision.
             *delivered = Some((view.revision(), LogCursor::at(view.revision() + 1)));
         }
         for _ in 0..prng.below(40) {
@@ -216,7 +216,7 @@ impl Shard<'_> {
             };
             let main = *next + 1;
             for &key in &history.changes[main as usize] {
-                let record = view.next_record(cursor).expect("the log is whole from the floor on");
+                let record = view.next_record(cursor).expect("the log is whole from the pinned revision on");
                 let at = history.keys[key].partition_point(|known| known.main < main);
                 check_record(&record, key, history.keys[key][at]);
                 let previous = view.previous(&name(key), main);
@@ -229,7 +229,7 @@ impl Shard<'_> {
             *delivered = None;
         }
         let reads = long_reads.iter().map(|read| read.walk.revision());
-        slot.announce_floor(reads.chain(delivered.as_ref().map(|(revision, _)| *revision)).min());
+        slot.announce_pinned(reads.chain(delivered.as_ref().map(|(revision, _)| *revision)).min());
         let revision = view.revision();
         drop(views);
         while sending.len() > 30 {
@@ -253,7 +253,7 @@ impl Shard<'_> {
             }
         }
         self.sending.iter().for_each(|(record, key, known)| check_record(record, *key, *known));
-        self.slot.announce_floor(None);
+        self.slot.announce_pinned(None);
         (self.turns, self.long_reads_done)
     }
 }
@@ -266,8 +266,8 @@ struct Writer<'a> {
     slots: Vec<ShardSlot>,
     compacted: (Revision, u64),
     prng: Prng,
-    /// The number of slices that cleaned something, of those that a floor held back, and of the turns that
-    /// waited for an epoch.
+    /// The number of slices that cleaned something, of those that a pinned revision held back, and of the
+    /// turns that waited for an epoch.
     cleaned: u64,
     held_back: u64,
     waited: u64,
@@ -303,8 +303,8 @@ impl Writer<'_> {
     fn clean(&mut self) -> bool {
         let mut is_done = false;
         if self.publisher.has_passed(self.compacted.1) {
-            let floor = self.slots.iter().filter_map(ShardSlot::floor).min();
-            let target = floor.unwrap_or(Revision::MAX).min(self.store.compact_revision());
+            let oldest_pinned = self.slots.iter().filter_map(ShardSlot::oldest_pinned).min();
+            let target = oldest_pinned.unwrap_or(Revision::MAX).min(self.store.compact_revision());
             self.held_back += u64::from(target < self.store.compact_revision());
             let mut work = Work::new(400);
             is_done = self.store.clean(target, self.prng.chance(1, 50), &mut work) == Step::Done(());
@@ -323,8 +323,8 @@ impl Writer<'_> {
         let last = self.history.last();
         while self.store.revision() < last {
             progress.fetch_add(1, Ordering::Relaxed);
-            let floor = self.slots.iter().filter_map(ShardSlot::floor).min();
-            if floor.is_none_or(|floor| self.store.revision() - floor < LAG_MAX) {
+            let oldest_pinned = self.slots.iter().filter_map(ShardSlot::oldest_pinned).min();
+            if oldest_pinned.is_none_or(|pinned| self.store.revision() - pinned < LAG_MAX) {
                 for _ in 0..1 + self.prng.below(6) {
                     if self.store.revision() < last {
                         self.apply();
@@ -405,7 +405,7 @@ fn main() {
     assert!(cleaned > 0 && held_back > 0 && long_reads > 0, "nothing was at stake");
     println!(
         "{revisions} revisions, {turns} turns, {long_reads} long reads, {cleaned} slices of cleaning, \
-         {held_back} held back by a floor, {waited} by an epoch"
+         {held_back} held back by a pinned revision, {waited} by an epoch"
     );
 }
 

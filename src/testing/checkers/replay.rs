@@ -415,8 +415,8 @@ fn refusals(history: &History, truth: &GroundTruth) -> Vec<Violation> {
                     other.returned < call.invoked && (other.life == call.life || !may_be_stale(&call.request))
                 };
                 let known = history.calls.iter().filter(is_known);
-                let floor = known.filter_map(Call::revision).max().unwrap_or(1);
-                asked.into_iter().any(|asked| asked > floor)
+                let highest_shown = known.filter_map(Call::revision).max().unwrap_or(1);
+                asked.into_iter().any(|asked| asked > highest_shown)
             }
             Refusal::LeaseNotFound => named_leases(&call.request).into_iter().any(|lease| {
                 let sure = |life: &&crate::history::LeaseLife| {
@@ -492,17 +492,18 @@ pub fn serializable(history: &History, truth: &GroundTruth, model: &Model) -> Ve
         let mut ends: Vec<(Time, Revision)> =
             calls.iter().map(|call| (call.returned, call.revision().expect("filtered"))).collect();
         ends.sort_unstable();
-        let mut floor = 0;
+        let mut highest_shown = 0;
         for end in &mut ends {
-            floor = end.1.max(floor);
-            end.1 = floor;
+            highest_shown = end.1.max(highest_shown);
+            end.1 = highest_shown;
         }
         for call in calls.iter().filter(|call| is_read(&call.request).is_some_and(|range| range.serializable))
         {
             let before = ends.partition_point(|(time, _)| *time < call.invoked);
-            let floor = before.checked_sub(1).map_or(0, |at| ends[at].1);
-            if call.revision().is_some_and(|revision| revision < floor) {
-                let text = format!("{:?} was answered below {floor}, which was shown before", call.request);
+            let highest_shown = before.checked_sub(1).map_or(0, |at| ends[at].1);
+            if call.revision().is_some_and(|revision| revision < highest_shown) {
+                let text =
+                    format!("{:?} was answered below {highest_shown}, which was shown before", call.request);
                 violations.push(Violation::new("C2", text));
             }
         }

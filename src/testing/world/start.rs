@@ -370,7 +370,7 @@ pub(super) fn start(
         front.set_credits(plan.credits);
         front.deny_every(if options.injected_bug == Some(InjectedBug::M24) { 7 } else { 0 });
         let fetch_bug = match options.injected_bug {
-            Some(InjectedBug::M35) => Some(front::FetchBug::NoFloor),
+            Some(InjectedBug::M35) => Some(front::FetchBug::PinsNothing),
             Some(InjectedBug::M36) => Some(front::FetchBug::LostWake),
             _ => None,
         };

@@ -711,12 +711,12 @@ impl<I: Io> Loop<I> {
 }
 
 impl Shard {
-    /// Lets the clients of the shard see the newest view. A read that continues in a later turn announces its
-    /// floor before the epoch is left, because cleaning may begin then.
+    /// Lets the clients of the shard see the newest view. A read that continues in a later turn pins its
+    /// revision before the epoch is left, because cleaning may begin then.
     fn with_front<T>(&mut self, handle: impl FnOnce(&mut Front, &View) -> T) -> T {
         let views = self.views.enter();
         let result = handle(&mut self.front, views.load());
-        self.slot.announce_floor(self.front.floor());
+        self.slot.announce_pinned(self.front.oldest_pinned());
         result
     }
 
@@ -742,7 +742,7 @@ impl Shard {
         lines.iter().for_each(reports::log_access);
         slow.iter().for_each(reports::log_slow);
         self.foreign.tell(front.counters().bounds_reached()[Bound::Tls as usize], now);
-        self.slot.announce_floor(front.floor());
+        self.slot.announce_pinned(front.oldest_pinned());
         let watches = front.gauges().watch.watchers;
         if watches != self.watches {
             // The numbers of other shards are read only after a change. Otherwise, puts would read them all

@@ -24,8 +24,8 @@ use etchd_store::files::{JobToken, NoSpace};
 
 /// How long to wait for a shard to leave its epoch, which it does within a slice of its work.
 const EPOCH_RETRY: Duration = Duration::from_millis(1);
-/// How long to wait for a floor to be given up. A long read does that when it ends.
-const FLOOR_RETRY: Duration = Duration::from_millis(20);
+/// How long to wait for a revision to be unpinned. A long read does that when it ends.
+const PINNED_RETRY: Duration = Duration::from_millis(20);
 
 /// The number of turns with applied entries between two turns that are timed.
 const TURNS_UNTIMED: u32 = 63;
@@ -147,15 +147,15 @@ impl Sequencer {
             self.next_slice = None;
         }
         if may_clean && self.node.wants_cleaning(None) && self.publisher.has_passed(self.compacted.1) {
-            // From here on, all floors are visible that shards announced before they left the epoch.
-            let sent = self.links.as_ref().and_then(|links| links.snapshots.floor());
-            let floor = slots.iter().filter_map(ShardSlot::floor).chain(sent).min();
-            if self.node.wants_cleaning(floor) {
+            // From here on, all revisions are visible that shards pinned before they left the epoch.
+            let sent = self.links.as_ref().and_then(|links| links.snapshots.oldest_pinned());
+            let oldest_pinned = slots.iter().filter_map(ShardSlot::oldest_pinned).chain(sent).min();
+            if self.node.wants_cleaning(oldest_pinned) {
                 // Without a pause between slices, the loop would never sleep, and the scheduler would make it
                 // wait for a processor. The time is set after the last slice, too, so that another turn
                 // follows for everything that waited for the end of cleaning, such as a checkpoint or
                 // requests without room.
-                let pause = if self.node.clean(floor) {
+                let pause = if self.node.clean(oldest_pinned) {
                     Duration::ZERO
                 } else {
                     Duration::from_nanos(limits::slice::CLEAN_INTERVAL_NANOSECONDS)
@@ -354,15 +354,15 @@ impl Sequencer {
         self.requests.iter().any(|mailbox| !mailbox.is_empty())
     }
 
-    /// The time of the next turn, apart from the links. Shards do not report that they leave an epoch or give
-    /// up a floor, so the sequencer checks that again a little later.
+    /// The time of the next turn, apart from the links. Shards do not report that they leave an epoch or
+    /// unpin a revision, so the sequencer checks that again a little later.
     pub fn next_timeout(&self, now: Monotonic) -> Option<Monotonic> {
         let wants_cleaning = self.node.wants_cleaning(None);
         let waits_for_epoch = self.publisher.retired_count() > 0
             || wants_cleaning && !self.publisher.has_passed(self.compacted.1);
         let retry = match (waits_for_epoch, wants_cleaning) {
             (true, _) => Some(now + EPOCH_RETRY),
-            (false, true) => Some(now + FLOOR_RETRY),
+            (false, true) => Some(now + PINNED_RETRY),
             (false, false) => None,
         };
         [self.node.next_timeout(), retry, self.next_slice].into_iter().flatten().min()

@@ -12,7 +12,7 @@ pub struct ShardSlot(Arc<Numbers>);
 #[repr(align(128))]
 struct Numbers {
     /// The lowest revision that running reads and watches need, or `Revision::MAX`.
-    floor: AtomicI64,
+    oldest_pinned: AtomicI64,
     /// True if a new view has to wake the shard.
     interest: AtomicBool,
     /// The number of connections, including those that are being closed.
@@ -27,7 +27,7 @@ impl ShardSlot {
     /// The slot of a shard without clients.
     pub fn new() -> ShardSlot {
         ShardSlot(Arc::new(Numbers {
-            floor: AtomicI64::new(Revision::MAX),
+            oldest_pinned: AtomicI64::new(Revision::MAX),
             interest: AtomicBool::new(false),
             open: AtomicU64::new(0),
             adopted: AtomicU64::new(0),
@@ -36,15 +36,15 @@ impl ShardSlot {
     }
 
     /// Announces the lowest revision that the shard's reads still need, if there is one. This has to be
-    /// called before the shard leaves the epoch in which it saw the view for this floor, because cleaning may
-    /// begin then.
-    pub fn announce_floor(&self, floor: Option<Revision>) {
-        self.0.floor.store(floor.unwrap_or(Revision::MAX), Ordering::Release);
+    /// called before the shard leaves the epoch in which it saw the view for this revision, because cleaning
+    /// may begin then.
+    pub fn announce_pinned(&self, pinned: Option<Revision>) {
+        self.0.oldest_pinned.store(pinned.unwrap_or(Revision::MAX), Ordering::Release);
     }
 
-    /// The floor that was announced last. Nothing that reads at or above it need is cleaned away.
-    pub fn floor(&self) -> Option<Revision> {
-        Some(self.0.floor.load(Ordering::Acquire)).filter(|floor| *floor != Revision::MAX)
+    /// The pinned revision that was announced last. Nothing that reads at or above it need is cleaned away.
+    pub fn oldest_pinned(&self) -> Option<Revision> {
+        Some(self.0.oldest_pinned.load(Ordering::Acquire)).filter(|pinned| *pinned != Revision::MAX)
     }
 
     /// Announces if a new view has to wake the shard. This has to be called before the shard enters the epoch

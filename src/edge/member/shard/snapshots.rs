@@ -79,9 +79,9 @@ impl Snapshots {
         false
     }
 
-    /// The floor of cleaning that is needed for snapshots that are being sent.
-    pub(super) fn floor(&self) -> Option<Revision> {
-        self.outgoing.values().map(|outgoing| outgoing.floor).min()
+    /// The oldest revision that an outgoing snapshot pins.
+    pub(super) fn oldest_pinned(&self) -> Option<Revision> {
+        self.outgoing.values().map(|outgoing| outgoing.pinned).min()
     }
 
     /// Notes that Raft has accepted the received snapshot, so that the next start uses it.
@@ -190,8 +190,8 @@ impl Snapshots {
 
 /// A snapshot that is being sent to another member.
 struct Outgoing {
-    /// The floor of cleaning that the snapshot needs.
-    floor: Revision,
+    /// The revision that the snapshot pins.
+    pinned: Revision,
     /// The message and the v2 store with which the transfer begins, until the snapshot is measured. That
     /// reads all records, and the other member would give up a connection that is silent for so long.
     head: Option<(Message, Vec<u8>)>,
@@ -207,7 +207,7 @@ impl Outgoing {
         let head = Some((message, encode_store(&view.members, &view.removed_members.ids, version)));
         let snapshot = Snapshot::new(view);
         Outgoing {
-            floor: snapshot.floor(),
+            pinned: snapshot.pinned(),
             head,
             parts: Parts::new(snapshot),
             is_wanted: false,

@@ -14,7 +14,7 @@
 //! sequencer, HTTP requests, the least revision that reads still need.
 //! Always true: an event of a client goes from its session by `events` and `run` to the handler of its RPC,
 //! which answers, asks the sequencer, or leaves a call that reads (`reads`); a long read holds no view
-//! between turns, only its revision as a floor.
+//! between turns, and only pins its revision.
 //! Not here: sockets, the log, what other shards do.
 
 mod abandoned;
@@ -321,8 +321,8 @@ impl Front {
     }
 
     /// The lowest revision that running reads and watches need.
-    pub fn floor(&self) -> Option<Revision> {
-        self.context.calls.floor().into_iter().chain(self.context.watches.hub.floor()).min()
+    pub fn oldest_pinned(&self) -> Option<Revision> {
+        self.context.calls.oldest_pinned().into_iter().chain(self.context.watches.hub.pinned()).min()
     }
 
     /// True until an HTTP request is answered, or its client has reset it or has closed its side of the

@@ -132,11 +132,11 @@ fn call(stream: u32, path: &str, message: &[u8]) -> Vec<u8> {
     [headers(stream, false, &fields), data(stream, true, &framed)].concat()
 }
 
-/// A chunk of a stream that takes several slices keeps its floor until it is complete, even if the connection
-/// has no room for more meanwhile. Without the floor the cleaner would remove versions that the walk still
+/// A chunk of a stream that takes several slices pins its revision until it is complete, even if the
+/// connection has no room for more meanwhile. Otherwise the cleaner would remove versions that the walk still
 /// needs.
 #[test]
-fn a_chunk_under_way_keeps_its_floor() {
+fn a_chunk_under_way_pins_its_revision() {
     let mut store = Store::new(1);
     let keys = limits::slice::RANGE_UNITS * 5;
     for key in 0..keys {
@@ -164,7 +164,7 @@ fn a_chunk_under_way_keeps_its_floor() {
     front.handle_bytes(connection, &ask, &view, now);
     let chunk = |front: &Front| {
         let read = front.context.calls.iter().find_map(|(_, call)| match &call.state {
-            State::RangeStream(read) => Some((read.sent(), read.floor())),
+            State::RangeStream(read) => Some((read.sent(), read.pinned())),
             _ => None,
         });
         read.expect("the stream goes on")
@@ -181,8 +181,8 @@ fn a_chunk_under_way_keeps_its_floor() {
     let mut turns = 0;
     loop {
         let has_more = turn(&mut front, &view, now);
-        let (_, floor) = chunk(&front);
-        assert_eq!(front.floor(), floor, "a walk under way is a floor");
+        let (_, pinned) = chunk(&front);
+        assert_eq!(front.oldest_pinned(), pinned, "a walk under way pins its revision");
         turns += 1;
         if !has_more {
             break;

@@ -45,7 +45,7 @@ pub(super) struct Flow {
     pub wait: Wait,
     phase: Phase,
     /// True if the events of the revision under way have their previous versions. Those that were compacted
-    /// when it began are not shown, except at the head, for which the floor keeps them.
+    /// when it began are not shown, except at the head, whose pinned revision keeps them.
     shows_previous: bool,
     events: Events,
     entries: Vec<Entry>,

@@ -192,7 +192,7 @@ impl Hub {
             return None;
         }
         if self.registry.synced_count == 0 && !self.head.is_inside() {
-            // No watcher needs the revisions in between, so the floor begins here.
+            // No watcher needs the revisions in between, so none of them is pinned.
             self.head.seek(revision + 1);
         }
         let mut flags = Flags::default();
@@ -482,7 +482,7 @@ impl Hub {
 
     /// The lowest revision at which the cleaner has to keep the key space for watchers. It has the
     /// previous versions for the next events.
-    pub fn floor(&self) -> Option<Revision> {
+    pub fn pinned(&self) -> Option<Revision> {
         let head = (self.registry.synced_count > 0).then(|| self.head.delivered());
         if !self.near.is_inside() && !self.far.is_inside() {
             return head;

@@ -150,8 +150,8 @@ impl Log {
         self.txn(&[Change::Put(key.as_bytes(), value)])
     }
 
-    fn clean(&mut self, floor: i64, forced: bool) {
-        while self.store.clean(floor, forced, &mut Work::new(1_000)) == Step::More {}
+    fn clean(&mut self, up_to: i64, forced: bool) {
+        while self.store.clean(up_to, forced, &mut Work::new(1_000)) == Step::More {}
         drop(self.store.take_retired());
     }
 }
@@ -544,9 +544,9 @@ impl World {
         self.log.compactions.insert(revision);
         // The cleaner starts only when every shard has seen the view with the new compact revision.
         self.view = self.log.store.view();
-        let floor = self.hub.floor().unwrap_or(i64::MAX).min(revision);
+        let up_to = self.hub.pinned().unwrap_or(i64::MAX).min(revision);
         let forced = self.prng.chance(1, 2);
-        self.log.clean(floor, forced);
+        self.log.clean(up_to, forced);
     }
 
     fn pump(&mut self, units: u32) -> Result<bool, String> {
@@ -854,9 +854,9 @@ fn a_watch_in_flow_survives_every_compaction() {
         let last = scene.log.txn(&[Change::Delete(b"a")]);
         scene.log.put("a", b"2");
         scene.log.store.compact(last + 1);
-        let floor = scene.hub.floor().expect("a synced watch");
-        assert_eq!(floor, first - 1);
-        scene.log.clean(floor.min(last + 1), true);
+        let pinned = scene.hub.pinned().expect("a synced watch");
+        assert_eq!(pinned, first - 1);
+        scene.log.clean(pinned.min(last + 1), true);
         let answers = scene.all();
         assert_eq!(answers.iter().map(revision_of).collect::<Vec<_>>(), [first, last, last + 1]);
         assert!(answers.iter().all(|answer| !answer.canceled && answer.events.len() == 1));
@@ -1052,8 +1052,8 @@ fn many_watches_of_one_key_share_an_event() {
     assert_eq!(distinct.len(), 2);
 }
 
-/// When a stream is closed, its watchers are removed, its key finds nothing any more, and the floor is
-/// released.
+/// When a stream is closed, its watchers are removed, its key finds nothing any more, and its revision is
+/// unpinned.
 #[test]
 fn a_closed_stream_leaves_nothing() {
     let mut scene = Scene::new(|_| {});
@@ -1070,7 +1070,7 @@ fn a_closed_stream_leaves_nothing() {
     assert!(scene.all().is_empty());
     assert_eq!(scene.hub.poll_ready(), None);
     assert_eq!(scene.hub.counts(), Counts { events_sent: 0, ..Counts::default() });
-    assert!(!scene.hub.has_watchers() && scene.hub.floor().is_none());
+    assert!(!scene.hub.has_watchers() && scene.hub.pinned().is_none());
 }
 
 /// However many streams are opened and closed between two slices, no more watchers remain than two of them
@@ -1144,7 +1144,7 @@ fn a_thousand_stalled_streams_keep_their_bound_and_miss_nothing() {
     }
     let counts = crowd.scene.hub.counts();
     assert_eq!((counts.slow_watchers, counts.became_unsynced), (STREAMS, STREAMS as u64));
-    assert!(!crowd.scene.hub.has_watchers() && crowd.scene.hub.floor().is_none(), "nobody waits for a put");
+    assert!(!crowd.scene.hub.has_watchers() && crowd.scene.hub.pinned().is_none(), "nobody waits for a put");
     crowd.scene.hub.verify();
     let mut revisions = vec![Vec::new(); STREAMS];
     for _ in 0..10 {

@@ -4,7 +4,7 @@
 //! first, then its bytes are made slice by slice.
 //! Always true: the bytes depend only on the instant at the start. The memory that is held meanwhile does not
 //! grow with the key space.
-//! Not here: how the bytes are sent. The caller has to announce the compact revision as a floor, so that
+//! Not here: how the bytes are sent. The caller has to pin the compact revision, so that
 //! cleaning spares the history.
 //!
 //! A bbolt file has the position of its end at its beginning. Therefore all pairs are walked twice, first for
@@ -45,7 +45,7 @@ impl Snapshot {
     }
 
     /// The revision from which on the snapshot needs the whole history.
-    pub fn floor(&self) -> Revision {
+    pub fn pinned(&self) -> Revision {
         self.pairs.records.compact_revision()
     }
 

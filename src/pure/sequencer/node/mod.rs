@@ -4,7 +4,7 @@
 //! Owns: Raft, the log's writer, all replicated state, the deadlines of leases, and the requests that wait
 //! for entries.
 //! Takes: requests of shards, messages and questions of other members, completions of the disk, times, and
-//! the floor of running reads.
+//! the oldest revision that running reads pin.
 //! Gives: log writes, views, replies, messages, and memory to drop once its readers have left.
 //! Always true: a reply is sent after the view that shows its effect. Nothing is published while an entry is
 //! half applied. Only what is synced on the disks of a majority is applied, and no checkpoint is ahead of
@@ -672,26 +672,26 @@ impl Node {
         (!self.core.applier.is_busy()).then(|| self.core.applier.store_mut().view())
     }
 
-    /// True if a slice of cleaning would find work with this floor (see [`Node::clean`]).
-    pub fn wants_cleaning(&self, floor: Option<Revision>) -> bool {
-        let is_wanted = self.hashes.is_taking() || self.storage.wants_cleaning(&self.core, floor);
+    /// True if a slice of cleaning would find work despite `oldest_pinned` (see [`Node::clean`]).
+    pub fn wants_cleaning(&self, oldest_pinned: Option<Revision>) -> bool {
+        let is_wanted = self.hashes.is_taking() || self.storage.wants_cleaning(&self.core, oldest_pinned);
         is_wanted && !self.core.applier.is_busy() && self.cleaning_wait.is_over()
     }
 
-    /// Cleans for a slice. `floor` is the lowest revision that a running read or watch still needs. The
-    /// caller has waited until every shard has seen the view with the current compact revision. Returns true
-    /// if a client or the quota waits for the space.
+    /// Cleans for a slice. `oldest_pinned` is the lowest revision that a running read or watch still needs.
+    /// The caller has waited until every shard has seen the view with the current compact revision. Returns
+    /// true if a client or the quota waits for the space.
     ///
     /// # Panics
     /// Panics while an entry is half applied.
-    pub fn clean(&mut self, floor: Option<Revision>) -> bool {
+    pub fn clean(&mut self, oldest_pinned: Option<Revision>) -> bool {
         let core = &mut self.core;
         assert!(!core.applier.is_busy(), "cleaning waits for the entry to end");
         let is_urgent = self.storage.cleaner.is_forced();
         let work = &mut Work::fetching(core.config.clean_units);
-        let is_due = !self.hashes.holds_cleaner_up() && self.storage.wants_cleaning(core, floor);
+        let is_due = !self.hashes.holds_cleaner_up() && self.storage.wants_cleaning(core, oldest_pinned);
         if is_due || !self.hashes.is_taking() {
-            self.storage.clean(core, floor, self.hashes.taken(), work);
+            self.storage.clean(core, oldest_pinned, self.hashes.taken(), work);
             self.hashes.lets_cleaner_go_first &= self.storage.cleaner.is_in_pass();
             core.fetch(work, &mut self.cleaning_wait);
             self.flush();

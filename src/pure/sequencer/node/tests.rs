@@ -451,7 +451,7 @@ fn a_physical_compaction_is_answered_when_its_space_is_back() {
 }
 
 #[test]
-fn a_floor_holds_cleaning_back() {
+fn a_pinned_revision_holds_cleaning_back() {
     let mut desk = desk();
     for n in 0..50 {
         desk.put(n, "a");
@@ -465,7 +465,7 @@ fn a_floor_holds_cleaning_back() {
     }
     let version = reader.kv.get(b"a", 20).expect("the version that the reader needs");
     assert_eq!(version.main, 20);
-    assert!(desk.node.wants_cleaning(None), "the rest waits for the floor to rise");
+    assert!(desk.node.wants_cleaning(None), "the rest waits for the revision to be unpinned");
 }
 
 /// A client that no longer reads its snapshot must not block clients that compact.

@@ -129,7 +129,7 @@ impl TxnState for Applier {
 pub struct ReadState<'a> {
     /// The newest view.
     pub view: &'a KvView,
-    /// The revision that the whole transaction reads. It is kept as a floor until the transaction is done.
+    /// The revision that the whole transaction reads. It stays pinned until the transaction is done.
     pub revision: Revision,
     /// The compact revision when the transaction began.
     pub compact_revision: Revision,

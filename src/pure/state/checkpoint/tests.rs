@@ -155,8 +155,8 @@ fn what_is_restored_looks_and_goes_on_the_same() {
                 store.compact(store.revision() - prng.below(5) as Revision);
             }
             let slice = Work::new(prng.below(150) as u32);
-            let floor = store.compact_revision();
-            _ = store.clean(floor, prng.chance(1, 4), &mut { slice });
+            let up_to = store.compact_revision();
+            _ = store.clean(up_to, prng.chance(1, 4), &mut { slice });
             drop(store.take_retired());
             if prng.chance(1, 3) {
                 continue;
@@ -185,8 +185,8 @@ fn what_is_restored_looks_and_goes_on_the_same() {
         store.put(b"last", b"v", 0);
         store.end_txn();
         store.compact(store.revision());
-        let floor = store.revision();
-        while store.clean(floor, true, &mut Work::new(100)) != Step::Done(()) {}
+        let up_to = store.revision();
+        while store.clean(up_to, true, &mut Work::new(100)) != Step::Done(()) {}
         let bytes = store.bytes();
         assert_eq!(bytes.total, bytes.retained);
         checkpointer.begin(snapshot(&mut store, Replicated::default(), 1_000));
@@ -203,13 +203,13 @@ fn cleaning_frees_the_space_wherever_a_restart_interrupts_it() {
     let (mut disk, mut checkpointer, mut store) = (Disk::default(), Checkpointer::default(), Store::new(1));
     store.set_segment_bytes(5_000);
     (0..200).for_each(|_| _ = (store.put(b"key", &[b'v'; 1_000], 0), store.end_txn()));
-    let floor = store.revision();
-    store.compact(floor);
-    while store.clean(floor, false, &mut Work::new(10)) == Step::More {
+    let up_to = store.revision();
+    store.compact(up_to);
+    while store.clean(up_to, false, &mut Work::new(10)) == Step::More {
         checkpointer.begin(snapshot(&mut store, Replicated::default(), 1));
         disk.finish(&mut checkpointer);
         let mut again = disk.restore().expect("is whole").store;
-        while again.clean(floor, false, &mut Work::new(1_000)) == Step::More {}
+        while again.clean(up_to, false, &mut Work::new(1_000)) == Step::More {}
         assert!(again.bytes().total < 15_000, "{:?}", again.bytes());
     }
 }

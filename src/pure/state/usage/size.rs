@@ -1,7 +1,7 @@
 //! Finds out how much lies under each prefix, a slice at a time.
 //!
 //! The walk reads all records in the order of their revisions, and counts their bytes as the quota does. It
-//! leaves out compacted records that still lie in their segments. It needs no floor and holds back no
+//! leaves out compacted records that still lie in their segments. It pins no revision and holds back no
 //! compaction. If one passes its revision, it misses the keys that were changed in between.
 
 use super::messages::{SizeRequest, SizeResponse, SizeRow};

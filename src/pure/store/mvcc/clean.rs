@@ -1,21 +1,21 @@
 //! Gives memory back after a compaction, a slice at a time.
 //!
 //! Owns: the progress of cleaning.
-//! Always true: cleaning touches nothing that a read at or above the floor needs, and no record at or above
-//! the floor dies. Each dead record is counted once. A check and the removal that it allows happen in the
-//! same slice.
-//! Not here: which reads hold the floor back, and when garbage is freed (`holds`).
+//! Always true: cleaning touches nothing that a read at or above the oldest pinned revision needs, and no
+//! record at or above that revision dies. Each dead record is counted once. A check and the removal that it
+//! allows happen in the same slice.
+//! Not here: which reads pin a revision, and when garbage is freed (`holds`).
 //!
 //! All views share the version lists. Holding a view therefore keeps memory, but not the versions that a read
-//! at an old revision needs. A read that takes more than one turn announces its revision, and cleaning keeps
-//! every version that a read at or above the lowest announced revision can see. A compaction is cleaned only
+//! at an old revision needs. A read that takes more than one turn pins its revision, and cleaning keeps
+//! every version that a read at or above the oldest pinned revision can see. A compaction is cleaned only
 //! after every shard has seen a view that includes it, because until then a shard may still begin a read
 //! below the compact revision.
 //!
-//! A pass raises the floor from its former revision P to F. A record is dead if it is below F and is a
-//! tombstone or has a successor at or below F. The pass looks once at every record from P to F. A record that
-//! was kept below P can die only through a successor, and is found at the end of its key's list. After a
-//! pass, sealed segments that are mostly dead are rewritten together with their neighbours.
+//! A pass cleans from the revision P, where the former pass ended, up to F. A record is dead if it is below F
+//! and is a tombstone or has a successor at or below F. The pass looks once at every record from P to F. A
+//! record that was kept below P can die only through a successor, and is found at the end of its key's list.
+//! After a pass, sealed segments that are mostly dead are rewritten together with their neighbours.
 
 use std::sync::Arc;
 
@@ -43,7 +43,7 @@ const SEGMENT_DEAD_PERCENT: u64 = 50;
 /// How far cleaning has come, and the work that is under way.
 #[derive(Default)]
 pub(super) struct Cleaner {
-    /// The floor of the last pass that was completed.
+    /// The revision up to which the last complete pass has cleaned.
     cleaned: Revision,
     pass: Option<Pass>,
     /// Where the search for sparse segments goes on.
@@ -58,7 +58,7 @@ pub(super) struct Cleaner {
 }
 
 struct Pass {
-    floor: Revision,
+    up_to: Revision,
     cursor: LogCursor,
     /// Number of records from the cursor on whose keys were already looked up together.
     ahead: usize,
@@ -97,7 +97,7 @@ struct Rewrite {
 }
 
 impl Cleaner {
-    /// Continues at the floor up to which a checkpoint was cleaned.
+    /// Continues at the revision up to which a checkpoint was cleaned.
     pub(crate) fn resume(&mut self, cleaned: Revision, compact_revision: Revision) {
         self.cleaned = cleaned;
         // A checkpoint does not say whether the scan after the pass had ended. A pass that is still due
@@ -106,7 +106,7 @@ impl Cleaner {
             (cleaned == compact_revision).then_some(Scan { from: Position::default(), forced: false });
     }
 
-    /// The floor of the last pass that was completed.
+    /// The revision up to which the last complete pass has cleaned.
     pub(crate) fn cleaned(&self) -> Revision {
         self.cleaned
     }
@@ -144,11 +144,11 @@ impl Store {
         self.cleaner.rewrite.as_ref().map_or(0, |rewrite| rewrite.output.buffer().capacity() as u64)
     }
 
-    /// Does a slice of cleaning: reclaims what compactions up to `floor` have made unnecessary, and joins
-    /// sparse segments. Reads at or above `floor` lose nothing. If `forced` is set, every segment with a dead
-    /// byte is rewritten.
-    pub fn clean(&mut self, floor: Revision, forced: bool, work: &mut Work) -> Step<()> {
-        let target = floor.min(self.compact_revision);
+    /// Does a slice of cleaning: reclaims what compactions at or below `up_to` have made unnecessary, and
+    /// joins sparse segments. Reads at or above `up_to` lose nothing. If `forced` is set, every segment with
+    /// a dead byte is rewritten.
+    pub fn clean(&mut self, up_to: Revision, forced: bool, work: &mut Work) -> Step<()> {
+        let target = up_to.min(self.compact_revision);
         loop {
             if work.is_spent() {
                 return Step::More;
@@ -171,7 +171,7 @@ impl Store {
             } else if target > self.cleaner.cleaned {
                 let cursor = LogCursor::at(self.cleaner.cleaned);
                 self.cleaner.pass =
-                    Some(Pass { floor: target, cursor, ahead: 0, long: HashSet::default(), freed_bytes: 0 });
+                    Some(Pass { up_to: target, cursor, ahead: 0, long: HashSet::default(), freed_bytes: 0 });
             } else if !std::mem::take(&mut self.cleaner.has_skipped)
                 && forced
                 && self.log.bytes().retained < self.log.bytes().total
@@ -188,32 +188,32 @@ impl Store {
     fn pass_one(&mut self, work: &mut Work) {
         work.charge(1);
         let pass = self.cleaner.pass.as_ref().expect("the caller looked");
-        let ahead = if pass.ahead > 0 { pass.ahead } else { self.look_up_records(&pass.cursor, pass.floor) };
+        let ahead = if pass.ahead > 0 { pass.ahead } else { self.look_up_records(&pass.cursor, pass.up_to) };
         let pass = self.cleaner.pass.as_mut().expect("the caller looked");
         pass.ahead = ahead.saturating_sub(1);
-        let floor = pass.floor;
-        let Step::Done(next) = pass.cursor.next(&self.log.table, self.log.end, floor, work) else { return };
+        let up_to = pass.up_to;
+        let Step::Done(next) = pass.cursor.next(&self.log.table, self.log.end, up_to, work) else { return };
         let Some((addr, record)) = next else {
             self.cleaner.pass = None;
-            self.cleaner.cleaned = floor;
+            self.cleaner.cleaned = up_to;
             self.cleaner.scan = Some(Scan { from: Position::default(), forced: false });
             return;
         };
         // The record may have been marked as dead by a pass that a restart interrupted.
-        if !self.log.is_dead(addr) && self.is_dead(&record, addr, floor, work) {
+        if !self.log.is_dead(addr) && self.is_dead(&record, addr, up_to, work) {
             self.log.kill(addr, record.stored_bytes());
         }
     }
 
     /// Returns true if the record is dead. Cuts the list of its key first, unless this pass has already done
     /// so.
-    fn is_dead(&mut self, record: &RecordRef, addr: Addr, floor: Revision, work: &mut Work) -> bool {
-        let below = record.main() < floor;
+    fn is_dead(&mut self, record: &RecordRef, addr: Addr, up_to: Revision, work: &mut Work) -> bool {
+        let below = record.main() < up_to;
         let Some(entry) = self.keys.find(record.key()) else { return below };
         let pass = self.cleaner.pass.as_mut().expect("records are looked at in a pass");
         if !pass.long.contains(&entry) {
             let cut =
-                entry.entry().cut(floor, self.cleaner.cleaned, &mut self.cleaner.detached, self.keys.pool());
+                entry.entry().cut(up_to, self.cleaner.cleaned, &mut self.cleaner.detached, self.keys.pool());
             work.charge(cut.chunks / 8);
             self.footprint.add_key_bytes(cut.allocated);
             if cut.kept && cut.chunks >= LONG_CHUNKS {
@@ -271,8 +271,8 @@ impl Store {
         let mut segments = self.log.table.iter_from(|first| *first < scan.from).peekable();
         while let Some((first, segment)) = segments.next() {
             work.charge(1);
-            // All records above the floor are retained. Their segments wait, so that the slot of each record
-            // that is moved lies at the end of its list, where it is found quickly.
+            // All records above the cleaned revision are retained. Their segments wait, so that the slot of
+            // each record that is moved lies at the end of its list, where it is found quickly.
             let settled = segments.peek().is_some_and(|(next, _)| next.main <= self.cleaner.cleaned);
             let live = segment.record_bytes() - self.log.dead(segment);
             let eligible = !self.log.is_active(segment)

@@ -3,7 +3,7 @@
 //! Owns: the progress of a hash through the log.
 //! Always true: the result is exactly the number that etcd computes. It depends only on the revision and the
 //! logical compact revision at the start, not on how far cleaning has come.
-//! Not here: which hashes are remembered, and that the compact revision is kept as a floor in the meantime.
+//! Not here: which hashes are remembered, and that the compact revision stays pinned in the meantime.
 
 use etchd_stdx::types::Revision;
 use etchd_stdx::work::{Step, Work};
@@ -54,7 +54,7 @@ impl HashKv {
     }
 }
 
-/// Computes HashKV, a slice at a time. Its compact revision has to stay a floor of cleaning while it runs.
+/// Computes HashKV, a slice at a time. Its compact revision has to stay pinned while it runs.
 pub struct HashWalk {
     revision: Revision,
     compact_revision: Revision,

@@ -144,7 +144,7 @@ impl RangeWalk {
         std::mem::take(records)
     }
 
-    /// The revision that the walk reads. It has to stay a floor of cleaning while the walk runs.
+    /// The revision that the walk reads. It has to stay pinned while the walk runs.
     pub fn revision(&self) -> Revision {
         self.query.revision
     }

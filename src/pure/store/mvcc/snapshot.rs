@@ -3,7 +3,7 @@
 //! Owns: a place in the log.
 //! Always true: the records are those of the revision and the compact revision at the start, however far both
 //! have moved since, and a second walk from the same start returns the same records.
-//! Not here: the file format, and that the compact revision is kept as a floor of cleaning in the meantime.
+//! Not here: the file format, and that the compact revision stays pinned in the meantime.
 
 use etchd_stdx::types::Revision;
 use etchd_stdx::work::{Step, Work};
@@ -13,7 +13,7 @@ use super::hash::is_that;
 use super::records::RecordRef;
 use super::view::KvView;
 
-/// A walk over the records of a snapshot. Its compact revision has to stay a floor of cleaning while it runs.
+/// A walk over the records of a snapshot. Its compact revision has to stay pinned while it runs.
 #[derive(Clone, Debug)]
 pub struct SnapshotWalk {
     revision: Revision,

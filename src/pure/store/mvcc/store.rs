@@ -356,7 +356,7 @@ impl Store {
         self.index.look().live()
     }
 
-    /// The floor up to which cleaning is complete, -1 if there was no compaction.
+    /// The revision up to which cleaning is complete, -1 if there was no compaction.
     pub fn cleaned_to(&self) -> Revision {
         if self.compact_revision < 0 { -1 } else { self.cleaner.cleaned() }
     }

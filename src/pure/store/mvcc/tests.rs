@@ -21,8 +21,8 @@ fn hash_at(store: &mut Store, revision: Revision, slice: u32) -> u32 {
     }
 }
 
-fn clean_all(store: &mut Store, floor: Revision, forced: bool, slice: u32) {
-    while store.clean(floor, forced, &mut Work::new(slice)) != Step::Done(()) {}
+fn clean_all(store: &mut Store, up_to: Revision, forced: bool, slice: u32) {
+    while store.clean(up_to, forced, &mut Work::new(slice)) != Step::Done(()) {}
     drop(store.take_retired());
 }
 
@@ -265,11 +265,11 @@ impl Model {
         crc32c::crc32c(&bytes)
     }
 
-    /// Bytes of the records that cleaning at `floor` keeps.
-    fn retained(&self, floor: Revision) -> u64 {
+    /// Bytes of the records that cleaning up to this revision keeps.
+    fn retained(&self, up_to: Revision) -> u64 {
         let keeps = |k: &&Known| {
             let next = self.log.iter().find(|n| n.key == k.key && (n.main, n.sub) > (k.main, k.sub));
-            k.main >= floor || (k.create != 0 && next.is_none_or(|n| n.main > floor))
+            k.main >= up_to || (k.create != 0 && next.is_none_or(|n| n.main > up_to))
         };
         self.log.iter().filter(keeps).map(|k| k.bytes).sum()
     }
@@ -372,7 +372,7 @@ fn check_view(view: &KvView, model: &Model, low: Revision, prng: &mut Prng) {
     }
     let mut cursor = LogCursor::at(low);
     for known in model.log.iter().filter(|k| k.main >= low && k.main <= high) {
-        let record = view.next_record(&mut cursor).expect("the log is complete from the floor on");
+        let record = view.next_record(&mut cursor).expect("the log is complete from the pinned revision on");
         assert!(known.same(&record), "got {record:?}, want {known:?}");
         if known.main > low {
             let (got, want) = (view.previous(&known.key, known.main), model.at(&known.key, known.main - 1));
@@ -389,7 +389,7 @@ fn check_view(view: &KvView, model: &Model, low: Revision, prng: &mut Prng) {
     }
 }
 
-/// A reader that keeps a floor while the store changes.
+/// A reader that pins a revision while the store changes.
 #[expect(clippy::large_enum_variant, reason = "a few in a test")]
 enum Held {
     View(KvView),
@@ -402,15 +402,15 @@ struct World {
     store: Store,
     model: Model,
     prng: Prng,
-    /// The readers, each with the floor that it needs.
+    /// The readers, each with the revision that it pins.
     held: Vec<(Revision, Held)>,
-    floor: Revision,
+    cleaned_to: Revision,
 }
 
 impl World {
     fn new(seed: u64) -> World {
         let store = Store::with_segments(seed, 2_000, PageSource::HEAP);
-        World { store, model: Model::default(), prng: Prng::new(seed), held: Vec::new(), floor: 0 }
+        World { store, model: Model::default(), prng: Prng::new(seed), held: Vec::new(), cleaned_to: 0 }
     }
 
     fn transaction(&mut self) {
@@ -463,7 +463,7 @@ impl World {
     fn hold(&mut self) {
         let view = self.store.view();
         let (compact, high) = (view.compact_revision().max(0), view.revision());
-        let low = compact.max(self.floor);
+        let low = compact.max(self.cleaned_to);
         let held = match self.prng.below(4) {
             0 => (if self.prng.chance(1, 2) { low } else { high }, Held::View(view)),
             1 => {
@@ -489,10 +489,10 @@ impl World {
         let slice = 1 + self.prng.below(5) as u32;
         let now = self.store.view();
         let World { held, model, prng, .. } = self;
-        let (floor, held) = &mut held[at];
+        let (pinned, held) = &mut held[at];
         match held {
             Held::View(view) => {
-                check_view(view, model, *floor, prng);
+                check_view(view, model, *pinned, prng);
                 prng.chance(1, 2)
             }
             Held::Range(walk, query, expected) => match walk.step(&now, &mut Work::new(slice)) {
@@ -517,7 +517,7 @@ impl World {
                     let (Some(known), Some(record)) = (known, record) else { break };
                     assert!(known.same(&record));
                     *next += 1;
-                    *floor = known.main;
+                    *pinned = known.main;
                 }
                 prng.chance(1, 30)
             }
@@ -526,13 +526,13 @@ impl World {
 
     fn clean(&mut self) {
         let compact = self.store.compact_revision();
-        let floor = self.held.iter().map(|(floor, _)| *floor).chain([compact]).min().unwrap_or(compact);
+        let up_to = self.held.iter().map(|(pinned, _)| *pinned).chain([compact]).min().unwrap_or(compact);
         let (forced, slice) = (self.prng.chance(1, 4), 1 + self.prng.below(60) as u32);
-        self.floor = self.floor.max(floor);
+        self.cleaned_to = self.cleaned_to.max(up_to);
         for _ in 0..self.prng.below(30) {
-            if self.store.clean(floor, forced, &mut Work::new(slice)) == Step::Done(()) {
+            if self.store.clean(up_to, forced, &mut Work::new(slice)) == Step::Done(()) {
                 let Bytes { retained, total } = self.store.bytes();
-                assert_eq!(retained, self.model.retained(self.floor));
+                assert_eq!(retained, self.model.retained(self.cleaned_to));
                 assert!(retained == total || !forced);
                 break;
             }
@@ -575,7 +575,11 @@ fn equals_a_model_of_the_full_history() {
         world.held.clear();
         let compact = world.store.compact_revision();
         clean_all(&mut world.store, compact, true, 7);
-        assert_eq!(world.store.bytes().total, world.model.retained(compact.max(world.floor)), "seed {seed}");
+        assert_eq!(
+            world.store.bytes().total,
+            world.model.retained(compact.max(world.cleaned_to)),
+            "seed {seed}"
+        );
         let view = world.store.view();
         check_view(&view, &world.model, compact.max(0), &mut world.prng);
     }
@@ -904,9 +908,9 @@ fn readers_on_threads_see_what_was_written() {
                 store.end_txn();
             }
             // Cleaning must not pass a revision that a reader may have chosen from the previous view.
-            let floor = stage.current.lock().expect("no panic").1.compact_revision();
+            let up_to = stage.current.lock().expect("no panic").1.compact_revision();
             if stage.readers.iter().all(|r| r.load(Ordering::SeqCst) >= epoch - 1) {
-                let done = store.clean(floor, prng.chance(1, 5), &mut Work::new(60));
+                let done = store.clean(up_to, prng.chance(1, 5), &mut Work::new(60));
                 assert!(matches!(done, Step::Done(()) | Step::More));
             }
             if store.revision() - store.compact_revision() > 100 {
@@ -957,9 +961,9 @@ fn the_memory_of_versions_is_foreseen_counted_and_given_back() {
     }
     store.delete(b"key");
     let revision = store.end_txn();
-    for floor in [revision / 2, revision] {
-        store.compact(floor);
-        while store.clean(floor, false, &mut Work::new(100)) == Step::More {}
+    for up_to in [revision / 2, revision] {
+        store.compact(up_to);
+        while store.clean(up_to, false, &mut Work::new(100)) == Step::More {}
     }
     assert_eq!(store.key_bytes(), 0);
 }

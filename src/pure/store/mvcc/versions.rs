@@ -298,7 +298,8 @@ pub(super) struct Entry<'a> {
 
 /// The result of a cut.
 pub(super) struct Cut {
-    /// A version that earlier cuts had kept and that is dead now, if it is older than the former floor.
+    /// A version that earlier cuts had kept and that is dead now, if it is older than the bound of the former
+    /// cut.
     pub dead: Option<Version>,
     /// False if the whole list is dead. The entry has to be removed then.
     pub kept: bool,
@@ -425,22 +426,22 @@ impl<'a> Entry<'a> {
         former
     }
 
-    /// Cuts off everything that no read at or above `floor` needs. These are the versions older than the
-    /// newest one at the floor, and that one, too, if it is a tombstone (its record may stay). A second cut
-    /// at the same floor changes nothing. `former` is the floor of the store's previous cut. Only for the
-    /// writer.
-    pub(crate) fn cut(self, floor: Revision, former: Revision, garbage: &mut Vec<Chain>, pool: &Pool) -> Cut {
+    /// Cuts off everything that no read at or above `up_to` needs. These are the versions older than the
+    /// newest one at that revision, and that one, too, if it is a tombstone (its record may stay). A second
+    /// cut at the same revision changes nothing. `former` is the bound of the store's previous cut. Only for
+    /// the writer.
+    pub(crate) fn cut(self, up_to: Revision, former: Revision, garbage: &mut Vec<Chain>, pool: &Pool) -> Cut {
         let (mut newer, mut next, mut chunks) = (None, self.head(), 1);
         let (here, at) = loop {
             let Some(here) = next else {
                 return Cut {
                     dead: None,
-                    kept: self.cut_first(floor, newer.is_some()),
+                    kept: self.cut_first(up_to, newer.is_some()),
                     chunks,
                     allocated: 0,
                 };
             };
-            if let Some(at) = here.newest_at(floor) {
+            if let Some(at) = here.newest_at(up_to) {
                 break (here, at);
             }
             newer = Some(here);
@@ -471,10 +472,10 @@ impl<'a> Entry<'a> {
         Cut { dead, kept: true, chunks, allocated }
     }
 
-    /// Cuts off the first version if it is a tombstone at the floor. Returns false if nothing is left then.
-    fn cut_first(self, floor: Revision, has_newer: bool) -> bool {
+    /// Cuts off the first version if it is a tombstone at `up_to`. Returns false if nothing is left then.
+    fn cut_first(self, up_to: Revision, has_newer: bool) -> bool {
         let first = &self.front.first;
-        if first.main() > floor || first.read().is_live() {
+        if first.main() > up_to || first.read().is_live() {
             return true;
         }
         if has_newer {

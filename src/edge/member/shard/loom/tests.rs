@@ -34,7 +34,7 @@ fn a_watcher_sees_the_view_or_is_woken() {
 /// When all shards have left the epochs before the view of a compaction, every read of a revision below it is
 /// announced, and the records that it needs are still there in its following turns.
 #[test]
-fn the_cleaner_sees_the_floors_of_all_who_saw_an_older_view() {
+fn the_cleaner_sees_the_pinned_revisions_of_all_who_saw_an_older_view() {
     // The compact revision takes the place of the view. The store has one record below it, which cleaning
     // would free.
     check(3, || {
@@ -47,14 +47,14 @@ fn the_cleaner_sees_the_floors_of_all_who_saw_an_older_view() {
             thread::spawn(move || {
                 let views = reader.enter();
                 let reads_old = *views.load() < 2;
-                slot.announce_floor(reads_old.then_some(1));
+                slot.announce_pinned(reads_old.then_some(1));
                 drop(views);
                 if reads_old {
                     // This is the next turn of the long read.
                     let views = reader.enter();
                     assert!(*views.load() >= 1);
                     record.look();
-                    slot.announce_floor(None);
+                    slot.announce_pinned(None);
                     drop(views);
                 }
                 reader
@@ -63,7 +63,7 @@ fn the_cleaner_sees_the_floors_of_all_who_saw_an_older_view() {
         publisher.publish(2);
         let compacted = publisher.epoch();
         for _ in 0..2 {
-            if publisher.has_passed(compacted) && slot.floor().is_none_or(|floor| floor >= 2) {
+            if publisher.has_passed(compacted) && slot.oldest_pinned().is_none_or(|pinned| pinned >= 2) {
                 record.end();
                 break;
             }

@@ -15,14 +15,14 @@ use etchd_stdx::turns::Turns;
 pub(crate) struct Fetches {
     waiting: Turns<ClientKey, VecDeque<(ClientKey, Key, Fetch)>>,
     under_way: Vec<(ClientKey, Key, Wait)>,
-    /// Those of the calls that have a floor, which are few.
-    with_floor: Vec<Key>,
+    /// Those of the calls that pin a revision, which are few.
+    pinning: Vec<Key>,
 }
 
 impl Fetches {
-    pub(crate) fn add(&mut self, client: ClientKey, call: Key, has_floor: bool, fetch: Fetch) {
+    pub(crate) fn add(&mut self, client: ClientKey, call: Key, is_pinning: bool, fetch: Fetch) {
         self.waiting.of(client).push_back((client, call, fetch));
-        self.with_floor.extend(has_floor.then_some(call));
+        self.pinning.extend(is_pinning.then_some(call));
     }
 
     /// The next fetch that may begin. Those of calls that have ended are dropped.
@@ -37,7 +37,7 @@ impl Fetches {
                 self.under_way.push((client, call, fetch.wait()));
                 return Some(fetch);
             }
-            self.with_floor.retain(|other| *other != call);
+            self.pinning.retain(|other| *other != call);
         }
         None
     }
@@ -47,11 +47,11 @@ impl Fetches {
     pub(crate) fn take_done(&mut self) -> Option<Key> {
         let (_, call, _) =
             self.under_way.remove(self.under_way.iter().position(|(.., wait)| wait.is_over())?);
-        self.with_floor.retain(|other| *other != call);
+        self.pinning.retain(|other| *other != call);
         Some(call)
     }
 
-    pub(crate) fn with_floor(&self) -> impl Iterator<Item = &Key> {
-        self.with_floor.iter()
+    pub(crate) fn pinning(&self) -> impl Iterator<Item = &Key> {
+        self.pinning.iter()
     }
 }

@@ -21,7 +21,7 @@ use fetches::Fetches;
 use login::{Login, NewPassword};
 use long_answer::LongAnswer;
 use range_stream::StreamRead;
-use snapshot::{Floors, SnapshotRead};
+use snapshot::{Pins, SnapshotRead};
 
 use crate::front::admission::Admission;
 use crate::front::connections::watch_holding::WatchHolding;
@@ -52,8 +52,8 @@ const CALL_BYTES: usize = 512;
 #[cfg(any(test, feature = "testing"))]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FetchBug {
-    /// M35: such a read has no floor.
-    NoFloor,
+    /// M35: such a read pins no revision.
+    PinsNothing,
     /// M36: a read does not go on after its fetch.
     LostWake,
 }
@@ -69,8 +69,8 @@ pub(crate) struct Calls {
     fetches: Fetches,
     #[cfg(any(test, feature = "testing"))]
     pub fetch_bug: Option<FetchBug>,
-    /// The floors of snapshots, whether these are read or wait for their clients.
-    pub snapshot_floors: Floors,
+    /// The revisions that snapshots pin, whether these are read or wait for their clients.
+    pub snapshot_pins: Pins,
 }
 
 impl Calls {
@@ -110,10 +110,10 @@ impl Calls {
     /// Puts a read aside until its records were fetched.
     pub(crate) fn fetch_for(&mut self, key: Key, fetch: Fetch) {
         let call = self.all.get(key).expect("the call was just kept");
-        let has_floor = call.floor().is_some();
+        let is_pinning = call.pinned().is_some();
         #[cfg(any(test, feature = "testing"))]
-        let has_floor = has_floor && self.fetch_bug != Some(FetchBug::NoFloor);
-        self.fetches.add(call.origin.client, key, has_floor, fetch);
+        let is_pinning = is_pinning && self.fetch_bug != Some(FetchBug::PinsNothing);
+        self.fetches.add(call.origin.client, key, is_pinning, fetch);
     }
 
     /// The next fetch that may begin.
@@ -156,7 +156,7 @@ impl Calls {
     /// `bytes_min` together.
     pub(crate) fn largest_list(&self, bytes_min: usize) -> Option<Key> {
         let lists = || {
-            let reads = self.reading.values().chain(self.fetches.with_floor());
+            let reads = self.reading.values().chain(self.fetches.pinning());
             let reads = reads.filter_map(|key| Some((*key, self.get(*key)?)));
             reads.filter(|(_, call)| matches!(call.state, State::Range { .. } | State::Txn { .. }))
         };
@@ -167,10 +167,10 @@ impl Calls {
     }
 
     /// The lowest revision that reads need.
-    pub(crate) fn floor(&self) -> Option<Revision> {
-        let reads = self.reading.values().chain(self.fetches.with_floor());
-        let reads = reads.filter_map(|key| self.get(*key)).filter_map(Call::floor);
-        reads.chain(self.snapshot_floors.least()).min()
+    pub(crate) fn oldest_pinned(&self) -> Option<Revision> {
+        let reads = self.reading.values().chain(self.fetches.pinning());
+        let reads = reads.filter_map(|key| self.get(*key)).filter_map(Call::pinned);
+        reads.chain(self.snapshot_pins.oldest()).min()
     }
 }
 
@@ -249,7 +249,7 @@ pub(crate) enum State {
     Renewal { lease: LeaseId, of: Key, header: ResponseHeader },
     /// Walks a range.
     Range { walk: Box<RangeWalk>, values: Values, revision: Revision },
-    /// The call sends an answer that is long or has records in files. It needs no floor.
+    /// The call sends an answer that is long or has records in files. It pins no revision.
     Answering(Box<LongAnswer>),
     /// Runs a read-only transaction at one revision.
     Txn { run: Box<TxnRun>, revision: Revision, compact_revision: Revision },
@@ -259,7 +259,7 @@ pub(crate) enum State {
     Size(Box<SizeWalk>),
     /// Sends a range in chunks.
     RangeStream(Box<StreamRead>),
-    /// Sends the database in chunks. It keeps its own floor.
+    /// Sends the database in chunks. It pins its revision itself.
     Snapshot(Box<SnapshotRead>),
     /// A watch stream, with its part of its client's watches.
     Watch { hub_stream: StreamKey, meta: Meta, watches: Box<WatchHolding> },
@@ -436,14 +436,14 @@ impl Call {
     }
 
     /// The lowest revision whose history the cleaner has to keep for this call.
-    pub(crate) fn floor(&self) -> Option<Revision> {
+    pub(crate) fn pinned(&self) -> Option<Revision> {
         match &self.state {
             State::Range { walk, .. } => Some(walk.revision()),
             State::Txn { revision, .. } => Some(*revision),
             // A hash reads all history from its compact revision on.
             State::Hash { walk, .. } => Some(walk.compact_revision()),
             // A stream needs its revision only inside a chunk.
-            State::RangeStream(read) => read.floor(),
+            State::RangeStream(read) => read.pinned(),
             State::Contender(contender) => match &contender.stage {
                 contender::Stage::Searching(Some(walk)) => Some(walk.revision()),
                 _ => None,

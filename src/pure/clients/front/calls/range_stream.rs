@@ -62,7 +62,7 @@ impl StreamRead {
     }
 
     /// The revision that the current chunk needs, or `None` between chunks.
-    pub(crate) fn floor(&self) -> Option<Revision> {
+    pub(crate) fn pinned(&self) -> Option<Revision> {
         self.walk.as_ref().map(|walk| walk.revision())
     }
 

@@ -1,7 +1,7 @@
 //! A snapshot for a client: the whole database, sent as fast as the client reads it.
 //!
 //! etcd keeps a transaction of its database open meanwhile. Here the compact revision of the snapshot's
-//! instant is a floor from the first byte to the last, also while the snapshot waits for its client. The
+//! instant is pinned from the first byte to the last, also while the snapshot waits for its client. The
 //! cleaner keeps everything above it.
 
 use std::sync::{Arc, Weak};
@@ -24,8 +24,8 @@ pub(crate) struct SnapshotRead {
     parts: Parts,
     /// The release whose tools and members take the snapshot.
     pub version: String,
-    /// The floor stays as long as this reference.
-    _floor: Arc<Revision>,
+    /// The revision stays pinned as long as this reference lives.
+    _pinned: Arc<Revision>,
     /// The checksum of everything that was made so far.
     hash: Context,
     /// True while the snapshot waits for its client.
@@ -48,10 +48,10 @@ impl SnapshotRead {
     pub(crate) const KEPT_BYTES: usize = 2 * SNAPSHOT_BLOB_BYTES;
 
     /// Begins a snapshot of this view; `version` is what each message tells the client about its storage.
-    pub(crate) fn new(view: &View, version: String, floors: &mut Floors) -> SnapshotRead {
+    pub(crate) fn new(view: &View, version: String, pins: &mut Pins) -> SnapshotRead {
         let snapshot = Snapshot::new(view);
         SnapshotRead {
-            _floor: floors.add(snapshot.floor()),
+            _pinned: pins.add(snapshot.pinned()),
             parts: Parts::new(snapshot),
             version,
             hash: Context::new(&SHA256),
@@ -76,20 +76,20 @@ impl SnapshotRead {
     }
 }
 
-/// The floors of a shard's snapshots. Each one stays as long as its snapshot, however that ends.
+/// The revisions that a shard's snapshots pin. Each pin lasts as long as its snapshot, however that ends.
 #[derive(Default)]
-pub(crate) struct Floors(Vec<Weak<Revision>>);
+pub(crate) struct Pins(Vec<Weak<Revision>>);
 
-impl Floors {
-    fn add(&mut self, floor: Revision) -> Arc<Revision> {
-        self.0.retain(|floor| floor.strong_count() > 0);
-        let floor = Arc::new(floor);
-        self.0.push(Arc::downgrade(&floor));
-        floor
+impl Pins {
+    fn add(&mut self, pinned: Revision) -> Arc<Revision> {
+        self.0.retain(|pinned| pinned.strong_count() > 0);
+        let pinned = Arc::new(pinned);
+        self.0.push(Arc::downgrade(&pinned));
+        pinned
     }
 
-    /// The lowest floor.
-    pub(crate) fn least(&self) -> Option<Revision> {
-        self.0.iter().filter_map(|floor| floor.upgrade()).map(|floor| *floor).min()
+    /// The oldest pinned revision.
+    pub(crate) fn oldest(&self) -> Option<Revision> {
+        self.0.iter().filter_map(|pinned| pinned.upgrade()).map(|pinned| *pinned).min()
     }
 }

@@ -5,8 +5,8 @@
 //! keys from the records of the key space, and of deleted ones when it comes across them. A waiter then costs
 //! O(log n).
 //!
-//! Always true: a line has every key that was created up to its revision `known` and still exists. It needs
-//! no floor, because each slice reads only the newest view.
+//! Always true: a line has every key that was created up to its revision `known` and still exists. It pins no
+//! revision, because each slice reads only the newest view.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -215,14 +215,14 @@ pub(crate) fn range_stream(request: &mut Request<'_>) -> HandlerResult {
 
 /// Runs a slice of a RangeStream.
 pub(crate) fn read_range_stream(to: &mut Responder<'_>, read: &mut StreamRead, work: &mut Work) -> Slice {
-    // A chunk that has begun continues even if the client has no room. If it waited for room, it would have
-    // no floor.
-    if read.floor().is_none() {
+    // A chunk that has begun continues even if the client has no room. If it waited for room, it would pin no
+    // revision.
+    if read.pinned().is_none() {
         read.is_waiting = to.connection.session.stream_room(to.origin.stream) == 0;
         if read.is_waiting {
             return to.wait_for_room();
         }
-        // Between chunks the stream has no floor, so a compaction may end it, as in etcd.
+        // Between chunks the stream pins no revision, so a compaction may end it, as in etcd.
         if read.revision() < to.view.kv.compact_revision() {
             to.end(&status::COMPACTED);
             return Slice::Done;

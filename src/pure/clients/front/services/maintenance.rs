@@ -167,7 +167,7 @@ pub(crate) fn snapshot(request: &mut Request<'_>) -> HandlerResult {
         return Ok(admitted.wait_for_turn());
     }
     let version = storage_version(&admitted);
-    let read = SnapshotRead::new(admitted.view, version, &mut admitted.context.calls.snapshot_floors);
+    let read = SnapshotRead::new(admitted.view, version, &mut admitted.context.calls.snapshot_pins);
     let call = admitted.open_charged_call(State::Snapshot(Box::new(read)));
     admitted.context.calls.read_in_turn(call);
     Ok(admitted.leave())

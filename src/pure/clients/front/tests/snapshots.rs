@@ -1,4 +1,4 @@
-//! Tests of snapshots of the database: their floor, their checksum and their turns.
+//! Tests of snapshots of the database: the revision that they pin, their checksum and their turns.
 
 use aws_lc_rs::digest::{SHA256, digest};
 
@@ -47,13 +47,13 @@ fn parts(world: &World, key: Key) -> Vec<(Vec<u8>, u64)> {
 }
 
 #[test]
-fn a_snapshot_waits_for_its_client_and_keeps_its_floor() {
+fn a_snapshot_waits_for_its_client_and_pins_its_revision() {
     let mut world = world();
     let key = world.connect();
     world.send(key, &ask(1));
     let first = parts(&world, key);
     assert!(first.len() == 1 && first[0].1 > 3 << 20, "a window's worth was sent");
-    assert_eq!(world.front.floor(), Some(5), "while it waits, its history is kept");
+    assert_eq!(world.front.oldest_pinned(), Some(5), "while it waits, its history is kept");
     assert!(world.front.gauges().held_bytes < 1 << 20 && !world.front.is_reading());
     for _ in 0..80 {
         world.send(key, &[window_update(0, 60_000), window_update(1, 60_000)].concat());
@@ -67,7 +67,7 @@ fn a_snapshot_waits_for_its_client_and_keeps_its_floor() {
         remaining -= blob.len() as u64;
         assert!(said == remaining && (blob.len() == 32 * 1024 || said == 0));
     }
-    assert_eq!((remaining, world.front.floor()), (0, None));
+    assert_eq!((remaining, world.front.oldest_pinned()), (0, None));
     assert_eq!(world.front.counters().rpcs()[Rpc::Snapshot as usize].handled[0], 1);
 }
 
@@ -78,9 +78,9 @@ fn a_snapshot_that_is_given_up_holds_nothing_back() {
     world.send(key, &ask(1));
     world.send(other, &ask(1));
     world.send(key, &raw(kind::RST_STREAM, 0, 1, &8_u32.to_be_bytes()));
-    assert_eq!(world.front.floor(), Some(5));
+    assert_eq!(world.front.oldest_pinned(), Some(5));
     assert!(world.front.handle_closed(other, true, &world.view, world.now));
-    assert_eq!(world.front.floor(), None);
+    assert_eq!(world.front.oldest_pinned(), None);
 }
 
 /// A client may request more snapshots than it reads. Those that wait have no instant yet, and keep no

@@ -64,8 +64,8 @@ fn change(store: &mut Store, random: &mut Prng) {
     store.end_txn();
 }
 
-/// Makes the file slice by slice. Between the slices, `meanwhile` may change the store and clean it up to
-/// the floor.
+/// Makes the file slice by slice. Between the slices, `meanwhile` may change the store and clean it up to the
+/// pinned revision.
 fn file(
     store: &mut Store,
     leases: &LeaseTable,
@@ -73,19 +73,19 @@ fn file(
     mut meanwhile: impl FnMut(&mut Store, Revision),
 ) -> Vec<u8> {
     let mut snapshot = Snapshot::new(&view(store, leases));
-    let mut next_view = |store: &mut Store, floor: Revision| {
-        meanwhile(store, floor);
+    let mut next_view = |store: &mut Store, pinned: Revision| {
+        meanwhile(store, pinned);
         store.view()
     };
     let bytes = loop {
-        let view = next_view(store, snapshot.floor());
+        let view = next_view(store, snapshot.pinned());
         if let Step::Done(bytes) = snapshot.measure(&view, &mut Work::new(units)) {
             break bytes as usize;
         }
     };
     let mut file = Vec::new();
     while file.len() < bytes {
-        let view = next_view(store, snapshot.floor());
+        let view = next_view(store, snapshot.pinned());
         let (before, bytes_max) = (file.len(), 1 + units as usize);
         let taken = snapshot.read(&view, &mut file, bytes_max, &mut Work::new(units));
         assert!(taken == file.len() - before && taken <= bytes_max);
@@ -149,13 +149,13 @@ fn a_snapshot_has_the_history_of_its_instant() {
                 "seed {seed}, revision {revision}"
             );
         }
-        let busy = file(&mut store, &leases, 300, |store, floor| {
+        let busy = file(&mut store, &leases, 300, |store, pinned| {
             change(store, &mut random);
             if random.chance(1, 5) && store.revision() > store.compact_revision() {
                 store.compact(store.revision());
             }
-            let floor = floor.min(store.compact_revision());
-            while store.clean(floor, true, &mut Work::new(1_000)) != Step::Done(()) {}
+            let up_to = pinned.min(store.compact_revision());
+            while store.clean(up_to, true, &mut Work::new(1_000)) != Step::Done(()) {}
             drop(store.take_retired());
         });
         assert!(busy == quiet, "seed {seed}: what comes later leaves no trace");

@@ -27,7 +27,7 @@ pub(crate) struct Cleaner {
 
 #[derive(Clone, Copy)]
 struct Pass {
-    floor: Revision,
+    up_to: Revision,
     /// The compact revision when the pass began. The pass serves clients that wait for this revision or an
     /// earlier one. Versions that a reader still needs are kept, and no client waits for a reader, which may
     /// have stopped.
@@ -41,7 +41,7 @@ impl Cleaner {
             cleaned_to,
             // The member may have stopped before it had rewritten all sparse segments.
             pass: (cleaned_to > 0).then_some(Pass {
-                floor: cleaned_to,
+                up_to: cleaned_to,
                 compacted: cleaned_to,
                 forced: false,
             }),
@@ -100,24 +100,24 @@ impl Cleaner {
     }
 
     /// True if a slice would find work.
-    pub(super) fn wants(&self, compact_revision: Revision, floor: Option<Revision>) -> bool {
-        let floor = compact_revision.min(floor.unwrap_or(Revision::MAX));
+    pub(super) fn wants(&self, compact_revision: Revision, oldest_pinned: Option<Revision>) -> bool {
+        let up_to = compact_revision.min(oldest_pinned.unwrap_or(Revision::MAX));
         let is_awaited = self.is_forced() || !self.compactions.is_empty();
-        self.pass.is_some() || is_awaited || self.cleaned_to < floor
+        self.pass.is_some() || is_awaited || self.cleaned_to < up_to
     }
 
     /// Cleans for a slice, and returns the replies to clients that have waited for it.
     pub(super) fn clean(
         &mut self,
         store: &mut Store,
-        floor: Option<Revision>,
+        oldest_pinned: Option<Revision>,
         work: &mut Work,
     ) -> Vec<(Ticket, Reply)> {
         let compacted = store.compact_revision();
-        let now = compacted.min(floor.unwrap_or(Revision::MAX)).max(self.cleaned_to);
+        let now = compacted.min(oldest_pinned.unwrap_or(Revision::MAX)).max(self.cleaned_to);
         let forced = self.is_forced();
-        let pass = *self.pass.get_or_insert(Pass { floor: now, compacted, forced });
-        match store.clean(pass.floor, pass.forced, work) {
+        let pass = *self.pass.get_or_insert(Pass { up_to: now, compacted, forced });
+        match store.clean(pass.up_to, pass.forced, work) {
             Step::More => Vec::new(),
             Step::Done(()) => self.finish(pass),
         }
@@ -125,7 +125,7 @@ impl Cleaner {
 
     fn finish(&mut self, pass: Pass) -> Vec<(Ticket, Reply)> {
         self.pass = None;
-        self.cleaned_to = self.cleaned_to.max(pass.floor);
+        self.cleaned_to = self.cleaned_to.max(pass.up_to);
         let mut done = Vec::new();
         let (ready, waiting) =
             self.compactions.drain(..).partition(|(revision, ..)| *revision <= pass.compacted);

@@ -533,22 +533,22 @@ impl Storage {
         self.cleaner.wait(ticket, outcome, core.applier.store().compact_revision());
     }
 
-    /// True if a compaction has left something that may be cleaned with this floor.
-    pub(super) fn wants_cleaning(&self, core: &Core, floor: Option<Revision>) -> bool {
+    /// True if a compaction has left something that may be cleaned despite `oldest_pinned`.
+    pub(super) fn wants_cleaning(&self, core: &Core, oldest_pinned: Option<Revision>) -> bool {
         self.memory.rules().cleaning != Cleaning::Paused
-            && self.cleaner.wants(core.applier.store().compact_revision(), floor)
+            && self.cleaner.wants(core.applier.store().compact_revision(), oldest_pinned)
     }
 
     /// Cleans for a slice. `hashes` are those of the newest compactions.
     pub(super) fn clean(
         &mut self,
         core: &mut Core,
-        floor: Option<Revision>,
+        oldest_pinned: Option<Revision>,
         hashes: &[HistoryHash],
         work: &mut Work,
     ) {
         let cleaned_to = self.cleaner.cleaned_to();
-        let done = self.cleaner.clean(core.applier.store_mut(), floor, work);
+        let done = self.cleaner.clean(core.applier.store_mut(), oldest_pinned, work);
         if self.cleaner.cleaned_to() > cleaned_to && core.is_ready() {
             self.report_cleaned(core, hashes);
         }

@@ -66,7 +66,7 @@ struct World {
     model: Model,
     revision: Revision,
     /// No key is read at a lower revision.
-    floor: Revision,
+    cleaned_to: Revision,
     pool: Pool,
     prng: Prng,
 }
@@ -85,7 +85,7 @@ impl World {
             holds: Holds::new(),
             model: Model::new(),
             revision: 1,
-            floor: 0,
+            cleaned_to: 0,
             pool: Pool::new(PageSource::HEAP),
             prng: Prng::new(seed),
         }
@@ -124,14 +124,14 @@ impl World {
         self.index.mark(found, false, revision);
     }
 
-    /// Removes keys that have been dead since a new floor.
+    /// Raises `cleaned_to`, and removes keys that have been dead since then.
     fn compact(&mut self) {
-        self.floor += self.prng.below((self.revision - self.floor) as u64) as Revision;
-        let (floor, prng) = (self.floor, &mut self.prng);
+        self.cleaned_to += self.prng.below((self.revision - self.cleaned_to) as u64) as Revision;
+        let (up_to, prng) = (self.cleaned_to, &mut self.prng);
         let dead = self
             .model
             .iter()
-            .filter(|(_, (_, changes))| changes.len() % 2 == 0 && changes.iter().all(|r| *r <= floor));
+            .filter(|(_, (_, changes))| changes.len() % 2 == 0 && changes.iter().all(|r| *r <= up_to));
         let dead: Vec<Vec<u8>> = dead.filter(|_| prng.chance(9, 10)).map(|(key, _)| key.clone()).collect();
         for key in dead {
             let (entry, _) = self.model.remove(&key).expect("it was just found");
@@ -149,7 +149,7 @@ impl World {
 
     fn hold(&mut self) -> Held {
         let (view, _hold) = self.view();
-        Held { view, model: self.model.clone(), low: self.floor, high: self.revision, _hold }
+        Held { view, model: self.model.clone(), low: self.cleaned_to, high: self.revision, _hold }
     }
 
     /// Builds the index anew, as a start does.

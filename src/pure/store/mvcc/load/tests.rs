@@ -148,11 +148,11 @@ fn a_start_needs_no_more_than_was_counted_however_far_cleaning_had_come() {
         store.end_txn();
     }
     keys[10..].iter().for_each(|key| _ = store.delete(key));
-    let floor = store.end_txn();
-    store.compact(floor);
+    let up_to = store.end_txn();
+    store.compact(up_to);
     let mut is_done = false;
     while !is_done {
-        is_done = store.clean(floor, false, &mut Work::new(200)) == Step::Done(());
+        is_done = store.clean(up_to, false, &mut Work::new(200)) == Step::Done(());
         let (loaded, _) = load(&store.cut(), PageSource::HEAP, Workers::ALONE, &mut Prng::new(1));
         assert!(loaded.key_bytes() <= store.key_bytes() + store.bytes_freed_in_pass());
         assert!(!is_done || loaded.known_keys() == 10);

@@ -38,9 +38,9 @@ fn stage(versions: &[Version]) -> (Stage, EntryRef, Reader<Revision>) {
 }
 
 impl Stage {
-    fn cut(&mut self, floor: Revision, former: Revision) -> bool {
+    fn cut(&mut self, up_to: Revision, former: Revision) -> bool {
         let mut cut: Vec<Chain> = Vec::new();
-        let kept = self.entry.entry().cut(floor, former, &mut cut, &heap()).kept;
+        let kept = self.entry.entry().cut(up_to, former, &mut cut, &heap()).kept;
         for chain in cut {
             self.publisher.retire(Garbage::Chunks { _chain: chain });
         }
@@ -104,33 +104,33 @@ fn a_reader_sees_its_revision_while_the_list_grows_a_chunk() {
     });
 }
 
-/// Cuts while a reader looks: whatever a reader at or above the floor may ask for stays the same during a
+/// Cuts while a reader looks: whatever a reader at or above `up_to` may ask for stays the same during a
 /// cut, for every shape of the list and of the cut, and no chunk is freed while the reader uses it.
 #[test]
-fn a_cut_takes_nothing_from_readers_above_its_floor() {
+fn a_cut_takes_nothing_from_readers_above_its_bound() {
     // The first version lies in the entry. The chunks are [2, 3, 4, 5] and [6].
     const LISTS: [&[Version]; 5] = [
         &[live(1), live(2), live(3), live(4), live(5), live(6)],
-        // The tombstone is the newest version at the floor, so older versions must not become visible.
+        // The tombstone is the newest version at `up_to`, so older versions must not become visible.
         &[live(1), tombstone(2), live(4), live(5)],
         &[live(1), live(2), live(3), live(4), tombstone(5), live(6)],
         &[live(1), tombstone(2), live(3)],
         &[tombstone(1), live(2), live(3)],
     ];
-    for (list, floors) in LISTS.into_iter().zip([&[3, 5][..], &[2, 3], &[4, 5], &[2], &[1, 2]]) {
-        for floor in floors.iter().copied() {
+    for (list, bounds) in LISTS.into_iter().zip([&[3, 5][..], &[2, 3], &[4, 5], &[2], &[1, 2]]) {
+        for up_to in bounds.iter().copied() {
             check(2, move || {
                 let (mut stage, entry, mut reader) = stage(list);
                 let thread = thread::spawn(move || {
                     let views = reader.enter();
-                    for revision in floor..=*views.load() {
+                    for revision in up_to..=*views.load() {
                         let expected = list.iter().rev().find(|version| version.main <= revision);
                         assert_at(entry.entry(), revision, expected.copied());
                     }
                     drop(views);
                     reader
                 });
-                assert!(stage.cut(floor, 0));
+                assert!(stage.cut(up_to, 0));
                 let reader = thread.join().expect("the reader ends");
                 stage.end(reader);
             });

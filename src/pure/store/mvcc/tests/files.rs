@@ -40,7 +40,7 @@ fn walks_give_the_same_results_and_touch_only_what_they_have_fetched() {
             (0..10).for_each(|_| world.round());
             world.held.clear();
             // A slice of cleaning that has found its records in memory may still touch them.
-            clean_all(&mut world.store, world.floor, false, 100);
+            clean_all(&mut world.store, world.cleaned_to, false, 100);
             move_to_files(&mut world.store, &cache);
             // Only the test itself has read without asking.
             cache.take_faults();
@@ -62,8 +62,8 @@ fn walks_give_the_same_results_and_touch_only_what_they_have_fetched() {
 
             cache.clear();
             let ((), for_cleaning) = fetching(|work| world.store.clean(compact, true, work));
-            world.floor = world.floor.max(compact);
-            assert_eq!(world.store.bytes().total, world.model.retained(world.floor));
+            world.cleaned_to = world.cleaned_to.max(compact);
+            assert_eq!(world.store.bytes().total, world.model.retained(world.cleaned_to));
             assert_eq!(cache.take_faults(), 0, "the cleaning of seed {seed}");
             fetches += for_hash.min(for_range).min(for_cleaning);
         }
