@@ -216,7 +216,7 @@ pub mod http2 {
     pub const UNFINISHED_FRAME_SECONDS: u64 = 10;
     /// Milliseconds for which a server that stops waits for the next request on an idle connection. Over
     /// HTTP/2 this holds only for a lone member.
-    pub const PARTING_MILLISECONDS: u64 = 100;
+    pub const DRAIN_IDLE_MILLISECONDS: u64 = 100;
     /// Seconds that the clients of a server that stops have to end their connections.
     pub const DRAIN_SECONDS: u64 = 5;
     /// Seconds after which a lone member that stops gives up a client that neither sends nor takes anything.

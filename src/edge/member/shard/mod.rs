@@ -488,7 +488,7 @@ impl<I: Io> Loop<I> {
         self.stop_by = Some(now + stop.within);
         if let Role::First(first) = &mut self.role {
             first.sequencer.node.handle_event(Event::Stopping, now);
-            if first.restart.is_parting() {
+            if first.restart.is_draining() {
                 return;
             }
         }

@@ -1,7 +1,7 @@
 //! The restart of a member within its process, after it has received the state of another member.
 //!
 //! ```text
-//! None --received--> Due --time--> Preparing --prepared--> Parting --clients are gone, or time--> the loop ends
+//! None --received--> Due --time--> Preparing --prepared--> Draining --no clients, or time--> the loop ends
 //! ```
 
 use std::time::Duration;
@@ -27,7 +27,7 @@ enum Stage {
     /// The next start is being prepared, and clients read the former state.
     Preparing,
     /// The remaining connections are closed at this time.
-    Parting(Monotonic),
+    Draining(Monotonic),
 }
 
 /// What the loop has to do for the restart in this turn.
@@ -59,23 +59,23 @@ impl Restart {
         }
         match self.stage {
             Stage::Preparing if self.is_prepared.as_mut().is_none_or(|is_prepared| is_prepared()) => {
-                self.stage = Stage::Parting(now + DRAIN_BEFORE_RESTART);
+                self.stage = Stage::Draining(now + DRAIN_BEFORE_RESTART);
                 Step::Part
             }
-            Stage::Parting(until) if !has_clients || until <= now => Step::End,
-            Stage::None | Stage::Due(_) | Stage::Preparing | Stage::Parting(_) => Step::Serve,
+            Stage::Draining(until) if !has_clients || until <= now => Step::End,
+            Stage::None | Stage::Due(_) | Stage::Preparing | Stage::Draining(_) => Step::Serve,
         }
     }
 
     /// True if the clients were already asked to leave.
-    pub(super) fn is_parting(&self) -> bool {
-        matches!(self.stage, Stage::Parting(_))
+    pub(super) fn is_draining(&self) -> bool {
+        matches!(self.stage, Stage::Draining(_))
     }
 
     /// The time at which the next stage begins, if it does not depend on anything else.
     pub(super) fn next_timeout(&self) -> Option<Monotonic> {
         match self.stage {
-            Stage::Due(at) | Stage::Parting(at) => Some(at),
+            Stage::Due(at) | Stage::Draining(at) => Some(at),
             Stage::None | Stage::Preparing => None,
         }
     }

@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use etchd_stdx::limits::http2::{DRAIN_SECONDS, PARTING_MILLISECONDS};
+use etchd_stdx::limits::http2::{DRAIN_IDLE_MILLISECONDS, DRAIN_SECONDS};
 use etchd_stdx::time::Monotonic;
 
 /// A send of this size may be a part of an answer that takes a while on a slow link.
@@ -26,7 +26,7 @@ pub(super) struct Drain {
 impl Drain {
     pub(crate) fn new(is_alone: bool, now: Monotonic) -> Drain {
         let patience = if is_alone {
-            Duration::from_millis(PARTING_MILLISECONDS)
+            Duration::from_millis(DRAIN_IDLE_MILLISECONDS)
         } else {
             Duration::from_secs(DRAIN_SECONDS)
         };

@@ -29,7 +29,7 @@ use bytes::Bytes;
 use crate::wire::grpc::head::{Resolved, Resolver};
 use crate::wire::h2;
 use crate::wire::h2::frame::{PREFACE, looks_like_tls};
-use etchd_stdx::limits::http2::{HANDSHAKE_SECONDS, HTTP_BODY_BYTES_MAX, PARTING_MILLISECONDS};
+use etchd_stdx::limits::http2::{DRAIN_IDLE_MILLISECONDS, HANDSHAKE_SECONDS, HTTP_BODY_BYTES_MAX};
 use etchd_stdx::limits::request::{ENVELOPE_BYTES, REQUEST_BYTES_MAX_DEFAULT};
 use etchd_stdx::time::Monotonic;
 
@@ -204,7 +204,7 @@ enum Protocol {
         matched: usize,
         deadline: Option<Monotonic>,
         /// While the server stops: the end of the wait for the first bytes, and the patience for HTTP/2.
-        parting: Option<(Monotonic, Duration)>,
+        drain: Option<(Monotonic, Duration)>,
     },
     Http2(Box<rpc::Rpc>),
     Http1(Box<http1::Http1>),
@@ -216,7 +216,7 @@ impl Session {
     pub fn new(config: Config, now: Monotonic) -> Session {
         let protocol = match config.protocols {
             Protocols::Both | Protocols::Http => {
-                Protocol::Sniffing { matched: 0, deadline: None, parting: None }
+                Protocol::Sniffing { matched: 0, deadline: None, drain: None }
             }
             Protocols::Grpc => Protocol::Http2(Box::new(rpc::Rpc::new(config, now))),
         };
@@ -225,9 +225,9 @@ impl Session {
 
     /// Handles bytes from the client.
     pub fn handle_bytes(&mut self, now: Monotonic, bytes: &[u8]) {
-        if let Protocol::Sniffing { matched, deadline, parting } = self.protocol {
+        if let Protocol::Sniffing { matched, deadline, drain } = self.protocol {
             self.sniff(now, matched, deadline, bytes);
-            parting.into_iter().for_each(|(_, patience)| self.go_away_graceful(now, patience));
+            drain.into_iter().for_each(|(_, patience)| self.go_away_graceful(now, patience));
             return;
         }
         match &mut self.protocol {
@@ -286,7 +286,7 @@ impl Session {
     /// Handles a timeout. The driver calls this at `next_timeout` or later.
     pub fn handle_timeout(&mut self, now: Monotonic) {
         match &mut self.protocol {
-            Protocol::Sniffing { parting: Some((until, _)), .. } if *until <= now => {
+            Protocol::Sniffing { drain: Some((until, _)), .. } if *until <= now => {
                 self.protocol = Protocol::Closed
             }
             Protocol::Sniffing { deadline, .. } if deadline.is_some_and(|at| at <= now) => {
@@ -302,7 +302,7 @@ impl Session {
     /// The time of the next call of `handle_timeout`.
     pub fn next_timeout(&self) -> Option<Monotonic> {
         match &self.protocol {
-            Protocol::Sniffing { deadline, parting, .. } => parting.map(|(until, _)| until).or(*deadline),
+            Protocol::Sniffing { deadline, drain, .. } => drain.map(|(until, _)| until).or(*deadline),
             Protocol::Http2(rpc) => rpc.next_timeout(),
             Protocol::Http1(http1) => http1.next_timeout(),
             Protocol::Closed => None,
@@ -430,11 +430,11 @@ impl Session {
     /// client, whose next request may be on its way. So an idle connection stays for a moment, and a request
     /// on it gets an answer that says that it is the last.
     pub fn go_away_graceful(&mut self, now: Monotonic, patience: Duration) {
-        let idle_until = now + Duration::from_millis(PARTING_MILLISECONDS);
+        let idle_until = now + Duration::from_millis(DRAIN_IDLE_MILLISECONDS);
         match &mut self.protocol {
             Protocol::Http2(rpc) => rpc.go_away_graceful(now + patience),
             Protocol::Http1(http1) => http1.go_away_graceful(idle_until),
-            Protocol::Sniffing { parting, .. } => *parting = Some((idle_until, patience)),
+            Protocol::Sniffing { drain, .. } => *drain = Some((idle_until, patience)),
             Protocol::Closed => {}
         }
     }
@@ -720,7 +720,7 @@ impl Session {
             self.protocol = Protocol::Http1(http1);
         } else if count < expected.len() {
             let deadline = deadline.or((count > 0).then(|| now + Duration::from_secs(HANDSHAKE_SECONDS)));
-            self.protocol = Protocol::Sniffing { matched: matched + count, deadline, parting: None };
+            self.protocol = Protocol::Sniffing { matched: matched + count, deadline, drain: None };
         } else {
             let config = match self.config.protocols {
                 Protocols::Http => Config { resolver: |_| Resolved::UnknownService, ..self.config },
