@@ -56,6 +56,7 @@ pub fn examine(
 /// Adds a description of the data to the report. Returns what a start would say.
 fn inspect(data: &DataDirectory, flags: StartFlags, report: &mut String) -> Result<String, String> {
     let told = |error: DiskError| error.to_string();
+    data.refuse_outdated_log().map_err(told)?;
     let mut names = data.names().map_err(told)?;
     names.sort_unstable();
     match Restore::newest(&names) {

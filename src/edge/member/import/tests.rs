@@ -397,3 +397,22 @@ fn the_log_reaches_its_own_directory_with_the_import_or_with_the_first_start() {
         assert!(first(DataDirectory::unlocked(data_dir, None)).is_none(), "no outdated log stays");
     }
 }
+
+#[test]
+fn the_log_of_earlier_data_is_not_applied_to_an_import() {
+    let scratch = Scratch::new("import");
+    let wal_dir = scratch.0.join("wal");
+    let request = request(&scratch, &[]);
+    let options =
+        DiskOptions { data_dir: request.data_dir.clone(), wal_dir: Some(wal_dir.clone()), syncs: Syncs::On };
+    let import_and_start = || {
+        carry_out(&request).unwrap_or_else(|failure| panic!("{}", failure.what));
+        DataDirectory::open(&options)
+    };
+    import_and_start().expect("the first log moves");
+    fs::remove_dir_all(&request.data_dir).expect("removes");
+    let refusal = import_and_start().expect_err("there are two logs").to_string();
+    assert!(refusal.contains("the log of earlier data"), "{refusal}");
+    fs::remove_dir_all(&wal_dir).expect("removes");
+    assert!(!DataDirectory::open(&options).expect("opens").log().segments().expect("lists").is_empty());
+}

@@ -34,12 +34,14 @@ pub fn data_error(error: DiskError) -> StartError {
         DiskError::ForeignData(_) => "import it, or choose another --data-dir",
         DiskError::UnfinishedImport(_) => "run the import again, or choose another --data-dir",
         DiskError::TwoStates(_) => "move one of the two away",
+        DiskError::OutdatedLog(_) => "move the old files out of the --wal-dir, and start again",
         DiskError::Failed { .. } => "",
     };
     match error {
         DiskError::Locked { .. }
         | DiskError::ForeignData(_)
         | DiskError::UnfinishedImport(_)
+        | DiskError::OutdatedLog(_)
         | DiskError::TwoStates(_) => StartError::Other { what: error.to_string(), advice: advice.to_owned() },
         DiskError::Failed { action, path, error } => StartError::Data { doing: action, path, error },
     }

@@ -67,6 +67,8 @@ pub enum DiskError {
     UnfinishedImport(PathBuf),
     /// The directory has different data below `member` and beside it. Nothing was changed.
     TwoStates(PathBuf),
+    /// This `--wal-dir` has a log from before the import that has made the data. Nothing was changed.
+    OutdatedLog(PathBuf),
     /// Another process holds the lock.
     Locked {
         /// The lock file.
@@ -104,6 +106,11 @@ impl fmt::Display for DiskError {
                 "data directory {path:?} has different data of etchd in member/etchd and in etchd; it was left unchanged. \
                  Move the one away that you do not want to go on with"
             ),
+            DiskError::OutdatedLog(path) => write!(
+                formatter,
+                "--wal-dir {path:?} has the log of earlier data, whose writes must not be applied to the imported data; \
+                 both were left unchanged"
+            ),
             DiskError::Locked { path, holder } => write!(
                 formatter,
                 "data directory is in use: {holder} holds the lock {path:?} (waited {LOCK_RETRY_MILLISECONDS} ms). \
@@ -135,6 +142,7 @@ impl Error for DiskError {
             DiskError::ForeignData(_)
             | DiskError::UnfinishedImport(_)
             | DiskError::TwoStates(_)
+            | DiskError::OutdatedLog(_)
             | DiskError::Locked { .. } => None,
         }
     }
@@ -175,6 +183,7 @@ impl DataDirectory {
         // The permissions of `member` do not matter, because the folders in it and around it are checked.
         make_private_directory(&home, &mut Vec::new())?;
         data.make_and_lock(&home, options, patience)?;
+        data.refuse_outdated_log()?;
         if let Some(imported) = data.imported_log() {
             let moved = imported_log::carry_out(&imported, &data.log);
             moved.map_err(|error| DiskError::Failed {
@@ -227,10 +236,31 @@ impl DataDirectory {
         data
     }
 
-    /// The log in a directory that was never served, if a start would move it to `--wal-dir`.
-    fn imported_log(&self) -> Option<LogFiles> {
+    /// The usual place of the log, if the directory was never served.
+    fn unserved_log(&self) -> Option<LogFiles> {
         let inner = LogFiles { path: self.log_note.with_file_name("log"), ..self.log.clone() };
-        (!is_there(&self.log_note) && imported_log::is_due(&inner, &self.log)).then_some(inner)
+        (!is_there(&self.log_note)).then_some(inner)
+    }
+
+    /// That log, if a start would move it to `--wal-dir`.
+    fn imported_log(&self) -> Option<LogFiles> {
+        self.unserved_log().filter(|inner| imported_log::is_due(inner, &self.log))
+    }
+
+    /// Makes sure that no other log takes the place of the one that an import has left.
+    ///
+    /// # Errors
+    /// [`DiskError::OutdatedLog`].
+    pub fn refuse_outdated_log(&self) -> Result<(), DiskError> {
+        // 0.1 served a directory without a note of its log, but it did not note its members either.
+        if self.has_checked_members()
+            && let Some(inner) = self.unserved_log()
+            && imported_log::are_two(&inner, &self.log)
+            && !imported_log::is_due(&inner, &self.log)
+        {
+            return Err(DiskError::OutdatedLog(self.log.path.clone()));
+        }
+        Ok(())
     }
 
     fn at(home: &Path, options: &DiskOptions) -> DataDirectory {

@@ -5,6 +5,7 @@
 use std::fs::{self, File};
 use std::io;
 use std::os::unix::fs::MetadataExt;
+use std::path::Path;
 
 use super::directory::{sync_directory, sync_parent};
 use super::segments::LogFiles;
@@ -13,15 +14,28 @@ use super::segments::LogFiles;
 pub(super) fn is_due(source: &LogFiles, target: &LogFiles) -> bool {
     let is_copy = |number| -> io::Result<bool> {
         let [original, copy] = [source, target].map(|log| log.segment_path(number));
-        let identity = |path| fs::metadata(path).map(|file| (file.dev(), file.ino()));
         Ok(identity(&original)? != identity(&copy)? && fs::read(&original)? == fs::read(&copy)?)
     };
     let is_inside = || Some(target.path.canonicalize().ok()?.starts_with(source.path.canonicalize().ok()?));
     let has_only_copies =
         |segments: Vec<(u64, u64)>| segments.iter().all(|(number, _)| is_copy(*number).unwrap_or(false));
-    source.segments().is_ok_and(|segments| !segments.is_empty())
+    has_segments(source)
         && is_inside() != Some(true)
         && (!target.path.exists() || target.segments().is_ok_and(has_only_copies))
+}
+
+/// True if these are two places, and each has a log.
+pub(super) fn are_two(source: &LogFiles, target: &LogFiles) -> bool {
+    has_segments(source) && has_segments(target) && identity(&source.path).ok() != identity(&target.path).ok()
+}
+
+fn has_segments(log: &LogFiles) -> bool {
+    log.segments().is_ok_and(|segments| !segments.is_empty())
+}
+
+/// The device and the inode, which are the same by way of every link and mount.
+fn identity(path: &Path) -> io::Result<(u64, u64)> {
+    fs::metadata(path).map(|file| (file.dev(), file.ino()))
 }
 
 /// Moves all segments. The two directories may be on different file systems.
