@@ -103,6 +103,7 @@ def variables(options, folder):
         for setting in ("DISCOVERY_SRV=a.test", "AUTH_JWT_TOKEN=a", "HEX=1", "WRITE_OUT=json", "API=2", "MAX_REQUEST_BYTES=1"):
             name, value = f"ETCDCTL_{setting}".split("=")
             check_says(ask(options.server, f"del key {plain}", 2, **{name: value}), name)
+        check_says(ask(options.server, "get key --endpoints=", 2, ETCDCTL_ENDPOINTS=server.endpoint), "no server")
         check_says(ask(options.server, f"del key {plain}", 1, ETCDCTL_INSECURE_TRANSPORT="false"), "TLS")
         check_says(ask(options.server, f"watch key {plain}", 2, ETCDCTL_WATCH_RANGE_END="z"), "use etcdctl")
         check_says(ask(options.backup, f"{plain} run --to {folder}/place", 2, ETCDCTL_DISCOVERY_SRV="a.test"), "SRV")

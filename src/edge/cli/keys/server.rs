@@ -81,6 +81,10 @@ impl Client {
         let answer_bytes_max = bytes_max(line, "max-recv-bytes")?.unwrap_or(ANSWER_BYTES_MAX);
         // As with etcdctl, each --endpoints counts. The last comes first, because 0.4 takes only that one.
         let mut lists: Vec<_> = line.values("endpoints").collect();
+        // A script's variable that is not set must not lead to the server of this machine.
+        if lists == [""] {
+            return Err("--endpoints names no server".to_owned());
+        }
         lists.reverse();
         let mut joined = CommandLine(line.0.clone());
         if lists.len() > 1 {
