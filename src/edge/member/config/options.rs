@@ -19,6 +19,7 @@ use etchd_consensus::cluster::urls::{self, Url};
 use etchd_platform::log::{self, ROUTINE};
 use etchd_platform::net::reason;
 use etchd_stdx::text::{visible, wrapped};
+use etchd_tool::command_line::is_key_itself;
 
 /// A value that was parsed.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -523,6 +524,8 @@ fn read_environment(
         match read(flag, value) {
             Ok(read) => {
                 options.set.insert(flag.name, read);
+                let value =
+                    if flag.name == "discovery-password" { "(hidden)" } else { without_key(flag, value) };
                 notices.push(Notice::UsedVariable { variable: variable.clone(), value: value.to_owned() });
             }
             // etcd 3.7 ignores these variables, because it has no flags for them.
@@ -657,13 +660,20 @@ fn read(flag: &Flag, text: &str) -> Result<Value, ValueError> {
         .map_err(|error| ValueError(format!("{error} (expected {})", flag.kind.expected())))
 }
 
+/// Replaces a private key that was given in the place of its file, so that no message can repeat it. As with
+/// etcd, the start fails only if the file is needed.
+fn without_key<'a>(flag: &Flag, text: &'a str) -> &'a str {
+    let names_key = flag.name.ends_with("key-file") || flag.name == "discovery-key";
+    if names_key && is_key_itself(text.as_ref()) { "(a key instead of the name of its file)" } else { text }
+}
+
 fn read_as_kind(flag: &Flag, text: &str) -> Result<Value, ValueError> {
     // These old switches accepted any value.
     if flag.class == Class::Legacy {
         return Ok(Value::Bool(true));
     }
     Ok(match flag.kind {
-        Kind::Text | Kind::Path => Value::Text(text.to_owned()),
+        Kind::Text | Kind::Path => Value::Text(without_key(flag, text).to_owned()),
         Kind::Bool => Value::Bool(parse_bool(text)?),
         Kind::Int => Value::Int(parse_int(text)?),
         Kind::Uint => Value::Uint(parse_uint(text)?),
@@ -975,6 +985,14 @@ mod tests {
         assert_eq!(notices, [used, Notice::UnknownVariable("ETCD_WAL_DIR=".to_owned())]);
         let (_, notices) = serve(&[], &[("ETCD_PORT", "tcp://10.0.0.1:2379"), ("ETCD_VERIFY", "all")]);
         assert_eq!(notices, [Notice::UnknownVariable("ETCD_PORT=tcp://10.0.0.1:2379".to_owned())]);
+    }
+
+    #[test]
+    fn secrets_in_variables_reach_no_message() {
+        let key = "-----BEGIN PRIVATE KEY-----\nsecret";
+        let (options, notices) = serve(&[], &[("ETCD_KEY_FILE", key), ("ETCD_DISCOVERY_PASSWORD", "secret")]);
+        assert!(!format!("{notices:?} {}", options.text("key-file")).contains("secret"), "{notices:?}");
+        assert_eq!(options.text("discovery-password"), "secret");
     }
 
     #[test]
