@@ -141,6 +141,7 @@ fn packer_of(file: &[u8]) -> Option<&'static str> {
         [0x1f, 0x8b, ..] => Some("gzip"),
         [b'P', b'K', 3, 4, ..] => Some("zip"),
         [0x28, 0xb5, 0x2f, 0xfd, ..] => Some("zstd"),
+        [0x04, 0x22, 0x4d, 0x18, ..] => Some("lz4"),
         [0xfd, b'7', b'z', b'X', b'Z', ..] => Some("xz"),
         [b'B', b'Z', b'h', ..] => Some("bzip2"),
         _ => (file.get(257..262) == Some(b"ustar")).then_some("tar"),

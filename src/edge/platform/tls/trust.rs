@@ -73,7 +73,9 @@ impl<T> Trusting<T> {
 
     /// Adds the complete certificates of a file that are new, and returns their number.
     fn add(&self, known: &mut Known<T>, contents: &[u8]) -> Result<usize, String> {
-        let certificates = |pem| CertificateDer::pem_slice_iter(pem).filter_map(Result::ok);
+        fn certificates(pem: &[u8]) -> impl Iterator<Item = CertificateDer<'static>> {
+            CertificateDer::pem_slice_iter(pem).filter_map(Result::ok)
+        }
         let mut all: Vec<_> = certificates(&known.pem).collect();
         let before = all.len();
         for certificate in certificates(contents) {
@@ -85,6 +87,12 @@ impl<T> Trusting<T> {
             let blocks: Vec<_> = all.iter().map(|der| pem::Pem::new("CERTIFICATE", der.to_vec())).collect();
             let pem = pem::encode_many(&blocks).into_bytes();
             *known = Known { made: Arc::new((self.make)(&pem)?), pem };
+        }
+        let begun = String::from_utf8_lossy(contents).matches("-----BEGIN CERTIFICATE-----").count();
+        if all.len() == before && certificates(contents).count() < begun {
+            return Err(
+                "a certificate is incomplete, or its BEGIN does not stand at the start of a line".to_owned()
+            );
         }
         Ok(all.len() - before)
     }
