@@ -107,6 +107,8 @@ def wrong_values(user):
     assert {f"version: {images.VERSION}", f"appVersion: {images.VERSION}"} <= set(chart), chart
     user.is_refused("helm install etchd share/etchd/chart", "set image.repository")
     user.is_refused(f"helm install {CHART},members=2", "1, 3 or 5")
+    for wrong in ("replicas=5", "tls.enabled=true", "flags.log-level=debug", "image.repository=localhost/etchd:1"):
+        user.is_refused(f"helm install {CHART},{wrong}", "schema")
     user.is_refused(f"helm install {CHART},backup.to=/backups", "together with backup.claim")
 
 

@@ -1,6 +1,6 @@
 # docs/kubernetes.md in the manual explains these values.
 image:
-  # Where you have put the image of the release. No public registry has it.
+  # Where you have put the image of the release, without a tag. No public registry has it.
   repository: ""
   # By default it is the chart's appVersion.
   tag: ""
