@@ -72,7 +72,8 @@ class Client:
 
 def program(server, word, *more, code=0, typed=""):
     """Runs a program of the server's binary against it, and returns what it has printed."""
-    command = [server.binary, word, "--endpoints", server.endpoint, *more]
+    endpoints = () if "--endpoints" in more else ("--endpoints", server.endpoint)
+    command = [server.binary, word, *endpoints, *more]
     done = subprocess.run(command, capture_output=True, text=True, input=typed, timeout=PATIENCE, check=False)
     expect(done.returncode == code, command, done)
     return done.stdout + done.stderr
