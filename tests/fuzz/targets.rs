@@ -409,8 +409,16 @@ pub(crate) fn requests(input: &[u8]) {
 pub(crate) fn payloads(input: &[u8]) {
     log_payload::decode_put(input);
     let payload = Bytes::copy_from_slice(input);
-    if let Ok(request) = log_payload::decode(&payload) {
+    if let Ok(mut request) = log_payload::decode(&payload) {
         let encoded = Bytes::from(log_payload::encode(&request));
+        // An entry that was read can have a password, but none may be written.
+        if let Operation::Auth(operation) = &mut request.operation
+            && let AuthOperation::Authenticate(InternalAuthenticateRequest { password, .. })
+            | AuthOperation::UserAdd(AuthUserAddRequest { password, .. })
+            | AuthOperation::UserChangePassword(AuthUserChangePasswordRequest { password, .. }) = operation
+        {
+            *password = Default::default();
+        }
         assert_eq!(log_payload::decode(&encoded).as_ref(), Ok(&request));
     }
 }
