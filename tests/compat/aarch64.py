@@ -35,7 +35,7 @@ WAKES = "cores_that_wake_each_other"
 IN_GUEST = {
     "etchd_platform": [],
     "etchd_member": [WAKES],
-    "crash": ["released::", "mapped::a_changed_byte", "mapped::a_page", "a_signal_stops"],
+    "crash": ["released::", "mapped::a_changed_byte", "mapped::a_page", "a_signal_stops", "kill::", "cores::one_client"],
 }
 # The seconds that a call may take under emulation, and those that a program of tests may take.
 PATIENCE = 60
