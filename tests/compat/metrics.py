@@ -26,6 +26,8 @@ LABEL = re.compile(r'(\w+)="((?:[^"\\]|\\.)*)"')
 PROBED_SECONDS = 6
 # With these flags, a member that was away needs a snapshot, because the log is cut.
 SNAPSHOTS = ("--snapshot-count=50", "--snapshot-catchup-entries=10")
+# etchd's leader keeps all entries for a member that it has heard within two election timeouts, which are 1 s each.
+ABSENT_SECONDS = 3
 # Members give up a request after this time in seconds, and count it then.
 REQUEST_SECONDS = 7
 # These depend on the member that etcdctl asks, on the leaders in between, on which end of a stream sends first, and on
@@ -90,6 +92,7 @@ def load(cluster, leader):
     for _ in range(70):
         ctl("put", "large", text="x" * 600_000)
     ctl("compact", "50")
+    time.sleep(ABSENT_SECONDS)
     slow.again()
     cluster.until("its return", slow.status)
     cluster.check_equal()
