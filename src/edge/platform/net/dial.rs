@@ -2,7 +2,7 @@
 //!
 //! No attempt waits for another one. One thread connects without blocking, and each host name is looked up by
 //! a thread of its own. They have no timeouts: `consensus::peers` decides how many attempts there are and
-//! when they end.
+//! when they end. The sockets that go to an event loop stay non-blocking.
 
 use std::collections::{HashMap, VecDeque};
 use std::io;
@@ -181,10 +181,7 @@ impl Connector {
         let Ok(url) = urls::parse(url) else { return self.finish(token, Err(DialFailed::Other)) };
         if url.scheme.is_unix() {
             // Such a connection is made at once or not at all.
-            let made = mio::net::UnixStream::connect(url.socket_path()).and_then(|stream| {
-                let stream = UnixStream::from(stream);
-                stream.set_nonblocking(false).map(|()| stream.into())
-            });
+            let made = mio::net::UnixStream::connect(url.socket_path()).map(OwnedFd::from);
             return self.finish(token, made.map_err(|error| reason(&error)));
         }
         if let Ok(address) = url.authority.parse() {
@@ -223,11 +220,11 @@ impl Attempt {
                 Some(error) => self.fail(&error),
                 None if stream.peer_addr().is_err() => self.connecting.push(stream),
                 None => {
-                    let made = poll.registry().deregister(&mut stream).and_then(|()| {
-                        let stream = TcpStream::from(stream);
-                        stream.set_nonblocking(false)?;
-                        stream.set_nodelay(true).map(|()| stream.into())
-                    });
+                    let made = poll
+                        .registry()
+                        .deregister(&mut stream)
+                        .and_then(|()| stream.set_nodelay(true))
+                        .map(|()| stream.into());
                     return Some(made.map_err(|_| DialFailed::Other));
                 }
             }

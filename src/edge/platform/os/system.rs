@@ -643,10 +643,19 @@ pub fn accept(listener: BorrowedFd<'_>) -> io::Result<OwnedFd> {
     Ok(adopt(fd))
 }
 
-/// Receives from a non-blocking socket. Zero means that the peer sends nothing more.
+/// Returns true if a descriptor has `O_NONBLOCK` set.
+pub(crate) fn is_nonblocking(socket: BorrowedFd<'_>) -> bool {
+    // SAFETY: the call takes no pointers.
+    let flags = check(unsafe { libc::fcntl(socket.as_raw_fd(), libc::F_GETFL) });
+    flags.is_ok_and(|flags| flags & libc::O_NONBLOCK != 0)
+}
+
+/// Receives without blocking, whatever the socket's mode. Zero means that the peer sends nothing more.
 pub fn receive(socket: BorrowedFd<'_>, target: &mut [u8]) -> io::Result<usize> {
     // SAFETY: the kernel writes at most `target.len()` bytes into `target`.
-    check_size(unsafe { libc::recv(socket.as_raw_fd(), target.as_mut_ptr().cast(), target.len(), 0) })
+    check_size(unsafe {
+        libc::recv(socket.as_raw_fd(), target.as_mut_ptr().cast(), target.len(), libc::MSG_DONTWAIT)
+    })
 }
 
 /// Sends as many bytes of the pieces as a non-blocking socket takes. It never raises SIGPIPE.

@@ -642,6 +642,39 @@ fn several_listeners_are_told_apart_and_unix_sockets_work<K: Kind>() {
     drop(connected);
 }
 
+/// After a read that fills its buffer exactly, the next read finds the socket empty.
+fn a_full_buffer_on_a_dialled_socket_does_not_block<K: Kind>() {
+    let scratch = Scratch::new("dialled");
+    let path = scratch.0.join("socket");
+    let (tcp, unix) = (loopback(), Listener::bind(&ListenAddress::Unix(path.clone())).expect("binds"));
+    let urls = [format!("http://{}", tcp_address(&tcp)), format!("unix://{}", path.display())];
+    for (url, listener) in urls.iter().zip([tcp, unix]) {
+        let mut world = World::<K>::new(HostOptions::new(Vec::new(), None));
+        world.io.dial(1, url);
+        let Completion::Dialled { result: Ok(socket), .. } = world.next() else { panic!("{url} is down") };
+        // The timeout turns a blocking read into a failure instead of a hang.
+        let socket = TcpStream::from(socket);
+        socket.set_read_timeout(Some(PATIENCE)).expect("sets a timeout");
+        let mut peer = TcpStream::from(system::accept(listener.socket()).expect("accepts"));
+        let mut left = limits::shard::RECEIVE_BUFFER_BYTES;
+        peer.write_all(&vec![7; left]).expect("sends");
+        let (conn, start) = (world.io.adopt(socket.into()), Clock.now());
+        while left > 0 {
+            left -= world.received(conn).len();
+        }
+        world.quiet(Duration::from_millis(5));
+        assert!(Clock.now().since(start) < PATIENCE, "{url} blocked the loop");
+    }
+}
+
+#[test]
+#[cfg(debug_assertions)]
+#[should_panic(expected = "a blocking socket on an event loop")]
+fn epoll_rejects_a_blocking_socket() {
+    let (socket, _peer) = UnixStream::pair().expect("has descriptors");
+    World::<NoRing>::new(HostOptions::new(Vec::new(), None)).io.adopt(socket.into());
+}
+
 fn it_can_be_dropped_with_everything_under_way<K: Kind>() {
     let scratch = Scratch::new("drop");
     let listener = loopback();
@@ -1125,6 +1158,7 @@ over_each_kind! {
     after_a_close_nothing_is_told
     after_the_stop_nobody_connects_and_the_others_go_on
     several_listeners_are_told_apart_and_unix_sockets_work
+    a_full_buffer_on_a_dialled_socket_does_not_block
     it_can_be_dropped_with_everything_under_way
     a_wait_ends_in_time
     a_wake_before_the_wait_or_during_it_is_seen_once

@@ -247,6 +247,7 @@ impl Sockets {
         epoll: BorrowedFd<'_>,
         ready: &mut Vec<Completion<OwnedFd>>,
     ) -> ConnId {
+        debug_assert!(system::is_nonblocking(socket.as_fd()), "a blocking socket on an event loop");
         let conn = ConnId(self.connections.insert(Connection {
             socket,
             may_receive: false,
