@@ -28,9 +28,9 @@ const POPULATED_BYTES_MIN: usize = 64 * 1024;
 #[derive(Clone, Copy, Debug)]
 pub struct PageSource {
     map: fn(usize) -> Option<NonNull<u8>>,
-    unmap: fn(NonNull<u8>, usize),
-    unmap_file: fn(NonNull<u8>, usize),
-    shorten: fn(NonNull<u8>, usize, usize) -> usize,
+    unmap: unsafe fn(NonNull<u8>, usize),
+    unmap_file: unsafe fn(NonNull<u8>, usize),
+    shorten: unsafe fn(NonNull<u8>, usize, usize) -> usize,
     map_short_lived: fn(usize) -> Option<NonNull<u8>>,
     prepare: fn(NonNull<u8>, usize),
     populate: fn(NonNull<u8>, usize),
@@ -53,7 +53,7 @@ impl PageSource {
     /// else. They stay valid until `unmap` is called with their address and their number, from any thread.
     pub const unsafe fn new(
         map: fn(usize) -> Option<NonNull<u8>>,
-        unmap: fn(NonNull<u8>, usize),
+        unmap: unsafe fn(NonNull<u8>, usize),
     ) -> PageSource {
         PageSource {
             map,
@@ -72,7 +72,10 @@ impl PageSource {
     /// # Safety
     /// `shorten(start, bytes, used)` keeps at least the first `used` of the `bytes` bytes valid. It returns
     /// the number with which `unmap` has to be called.
-    pub const unsafe fn with_shorten(self, shorten: fn(NonNull<u8>, usize, usize) -> usize) -> PageSource {
+    pub const unsafe fn with_shorten(
+        self,
+        shorten: unsafe fn(NonNull<u8>, usize, usize) -> usize,
+    ) -> PageSource {
         PageSource { shorten, ..self }
     }
 
@@ -101,7 +104,7 @@ impl PageSource {
     ///
     /// # Safety
     /// `unmap_file` gives up no other memory than `unmap` would.
-    pub const unsafe fn with_files(self, unmap_file: fn(NonNull<u8>, usize)) -> PageSource {
+    pub const unsafe fn with_files(self, unmap_file: unsafe fn(NonNull<u8>, usize)) -> PageSource {
         PageSource { unmap_file, ..self }
     }
 
@@ -116,8 +119,12 @@ impl PageSource {
     }
 
     /// Takes back what [`PageSource::map`] gave for as many bytes.
-    pub(super) fn unmap(self, start: NonNull<u8>, bytes: usize) {
-        (self.unmap)(start, bytes);
+    ///
+    /// # Safety
+    /// The memory came from this source with this size, and is never used again.
+    pub(super) unsafe fn unmap(self, start: NonNull<u8>, bytes: usize) {
+        // SAFETY: the caller guarantees this.
+        unsafe { (self.unmap)(start, bytes) };
     }
 }
 
@@ -136,8 +143,10 @@ fn heap_pages(bytes: usize) -> Option<NonNull<u8>> {
     NonNull::new(unsafe { alloc_zeroed(page_layout(bytes)) })
 }
 
-fn free_heap_pages(start: NonNull<u8>, bytes: usize) {
-    // SAFETY: only `PageSource::HEAP` calls this function, with the values that `heap_pages` returned.
+/// # Safety
+/// The memory came from [`heap_pages`] with this size, and is never used again.
+unsafe fn free_heap_pages(start: NonNull<u8>, bytes: usize) {
+    // SAFETY: the caller guarantees this.
     unsafe { dealloc(start.as_ptr(), page_layout(bytes)) };
 }
 
@@ -267,7 +276,8 @@ impl AppendBuf {
 impl Drop for AppendBuf {
     fn drop(&mut self) {
         let unmap = if self.is_in_file() { self.source.unmap_file } else { self.source.unmap };
-        unmap(self.start, self.mapped_bytes());
+        // SAFETY: the buffer owns this memory of its source, and no borrow outlives the buffer.
+        unsafe { unmap(self.start, self.mapped_bytes()) };
     }
 }
 
@@ -283,7 +293,8 @@ pub struct Appender {
 impl Drop for Appender {
     fn drop(&mut self) {
         let AppendBuf { start, capacity, kept, source, .. } = &*self.buffer;
-        kept.get_or_init(|| (source.shorten)(*start, *capacity, self.len));
+        // SAFETY: readers see at most `len` bytes, and the only writer is being dropped.
+        kept.get_or_init(|| unsafe { (source.shorten)(*start, *capacity, self.len) });
     }
 }
 

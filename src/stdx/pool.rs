@@ -322,7 +322,8 @@ impl Block {
         // SAFETY: the block holds one reference of the `Arc`, and gives it up once.
         let shared = unsafe { Arc::from_raw((*block).shared) };
         let pages = shared.pages.expect("blocks have come from there");
-        pages.unmap(NonNull::new(block.cast()).expect("a block is not at zero"), BLOCK_BYTES);
+        // SAFETY: the block was mapped there with this size, and the caller guarantees that it is unused.
+        unsafe { pages.unmap(NonNull::new(block.cast()).expect("a block is not at zero"), BLOCK_BYTES) };
     }
 }
 
@@ -342,9 +343,10 @@ pub mod counted {
         PageSource::HEAP.map(bytes)
     }
 
-    fn unmap(start: NonNull<u8>, bytes: usize) {
+    unsafe fn unmap(start: NonNull<u8>, bytes: usize) {
         MAPPED.set(MAPPED.get() - bytes);
-        PageSource::HEAP.unmap(start, bytes);
+        // SAFETY: the caller gives up memory that `map` took from the heap.
+        unsafe { PageSource::HEAP.unmap(start, bytes) };
     }
 
     /// The source of such pages.

@@ -78,7 +78,8 @@ impl Block {
 impl Drop for Block {
     fn drop(&mut self) {
         if self.is_mapped {
-            return system::unmap_pages(self.address, self.bytes);
+            // SAFETY: the block owns the mapping, and no borrow outlives it.
+            return unsafe { system::unmap_pages(self.address, self.bytes) };
         }
         // SAFETY: the memory was allocated in `aligned` with the same layout, and it is freed only once.
         unsafe { dealloc(self.address.as_ptr(), Block::layout(self.bytes, self.alignment)) }

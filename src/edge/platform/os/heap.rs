@@ -171,7 +171,8 @@ unsafe impl GlobalAlloc for Heap {
             // more.
             Some(class) => LISTS.with(|lists| unsafe { lists.keep(class, block) }),
             None if is_for_nodes(layout) => {
-                huge_pages::unmap(NonNull::new(block).expect("it was allocated"), layout.size())
+                // SAFETY: such a layout was mapped by `huge_pages`, and the caller gives the block up.
+                unsafe { huge_pages::unmap(NonNull::new(block).expect("it was allocated"), layout.size()) }
             }
             // SAFETY: the caller promises the same here.
             None => unsafe { System.dealloc(block, layout) },

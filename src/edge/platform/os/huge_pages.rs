@@ -74,11 +74,15 @@ impl Pages {
     }
 
     /// Unmaps the pages in steps, because no thread of the process can map memory during a step.
-    fn unmap(self) {
+    ///
+    /// # Safety
+    /// The caller owns these pages, and they are never used again.
+    unsafe fn unmap(self) {
         let Pages(mut start, mut left) = self;
         while left > 0 {
             let step = left.min(HUGE_PAGE_BYTES - start.addr().get() % HUGE_PAGE_BYTES);
-            system::unmap_pages(start, step);
+            // SAFETY: the step lies within the pages that the caller gives up.
+            unsafe { system::unmap_pages(start, step) };
             start = start.map_addr(|address| address.saturating_add(step));
             left -= step;
         }
@@ -141,7 +145,8 @@ impl Drop for Region {
     fn drop(&mut self) {
         if self.bytes > 0 {
             let pages = Pages(self.start, self.bytes);
-            background::run(move || pages.unmap());
+            // SAFETY: this part of the region was never given out.
+            background::run(move || unsafe { pages.unmap() });
         }
     }
 }
@@ -200,12 +205,16 @@ fn cut_from_region(bytes: usize, is_loading: bool) -> Option<NonNull<u8>> {
 }
 
 /// Unmaps what [`map`] gave for as many bytes.
-pub(crate) fn unmap(start: NonNull<u8>, bytes: usize) {
+///
+/// # Safety
+/// The caller owns these pages, and they are never used again.
+pub(crate) unsafe fn unmap(start: NonNull<u8>, bytes: usize) {
     MAPPED_BYTES.fetch_sub(whole_pages(bytes), Ordering::Relaxed);
     LEAVING_BYTES.fetch_add(whole_pages(bytes), Ordering::Relaxed);
     let pages = Pages(start, whole_pages(bytes));
     background::run(move || {
-        pages.unmap();
+        // SAFETY: the caller guarantees this.
+        unsafe { pages.unmap() };
         LEAVING_BYTES.fetch_sub(pages.1, Ordering::Relaxed);
     });
 }
@@ -215,9 +224,12 @@ pub(super) fn forget(bytes: usize) {
     MAPPED_BYTES.fetch_sub(whole_pages(bytes), Ordering::Relaxed);
 }
 
-fn unmap_file(start: NonNull<u8>, bytes: usize) {
+/// # Safety
+/// The caller owns these pages, and they are never used again.
+unsafe fn unmap_file(start: NonNull<u8>, bytes: usize) {
     let pages = Pages(start, whole_pages(bytes));
-    background::run(move || pages.unmap());
+    // SAFETY: the caller guarantees this.
+    background::run(move || unsafe { pages.unmap() });
 }
 
 /// Returns the bytes that are no longer in use, and that the kernel is about to get back.
@@ -227,13 +239,16 @@ pub(super) fn leaving_bytes() -> u64 {
 
 /// Unmaps the pages after the first `used` bytes, and returns the bytes that are left. As parts of a huge
 /// page they would take memory although nothing was written to them.
-fn shorten(start: NonNull<u8>, bytes: usize, used: usize) -> usize {
+///
+/// # Safety
+/// The caller owns the mapping, and never accesses more than its first `used` bytes again.
+unsafe fn shorten(start: NonNull<u8>, bytes: usize, used: usize) -> usize {
     let kept = whole_pages(used);
     if kept >= bytes {
         return bytes;
     }
-    // SAFETY: the mapping has more than `kept` bytes.
-    unmap(unsafe { start.add(kept) }, bytes - kept);
+    // SAFETY: the mapping has more than `kept` bytes, and the caller gives up the rest.
+    unsafe { unmap(start.add(kept), bytes - kept) };
     kept
 }
 
@@ -288,7 +303,8 @@ mod tests {
         };
         let is_cut = |bytes| {
             let before = room();
-            unmap(map(bytes).expect("there is memory"), bytes);
+            // SAFETY: the mapping is new and never used.
+            unsafe { unmap(map(bytes).expect("there is memory"), bytes) };
             room() != before
         };
         // A fault may really be slow, and other tests map memory, too.
@@ -318,7 +334,8 @@ mod tests {
             cuts
         };
         assert_eq!(background::with_loop(|| [(); 3].map(|()| cuts_while_busy())), [0, 2, 2]);
-        system::unmap_pages(first, 4 * half);
+        // SAFETY: these mappings were cut from the region and never used.
+        unsafe { system::unmap_pages(first, 4 * half) };
     }
 
     #[test]

@@ -213,7 +213,8 @@ impl AsRef<[u8]> for Temporary {
 
 impl Drop for Temporary {
     fn drop(&mut self) {
-        system::unmap_pages(self.0, self.1);
+        // SAFETY: this value owns the mapping, and no borrow outlives it.
+        unsafe { system::unmap_pages(self.0, self.1) };
     }
 }
 

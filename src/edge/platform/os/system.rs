@@ -10,7 +10,7 @@
 use std::ffi::CString;
 use std::io::{self, IoSlice, Read};
 use std::net::SocketAddr;
-use std::os::fd::{AsFd, AsRawFd, BorrowedFd, FromRawFd, OwnedFd, RawFd};
+use std::os::fd::{AsFd, AsRawFd, BorrowedFd, FromRawFd, OwnedFd};
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 use std::ptr::NonNull;
@@ -56,7 +56,8 @@ pub(crate) fn map_pages(bytes: usize) -> Option<NonNull<u8>> {
     let (first, end) = unsafe { (start.add(before), start.add(before + mapping.bytes)) };
     for (unused, bytes) in [(start, before), (end, mapping.spare - before)] {
         if bytes > 0 {
-            unmap_pages(unused, bytes);
+            // SAFETY: these pages were just mapped, and lie outside the part that is returned.
+            unsafe { unmap_pages(unused, bytes) };
         }
     }
     Some(first)
@@ -91,8 +92,11 @@ impl Mapping {
 }
 
 /// Unmaps memory that [`map_pages`] returned for the same size, or a mapped file.
-pub(crate) fn unmap_pages(start: NonNull<u8>, bytes: usize) {
-    // SAFETY: the memory is a mapping of the caller, and nobody uses it any more.
+///
+/// # Safety
+/// The caller owns these pages, and they are never used again.
+pub(crate) unsafe fn unmap_pages(start: NonNull<u8>, bytes: usize) {
+    // SAFETY: the caller guarantees this.
     let result = unsafe { libc::munmap(start.as_ptr().cast(), bytes.max(1)) };
     assert_eq!(result, 0, "memory that was mapped can be unmapped: {}", io::Error::last_os_error());
 }
@@ -252,7 +256,8 @@ impl AsRef<[u8]> for MappedFile {
 impl Drop for MappedFile {
     fn drop(&mut self) {
         if self.bytes > 0 {
-            unmap_pages(self.start, self.bytes);
+            // SAFETY: this value owns the mapping, and no borrow outlives it.
+            unsafe { unmap_pages(self.start, self.bytes) };
         }
     }
 }
@@ -459,7 +464,8 @@ pub(crate) fn bind_tcp(address: SocketAddr, shares_port: bool) -> io::Result<Own
     let family = if address.is_ipv4() { libc::AF_INET } else { libc::AF_INET6 };
     // SAFETY: the call takes no pointers.
     let socket = unsafe { libc::socket(family, libc::SOCK_STREAM | libc::SOCK_CLOEXEC, 0) };
-    let socket = adopt(check(socket)?);
+    // SAFETY: the descriptor is new, so it has no other owner.
+    let socket = unsafe { OwnedFd::from_raw_fd(check(socket)?) };
     set_socket_option(socket.as_fd(), libc::SOL_SOCKET, libc::SO_REUSEADDR, 1)?;
     if shares_port {
         set_socket_option(socket.as_fd(), libc::SOL_SOCKET, libc::SO_REUSEPORT, 1)?;
@@ -584,7 +590,8 @@ pub fn event() -> io::Result<OwnedFd> {
     // The eventfd is not non-blocking, because a ring's read would then fail with EAGAIN instead of waiting.
     // SAFETY: the call takes no pointers.
     let fd = check(unsafe { libc::eventfd(0, libc::EFD_CLOEXEC) })?;
-    Ok(adopt(fd))
+    // SAFETY: the descriptor is new, so it has no other owner.
+    Ok(unsafe { OwnedFd::from_raw_fd(fd) })
 }
 
 /// Makes an eventfd that is a semaphore with a count of zero. A write adds to the count, and a read waits
@@ -592,7 +599,8 @@ pub fn event() -> io::Result<OwnedFd> {
 pub(crate) fn semaphore() -> io::Result<OwnedFd> {
     // SAFETY: the call takes no pointers.
     let fd = check(unsafe { libc::eventfd(0, libc::EFD_CLOEXEC | libc::EFD_SEMAPHORE) })?;
-    Ok(adopt(fd))
+    // SAFETY: the descriptor is new, so it has no other owner.
+    Ok(unsafe { OwnedFd::from_raw_fd(fd) })
 }
 
 /// An entry that [`epoll_wait`] fills: a set of `EPOLL*` bits, and the token of the descriptor.
@@ -602,7 +610,8 @@ pub(crate) type Readiness = libc::epoll_event;
 pub fn epoll() -> io::Result<OwnedFd> {
     // SAFETY: the call takes no pointers.
     let fd = check(unsafe { libc::epoll_create1(libc::EPOLL_CLOEXEC) })?;
-    Ok(adopt(fd))
+    // SAFETY: the descriptor is new, so it has no other owner.
+    Ok(unsafe { OwnedFd::from_raw_fd(fd) })
 }
 
 /// Adds a descriptor (`EPOLL_CTL_ADD`), or changes the events that are reported for it (`EPOLL_CTL_MOD`).
@@ -640,7 +649,8 @@ pub fn accept(listener: BorrowedFd<'_>) -> io::Result<OwnedFd> {
     let (address, length) = (std::ptr::null_mut(), std::ptr::null_mut());
     // SAFETY: the pointers are null, so the kernel writes no address.
     let fd = check(unsafe { libc::accept4(listener.as_raw_fd(), address, length, flags) })?;
-    Ok(adopt(fd))
+    // SAFETY: the descriptor is new, so it has no other owner.
+    Ok(unsafe { OwnedFd::from_raw_fd(fd) })
 }
 
 /// Returns true if a descriptor has `O_NONBLOCK` set.
@@ -676,14 +686,6 @@ pub(crate) fn write_at(file: BorrowedFd<'_>, bytes: &[u8], offset: u64, flags: i
     let vector = libc::iovec { iov_base: bytes.as_ptr().cast_mut().cast(), iov_len: bytes.len() };
     // SAFETY: the kernel reads one vector and the bytes that it points to; both outlive the call.
     check_size(unsafe { libc::pwritev2(file.as_raw_fd(), &raw const vector, 1, offset, flags) })
-}
-
-/// Takes ownership of a descriptor that the kernel has just made for us.
-pub fn adopt(fd: RawFd) -> OwnedFd {
-    assert!(fd >= 0);
-    // SAFETY: callers pass a descriptor that the kernel has just returned (accept, eventfd), and nobody else
-    // owns it.
-    unsafe { OwnedFd::from_raw_fd(fd) }
 }
 
 /// Returns true for errors of an operation that was interrupted or cancelled before its end. They say nothing
@@ -740,7 +742,8 @@ mod tests {
             let start = map_pages(bytes).expect("there is memory");
             // SAFETY: this many bytes were mapped.
             unsafe { start.add(bytes - 1).write(1) };
-            unmap_pages(start, bytes);
+            // SAFETY: the mapping is not used again.
+            unsafe { unmap_pages(start, bytes) };
         }
     }
 }

@@ -392,11 +392,7 @@ impl Drop for Ring {
         self.queue.set_fault(None);
         self.queue.push_plain(Plain::CancelAll, Token::of(Operation::Cancel, 0));
         for _ in 0..PATIENCE {
-            while let Some(reaped) = self.queue.next() {
-                if reaped.token.operation == Operation::Accept && reaped.result >= 0 {
-                    drop(system::adopt(reaped.result));
-                }
-            }
+            while self.queue.next().is_some() {}
             if self.queue.in_flight() == 0 {
                 break;
             }

@@ -10,14 +10,13 @@
 
 use std::collections::VecDeque;
 use std::io;
-use std::os::fd::{AsRawFd, RawFd};
+use std::os::fd::{AsRawFd, FromRawFd, OwnedFd, RawFd};
 use std::time::Duration;
 
 use io_uring::{EnterFlags, IoUring, cqueue, squeue, types};
 
 use super::token::Token;
 use crate::io::SetupError;
-use crate::os::system;
 use crate::reactor::host::{Fault, FaultHook, Operation};
 use etchd_stdx::limits::shard::{COMPLETION_ENTRIES, SUBMISSION_ENTRIES};
 
@@ -38,7 +37,7 @@ pub(super) enum Wait {
 }
 
 /// A completion.
-#[derive(Clone, Copy, Debug)]
+#[derive(Debug)]
 pub(super) struct Reaped {
     pub(super) token: Token,
     /// A count or a descriptor, or a negated error number.
@@ -47,6 +46,8 @@ pub(super) struct Reaped {
     pub(super) more: bool,
     /// Number of the provided buffer that the kernel has filled.
     pub(super) buffer: Option<u16>,
+    /// The socket of a successful accept.
+    pub(super) socket: Option<OwnedFd>,
 }
 
 /// The ring.
@@ -213,21 +214,19 @@ impl Queue {
     pub(super) fn next(&mut self) -> Option<Reaped> {
         let mut reaped = match self.backlog.pop_front() {
             Some(reaped) => reaped,
-            None => Reaped::of(&self.ring.completion().next()?),
+            None => Reaped::of(self.ring.completion().next()?),
         };
         if !reaped.more && always_completes(reaped.token.operation) {
             self.in_flight -= 1;
         }
         let result = self.fault.rewrite(reaped.token.operation, reaped.result);
-        if reaped.token.operation == Operation::Accept && reaped.result >= 0 && result != reaped.result {
-            drop(system::adopt(reaped.result));
-        }
+        reaped.socket.take_if(|_| result != reaped.result);
         reaped.result = result;
         Some(reaped)
     }
 
     fn make_room(&mut self) {
-        self.backlog.extend(self.ring.completion().map(|entry| Reaped::of(&entry)));
+        self.backlog.extend(self.ring.completion().map(Reaped::of));
     }
 }
 
@@ -238,14 +237,13 @@ fn always_completes(operation: Operation) -> bool {
 }
 
 impl Reaped {
-    fn of(entry: &cqueue::Entry) -> Reaped {
-        let flags = entry.flags();
-        Reaped {
-            token: Token::from_u64(entry.user_data()),
-            result: entry.result(),
-            more: cqueue::more(flags),
-            buffer: cqueue::buffer_select(flags),
-        }
+    /// Consumes an entry that was just taken from the completion queue.
+    fn of(entry: cqueue::Entry) -> Reaped {
+        let (token, result, flags) = (Token::from_u64(entry.user_data()), entry.result(), entry.flags());
+        let is_socket = token.operation == Operation::Accept && result >= 0;
+        // SAFETY: an accept returns a new descriptor, and the queue yields each completion once.
+        let socket = is_socket.then(|| unsafe { OwnedFd::from_raw_fd(result) });
+        Reaped { token, result, socket, more: cqueue::more(flags), buffer: cqueue::buffer_select(flags) }
     }
 }
 

@@ -115,11 +115,10 @@ impl Sockets {
         out: &mut Vec<Completion<OwnedFd>>,
     ) {
         let index = usize::try_from(reaped.token.number).expect("a position in the table");
-        if reaped.result >= 0 {
-            let socket = system::adopt(reaped.result);
-            if !self.listeners.is_stopped(index) {
-                out.push(Completion::Incoming { socket, listener: index });
-            }
+        if let Some(socket) = reaped.socket
+            && !self.listeners.is_stopped(index)
+        {
+            out.push(Completion::Incoming { socket, listener: index });
         }
         if reaped.more {
             return;

@@ -64,8 +64,13 @@ fn as_many_starved_receives_are_armed_as_there_are_buffers() {
 
 #[test]
 fn an_accept_that_ended_is_armed_again() {
-    let reaped =
-        Reaped { token: Token::of(Operation::Accept, 0), result: -libc::EMFILE, more: false, buffer: None };
+    let reaped = Reaped {
+        token: Token::of(Operation::Accept, 0),
+        result: -libc::EMFILE,
+        more: false,
+        buffer: None,
+        socket: None,
+    };
     let listener = loopback();
     let address = tcp_address(&listener);
     let mut queue = Queue::new(true).expect("io_uring works here");
