@@ -8,7 +8,7 @@
 //! |---|---|---|
 //! | `io.rs` | the trait `Io` between a loop and the outside, which the kernel and the simulator implement | how it is done |
 //! | `tls/` | certificates, handshakes on separate threads, and encrypted connections | what is said in them |
-//! | `net/` | listeners and their addresses, and connections to other members | HTTP |
+//! | `net/` | listeners and their addresses, DNS lookups, and connections to other members | HTTP |
 //! | `disk/` | the data directory and its lock, the files of log and checkpoints, and how writes become durable | what the files mean |
 //! | `log/` | the form of the server's log, the places where it is written, each with a queue and a thread, and the display of progress | what is logged |
 //! | `profile/` | CPU profiles of the process: `sampler` looks at its threads, `format` writes what they did | HTTP |

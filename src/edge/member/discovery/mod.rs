@@ -7,7 +7,6 @@
 //! Not here: the meaning of answers (`pure/consensus/cluster`), their formats (`pure/protocol/wire`), and the
 //! members themselves.
 
-mod names;
 mod service;
 
 use std::net::{SocketAddr, ToSocketAddrs};
@@ -48,7 +47,7 @@ fn by_records(own: &Bootstrap, domain: &str, suffix: &str) -> Result<String, Str
     let (mut members, mut reasons) = (Vec::new(), Vec::new());
     for (scheme, service) in SERVICES {
         let name = record_name(service, suffix, domain);
-        let found = names::services(&name)
+        let found = etchd_platform::net::dns::services(&name)
             .and_then(|services| records::members(&member.name, &own_urls, scheme, &services, &address_of));
         match found {
             Ok(found) => {

@@ -12,6 +12,7 @@ mod accept;
 pub(crate) mod addresses;
 mod deadline;
 mod dial;
+pub mod dns;
 mod progress;
 
 use std::fmt;

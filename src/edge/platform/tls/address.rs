@@ -5,6 +5,7 @@ use std::net::{IpAddr, ToSocketAddrs};
 
 use super::certificate;
 use super::error_text::quoted;
+use crate::net::dns;
 
 /// True if [`check`] has to ask name servers.
 pub(super) fn needs_lookup(certificate: &[u8], address: IpAddr) -> bool {
@@ -28,8 +29,7 @@ pub(super) fn check(certificate: &[u8], address: IpAddr) -> Result<(), String> {
         let others = addresses.iter().map(IpAddr::to_string).collect::<Vec<_>>().join(", ");
         return Err(format!("x509: certificate is valid for {others}, not {address}"));
     }
-    let reverse = dns_lookup::lookup_addr(&address).unwrap_or_default();
-    if names.iter().any(|name| stands_for(name, reverse.trim_end_matches('.'))) {
+    if dns::has_name(address, |host| names.iter().any(|name| stands_for(name, host))) {
         return Ok(());
     }
     let mut failure = String::new();

@@ -1,4 +1,4 @@
-//! Questions to name servers about SRV records (RFC 2782), and their answers.
+//! Questions to name servers about SRV records (RFC 2782) and PTR records, and their answers.
 //!
 //! Owns: nothing.
 //! Always true: an answer is accepted only if it has the number and the name of the question. The library
@@ -28,8 +28,10 @@ pub struct Service {
 /// The meaning of a message that came after a question.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Answer {
-    /// The records that were asked for. There is at least one.
+    /// The SRV records that were asked for. There is at least one.
     Services(Vec<Service>),
+    /// The host names of the PTR records that were asked for, without trailing dots. There is at least one.
+    Hosts(Vec<String>),
     /// There are no such records. Other servers will not have any, either.
     None,
     /// The answer did not fit into a datagram, so it has to be requested by TCP.
@@ -42,10 +44,19 @@ pub enum Answer {
 
 /// Encodes a question for the SRV records of a name; `None` if the name is invalid.
 pub fn ask(number: u16, name: &str) -> Option<Vec<u8>> {
+    encode_question(number, name, TYPE::SRV)
+}
+
+/// Encodes a question for the PTR records of a name; `None` if the name is invalid.
+pub fn ask_reverse(number: u16, name: &str) -> Option<Vec<u8>> {
+    encode_question(number, name, TYPE::PTR)
+}
+
+fn encode_question(number: u16, name: &str, kind: TYPE) -> Option<Vec<u8>> {
     let mut question = Packet::new_query(number);
     question.set_flags(PacketFlag::RECURSION_DESIRED);
     let name = Name::new(name).ok()?;
-    question.questions.push(Question::new(name, QTYPE::TYPE(TYPE::SRV), QCLASS::CLASS(CLASS::IN), false));
+    question.questions.push(Question::new(name, QTYPE::TYPE(kind), QCLASS::CLASS(CLASS::IN), false));
     *question.opt_mut() =
         Some(OPT { opt_codes: Vec::new(), udp_packet_size: DATAGRAM_BYTES_MAX, version: 0 });
     question.build_bytes_vec().ok()
@@ -72,6 +83,17 @@ pub fn read_answer(number: u16, name: &str, message: &[u8], by_datagram: bool) -
         RCODE::NoError => {}
         RCODE::NameError => return Answer::None,
         _ => return Answer::Failed("server misbehaving"),
+    }
+    if answer.questions[0].qtype == QTYPE::TYPE(TYPE::PTR) {
+        // As in Go, an invalid name does not hide the valid ones.
+        let hosts = answer.answers.iter().filter_map(|record| match &record.rdata {
+            RData::PTR(host) if is_host(&host.0) => Some(host.0.to_string()),
+            _ => None,
+        });
+        let hosts: Vec<String> = hosts.collect();
+        if !hosts.is_empty() {
+            return Answer::Hosts(hosts);
+        }
     }
     let mut services = Vec::new();
     // The answer also contains the aliases that lead to the records.
@@ -104,7 +126,7 @@ fn is_host(name: &Name<'_>) -> bool {
 #[cfg(test)]
 mod tests {
     use simple_dns::ResourceRecord;
-    use simple_dns::rdata::{CNAME, SRV};
+    use simple_dns::rdata::{CNAME, PTR, SRV};
 
     use super::*;
 
@@ -148,6 +170,13 @@ mod tests {
         let hosts: Vec<&str> = found.iter().map(|service| service.host.as_str()).collect();
         assert_eq!(hosts, ["b_1.x", "c.x", "a.x"]);
         assert_eq!(found[0].port, 2380);
+    }
+
+    #[test]
+    fn every_valid_ptr_record_is_returned() {
+        let records = ["b.x", "a b", "10-9-0-1.y"].map(|host| RData::PTR(PTR(Name::new_unchecked(host))));
+        let message = answer(records.into(), |answer| answer.questions[0].qtype = QTYPE::TYPE(TYPE::PTR));
+        assert_eq!(read(&message), Answer::Hosts(vec!["b.x".to_owned(), "10-9-0-1.y".to_owned()]));
     }
 
     #[test]

@@ -1,41 +1,89 @@
-//! Asks the system's name servers for SRV records, which the standard library cannot do.
+//! Blocking DNS lookups that libc does not offer: SRV records, and all names of an address.
 
 use std::fs;
 use std::io::{self, Read, Write};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpStream, ToSocketAddrs, UdpSocket};
 use std::time::Duration;
 
-use etchd_platform::net::{Deadline, DeadlineStream, is_over, reason};
-use etchd_platform::os::clock::Clock;
+use super::{Deadline, DeadlineStream, is_over, reason};
+use crate::os::clock::Clock;
 use etchd_protocol::wire::dns::{self, Answer, Service, Settings};
 use etchd_stdx::limits::discovery::DATAGRAM_BYTES_MAX;
 
 const PORT: u16 = 53;
 
+/// Encodes the query with this ID for one record type of a name.
+type Query = fn(u16, &str) -> Option<Vec<u8>>;
+
 /// The services that the records of a name describe. There is at least one.
 ///
 /// # Errors
 /// There is none, or no server gave a usable answer. The texts are those of Go.
-pub(super) fn services(name: &str) -> Result<Vec<Service>, String> {
-    // A machine without this file has a name server of its own.
-    let settings = Settings::read(&fs::read_to_string("/etc/resolv.conf").unwrap_or_default());
+pub fn services(name: &str) -> Result<Vec<Service>, String> {
+    let settings = settings();
     let mut failed = format!("lookup {name}: no such host");
     for whole in settings.names(name) {
-        match ask_all(&settings, &whole) {
-            Ok(services) => return Ok(services),
+        match ask_all(&settings, &whole, dns::ask) {
+            Ok(Answer::Services(services)) => return Ok(services),
+            Ok(_) => {}
             Err((server, why)) => failed = format!("lookup {name} on {server}: {why}"),
         }
     }
     Err(failed)
 }
 
+/// True if any name of an address satisfies `is_wanted`. Names have no trailing dot, and a failed lookup
+/// yields none.
+///
+/// libc picks the source according to `nsswitch.conf`, but returns only its first name. The other names come
+/// from the same source, so that DNS cannot override `/etc/hosts`.
+pub(crate) fn has_name(address: IpAddr, is_wanted: impl Fn(&str) -> bool) -> bool {
+    let Ok(first) = dns_lookup::lookup_addr(&address) else { return false };
+    let first = first.trim_end_matches('.');
+    if is_wanted(first) {
+        return true;
+    }
+    let hosts = fs::read("/etc/hosts").unwrap_or_default();
+    let hosts = String::from_utf8_lossy(&hosts);
+    if names_in_hosts(&hosts, address).any(|name| name == first) {
+        return names_in_hosts(&hosts, address).any(is_wanted);
+    }
+    let answer = ask_all(&settings(), &reverse_name(address), dns::ask_reverse);
+    matches!(answer, Ok(Answer::Hosts(names)) if names.iter().any(|name| is_wanted(name)))
+}
+
+/// The names and aliases of an address on all lines of a hosts(5) file.
+fn names_in_hosts(hosts: &str, address: IpAddr) -> impl Iterator<Item = &str> {
+    let lines = hosts.lines().filter_map(move |line| {
+        let mut fields = line.split('#').next()?.split_whitespace();
+        (fields.next()?.parse::<IpAddr>().ok()?.to_canonical() == address).then_some(fields)
+    });
+    lines.flatten().map(|name| name.trim_end_matches('.'))
+}
+
+/// The name that holds the PTR records of an address.
+fn reverse_name(address: IpAddr) -> String {
+    match address {
+        IpAddr::V4(address) => format!("{}.in-addr.arpa", Ipv4Addr::from(address.to_bits().swap_bytes())),
+        IpAddr::V6(address) => {
+            let digits = format!("{:032x}", address.to_bits());
+            digits.chars().rev().flat_map(|digit| [digit, '.']).collect::<String>() + "ip6.arpa"
+        }
+    }
+}
+
+fn settings() -> Settings {
+    // A machine without this file has a name server of its own.
+    Settings::read(&fs::read_to_string("/etc/resolv.conf").unwrap_or_default())
+}
+
 /// Asks the servers for one complete name until one of them knows it. The error has the last server and
 /// its fault.
-fn ask_all(settings: &Settings, name: &str) -> Result<Vec<Service>, (String, String)> {
+fn ask_all(settings: &Settings, name: &str, query: Query) -> Result<Answer, (String, String)> {
     let mut failed = None;
     for server in settings.servers.iter().cycle().take(settings.servers.len() * settings.attempts as usize) {
-        let why = match ask(settings, server, name) {
-            Ok(Answer::Services(services)) => return Ok(services),
+        let why = match ask(settings, server, name, query) {
+            Ok(found @ (Answer::Services(_) | Answer::Hosts(_))) => return Ok(found),
             Ok(Answer::None) => return Err((server.clone(), "no such host".to_owned())),
             Ok(Answer::Failed(why)) => why.to_owned(),
             Ok(Answer::Truncated | Answer::Foreign) => "no answer from DNS server".to_owned(),
@@ -47,13 +95,13 @@ fn ask_all(settings: &Settings, name: &str) -> Result<Vec<Service>, (String, Str
     Err(failed.expect("there is a server and an attempt"))
 }
 
-fn ask(settings: &Settings, server: &str, name: &str) -> io::Result<Answer> {
+fn ask(settings: &Settings, server: &str, name: &str, query: Query) -> io::Result<Answer> {
     // The address may have a suffix with the name of a network interface, as link-local addresses do, so that
     // it is not parsed here.
     let server = (server, PORT).to_socket_addrs()?.next().ok_or(io::ErrorKind::InvalidInput)?;
     // The number is random, so only somebody who sees the question can forge an answer.
     let number = Clock.entropy_u64() as u16;
-    let Some(question) = dns::ask(number, name) else { return Ok(Answer::None) };
+    let Some(question) = query(number, name) else { return Ok(Answer::None) };
     if !settings.uses_tcp {
         let answer = ask_by_datagram(server, &question, settings.timeout, |message| {
             dns::read_answer(number, name, message, true)
@@ -102,4 +150,24 @@ fn ask_by_stream(server: SocketAddr, question: &[u8], timeout: Duration) -> io::
     let mut message = vec![0; usize::from(u16::from_be_bytes(length))];
     server.read_exact(&mut message)?;
     Ok(message)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_hosts_file_yields_every_line_and_alias() {
+        let hosts = "10.0.0.1 a b. # c\n#10.0.0.1 d\n10.0.0.11 e\n\nbad f\n ::ffff:10.0.0.1\tg\n10.0.0.1";
+        assert_eq!(Vec::from_iter(names_in_hosts(hosts, [10, 0, 0, 1].into())), ["a", "b", "g"]);
+    }
+
+    #[test]
+    fn reverse_names_are_valid_queries() {
+        let v6 = format!("b.a.{}8.b.d.0.1.0.0.2.ip6.arpa", "0.".repeat(22));
+        for (address, name) in [("10.9.0.1", "1.0.9.10.in-addr.arpa"), ("2001:db8::ab", &v6)] {
+            assert_eq!(reverse_name(address.parse().expect("an address")), name);
+            assert!(dns::ask_reverse(1, name).is_some());
+        }
+    }
 }
