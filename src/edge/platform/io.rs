@@ -103,11 +103,27 @@ pub enum Completion<S> {
         /// The token that was passed to [`SocketIo::dial`].
         token: u64,
         /// The socket, which belongs to no loop yet, or the reason of the failure.
-        result: Result<S, DialFailed>,
+        result: Result<S, DialError>,
     },
     /// Another thread has called [`Waker::wake`] since the last wait returned. Several calls cause one
     /// completion.
     Woken,
+}
+
+/// Why [`SocketIo::dial`] failed.
+#[derive(Clone, Debug)]
+pub struct DialError {
+    /// The class of the failure, which the peer protocol acts on.
+    pub kind: DialFailed,
+    /// The DNS or socket error, for the log.
+    pub reason: String,
+}
+
+impl From<DialFailed> for DialError {
+    fn from(kind: DialFailed) -> DialError {
+        let reason = if kind == DialFailed::Refused { "connection refused" } else { "connection failed" };
+        DialError { kind, reason: reason.to_owned() }
+    }
 }
 
 /// Why a connection ended.

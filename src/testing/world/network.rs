@@ -372,7 +372,7 @@ impl World {
             state.ends[DIALLER].out.is_closed = true;
             self.schedule_arrival(link, DIALLED);
         }
-        let result = result.map(|()| SimSocket(link, DIALLER));
+        let result = result.map(|()| SimSocket(link, DIALLER)).map_err(Into::into);
         self.tell(process, FIRST, Completion::Dialled { token, result });
     }
 

@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
+use super::reachability::Reachability;
 use super::reports;
 use super::snapshots::Snapshots;
 use crate::status::metrics::Peer;
@@ -20,7 +21,7 @@ use etchd_consensus::peers::{
 };
 use etchd_consensus::raft::{MemberId, Message, MessageKind};
 use etchd_consensus::wal::Identity;
-use etchd_platform::io::{ConnId, FileError, Io, SendPieces};
+use etchd_platform::io::{ConnId, DialError, FileError, Io, SendPieces};
 use etchd_platform::log::repeats::Repeats;
 use etchd_platform::tls::{Clients, Event, Failure, Members, Received, Tunnel};
 use etchd_sequencer::node::{Asker, Event as NodeEvent, Node};
@@ -57,6 +58,7 @@ pub struct Links {
     refused: BTreeSet<Key>,
     /// Counts failed TLS connections, so that the log does not repeat each one.
     failures: Repeats,
+    reachability: Reachability,
     identity: Identity,
     pub(super) snapshots: Snapshots,
     /// The members that `peers` knows.
@@ -91,6 +93,7 @@ impl Links {
             tunnels: BTreeMap::new(),
             refused: BTreeSet::new(),
             failures: Repeats::default(),
+            reachability: Reachability::default(),
             identity,
             snapshots: Snapshots::default(),
             members: Arc::default(),
@@ -163,6 +166,7 @@ impl Links {
         }
         let connection = self.names[&conn.0];
         let Some(tunnel) = self.tunnels.get_mut(&conn.0) else {
+            self.reachability.responded(connection);
             return self.peers.handle_bytes(now, connection, bytes);
         };
         match tunnel.receive(bytes) {
@@ -173,10 +177,12 @@ impl Links {
                     self.peers.handle_connected(now, connection);
                 }
                 if !plain.is_empty() {
+                    self.reachability.responded(connection);
                     self.peers.handle_bytes(now, connection, &plain);
                 }
             }
             Err(Failure { error, advice }) => {
+                self.reachability.ended(connection, &error, &self.members, now);
                 let remote_addr = io.peer_address(conn).map(|remote| remote.to_string()).unwrap_or_default();
                 // The connection is tried again several times a second.
                 if let Some(repeated) = self.failures.count(format!("{remote_addr} {error}"), now) {
@@ -225,6 +231,8 @@ impl Links {
 
     fn fail(&mut self, io: &mut impl Io, conn: ConnId, now: Monotonic) {
         let connection = self.close(io, conn);
+        let error = "the peer closed the connection without a response; its log may say why";
+        self.reachability.ended(connection, error, &self.members, now);
         if self.dials.remove(&connection).is_some() {
             self.peers.handle_dial_failed(now, connection, DialFailed::Other);
         } else {
@@ -273,7 +281,7 @@ impl Links {
         &mut self,
         io: &mut I,
         token: u64,
-        result: Result<I::Socket, DialFailed>,
+        result: Result<I::Socket, DialError>,
         now: Monotonic,
     ) {
         let connection = ConnectionId(token);
@@ -287,17 +295,25 @@ impl Links {
                     self.dials.remove(&connection);
                     return self.peers.handle_connected(now, connection);
                 }
-                match self.secure.as_ref().map(|secure| secure.connect(&url)) {
-                    Some(Ok(mut tunnel)) => {
+                let secure = self
+                    .secure
+                    .as_ref()
+                    .ok_or_else(|| "TLS needs --peer-cert-file and --peer-key-file".to_owned());
+                match secure.and_then(|secure| secure.connect(&url)) {
+                    Ok(mut tunnel) => {
                         send(&mut self.pieces, io, conn, tunnel.records(false));
                         self.tunnels.insert(conn.0, tunnel);
                     }
-                    _ => self.fail(io, conn, now),
+                    Err(error) => {
+                        self.reachability.ended(connection, &error, &self.members, now);
+                        self.fail(io, conn, now);
+                    }
                 }
             }
-            Err(why) => {
+            Err(DialError { kind, reason }) => {
+                self.reachability.ended(connection, &reason, &self.members, now);
                 self.dials.remove(&connection);
-                self.peers.handle_dial_failed(now, connection, why);
+                self.peers.handle_dial_failed(now, connection, kind);
             }
         }
     }
@@ -414,12 +430,20 @@ impl Links {
             match effect {
                 Effect::Dial { connection, url } => {
                     io.dial(connection.0, &url);
+                    self.reachability.dialled(connection, url.clone());
                     self.dials.insert(connection, url);
                 }
                 Effect::Write { connection, pieces } => self.write(io, connection, pieces),
                 Effect::Close(connection) => {
                     let is_dialled = self.dials.remove(&connection).is_some();
-                    if let Some(conn) = self.sockets.get(&connection).copied() {
+                    let socket = self.sockets.get(&connection).copied();
+                    let error = match socket {
+                        None => "dial: i/o timeout in the DNS lookup or the TCP connect",
+                        Some(_) if is_dialled => "TLS handshake timeout",
+                        Some(_) => "timeout awaiting a response",
+                    };
+                    self.reachability.ended(connection, error, &self.members, now);
+                    if let Some(conn) = socket {
                         self.close(io, conn);
                     } else if is_dialled {
                         io.cancel_dial(connection.0);

@@ -16,6 +16,7 @@ mod http;
 mod links;
 mod load;
 mod placement;
+mod reachability;
 mod reports;
 mod restart;
 mod scrape;

@@ -16,7 +16,7 @@ use std::time::Duration;
 
 use mio::{Events, Interest, Poll, Token};
 
-use crate::io::{Completion, Waker};
+use crate::io::{Completion, DialError, Waker};
 use crate::os::clock::Clock;
 use etchd_consensus::cluster::urls;
 use etchd_consensus::peers::DialFailed;
@@ -26,17 +26,17 @@ use etchd_stdx::time::Monotonic;
 /// (RFC 8305).
 const NEXT_ADDRESS_MILLISECONDS: u64 = 250;
 
-type Dialled = (u64, Result<OwnedFd, DialFailed>);
+type Dialled = (u64, Result<OwnedFd, DialError>);
 
 /// Finds the addresses of a host name with a port. It may block for a long time.
-type LookUp = fn(&str) -> Vec<SocketAddr>;
+type LookUp = fn(&str) -> io::Result<Vec<SocketAddr>>;
 
 /// What the connecting thread is told.
 enum Order {
     Dial(u64, String),
     Cancel(u64),
     /// The lookup of this host name and port has ended.
-    Found(String, Vec<SocketAddr>),
+    Found(String, io::Result<Vec<SocketAddr>>),
     Stop,
 }
 
@@ -69,7 +69,7 @@ impl Dialler {
     /// Makes the handle without starting a thread.
     pub(crate) fn new(nudger: Waker) -> Dialler {
         let (tell, done) = channel();
-        let look_up = |name: &str| name.to_socket_addrs().map(Vec::from_iter).unwrap_or_default();
+        let look_up = |name: &str| name.to_socket_addrs().map(Vec::from_iter);
         Dialler { orders: None, tell, done, nudger, look_up }
     }
 
@@ -79,7 +79,7 @@ impl Dialler {
             Ok(orders) => self.orders.insert(orders).send(Order::Dial(token, url.to_owned())),
             Err(error) => {
                 tracing::error!(%error, "no thread can be started to connect to other members: raise the limits of processes and of open files");
-                self.tell.send((token, Err(DialFailed::Other))).expect("this has the receiver");
+                self.tell.send((token, Err(failure("dial", &error)))).expect("this has the receiver");
                 self.nudger.wake();
             }
         }
@@ -138,9 +138,9 @@ struct Attempt {
     untried: VecDeque<SocketAddr>,
     /// The time at which the next address is tried, although the earlier ones have not failed.
     next_at: Monotonic,
-    connecting: Vec<mio::net::TcpStream>,
+    connecting: Vec<(SocketAddr, mio::net::TcpStream)>,
     /// The result if no address takes the connection.
-    failure: DialFailed,
+    failure: Option<DialError>,
 }
 
 impl Connector {
@@ -161,7 +161,7 @@ impl Connector {
                     }
                     Order::Found(name, addresses) => {
                         for token in self.lookups.remove(&name).unwrap_or_default() {
-                            self.attempts.insert(token, Attempt::new(&addresses));
+                            self.resolved(token, &name, &addresses);
                         }
                     }
                     Order::Stop => return,
@@ -178,11 +178,14 @@ impl Connector {
     }
 
     fn begin(&mut self, token: u64, url: &str) {
-        let Ok(url) = urls::parse(url) else { return self.finish(token, Err(DialFailed::Other)) };
+        let Ok(url) = urls::parse(url) else {
+            return self
+                .finish(token, Err(DialError { kind: DialFailed::Other, reason: "invalid URL".to_owned() }));
+        };
         if url.scheme.is_unix() {
             // Such a connection is made at once or not at all.
             let made = mio::net::UnixStream::connect(url.socket_path()).map(OwnedFd::from);
-            return self.finish(token, made.map_err(|error| reason(&error)));
+            return self.finish(token, made.map_err(|error| failure("dial unix", &error)));
         }
         if let Ok(address) = url.authority.parse() {
             self.attempts.insert(token, Attempt::new(&[address]));
@@ -194,12 +197,24 @@ impl Connector {
             match Builder::new().name("etchd-lookup".into()).spawn(work) {
                 Ok(_) => drop(self.lookups.insert(url.authority, vec![token])),
                 // A slow lookup is better than none.
-                Err(_) => drop(self.attempts.insert(token, Attempt::new(&look_up(&url.authority)))),
+                Err(_) => self.resolved(token, &url.authority, &look_up(&url.authority)),
             }
         }
     }
 
-    fn finish(&self, token: u64, result: Result<OwnedFd, DialFailed>) {
+    fn resolved(&mut self, token: u64, authority: &str, addresses: &io::Result<Vec<SocketAddr>>) {
+        match addresses {
+            Ok(addresses) => drop(self.attempts.insert(token, Attempt::new(addresses))),
+            Err(error) => {
+                let host = authority.rsplit_once(':').map_or(authority, |(host, _)| host);
+                let reason = format!("dial tcp: lookup {host}: {}", super::reason(error));
+                // A refusal by the name server says nothing about the peer's process.
+                self.finish(token, Err(DialError { kind: DialFailed::Other, reason }));
+            }
+        }
+    }
+
+    fn finish(&self, token: u64, result: Result<OwnedFd, DialError>) {
         if self.tell.send((token, result)).is_ok() {
             self.nudger.wake();
         }
@@ -208,24 +223,26 @@ impl Connector {
 
 impl Attempt {
     fn new(addresses: &[SocketAddr]) -> Attempt {
-        let failure = if addresses.is_empty() { DialFailed::Other } else { DialFailed::Refused };
         let untried = addresses.iter().copied().collect();
-        Attempt { untried, next_at: Monotonic::default(), connecting: Vec::new(), failure }
+        Attempt { untried, next_at: Monotonic::default(), connecting: Vec::new(), failure: None }
     }
 
     /// Looks at the sockets, and tries further addresses that are due. Returns the result once there is one.
-    fn advance(&mut self, poll: &Poll, token: u64) -> Option<Result<OwnedFd, DialFailed>> {
-        for mut stream in std::mem::take(&mut self.connecting) {
+    fn advance(&mut self, poll: &Poll, token: u64) -> Option<Result<OwnedFd, DialError>> {
+        for (address, mut stream) in std::mem::take(&mut self.connecting) {
             match stream.take_error().unwrap_or_else(Some) {
-                Some(error) => self.fail(&error),
-                None if stream.peer_addr().is_err() => self.connecting.push(stream),
+                Some(error) => self.fail(address, &error),
+                None if stream.peer_addr().is_err() => self.connecting.push((address, stream)),
                 None => {
                     let made = poll
                         .registry()
                         .deregister(&mut stream)
                         .and_then(|()| stream.set_nodelay(true))
                         .map(|()| stream.into());
-                    return Some(made.map_err(|_| DialFailed::Other));
+                    return Some(made.map_err(|error| DialError {
+                        kind: DialFailed::Other,
+                        ..failure("dial tcp", &error)
+                    }));
                 }
             }
         }
@@ -238,18 +255,20 @@ impl Attempt {
                 Ok(stream)
             });
             match begun {
-                Ok(stream) => self.connecting.push(stream),
-                Err(error) => self.fail(&error),
+                Ok(stream) => self.connecting.push((address, stream)),
+                Err(error) => self.fail(address, &error),
             }
         }
-        self.connecting.is_empty().then_some(Err(self.failure))
+        self.connecting
+            .is_empty()
+            .then(|| Err(self.failure.take().unwrap_or_else(|| DialFailed::Other.into())))
     }
 
     /// Notes the failure of one address. The host counts as refusing only if all of its addresses do.
-    fn fail(&mut self, error: &io::Error) {
+    fn fail(&mut self, address: SocketAddr, error: &io::Error) {
         self.next_at = Monotonic::default();
-        if reason(error) == DialFailed::Other {
-            self.failure = DialFailed::Other;
+        if self.failure.as_ref().is_none_or(|earlier| earlier.kind == DialFailed::Refused) {
+            self.failure = Some(failure(&format!("dial tcp {address}: connect"), error));
         }
     }
 }
@@ -279,6 +298,10 @@ pub(crate) fn dial_address(address: SocketAddr, timeout: Duration) -> Result<Own
     let stream = TcpStream::connect_timeout(&address, timeout).map_err(|error| reason(&error))?;
     stream.set_nodelay(true).map_err(|_| DialFailed::Other)?;
     Ok(stream.into())
+}
+
+fn failure(operation: &str, error: &io::Error) -> DialError {
+    DialError { kind: reason(error), reason: format!("{operation}: {}", super::reason(error)) }
 }
 
 fn reason(error: &io::Error) -> DialFailed {
@@ -321,12 +344,14 @@ mod tests {
     }
 
     /// Never finds `slow:1`. Other names are lists of ports at 127.0.0.1, as in `p2380-2381:1`.
-    fn look_up(name: &str) -> Vec<SocketAddr> {
+    fn look_up(name: &str) -> io::Result<Vec<SocketAddr>> {
         if name == "slow:1" {
             std::thread::sleep(2 * LONG);
         }
         let ports = name.trim_start_matches('p').trim_end_matches(":1").split('-');
-        ports.filter_map(|port| Some(([127, 0, 0, 1], port.parse().ok()?).into())).collect()
+        ports
+            .map(|port| Ok(([127, 0, 0, 1], port.parse().or(Err(io::Error::other("no such host")))?).into()))
+            .collect()
     }
 
     #[test]
@@ -341,13 +366,23 @@ mod tests {
         for (url, expected) in [
             (format!("http://{open}"), Ok(())),
             (format!("http://p{}-{}-{}:1", silent.port(), closed.port(), open.port()), Ok(())),
-            (format!("http://{closed}"), Err(DialFailed::Refused)),
-            ("http://unknown:1".to_owned(), Err(DialFailed::Other)),
-            ("unix:///no/such/socket".to_owned(), Err(DialFailed::Refused)),
+            (
+                format!("http://{closed}"),
+                Err((DialFailed::Refused, format!("dial tcp {closed}: connect: connection refused"))),
+            ),
+            (
+                "http://unknown:1".to_owned(),
+                Err((DialFailed::Other, "dial tcp: lookup unknown: no such host".to_owned())),
+            ),
+            (
+                "unix:///no/such/socket".to_owned(),
+                Err((DialFailed::Refused, "dial unix: no such file or directory".to_owned())),
+            ),
         ] {
             dialler.dial(1, &url);
             let (token, result) = dialler.done.recv_timeout(LONG).expect("it waits for nobody");
-            assert_eq!((token, result.map(drop)), (1, expected), "{url}");
+            let result = result.map(drop).map_err(|error| (error.kind, error.reason));
+            assert_eq!((token, result), (1, expected), "{url}");
         }
     }
 
