@@ -1,5 +1,5 @@
 //! Files that are read again when they have changed. Each handshake checks them, and reads them only after a
-//! change.
+//! change or a failed read.
 
 use std::fs;
 use std::io;
@@ -15,6 +15,9 @@ type Stamp = (u64, u64, u64, i64, i64);
 /// Makes a value from the contents of the files.
 type Make<T> = dyn Fn(&[Vec<u8>]) -> Result<T, String> + Send + Sync;
 
+/// Reads a whole file. Tests inject errors here.
+type Read = fn(&Path) -> io::Result<Vec<u8>>;
+
 /// A value that is made from some files, as they are at the moment.
 pub(super) struct Files<T> {
     paths: Vec<PathBuf>,
@@ -25,6 +28,8 @@ pub(super) struct Files<T> {
 struct Last<T> {
     stamps: Vec<Option<Stamp>>,
     made: Result<Arc<T>, String>,
+    /// False if a read failed. Errors such as EMFILE or EIO can go away while the file stays the same.
+    was_read: bool,
 }
 
 impl<T> Files<T> {
@@ -34,29 +39,40 @@ impl<T> Files<T> {
         make: impl Fn(&[Vec<u8>]) -> Result<T, String> + Send + Sync + 'static,
     ) -> Files<T> {
         let stamps = paths.iter().map(|path| stamp(path)).collect();
-        let made = read(&paths, &make).map(Arc::new);
-        Files { paths, make: Box::new(make), last: Mutex::new(Last { stamps, made }) }
+        let last = Mutex::new(load(&paths, stamps, &make, |path| fs::read(path)));
+        Files { paths, make: Box::new(make), last }
     }
 
-    /// The value for the present contents, and whether the files have changed since the last call.
+    /// The value for the present contents, and whether the files have changed or become readable since the
+    /// last call.
     ///
     /// # Errors
     /// The reason why there is no value, with Go's text if it has one.
     pub(super) fn get(&self) -> (Result<Arc<T>, String>, bool) {
+        self.get_with(|path| fs::read(path))
+    }
+
+    fn get_with(&self, read: Read) -> (Result<Arc<T>, String>, bool) {
         // The properties are read first, so that the next call notices a file that changes during the read.
         let stamps: Vec<_> = self.paths.iter().map(|path| stamp(path)).collect();
         let mut last = self.last.lock().unwrap_or_else(PoisonError::into_inner);
-        let is_news = last.stamps != stamps;
-        if is_news {
-            *last = Last { stamps, made: read(&self.paths, &*self.make).map(Arc::new) };
+        let mut is_news = last.stamps != stamps;
+        if is_news || !last.was_read {
+            *last = load(&self.paths, stamps, &*self.make, read);
+            is_news |= last.was_read;
         }
         (last.made.clone(), is_news)
     }
 }
 
-fn read<T>(paths: &[PathBuf], make: &Make<T>) -> Result<T, String> {
-    let read = |path: &PathBuf| fs::read(path).map_err(|error| open_error(path, &error));
-    make(&paths.iter().map(read).collect::<Result<Vec<_>, String>>()?)
+fn load<T>(paths: &[PathBuf], stamps: Vec<Option<Stamp>>, make: &Make<T>, read: Read) -> Last<T> {
+    let read = |path: &PathBuf| read(path).map_err(|error| open_error(path, &error));
+    let contents: Result<Vec<_>, String> = paths.iter().map(read).collect();
+    Last {
+        stamps,
+        was_read: contents.is_ok(),
+        made: contents.and_then(|contents| make(&contents)).map(Arc::new),
+    }
 }
 
 /// The text with which Go reports that a file can't be opened.
@@ -67,4 +83,23 @@ pub(super) fn open_error(path: &Path, error: &io::Error) -> String {
 fn stamp(path: &Path) -> Option<Stamp> {
     let metadata = fs::metadata(path).ok()?;
     Some((metadata.dev(), metadata.ino(), metadata.size(), metadata.ctime(), metadata.ctime_nsec()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::disk::Scratch;
+
+    #[test]
+    fn a_read_error_is_reported_once_and_not_cached() {
+        let scratch = Scratch::new("tls-read-error");
+        let path = scratch.0.join("crl");
+        let files = Files::new(vec![path.clone()], |contents| Ok(contents[0].len()));
+        fs::write(&path, "new").expect("writes");
+        let failing: Read = |_| Err(io::Error::from_raw_os_error(libc::EMFILE));
+        assert!(matches!(files.get_with(failing), (Err(_), true)));
+        assert!(matches!(files.get_with(failing), (Err(_), false)));
+        assert_eq!(files.get(), (Ok(Arc::new(3)), true));
+        assert_eq!(files.get_with(failing), (Ok(Arc::new(3)), false), "a success is cached");
+    }
 }
