@@ -11,8 +11,8 @@
 //!     tests/fuzz/coverage/run TARGET SECONDS /tmp/seeds              finds more, and minimises them
 //!     ETCHD_FUZZ_PACK=/tmp/seeds cargo test --test fuzz TARGET       packs the shortest into found.gz
 //!
-//! A target must neither panic nor use more memory than its input justifies. An input that makes it do so is
-//! left in the folder for temporary files. When the fault is fixed, the input goes into
+//! A target must not panic, hang, or use more memory than its input justifies. An input that makes it do so
+//! is left in the folder for temporary files. When the fault is fixed, the input goes into
 //! tests/fuzz/corpus/TARGET/, with whose files each run begins.
 
 mod fuzz {
@@ -21,6 +21,7 @@ mod fuzz {
     mod pack;
     mod seeds;
     mod targets;
+    mod tls;
 
     mod run;
 }

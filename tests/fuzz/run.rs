@@ -1,8 +1,11 @@
 //! Runs the targets with mutations of the valid inputs.
 
 use std::fs;
+use std::io::{Write, stderr};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::Path;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 use etchd_stdx::prng::Prng;
 
@@ -11,6 +14,10 @@ use super::{memory, mutate, pack, seeds};
 
 /// The number of mutations for each target in an ordinary run.
 const RUNS: u64 = 20_000;
+/// The number for the target `tls`, where each input costs a handshake.
+const TLS_RUNS: u64 = 4_000;
+/// An input that runs for this long counts as a hang.
+const HANG: Duration = Duration::from_secs(30);
 /// The length of the longest input in bytes. Longer ones are cut.
 const INPUT_BYTES_MAX: usize = 256 * 1024;
 
@@ -32,10 +39,37 @@ fn check(target: &Target, input: &[u8]) -> Result<(), String> {
     Ok(())
 }
 
-fn fail(target: &Target, what: &str, input: &[u8], error: &str) -> ! {
+/// Saves a failing input, and returns the message that names its file.
+fn save(target: &Target, what: &str, input: &[u8], error: &str) -> String {
     let path = std::env::temp_dir().join(format!("etchd-fuzz-{}-{}", target.name, std::process::id()));
     fs::write(&path, input).expect("writes the input");
-    panic!("{} on {what}: {error}; the input is in {}", target.name, path.display());
+    format!("{} on {what}: {error}; the input is in {}", target.name, path.display())
+}
+
+/// Returns a function that checks one named input. A watchdog thread exits the process if that hangs.
+fn checker(target: &'static Target) -> impl Fn(&str, &[u8]) {
+    let current = Arc::new(Mutex::new((String::new(), Vec::new())));
+    let watched = Arc::downgrade(&current);
+    std::thread::spawn(move || {
+        let mut previous = None;
+        while let Some((what, input)) =
+            watched.upgrade().map(|it| it.lock().expect("is not poisoned").clone())
+        {
+            if previous.as_ref() == Some(&what) {
+                // The harness would capture `eprintln!`, and lose it at the exit.
+                _ = writeln!(stderr(), "{}", save(target, &what, &input, "it hangs"));
+                std::process::exit(1);
+            }
+            previous = Some(what);
+            std::thread::sleep(HANG);
+        }
+    });
+    move |what, input| {
+        *current.lock().expect("is not poisoned") = (what.to_owned(), input.to_vec());
+        if let Err(error) = check(target, input) {
+            panic!("{}", save(target, what, input, &error));
+        }
+    }
 }
 
 fn fuzz(name: &str) {
@@ -60,12 +94,12 @@ fn fuzz(name: &str) {
         pack::pack(&Path::new(&folder).join(format!("{name}-least")), &corpus.join("found.gz"));
         return;
     }
+    let check = checker(target);
     for (nth, input) in inputs.iter().enumerate() {
-        if let Err(error) = check(target, input) {
-            fail(target, &format!("seed {nth}"), input, &error);
-        }
+        check(&format!("seed {nth}"), input);
     }
-    let (runs, seed) = (number("ETCHD_FUZZ_RUNS", RUNS), number("ETCHD_FUZZ_SEED", 1));
+    let runs = if name == "tls" { TLS_RUNS } else { RUNS };
+    let (runs, seed) = (number("ETCHD_FUZZ_RUNS", runs), number("ETCHD_FUZZ_SEED", 1));
     for run in 0..runs {
         let mut prng = Prng::new(seed ^ run.wrapping_mul(0x9e37_79b9_7f4a_7c15));
         let mut input = inputs[mutate::below(&mut prng, inputs.len())].clone();
@@ -77,9 +111,7 @@ fn fuzz(name: &str) {
             mutate::bytes(&mut prng, &mut input, &inputs);
         }
         input.truncate(INPUT_BYTES_MAX);
-        if let Err(error) = check(target, &input) {
-            fail(target, &format!("run {run} of seed {seed}"), &input, &error);
-        }
+        check(&format!("run {run} of seed {seed}"), &input);
     }
 }
 
@@ -106,4 +138,4 @@ macro_rules! targets {
     };
 }
 
-targets! { frames http1 hpack grpc requests log_payload canonical log records etcd_files peers services names json backups configuration }
+targets! { frames http1 hpack grpc requests log_payload canonical log records etcd_files peers services names json backups configuration tls }

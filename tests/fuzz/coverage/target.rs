@@ -8,6 +8,9 @@ mod mutate;
 #[allow(dead_code, reason = "the bounds of memory are the test's")]
 #[path = "../targets.rs"]
 mod targets;
+#[allow(dead_code, reason = "the seeds are the test's")]
+#[path = "../tls/mod.rs"]
+mod tls;
 
 use std::sync::LazyLock;
 

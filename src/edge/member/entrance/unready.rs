@@ -417,7 +417,9 @@ mod tests {
             if received.has_opened {
                 tunnel.sent();
                 let request = b"GET /readyz HTTP/1.1\r\nHost: a\r\nConnection: close\r\n\r\n";
-                stream.write_all(&tunnel.write(request).expect("nothing else is sent")).expect("sends");
+                stream
+                    .write_all(&tunnel.write(request).expect("encrypts").expect("nothing else is sent"))
+                    .expect("sends");
             }
             answer.extend(received.plain);
         }

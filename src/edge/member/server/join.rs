@@ -287,7 +287,7 @@ fn request(
                 if received.has_opened {
                     tunnel.sent();
                     stream
-                        .write_all(&tunnel.write(request.as_bytes()).unwrap_or_default())
+                        .write_all(&tunnel.write(request.as_bytes())?.unwrap_or_default())
                         .map_err(broken)?;
                 }
                 input.extend(received.plain);

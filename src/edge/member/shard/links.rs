@@ -170,7 +170,7 @@ impl Links {
             return self.peers.handle_bytes(now, connection, bytes);
         };
         match tunnel.receive(bytes) {
-            Ok(Received { plain, has_opened, records }) => {
+            Ok(Received { plain, has_opened, is_over, records }) => {
                 send(&mut self.pieces, io, conn, records);
                 if has_opened {
                     self.dials.remove(&connection);
@@ -179,6 +179,9 @@ impl Links {
                 if !plain.is_empty() {
                     self.reachability.responded(connection);
                     self.peers.handle_bytes(now, connection, &plain);
+                }
+                if is_over {
+                    self.fail(io, conn, now);
                 }
             }
             Err(Failure { error, advice }) => {
@@ -433,7 +436,7 @@ impl Links {
                     self.reachability.dialled(connection, url.clone());
                     self.dials.insert(connection, url);
                 }
-                Effect::Write { connection, pieces } => self.write(io, connection, pieces),
+                Effect::Write { connection, pieces } => self.write(io, connection, pieces, now),
                 Effect::Close(connection) => {
                     let is_dialled = self.dials.remove(&connection).is_some();
                     let socket = self.sockets.get(&connection).copied();
@@ -516,7 +519,7 @@ impl Links {
         }
     }
 
-    fn write(&mut self, io: &mut impl Io, connection: ConnectionId, plain: Vec<Bytes>) {
+    fn write(&mut self, io: &mut impl Io, connection: ConnectionId, plain: Vec<Bytes>, now: Monotonic) {
         // If the connection has just ended, its own completion reports that.
         let Some(conn) = self.sockets.get(&connection).copied() else { return };
         if self.accepted.has(conn.0) {
@@ -526,7 +529,16 @@ impl Links {
         match self.tunnels.get_mut(&conn.0) {
             // A tunnel that has failed takes no data. It is closed when its alert has left.
             Some(_) if self.refused.contains(&conn.0) => {}
-            Some(tunnel) => send(&mut self.pieces, io, conn, tunnel.write_pieces(&plain)),
+            Some(tunnel) => match tunnel.write_pieces(&plain) {
+                Ok(records) => send(&mut self.pieces, io, conn, records),
+                Err(error) => {
+                    tracing::info!(
+                        error,
+                        "reconnecting to a peer, because the TLS session can encrypt no more"
+                    );
+                    self.fail(io, conn, now);
+                }
+            },
             None => send(&mut self.pieces, io, conn, plain),
         }
     }

@@ -88,7 +88,7 @@ impl Handshake {
             match server.admit(connection, self.client.map(|client| client.ip())) {
                 Ok(name) => *common_name = name,
                 Err(refusal) => {
-                    records::close(connection, &mut step.output);
+                    records::close(connection, &mut self.input, &mut step.output);
                     step.state = State::Failed(refusal.into_text().into());
                 }
             }

@@ -102,6 +102,7 @@ impl Members {
             identity: Arc::clone(&self.identity),
             outbox: Outbox::default(),
             is_open: false,
+            is_input_closed: false,
         })
     }
 }
@@ -112,6 +113,8 @@ pub struct Tunnel {
     identity: Arc<Identity>,
     outbox: Outbox,
     is_open: bool,
+    /// True after close_notify or an error. rustls consumes no further input then, so it is discarded.
+    is_input_closed: bool,
 }
 
 /// The result of received bytes.
@@ -121,6 +124,8 @@ pub struct Received {
     pub plain: Vec<u8>,
     /// True if the handshake has just ended.
     pub has_opened: bool,
+    /// True if the peer has sent close_notify, so that no data follows.
+    pub is_over: bool,
     /// Records that have to be sent now.
     pub records: Option<Vec<u8>>,
 }
@@ -148,9 +153,16 @@ impl Tunnel {
     /// The reason why the connection can't be used any more.
     pub fn receive(&mut self, mut bytes: &[u8]) -> Result<Received, Failure> {
         let mut received = Received::default();
-        while !bytes.is_empty() {
+        while !bytes.is_empty() && !self.is_input_closed {
+            // This stays set if either call fails.
+            self.is_input_closed = true;
             self.session.read_tls(&mut bytes).map_err(|error| error.to_string())?;
-            self.session.process_new_packets().map_err(|error| Failure::of_member(&error, &self.identity))?;
+            let state = self
+                .session
+                .process_new_packets()
+                .map_err(|error| Failure::of_member(&error, &self.identity))?;
+            self.is_input_closed = state.peer_has_closed();
+            received.is_over = state.peer_has_closed();
             let mut reader = self.session.reader();
             // This returns an error when no more data is available yet, which is expected.
             while let Ok(content @ [_, ..]) = reader.fill_buf() {
@@ -168,16 +180,24 @@ impl Tunnel {
     }
 
     /// Encrypts data, and returns the records that have to be sent now.
-    pub fn write(&mut self, plain: &[u8]) -> Option<Vec<u8>> {
+    ///
+    /// # Errors
+    /// The connection has failed, or has exhausted its TLS 1.2 key (2^24 records with AES-GCM). The caller
+    /// has to reconnect.
+    pub fn write(&mut self, plain: &[u8]) -> Result<Option<Vec<u8>>, String> {
         self.write_pieces(&[plain])
     }
 
     /// Does so for data in several pieces, which share their records.
-    pub fn write_pieces(&mut self, pieces: &[impl AsRef<[u8]>]) -> Option<Vec<u8>> {
+    pub fn write_pieces(&mut self, pieces: &[impl AsRef<[u8]>]) -> Result<Option<Vec<u8>>, String> {
         let slices: Vec<IoSlice<'_>> = pieces.iter().map(|piece| IoSlice::new(piece.as_ref())).collect();
+        // The buffer has no limit, so a short write is a failure too.
         let written = self.session.writer().write_vectored(&slices).ok();
-        assert_eq!(written, Some(slices.iter().map(|slice| slice.len()).sum()), "there is no limit");
-        self.records(true)
+        if written != Some(slices.iter().map(|slice| slice.len()).sum()) {
+            self.is_input_closed = true;
+            return Err("tls: the session has failed or exhausted its key".to_owned());
+        }
+        Ok(self.records(true))
     }
 
     /// Handles the end of a send. Returns the next records, and whether everything that was written has been

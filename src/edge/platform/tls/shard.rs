@@ -12,12 +12,10 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use rustls::server::UnbufferedServerConnection;
-
 use super::error_text::{self, Failure};
 use super::handshake::{Handshake, State, Step};
 use super::outbox::Outbox;
-use super::records;
+use super::records::{Established, Run};
 use super::threads::HandshakeQueue;
 use crate::log::repeats::Repeats;
 use crate::os::clock::Clock;
@@ -121,15 +119,9 @@ enum Stage {
     /// A thread has the handshake. The bytes have arrived meanwhile.
     Away(Vec<u8>),
     /// The handshake is complete.
-    Open(Open),
+    Open(Established),
     /// The client was told of the end of the connection, and has a moment to read it.
     Closing,
-}
-
-struct Open {
-    connection: Box<UnbufferedServerConnection>,
-    /// The beginning of an incomplete record.
-    partial: Vec<u8>,
 }
 
 impl Clients {
@@ -184,12 +176,12 @@ impl Clients {
 
     /// Handles received bytes of one of these connections.
     pub fn receive(&mut self, key: Key, bytes: &mut [u8]) {
-        let Some(client) = self.clients.get_mut(key.slot()).and_then(Option::as_deref_mut) else { return };
+        let Some(client) = find(&mut self.clients, key) else { return };
         match &mut client.stage {
             Stage::Open(open) => {
                 let mut plain = mem::take(&mut self.plain);
                 let mut own = Vec::new();
-                let (is_over, error) = open.receive(bytes, &mut plain, &mut own);
+                let Run { is_over, error, .. } = open.receive(bytes, &mut plain, &mut own);
                 if plain.is_empty() {
                     self.plain = plain;
                 } else {
@@ -234,7 +226,7 @@ impl Clients {
 
     /// Examines the first bytes of a client, which show whether it uses TLS at all.
     fn hear(&mut self, key: Key) {
-        let Some(client) = self.clients[key.slot()].as_deref_mut() else { return };
+        let Some(client) = find(&mut self.clients, key) else { return };
         let Stage::Silent(input, address) = &mut client.stage else { return };
         let is_plain = !looks_like_tls(input);
         if !is_plain && !has_record(input) {
@@ -270,12 +262,14 @@ impl Clients {
     /// Gives a handshake to the threads, or lets it wait for them.
     fn send_away(&mut self, key: Key) {
         let queue = self.queue.as_mut().expect("a listener with TLS has threads for it");
-        let Some(client) = self.clients[key.slot()].as_deref_mut().filter(|client| client.key == key) else {
+        let Some(client) = find(&mut self.clients, key) else {
             return;
         };
         let stage = mem::replace(&mut client.stage, Stage::Away(Vec::new()));
         let (Stage::Shaking(handshake) | Stage::Ready(handshake)) = stage else {
-            unreachable!("only a handshake that is here can be sent away")
+            // The connection was ended while it waited for a thread.
+            client.stage = stage;
+            return;
         };
         if let Err(handshake) = queue.send(handshake) {
             client.stage = Stage::Ready(handshake);
@@ -332,7 +326,7 @@ impl Clients {
 
     fn came_back(&mut self, mut handshake: Box<Handshake>, step: Step) {
         let key = handshake.key;
-        let Some(client) = self.clients[key.slot()].as_deref_mut().filter(|client| client.key == key) else {
+        let Some(client) = find(&mut self.clients, key) else {
             return;
         };
         let Stage::Away(meanwhile) = &mut client.stage else { return };
@@ -356,7 +350,7 @@ impl Clients {
             }
             State::Done { plain, is_over, common_name } => {
                 let connection = handshake.connection.take().expect("it is done");
-                client.stage = Stage::Open(Open { connection, partial: handshake.input });
+                client.stage = Stage::Open(Established::new(connection, handshake.input));
                 let (listener, is_over) = (client.listener, is_over || client.is_over);
                 self.events.push_back(Event::Accepted { key, listener, common_name });
                 if !plain.is_empty() {
@@ -380,21 +374,23 @@ impl Clients {
     /// Encrypts data of the session. Returns the bytes that have to be sent now; otherwise they follow the
     /// send under way. [`Event::Sent`] reports when they have been sent.
     pub fn seal<'a>(&mut self, key: Key, pieces: impl Iterator<Item = &'a [u8]> + Clone) -> Option<Vec<u8>> {
-        let client = self.clients[key.slot()].as_deref_mut()?;
+        let client = find(&mut self.clients, key)?;
         let Stage::Open(open) = &mut client.stage else { return None };
-        let sealed = records::seal(&mut open.connection, pieces, &mut self.plain);
+        let sealed = open.seal(pieces, &mut self.plain);
         self.plain.clear();
-        let Ok(sealed) = sealed else {
+        match sealed {
+            Ok(sealed) => client.outbox.push(sealed, true),
             // This happens after 2^24 records with TLS 1.2. The client has to connect again.
-            self.events.push_back(Event::Ended(key, true));
-            return None;
-        };
-        client.outbox.push(sealed, true)
+            Err(last) => {
+                self.events.push_back(Event::Ended(key, true));
+                client.outbox.push(last, false)
+            }
+        }
     }
 
     /// Handles the end of the send under way.
     pub fn sent(&mut self, key: Key) {
-        let Some(client) = self.clients[key.slot()].as_deref_mut() else { return };
+        let Some(client) = find(&mut self.clients, key) else { return };
         let (next, is_for_session) = client.outbox.sent();
         if let Some(next) = next {
             self.events.push_back(Event::Send(key, next));
@@ -409,7 +405,7 @@ impl Clients {
     /// Handles the end of a connection's input, or, with `is_broken`, of the whole connection. True if the
     /// session has to be told.
     pub fn ended(&mut self, key: Key, is_broken: bool) -> bool {
-        let Some(client) = self.clients[key.slot()].as_deref_mut() else { return false };
+        let Some(client) = find(&mut self.clients, key) else { return false };
         match &client.stage {
             Stage::Open(_) => return true,
             // A request may have arrived together with the end of the handshake.
@@ -429,10 +425,10 @@ impl Clients {
 
     /// Closes a connection for the session, and tells the client.
     pub fn end(&mut self, key: Key) {
-        let Some(client) = self.clients[key.slot()].as_deref_mut() else { return };
+        let Some(client) = find(&mut self.clients, key) else { return };
         let mut last = Vec::new();
         if let Stage::Open(open) = &mut client.stage {
-            records::close(&mut open.connection, &mut last);
+            open.close(&mut last);
         }
         client.stage = Stage::Closing;
         self.closing.push_back((self.now, key));
@@ -502,27 +498,9 @@ impl Client {
     }
 }
 
-impl Open {
-    /// Decrypts records where they lie. The beginning of an incomplete record is kept until its end arrives.
-    fn receive(
-        &mut self,
-        bytes: &mut [u8],
-        plain: &mut Vec<u8>,
-        own: &mut Vec<u8>,
-    ) -> (bool, Option<rustls::Error>) {
-        if self.partial.is_empty() {
-            let run = records::run(&mut self.connection, bytes, plain, own);
-            self.partial.extend_from_slice(&bytes[run.used..]);
-            return (run.is_over, run.error);
-        }
-        self.partial.extend_from_slice(bytes);
-        let run = records::run(&mut self.connection, &mut self.partial, plain, own);
-        self.partial.drain(..run.used);
-        if self.partial.is_empty() {
-            self.partial = Vec::new();
-        }
-        (run.is_over, run.error)
-    }
+/// Finds a client. The key of a closed connection never finds the one that has reused its slot.
+fn find(clients: &mut [Option<Box<Client>>], key: Key) -> Option<&mut Client> {
+    clients.get_mut(key.slot())?.as_deref_mut().filter(|client| client.key == key)
 }
 
 /// Keeps the bytes that a client sends while its handshake waits for a thread. True if receiving has to pause

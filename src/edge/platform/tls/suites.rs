@@ -85,7 +85,10 @@ fn of(names: &[String]) -> Result<Vec<SupportedCipherSuite>, String> {
 /// # Errors
 /// As for [`of`].
 pub(super) fn provider(names: &[String]) -> Result<Arc<CryptoProvider>, String> {
-    Ok(Arc::new(CryptoProvider { cipher_suites: of(names)?, ..default_provider() }))
+    let cipher_suites = of(names)?;
+    #[cfg(test)]
+    let cipher_suites = SUITE_OVERRIDE.get().map_or(cipher_suites, |suite| vec![suite]);
+    Ok(Arc::new(CryptoProvider { cipher_suites, ..default_provider() }))
 }
 
 /// True if the processor has instructions for AES.
@@ -115,6 +118,13 @@ pub fn missing(names: &[String]) -> Result<Vec<&str>, String> {
 fn find(name: &str) -> Result<Option<SupportedCipherSuite>, String> {
     let known = NAMES.iter().find(|(known, _)| *known == name);
     known.map(|(_, suite)| *suite).ok_or_else(|| format!("unexpected TLS cipher suite {name:?}"))
+}
+
+#[cfg(test)]
+thread_local! {
+    /// The only suite of the providers that this thread creates, with which a test lowers the record limit.
+    pub(super) static SUITE_OVERRIDE: std::cell::Cell<Option<SupportedCipherSuite>> =
+        const { std::cell::Cell::new(None) };
 }
 
 #[cfg(test)]

@@ -14,13 +14,17 @@ use rustls::crypto::{CryptoProvider, aws_lc_rs};
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
-use rustls::{CertificateError, ClientConfig, ClientConnection, Error, HandshakeKind, RootCertStore};
+use rustls::{
+    CertificateError, CipherSuiteCommon, ClientConfig, ClientConnection, Error, HandshakeKind, RootCertStore,
+    SupportedCipherSuite, Tls12CipherSuite, Tls13CipherSuite,
+};
 
 use self::made::{Authority, Form, Made};
 use super::members::verify_with;
 use super::settings::Callers;
+use super::suites::SUITE_OVERRIDE;
 use super::verifier::Allowed;
-use super::{Clients, Event, HandshakeThreads, Members, Secure, Security, Server, Settings};
+use super::{Clients, Event, HandshakeThreads, Members, Secure, Security, Server, Settings, Tunnel};
 use crate::disk::Scratch;
 use crate::io::{Wake, Waker};
 use crate::os::clock::Clock;
@@ -664,8 +668,73 @@ fn members_with_certificates_of_their_own_understand_each_other() {
         let received = tunnel.receive(&std::mem::take(&mut answers)).expect("the server is right");
         on_the_way.extend(received.records.unwrap_or_default());
         if received.has_opened {
-            on_the_way.extend(tunnel.write_pieces(&[&long[..10], b"", &long[10..]]).unwrap_or_default());
+            on_the_way.extend(
+                tunnel.write_pieces(&[&long[..10], b"", &long[10..]]).expect("encrypts").unwrap_or_default(),
+            );
         }
     }
     assert!(heard.received == long && tunnel.is_open());
+}
+
+/// The records that one key may encrypt in [`with_short_lived_keys`].
+const RECORDS_PER_KEY: u64 = 20;
+
+/// Returns both ends of an established peer connection.
+fn with_short_lived_keys(suite: SupportedCipherSuite) -> (Tunnel, Shard, Key) {
+    let limited =
+        |common: &CipherSuiteCommon| CipherSuiteCommon { confidentiality_limit: RECORDS_PER_KEY, ..*common };
+    SUITE_OVERRIDE.set(Some(match suite {
+        SupportedCipherSuite::Tls12(suite) => {
+            (&*Box::leak(Box::new(Tls12CipherSuite { common: limited(&suite.common), ..*suite }))).into()
+        }
+        SupportedCipherSuite::Tls13(suite) => {
+            (&*Box::leak(Box::new(Tls13CipherSuite { common: limited(&suite.common), ..*suite }))).into()
+        }
+    }));
+    let files = Files::new("tls-key-limit");
+    let members = Members::new(&files.settings(), true).expect("loads");
+    SUITE_OVERRIDE.set(None);
+    let mut shard = Shard::of(members.server(), Security::Tls);
+    let (key, mut tunnel) = (shard.accept(), members.connect("https://localhost:2380").expect("a host"));
+    let mut flight = tunnel.records(false);
+    while let Some(mut records) = flight {
+        tunnel.sent();
+        shard.clients.receive(key, &mut records);
+        shard.bell.recv_timeout(PATIENCE).expect("the threads answer");
+        shard.clients.turn(shard.now);
+        flight = tunnel.receive(&shard.carry_out(key, &mut Heard::default())).expect("is valid").records;
+    }
+    (tunnel, shard, key)
+}
+
+#[test]
+fn an_exhausted_key_closes_tls_12_and_is_updated_in_tls_13() {
+    use aws_lc_rs::cipher_suite::{TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256, TLS13_AES_128_GCM_SHA256};
+    for suite in [TLS13_AES_128_GCM_SHA256, TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256] {
+        // The longer write reaches the limit between two of its records.
+        for data in [vec![7], vec![7; 40_000]] {
+            let (mut tunnel, mut shard, key) = with_short_lived_keys(suite);
+            let dialler_lasts = (0..3 * RECORDS_PER_KEY).all(|_| {
+                let Ok(records) = tunnel.write(&data) else { return false };
+                tunnel.sent();
+                shard.clients.receive(key, &mut records.expect("no send is in flight"));
+                let mut heard = Heard::default();
+                shard.carry_out(key, &mut heard);
+                assert!(heard.received == data);
+                true
+            });
+            let (mut tunnel, mut shard, key) = with_short_lived_keys(suite);
+            let listener_lasts = (0..3 * RECORDS_PER_KEY).all(|_| {
+                let mut records = shard.clients.seal(key, std::iter::once(&data[..])).unwrap_or_default();
+                shard.clients.sent(key);
+                let mut heard = Heard::default();
+                records.extend(shard.carry_out(key, &mut heard));
+                let received = tunnel.receive(&records).expect("no record is skipped");
+                assert_eq!(received.is_over, heard.is_closed);
+                assert!(heard.is_closed || received.plain == data);
+                !heard.is_closed
+            });
+            assert_eq!([dialler_lasts, listener_lasts], [suite.tls13().is_some(); 2], "{suite:?}");
+        }
+    }
 }
