@@ -44,7 +44,8 @@ impl Acceptors {
     }
 
     /// Returns a listener that is not closed.
-    pub(crate) fn listener(&self, index: usize) -> &Listener {
+    #[cfg(test)]
+    fn listener(&self, index: usize) -> &Listener {
         self.0[index].listener.as_ref().expect("is not closed")
     }
 

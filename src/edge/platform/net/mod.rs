@@ -159,7 +159,7 @@ impl Listener {
     /// Makes accepts return instead of waiting. This must not be used with a ring, which would get EAGAIN
     /// instead of clients.
     pub fn set_nonblocking(&self) -> io::Result<()> {
-        self.another()?.set_nonblocking(true)
+        system::with_socket(self.socket(), |socket: &TcpListener| socket.set_nonblocking(true))
     }
 
     /// Returns another descriptor of the same socket, which does not remove the file of a unix socket.
@@ -260,12 +260,12 @@ fn remove_stale_socket(path: &Path) -> io::Result<()> {
 /// Returns the address of the other end of a TCP connection. An IPv4 address is returned as such, even if the
 /// listener also accepts IPv6.
 pub fn peer_address(socket: BorrowedFd<'_>) -> Option<SocketAddr> {
-    canonical(TcpStream::from(socket.try_clone_to_owned().ok()?).peer_addr())
+    canonical(system::with_socket(socket, TcpStream::peer_addr))
 }
 
 /// Returns the address of this end of a TCP connection, in the same form.
 pub fn local_address(socket: BorrowedFd<'_>) -> Option<SocketAddr> {
-    canonical(TcpStream::from(socket.try_clone_to_owned().ok()?).local_addr())
+    canonical(system::with_socket(socket, TcpStream::local_addr))
 }
 
 /// Lets a TCP connection break when bytes that were sent on it stay unacknowledged for this long.
@@ -283,14 +283,10 @@ fn canonical(address: io::Result<SocketAddr>) -> Option<SocketAddr> {
 /// True if the other end of a connection is on the same machine: it uses a socket file, a loopback address,
 /// or the address that it has connected to.
 pub fn is_local(socket: BorrowedFd<'_>) -> bool {
-    let Ok(socket) = socket.try_clone_to_owned().map(TcpStream::from) else { return false };
-    match (socket.peer_addr(), socket.local_addr()) {
-        (Ok(peer), Ok(own)) => {
-            let (peer, own) = (peer.ip().to_canonical(), own.ip().to_canonical());
-            peer.is_loopback() || peer == own
-        }
+    match (peer_address(socket), local_address(socket)) {
+        (Some(peer), Some(own)) => peer.ip().is_loopback() || peer.ip() == own.ip(),
         // Addresses of socket files are none of the internet.
-        _ => UnixStream::from(OwnedFd::from(socket)).peer_addr().is_ok(),
+        _ => system::with_socket(socket, UnixStream::peer_addr).is_ok(),
     }
 }
 

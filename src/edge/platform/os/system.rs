@@ -9,6 +9,7 @@
 
 use std::ffi::CString;
 use std::io::{self, IoSlice, Read};
+use std::mem::ManuallyDrop;
 use std::net::SocketAddr;
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, FromRawFd, OwnedFd};
 use std::os::unix::ffi::OsStrExt;
@@ -651,6 +652,14 @@ pub fn accept(listener: BorrowedFd<'_>) -> io::Result<OwnedFd> {
     let fd = check(unsafe { libc::accept4(listener.as_raw_fd(), address, length, flags) })?;
     // SAFETY: the descriptor is new, so it has no other owner.
     Ok(unsafe { OwnedFd::from_raw_fd(fd) })
+}
+
+/// Lends a socket as one of the standard library's types. Unlike a duplicate descriptor, this cannot fail
+/// when descriptors run out.
+pub(crate) fn with_socket<S: FromRawFd, T>(socket: BorrowedFd<'_>, call: impl FnOnce(&S) -> T) -> T {
+    // SAFETY: the descriptor stays open during the call, and the value is only borrowed and never dropped.
+    let socket = ManuallyDrop::new(unsafe { S::from_raw_fd(socket.as_raw_fd()) });
+    call(&socket)
 }
 
 /// Returns true if a descriptor has `O_NONBLOCK` set.

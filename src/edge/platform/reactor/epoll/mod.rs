@@ -109,7 +109,7 @@ impl HostIo for Epoll {
 
     fn listen(&mut self, listeners: Vec<Listener>) {
         for listener in listeners {
-            self.sockets.listen(listener, self.epoll.as_fd());
+            self.sockets.listen(listener);
         }
     }
 
@@ -153,7 +153,7 @@ impl Io for Epoll {
     }
 
     fn wait(&mut self, timeout: Option<Duration>, out: &mut Vec<Completion<OwnedFd>>) {
-        let resume = self.sockets.resume_accepting(self.now);
+        let resume = self.sockets.resume_accepting(self.epoll.as_fd(), self.now);
         let may_sleep = timeout != Some(Duration::ZERO);
         if let Some(log) = &mut self.log {
             log.begin_turn(may_sleep, &mut self.fault, &mut self.ready);

@@ -16,6 +16,7 @@ use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::time::Duration;
 
 use crate::io::{CloseCause, Completion, ConnId, SendPieces};
+use crate::log::repeats::Repeats;
 use crate::net::{Acceptors, Listener, SendProgress, is_local, local_address, peer_address};
 use crate::os::buffer::{Pool, ReceivedBytes};
 use crate::os::system;
@@ -67,6 +68,8 @@ impl Source {
 pub(super) struct Sockets {
     /// A listener is busy if clients may be waiting.
     listeners: Acceptors,
+    /// The listeners that epoll does not watch yet.
+    unregistered: Vec<usize>,
     connections: Slab<Connection>,
     pool: Pool,
     /// The connections that receive next, in order. It may contain closed ones.
@@ -104,6 +107,7 @@ impl Sockets {
     pub(super) fn new(receive_buffers: u16, receive_buffer_bytes: usize) -> Sockets {
         Sockets {
             listeners: Acceptors::default(),
+            unregistered: Vec::new(),
             connections: Slab::default(),
             pool: Pool::new(receive_buffers, receive_buffer_bytes),
             readable: VecDeque::new(),
@@ -189,13 +193,10 @@ impl Sockets {
 
     // Accepting.
 
-    pub(super) fn listen(&mut self, listener: Listener, epoll: BorrowedFd<'_>) {
-        let index = self.listeners.add(listener);
-        let listener = self.listeners.listener(index);
-        listener.set_nonblocking().expect("a socket can be made non-blocking");
-        let (add, edges) = (libc::EPOLL_CTL_ADD, libc::EPOLLIN | libc::EPOLLET);
-        system::epoll_control(epoll, add, listener.socket(), edges, Source::Listener(index).token())
-            .expect("few listeners fit into the limit of watched descriptors");
+    /// Adds a listener, which [`Sockets::resume_accepting`] registers before the next wait.
+    pub(super) fn listen(&mut self, listener: Listener) {
+        listener.set_nonblocking().expect("FIONBIO cannot fail on an open socket");
+        self.unregistered.push(self.listeners.add(listener));
     }
 
     pub(super) fn take_listeners(&mut self) -> Vec<Listener> {
@@ -225,8 +226,22 @@ impl Sockets {
         }
     }
 
-    /// Ends the pauses that are over. Returns the time until the next one ends.
-    pub(super) fn resume_accepting(&mut self, now: Monotonic) -> Option<Duration> {
+    /// Registers new listeners, and ends the pauses that are over. Returns the time until the next one ends.
+    pub(super) fn resume_accepting(&mut self, epoll: BorrowedFd<'_>, now: Monotonic) -> Option<Duration> {
+        self.unregistered.retain(|&index| {
+            let Some(socket) = self.listeners.socket(index) else { return false };
+            let (edges, token) = (libc::EPOLLIN | libc::EPOLLET, Source::Listener(index).token());
+            let Err(error) = system::epoll_control(epoll, libc::EPOLL_CTL_ADD, socket, edges, token) else {
+                return false;
+            };
+            // The kernel lacks memory or watches. The pause wakes the loop for another attempt.
+            static REPEATS: Repeats = Repeats::new();
+            if REPEATS.count(error.to_string(), now).is_some() {
+                tracing::error!(%error, "cannot add a listener to epoll; retrying");
+            }
+            self.listeners.failed(index, &error, now);
+            true
+        });
         // The listeners stayed busy, so they are accepted from as soon as their pause is over.
         self.listeners.resume(now, |_| {})
     }
@@ -442,6 +457,16 @@ impl Sockets {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_failed_registration_of_a_listener_is_retried() {
+        let (mut sockets, now) = (Sockets::new(1, 4_096), Monotonic(0));
+        sockets.listen(crate::reactor::tests::loopback());
+        let [broken, epoll] = [system::event(), system::epoll()].map(|made| made.expect("has descriptors"));
+        let pause = sockets.resume_accepting(broken.as_fd(), now).expect("schedules a retry");
+        assert_eq!(sockets.resume_accepting(epoll.as_fd(), now + pause), None);
+        assert!(sockets.unregistered.is_empty());
+    }
 
     #[test]
     fn a_token_comes_back_whole() {

@@ -153,7 +153,9 @@ impl Ring {
                 log.written(reaped, &mut self.queue, out);
             }
             Operation::WakeRead => {
-                let is_normal = reaped.result > 0 || system::is_passing(&error_of(reaped.result));
+                let is_normal = reaped.result > 0
+                    || reaped.result == -libc::ENOMEM
+                    || system::is_passing(&error_of(reaped.result));
                 assert!(is_normal, "reading the eventfd failed: {}", error_of(reaped.result));
                 self.read_wakes();
             }

@@ -23,6 +23,9 @@ use etchd_stdx::limits::shard::{COMPLETION_ENTRIES, SUBMISSION_ENTRIES};
 /// The longest wait that is requested from the kernel.
 const TIMEOUT_MAX: Duration = Duration::from_secs(24 * 60 * 60);
 
+/// The pause after `io_uring_enter` has failed with ENOMEM.
+const NO_MEMORY_PAUSE: Duration = Duration::from_millis(1);
+
 /// How long to wait in [`Queue::enter`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Wait {
@@ -58,6 +61,9 @@ pub(super) struct Queue {
     backlog: VecDeque<Reaped>,
     in_flight: usize,
     fault: Fault,
+    /// The errors that the next calls of `io_uring_enter` return.
+    #[cfg(test)]
+    pub(super) enter_errors: Vec<i32>,
 }
 
 impl Queue {
@@ -75,7 +81,15 @@ impl Queue {
         if !ring.params().is_feature_ext_arg() {
             return Err(SetupError::Lacks("waits with a timeout"));
         }
-        Ok(Queue { ring, deferred, backlog: VecDeque::new(), in_flight: 0, fault: Fault::default() })
+        Ok(Queue {
+            ring,
+            deferred,
+            backlog: VecDeque::new(),
+            in_flight: 0,
+            fault: Fault::default(),
+            #[cfg(test)]
+            enter_errors: Vec::new(),
+        })
     }
 
     pub(super) fn set_fault(&mut self, hook: Option<FaultHook>) {
@@ -168,8 +182,16 @@ impl Queue {
 
     /// Submits all queued operations and waits.
     pub(super) fn enter(&mut self, wait: Wait) {
-        if let Err(error) = self.try_enter(wait) {
-            panic!("io_uring_enter failed, which only a bug or a lost completion explains: {error}");
+        match self.try_enter(wait) {
+            Ok(()) => {}
+            // The operations stay queued for the next call. The pause keeps the loop from spinning.
+            Err(error) if error.raw_os_error() == Some(libc::ENOMEM) => {
+                self.make_room();
+                std::thread::sleep(NO_MEMORY_PAUSE);
+            }
+            Err(error) => {
+                panic!("io_uring_enter failed, which only a bug or a lost completion explains: {error}")
+            }
         }
     }
 
@@ -179,6 +201,10 @@ impl Queue {
     /// The kernel or a filter of system calls refuses the call. Nothing was submitted.
     pub(super) fn try_enter(&mut self, wait: Wait) -> io::Result<()> {
         let result = match wait {
+            #[cfg(test)]
+            _ if !self.enter_errors.is_empty() => {
+                Err(io::Error::from_raw_os_error(self.enter_errors.remove(0)))
+            }
             Wait::Submit | Wait::Look => {
                 let queued = self.ring.submission().len();
                 let queued = u32::try_from(queued).expect("bounded by the queue");

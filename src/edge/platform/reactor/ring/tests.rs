@@ -158,3 +158,23 @@ fn the_lock_lasts_as_long_as_the_ring() {
     let locked = waiting.join().expect("does not panic").expect("the lock comes free");
     assert!(locked >= dropped, "the closed lock file was still locked by the ring");
 }
+
+#[test]
+fn transient_errors_of_io_uring_enter_lose_no_operation() {
+    let (mut world, address) = World::with_listener();
+    let (_client, conn) = world.connect(address);
+    world.io.queue.enter_errors = vec![libc::ENOMEM, libc::EAGAIN, libc::EBUSY, libc::EINTR, libc::ENOMEM];
+    world.send(conn, b"delayed");
+    world.sent(conn);
+    assert!(world.io.queue.enter_errors.is_empty());
+}
+
+#[test]
+fn the_eventfd_is_read_again_after_enomem() {
+    let mut world = World::new(HostOptions::new(Vec::new(), None));
+    let in_flight = world.io.queue.in_flight();
+    world.io.set_fault_hook(Some(Box::new(|_, _| -libc::ENOMEM)));
+    world.io.waker().wake_now();
+    world.quiet(Duration::from_millis(20));
+    assert_eq!(world.io.queue.in_flight(), in_flight);
+}
