@@ -302,7 +302,7 @@ impl Links {
                     .secure
                     .as_ref()
                     .ok_or_else(|| "TLS needs --peer-cert-file and --peer-key-file".to_owned());
-                match secure.and_then(|secure| secure.connect(&url)) {
+                match secure.and_then(|secure| secure.connect_cached(&url)) {
                     Ok(mut tunnel) => {
                         send(&mut self.pieces, io, conn, tunnel.records(false));
                         self.tunnels.insert(conn.0, tunnel);
@@ -432,6 +432,11 @@ impl Links {
         while let Some(effect) = self.peers.poll_effect(now) {
             match effect {
                 Effect::Dial { connection, url } => {
+                    if let Some(secure) = &mut self.secure
+                        && urls::is_secure(&url)
+                    {
+                        secure.reload_in_background();
+                    }
                     io.dial(connection.0, &url);
                     self.reachability.dialled(connection, url.clone());
                     self.dials.insert(connection, url);

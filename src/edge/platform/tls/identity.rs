@@ -49,7 +49,8 @@ impl Identity {
         good.cert.first().map(|leaf| certificate::common_name(leaf)).unwrap_or_default()
     }
 
-    fn newest(&self) -> Arc<CertifiedKey> {
+    /// Reloads the files if they have changed, which may block.
+    pub(super) fn newest(&self) -> Arc<CertifiedKey> {
         let (pair, is_news) = self.files.get();
         let mut good = self.good.lock().unwrap_or_else(PoisonError::into_inner);
         match pair {
@@ -75,6 +76,20 @@ impl ResolvesServerCert for Identity {
 impl ResolvesClientCert for Identity {
     fn resolve(&self, _: &[&[u8]], _: &[SignatureScheme]) -> Option<Arc<CertifiedKey>> {
         Some(self.newest())
+    }
+
+    fn has_certs(&self) -> bool {
+        true
+    }
+}
+
+/// Presents the certificate that an identity loaded last, without touching its files.
+#[derive(Debug)]
+pub(super) struct Cached(pub(super) Arc<Identity>);
+
+impl ResolvesClientCert for Cached {
+    fn resolve(&self, _: &[&[u8]], _: &[SignatureScheme]) -> Option<Arc<CertifiedKey>> {
+        Some(Arc::clone(&self.0.good.lock().unwrap_or_else(PoisonError::into_inner)))
     }
 
     fn has_certs(&self) -> bool {

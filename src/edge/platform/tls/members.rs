@@ -1,10 +1,12 @@
 //! Encrypted connections to other members. Connections from them are accepted like those of clients.
 //!
 //! There are few of these connections and they last long, so the core that owns them also does their
-//! handshakes.
+//! handshakes. It never reads their files, which may be on a stalled volume.
 
 use std::io::{BufRead, IoSlice, Write};
-use std::sync::Arc;
+use std::sync::mpsc::{SyncSender, sync_channel};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::thread::Builder;
 
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::{ResolvesClientCert, WantsClientCert};
@@ -17,7 +19,7 @@ use rustls::{
 };
 
 use super::error_text::Failure;
-use super::identity::Identity;
+use super::identity::{Cached, Identity};
 use super::outbox::Outbox;
 use super::server::{Server, versions};
 use super::settings::{Callers, Settings};
@@ -30,12 +32,28 @@ use etchd_consensus::cluster::urls;
 /// The certificate that a member shows to the others, and the rules for accepting theirs.
 pub struct Members {
     server: Arc<Server>,
-    client: Trusting<ClientConfig>,
-    /// What this member shows when it connects.
-    identity: Arc<Identity>,
+    outgoing: Arc<Outgoing>,
+    /// Wakes the thread that reloads `outgoing`. The thread starts on first use, and exits with this sender.
+    reloader: Option<SyncSender<()>>,
     /// The name that the certificates of all members have to contain; `None` if each has to contain its own
     /// host.
     name: Option<ServerName<'static>>,
+}
+
+/// The certificate and the CAs for outgoing connections.
+struct Outgoing {
+    identity: Arc<Identity>,
+    client: Trusting<ClientConfig>,
+    /// The result of the last reload. This lock is never held during file I/O.
+    cached: Mutex<Arc<ClientConfig>>,
+}
+
+impl Outgoing {
+    fn reload(&self) {
+        self.identity.newest();
+        let config = self.client.get();
+        *self.cached.lock().unwrap_or_else(PoisonError::into_inner) = config;
+    }
 }
 
 impl Members {
@@ -57,7 +75,7 @@ impl Members {
             .with_protocol_versions(&versions(settings))
             .map_err(|error| format!("tls: {error}"))?;
         let allowed = Allowed::new(settings, Callers::Members);
-        let shown = Arc::clone(&identity) as Arc<dyn ResolvesClientCert>;
+        let shown = Arc::new(Cached(Arc::clone(&identity))) as Arc<dyn ResolvesClientCert>;
         let make = move |trusted: Option<&[u8]>| {
             verify_with(builder.clone(), Arc::clone(&provider), trusted, Some(allowed.clone()))
                 .with_client_cert_resolver(Arc::clone(&shown))
@@ -66,7 +84,8 @@ impl Members {
             true => Trusting::nobody(make(None)),
             false => Trusting::new(settings.authorities.as_deref(), move |pem| Ok(make(Some(pem))))?,
         };
-        Ok(Members { server: Arc::new(server), client, identity, name: None })
+        let outgoing = Arc::new(Outgoing { identity, cached: Mutex::new(client.get()), client });
+        Ok(Members { server: Arc::new(server), outgoing, reloader: None, name: None })
     }
 
     /// The configuration for connections from other members.
@@ -79,11 +98,33 @@ impl Members {
         self.name = ServerName::try_from(domain.trim_end_matches('.').to_owned()).ok();
     }
 
-    /// Begins an encrypted connection to the host of a URL.
+    /// Reloads changed certificate and CA files on another thread. A handshake that overtakes the reload uses
+    /// the previous ones.
+    pub fn reload_in_background(&mut self) {
+        if self.reloader.is_none() {
+            let ((wake, woken), outgoing) = (sync_channel(1), Arc::clone(&self.outgoing));
+            let work = move || woken.iter().for_each(|()| outgoing.reload());
+            self.reloader = Builder::new().name("etchd-reload".into()).spawn(work).ok().map(|_| wake);
+        }
+        match &self.reloader {
+            // A full channel means that a reload is already due.
+            Some(wake) => _ = wake.try_send(()),
+            // Blocking is better than letting the certificate expire.
+            None => self.outgoing.reload(),
+        }
+    }
+
+    /// Reloads changed files, which may block, and begins an encrypted connection to the host of a URL.
     ///
     /// # Errors
     /// The URL has no host that could be in a certificate.
     pub fn connect(&self, url: &str) -> Result<Tunnel, String> {
+        self.outgoing.reload();
+        self.connect_cached(url)
+    }
+
+    /// Like [`Members::connect`], but without file I/O, for event loops.
+    pub fn connect_cached(&self, url: &str) -> Result<Tunnel, String> {
         let name = match &self.name {
             Some(name) => name.clone(),
             None => {
@@ -93,13 +134,13 @@ impl Members {
                     .map_err(|error| error.to_string())?
             }
         };
-        let mut session =
-            ClientConnection::new(self.client.get(), name).map_err(|error| error_text::of(&error))?;
+        let config = Arc::clone(&self.outgoing.cached.lock().unwrap_or_else(PoisonError::into_inner));
+        let mut session = ClientConnection::new(config, name).map_err(|error| error_text::of(&error))?;
         // The callers limit what they write.
         session.set_buffer_limit(None);
         Ok(Tunnel {
             session,
-            identity: Arc::clone(&self.identity),
+            identity: Arc::clone(&self.outgoing.identity),
             outbox: Outbox::default(),
             is_open: false,
             is_input_closed: false,

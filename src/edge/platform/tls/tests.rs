@@ -392,20 +392,25 @@ fn a_new_authority_counts_at_once_and_a_removed_one_stays() {
 #[test]
 fn members_that_are_dialled_may_have_a_new_authority() {
     let [own, other] = ["tls-dialling", "tls-dialled"].map(Files::new);
-    let members = Members::new(&own.settings_with_clients(), false).expect("they are good");
-    let is_trusted = || {
+    let mut members = Members::new(&own.settings_with_clients(), false).expect("they are good");
+    let is_trusted = |members: &Members| {
         let mut shard = Shard::new(&other.settings(), Security::Tls);
         let key = shard.accept();
-        let mut tunnel = members.connect("https://localhost:2380").expect("a host");
+        let mut tunnel = members.connect_cached("https://localhost:2380").expect("a host");
         shard.clients.receive(key, &mut tunnel.records(false).expect("it begins"));
         shard.clients.turn(shard.now);
         shard.bell.recv_timeout(PATIENCE).expect("the threads answer");
         shard.clients.turn(shard.now);
         tunnel.receive(&shard.carry_out(key, &mut Heard::default())).is_ok()
     };
-    assert!(!is_trusted());
+    assert!(!is_trusted(&members));
     own.write("ca.pem", &other.authority.made.certificate);
-    assert!(is_trusted());
+    assert!(!is_trusted(&members), "an event loop reads no files");
+    members.reload_in_background();
+    let start = Clock.now();
+    while !is_trusted(&members) {
+        assert!(Clock.now().since(start) < PATIENCE, "the CA was not reloaded");
+    }
 }
 
 /// A resumed session must not let in a client that would be rejected today.
