@@ -49,10 +49,12 @@ pub(crate) struct Withdrawal {
 impl Withdrawal {
     /// The transaction that deletes the key, or `None` if the rules of some member allow none.
     pub(crate) fn txn(&self, rules: LockRules) -> Option<TxnRequest> {
-        let if_waiting = (rules >= LockRules::EntersAgain).then(|| self.if_waiting());
         if !self.is_creator || rules == LockRules::OfEtcd && !self.is_as_in_etcd {
-            return if_waiting;
+            return (rules == LockRules::EntersAgain).then(|| self.if_waiting());
         }
+        // Next to etcd, the creator deletes a key that calls at etcd share anyway, because they leave no mark.
+        // Sparing a marked key that still waits would protect no holder, and would block the lock.
+        let if_waiting = (rules != LockRules::Marks).then(|| self.if_waiting());
         let delete = DeleteRangeRequest { key: self.key.clone(), ..DeleteRangeRequest::default() };
         let is_unused = equals(&self.key, target::MOD, CompareOperand::ModRevision(self.created));
         Some(TxnRequest {

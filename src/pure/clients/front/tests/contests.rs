@@ -446,9 +446,11 @@ fn a_repeated_call_keeps_its_key_in_every_order() {
 
 #[test]
 fn a_key_goes_when_all_calls_that_have_waited_with_it_are_given_up() {
+    use LockRules::{EntersAgain, OfEtcd};
     for path in BOTH_SERVICES {
-        for first_to_leave in [0, 1] {
+        for (first_to_leave, rules) in [(0, EntersAgain), (1, EntersAgain), (0, OfEtcd), (1, OfEtcd)] {
             let mut contest = Contest::new();
+            contest.world.view.lock_rules = rules;
             (1..=2).for_each(|lease| contest.grant(lease));
             contest.call(path, &lock(1));
             let calls = [0, 1].map(|_| contest.call(path, &lock(2)));
