@@ -46,7 +46,7 @@ pub(super) fn take(scope: &mut ConnectionScope<'_>, now: Monotonic) {
             None => break,
         }
     }
-    if scope.view.leader == 0 {
+    if overtaking::is_needed(scope) {
         take_overtaking(scope, now);
     }
     let units = scope.context.scheduler.end_part(owner, scope.connection.client);

@@ -5,6 +5,9 @@
 //! With a leader that lasts for a moment. Without one it lasts as long as the outage, in which serializable
 //! reads are all that a client has. The connection is then still read, up to its window and its number of
 //! streams.
+//!
+//! A slow disk or a snapshot can also hold calls up for longer than a lease lasts. On a connection that renews
+//! leases, the messages of streams therefore overtake with a leader, too.
 
 use bytes::Bytes;
 
@@ -15,15 +18,24 @@ use etchd_state::api::rpcs::Rpc;
 use etchd_stdx::limits::shares::URGENT_BYTES_MAX;
 use etchd_stdx::time::Monotonic;
 
+/// True if events of this connection must not wait behind its calls.
+#[inline]
+pub(super) fn is_needed(ConnectionScope { context, connection, view }: &ConnectionScope<'_>) -> bool {
+    view.leader == 0
+        || connection.renews_leases
+            && !context.scheduler.shares.has_room(connection.client, &context.sequencer)
+}
+
 /// The next event that may overtake. It may take a credit, as an urgent request does.
 pub(super) fn poll(
-    ConnectionScope { context, connection, .. }: &mut ConnectionScope<'_>,
+    ConnectionScope { context, connection, view }: &mut ConnectionScope<'_>,
     now: Monotonic,
 ) -> Option<SessionEvent> {
     connection.is_read_ahead = true;
     let ops_max = context.config.txn_ops_max;
     let may_overtake = |route, meta: &Meta, message: &[u8]| {
-        meta.require_leader || needs_no_leader(Rpc::ALL[usize::from(route)], message, ops_max)
+        view.leader == 0
+            && (meta.require_leader || needs_no_leader(Rpc::ALL[usize::from(route)], message, ops_max))
     };
     while context.scheduler.shares.has_room_for_urgent(connection.client, &context.sequencer) {
         let event = connection.session.poll_overtaking(may_overtake);

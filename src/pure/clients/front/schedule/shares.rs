@@ -179,7 +179,7 @@ impl Shares {
 
     /// True if the client may send another request to the sequencer.
     #[inline]
-    pub(super) fn has_room(&self, client: ClientKey, link: &SequencerLink) -> bool {
+    pub(crate) fn has_room(&self, client: ClientKey, link: &SequencerLink) -> bool {
         let Some(share) = self.clients.get(client) else { return link.has_credit() };
         self.has_credit(share, link, CREDITS_FOR_EACH_FREE_ONE)
             && self.apply_units_max.is_none_or(|most| share.proposals * share.apply_units < most)

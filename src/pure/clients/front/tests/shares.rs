@@ -371,3 +371,15 @@ fn the_board_knows_whether_keepalives_wait_behind_writes() {
     world.front.handle_closed(keeper, true, &world.view, world.now);
     assert!(!board.holds_keepalives());
 }
+
+#[test]
+fn a_keepalive_overtakes_the_waiting_writes_of_its_connection() {
+    let mut world = World::new(usize::MAX);
+    world.front.set_credits(64);
+    let client = world.connect_from("client");
+    world.send(client, &open_stream(1, "/etcdserverpb.Lease/LeaseKeepAlive", &[]));
+    world.send(client, &calls(PUT, b"k", 3, 100));
+    assert!(world.asked().len() < 100);
+    world.send(client, &data(1, false, &framed(&[8, 5])));
+    assert!(matches!(world.asked()[..], [ToSequencer { ask: Ask::KeepAlive(5), .. }]));
+}
