@@ -16,6 +16,7 @@ use std::path::Path;
 
 pub use self::export::{Exported, export};
 pub use self::recover::run;
+use etchd_consensus::raft::EntryKind;
 use etchd_consensus::wal::{self, Identity, Outcome, Refused};
 use etchd_member::recovery::{self, OnProgress, RecoverError, recover_error};
 use etchd_platform::disk::{
@@ -97,6 +98,8 @@ struct Contents {
     committed: LogIndex,
     /// The revision after that entry, unless the data is damaged.
     committed_revision: Option<Revision>,
+    /// True if the members in `state` depend on a later entry, so that a start would still wait for others.
+    has_uncommitted_change: bool,
     /// What is lost.
     lost: Vec<String>,
     /// What was damaged, and could be put right.
@@ -129,6 +132,7 @@ fn read(data: &DataDirectory) -> Result<Contents, String> {
         identity: Some(log.identity),
         last: log.last,
         committed: log.hard_state.commit.max(restored.applied.1),
+        has_uncommitted_change: false,
         lost: Vec::new(),
         mended: Vec::new(),
     };
@@ -138,6 +142,8 @@ fn read(data: &DataDirectory) -> Result<Contents, String> {
         }
         if entry.index <= contents.committed {
             contents.committed_revision = Some(contents.state.store().revision());
+        } else {
+            contents.has_uncommitted_change |= entry.kind != EntryKind::Normal;
         }
     }
     Ok(contents)

@@ -110,7 +110,7 @@ fn recover(folders: &[Place], is_agreed: bool) -> Result<(), String> {
         return Err(format!("{} is that of a member that was removed from its cluster", folder.display()));
     };
     let others: Vec<&Member> = survivor.members.iter().filter(|member| member.id != own.id).collect();
-    if others.is_empty() && !own.is_learner {
+    if others.is_empty() && !own.is_learner && !read(&resting.data)?.has_uncommitted_change {
         println!("\n{} has no other members: start it with its usual flags.", folder.display());
         return Ok(());
     }

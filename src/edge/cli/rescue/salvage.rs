@@ -272,6 +272,7 @@ impl Findings {
             last,
             committed: log.hard_state.commit.max(applied),
             committed_revision: None,
+            has_uncommitted_change: false,
             lost,
             mended,
         }
