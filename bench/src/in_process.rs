@@ -179,7 +179,7 @@ impl Server {
             client_urls: Vec::new(),
             is_learner: false,
         };
-        let raft_config = raft::Config::standard(MemberId(1), 1);
+        let raft_config = raft::Config { forces_sole_vote: true, ..raft::Config::standard(MemberId(1), 1) };
         let raft = bootstrap_raft(raft_config, &[member]);
         let node_config = node::Config {
             name: "m".into(),

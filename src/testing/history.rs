@@ -317,6 +317,8 @@ pub struct GroundTruth {
     pub stalled: Time,
     /// The sum of the times in which a member could not hear keepalives, because it or its disk stood still.
     pub unheard: Time,
+    /// True if the shards have so few credits that waiting writes leave none for a keepalive.
+    pub lacks_credits: bool,
     /// Until shortly before this time, a disk was full or stuck, or a cluster had faults.
     pub disturbed_until: Time,
     /// When the last fault ended.

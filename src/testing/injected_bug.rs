@@ -63,11 +63,14 @@ pub enum InjectedBug {
     M57,
     M58,
     M59,
+    M60,
+    M61,
+    M62,
 }
 
 impl InjectedBug {
     /// All injected bugs, in the order of their numbers.
-    pub const ALL: [InjectedBug; 59] = [
+    pub const ALL: [InjectedBug; 62] = [
         InjectedBug::M1,
         InjectedBug::M2,
         InjectedBug::M3,
@@ -127,6 +130,9 @@ impl InjectedBug {
         InjectedBug::M57,
         InjectedBug::M58,
         InjectedBug::M59,
+        InjectedBug::M60,
+        InjectedBug::M61,
+        InjectedBug::M62,
     ];
 
     /// The name by which a run selects this bug, such as `M1`.
@@ -149,7 +155,7 @@ impl InjectedBug {
         use InjectedBug::*;
         const OF_CLUSTERS: &[InjectedBug] = &[
             M2, M3, M5, M6, M7, M12, M14, M21, M22, M27, M29, M31, M32, M33, M36, M37, M38, M42, M43, M45,
-            M47, M48, M49, M50, M51, M52, M53, M55,
+            M47, M48, M49, M50, M51, M52, M53, M55, M60, M61, M62,
         ];
         OF_CLUSTERS.contains(&self)
     }
@@ -235,6 +241,9 @@ impl InjectedBug {
             InjectedBug::M57 => ("M57", "C19", "a backup follows each step of the clock"),
             InjectedBug::M58 => ("M58", "C19", "a backup goes on although the place has lost an object"),
             InjectedBug::M59 => ("M59", "C5", "an eager progress notification is one revision ahead"),
+            InjectedBug::M60 => ("M60", "C29", "a sole voter elects itself without listening for a leader"),
+            InjectedBug::M61 => ("M61", "C29", "a sole voter that leads responds to a foreign leader"),
+            InjectedBug::M62 => ("M62", "C30", "a membership change is applied before its commit is durable"),
             InjectedBug::M33 => {
                 ("M33", "C9", "a checkpoint is written although the log lacks its last entries")
             }

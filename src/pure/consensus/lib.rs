@@ -23,6 +23,7 @@
 //! | How are the ids of members and of the cluster computed? | `cluster/mod.rs` |
 //! | Which settings does the crate `raft` get, such as pre-vote? | `raft/elections.rs` |
 //! | When does a member stand for election, and when is a leader's disk stuck? | `raft/elections.rs` |
+//! | When may the only voter elect itself, and whom does it ignore? | `raft/sole_voter.rs` |
 //! | When does a member forward a write to the leader, and how many may be under way? | `raft/proposals.rs` |
 //! | Which messages go to another member, on which connection? | `peers/sending.rs` |
 //! | When is a connection to another member opened, and when is an attempt given up? | `peers/receiving.rs` asks for streams, `peers/members.rs` picks the URL, and `peers/connections.rs` has the deadlines; `edge/platform/net/dial.rs` connects, and `testing/world/dials.rs` does so in the simulator |

@@ -79,7 +79,8 @@
 //! 2. The member writes it to `member/received-snapshot` while it goes on serving (`etcd/received.rs` gives
 //!    the jobs, `edge/platform/disk/received.rs` carries them out).
 //! 3. When it is complete and durable, Raft gets the message. If Raft takes it, the node stops changing its
-//!    state (`node/install.rs`). Readers still see the old state. Other requests wait.
+//!    state (`node/install.rs`). Readers still see the old state, and keepalives are forwarded. Other
+//!    requests wait.
 //! 4. A mark with the member's term and vote is written to the folder. From here on the next start takes the
 //!    new state, even after a crash.
 //! 5. A thread imports the database beside the old data (`edge/member/import/received.rs`). Readers are

@@ -34,6 +34,18 @@ use etchd_stdx::prng::Prng;
 use etchd_stdx::time::Monotonic;
 use etchd_stdx::types::Revision;
 
+/// What a run counts. Each of these has to occur in some seed.
+const EVENTS: [&str; 8] = [
+    "chains removed",
+    "last states kept",
+    "refused restores",
+    "restores under a backup",
+    "revisions of gaps",
+    "sure restores",
+    "unsure restores",
+    "wrong clocks",
+];
+
 /// Milliseconds of a step, and the true times at which a seed begins, becomes calm, and ends.
 const STEP: Time = 50;
 const BEGIN: Time = 6_000_000;
@@ -167,7 +179,7 @@ pub fn run(seed: u64, bug: Option<InjectedBug>) -> world::Report {
         chains: BTreeMap::new(),
         taken: BTreeMap::new(),
         damaged_at: 0,
-        counts: BTreeMap::new(),
+        counts: EVENTS.map(|event| (event, 0)).into(),
         violations: Vec::new(),
     };
     while world.now < END && world.violations.is_empty() {
@@ -229,7 +241,7 @@ impl World {
     }
 
     fn count(&mut self, what: &'static str) {
-        *self.counts.entry(what).or_default() += 1;
+        *self.counts.get_mut(what).expect("all events are listed") += 1;
     }
 
     fn step(&mut self) {

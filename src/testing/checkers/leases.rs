@@ -10,8 +10,8 @@ const SECOND: Time = 1_000_000_000;
 const SLACK: Time = 500_000_000;
 /// The time that a restart adds to the TTL of a lease.
 const ELECTION: Time = SECOND;
-/// A keepalive can wait this long in the socket of a member behind writes that time out. The member takes it
-/// before it sees that its client has gone.
+/// A keepalive can wait this long for a credit if writes hold all of them until they time out. The member then
+/// takes it before it sees that its client has gone.
 const REQUEST_TIMEOUT: Time = 7 * SECOND;
 
 /// Judges all leases of a run.
@@ -90,7 +90,9 @@ fn late(history: &History, truth: &GroundTruth, life: &LeaseLife) -> Option<Viol
     let renewals =
         history.renewals.iter().filter(|r| r.lease == life.id && r.ttl != Some(0) && r.sent <= end);
     let latest_effect = |renewal: &Renewal| match renewal.ttl {
-        None if renewal.sent < truth.disturbed_until => renewal.returned.max(renewal.sent + REQUEST_TIMEOUT),
+        None if truth.lacks_credits && renewal.sent < truth.disturbed_until => {
+            renewal.returned.max(renewal.sent + REQUEST_TIMEOUT)
+        }
         _ => renewal.returned,
     };
     let renewed = renewals.map(latest_effect).max().unwrap_or(0).min(truth.ended);

@@ -197,7 +197,8 @@ impl World {
         self.clients[id].calls.len()
     }
 
-    pub(super) fn call(&mut self, id: usize, request: Request) {
+    /// Sends a request that the checkers judge, and returns its stream.
+    pub(super) fn call(&mut self, id: usize, request: Request) -> u32 {
         let (now, timeout) = (self.now, self.call_timeout());
         let client = &mut self.clients[id];
         let link = client.link.expect("the client is connected");
@@ -215,6 +216,7 @@ impl World {
             outcome: Outcome::Unknown,
         });
         self.after(timeout, Event::Timeout { client: id, link, stream });
+        stream
     }
 
     /// Requests all keys many times at once, and stops reading for a while.
@@ -514,6 +516,7 @@ impl World {
 
     fn ended(&mut self, id: usize, stream: u32, outcome: Outcome, code: u32) {
         self.lock_call_ended(id, stream, code);
+        self.admin_call_ended(id, stream, code);
         let now = self.now;
         let client = &mut self.clients[id];
         client.errands.remove(&stream);
@@ -656,7 +659,7 @@ impl World {
 
     /// True if clients still start new work.
     pub(super) fn is_working(&self) -> bool {
-        self.phase < Phase::Rest
+        self.phase < Phase::Rest && self.mistakes.allows_traffic()
     }
 
     /// Stops reading the whole connection for a while.

@@ -67,11 +67,6 @@ pub(super) enum Recurrence {
 }
 
 impl Conditions {
-    /// True for the machine behind the narrow uplink.
-    pub(super) fn is_narrow(&self, machine: usize) -> bool {
-        self.uplink.is_some_and(|uplink| uplink.machine == machine)
-    }
-
     fn draw(prng: &mut Prng, machines: usize, election: Time) -> Conditions {
         // The first machine is the only voter of a small cluster.
         let machine = |prng: &mut Prng| (prng.below(machines as u64) * prng.below(2)) as usize;

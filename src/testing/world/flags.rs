@@ -78,16 +78,6 @@ impl Plan {
             self.flags = vec![Flags { avoids_leading: true, ..Flags::DEFAULT }];
         } else if injected_bug.is_none() && !is_special && self.outage.is_none() && prng.chance(1, 2) {
             self.flags = (0..self.members + self.spares).map(|_| Flags::draw(prng, self)).collect();
-            // A voter behind the narrow uplink catches up only when writes pause. If nobody else wants to
-            // lead, the hand-over can come at any time, and neither C22 nor C26 could judge the run.
-            let willing: Vec<usize> =
-                (0..self.members).filter(|it| !self.flags[*it].avoids_leading).collect();
-            if let [only] = willing[..]
-                && self.members > 1
-                && self.conditions.is_narrow(only)
-            {
-                self.flags[only].avoids_leading = true;
-            }
         }
     }
 

@@ -8,7 +8,7 @@ use super::forgetful::Memory;
 use super::logs::Logs;
 use super::machine::{Process, segment_name};
 use super::member::Member;
-use super::{Death, FOREVER, MILLI, Options, Phase, Report, SECOND, World};
+use super::{Death, FOREVER, MILLI, Options, Report, SECOND, World};
 use crate::checkers;
 use crate::history::Time;
 use etchd_consensus::wal;
@@ -130,7 +130,10 @@ fn finish(world: &Rc<RefCell<World>>, members: &mut [Member], seed: u64) -> Repo
         world.violations.extend(checkers::all(&world.history, &world.truth));
     }
     let answered = world.history.calls.iter().filter(|call| call.revision().is_some()).count();
-    let counts = world.counts.list(&world.plan);
+    let counts = match world.plan.episodes {
+        0 => world.counts.list(&world.plan),
+        _ => world.mistakes.counts.clone().into_iter().collect(),
+    };
     let happened: Vec<String> = counts.iter().map(|(what, times)| format!("{times} {what}")).collect();
     let summary = format!(
         "seed {seed}: {} members, {} calls ({answered} answered), {} keepalives, {} watches, revision {}, {} lives, {}, {} s",
@@ -200,7 +203,7 @@ impl World {
             at if at < old => Survival::Old,
             _ => Survival::New,
         });
-        if self.plan.rot && self.phase == Phase::Faults {
+        if self.plan.rot && self.has_faults() {
             self.rot(member);
         }
     }
@@ -234,6 +237,9 @@ impl World {
     /// Handles a member that refused its data. This is right after damage, and wrong otherwise.
     pub(super) fn refused(&mut self, member: usize, refused: &str) {
         self.counts.refusals += 1;
+        if self.return_stops(member) {
+            return;
+        }
         let machine = &mut self.machines[member];
         if machine.rotten.is_empty() && matches!(machine.memory, Memory::Lost) {
             // The refusal is right, because the disk has lost data. The operator takes the machine out of

@@ -98,6 +98,10 @@ pub(super) struct Machine {
     pub(super) memory: Memory,
     /// The newest term that the member has known, and the greatest index that its log ever had.
     pub(super) known: (u64, u64),
+    /// The index of the last entry that its log has now.
+    pub(super) last_index: u64,
+    /// An earlier copy of the disk, and the number of voters at that time.
+    pub(super) old_copy: Option<(SimDisk, usize)>,
     /// The index of the last entry that the member has applied.
     pub(super) applied: u64,
     /// The term and the index of the last entry that are durable in the log.
@@ -156,6 +160,8 @@ impl Machine {
             last_write: None,
             memory: Memory::Good,
             known: (0, 0),
+            last_index: 0,
+            old_copy: None,
             applied: 0,
             on_disk: (0, 0),
             rotten: Vec::new(),
@@ -175,6 +181,11 @@ impl Machine {
     /// True if the process was killed and therefore does nothing more.
     pub(super) fn is_dead(&self) -> bool {
         self.dying.is_some_and(|death| death != Death::Stop)
+    }
+
+    /// True if the process serves clients, and is neither paused nor about to end.
+    pub(super) fn is_up(&self, now: Time) -> bool {
+        self.serving && self.dying.is_none() && self.paused_until <= now
     }
 
     /// True if this life has not ended.

@@ -143,6 +143,10 @@ impl Member {
                 cores.views().enter().load().full_memory.is_some() && !cores.node().testing().is_blocked;
             world.borrow_mut().check_memory(self.number, cores.node().testing().held(), is_refusing);
         }
+        world.borrow_mut().machines[self.number].last_index = cores.node().testing().raft().last_index().0;
+        if world.borrow_mut().see_return(self.number, cores.node().status()) {
+            return;
+        }
         if world.borrow().plan.has_others() {
             self.see_log(&mut world.borrow_mut());
             self.see_votes(&mut world.borrow_mut());
@@ -332,6 +336,7 @@ impl Member {
             world.truth.revisions.push(Published { at: world.now, changes });
         }
         world.see(self.number, view);
+        world.check_admin_call(self.number, view);
         let machine = &mut world.machines[self.number];
         machine.serving = machine.dying.is_none();
     }
@@ -388,6 +393,9 @@ fn inject_bug(world: &Rc<RefCell<World>>, member: usize, cores: &mut Cores) {
             ignores_late_disk: world.injected_bug == Some(InjectedBug::M22),
             is_impatient: world.injected_bug == Some(InjectedBug::M49),
             overlooks_learners: world.injected_bug == Some(InjectedBug::M51),
+            skips_listening: world.injected_bug == Some(InjectedBug::M60),
+            answers_foreign_leader: world.injected_bug == Some(InjectedBug::M61),
+            skips_commit_write: world.injected_bug == Some(InjectedBug::M62),
         },
         sends_early: world.injected_bug == Some(InjectedBug::M3),
         reads_alone: world.injected_bug == Some(InjectedBug::M6),

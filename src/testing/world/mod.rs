@@ -8,6 +8,7 @@
 //! killed does nothing more, whatever its code still tries.
 //! Not here: the judgement of what is right (`checkers`), and the meaning of requests (`model`).
 
+mod admin_calls;
 pub mod answers;
 mod client;
 mod conditions;
@@ -25,12 +26,14 @@ mod machine;
 mod member;
 mod memory;
 mod minority;
+mod mistakes;
 mod network;
 mod operations;
 mod operator;
 mod outages;
 mod plan;
 mod received;
+mod returns;
 mod shadow;
 mod start;
 mod wire;
@@ -60,6 +63,7 @@ use etchd_consensus::peers::DialFailed;
 use etchd_platform::io::{AlignedBuffer, Completion};
 use etchd_state::credentials::CredentialResult;
 use etchd_stdx::fetch::Fetch;
+use etchd_stdx::limits::request::PROPOSALS_OUTSTANDING_MAX;
 use etchd_stdx::prng::Prng;
 use etchd_stdx::simulated_disk::{DiskError, Faults};
 use etchd_store::files::{FileJob, JobToken};
@@ -75,6 +79,8 @@ pub(super) const SECOND: Time = 1_000 * MILLI;
 pub const CHANGING_FROM: u64 = 1 << 32;
 /// From this seed on, members have small limits of memory instead.
 pub const LIMITED_FROM: u64 = 1 << 33;
+/// From this seed on, the operator makes mistakes instead.
+pub const MISTAKES_FROM: u64 = 1 << 34;
 
 /// A time later than the end of every run.
 const FOREVER: Time = Time::MAX / 4;
@@ -176,6 +182,8 @@ enum Event {
     LeaderSticks,
     /// The operator changes the membership.
     Operator,
+    /// The operator who makes mistakes looks at the cluster.
+    Mistake,
     /// Operators make some calls.
     Errands,
     /// The next cycle of a lasting condition begins.
@@ -246,6 +254,7 @@ struct World {
     counts: Counts,
     observations: operations::Observations,
     filling: limits::Filling,
+    mistakes: mistakes::Mistakes,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -333,9 +342,9 @@ impl Counts {
         }
         let changes = plan.spares > 0;
         let of_members = [
-            ("changes of members", self.changes),
-            ("removed members left alone", self.departures),
-            ("forgotten data found out", self.forgotten_found),
+            ("changes of members", self.changes, changes),
+            ("removed members left alone", self.departures, changes && !plan.only_learners_join),
+            ("forgotten data found out", self.forgotten_found, !changes),
         ];
         let of_minorities = [
             ("members ill to the end", self.lasting_faults),
@@ -343,8 +352,10 @@ impl Counts {
             ("members behind narrow links", self.narrow_links),
             ("disks that forgot", self.forgotten),
             ("greedy calls", self.greedy_calls),
+            ("alarms that ended by themselves", self.disarmed),
         ];
-        let of_members = of_members.into_iter().filter(|(_, times)| *times > 0);
+        let of_members =
+            of_members.into_iter().filter_map(|(what, times, can_occur)| can_occur.then_some((what, times)));
         let some = of_members.chain(of_minorities.into_iter().filter(|_| !changes));
         let always = [
             ("kills", self.kills),
@@ -370,7 +381,6 @@ impl Counts {
             ("equal comparisons of shadows", self.equal_shadows),
             ("ages of learners checked", self.ages),
             ("terms led reluctantly", self.reluctant_terms),
-            ("alarms that ended by themselves", self.disarmed),
             ("states of other members taken", self.restored),
             ("links half-open", self.half_open),
             ("links stuck", self.stuck),
@@ -404,6 +414,12 @@ pub fn plan(seed: u64, options: Options) -> Plan {
 /// Makes the plan of a seed. Also returns the generator with which the run continues.
 fn begin(seed: u64, options: Options) -> (Prng, Plan) {
     let mut prng = Prng::new(seed ^ 0x005E_ED0F_E7C4_D000);
+    if options.injected_bug.map_or(seed >= MISTAKES_FROM, |bug| matches!(bug.checker(), "C29" | "C30")) {
+        let mut plan = Plan::draw(&mut prng, options.injected_bug, true);
+        plan.draw_mistakes(&mut Prng::new(seed ^ 0x0000_3157_A4E5), options.injected_bug);
+        plan.leave_out(options.without);
+        return (prng, plan);
+    }
     if options.injected_bug.map_or(seed >= LIMITED_FROM, |bug| bug.checker() == "C28") {
         let mut plan = Plan::draw(&mut prng, options.injected_bug, false);
         plan.draw_limits(&mut Prng::new(seed ^ 0x0000_11A1_7500), options.injected_bug);
@@ -435,6 +451,10 @@ fn begin(seed: u64, options: Options) -> (Prng, Plan) {
         && options.injected_bug.is_none()
     {
         plan.credits = 4_096;
+    }
+    if !plan.has_others() {
+        // A single member spends an election timeout of each life listening for a leader.
+        plan.fault_time += plan.election + if plan.has_deaths() { plan.fault_time / 2 } else { 0 };
     }
     plan.leave_out(options.without);
     (prng, plan)
@@ -478,6 +498,7 @@ impl World {
             counts: Counts::default(),
             observations: Default::default(),
             filling: Default::default(),
+            mistakes: Default::default(),
             plan,
         };
         for member in 0..world.plan.members {
@@ -489,7 +510,7 @@ impl World {
             machine.member_config = Some(MemberConfig::first(member, world.plan.members));
             machine.down_until = 0;
         }
-        if world.plan.spares > 0 {
+        if world.plan.spares > 0 && world.plan.episodes == 0 {
             world.after(SECOND, Event::Operator);
         }
         if world.plan.has_errands {
@@ -504,6 +525,7 @@ impl World {
             world.after(SECOND, Event::Users);
         }
         world.truth.modest_wait_max = (world.plan.greed > 0).then(|| world.plan.modest_wait_max());
+        world.truth.lacks_credits = world.plan.credits < PROPOSALS_OUTSTANDING_MAX;
         if world.plan.clock_error > GAIN_MAX {
             world.truth.clock_error = world.plan.clock_error;
         }
@@ -511,20 +533,28 @@ impl World {
             let delay = SECOND + world.later.below(world.plan.fault_time / 2);
             world.after(delay, Event::DiskFails { member });
         }
-        let calm = world.now + world.plan.fault_time;
-        world.truth.calm = calm;
-        world.at(calm, Event::Calm);
-        world.at(calm + world.plan.calm_time, Event::Rest);
-        let rest = calm + world.plan.calm_time;
-        world.truth.settled = calm + world.plan.recovery();
-        world.truth.rest = rest;
-        world.at(rest + world.plan.rest_time, Event::LastWords);
-        world.at(rest + world.plan.rest_time + 2 * SECOND, Event::End);
+        if world.plan.episodes > 0 {
+            world.begin_mistakes();
+        } else {
+            world.schedule_end(world.now + world.plan.fault_time);
+        }
         world.schedule_fault();
         world.begin_outage();
         world.begin_conditions();
         world.begin_limits();
         world
+    }
+
+    /// Schedules the end of the faults at `calm`, and the phases after it.
+    fn schedule_end(&mut self, calm: Time) {
+        let rest = calm + self.plan.calm_time;
+        self.truth.calm = calm;
+        self.truth.settled = calm + self.plan.recovery();
+        self.truth.rest = rest;
+        self.at(calm, Event::Calm);
+        self.at(rest, Event::Rest);
+        self.at(rest + self.plan.rest_time, Event::LastWords);
+        self.at(rest + self.plan.rest_time + 2 * SECOND, Event::End);
     }
 
     fn at(&mut self, time: Time, event: Event) {
@@ -593,6 +623,7 @@ impl World {
             Event::Death { member, death } => self.die(member, death),
             Event::LeaderSticks => self.stick_leader(),
             Event::Operator => self.operate(),
+            Event::Mistake => self.poll_mistakes(),
             Event::Errands => self.run_errands(),
             Event::Recurs(recurrence) => self.recur(recurrence),
             Event::Users => self.make_users(),
@@ -604,12 +635,7 @@ impl World {
             }
             Event::Calm => {
                 self.phase = Phase::Calm;
-                for machine in &mut self.machines {
-                    machine.disk.set_faults(Faults::default());
-                    machine.fuse = None;
-                    machine.disk_stuck_until = 0;
-                }
-                self.mend_network();
+                self.end_faults();
                 self.mend_disks();
                 if self.plan.has_others() && !self.plan.is_steady {
                     self.disturb(self.now + self.plan.recovery());
@@ -636,6 +662,21 @@ impl World {
         }
     }
 
+    /// Ends the faults of the network and of the disks.
+    fn end_faults(&mut self) {
+        for machine in &mut self.machines {
+            machine.disk.set_faults(Faults::default());
+            machine.fuse = None;
+            machine.disk_stuck_until = 0;
+        }
+        self.mend_network();
+    }
+
+    /// True while new faults may begin.
+    fn has_faults(&self) -> bool {
+        self.phase == Phase::Faults && self.mistakes.allows_faults()
+    }
+
     fn schedule_fault(&mut self) {
         if self.plan.fault_every > 0 {
             let every = self.plan.fault_every;
@@ -649,6 +690,11 @@ impl World {
             return;
         }
         self.schedule_fault();
+        // Frequent faults would otherwise end most lives of a single member before it has served.
+        let is_listening = !self.plan.has_others() && self.machines[0].running && !self.machines[0].serving;
+        if !self.has_faults() || is_listening && self.later.chance(3, 4) {
+            return;
+        }
         let member = self.prng.below(self.machines.len() as u64) as usize;
         match self.plan.draw_fault(&mut self.prng) {
             plan::Fault::Kill => self.die(member, Death::Kill),
@@ -720,7 +766,7 @@ impl World {
 
     /// Lets the leader's disk hang. With one or two voters nobody could take over, so nothing happens then.
     fn stick_leader(&mut self) {
-        if self.members.iter().filter(|member| !member.is_learner).count() > 2 {
+        if self.voters() > 2 {
             self.counts.disks_stuck += 1;
             let machine = &mut self.machines[self.leader];
             machine.disk_stuck_until = self.now + self.plan.leader_sticks_for;

@@ -65,7 +65,7 @@ impl World {
     }
 
     /// Makes a machine run the member that has its address, and no member that was removed.
-    fn assign_member(&mut self, number: usize) {
+    pub(super) fn assign_member(&mut self, number: usize) {
         let listed =
             self.members.iter().find(|member| member.peer_urls == [peer_url(number)]).map(|member| member.id);
         let machine = &mut self.machines[number];
@@ -75,20 +75,23 @@ impl World {
                 // themselves.
                 machine.left_alone.get_or_insert(self.now);
             }
-            (Some(member_config), _) if Some(member_config.id) != listed => {
-                machine.is_given_up = true;
-                if machine.running {
-                    self.die(number, Death::Kill);
-                } else {
-                    self.clear(number);
-                }
-            }
+            (Some(member_config), _) if Some(member_config.id) != listed => self.wipe(number),
             (None, Some(id)) => {
                 machine.member_config =
                     Some(MemberConfig { id, cluster: self.members.to_vec(), joins: true });
                 machine.down_until = self.now;
             }
             _ => {}
+        }
+    }
+
+    /// Kills the process of a removed member, and then clears its machine.
+    pub(super) fn wipe(&mut self, number: usize) {
+        self.machines[number].is_given_up = true;
+        if self.machines[number].running {
+            self.die(number, Death::Kill);
+        } else {
+            self.clear(number);
         }
     }
 
@@ -115,7 +118,7 @@ impl World {
     fn draw_change(&mut self) -> Option<(&'static str, Vec<u8>)> {
         let spare = (0..self.machines.len()).find(|number| self.machines[*number].member_config.is_none());
         let learner = self.members.iter().find(|member| member.is_learner).map(|member| member.id);
-        let voters = self.members.iter().filter(|member| !member.is_learner).count();
+        let voters = self.voters();
         let dice = self.prng.below(4);
         match (learner, spare) {
             _ if self.plan.only_learners_join => {

@@ -24,6 +24,8 @@ pub struct Plan {
     pub members: usize,
     /// The number of spare machines. If there are any, members are added and removed.
     pub spares: usize,
+    /// The number of episodes with operator mistakes. If there are any, they replace `fault_time`.
+    pub episodes: u32,
     /// The value of `--max-learners`.
     pub learners_max: usize,
     /// The value of `--election-timeout`, in whole seconds.
@@ -288,6 +290,7 @@ impl Plan {
         let mut plan = Plan {
             members,
             spares: 0,
+            episodes: 0,
             learners_max: 1,
             election: SECOND,
             flags: Vec::new(),

@@ -16,7 +16,7 @@ use super::operator::GUEST;
 use super::operator::MemberConfig;
 use super::plan::Plan;
 use super::received::{self, OWN};
-use super::{Death, MILLI, Options, Phase, SECOND, World};
+use super::{Death, MILLI, Options, SECOND, World};
 use crate::history::Time;
 use crate::injected_bug::InjectedBug;
 use etchd_clients::front;
@@ -250,14 +250,14 @@ pub(super) fn start(
 ) -> Result<Cores, NotStarted> {
     let (config, mut seeds, plan) = {
         let mut world = world.borrow_mut();
-        let cut = world.plan.cut_recovery && world.phase == Phase::Faults && world.prng.chance(1, 3);
+        let cut = world.plan.cut_recovery && world.has_faults() && world.prng.chance(1, 3);
         // Another member's state takes more steps.
         let steps = if world.machines[number].is_marked() { 60 } else { 12 };
         // A step that fails ends the process, as does being killed there.
         let death = if world.prng.chance(1, 3) { Death::Kill } else { Death::PowerCut };
         let fuse = cut.then(|| (u32::try_from(world.prng.below(steps)).expect("few"), death));
         let seeds = Prng::new(world.prng.next_u64());
-        let fails = world.plan.read_errors && world.phase == Phase::Faults && world.later.chance(1, 4);
+        let fails = world.plan.read_errors && world.has_faults() && world.later.chance(1, 4);
         let unreadable = fails.then(|| u32::try_from(world.later.below(12)).expect("few"));
         let machine = &mut world.machines[number];
         if machine.is_marked() {
@@ -317,7 +317,7 @@ pub(super) fn start(
         client_urls: vec!["http://localhost:2379".to_owned()],
         election_timeout,
         heartbeat: election_timeout / election_ticks,
-        can_be_joined: plan.spares > 0,
+        can_be_joined: plan.spares > 0 || plan.episodes > 0,
         ttl_seconds_min: (plan.election * 3 / 2).div_ceil(SECOND) as i64,
         checkpoint_entries: flags.checkpoint_entries,
         checkpoint_log_bytes: plan.checkpoint_log_bytes,

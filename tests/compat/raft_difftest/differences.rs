@@ -5,7 +5,7 @@
 //!
 //! | a member of ours | so |
 //! |---|---|
-//! | has its own clock for elections, and campaigns at once as the last voter | etcd's campaigns when ours does |
+//! | has its own clock for elections, and no random timeout as the last voter | etcd's campaigns when ours does |
 //! | forgets a silent leader even if it cannot campaign | etcd's forgets its leader when ours does |
 //! | steps down when it is removed, and does not wait for a leader that was removed | `rawnodes` makes etcd's do so |
 //! | keeps the proposals of other members while there is no leader | such a proposal is lost on its way |
@@ -63,6 +63,8 @@ pub(crate) fn is_for_etcd(taken: Result<(), MessageRefused>) -> bool {
         Err(MessageRefused::ConfChangePending) => false,
         // etcd's side would campaign with an open write.
         Err(MessageRefused::NotReady) => false,
+        // etcd's side would follow, vote, or respond with its term.
+        Err(MessageRefused::SoleVoter) => false,
         _ => true,
     }
 }

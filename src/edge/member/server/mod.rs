@@ -149,6 +149,8 @@ pub fn serve(config: Config) -> Result<Stop, StartError> {
                 // one.
                 system::return_freed_memory();
                 loaded = kept.loaded;
+                // The snapshot came from a member that has joined since, and that must not be removed.
+                process.config.cluster.force_new_cluster = false;
                 process.unsaved.set(Some(kept.unsaved));
                 entrance = Some(Entrance::resume(
                     &process.config,
@@ -331,7 +333,8 @@ fn start_raft(config: &Config, log: &mut Log) -> Result<Raft, StartError> {
     if doubts_members {
         recovery::check_learners(&log.restored, config.sequencer.learners_max)?;
     }
-    let raft_config = config.sequencer.raft(raft::Config { doubts_members, ..standard });
+    let raft_config =
+        config.sequencer.raft(raft::Config { doubts_members, forces_sole_vote: is_forced, ..standard });
     if is_forced {
         log.leave_others();
     }
@@ -532,6 +535,8 @@ fn become_ready<I: HostIo>(
             );
         } else if status.has_leader() {
             progress.wait("waiting for the cluster to note where this member serves");
+        } else if status.members().len() == 1 {
+            progress.wait("listening for an existing leader before this member elects itself");
         } else {
             progress.wait("waiting for a quorum of the cluster's members to elect a leader");
         }

@@ -482,6 +482,7 @@ impl Links {
                     has_news = true;
                     node.handle_event(NodeEvent::Gone(member), now);
                 }
+                Effect::UnknownPeer(peer) => node.handle_event(NodeEvent::UnknownPeer(peer), now),
                 Effect::Removed => return Err(Removed),
                 Effect::Asked { request, question } => {
                     let answer = match question {

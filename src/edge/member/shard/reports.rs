@@ -248,6 +248,12 @@ pub(super) fn log(report: &Report, own: &Identity, folders: &Folders, compacting
             what_to_do = %format_args!("if this member does not become ready although the others have a leader, {WRONG_LIST_ADVICE}"),
             "another member has another list of members than the one that an earlier release has stored here; this one may only be behind"
         ),
+        Report::ForeignLeader(peer) => tracing::error!(
+            peer_id = %format_args!("{:x}", peer.0),
+            what_to_do = "if this member came back with an empty or old data directory, stop it now and replace it: the others do \
+                          not have the writes that it accepts. If you restored it on purpose, stop the old members before you restart it",
+            "split brain: this member is the only voter in its data, but a peer with the same cluster ID leads or campaigns; ignoring that peer"
+        ),
         Report::ShadowHasVote => tracing::error!(
             what_to_do = "if that was not meant, remove it with `etcdctl member remove` before you stop it",
             "the shadow has a vote, so it is an ordinary member now and compares nothing"

@@ -81,6 +81,8 @@ pub enum Effect {
     /// All streams to and from this member have ended, and nobody listens at any of its URLs. Its process is
     /// gone, so there is no need to wait for a timeout.
     Gone(MemberId),
+    /// A peer that the log does not name has asked for a stream, with this member's id and cluster id.
+    UnknownPeer(MemberId),
     /// The other members say that this member was removed from the cluster. It has to stop.
     Removed,
     /// Another member asks the node a question. Answer it with [`super::Peers::answer`].

@@ -2,6 +2,7 @@
 
 use super::connections::StreamId;
 use super::core::Core;
+use super::effects::Effect;
 use super::http::{MIN_CLUSTER_VERSION, Response, cluster_of, hex};
 use super::members::Contact;
 use super::questions::{Asks, Question};
@@ -100,7 +101,7 @@ fn admit_member(core: &mut Core, request: &Request) -> Result<(), Response> {
 fn admit_stream(core: &mut Core, rest: &str, request: &Request) -> Result<Route, Response> {
     only("GET", request)?;
     admit_member(core, request).map_err(|response| response.versioned(&core.config))?;
-    let Core { config, members, .. } = core;
+    let Core { config, members, effects, .. } = core;
     let refused = |status, text| Err(Response::error(status, text).named(config).versioned(config));
     let (channel, id) = match rest.split_once('/') {
         Some(("msgapp", id)) if !id.contains('/') => (Channel::Append, id),
@@ -111,10 +112,14 @@ fn admit_stream(core: &mut Core, rest: &str, request: &Request) -> Result<Route,
     if members.is_removed(to) {
         return refused(410, "removed member");
     }
+    let is_for_this_member = text(request, "x-raft-to") == format!("{:x}", config.member.0);
     if !members.is_in_log(to) {
+        if is_for_this_member {
+            effects.push_back(Effect::UnknownPeer(to));
+        }
         return refused(404, "error sender not found");
     }
-    if text(request, "x-raft-to") != format!("{:x}", config.member.0) {
+    if !is_for_this_member {
         return refused(412, "to field mismatch");
     }
     Ok(Route::Stream(StreamId { member: to, channel }))

@@ -28,31 +28,41 @@ pub enum MessageRefused {
     Full,
     /// An earlier change of members has not been applied yet.
     ConfChangePending,
-    /// This member can't stand for election: its disk is behind, or it has no vote.
+    /// This member can't stand for election: its disk is behind, it has a membership change to apply, or it
+    /// has no vote.
     NotReady,
+    /// The sender leads or campaigns, although this member is the only voter of its own membership.
+    SoleVoter,
 }
 
 /// What this member knows about itself.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Own<'a> {
-    pub(super) id: MemberId,
     pub(super) term: Term,
     pub(super) leads: bool,
     pub(super) last: LogIndex,
     pub(super) conf: &'a ConfState,
 }
 
-/// Checks a message that came from `sender`.
-pub(super) fn check(message: &Message, sender: MemberId, own: Own<'_>) -> Result<(), MessageRefused> {
+/// Checks the addresses and numbers of a message that came from `sender` to the member `own`.
+pub(super) fn check_envelope(
+    message: &Message,
+    sender: MemberId,
+    own: MemberId,
+) -> Result<(), MessageRefused> {
     let forwarded = matches!(message.kind, MessageKind::Propose | MessageKind::ReadIndex);
-    let known_sender = forwarded || message.from == sender && message.from != own.id;
-    if message.to != own.id || !known_sender || message.from == MemberId::NONE {
+    let known_sender = forwarded || message.from == sender && message.from != own;
+    if message.to != own || !known_sender || message.from == MemberId::NONE {
         return Err(MessageRefused::Misaddressed);
     }
     possible(forwarded == (message.term == Term(0)), "a term where none belongs, or none where one does")?;
     let numbers =
         [message.term.0, message.log_term.0, message.index.0, message.commit.0, message.reject_hint.0];
-    possible(numbers.into_iter().all(|number| number < NUMBER_MAX), "a number beyond all terms and indexes")?;
+    possible(numbers.into_iter().all(|number| number < NUMBER_MAX), "a number beyond all terms and indexes")
+}
+
+/// Checks a message with a valid envelope against this member's state.
+pub(super) fn check_content(message: &Message, own: Own<'_>) -> Result<(), MessageRefused> {
     match message.kind {
         MessageKind::Propose => check_proposals(message),
         MessageKind::ReadIndex => possible(message.entries.len() == 1, "a read without a context"),

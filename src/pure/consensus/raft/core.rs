@@ -17,6 +17,7 @@ use super::log::Log;
 use super::message::{Message, MessageKind, SnapshotMeta};
 use super::proposals::Stranded;
 use super::reads::Reads;
+use super::sole_voter::SoleVoter;
 use super::types::{Entry, EntryKind, HardState, MemberId};
 use etchd_stdx::limits::raft::{CATCH_UP_ENTRIES, LOG_BYTES_KEPT, UNCOMMITTED_BYTES_MAX};
 use etchd_stdx::types::{LogIndex, Term};
@@ -31,6 +32,7 @@ pub struct Raft {
     pub(super) engine: ::raft::Raft<Log>,
     pub(super) disk: Disk,
     pub(super) elections: Elections,
+    pub(super) sole_voter: SoleVoter,
     pub(super) reads: Reads,
     pub(super) stranded: Stranded,
     pub(super) flow: Flow,
@@ -89,6 +91,12 @@ pub struct RaftBugs {
     pub is_impatient: bool,
     /// M51: the only voter reads without ReadIndex beside a learner.
     pub overlooks_learners: bool,
+    /// M60: a sole voter elects itself without listening for a leader.
+    pub skips_listening: bool,
+    /// M61: a sole voter that leads responds to a leader outside its membership.
+    pub answers_foreign_leader: bool,
+    /// M62: a membership change is applied before its commit is durable.
+    pub skips_commit_write: bool,
 }
 
 /// Settings that do not change while the member runs.
@@ -104,6 +112,8 @@ pub struct Config {
     pub avoids_leading: bool,
     /// The member may be wrong about who votes, and stands for no election before [`Raft::trust_members`].
     pub doubts_members: bool,
+    /// `--force-new-cluster`: as the only voter, the member elects itself at once and follows nobody.
+    pub forces_sole_vote: bool,
     /// Uncommitted payload bytes above which a leader refuses proposals. It always accepts one if nothing is
     /// uncommitted.
     pub uncommitted_bytes_max: usize,
@@ -122,6 +132,7 @@ impl Config {
             pre_vote: true,
             avoids_leading: false,
             doubts_members: false,
+            forces_sole_vote: false,
             uncommitted_bytes_max: UNCOMMITTED_BYTES_MAX,
             catch_up_entries: CATCH_UP_ENTRIES,
             seed,
@@ -254,11 +265,12 @@ impl Raft {
         let standing = Standing::of(&engine);
         let elections = Elections::new(&config);
         Raft {
+            sole_voter: SoleVoter::new(&config, applied, last),
             config,
             promised: (engine.term, engine.vote),
             counted: LogIndex(engine.raft_log.committed),
+            disk: Disk::new(last, LogIndex(engine.raft_log.committed)),
             engine,
-            disk: Disk::new(last),
             elections,
             reads: Reads::default(),
             stranded: Stranded::default(),
@@ -318,20 +330,23 @@ impl Raft {
     /// # Errors
     /// The message was refused. The process that sent it may be told so.
     pub fn handle_message(&mut self, sender: MemberId, message: Message) -> Result<(), MessageRefused> {
+        check::check_envelope(&message, sender, self.config.id)?;
+        self.screen_rival(&message)?;
         let log = &self.engine.raft_log;
         let own = Own {
-            id: self.config.id,
             term: self.term(),
             leads: self.leads(),
             last: LogIndex(log.last_index()),
             conf: log.store.conf(),
         };
-        check::check(&message, sender, own)?;
+        check::check_content(&message, own)?;
         match message.kind {
             MessageKind::Propose => return self.handle_proposals(message),
             MessageKind::ReadIndex => return self.handle_read(message),
             MessageKind::TransferLeader if !self.leads() => return Err(MessageRefused::NoLeader),
-            MessageKind::TimeoutNow if !self.may_campaign() => return Err(MessageRefused::NotReady),
+            MessageKind::TimeoutNow if !self.may_campaign() || self.commits_change_after(self.applied()) => {
+                return Err(MessageRefused::NotReady);
+            }
             MessageKind::AppendResponse if self.take_late_answer(&message) => return Ok(()),
             // If nothing can be applied, only further entries lead to a commit, and so to room.
             MessageKind::Append
@@ -363,6 +378,7 @@ impl Raft {
         if let Some(removal) = change.filter(|change| change.kind == ConfChangeKind::RemoveNode) {
             self.send_last_probe(removal.member);
         }
+        change.into_iter().for_each(|change| self.sole_voter.note_change(change));
         if let Some(change) = change.and_then(convert::conf_change) {
             self.shared_to = self.committed();
             let conf = self.engine.apply_conf_change(&change).map_err(|_| NoVoterLeft)?;
@@ -403,6 +419,16 @@ impl Raft {
         }
         self.tell_engine(MessageType::MsgTransferLeader, target, false);
         Ok(())
+    }
+
+    /// Restarts the timeout of the transfer in progress, if the transferee has the whole log and was therefore
+    /// told to campaign. Returns whether it did.
+    pub fn extend_transfer(&mut self) -> bool {
+        let is_told = self.transferee().and_then(|to| self.match_index(to)) == Some(self.last_index());
+        if is_told {
+            self.engine.election_elapsed = 0;
+        }
+        is_told
     }
 
     /// Returns the voter to which this leader is transferring its leadership.
@@ -573,10 +599,6 @@ impl Raft {
     /// are handed out to be applied.
     pub fn is_alone(&self) -> bool {
         self.is_sole() && self.conf_state().learners.is_empty()
-    }
-
-    pub(super) fn is_sole(&self) -> bool {
-        self.conf_state().voters == [self.config.id]
     }
 
     /// Returns true if the disk has everything that this member has.

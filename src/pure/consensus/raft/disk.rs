@@ -30,8 +30,10 @@ pub(super) struct Disk {
     done: Ticket,
     /// The tick of the last report.
     reported: u64,
-    /// Ticket of the last order that changed the term or the vote.
+    /// Ticket of the last order that all messages wait for.
     promise: Ticket,
+    /// The commit index that a restart would find, or a lower one.
+    durable_commit: LogIndex,
 }
 
 /// The parts of an order that matter after it was given.
@@ -39,6 +41,8 @@ pub(super) struct Disk {
 pub(super) struct Write {
     /// Index of the last entry once this order is carried out.
     pub(super) last: LogIndex,
+    /// The commit index that this order records.
+    pub(super) commit: LogIndex,
     /// The first index at which this order overrides entries of earlier ones.
     pub(super) overrides: Option<LogIndex>,
     /// Index of the snapshot with which this order begins.
@@ -61,14 +65,22 @@ pub(super) struct Settled {
 }
 
 impl Disk {
-    /// Starts with a disk that has the log up to `last`.
-    pub(super) fn new(last: LogIndex) -> Disk {
+    /// Starts with a disk that has the log up to `last`, and this commit index.
+    pub(super) fn new(last: LogIndex, durable_commit: LogIndex) -> Disk {
         let none = Ticket(0);
-        Disk { open: VecDeque::new(), last, given: none, done: none, reported: 0, promise: none }
+        Disk {
+            open: VecDeque::new(),
+            last,
+            given: none,
+            done: none,
+            reported: 0,
+            promise: none,
+            durable_commit,
+        }
     }
 
-    /// Notes the next order and returns its ticket. `promises` is true if the order changes the term or the
-    /// vote.
+    /// Notes the next order and returns its ticket. `promises` is true if all messages have to wait for it,
+    /// as for a new term or vote.
     pub(super) fn give(&mut self, write: Write, promises: bool) -> Ticket {
         self.given = Ticket(self.given.0 + 1);
         if promises {
@@ -93,11 +105,21 @@ impl Disk {
         let mut snapshot = None;
         while let Some((_, write)) = self.open.front().filter(|(ticket, _)| *ticket <= persisted.ticket) {
             snapshot = write.snapshot.or(snapshot);
+            self.durable_commit = write.commit;
             self.open.pop_front();
         }
         let overridden = self.open.iter().filter_map(|(_, write)| write.overrides).min();
         let to = overridden.map_or(persisted.index, |first| persisted.index.min(LogIndex(first.0 - 1)));
         Ok(Settled { to, snapshot })
+    }
+
+    pub(super) fn durable_commit(&self) -> LogIndex {
+        self.durable_commit
+    }
+
+    /// Returns the commit index that is durable once all open orders are.
+    pub(super) fn given_commit(&self) -> LogIndex {
+        self.open.back().map_or(self.durable_commit, |(_, write)| write.commit)
     }
 
     /// Returns true while the disk has open orders.

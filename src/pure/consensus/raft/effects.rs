@@ -65,7 +65,7 @@ pub struct Persist {
     /// The state that came with the leader's snapshot of this index replaces this member's whole state and
     /// its whole log. Entries that were handed out earlier to be applied must not be applied any more.
     pub snapshot: Option<SnapshotMeta>,
-    /// This has to be on disk no later than the entries. A change of the commit index alone needs no sync.
+    /// This has to be on disk no later than the entries, and before the ticket is reported.
     pub hard_state: HardState,
     /// The entries to append. An entry whose index is already on disk overrides that entry and all after it.
     pub entries: Vec<Entry>,

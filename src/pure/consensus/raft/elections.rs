@@ -206,22 +206,14 @@ impl Raft {
         }
     }
 
-    /// Starts a campaign if this member is the only voter, since there is nothing to wait for. It first
-    /// applies everything that is known to be committed, because that may add members.
-    pub(super) fn campaign_if_sole(&mut self) {
-        if self.is_sole() && self.applied() == self.committed() && self.may_campaign() {
-            self.campaign();
-            self.settle();
-        }
-    }
-
     /// Returns true if this member may start a campaign. Its disk has to have everything, because a sole
     /// voter wins at once, and the log with which it wins must still be there after a crash.
     pub(super) fn may_campaign(&self) -> bool {
         let log = &self.engine.raft_log.store;
         // The engine searches the entries that are not applied yet for changes of members.
         let knows_unapplied = log.before().1 <= log.applied();
-        self.engine.promotable() && self.is_quiet() && knows_unapplied && !self.config.doubts_members
+        let trusts_members = !self.config.doubts_members && !self.doubts_sole_vote();
+        self.engine.promotable() && self.is_quiet() && knows_unapplied && trusts_members
     }
 
     /// Returns true while this member may be wrong about who votes (see [`Config::doubts_members`]).
@@ -235,7 +227,7 @@ impl Raft {
         self.settle();
     }
 
-    fn campaign(&mut self) {
+    pub(super) fn campaign(&mut self) {
         if !self.may_campaign() {
             return;
         }

@@ -7,7 +7,7 @@ use ::raft::{GetEntriesContext, RaftState, Storage, StorageError};
 
 use super::conf::ConfState;
 use super::convert;
-use super::types::{Entry, HardState};
+use super::types::{Entry, EntryKind, HardState};
 use etchd_stdx::types::{LogIndex, Term};
 
 /// Entries for which room is kept when entries are taken out. The batches of a loaded member are smaller.
@@ -25,6 +25,8 @@ pub(super) struct Log {
     /// Term and index of the entry before the first one in memory.
     before: (Term, LogIndex),
     entries: VecDeque<Entry>,
+    /// Indexes of the membership changes that are not applied yet, ascending.
+    changes: VecDeque<LogIndex>,
     bytes: usize,
     applied: LogIndex,
     /// Members as of `applied`.
@@ -35,7 +37,15 @@ pub(super) struct Log {
 
 impl Log {
     pub(super) fn new(before: (Term, LogIndex), hard_state: HardState, conf: ConfState) -> Log {
-        Log { before, entries: VecDeque::new(), bytes: 0, applied: before.1, conf, hard_state }
+        Log {
+            before,
+            entries: VecDeque::new(),
+            changes: VecDeque::new(),
+            bytes: 0,
+            applied: before.1,
+            conf,
+            hard_state,
+        }
     }
 
     pub(super) fn last(&self) -> (Term, LogIndex) {
@@ -78,6 +88,9 @@ impl Log {
         let (term, index) = self.last();
         assert_eq!(entry.index, index.next(), "the log has no gaps");
         assert!(term <= entry.term, "terms ascend along the log");
+        if entry.kind != EntryKind::Normal {
+            self.changes.push_back(entry.index);
+        }
         self.bytes += cost(&entry);
         self.entries.push_back(entry);
     }
@@ -85,6 +98,7 @@ impl Log {
     /// Removes the entry at `index` and all after it, because another leader's entries replace them.
     pub(super) fn truncate(&mut self, index: LogIndex) {
         assert!(self.applied < index, "what was applied stays");
+        self.changes.retain(|change| *change < index);
         while let Some(entry) = self.entries.back().filter(|entry| index <= entry.index) {
             self.bytes -= cost(entry);
             self.entries.pop_back();
@@ -94,6 +108,7 @@ impl Log {
     /// Empties the log, which then continues after a snapshot.
     pub(super) fn restart(&mut self, before: (Term, LogIndex), conf: ConfState) {
         self.entries.clear();
+        self.changes.clear();
         self.before = before;
         self.bytes = 0;
         self.conf = conf;
@@ -102,6 +117,14 @@ impl Log {
     pub(super) fn set_applied(&mut self, index: LogIndex) {
         assert!(self.applied <= index && index <= self.last().1, "applied moves forward, in the log");
         self.applied = index;
+        while self.changes.front().is_some_and(|change| *change <= index) {
+            self.changes.pop_front();
+        }
+    }
+
+    /// Returns the index of the first unapplied membership change after `index`.
+    pub(super) fn change_after(&self, index: LogIndex) -> Option<LogIndex> {
+        self.changes.iter().copied().find(|change| *change > index)
     }
 
     /// Removes the first entry, which has to be applied.

@@ -25,6 +25,7 @@
 //! | the stream to the leader has more or less room | [`Raft::set_forwarding_room`] |
 //! | a snapshot to a member arrived or was lost | [`Raft::handle_snapshot_sent`] |
 //! | another member's process is dead, not only silent | [`Raft::handle_peer_dead`] |
+//! | a peer outside the membership has connected | [`Raft::handle_unknown_peer`] |
 //!
 //! [`Raft::poll_effect`] returns what has to be done, in order: write, send (at once, or when a ticket is on
 //! disk), send a snapshot, apply, answer a read, or note a new leader. A single member works in the same way;
@@ -39,10 +40,11 @@
 //! has handed out to be applied; the first member that joins it gets a snapshot.
 //!
 //! Always true: there is at most one leader in a term. An entry that was applied anywhere is in the log of
-//! every later leader. Only committed entries are applied, and a change of members only from this member's
-//! disk. No message is sent before the term, the vote and the entries that it depends on are on disk. A
-//! report of the disk counts only for entries that no open write overrides. Whatever a peer sends causes an
-//! error value at worst. The same seed and the same calls lead to the same effects.
+//! every later leader. Only committed entries are applied, and a membership change only after this member's
+//! disk records that it is committed. No message is sent before the term, the vote and the entries that it
+//! depends on are on disk. A report of the disk counts only for entries that no open write overrides.
+//! Whatever a peer sends causes an error value at worst. The same seed and the same calls lead to the same
+//! effects.
 //!
 //! Not here: what an entry means, files, sockets and clocks, the format of the log (`wal`), and the format of
 //! messages (`wire::peer`).
@@ -60,6 +62,7 @@ mod message;
 mod progress;
 mod proposals;
 mod reads;
+mod sole_voter;
 mod status;
 mod types;
 

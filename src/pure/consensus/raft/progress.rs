@@ -8,7 +8,7 @@ use super::disk::{PersistedRefused, Write};
 use super::effects::{Effect, Persist};
 use super::message::{Message, MessageKind};
 use super::reads;
-use super::types::{Entry, EntryKind, Persisted, Ticket};
+use super::types::{Entry, Persisted, Ticket};
 use etchd_stdx::limits::raft::LOG_BYTES_MAX;
 use etchd_stdx::types::LogIndex;
 
@@ -217,12 +217,33 @@ impl Raft {
         self.effects.pop_front()
     }
 
+    /// Returns true if an unapplied membership change after `index` is committed.
+    pub fn commits_change_after(&self, index: LogIndex) -> bool {
+        self.engine.raft_log.store.change_after(index).is_some_and(|change| change <= self.committed())
+    }
+
+    /// Returns the commit index that is durable, and the one that the disk was given.
+    fn recorded_commits(&self) -> (LogIndex, LogIndex) {
+        #[cfg(any(test, feature = "testing"))]
+        if self.injected_bugs.skips_commit_write {
+            return (self.persisted(), self.committed());
+        }
+        (self.disk.durable_commit(), self.disk.given_commit())
+    }
+
     fn collect_persist(&mut self) {
+        // After a restart the next leader commits other entries again. A membership change decides who can
+        // elect that leader, so its commit needs a write of its own.
+        let (_, given_commit) = self.recorded_commits();
+        let commits_change = self.commits_change_after(given_commit);
+        // If the second of two voters learned of its removal first and left, a crash of the leader would
+        // leave nobody who knows of it. Such a cluster can't commit without this disk anyway.
+        let holds_commit = commits_change && self.leads() && self.conf_state().voters.len() <= 2;
         let promise = (self.engine.term, self.engine.vote);
-        let promises = self.promised != promise;
+        let promises = self.promised != promise || holds_commit;
         let log = &self.engine.raft_log.store;
         let last = log.last().1;
-        if !promises && self.snapshot.is_none() && self.given == last {
+        if !promises && !commits_change && self.snapshot.is_none() && self.given == last {
             return;
         }
         let entries: Vec<Entry> = log.range(self.given, last).cloned().collect();
@@ -231,6 +252,7 @@ impl Raft {
         let (snapshot, overrides) = (self.snapshot.take(), self.overrides.take());
         let write = Write {
             last,
+            commit: self.committed(),
             overrides,
             snapshot: snapshot.as_ref().map(|meta| meta.index),
             bytes: entries.iter().map(|entry| entry.payload.len()).sum(),
@@ -306,15 +328,13 @@ impl Raft {
 
     /// Returns the index up to which entries may be applied.
     fn applicable(&self) -> LogIndex {
-        let (log, committed, persisted) = (&self.engine.raft_log.store, self.committed(), self.persisted());
-        let (after, to) = (persisted.max(self.applying), committed.min(self.early_to));
+        let (log, persisted) = (&self.engine.raft_log.store, self.persisted());
         // Entries after a snapshot wait until it is installed. A member that is alone drops what it hands
         // out.
-        if to <= after || persisted < log.before().1 || self.is_alone() {
-            return committed.min(persisted);
-        }
-        let change = log.range(after, to).find(|entry| entry.kind != EntryKind::Normal);
-        change.map_or(to, |change| LogIndex(change.index.0 - 1))
+        let may_be_early = log.before().1 <= persisted && !self.is_alone();
+        let to = self.committed().min(if may_be_early { persisted.max(self.early_to) } else { persisted });
+        let (durable_commit, _) = self.recorded_commits();
+        log.change_after(durable_commit).map_or(to, |change| to.min(LogIndex(change.0 - 1)))
     }
 
     fn collect_apply(&mut self) {

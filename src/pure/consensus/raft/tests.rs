@@ -5,3 +5,4 @@ mod flow;
 mod member;
 mod random;
 mod scenarios;
+mod sole_voter;

@@ -1153,6 +1153,7 @@ impl Member {
     fn start(mut disk: SimDisk) -> Member {
         let config = raft::Config {
             uncommitted_bytes_max: usize::MAX,
+            forces_sole_vote: true,
             ..raft::Config::standard(MemberId(IDENTITY.member_id), 1)
         };
         let founder = vec![(config.id, Bytes::from_static(b"{}"))];

@@ -586,8 +586,8 @@ impl Writer {
         if !self.segment.has_identity {
             push_identity(&mut encoder, &self.identity);
         }
-        // A commit index needs no proof, because it was proven when it was reached.
-        let mut needs_proof = plan.entries > 0;
+        // A commit index needs a proof only if a ticket waits for it.
+        let mut needs_proof = plan.entries > 0 || !self.entries.tickets.is_empty();
         if let Some(state) = plan.hard_state {
             push_hard_state(&mut encoder, &state);
             let before = std::mem::replace(&mut self.hard_state_formed, state);

@@ -211,6 +211,12 @@ impl Core {
         MemberId(self.config.member_id)
     }
 
+    /// True if this member is the whole cluster. A follower that replays the cluster's first entries is not,
+    /// although its membership says so.
+    pub(super) fn is_whole_cluster(&self) -> bool {
+        self.raft.is_alone() && (self.leads() || !self.has_leader())
+    }
+
     /// True while this member is a shadow. One that has got a vote is an ordinary member, because the quorum
     /// counts on it.
     pub(super) fn is_shadow(&self) -> bool {

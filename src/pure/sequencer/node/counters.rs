@@ -20,6 +20,8 @@ pub struct Counters {
     pub slow_read_indexes: u64,
     /// How often another leader was found.
     pub leader_changes: u64,
+    /// Messages from other leaders and candidates that this member has ignored as the sole voter.
+    pub foreign_leader_messages: u64,
     /// Leases that were granted.
     pub leases_granted: u64,
     /// The TTLs with which leases were granted, in seconds.
@@ -59,6 +61,7 @@ impl Default for Counters {
             read_indexes_failed: 0,
             slow_read_indexes: 0,
             leader_changes: 0,
+            foreign_leader_messages: 0,
             leases_granted: 0,
             // The buckets are etcd's: from 1 s to 97 days.
             lease_ttls: Histogram::doubling(1.0, 24),

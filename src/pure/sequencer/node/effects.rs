@@ -61,6 +61,8 @@ pub enum Event {
     Blocked(Duration),
     /// Whether a shard does not read a connection that renews leases, because its earlier requests wait.
     KeepAlivesHeld(bool),
+    /// A peer outside this member's membership has asked for a stream, with this member's id and cluster id.
+    UnknownPeer(MemberId),
     /// Each entry of the last turn took this long to be applied.
     ApplyTimed(Duration),
     /// The server begins to stop.

@@ -4,15 +4,20 @@
 //! Each hand-over fails some requests and gives all leases their time again, so none is made where etcd would
 //! keep its leader, unless a flag asks for it.
 
+use std::collections::VecDeque;
+
 use super::core::{Core, Stop};
 use super::messages::{Refusal, Reply, Ticket};
 use super::reports::{HandOverReason, Report};
-use etchd_consensus::raft::{Follower, MemberId, TransferRefused};
+use etchd_consensus::raft::{Follower, MemberId, Message, MessageRefused, TransferRefused};
 use etchd_stdx::time::Monotonic;
 use etchd_stdx::types::LogIndex;
 
 /// The pause between the attempts of a leader that avoids leading is doubled so many times at most.
 const DOUBLINGS_MAX: u32 = 8;
+
+/// The part of an election timeout by which the successor of a leader that avoids leading may lag.
+const LAG_MAX: f64 = 0.8;
 
 /// The state of hand-overs.
 #[derive(Default)]
@@ -27,8 +32,10 @@ pub(super) struct HandOver {
     leader_since: Option<Monotonic>,
     /// The attempts since then.
     attempts: Option<Attempts>,
-    /// The commit index at the last two ticks, the earlier one first.
-    committed: [LogIndex; 2],
+    /// The commit index at each tick within `LAG_MAX`, the newest first.
+    committed: VecDeque<LogIndex>,
+    /// The leader's request to campaign that this member could not follow yet, and when it expires.
+    take_over: Option<(Message, Monotonic)>,
 }
 
 struct MoveLeader {
@@ -43,6 +50,8 @@ struct Attempts {
     count: u32,
     last_at: Monotonic,
     last_to: MemberId,
+    /// True until the last attempt has got more time for the election of a successor that lagged.
+    needs_more_time: bool,
 }
 
 impl HandOver {
@@ -57,7 +66,9 @@ impl HandOver {
             && let Some(to) = self.successor(core, reason)
         {
             let count = self.attempts.map_or(1, |attempts| attempts.count + 1);
-            self.attempts = Some(Attempts { count, last_at: core.now, last_to: to });
+            let lags = core.raft.match_index(to).as_ref() < self.committed.get(1);
+            let needs_more_time = reason == HandOverReason::Reluctance && lags;
+            self.attempts = Some(Attempts { count, last_at: core.now, last_to: to, needs_more_time });
             transfer(core, to, reason).expect("it leads, and the other one votes");
         }
     }
@@ -65,10 +76,15 @@ impl HandOver {
     /// Chooses among the voters that this leader reaches. Writes wait until the successor has the whole log,
     /// so it counts most that it answers and keeps up.
     fn successor(&self, core: &Core, reason: HandOverReason) -> Option<MemberId> {
-        let keeps_up = |voter: &Follower| voter.answers && voter.matched >= self.committed[0];
+        let has = |voter: &Follower, index: Option<&LogIndex>| {
+            voter.answers && index.is_none_or(|index| voter.matched >= *index)
+        };
+        let keeps_up = |voter: &Follower| has(voter, self.committed.get(1));
+        // Under steady writes a distant voter always lags, but it catches up before the transfer times out.
+        let can_catch_up = |voter: &Follower| has(voter, self.committed.back());
         let is_willing = |voter: &Follower| !self.avoiders.contains(&voter.id);
         let is_better = |voter: &Follower| match reason {
-            HandOverReason::Reluctance => keeps_up(voter) && is_willing(voter),
+            HandOverReason::Reluctance => can_catch_up(voter) && is_willing(voter),
             // The others may be short of memory, too.
             HandOverReason::Memory { has_room } => {
                 has_room.map_or(keeps_up(voter), |member| voter.id == member)
@@ -94,6 +110,10 @@ impl HandOver {
     /// Hands over if the disk is stuck, if the memory `is_exhausted`, or if this member avoids leading. Call
     /// it after each tick of Raft.
     pub(super) fn tick(&mut self, core: &mut Core, is_exhausted: bool) {
+        // If writes resumed before its vote requests arrived, it would depose this leader and then lose.
+        if let Some(attempts) = self.attempts.as_mut().filter(|attempts| attempts.needs_more_time) {
+            attempts.needs_more_time = !core.raft.extend_transfer();
+        }
         if core.raft.is_disk_stuck() {
             self.begin(core, HandOverReason::StuckDisk);
         } else if is_exhausted && self.has_led_long_enough(core) {
@@ -101,7 +121,29 @@ impl HandOver {
         } else if core.raft.avoids_leading() && self.has_led_long_enough(core) {
             self.begin(core, HandOverReason::Reluctance);
         }
-        self.committed = [self.committed[1], core.raft.committed()];
+        self.committed.push_front(core.raft.committed());
+        let election_ticks = core.config.election_timeout.div_duration_f64(core.config.heartbeat);
+        self.committed.truncate((LAG_MAX * election_ticks).round() as usize);
+    }
+
+    /// Campaigns because the leader hands over to this member. The leader asks only once, so its request is
+    /// kept for half an election timeout if this member still has a write or a membership change to finish.
+    ///
+    /// # Errors
+    /// Raft has not accepted the message, or not yet.
+    pub(super) fn take_over(&mut self, core: &mut Core, message: Message) -> Result<(), MessageRefused> {
+        let taken = core.raft.handle_message(message.from, message.clone());
+        let until = core.now + core.config.election_timeout / 2;
+        self.take_over = (taken == Err(MessageRefused::NotReady)).then_some((message, until));
+        taken
+    }
+
+    /// Tries again what [`HandOver::take_over`] has kept.
+    pub(super) fn retry_take_over(&mut self, core: &mut Core) {
+        self.take_over.take_if(|(message, until)| {
+            *until <= core.now
+                || core.raft.handle_message(message.from, message.clone()) != Err(MessageRefused::NotReady)
+        });
     }
 
     /// A leader that avoids leading first waits, because the former one may be stopping. An attempt that

@@ -23,7 +23,7 @@ pub struct InjectedBugs {
     pub checkpoints_early: bool,
     /// M34: the file of a segment is mapped before a durable checkpoint names it.
     pub maps_early: bool,
-    /// M2, M5, M22, M49 and M51.
+    /// M2, M5, M22, M49, M51 and M60 to M62.
     #[cfg(any(test, feature = "testing"))]
     pub raft: raft::RaftBugs,
     /// M3: messages are sent before the entries that they acknowledge are on disk.
@@ -83,6 +83,9 @@ impl InjectedBugs {
             ignores_late_disk: false,
             is_impatient: false,
             overlooks_learners: false,
+            skips_listening: false,
+            answers_foreign_leader: false,
+            skips_commit_write: false,
         },
         sends_early: false,
         reads_alone: false,

@@ -18,6 +18,7 @@ use super::pending_revokes::PendingRevokes;
 use super::read_index::{ReadIndex, Reader};
 use super::requests::Waiter;
 use etchd_consensus::peers::{self, Answer, CallFailed, LeaseLeft, Question};
+use etchd_consensus::raft::MemberId;
 use etchd_state::api::requests::{LeaseCheckpoint, Operation};
 use etchd_state::api::status;
 use etchd_state::lease::Renewal;
@@ -128,6 +129,7 @@ impl LeaderQueries {
         leases: &mut Leases,
         reads: &mut ReadIndex,
         membership: &mut Membership,
+        leader_id: Option<MemberId>,
     ) -> bool {
         while let Some(late) = self.asked.first_entry().filter(|first| first.get().until <= core.now) {
             give_up(core, &late.remove());
@@ -137,7 +139,7 @@ impl LeaderQueries {
         }
         let listing = Work::new(LEASE_LIST_UNITS);
         let mut leader = Leader { leases, reads, membership, revokes: &mut self.revokes, listing };
-        let other = core.raft.leader().filter(|found| *found != core.own_id());
+        let other = leader_id.filter(|found| *found != core.own_id());
         for mut waiting in std::mem::take(&mut self.waiting) {
             if leader.answer(core, &waiting) {
                 continue;
@@ -213,7 +215,7 @@ impl Leader<'_> {
                         // The next leader must not use the remaining time that was written to the log before.
                         // The answer therefore waits until that entry is void.
                         let cleared = LeaseCheckpoint { id: *id, remaining_ttl: 0 };
-                        let waiter = Waiter::KeepAlive(*recipient, *id, ttl);
+                        let waiter = Waiter::KeepAlive(*recipient, *id, core.raft.term());
                         core.propose(Operation::LeaseCheckpoint(vec![cleared]), Some(waiter));
                         return true;
                     }
@@ -284,9 +286,9 @@ fn answer_of(question: &Question, reply: Reply) -> Answer {
 }
 
 /// Answers a keepalive, because the remaining time that was noted for the lease is now void.
-pub(super) fn renewed(core: &mut Core, recipient: Recipient, lease: LeaseId, ttl: i64) {
-    let is_there = core.applier.leases().get(lease).is_some();
-    tell(core, recipient, &Question::RenewLease(lease), Reply::Renewed(if is_there { ttl } else { 0 }));
+pub(super) fn renewed(core: &mut Core, recipient: Recipient, lease: LeaseId) {
+    let ttl = core.applier.leases().get(lease).map_or(0, |lease| lease.ttl);
+    tell(core, recipient, &Question::RenewLease(lease), Reply::Renewed(ttl));
 }
 
 /// Answers a question that every member can answer.

@@ -51,6 +51,8 @@ impl ListCheck {
     /// Handles the list of another member, or the failure to ask for it.
     pub(super) fn handle_list(&mut self, member: MemberId, list: Option<Vec<Member>>) {
         self.awaited.remove(&member);
+        // A new member has no list until a leader sends it one, and that may have to be this member.
+        let list = list.filter(|list| !list.is_empty());
         self.told.extend(list.map(|list| (member, list)));
     }
 

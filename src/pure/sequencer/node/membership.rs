@@ -233,8 +233,7 @@ impl Membership {
     }
 
     /// Removes the next of the members without which this one continues. Returns false if none is left. They
-    /// are removed one after the other before this member publishes itself. The entry with which it does so
-    /// also writes to the disk that the removals are committed, so that the next start needs no other member.
+    /// are removed one after the other before this member publishes itself.
     pub(super) fn remove_next_former(&mut self, core: &mut Core) -> bool {
         let (own, members) = (core.config.member_id, core.members());
         let Some(itself) = members.iter().find(|member| member.id == own) else { return false };

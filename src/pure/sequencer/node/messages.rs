@@ -98,22 +98,6 @@ pub enum Ask {
     TokensUsed(Vec<Arc<str>>),
 }
 
-impl Ask {
-    /// True if the answer depends only on what this member knows now, so that it can be given while a
-    /// snapshot is installed.
-    pub(super) fn is_answered_locally(&self) -> bool {
-        match self {
-            Ask::Leases | Ask::GiveUp(_) | Ask::TokensUsed(_) => true,
-            Ask::Propose(_)
-            | Ask::ReadIndex
-            | Ask::KeepAlive(_)
-            | Ask::TimeToLive { .. }
-            | Ask::ChangeMembers(_) => false,
-            Ask::Promote { .. } | Ask::MoveLeader(_) | Ask::Defragment | Ask::ChangeSettings(_) => false,
-        }
-    }
-}
-
 /// A request for the log.
 #[derive(Clone, Debug)]
 pub struct Proposal {

@@ -25,6 +25,7 @@ mod counters;
 mod data_age;
 mod effects;
 mod fatal_error;
+mod foreign_leader;
 mod group_commit;
 mod hand_over;
 mod hashes;
@@ -85,6 +86,7 @@ use auto_compaction::AutoCompactor;
 use core::Stop;
 use corruption::CorruptionChecker;
 use data_age::DataAge;
+use foreign_leader::ForeignLeader;
 use hand_over::HandOver;
 use hashes::{Hashes, Requester};
 use install::SnapshotInstall;
@@ -107,7 +109,7 @@ use versions::Versions;
 
 use etchd_consensus::peers::{Answer, LockRules, PeerRequest, Question};
 use etchd_consensus::raft::{
-    Effect as RaftEffect, HardState, MemberId, Message, MessageRefused, Raft, SnapshotMeta,
+    Effect as RaftEffect, HardState, MemberId, Message, MessageKind, MessageRefused, Raft, SnapshotMeta,
 };
 use etchd_consensus::wal::{BatchBuffer, Identity, Poisoned, WriteBatch, Writer};
 use etchd_state::api::log_payload::RequestIds;
@@ -144,6 +146,7 @@ pub struct Node {
     leader_queries: LeaderQueries,
     membership: Membership,
     list_check: ListCheck,
+    foreign_leader: ForeignLeader,
     hand_over: HandOver,
     versions: Versions,
     corruption: CorruptionChecker,
@@ -213,6 +216,7 @@ impl Node {
             leader_queries: LeaderQueries::default(),
             membership: Membership::default(),
             list_check: ListCheck::default(),
+            foreign_leader: ForeignLeader::default(),
             hand_over: HandOver::default(),
             versions: Versions::default(),
             corruption: CorruptionChecker::default(),
@@ -266,7 +270,7 @@ impl Node {
         let ToSequencer { ticket, ask } = request;
         let core = &mut self.core;
         if let Some(install) = self.install.as_mut()
-            && !ask.is_answered_locally()
+            && !install.may_serve(&ask)
         {
             return install.hold(core, ticket);
         }
@@ -318,16 +322,32 @@ impl Node {
         let core = &mut self.core;
         #[cfg(any(test, feature = "testing"))]
         core.message_log.note_received(&message);
-        if let Some(install) = &self.install {
-            install.answer(core, &message);
+        if let Some(install) = &mut self.install {
+            if install.handle_heartbeat(core, &message) {
+                self.leader_queries.leader_changed(core);
+            }
             return Ok(());
         }
         if self.membership.take_own_removal(core, &message) {
             return Ok(());
         }
+        // The links deliver a removed member's messages for a moment longer. A sole voter would take a late
+        // one for proof of a larger cluster. Forwarded requests have no term.
+        if core.raft.is_sole()
+            && message.term != Term(0)
+            && core.applier.removed_members().ids.contains(&message.from.0)
+        {
+            return Err(MessageRefused::UnknownSender);
+        }
         let Some(message) = self.storage.take(core, &mut self.hand_over, message) else { return Ok(()) };
-        let acknowledged = message.commit;
-        let taken = core.raft.handle_message(message.from, message);
+        let Message { from, commit: acknowledged, .. } = message;
+        let taken = match message.kind {
+            MessageKind::TimeoutNow => self.hand_over.take_over(core, message),
+            _ => core.raft.handle_message(from, message),
+        };
+        if taken == Err(MessageRefused::SoleVoter) {
+            self.foreign_leader.ignored(core, from);
+        }
         // Only a loss of data causes this, and never the order of events. An entry that a leader counts for
         // this member was acknowledged in the leader's own term, when it was on disk, and in that term no
         // other member makes this one drop it. In a later term the message is not accepted.
@@ -419,6 +439,7 @@ impl Node {
                 let avoiders = voters.into_iter().filter(|(_, traits)| traits.avoids_leading);
                 self.hand_over.avoiders = avoiders.map(|(id, _)| id).collect();
             }
+            Event::UnknownPeer(peer) => core.raft.handle_unknown_peer(peer),
             Event::ForwardingRoom(bytes) => core.raft.set_forwarding_room(bytes),
             Event::Unreachable(member) => core.raft.handle_unreachable(member),
             // If most members seem to be gone at once, their proxies may be restarting. Nobody could be
@@ -507,8 +528,9 @@ impl Node {
         let lists_wait = self.leases.list_ids(&mut self.core);
         self.data_age.turn(&mut self.core, self.install.is_none().then_some(&mut self.read_index));
         if self.install.is_some() {
-            // Readers still see what is committed, but nothing else begins.
+            // Readers still see what is committed, and keepalives reach the leader. Nothing else begins.
             self.apply_entries();
+            self.turn_leader_queries();
             self.flush();
             return self.may_apply() || lists_wait;
         }
@@ -519,17 +541,13 @@ impl Node {
         // The results of applying, such as an election or proposals of this member, do not have to wait for
         // another event.
         if still_serves {
+            self.hand_over.retry_take_over(&mut self.core);
             self.feed_raft();
         }
         while let Some(readers) = self.read_index.take_applied(self.core.applied) {
             readers.for_each(|reader| self.answer_read(reader));
         }
-        let questions_wait = self.leader_queries.turn(
-            &mut self.core,
-            &mut self.leases,
-            &mut self.read_index,
-            &mut self.membership,
-        );
+        let questions_wait = self.turn_leader_queries();
         // This comes before the replies are sent, because some of them wait for a checkpoint.
         self.storage.turn_checkpoints(&mut self.core);
         self.flush();
@@ -564,6 +582,7 @@ impl Node {
             leader_queries,
             membership,
             list_check,
+            foreign_leader: _,
             hand_over,
             versions,
             corruption,
@@ -577,7 +596,7 @@ impl Node {
             timeline: _,
         } = self;
         if install.is_some() {
-            return data_age.next_timeout(core, false);
+            return data_age.next_timeout(core, false).into_iter().chain(leader_queries.next_timeout()).min();
         }
         let timeouts = [
             core.requests.timeouts.next_timeout(),
@@ -772,7 +791,7 @@ impl Node {
 impl Node {
     fn do_what_is_due(&mut self) {
         let core = &mut self.core;
-        core.is_alone = core.raft.is_alone();
+        core.is_alone = core.is_whole_cluster();
         core.requests.timeouts.begin_turn(core.now);
         if let Some(began) = self.storage.log.writing_since() {
             self.leases.note_write(core, began);
@@ -801,8 +820,8 @@ impl Node {
             self.leader_queries.give_up_all(&mut self.core);
             self.give_up_all(|core, ticket, _| core.refuse(ticket, Refusal::Stopped));
         }
+        self.turn_leader_queries();
         let core = &mut self.core;
-        self.leader_queries.turn(core, &mut self.leases, &mut self.read_index, &mut self.membership);
         self.membership.turn(core, &mut self.hand_over);
         self.hand_over.end_calls(core, core.now);
         self.membership.ask_for_vote(core, &mut self.read_index, self.storage.is_unfit_to_vote(core));
@@ -865,7 +884,7 @@ impl Node {
         let core = &mut self.core;
         // As with etcd, the time between two leaders does not count.
         core.counters.leader_changes += u64::from(leader.is_some());
-        if !core.raft.is_alone() {
+        if !core.is_whole_cluster() {
             core.report(Report::LeaderChanged { leader, term });
         }
         core.is_view_outdated = true;
@@ -873,12 +892,16 @@ impl Node {
         if leader.is_some() {
             self.read_index.leader_found(core);
         }
-        let keepalives = self.leases.leader_changed(core);
-        self.leader_queries.leader_changed(core);
         self.hand_over.leader_changed(leader.is_some(), core.now);
         let late = self.read_index.turn(core, self.storage.log.writing_since());
         self.give_up_reads(late, Core::refuse);
-        for (ticket, lease) in keepalives {
+        self.redirect_leader_queries();
+    }
+
+    /// Sends the questions that have waited for the former leader to the current one.
+    fn redirect_leader_queries(&mut self) {
+        self.leader_queries.leader_changed(&mut self.core);
+        for (ticket, lease) in self.leases.leader_changed(&self.core) {
             self.ask_leader(Recipient::Client(ticket), Question::RenewLease(lease));
         }
     }
@@ -891,6 +914,8 @@ impl Node {
         self.core.effects.push_back(Effect::Restore(hard_state));
         self.give_up_all(|core, ticket, _| install.hold(core, ticket));
         self.install = Some(install);
+        // The snapshot may be the first message of a new leader, and Raft's effects are no longer polled.
+        self.redirect_leader_queries();
     }
 
     /// Gives up all requests and reads. `refuse` gets those for which nothing was done.
@@ -900,6 +925,13 @@ impl Node {
         self.hand_over.end_calls(&mut self.core, until);
         let readers = self.read_index.take_all();
         self.give_up_reads(readers, refuse);
+    }
+
+    /// Returns true if another turn has to follow at once.
+    fn turn_leader_queries(&mut self) -> bool {
+        let Node { core, leader_queries, leases, read_index, membership, install, .. } = self;
+        let leader = install.as_ref().and_then(SnapshotInstall::leader).or(core.leader());
+        leader_queries.turn(core, leases, read_index, membership, leader)
     }
 
     fn ask_leader(&mut self, recipient: Recipient, question: Question) {
@@ -1011,9 +1043,11 @@ impl Node {
                 self.auto_compactor.ended(core, revision, since, &outcome);
             }
             Waiter::FormerMemberRemoved => self.publish_if(Startup::RemovingFormerMembers),
-            Waiter::KeepAlive(recipient, lease, ttl) => {
-                leader_queries::renewed(core, recipient, lease, ttl);
+            // A later leader has appended the entry, after it had set the deadline from the old checkpoint.
+            Waiter::KeepAlive(recipient, lease, term) if term != core.applied_term => {
+                self.ask_leader(recipient, Question::RenewLease(lease));
             }
+            Waiter::KeepAlive(recipient, lease, _) => leader_queries::renewed(core, recipient, lease),
             Waiter::Published => {
                 let Startup::Publishing(left) = core.startup else { unreachable!("own entries are counted") };
                 core.startup = if left > 1 { Startup::Publishing(left - 1) } else { Startup::Ready };
@@ -1110,7 +1144,7 @@ impl Node {
             client_urls: core.config.client_urls.clone(),
         };
         let mut own = vec![Operation::ClusterMemberAttrSet(attributes)];
-        if core.raft.is_alone() {
+        if core.is_whole_cluster() {
             own.extend(versions::decide(core, &[]));
         }
         core.startup = Startup::Publishing(u32::try_from(own.len()).expect("two at most"));

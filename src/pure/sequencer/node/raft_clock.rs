@@ -1,4 +1,4 @@
-//! Raft's clock, with one tick in each heartbeat interval. A member that is alone needs no ticks, and
+//! Raft's clock, with one tick in each heartbeat interval. A member that leads alone needs no ticks, and
 //! therefore has no timer.
 
 use super::core::Core;
@@ -17,7 +17,7 @@ impl RaftClock {
 
     /// Returns true if Raft has had a tick.
     pub(super) fn turn(&mut self, core: &mut Core) -> bool {
-        if core.is_alone {
+        if core.is_alone && core.leads() {
             self.next_tick = None;
             return false;
         }

@@ -81,6 +81,8 @@ pub enum Report {
         /// The member about which the lists differ.
         member: MemberId,
     },
+    /// This peer leads or campaigns in the same cluster, while this member leads as the sole voter.
+    ForeignLeader(MemberId),
     /// The cluster has another version.
     ClusterVersion {
         /// The former version, or `None` if this is the first one.

@@ -14,7 +14,7 @@ use etchd_consensus::raft::Raft;
 use etchd_state::api::log_payload::RequestIds;
 use etchd_state::api::rpcs::Priority;
 use etchd_stdx::time::Monotonic;
-use etchd_stdx::types::{LeaseId, Revision};
+use etchd_stdx::types::{LeaseId, Revision, Term};
 
 /// What has to be done when the entry of a request was applied, or when its time is over.
 #[derive(Clone, Copy, Debug)]
@@ -27,8 +27,8 @@ pub(super) enum Waiter {
     Member(PeerRequest),
     /// Continue the start, because this member's attributes or the cluster version are in the log.
     Published,
-    /// Answer a keepalive, because the lease has its full TTL again. The number is this TTL in seconds.
-    KeepAlive(Recipient, LeaseId, i64),
+    /// Answer a keepalive, because the lease has its full TTL again. It was renewed in this term.
+    KeepAlive(Recipient, LeaseId, Term),
     /// Continue the start, because one of the members without which this one continues was removed.
     FormerMemberRemoved,
     /// Do nothing. Another member has requested the removal of this leader, and waits for the entry itself.

@@ -23,6 +23,7 @@ use etchd_store::files::{FileJob, FileName};
 
 mod files;
 mod hand_overs;
+mod keepalives;
 mod lists;
 mod majority;
 mod memory;
@@ -54,6 +55,10 @@ struct Desk {
     answers: Vec<Answer>,
     /// The members that a shadow has asked for a hash, with the revision.
     asked: Vec<(u64, Revision)>,
+    /// The members to which keepalives were forwarded.
+    renewed_at: Vec<u64>,
+    /// The entries that were forwarded to a leader.
+    forwarded: Vec<Entry>,
     /// Messages to other members, which are recorded once another member has led.
     sent: Vec<MessageKind>,
     /// The context of the last heartbeat that was sent.
@@ -110,6 +115,7 @@ fn desk_with_raft(
     let raft_config = raft::Config {
         uncommitted_bytes_max: 64 << 20,
         avoids_leading,
+        forces_sole_vote: true,
         ..raft::Config::standard(MemberId(MEMBER), 1)
     };
     let members = members.iter().map(|id| (MemberId(*id), context::encode(&member(*id)).into()));
@@ -148,6 +154,8 @@ fn desk_with_raft(
         reports: Vec::new(),
         answers: Vec::new(),
         asked: Vec::new(),
+        renewed_at: Vec::new(),
+        forwarded: Vec::new(),
         sent: Vec::new(),
         heartbeat_context: Bytes::new(),
         ids: ids.share(1, 2),
@@ -177,9 +185,15 @@ impl Desk {
                     self.sent.push(message.kind);
                     if message.kind == MessageKind::Heartbeat {
                         self.heartbeat_context = message.context;
+                    } else if message.kind == MessageKind::Propose {
+                        self.forwarded.extend(message.entries);
                     }
                 }
-                Effect::SendSnapshot(_) | Effect::Restore(_) => unreachable!("nobody lacks so much"),
+                Effect::SendSnapshot(_) => unreachable!("nobody lacks so much"),
+                Effect::Restore(_) => {}
+                Effect::Ask { member, question: Question::RenewLease(_), .. } => {
+                    self.renewed_at.push(member.0)
+                }
                 Effect::Ask { member, asker: Asker::Shadow, question: Question::HashKv { revision } } => {
                     self.asked.push((member.0, revision));
                 }
@@ -604,10 +618,7 @@ fn a_keepalive_waits_until_the_noted_time_is_void() {
 /// The simulator has found this case: Raft already knew the next leader, but the leases did not.
 #[test]
 fn who_leads_no_more_sends_other_members_away() {
-    let mut desk = desk();
-    desk.put(1, "a");
-    desk.turn();
-    assert!(desk.complete_write(), "it is committed and not applied");
+    let mut desk = majority::leader();
     let waits = desk.node.answer_member(PEER_REQUEST, &Question::RenewLease(5), None, desk.now);
     assert_eq!(waits, None);
     let heartbeat = Message {

@@ -216,6 +216,11 @@ fn server(families: &mut Families, now: &Sources) {
         counters.late_heartbeats,
     );
     families.counter(
+        "etchd_foreign_leader_messages_total",
+        "Messages from other leaders and candidates that this member ignored as the only voter.",
+        counters.foreign_leader_messages,
+    );
+    families.counter(
         "etcd_server_learner_promote_successes",
         "Learners that got their vote while this member led.",
         counters.promotions,

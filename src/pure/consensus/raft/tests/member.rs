@@ -15,11 +15,11 @@ pub(super) fn config() -> Config {
     Config { uncommitted_bytes_max: 1_000, ..Config::standard(ME, 1) }
 }
 
-fn entry(term: u64, index: u64, payload: &'static [u8]) -> Entry {
+pub(super) fn entry(term: u64, index: u64, payload: &'static [u8]) -> Entry {
     Entry { term: Term(term), index: LogIndex(index), kind: EntryKind::Normal, payload: payload.into() }
 }
 
-fn state(term: u64, vote: MemberId, commit: u64) -> HardState {
+pub(super) fn state(term: u64, vote: MemberId, commit: u64) -> HardState {
     HardState { term: Term(term), vote, commit: LogIndex(commit) }
 }
 
@@ -67,8 +67,9 @@ fn show(effect: &Effect) -> String {
 }
 
 /// Makes a member that was bootstrapped, leads term 2 and has applied its own entry.
-fn leader() -> Raft {
+pub(super) fn leader() -> Raft {
     let mut raft = Raft::bootstrap(config(), vec![(ME, Bytes::from_static(b"{}"))]);
+    (0..10).for_each(|_| raft.handle_tick());
     for (ticket, term, index) in [(1, 1, 1), (2, 2, 2)] {
         poll(&mut raft);
         raft.handle_persisted(on_disk(ticket, term, index)).unwrap();
@@ -99,7 +100,7 @@ pub(super) fn from_other(kind: MessageKind, term: u64) -> Message {
     Message { kind, to: ME, from: OTHER, term: Term(term), ..Message::default() }
 }
 
-fn append(term: u64, log_term: u64, index: u64, entries: Vec<Entry>) -> Message {
+pub(super) fn append(term: u64, log_term: u64, index: u64, entries: Vec<Entry>) -> Message {
     let (log_term, index) = (Term(log_term), LogIndex(index));
     Message { log_term, index, entries, ..from_other(MessageKind::Append, term) }
 }
@@ -141,6 +142,8 @@ fn changes_of_members_keep_the_bytes_of_etcd() {
         (EntryKind::ConfChange, &learner.encode())
     );
     raft.handle_persisted(on_disk(3, 2, 3)).unwrap();
+    assert_eq!(poll(&mut raft), ["persist #4 term 2 vote 7 commit 3 []"]);
+    raft.handle_persisted(on_disk(4, 2, 3)).unwrap();
     assert_eq!(poll(&mut raft), ["apply [conf 3@2]"]);
     let conf = ConfState { voters: vec![ME], learners: vec![OTHER] };
     assert_eq!(
@@ -171,16 +174,18 @@ fn a_leader_that_is_removed_steps_down_with_a_write_open() {
     let mut raft = leader_of_three();
     let change = ConfChange { kind: ConfChangeKind::RemoveNode, member: ME, ..ConfChange::default() };
     raft.propose_conf_change(&change).unwrap();
-    raft.propose([Bytes::from_static(b"later")]).unwrap();
     poll(&mut raft);
     raft.handle_persisted(on_disk(3, 2, 4)).unwrap();
     let acknowledged = Message { index: LogIndex(4), ..from_other(MessageKind::AppendResponse, 2) };
     raft.handle_message(OTHER, acknowledged).unwrap();
     poll(&mut raft);
+    raft.propose([Bytes::from_static(b"later")]).unwrap();
+    raft.handle_persisted(on_disk(4, 2, 4)).unwrap();
+    poll(&mut raft);
     raft.apply_conf_change(Some(&change)).unwrap();
     raft.handle_applied(LogIndex(4));
     assert_eq!(raft.role(), Role::Follower);
-    raft.handle_persisted(on_disk(3, 2, 5)).unwrap();
+    raft.handle_persisted(on_disk(5, 2, 5)).unwrap();
     (0..50).for_each(|_| raft.handle_tick());
     assert_eq!(raft.role(), Role::Follower);
 }
@@ -225,6 +230,7 @@ fn a_sole_voter_says_nothing_before_its_term_is_on_disk() {
     let start =
         Start { conf_state, hard_state: state(1, ME, 1), entries, applied: LogIndex(1), ..Start::default() };
     let mut raft = Raft::restart(config(), start).unwrap();
+    (0..10).for_each(|_| raft.handle_tick());
     let sent = poll(&mut raft);
     assert_eq!(
         sent,
@@ -246,15 +252,15 @@ fn a_sole_voter_does_not_campaign_with_a_write_open() {
     let mut raft = leader();
     raft.propose([Bytes::from_static(b"a")]).unwrap();
     poll(&mut raft);
-    // For example, a member that was removed long ago.
-    let vote =
-        Message { context: Bytes::from_static(b"CampaignTransfer"), ..from_other(MessageKind::Vote, 9) };
-    raft.handle_message(OTHER, vote).unwrap();
+    let learner = ConfChange { kind: ConfChangeKind::AddLearnerNode, member: OTHER, ..ConfChange::default() };
+    raft.apply_conf_change(Some(&learner)).unwrap();
+    raft.handle_message(OTHER, from_other(MessageKind::AppendResponse, 9)).unwrap();
     poll(&mut raft);
     (0..50).for_each(|_| raft.handle_tick());
     let now = from_other(MessageKind::TimeoutNow, 9);
     assert_eq!(raft.handle_message(OTHER, now), Err(MessageRefused::NotReady));
     assert_eq!(raft.role(), Role::Follower);
+    (0..10).for_each(|_| raft.handle_tick());
     raft.handle_persisted(on_disk(4, 2, 3)).unwrap();
     assert_eq!((raft.role(), raft.term()), (Role::Leader, Term(10)));
 }
@@ -633,6 +639,7 @@ fn the_tail_of_a_restart_commits_with_the_own_entry() {
     let mut raft = Raft::restart(config(), start).unwrap();
     assert_eq!(poll(&mut raft), ["apply [1@1 2@2 3@2]"]);
     raft.handle_applied(LogIndex(3));
+    (0..10).for_each(|_| raft.handle_tick());
     assert_eq!(poll(&mut raft), ["persist #1 term 5 vote 7 commit 3 [6@5]", "leader 7 of term 5"]);
     assert!(!raft.reads_locally());
     raft.handle_persisted(on_disk(1, 5, 6)).unwrap();

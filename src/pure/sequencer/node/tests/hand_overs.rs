@@ -116,3 +116,15 @@ fn a_member_that_stops_waits_for_its_requests_only_if_a_majority_is_there() {
         }
     }
 }
+
+#[test]
+fn a_successor_with_a_write_in_flight_campaigns_when_that_has_ended() {
+    let mut desk = leader();
+    let (from, to, term) = (MemberId(8), MemberId(MEMBER), Term(5));
+    let message = |kind| Message { kind, from, to, term, ..Message::default() };
+    desk.node.handle_message(message(MessageKind::Heartbeat)).expect("any member may lead");
+    desk.turn();
+    assert_eq!(desk.node.handle_message(message(MessageKind::TimeoutNow)), Err(MessageRefused::NotReady));
+    desk.settle();
+    assert!(desk.sent.contains(&MessageKind::Vote));
+}

@@ -128,3 +128,12 @@ fn a_member_that_was_only_behind_goes_on_when_it_has_the_promotion() {
     desk.waits(ELECTION);
     assert!(!desk.node.status().doubts_members() && desk.node.status().has_confirmed_members());
 }
+
+#[test]
+fn a_new_learner_without_a_list_contradicts_nothing() {
+    let mut desk = doubting(&[8]);
+    desk.waits(ELECTION / 10);
+    desk.is_told_members(8, Asker::ListCheck, 9, &[]);
+    desk.waits(3 * ELECTION);
+    assert!(desk.node.status().leads());
+}

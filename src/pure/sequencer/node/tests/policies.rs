@@ -166,7 +166,7 @@ fn dead_bytes_are_given_back_before_anybody_is_refused() {
 
 #[test]
 fn a_member_whose_log_was_lost_knows_it_by_the_next_heartbeat() {
-    let mut desk = desk();
+    let mut desk = majority::leader();
     let last = desk.node.core.raft.last_index();
     let heartbeat = |commit| Message {
         kind: MessageKind::Heartbeat,

@@ -1,0 +1,143 @@
+//! Decides when a member may act on its belief that it is the only voter.
+//!
+//! A sole voter needs no votes, so no quorum corrects a stale membership. The first member of a cluster that
+//! has grown holds that belief wrongly when it returns with an empty or old data directory. Only its peers
+//! can tell it so, and it therefore listens before it elects itself.
+//!
+//! Once it leads, its log may have diverged from theirs, and it ignores them. A deliberate restore next to
+//! the remains of the old cluster looks exactly the same, so it must neither follow nor exit.
+
+use super::check::MessageRefused;
+use super::conf::{ConfChange, ConfChangeKind};
+use super::core::{Config, Raft};
+use super::message::{Message, MessageKind};
+use super::types::MemberId;
+use etchd_stdx::types::LogIndex;
+
+/// Election timeouts from startup for which a sole voter waits if unknown members of its cluster are running.
+/// That covers an election among them with one split vote. The wait is bounded because they may be a minority
+/// that was left running after a restore.
+const UNKNOWN_PEER_ELECTIONS: u64 = 5;
+
+/// The evidence that this member's membership may be stale.
+#[derive(Debug)]
+pub(super) struct SoleVoter {
+    /// The first tick at which a sole voter may campaign.
+    listens_until: u64,
+    /// The highest commit index that a leader has announced, and that leader.
+    announced: (LogIndex, MemberId),
+    /// The last peer from outside the membership that has made contact.
+    unknown_peer: Option<MemberId>,
+    /// True if the member started without data, so that another leader can overwrite nothing.
+    started_empty: bool,
+}
+
+impl SoleVoter {
+    pub(super) fn new(config: &Config, applied: LogIndex, last: LogIndex) -> SoleVoter {
+        SoleVoter {
+            // etcd waits for a random part of this time.
+            listens_until: u64::from(config.election_ticks),
+            announced: (LogIndex(0), MemberId::NONE),
+            unknown_peer: None,
+            // The first entry only names the member itself.
+            started_empty: applied == LogIndex(0) && last <= LogIndex(1),
+        }
+    }
+
+    /// Discards the evidence that an applied membership change explains.
+    pub(super) fn note_change(&mut self, change: &ConfChange) {
+        self.unknown_peer.take_if(|peer| *peer == change.member);
+        if change.kind == ConfChangeKind::RemoveNode && self.announced.1 == change.member {
+            self.announced = (LogIndex(0), MemberId::NONE);
+            self.listens_until = 0;
+        }
+    }
+}
+
+impl Raft {
+    /// Returns true if this member is the only voter of the membership that it has applied.
+    pub fn is_sole(&self) -> bool {
+        self.conf_state().voters == [self.config.id]
+    }
+
+    /// Reports that a peer outside this member's membership treats it as a member of the same cluster.
+    pub fn handle_unknown_peer(&mut self, peer: MemberId) {
+        if !self.conf_state().contains(peer) {
+            self.sole_voter.unknown_peer = Some(peer);
+        }
+    }
+
+    /// Records what a message from another leader or candidate says about this member's membership.
+    ///
+    /// # Errors
+    /// This member is a sole voter and has to drop the message without a response.
+    pub(super) fn screen_rival(&mut self, message: &Message) -> Result<(), MessageRefused> {
+        use MessageKind::{Append, Heartbeat, PreVote, Snapshot, TimeoutNow, Vote};
+        let is_from_leader = match message.kind {
+            Append | Heartbeat | Snapshot | TimeoutNow => true,
+            Vote | PreVote => false,
+            _ => {
+                // A learner that responds with a later term may have been promoted, and have another leader.
+                if message.term > self.term() && self.conf_state().contains(message.from) {
+                    self.listen_again();
+                }
+                return Ok(());
+            }
+        };
+        self.handle_unknown_peer(message.from);
+        if self.is_sole() && self.ignores(message, is_from_leader) {
+            return Err(MessageRefused::SoleVoter);
+        }
+        if is_from_leader && message.term >= self.term() {
+            self.sole_voter.announced = self.sole_voter.announced.max((message.commit, message.from));
+            self.listen_again();
+        }
+        Ok(())
+    }
+
+    fn listen_again(&mut self) {
+        self.sole_voter.listens_until = self.elections.now() + u64::from(self.config.election_ticks);
+    }
+
+    fn ignores(&self, message: &Message, is_from_leader: bool) -> bool {
+        #[cfg(any(test, feature = "testing"))]
+        if self.injected_bugs.answers_foreign_leader {
+            return false;
+        }
+        if self.leads() || self.config.forces_sole_vote {
+            return true;
+        }
+        if is_from_leader {
+            // Any true successor has a later term than the last one that this member has led.
+            self.engine.vote == self.config.id.0 && message.term <= self.term()
+        } else {
+            // Its vote could let a leftover minority overwrite restored data.
+            !self.sole_voter.started_empty
+        }
+    }
+
+    /// Returns true if this member would win an election alone, but may only be out of date. A true sole
+    /// voter has every committed entry.
+    pub(super) fn doubts_sole_vote(&self) -> bool {
+        #[cfg(any(test, feature = "testing"))]
+        if self.injected_bugs.skips_listening {
+            return false;
+        }
+        let SoleVoter { listens_until, announced: (committed, _), unknown_peer, .. } = self.sole_voter;
+        let now = self.elections.now();
+        let awaits_election =
+            unknown_peer.is_some() && now < UNKNOWN_PEER_ELECTIONS * u64::from(self.config.election_ticks);
+        let has_doubt = now < listens_until || awaits_election || self.last_index() < committed;
+        self.is_sole() && has_doubt && !self.config.forces_sole_vote
+    }
+
+    /// Starts a campaign as soon as a sole voter may, because it has no rival to avoid with a random timeout.
+    /// It first applies everything that is known to be committed, because that may add members.
+    pub(super) fn campaign_if_sole(&mut self) {
+        let is_ready = self.is_sole() && self.leader().is_none() && self.applied() == self.committed();
+        if is_ready && self.may_campaign() {
+            self.campaign();
+            self.settle();
+        }
+    }
+}

@@ -1,0 +1,48 @@
+//! Tests of keepalives during a snapshot and during a leadership transfer.
+
+use super::*;
+use etchd_state::api::requests::LeaseCheckpoint;
+
+fn message(kind: MessageKind, from: u64, term: Term) -> Message {
+    Message { kind, from: MemberId(from), to: MemberId(MEMBER), term, ..Message::default() }
+}
+
+#[test]
+fn a_member_that_installs_a_snapshot_forwards_keepalives_to_the_current_leader() {
+    let mut desk = majority::leader();
+    let conf_state = desk.node.core.raft.conf_state().clone();
+    let snapshot = Some(SnapshotMeta { conf_state, index: LogIndex(100), term: Term(5) });
+    desk.node.handle_message(Message { snapshot, ..message(MessageKind::Snapshot, 8, Term(5)) }).unwrap();
+    desk.settle();
+    assert!(desk.node.is_replaced());
+    desk.ask(1, Ask::KeepAlive(5));
+    desk.settle();
+    desk.node.handle_message(message(MessageKind::Heartbeat, 9, Term(6))).unwrap();
+    desk.ask(2, Ask::KeepAlive(5));
+    desk.settle();
+    assert_eq!(desk.renewed_at, [8, 9]);
+}
+
+#[test]
+fn a_keepalive_is_repeated_if_the_next_leader_has_begun_with_the_old_checkpoint() {
+    let mut desk = majority::leader();
+    desk.propose(1, Operation::LeaseGrant(LeaseGrantRequest { ttl: 600, id: 5 }));
+    desk.propose(2, Operation::LeaseCheckpoint(vec![LeaseCheckpoint { id: 5, remaining_ttl: 20 }]));
+    desk.settle();
+    desk.hear(MessageKind::AppendResponse);
+    desk.ask(3, Ask::MoveLeader(MemberId(8)));
+    desk.ask(4, Ask::KeepAlive(5));
+    desk.settle();
+    desk.is_answered_by(9, MessageKind::HeartbeatResponse, desk.heartbeat_context.clone());
+    desk.is_led_by(8);
+    let (term, index) = (desk.node.core.raft.term(), desk.node.core.raft.last_index());
+    let cleared =
+        desk.forwarded.pop().expect("the transfer has held back the entry that clears the checkpoint");
+    let entries = vec![Entry { term, index: index.next(), ..cleared }];
+    let append = message(MessageKind::Append, 8, term);
+    desk.node
+        .handle_message(Message { log_term: term, index, commit: index.next(), entries, ..append })
+        .unwrap();
+    desk.settle();
+    assert_eq!((desk.replies(), desk.renewed_at), (vec![1, 2, 3], vec![8]));
+}

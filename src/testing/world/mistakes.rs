@@ -1,0 +1,277 @@
+//! Runs with operator mistakes. The cluster grows from one member and shrinks to one again, in episodes.
+//!
+//! Each episode begins with traffic and the plan's faults. When the cluster is idle, the operator either
+//! replaces a member's disk (`returns`), or makes an administrative call and then restarts some members.
+//!
+//! Checker C30: an acknowledged administrative call is in effect on every member that restarts, without a
+//! later write. A majority of the new membership that has applied it elects a leader.
+
+use std::collections::BTreeMap;
+
+use super::admin_calls::AdminCall;
+use super::plan::{Fault, Plan};
+use super::returns::{self, Return};
+use super::{Death, Event, FOREVER, MILLI, SECOND, World};
+use crate::history::Time;
+use crate::injected_bug::InjectedBug;
+use etchd_sequencer::node::View;
+use etchd_stdx::prng::Prng;
+
+/// The operator looks at the cluster at this interval.
+const POLL: Time = 20 * MILLI;
+/// Each step has to end within this time. No fault lasts meanwhile.
+const STEP_MAX: Time = 60 * SECOND;
+/// The operator gives a call up after this time, which is longer than a member's own timeout.
+const CALL_MAX: Time = 9 * SECOND;
+
+const GROWN: &str = "clusters grown to all machines";
+const SHRUNK: &str = "clusters shrunk to one member";
+const BARE_MAJORITY: &str = "restarts of a bare majority";
+
+/// What the operator waits for.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) enum Step {
+    /// The run has no episode left, or never had one.
+    #[default]
+    Done,
+    /// Clients work and faults happen until this time.
+    Traffic(Time),
+    /// All members serve and have applied the whole log.
+    Settling,
+    /// The response to a call.
+    Calling { call: AdminCall, client: usize, link: usize, stream: u32 },
+    /// Nothing is written until this time.
+    Idling(AdminCall, Time),
+    /// The members that were restarted serve again.
+    Restarting(AdminCall),
+    /// A member with a replaced disk has caught up or was removed.
+    Returning(Return),
+}
+
+/// The operator's state.
+#[derive(Default)]
+pub(super) struct Mistakes {
+    pub(super) step: Step,
+    /// When the step began.
+    pub(super) since: Time,
+    episodes_left: u32,
+    shrinks: bool,
+    /// The call that the next episode has to make.
+    undo: Option<AdminCall>,
+    /// Machines from this life on were started after the last acknowledged call.
+    first_life_after_call: usize,
+    pub(super) counts: BTreeMap<&'static str, u64>,
+}
+
+impl Mistakes {
+    pub(super) fn count(&mut self, event: &'static str) {
+        *self.counts.get_mut(event).expect("all events are listed") += 1;
+    }
+
+    pub(super) fn allows_faults(&self) -> bool {
+        matches!(self.step, Step::Done | Step::Traffic(_))
+    }
+
+    pub(super) fn allows_traffic(&self) -> bool {
+        self.allows_faults() || matches!(self.step, Step::Returning(Return { has_traffic: true, .. }))
+    }
+}
+
+impl Plan {
+    /// Turns a plan with changing members into one with operator mistakes.
+    pub(super) fn draw_mistakes(&mut self, prng: &mut Prng, injected_bug: Option<InjectedBug>) {
+        self.episodes = 16 + prng.below(10) as u32;
+        let machines = [2, 3, 3, 3, 4, 5][prng.below(6) as usize];
+        self.members = if prng.chance(1, 6) { machines } else { 1 };
+        self.spares = machines - self.members;
+        // These runs are long, and other runs cover the load.
+        self.call_every = self.call_every.max(100 * MILLI);
+        self.value_bytes = self.value_bytes.min(2_000);
+        self.flood = 0;
+        self.rest_time = 60 * SECOND;
+        self.window = self.window.max(65_535);
+        self.faults[Fault::NoSpace as usize] = prng.below(2);
+        self.draw_flags(prng, injected_bug);
+    }
+}
+
+impl World {
+    pub(super) fn begin_mistakes(&mut self) {
+        let events =
+            [GROWN, SHRUNK, BARE_MAJORITY].into_iter().chain(AdminCall::EVENTS).chain(returns::EVENTS);
+        self.mistakes.counts = events.map(|event| (event, 0)).collect();
+        self.mistakes.episodes_left = self.plan.episodes;
+        self.truth.settled = FOREVER;
+        self.begin_episode();
+        self.after(POLL, Event::Mistake);
+    }
+
+    pub(super) fn enter(&mut self, step: Step) {
+        (self.mistakes.step, self.mistakes.since) = (step, self.now);
+    }
+
+    /// Begins the next episode, or the end of the run.
+    pub(super) fn begin_episode(&mut self) {
+        self.disturb(self.now);
+        if self.mistakes.episodes_left == 0 {
+            self.enter(Step::Done);
+            return self.schedule_end(self.now);
+        }
+        self.mistakes.episodes_left -= 1;
+        self.truth.calm = self.now + self.later.below(2 * SECOND);
+        self.enter(Step::Traffic(self.truth.calm));
+    }
+
+    /// Goes on if what the operator waits for has happened.
+    pub(super) fn poll_mistakes(&mut self) {
+        let (step, waited) = (self.mistakes.step, self.now - self.mistakes.since);
+        (0..self.machines.len()).for_each(|machine| self.assign_member(machine));
+        match step {
+            Step::Done => return,
+            _ if waited > STEP_MAX => {
+                let checker = match step {
+                    Step::Returning(_) => "C29",
+                    Step::Restarting(_) => "C30",
+                    _ => "C12",
+                };
+                let down: Vec<usize> = self.listed().filter(|it| !self.machines[*it].serving).collect();
+                self.violation(checker, format!("{step:?} does not end, and members {down:?} do not serve"));
+            }
+            Step::Traffic(until) if until <= self.now => {
+                self.end_faults();
+                self.enter(Step::Settling);
+            }
+            Step::Settling if self.is_settled() => self.make_mistake(),
+            Step::Calling { .. } if waited > CALL_MAX => self.begin_episode(),
+            Step::Idling(call, until) if until <= self.now => self.restart_some(call),
+            Step::Restarting(_) => self.poll_restart(),
+            Step::Returning(returning) => self.poll_return(returning),
+            Step::Traffic(_) | Step::Settling | Step::Calling { .. } | Step::Idling(..) => {}
+        }
+        self.after(POLL, Event::Mistake);
+    }
+
+    /// The machines whose members belong to the cluster.
+    pub(super) fn listed(&self) -> impl Iterator<Item = usize> {
+        (0..self.machines.len()).filter(|machine| self.is_listed(*machine))
+    }
+
+    pub(super) fn draw_listed(&mut self) -> usize {
+        let listed: Vec<usize> = self.listed().collect();
+        listed[self.later.below(listed.len() as u64) as usize]
+    }
+
+    pub(super) fn id_of(&self, machine: usize) -> u64 {
+        self.machines[machine].member_config.as_ref().expect("it runs a member").id
+    }
+
+    pub(super) fn voters(&self) -> usize {
+        self.members.iter().filter(|member| !member.is_learner).count()
+    }
+
+    /// True if all members serve and have applied every entry that any of them has.
+    fn is_settled(&self) -> bool {
+        let term = self.machines[self.leader].known.0;
+        let is_settled = |number: &usize| {
+            let machine = &self.machines[*number];
+            machine.is_up(self.now)
+                && machine.seen_applied == (machine.life, self.frontier)
+                && machine.last_index == self.frontier
+                && machine.on_disk == (term, self.frontier)
+        };
+        self.listed().filter(is_settled).count() == self.members.len()
+    }
+
+    fn make_mistake(&mut self) {
+        let ready: Vec<usize> = (0..self.clients.len()).filter(|client| self.is_ready(*client)).collect();
+        if ready.is_empty() {
+            return;
+        }
+        self.copy_some_disks();
+        let is_full_size = self.voters() == self.machines.len();
+        if self.mistakes.shrinks && self.members.len() == 1 || !self.mistakes.shrinks && is_full_size {
+            self.mistakes.count(if is_full_size { GROWN } else { SHRUNK });
+            self.mistakes.shrinks = is_full_size;
+        }
+        if self.later.chance(1, 2) && self.replace_a_disk() {
+            return;
+        }
+        let call = match self.mistakes.undo.take() {
+            None if self.later.chance(3, 4) => self.draw_resize(!self.mistakes.shrinks),
+            undo => undo,
+        };
+        let call = call.unwrap_or_else(|| self.draw_admin_call());
+        self.mistakes.undo = call.undo();
+        let client = ready[self.later.below(ready.len() as u64) as usize];
+        let stream = self.send_admin_call(client, call);
+        let link = self.clients[client].link.expect("it is ready");
+        self.enter(Step::Calling { call, client, link, stream });
+        self.flush(client);
+    }
+
+    /// Handles the end of any stream of a client, with its gRPC status.
+    pub(super) fn admin_call_ended(&mut self, of_client: usize, of_stream: u32, code: u32) {
+        let Step::Calling { call, client, link, stream } = self.mistakes.step else { return };
+        if (of_client, self.clients[of_client].link, of_stream) != (client, Some(link), stream) {
+            return;
+        }
+        if code != 0 {
+            return self.begin_episode();
+        }
+        self.mistakes.first_life_after_call = self.next_life;
+        if self.later.chance(1, 2) {
+            return self.restart_some(call);
+        }
+        let until = self.now + self.later.below(3 * SECOND);
+        self.enter(Step::Idling(call, until));
+    }
+
+    /// Wipes removed members, and restarts any set of the others. If all have applied the call, a minority may
+    /// stay down.
+    fn restart_some(&mut self, call: AdminCall) {
+        self.mistakes.count(call.event());
+        let mut dispensable = if self.is_settled() { (self.voters() - 1) / 2 } else { 0 };
+        let restarts_all = self.later.chance(1, 2);
+        for number in 0..self.machines.len() {
+            if !self.is_listed(number) {
+                self.wipe(number);
+            } else if self.machines[number].running && (restarts_all || self.later.chance(1, 2)) {
+                if dispensable > 0 && self.later.chance(1, 2) {
+                    dispensable -= 1;
+                    self.machines[number].is_lost = true;
+                    if dispensable == 0 {
+                        self.mistakes.count(BARE_MAJORITY);
+                    }
+                }
+                let death = [Death::Kill, Death::PowerCut, Death::Stop][self.later.below(3) as usize];
+                self.die(number, death);
+            }
+        }
+        self.enter(Step::Restarting(call));
+    }
+
+    /// Starts the minority when the majority serves, and ends the episode when all do.
+    fn poll_restart(&mut self) {
+        let is_due = |number: usize| match &self.machines[number] {
+            machine if machine.is_lost => machine.running,
+            machine => !machine.is_up(self.now),
+        };
+        if self.listed().any(is_due) {
+            return;
+        }
+        match self.machines.iter_mut().find(|machine| machine.is_lost) {
+            Some(machine) => (machine.is_lost, machine.down_until) = (false, self.now),
+            None => self.begin_episode(),
+        }
+    }
+
+    /// Checks the first view that a member serves.
+    pub(super) fn check_admin_call(&mut self, number: usize, view: &View) {
+        if let Step::Restarting(call) = self.mistakes.step
+            && self.machines[number].life >= self.mistakes.first_life_after_call
+            && !call.is_in_effect(view)
+        {
+            self.violation("C30", format!("member {number} has restarted without the effect of {call:?}"));
+        }
+    }
+}

@@ -1,0 +1,191 @@
+//! A member that returns with an empty disk or an old copy, and with its original or current flags.
+//!
+//! The others have all entries at that moment, and are a quorum. The checks with which a real server asks its
+//! peers before it starts without data are left out, as if they had got no response.
+//!
+//! Checker C29: such a member does not lead before it has caught up. It follows or stops, and does not keep
+//! deposing the leader. If it is partitioned as it starts, it can't know better. It then keeps running, ignores
+//! the leader, and counts its messages.
+
+use super::admin_calls::AdminCall;
+use super::forgetful::Memory;
+use super::mistakes::Step;
+use super::operator::MemberConfig;
+use super::{Death, FOREVER, SECOND, World};
+use crate::history::Time;
+use etchd_sequencer::node::Core;
+use etchd_state::api::codec::encode;
+use etchd_state::api::requests::MoveLeaderRequest;
+use etchd_stdx::simulated_disk::SimDisk;
+
+/// The terms that may begin while one member returns, beside the transfers that the operator asks for. They
+/// cover the loss of the leader, split votes, and `--avoid-leading`.
+const TERMS_MAX: u64 = 6;
+/// A split brain is watched until so many messages were ignored.
+const IGNORED_MESSAGES: u64 = 20;
+
+const EMPTY: &str = "returns with an empty disk";
+const OLD: &str = "returns from an old copy";
+const ORIGINAL_FLAGS: &str = "returns with the original flags";
+const CURRENT_FLAGS: &str = "returns with current flags";
+const AS_SOLE_VOTER: &str = "returns as the sole voter";
+const STOPPED: &str = "returns that stopped";
+const FOLLOWED: &str = "returns that caught up";
+const SPLIT: &str = "foreign leaders ignored";
+pub(super) const EVENTS: [&str; 8] =
+    [EMPTY, OLD, ORIGINAL_FLAGS, CURRENT_FLAGS, AS_SOLE_VOTER, STOPPED, FOLLOWED, SPLIT];
+
+/// The return of one member.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Return {
+    machine: usize,
+    /// The life that ended with the loss of the disk, and the last entry at that time.
+    lost_life: usize,
+    lost_index: u64,
+    /// The highest term that the others may reach.
+    term_max: u64,
+    pub(super) has_traffic: bool,
+    /// True if it starts a cluster of its own behind a partition.
+    is_split: bool,
+    has_led: bool,
+    /// True if it has stopped since the operator last acted, who does not act again before `acts_at`.
+    has_stopped: bool,
+    acts_at: Time,
+}
+
+impl World {
+    /// Copies the disks that have no copy yet, and now and then another one.
+    pub(super) fn copy_some_disks(&mut self) {
+        let voters = self.voters();
+        for machine in self.machines.iter_mut().filter(|machine| machine.running) {
+            if machine.old_copy.is_none() || self.later.chance(1, 12) {
+                machine.old_copy = Some((machine.disk.copy(), voters));
+            }
+        }
+    }
+
+    /// Replaces the disk of some member. Returns false if the others would be no quorum.
+    pub(super) fn replace_a_disk(&mut self) -> bool {
+        let number = if self.is_listed(0) && self.later.chance(1, 2) { 0 } else { self.draw_listed() };
+        let id = self.id_of(number);
+        if self.voters() < 3 && self.members.iter().any(|member| member.id == id && !member.is_learner) {
+            return false;
+        }
+        let has_current_flags = self.later.chance(1, 3);
+        let machine = &mut self.machines[number];
+        if has_current_flags {
+            machine.member_config = Some(MemberConfig { id, cluster: self.members.to_vec(), joins: true });
+        }
+        let copy = machine.old_copy.clone().filter(|_| self.later.chance(1, 2));
+        let config = machine.member_config.as_ref().expect("it is listed");
+        let bootstraps_alone = copy.is_none() && !config.joins && config.cluster.len() == 1;
+        if bootstraps_alone || self.voters() > 1 && copy.as_ref().is_some_and(|(_, voters)| *voters == 1) {
+            self.mistakes.count(AS_SOLE_VOTER);
+        }
+        self.mistakes.count(if copy.is_some() { OLD } else { EMPTY });
+        self.mistakes.count(if has_current_flags { CURRENT_FLAGS } else { ORIGINAL_FLAGS });
+        let is_split = bootstraps_alone && self.later.chance(1, 2);
+        self.begin_return(number, copy.map(|(disk, _)| disk).unwrap_or_default(), is_split);
+        true
+    }
+
+    fn begin_return(&mut self, machine: usize, disk: SimDisk, is_split: bool) {
+        let returning = Return {
+            machine,
+            lost_life: self.machines[machine].life,
+            lost_index: self.frontier,
+            term_max: self.machines[self.leader].known.0 + TERMS_MAX,
+            has_traffic: self.later.chance(1, 2),
+            is_split,
+            has_led: false,
+            has_stopped: false,
+            acts_at: 0,
+        };
+        self.enter(Step::Returning(returning));
+        self.machines[machine].memory = Memory::Fails(Some(Box::new(disk)));
+        self.die(machine, Death::PowerCut);
+        if is_split {
+            self.cut_off(machine, 2, FOREVER);
+        }
+    }
+
+    pub(super) fn poll_return(&mut self, mut returning: Return) {
+        let number = returning.machine;
+        let term = self.machines[self.leader].known.0;
+        if term > returning.term_max {
+            return self
+                .violation("C29", format!("the cluster has reached term {term} during {returning:?}"));
+        }
+        if !self.is_listed(number) {
+            self.wipe(number);
+            return self.begin_episode();
+        }
+        // A removal that is still in flight belongs to this episode.
+        if self.now < returning.acts_at {
+            return;
+        }
+        if self.machines[number].is_up(self.now) {
+            self.machines[number].memory = Memory::Good;
+            self.mistakes.count(FOLLOWED);
+            return self.begin_episode();
+        }
+        let client = self.later.below(self.clients.len() as u64) as usize;
+        if !returning.has_stopped || !self.is_ready(client) {
+            return;
+        }
+        // The manual has two remedies. A new leader does not remember what the member has acknowledged.
+        let successor = self.draw_listed();
+        if successor == number {
+            self.send_admin_call(client, AdminCall::Remove(self.id_of(number)));
+        } else {
+            returning.term_max += 2;
+            let request = MoveLeaderRequest { target_id: self.id_of(successor) };
+            self.ask(client, "/etcdserverpb.Maintenance/MoveLeader", &encode(&request));
+        }
+        self.flush(client);
+        self.enter(Step::Returning(Return { has_stopped: false, acts_at: self.now + SECOND, ..returning }));
+    }
+
+    /// The return that this machine is making with its new disk.
+    fn return_of(&mut self, number: usize) -> Option<&mut Return> {
+        let Step::Returning(returning) = &mut self.mistakes.step else { return None };
+        (returning.machine == number && returning.lost_life != self.machines[number].life)
+            .then_some(returning)
+    }
+
+    /// Notes that a member has rejected its data. Returns true if it is the one that returns, which its
+    /// supervisor keeps restarting.
+    pub(super) fn return_stops(&mut self, number: usize) -> bool {
+        let Some(returning) = self.return_of(number) else { return false };
+        returning.has_stopped = true;
+        self.mistakes.count(STOPPED);
+        true
+    }
+
+    /// Checks a member after a turn. Returns true if it has a history of its own, which no client and no other
+    /// checker must see.
+    pub(super) fn see_return(&mut self, number: usize, status: &Core) -> bool {
+        let Some(returning) = self.return_of(number) else { return false };
+        let had_led = std::mem::replace(&mut returning.has_led, status.leads());
+        let Return { is_split, lost_index, .. } = *returning;
+        if !is_split {
+            if status.leads() && self.machines[number].last_index < lost_index {
+                self.violation(
+                    "C29",
+                    format!("member {number} leads without the entries up to {lost_index}"),
+                );
+            }
+        } else if had_led && (!status.leads() || status.fatal_error().is_some()) {
+            self.violation(
+                "C29",
+                format!("member {number} has led alone, and then listened to another leader"),
+            );
+        } else if status.counters().foreign_leader_messages >= IGNORED_MESSAGES {
+            self.mistakes.count(SPLIT);
+            self.begin_return(number, SimDisk::default(), false);
+        } else if status.leads() && !had_led {
+            self.mend_network();
+        }
+        is_split
+    }
+}
