@@ -17,7 +17,9 @@ use etchd_testing::backups;
 use etchd_testing::checkers::{histories, traces};
 use etchd_testing::history::{Trace, TraceEvent, Violation};
 use etchd_testing::injected_bug::InjectedBug;
-use etchd_testing::world::{CHANGING_FROM, LIMITED_FROM, Options, REMOVABLE_FAULTS, Report, plan, run};
+use etchd_testing::world::{
+    CHANGING_FROM, LIMITED_FROM, MISTAKES_FROM, Options, REMOVABLE_FAULTS, Report, plan, run,
+};
 
 const HELP: &str = "\
 cargo sim                        the set of every commit: histories, seeds, determinism, injected bugs
@@ -28,6 +30,7 @@ cargo sim --seeds N [--from M]   N seeds from M on
 cargo sim .. --without a,b       the same, less some kinds of trouble
 cargo sim --changes N            N seeds of clusters whose members come and go (4294967296 and on, or --from M)
 cargo sim --limits N             N seeds of members with small limits of memory (8589934592 and on, or --from M)
+cargo sim --mistakes N           N seeds with operator mistakes (17179869184 and on, or --from M)
 cargo sim --backups N            N seeds of a backup beside a model of a cluster, from --from on
 cargo sim --bugs                 the injected bugs, with a search for a seed that shows each
 cargo sim --bug M8 [--seed N]    one of them
@@ -39,9 +42,11 @@ cargo sim --list                 the injected bugs";
 const SEEDS: u64 = 200;
 const SEEDS_QUICK: u64 = 100;
 /// The number of seeds for every commit in which members join and leave the cluster.
-const SEEDS_CHANGING: u64 = 20;
+const SEEDS_CHANGING: u64 = 40;
 /// The number of seeds for every commit in which members have small limits of memory.
 const SEEDS_LIMITED: u64 = 60;
+/// The number of seeds for every commit in which the operator makes mistakes.
+const SEEDS_MISTAKES: u64 = 30;
 /// The number of seeds for every commit in which a backup runs.
 const SEEDS_OF_BACKUPS: u64 = 300;
 /// Seeds that once found a bug, each with a note about it.
@@ -59,6 +64,7 @@ struct Arguments {
     seeds: Option<u64>,
     changes: Option<u64>,
     limits: Option<u64>,
+    mistakes: Option<u64>,
     backups: Option<u64>,
     from: u64,
     injected_bug: Option<InjectedBug>,
@@ -117,16 +123,23 @@ impl Selection {
 type Test = fn(&mut Tally, &Arguments);
 
 /// The set of every commit.
-const TESTS: [(&str, Test); 7] = [
+const TESTS: [(&str, Test); 8] = [
     ("sim::histories", |tally, _| unit_histories(tally)),
-    ("sim::known_seeds", |tally, _| drop(seeds(tally, &known(), 0))),
+    ("sim::known_seeds", |tally, _| drop(seeds(tally, &known(), 0, u64::MAX))),
     ("sim::seeds", |tally, arguments| {
         let count = if arguments.quick { SEEDS_QUICK } else { SEEDS };
-        let kept = seeds(tally, &range(arguments.from, count), 0);
+        let kept = seeds(tally, &range(arguments.from, count), 0, SEEDS_QUICK);
         determinism(tally, &kept);
     }),
-    ("sim::changing_members", |tally, _| drop(seeds(tally, &range(CHANGING_FROM, SEEDS_CHANGING), 0))),
-    ("sim::limited_memory", |tally, _| drop(seeds(tally, &range(LIMITED_FROM, SEEDS_LIMITED), 0))),
+    ("sim::changing_members", |tally, _| {
+        drop(seeds(tally, &range(CHANGING_FROM, SEEDS_CHANGING), 0, SEEDS_CHANGING))
+    }),
+    ("sim::limited_memory", |tally, _| {
+        drop(seeds(tally, &range(LIMITED_FROM, SEEDS_LIMITED), 0, SEEDS_LIMITED))
+    }),
+    ("sim::operator_mistakes", |tally, _| {
+        drop(seeds(tally, &range(MISTAKES_FROM, SEEDS_MISTAKES), 0, SEEDS_MISTAKES))
+    }),
     ("sim::backups", |tally, _| seeds_of_backups(tally, &range(1, SEEDS_OF_BACKUPS))),
     ("sim::injected_bugs", |tally, _| injected_bugs(tally, &InjectedBug::ALL)),
 ];
@@ -159,6 +172,7 @@ fn parse() -> Result<Arguments, String> {
             }
             "--changes" => arguments.changes = Some(number()?),
             "--limits" => arguments.limits = Some(number()?),
+            "--mistakes" => arguments.mistakes = Some(number()?),
             "--backups" => arguments.backups = Some(number()?),
             "--from" => arguments.from = number()?,
             "--trace" => arguments.traces.push(number()?),
@@ -230,6 +244,13 @@ impl Tally {
         } else {
             self.failed += 1;
         }
+    }
+
+    /// Fails for events that no run has had, because they are not tested.
+    fn expect_events(&mut self, totals: &BTreeMap<&str, u64>) {
+        let never: Vec<_> = totals.iter().filter(|(_, times)| **times == 0).collect();
+        self.count(never.is_empty());
+        never.iter().for_each(|(what, _)| println!("never: {what}"));
     }
 
     fn end(&self) -> ExitCode {
@@ -328,8 +349,9 @@ fn everywhere<T: Send>(count: usize, body: impl Fn(usize) -> T + Sync) -> Vec<T>
     results.into_iter().map(|(_, result)| result).collect()
 }
 
-/// Runs seeds, and returns the traces of those that are to be repeated.
-fn seeds(tally: &mut Tally, all: &[u64], without: u64) -> Vec<(u64, Trace)> {
+/// Runs seeds, and returns the traces of those that are to be repeated. Every kind of event has to occur if
+/// there are at least `enough` seeds.
+fn seeds(tally: &mut Tally, all: &[u64], without: u64, enough: u64) -> Vec<(u64, Trace)> {
     let began = Instant::now();
     let failures = Mutex::new(Vec::new());
     let totals = Mutex::new(BTreeMap::<&'static str, u64>::new());
@@ -352,16 +374,13 @@ fn seeds(tally: &mut Tally, all: &[u64], without: u64) -> Vec<(u64, Trace)> {
     tally.failed += failures.len() as u64;
     failures.iter().take(SHORTENED_MAX).for_each(|seed| shorten(*seed, without));
     let totals = totals.into_inner().expect("all threads have ended");
-    let never: Vec<&str> = totals.iter().filter(|(_, times)| **times == 0).map(|(what, _)| *what).collect();
+    if without == 0 && all.len() as u64 >= enough {
+        tally.expect_events(&totals);
+    }
     let totals: Vec<String> = totals.iter().map(|(what, times)| format!("{what} {times}")).collect();
     let from = all.first().copied().unwrap_or_default();
     let (count, time) = (all.len(), began.elapsed().as_secs_f64());
     println!("{count} seeds from {from} in {time:.1} s: {}", totals.join(", "));
-    if without == 0 && count >= SEEDS_QUICK as usize {
-        // Something that never happens in any run is not tested.
-        tally.count(never.is_empty());
-        never.iter().for_each(|what| println!("never: {what}"));
-    }
     kept.into_iter().flatten().collect()
 }
 
@@ -374,6 +393,9 @@ fn seeds_of_backups(tally: &mut Tally, all: &[u64]) {
             .iter()
             .for_each(|violation| println!("{}: {}: {}", report.summary, violation.checker, violation.text));
         report.counts.iter().for_each(|(what, times)| *totals.entry(what).or_default() += times);
+    }
+    if all.len() as u64 >= SEEDS_OF_BACKUPS {
+        tally.expect_events(&totals);
     }
     println!("{} seeds of backups in {:.1} s: {totals:?}", all.len(), began.elapsed().as_secs_f64());
 }
@@ -531,14 +553,18 @@ fn main() -> ExitCode {
         }
         _ if arguments.limits.is_some() => {
             let all = range(LIMITED_FROM + arguments.from - 1, arguments.limits.unwrap_or_default());
-            drop(seeds(&mut tally, &all, arguments.without));
+            drop(seeds(&mut tally, &all, arguments.without, SEEDS_LIMITED));
+        }
+        _ if arguments.mistakes.is_some() => {
+            let all = range(MISTAKES_FROM + arguments.from - 1, arguments.mistakes.unwrap_or_default());
+            drop(seeds(&mut tally, &all, arguments.without, SEEDS_MISTAKES));
         }
         _ if arguments.changes.is_some() => {
             let all = range(CHANGING_FROM + arguments.from - 1, arguments.changes.unwrap_or_default());
-            drop(seeds(&mut tally, &all, arguments.without));
+            drop(seeds(&mut tally, &all, arguments.without, SEEDS_CHANGING));
         }
         (None, Some(count), None) => {
-            drop(seeds(&mut tally, &range(arguments.from, count), arguments.without));
+            drop(seeds(&mut tally, &range(arguments.from, count), arguments.without, SEEDS_QUICK));
         }
         (None, None, None) if arguments.injected_bugs => injected_bugs(&mut tally, &InjectedBug::ALL),
         (None, None, None) => selected.for_each(|(_, test)| test(&mut tally, &arguments)),
