@@ -26,6 +26,8 @@ ELECTION_SECONDS = 0.5
 FLAGS = ("--heartbeat-interval=50", f"--election-timeout={ELECTION_SECONDS * 1000:.0f}", "--snapshot-count=100", "--bcrypt-cost=4")
 # etcd keeps 5,000 entries for members that are behind, and 3.5.1 has no flag for that.
 ENTRIES_FOR_SNAPSHOT = 5_300
+# The last release with the bug whose data `refuses_wrong_list` needs.
+RELEASE_0_4 = "4ca09516142b"
 # The first patch releases for which `etchd migrate` asks for no upgrade, in a cluster with users.
 FITTING = {5: 36, 6: 14, 7: 1}
 
@@ -169,8 +171,8 @@ def joins(server, cluster, name, by_snapshot):
 
 
 def refuses_wrong_list(server, cluster):
-    """The last release takes promoted voters for learners after a snapshot of etcd 3.5.1. With its data, the server does not serve."""
-    member = cluster.join(upgrade.build(), "released", FLAGS, promotes=False)
+    """Release 0.4 takes promoted voters for learners after a snapshot of etcd 3.5.1. With its data, the server does not serve."""
+    member = cluster.join(upgrade.build(RELEASE_0_4), "released", FLAGS, promotes=False)
     number = member.number()
     cluster.members.remove(member)
     member.kill()

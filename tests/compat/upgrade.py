@@ -21,20 +21,20 @@ from harness import servers
 from harness.clusters import Furnished, Writers
 from harness.witness import Witness
 
-# The release from which clusters are upgraded.
-RELEASED = "4ca09516142b"
+# The release from which clusters are upgraded: 0.5.0.
+RELEASED = "5da1fb6c6892"
 # For how long the clients use each mixture of versions. Every kind of client has to get some answers.
 LOAD_SECONDS = 2
 
 
-def build():
+def build(commit=RELEASED):
     """Builds the released program, unless that was done before, and returns its path."""
-    folder = pathlib.Path(servers.ROOT, "build", f"released-{RELEASED}")
+    folder = pathlib.Path(servers.ROOT, "build", f"released-{commit}")
     program = folder / "target" / "debug" / "etchd"
     if program.exists():
         return str(program)
     folder.mkdir(parents=True, exist_ok=True)
-    packed = subprocess.run(["git", "-C", servers.ROOT, "archive", RELEASED], capture_output=True, check=False)
+    packed = subprocess.run(["git", "-C", servers.ROOT, "archive", commit], capture_output=True, check=False)
     if packed.returncode:
         raise RuntimeError(f"{packed.stderr.decode().strip()}: the released version is in the history, so clone all of it")
     subprocess.run(["tar", "-x", "-C", folder], input=packed.stdout, check=True)
