@@ -18,7 +18,6 @@ import signal
 import subprocess
 import tempfile
 import time
-import urllib.request
 
 from harness import servers
 from harness.clusters import EVERYTHING, PATIENCE, Cluster, Furnished, Member, Writers, import_grpc, repeated
@@ -65,7 +64,7 @@ def leases(server):
             assert "keepalived" in cluster.ctl("lease", "keep-alive", "--once", number, endpoints=[member])
             assert "remaining" in cluster.ctl("lease", "timetolive", number, endpoints=[member])
             for page in ("health", "readyz"):
-                with urllib.request.urlopen(f"{member.client}/{page}", timeout=PATIENCE) as answer:
+                with member.open(f"/{page}") as answer:
                     assert answer.status == 200, answer.read()
         cluster.ctl("lease", "revoke", number)
         assert not cluster.ctl("get", "m", "--prefix")
@@ -76,7 +75,7 @@ def isolation(server):
 
     def is_healthy(member, page):
         try:
-            with urllib.request.urlopen(f"{member.client}/{page}", timeout=1):
+            with member.open(f"/{page}", timeout=1):
                 return True
         except OSError:
             return False
@@ -226,6 +225,7 @@ def swap(server):
             member.again()
             cluster.until("its return", member.status)
             cluster.check_equal()
+            member.check_config()
 
 
 def retreat(server):
@@ -234,7 +234,7 @@ def retreat(server):
     """
 
     def version():
-        with urllib.request.urlopen(f"{cluster.await_leader().client}/version", timeout=PATIENCE) as answer:
+        with cluster.await_leader().open("/version") as answer:
             return json.load(answer)["etcdcluster"]
 
     def restart(member, command):
@@ -288,7 +288,7 @@ def operations(server, steps=2_000):
                 file.write(rows)
             command = [
                 os.path.join(servers.ORACLES, "bin", "difftest"), "-a", alone.endpoint, "-b", cluster.members[leads].endpoint,
-                "-ops", str(steps // 2), "-round", str(steps // 2), "-seed", str(seed), "-differences", file.name,
+                "-ops", str(steps // 2), "-round", str(steps // 2), "-seed", str(seed), "-differences", file.name, *cluster.client_flags(),
             ]  # fmt: skip
             done = subprocess.run(command, capture_output=True, text=True, check=False)
             if done.returncode:
@@ -471,7 +471,7 @@ def minority(server):
     ]  # fmt: skip
 
     def ask(member, method, message):
-        with grpc.insecure_channel(member.endpoint, [("grpc.enable_retries", 0)]) as channel:
+        with member.channel([("grpc.enable_retries", 0)]) as channel:
             try:
                 return channel.unary_unary(f"/etcdserverpb.{method}")(message, timeout=PATIENCE)
             except grpc.RpcError as error:
@@ -556,7 +556,7 @@ def puts_to(member):
     seconds.
     """
     times = []
-    with import_grpc().insecure_channel(member.endpoint) as channel:
+    with member.channel() as channel:
         put = channel.unary_unary("/etcdserverpb.KV/Put")
 
         def step():
@@ -572,7 +572,7 @@ def puts_to(member):
 def fill(member, megabytes):
     """Puts this many megabytes of new data through one member."""
     value = os.urandom(64 << 10)
-    with import_grpc().insecure_channel(member.endpoint) as channel, concurrent.futures.ThreadPoolExecutor(8) as threads:
+    with member.channel() as channel, concurrent.futures.ThreadPoolExecutor(8) as threads:
         call = channel.unary_unary("/etcdserverpb.KV/Put")
         put = lambda number: call(field(1, b"key%d" % number) + field(2, value), timeout=PATIENCE)  # noqa: E731
         list(threads.map(put, range(megabytes * 16)))
@@ -642,7 +642,7 @@ def probes(server, megabytes=120):
     with Cluster(server, server, server) as cluster:
         leader = cluster.await_leader()
         late = next(member for member in cluster.members if member is not leader)
-        settings = [server, "set", "--endpoints", late.client]
+        settings = [server, "set", "--endpoints", late.client, *cluster.client_flags()]
         subprocess.run([*settings, "quota-backend-bytes=3GiB"], check=True, capture_output=True)
         late.process.send_signal(signal.SIGSTOP)
         fill(leader, megabytes)
@@ -654,7 +654,7 @@ def probes(server, megabytes=120):
         def probe():
             began = time.monotonic()
             try:
-                with urllib.request.urlopen(f"{late.client}/livez", timeout=PATIENCE) as answer:
+                with late.open("/livez") as answer:
                     answer.read()
             except OSError as error:
                 failed.append((round(began - start, 2), error))

@@ -7,6 +7,8 @@ by itself only if its disk is full or fails.
 
 The seed chooses the faults, and whatever the options leave open. It does not repeat the timing. The exit code is 1 if
 something was wrong. This needs root; without it the program says that it was skipped.
+
+With ETCHD_TEST_CONFIG=epoll-mtls, all members run on epoll and require mTLS of clients and peers.
 """
 
 import argparse
@@ -19,7 +21,7 @@ import tempfile
 import threading
 import time
 
-from harness import hosts, servers, troubles
+from harness import configs, hosts, servers, troubles
 from harness.testbed import NoProgress, testbed
 from harness.witness import Witness
 
@@ -67,6 +69,8 @@ def make_cluster(options, seed):
     dice = random.Random(f"{seed} cluster")
     count, has_peer_tls = dice.choice((3, 5)), dice.random() < 0.4
     count, has_peer_tls = options.members or count, has_peer_tls if options.peer_tls is None else options.peer_tls
+    config = configs.selected()
+    has_peer_tls |= config.mtls
     oracles = dice.randint(1, count - 1) if options.mixed else 0
     binaries = [options.server] * (count - oracles) + [servers.ETCD] * oracles
 
@@ -75,11 +79,12 @@ def make_cluster(options, seed):
         if servers.is_etcd(binary):
             return ["--snapshot-count=500", "--snapshot-catchup-entries=100"]
         entries = dice.choice((300, 2000, 100_000))
+        io = dice.choice(("auto", "epoll"))
         # With frequent checkpoints, each segment is also mapped as soon as it has a file.
-        return [f"--snapshot-count={entries}", f"--memory-bytes={int(entries == 300)}", f"--io={dice.choice(('auto', 'epoll'))}"]
+        return [f"--snapshot-count={entries}", f"--memory-bytes={int(entries == 300)}", f"--io={config.io or io}"]
 
     kinds = " ".join(map(os.path.basename, binaries))
-    print(f"seed {seed}: {kinds}, {'with' if has_peer_tls else 'without'} peer TLS", flush=True)
+    print(f"seed {seed}: {kinds}, {'with' if has_peer_tls else 'without'} peer TLS, {str(config) or 'random reactors'}", flush=True)
     return testbed(binaries, flags, has_peer_tls, MOUNT_OPTIONS)
 
 
@@ -182,6 +187,8 @@ def parse():
     options = parser.parse_args()
     if not options.server:
         parser.error("--server is missing")
+    if options.peer_tls is False and configs.selected().mtls:
+        parser.error(f"--no-peer-tls contradicts {configs.VARIABLE}")
     return options
 
 

@@ -18,6 +18,7 @@ import urllib.request
 
 from harness import servers
 from harness.clusters import PATIENCE, Cluster, repeated
+from harness.configs import Config
 from harness.restarts import Supervisor, steady
 from harness.witness import Witness
 
@@ -28,7 +29,7 @@ SLOW = ("--election-timeout=20000",)
 
 def page(member, path):
     try:
-        with urllib.request.urlopen(member.client + path, timeout=PATIENCE) as answer:
+        with member.open(path) as answer:
             return answer.read().decode()
     except urllib.error.HTTPError as error:
         return error.read().decode()
@@ -42,7 +43,7 @@ def is_refused(member):
 def restarts(options):
     """A lone member restarts under load. Nobody is refused, and the port closes when no start follows."""
     for io in ("auto", "epoll"):
-        with Cluster(options.server, flags=[f"--io={io}"]) as cluster:
+        with Cluster(options.server, flags=[f"--io={io}"], config=Config()) as cluster:
             (member,) = cluster.members
             member.command.append(f"--listen-client-urls={member.client},unix://{cluster.folder}/socket")
             supervisor, refused = Supervisor(member), []
@@ -71,7 +72,7 @@ def restarts(options):
             assert not is_refused(member)
             supervisor.release()
             assert is_refused(member)
-    with Cluster(options.server, options.server, flags=QUICK) as cluster:
+    with Cluster(options.server, options.server, flags=QUICK, config=Config()) as cluster:
         supervisor = Supervisor(cluster.members[0])
         supervisor.stop()
         supervisor.start()
@@ -123,7 +124,7 @@ def learner(options):
             there("lock", "name", "true")
             assert there("get", "key") == "key\none\n"
             cluster.until("its readiness", lambda far=far: page(far, "/readyz") == "ok\n")
-            command = [options.server, "watch", "key", "--rev=1", f"--endpoints={far.endpoint}"]
+            command = [options.server, "watch", "key", "--rev=1", f"--endpoints={far.endpoint}", *cluster.client_flags()]
             with servers.popen(command, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True) as watch:
                 assert watch.stdout.readline() == "PUT\n"
                 leader.process.send_signal(signal.SIGSTOP)
@@ -166,7 +167,7 @@ def disarming(options):
         cluster.until("the quota", lambda: not cluster.ctl("put", "key", text="x" * 300_000, check=False))
         cluster.ctl("compact", re.search(r'"revision":(\d+)', cluster.ctl("get", "a", "-w", "json"))[1])
         (member,), alarm = cluster.members, b'{"action": "ACTIVATE", "alarm": "CORRUPT", "memberID": "%d"}'
-        urllib.request.urlopen(f"{member.client}/v3/maintenance/alarm", alarm % member.number(), PATIENCE).close()
+        member.open("/v3/maintenance/alarm", alarm % member.number(), PATIENCE).close()
         assert "NOSPACE" in cluster.ctl("alarm", "list")
         cluster.until("its end", lambda: time.sleep(0.5) or "NOSPACE" not in cluster.ctl("alarm", "list"))
         assert "CORRUPT" in cluster.ctl("alarm", "list")
@@ -179,7 +180,7 @@ def orphan(options):
         gone = cluster.ctl("member", "add", "gone", "--learner", f"--peer-urls=http://127.0.0.1:{servers.free_port()}").split()[1]
         alarm = b'{"action": "ACTIVATE", "alarm": "NOSPACE", "memberID": "%d"}'
         for request in (alarm % int(gone, 16), alarm % 7):
-            urllib.request.urlopen(f"{cluster.members[0].client}/v3/maintenance/alarm", request, PATIENCE).close()
+            cluster.members[0].open("/v3/maintenance/alarm", request, PATIENCE).close()
         cluster.ctl("member", "remove", gone)
         assert "NOSPACE" in cluster.ctl("alarm", "list")
         cluster.until("its end", lambda: time.sleep(0.5) or not cluster.ctl("alarm", "list"))

@@ -5,13 +5,16 @@ import contextlib
 import itertools
 import json
 import os
+import pathlib
+import ssl
 import subprocess
 import sys
 import tempfile
 import threading
 import time
+import urllib.request
 
-from harness import servers
+from harness import configs, servers
 from harness.certificates import Authority
 
 # The extensions of a certificate for a server, a client and a member at once. Its user may do everything.
@@ -89,7 +92,7 @@ class Member:
 
     def again(self):
         with open(f"{self.cluster.folder}/{self.name}.log", "ab") as log:
-            command = [*(self.host.within if self.host else ()), *self.command]
+            command = [*(self.host.within if self.host else ()), *self.command, *self.cluster.config.io_flags(self.command[0])]
             self.process = servers.popen(command, stdout=log, stderr=log)
 
     def kill(self):
@@ -104,6 +107,27 @@ class Member:
         with open(f"{self.cluster.folder}/{self.name}.log", encoding="utf-8", errors="replace") as log:
             return log.read()
 
+    def check_config(self):
+        """Fails unless this running member uses the cluster's configuration."""
+        config = self.cluster.config
+        if config.io_flags(self.command[0]):
+            assert configs.reactor(self.process.pid) == config.io, f"{self.name} does not run on {config.io}"
+        if config.mtls:
+            for url in (self.client, self.peer):
+                assert configs.requires_certificate(url, self.cluster.certificate[0], PATIENCE), f"{url} does not require mTLS"
+
+    def open(self, path, data=None, timeout=PATIENCE):
+        """Sends an HTTP request to the client port, and returns the response."""
+        return urllib.request.urlopen(self.client + path, data, timeout, context=self.cluster.tls)
+
+    def channel(self, options=()):
+        """Returns a gRPC channel to the client port."""
+        grpc, address = import_grpc(), self.client.partition("://")[2]
+        if not self.cluster.certificate:
+            return grpc.insecure_channel(address, options)
+        ca, certificate, key = (pathlib.Path(file).read_bytes() for file in self.cluster.certificate)
+        return grpc.secure_channel(address, grpc.ssl_channel_credentials(ca, key, certificate), options)
+
     def number(self):
         return self.cluster.until("its id", self.status)["header"]["member_id"]
 
@@ -113,21 +137,23 @@ class Member:
 
 
 class Cluster:
-    """Members in one folder, or each on a host of its own. With `secure`, all members and clients use certificates."""
+    """Members in one folder, or each on a host of its own. With `secure`, all members and clients use certificates,
+    and clients are the user root. `config` overrides the configuration that the environment selects.
+    """
 
-    def __init__(self, *binaries, flags=(), hosts=(), secure=False):
+    def __init__(self, *binaries, flags=(), hosts=(), secure=False, config=None):
         self.scratch = tempfile.TemporaryDirectory(prefix="etchd-cluster-")
         self.folder = self.scratch.name
-        self.certificate, self.security = None, ()
-        if secure:
+        self.config = config or configs.selected()
+        self.certificate, self.security, self.tls = None, (), None
+        if secure or self.config.mtls:
             self.authority = Authority(self.folder, "ca")
-            self.certificate = [self.authority.certificate, *self.authority.issue("root", EVERYTHING)]
-            files = [
-                f"--{whose}{what}={file}"
-                for whose in ("", "peer-")
-                for what, file in zip(("trusted-ca-file", "cert-file", "key-file"), self.certificate)
-            ]
-            self.security = (*files, "--client-cert-auth", "--peer-client-cert-auth")
+            extensions = EVERYTHING + "".join(f",IP:{host.address}" for host in hosts if host)
+            issued = self.authority.issue("root", extensions, subject=None if secure else configs.ANONYMOUS)
+            self.certificate = [self.authority.certificate, *issued]
+            self.security = tuple(configs.mtls_flags(*self.certificate))
+            self.tls = ssl.create_default_context(cafile=self.authority.certificate)
+            self.tls.load_cert_chain(*issued)
         placed = enumerate(itertools.zip_longest(binaries, hosts))
         self.members = [Member(self, binary, f"m{number}", flags, host) for number, (binary, host) in placed]
 
@@ -141,6 +167,8 @@ class Cluster:
             member.start("new", self.members)
         self.await_members()
         self.await_leader()
+        for member in self.members:
+            member.check_config()
         return self
 
     def __exit__(self, kind, *_):
@@ -151,10 +179,13 @@ class Cluster:
                 print(f"== {member.name} ({member.binary})\n{member.log()[-3000:]}")
         self.scratch.cleanup()
 
+    def client_flags(self):
+        """Returns the TLS flags for etcdctl, etchd's subcommands and the Go programs."""
+        return [f"--{name}={file}" for name, file in zip(("cacert", "cert", "key"), self.certificate or ())]
+
     def ctl(self, *words, endpoints=None, check=True, timeout="10s", text=None):
         members = ",".join(member.endpoint for member in endpoints or self.members)
-        shown = zip(("--cacert", "--cert", "--key"), self.certificate or ())
-        command = [servers.ETCDCTL, "--endpoints", members, "--command-timeout", timeout, *itertools.chain(*shown), *words]
+        command = [servers.ETCDCTL, "--endpoints", members, "--command-timeout", timeout, *self.client_flags(), *words]
         done = subprocess.run(command, input=text, capture_output=True, text=True, check=False)
         if done.returncode == 0:
             return done.stdout

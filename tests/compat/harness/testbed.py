@@ -31,7 +31,11 @@ class NoProgress(RuntimeError):
 
 def call(member, path, seconds=1, **request):
     """Returns a member's answer, or None after an error or so many seconds."""
-    connection = http.client.HTTPConnection(member.endpoint, timeout=seconds)
+    if member.endpoint.startswith("https://"):
+        address = member.endpoint.removeprefix("https://")
+        connection = http.client.HTTPSConnection(address, timeout=seconds, context=member.cluster.tls)
+    else:
+        connection = http.client.HTTPConnection(member.endpoint, timeout=seconds)
     try:
         connection.request("POST", f"/v3/{path}", json.dumps(request))
         answer = connection.getresponse()
@@ -63,7 +67,7 @@ class Testbed(clusters.Cluster):
     def __init__(self, net, binaries, flags, has_peer_tls):
         super().__init__(*binaries, hosts=net.all)
         self.net, self.has_etcd = net, any(map(servers.is_etcd, binaries))
-        authority = Authority(self.folder, "ca") if has_peer_tls else None
+        authority = Authority(self.folder, "ca") if has_peer_tls and not self.certificate else None
         for member in self.members:
             member.extra += flags(member.binary)
             if authority:

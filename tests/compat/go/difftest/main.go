@@ -22,6 +22,10 @@ var (
 	flagB           = flag.String("b", "", "endpoint of the server under test")
 	flagACommand    = flag.String("a-cmd", "", "command that starts the oracle; {dir} {client} {peer} {advertise} are filled in")
 	flagBCommand    = flag.String("b-cmd", "", "command that starts the server under test")
+	flagBEven       = flag.String("b-even-cmd", "", "replaces -b-cmd in rounds with an even seed")
+	flagCA          = flag.String("cacert", "", "CA for an https:// endpoint, or a command with --client-cert-auth")
+	flagCert        = flag.String("cert", "", "client certificate for such a server")
+	flagKey         = flag.String("key", "", "key of the client certificate")
 	flagSeed        = flag.Int64("seed", 1, "first seed; each round takes the next one")
 	flagOps         = flag.Int("ops", 20_000, "steps in all")
 	flagRound       = flag.Int("round", 2_000, "steps between fresh starts")
@@ -49,14 +53,21 @@ const (
 )
 
 // bench starts pairs of new servers.
-type bench struct{ running []*server }
+type bench struct {
+	running []*server
+	even    bool // whether the last round had an even seed, so that shrinking uses the same command
+}
 
 func (b *bench) pair() (*pair, error) {
 	b.stop()
 	if *flagA != "" {
 		return newPair(&server{name: "a", endpoint: *flagA}, &server{name: "b", endpoint: *flagB}, *flagDifferences)
 	}
-	for _, s := range []struct{ name, command string }{{"a", *flagACommand}, {"b", *flagBCommand}} {
+	tested := *flagBCommand
+	if b.even && *flagBEven != "" {
+		tested = *flagBEven
+	}
+	for _, s := range []struct{ name, command string }{{"a", *flagACommand}, {"b", tested}} {
 		started, err := startServer(s.name, s.command)
 		if err != nil {
 			return nil, err
@@ -106,6 +117,7 @@ type seen struct {
 
 // round makes up to n steps from one seed, and aims at the given cells.
 func (b *bench) round(seed int64, n int, aims []cell, total *coverage, others *seen) (*failure, int, error) {
+	b.even = seed%2 == 0
 	p, err := b.pair()
 	if err != nil {
 		return nil, 0, err

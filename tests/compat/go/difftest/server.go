@@ -2,16 +2,21 @@ package main
 
 import (
 	"context"
+	"crypto/tls"
 	"fmt"
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"strings"
+	"sync/atomic"
 	"syscall"
 	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/client/pkg/v3/transport"
 	"google.golang.org/grpc"
+	"google.golang.org/grpc/credentials"
 	"google.golang.org/grpc/credentials/insecure"
 )
 
@@ -22,6 +27,7 @@ type server struct {
 	dir      string
 	process  *exec.Cmd
 	exited   chan struct{}
+	usedMTLS atomic.Bool
 }
 
 // advertised is the peer URL that both servers announce. The ids of member and cluster are calculated from
@@ -51,11 +57,15 @@ func startServer(name, template string) (*server, error) {
 	}
 	s := &server{name: name, dir: dir, exited: make(chan struct{})}
 	client, peer := freePort(), freePort()
-	s.endpoint = fmt.Sprintf("127.0.0.1:%d", client)
+	scheme := "http"
+	if slices.Contains(strings.Fields(template), "--client-cert-auth") {
+		scheme = "https"
+	}
+	s.endpoint = fmt.Sprintf("%s://127.0.0.1:%d", scheme, client)
 	command := strings.NewReplacer(
 		"{dir}", filepath.Join(dir, "data"),
-		"{client}", fmt.Sprintf("http://127.0.0.1:%d", client),
-		"{peer}", fmt.Sprintf("http://127.0.0.1:%d", peer),
+		"{client}", s.endpoint,
+		"{peer}", fmt.Sprintf("%s://127.0.0.1:%d", scheme, peer),
 		"{advertise}", advertised,
 	).Replace(template)
 	words := strings.Fields(command)
@@ -109,8 +119,22 @@ func (s *server) stop() {
 
 // connect waits until the server answers a linearizable read, which means that it has a leader.
 func (s *server) connect() (*grpc.ClientConn, error) {
-	conn, err := grpc.NewClient("passthrough:///"+s.endpoint,
-		grpc.WithTransportCredentials(insecure.NewCredentials()),
+	security := insecure.NewCredentials()
+	address, hasTLS := strings.CutPrefix(strings.TrimPrefix(s.endpoint, "http://"), "https://")
+	if hasTLS {
+		config, err := transport.TLSInfo{TrustedCAFile: *flagCA, CertFile: *flagCert, KeyFile: *flagKey}.ClientConfig()
+		if err != nil {
+			return nil, err
+		}
+		load := config.GetClientCertificate
+		config.GetClientCertificate = func(request *tls.CertificateRequestInfo) (*tls.Certificate, error) {
+			s.usedMTLS.Store(true)
+			return load(request)
+		}
+		security = credentials.NewTLS(config)
+	}
+	conn, err := grpc.NewClient("passthrough:///"+address,
+		grpc.WithTransportCredentials(security),
 		grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(1<<31-1), grpc.MaxCallSendMsgSize(1<<31-1)))
 	if err != nil {
 		return nil, err
@@ -125,7 +149,7 @@ func (s *server) connect() (*grpc.ClientConn, error) {
 		}
 		cancel()
 		if err == nil && (hasOwnStorageVersion(status) || oldVersion(status.Version)) {
-			return conn, nil
+			return conn, s.checkConfig(hasTLS)
 		}
 		if !s.alive() {
 			return nil, fmt.Errorf("%s exited while starting:\n%s", s.name, s.logTail())
@@ -138,6 +162,29 @@ func (s *server) connect() (*grpc.ClientConn, error) {
 		case <-time.After(20 * time.Millisecond):
 		}
 	}
+}
+
+// checkConfig verifies that a connected server uses the transport and the reactor that it was asked to use.
+func (s *server) checkConfig(hasTLS bool) error {
+	if hasTLS && !s.usedMTLS.Load() {
+		return fmt.Errorf("%s did not ask for a client certificate", s.name)
+	}
+	if s.process == nil {
+		return nil
+	}
+	descriptors, _ := filepath.Glob(fmt.Sprintf("/proc/%d/fd/*", s.process.Process.Pid))
+	hasRing := slices.ContainsFunc(descriptors, func(path string) bool {
+		target, _ := os.Readlink(path)
+		return target == "anon_inode:[io_uring]"
+	})
+	contradicted := "--io=uring"
+	if hasRing {
+		contradicted = "--io=epoll"
+	}
+	if slices.Contains(s.process.Args, contradicted) {
+		return fmt.Errorf("%s does not honour %s", s.name, contradicted)
+	}
+	return nil
 }
 
 // hasOwnStorageVersion tells whether the storage version will stay as it is. etcd has none at first, may then show
