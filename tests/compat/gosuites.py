@@ -4,7 +4,7 @@
 Usage: gosuites.py --server PATH --suite etcd|integration|kubernetes|vitess [--only REGEX] [--jobs N] [--all] [--keep DIR] [-v]
 
 A test that fails is also run on real etcd. If it fails there too, it need not pass, and neither do the tests that
-suites.md lists. If it passes there, it gets a second try. Each test runs in a network namespace of its own, because all
+suites.md lists. Only a timeout gets a second try. Each test runs in a network namespace of its own, because all
 tests use the same ports. That needs root.
 """
 
@@ -22,7 +22,7 @@ import subprocess
 import sys
 import tempfile
 
-from harness import foreign, servers
+from harness import foreign, retries, servers
 
 PROGRAMS = os.path.join(servers.ORACLES, "bin")
 # The programs of each suite, and the folder below ORACLES in which each program has to run.
@@ -179,10 +179,13 @@ def main():
             failed = {name for name, result in results.items() if result is False}
             if not all(map(is_known, failed)):
                 keep(options.keep, program, test, text)
-                there, _ = oracle.run(program, test)
-                excused = {name for name in failed if there.get(name) is not True}
+                there, their_text = oracle.run(program, test)
+                timed_out = retries.is_go_timeout(text)
+                # A timeout on etcd says nothing about a wrong result here.
+                is_comparable = timed_out or not retries.is_go_timeout(their_text)
+                excused = {name for name in failed if is_comparable and there.get(name) is not True}
                 # Many of these tests give a busy machine too little time.
-                again = server.run(program, test)[0] if failed - excused else {}
+                again = server.run(program, test)[0] if timed_out and failed - excused else {}
                 for name in failed:
                     if name in excused:
                         results[name] = "fails on etcd too"

@@ -3,6 +3,7 @@
 
 It prints the share of answered calls of each kind, the number of elections, and for how many election timeouts the
 lease and the lock of a dead client last. It fails if the server is worse in the same respect in three runs of three.
+A member that exits or a lease that is lost fails at once.
 It needs root; without it the program says so.
 """
 
@@ -122,6 +123,15 @@ class Twin:
 
         return at_once(until, [is_gone, is_taken])
 
+    def check_safety(self):
+        """These failures would otherwise count as unanswered calls, which a better run excuses."""
+        if servers.is_etcd(self.voters[0].binary):
+            return
+        for member in self.bed.members:
+            assert member.process.poll() is None, f"{member.name} exited:\n{member.log()[-3000:]}"
+        left = self.insist("the lease's TTL", "lease/timetolive", ID=self.lease)
+        assert int(left.get("TTL", 0)) > 0, "a lease expired long before its TTL"
+
     def measure(self):
         self.lease = self.insist("a lease", "lease/grant", TTL=3600)["ID"]
         # The members that avoid leading hand over at first, as their flag asks.
@@ -140,6 +150,7 @@ class Twin:
             elections = self.term() - before
             for caller in callers:
                 caller.join()
+        self.check_safety()
         lease, lock = map(statistics.mean, zip(*[life for life in lives if life] or [(WAIT_MAX, WAIT_MAX)]))
         answered = {kind: statistics.mean(answers) for kind, answers in sorted(self.answers.items())}
         return {"answered": answered, "elections": elections, "lasting": {"lease": lease, "lock": lock}}

@@ -6,6 +6,7 @@ import itertools
 import json
 import os
 import pathlib
+import signal
 import ssl
 import subprocess
 import sys
@@ -14,7 +15,7 @@ import threading
 import time
 import urllib.request
 
-from harness import configs, servers
+from harness import configs, retries, servers
 from harness.certificates import Authority
 
 # The extensions of a certificate for a server, a client and a member at once. Its user may do everything.
@@ -190,6 +191,10 @@ class Cluster:
         if done.returncode == 0:
             return done.stdout
         if check:
+            reason = done.stderr.strip().rpartition("\n")[2]
+            statuses = {member.process.poll() for member in self.members if member.process}
+            if retries.TIMEOUT.search(reason) and statuses <= {None, 0, -signal.SIGKILL, -signal.SIGTERM}:
+                raise retries.RequestTimeout(f"{' '.join(words)}: {reason}")
             raise RuntimeError(f"{' '.join(words)}: {done.stderr[-600:]}")
         return ""
 
@@ -320,7 +325,8 @@ class Writers:
     def __exit__(self, kind, *_):
         self.stopped.set()
         self.thread.join()
-        if kind:
+        # A timeout may be retried, so it must not keep a lost write from being noticed.
+        if kind and kind is not retries.RequestTimeout:
             return
         kept = set(self.cluster.ctl("get", "key", "--prefix", "--print-value-only").split())
         lost = [number for number in self.written if str(number) not in kept]

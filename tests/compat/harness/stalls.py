@@ -1,8 +1,8 @@
 """Detects whether the machine stalled while a test ran: processors that did not run, or a disk that did not answer.
 
 The suites of other projects count in whole seconds. A lease of three seconds that is renewed every second expires if a
-shared machine stalls for two of them, whatever the server does. A test that failed during such a stall proves nothing
-and is run again, once. A test that fails without a stall has failed.
+shared machine stalls for two of them, whatever the server does. A stall is reported with each failure. It excuses
+only a timeout, as defined in retries.py.
 """
 
 import os

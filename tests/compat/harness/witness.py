@@ -4,7 +4,7 @@ import json
 import os
 import subprocess
 
-from harness import servers
+from harness import retries, servers
 
 PROGRAM = os.path.join(servers.ORACLES, "bin", "witness")
 
@@ -28,6 +28,8 @@ class Witness:
             # The clients would wait for members that may never recover.
             self.process.kill()
         said, _ = self.process.communicate()
+        if kind is retries.RequestTimeout:
+            raise RuntimeError("the history was not checked, so a retry could hide a violation")
         if self.process.returncode and not kind:
             raise RuntimeError(f"the clients ended with an error: {said}")
 

@@ -1,0 +1,38 @@
+"""Decides which failures may be retried: only request timeouts, and only if nothing else went wrong.
+
+A safety violation may depend on a race, so a second run would hide it. Whatever is not recognized here counts as one.
+That includes a condition that never came true, such as equal hashes, and a test that hangs.
+"""
+
+import re
+
+TIMEOUT = re.compile(r"context deadline exceeded|etcdserver: request timed out|i/o timeout")
+VIOLATION = re.compile(r"WRONG|FAILED|AssertionError|panicked|panic:")
+
+
+class RequestTimeout(RuntimeError):
+    """One request missed its deadline, and no member has crashed."""
+
+
+def is_timeout(output: str) -> bool:
+    """Returns whether the output of a Python test shows a RequestTimeout as its only failure."""
+    last = output.strip().rpartition("\n")[2]
+    is_only = output.count("Traceback (most recent call last)") == 1 and not VIOLATION.search(output)
+    return is_only and last.startswith(f"{__name__}.{RequestTimeout.__name__}: ")
+
+
+def is_go_timeout(output: str) -> bool:
+    """Returns whether the verbose output of a Go test shows nothing but timeouts.
+
+    Go prints t.Log and t.Error alike, so every message counts as a failure, except those of etcd's logger and setup.
+    """
+    messages = re.findall(r"^( +)(?!logger\.go|before\.go)\S+\.go:\d+: ?(.*(?:\n\1 .*)*)", output, re.MULTILINE)
+    return bool(messages) and not VIOLATION.search(output) and all(_is_timeout_message(text) for _, text in messages)
+
+
+def _is_timeout_message(text: str) -> bool:
+    # A comparison can mention a timeout as the result that it expected.
+    is_comparison = re.search(r"\b(expected|want)", text, re.IGNORECASE) or (
+        "Error Trace:" in text and "Received unexpected error" not in text
+    )
+    return bool(TIMEOUT.search(text)) and not is_comparison
