@@ -518,9 +518,12 @@ def quota(server):
 def remainder(server):
     """One of three members remains and continues alone, with all its data."""
     with Cluster(server, server, server) as cluster:
-        for number in range(50):
+        for number in range(49):
             cluster.ctl("put", f"key{number}", str(number))
         last, *gone = cluster.members
+        # The survivor is only certain to have a write if it was part of the quorum.
+        gone[0].kill()
+        cluster.until("the last write", lambda: cluster.ctl("put", "key49", "49", endpoints=[last], check=False))
         for member in cluster.members:
             member.kill()
         for member in gone:

@@ -187,6 +187,9 @@ class Cluster:
     def ctl(self, *words, endpoints=None, check=True, timeout="10s", text=None):
         members = ",".join(member.endpoint for member in endpoints or self.members)
         command = [servers.ETCDCTL, "--endpoints", members, "--command-timeout", timeout, *self.client_flags(), *words]
+        if "--user" in words:
+            # The login counts as dialling, and bcrypt can exceed the default of two seconds on a busy machine.
+            command.insert(1, f"--dial-timeout={timeout}")
         done = subprocess.run(command, input=text, capture_output=True, text=True, check=False)
         if done.returncode == 0:
             return done.stdout
