@@ -31,7 +31,12 @@ FLAGS = ("--strict-reconfig-check=false",)
 SLOW_TIMERS = ("--heartbeat-interval=4000", "--election-timeout=20000")
 # The seconds for which a member is observed after its return, and for which a cluster is idle before a restart.
 OBSERVED, IDLE = 4, 1
-REASONS_TO_STOP = ("is out of range [", "has already been bootstrapped", "the other members have no leader without it")
+REASONS_TO_STOP = (
+    "is out of range [",
+    "has already been bootstrapped",
+    "member count is unequal",
+    "the other members have no leader without it",
+)
 
 
 def insist(member, path, **request):
