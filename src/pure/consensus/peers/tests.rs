@@ -99,7 +99,8 @@ fn who_has_not_asked_for_streams_gets_posts() {
     let connections = network.members[0].core.connections.all.values();
     let posts = connections.filter(|state| matches!(state.role, Role::Calling(_)));
     assert_eq!(posts.count(), 0, "etcd would close them");
-    let is_unknown = |effect: &Effect| matches!(effect, Effect::UnknownPeer(peer) if *peer == id(1));
+    let is_unknown =
+        |(_, effect): &(_, Effect)| matches!(effect, Effect::UnknownPeer(peer) if *peer == id(1));
     assert!(!network.told[0].is_empty() && network.told[0].iter().all(is_unknown), "{:?}", network.told[0]);
 }
 
