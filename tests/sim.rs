@@ -46,7 +46,7 @@ const SEEDS_CHANGING: u64 = 40;
 /// The number of seeds for every commit in which members have small limits of memory.
 const SEEDS_LIMITED: u64 = 60;
 /// The number of seeds for every commit in which the operator makes mistakes.
-const SEEDS_MISTAKES: u64 = 30;
+const SEEDS_MISTAKES: u64 = 40;
 /// The number of seeds for every commit in which a backup runs.
 const SEEDS_OF_BACKUPS: u64 = 300;
 /// Seeds that once found a bug, each with a note about it.

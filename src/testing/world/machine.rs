@@ -14,6 +14,7 @@ use super::network::SimSocket;
 use super::operator::MemberConfig;
 use super::{Death, LogWrite, SECOND};
 use crate::history::Time;
+use etchd_consensus::cluster::Member;
 use etchd_platform::io::Completion;
 use etchd_state::shadow::Verdict;
 use etchd_stdx::fetch::cold::Cache;
@@ -100,8 +101,8 @@ pub(super) struct Machine {
     pub(super) known: (u64, u64),
     /// The index of the last entry that its log has now.
     pub(super) last_index: u64,
-    /// An earlier copy of the disk, and the number of voters at that time.
-    pub(super) old_copy: Option<(SimDisk, usize)>,
+    /// An earlier copy of the disk, and the members at that time.
+    pub(super) old_copy: Option<(SimDisk, Arc<Vec<Member>>)>,
     /// The index of the last entry that the member has applied.
     pub(super) applied: u64,
     /// The term and the index of the last entry that are durable in the log.

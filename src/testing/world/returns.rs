@@ -1,11 +1,13 @@
 //! A member that returns with an empty disk or an old copy, and with its original or current flags.
 //!
-//! The others have all entries at that moment, and are a quorum. The checks with which a real server asks its
+//! The others have all entries at that moment. The checks with which a real server asks its
 //! peers before it starts without data are left out, as if they had got no response.
 //!
 //! Checker C29: such a member does not lead before it has caught up. It follows or stops, and does not keep
 //! deposing the leader. If it is partitioned as it starts, it can't know better. It then keeps running, ignores
 //! the leader, and counts its messages.
+
+use std::sync::Arc;
 
 use super::admin_calls::AdminCall;
 use super::forgetful::Memory;
@@ -13,6 +15,7 @@ use super::mistakes::Step;
 use super::operator::MemberConfig;
 use super::{Death, FOREVER, SECOND, World};
 use crate::history::Time;
+use etchd_consensus::cluster::Member;
 use etchd_sequencer::node::Core;
 use etchd_state::api::codec::encode;
 use etchd_state::api::requests::MoveLeaderRequest;
@@ -56,19 +59,28 @@ pub(super) struct Return {
 impl World {
     /// Copies the disks that have no copy yet, and now and then another one.
     pub(super) fn copy_some_disks(&mut self) {
-        let voters = self.voters();
+        // A copy from before a promotion has a voter as a learner.
+        let one_in = if self.voters() < self.members.len() { 2 } else { 12 };
         for machine in self.machines.iter_mut().filter(|machine| machine.running) {
-            if machine.old_copy.is_none() || self.later.chance(1, 12) {
-                machine.old_copy = Some((machine.disk.copy(), voters));
+            if machine.old_copy.is_none() || self.later.chance(1, one_in) {
+                machine.old_copy = Some((machine.disk.copy(), Arc::clone(&self.members)));
             }
         }
     }
 
-    /// Replaces the disk of some member. Returns false if the others would be no quorum.
+    /// Replaces the disk of some member. Returns false if nobody could tell it that it is stale.
     pub(super) fn replace_a_disk(&mut self) -> bool {
         let number = if self.is_listed(0) && self.later.chance(1, 2) { 0 } else { self.draw_listed() };
         let id = self.id_of(number);
-        if self.voters() < 3 && self.members.iter().any(|member| member.id == id && !member.is_learner) {
+        let copy = self.machines[number].old_copy.clone().filter(|_| self.later.chance(1, 2));
+        let is_other_voter = |member: &&Member| member.id != id && !member.is_learner;
+        let others: Vec<u64> = self.members.iter().filter(is_other_voter).map(|member| member.id).collect();
+        let has_quorum = 2 * others.len() > self.voters();
+        // Otherwise it has to vote. A copy that does not know the candidate looks like a deliberate restore.
+        let knows =
+            |other: &u64| copy.as_ref().is_none_or(|(_, members)| members.iter().any(|it| it.id == *other));
+        // Clusters pass through that size often, and such returns would crowd out all others.
+        if !has_quorum && (!others.iter().any(knows) || self.later.chance(2, 3)) {
             return false;
         }
         let has_current_flags = self.later.chance(1, 3);
@@ -76,15 +88,16 @@ impl World {
         if has_current_flags {
             machine.member_config = Some(MemberConfig { id, cluster: self.members.to_vec(), joins: true });
         }
-        let copy = machine.old_copy.clone().filter(|_| self.later.chance(1, 2));
         let config = machine.member_config.as_ref().expect("it is listed");
         let bootstraps_alone = copy.is_none() && !config.joins && config.cluster.len() == 1;
-        if bootstraps_alone || self.voters() > 1 && copy.as_ref().is_some_and(|(_, voters)| *voters == 1) {
+        if bootstraps_alone
+            || copy.as_ref().is_some_and(|(_, members)| !members.iter().any(|it| is_other_voter(&it)))
+        {
             self.mistakes.count(AS_SOLE_VOTER);
         }
         self.mistakes.count(if copy.is_some() { OLD } else { EMPTY });
         self.mistakes.count(if has_current_flags { CURRENT_FLAGS } else { ORIGINAL_FLAGS });
-        let is_split = bootstraps_alone && self.later.chance(1, 2);
+        let is_split = bootstraps_alone && has_quorum && self.later.chance(1, 2);
         self.begin_return(number, copy.map(|(disk, _)| disk).unwrap_or_default(), is_split);
         true
     }

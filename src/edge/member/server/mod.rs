@@ -678,7 +678,8 @@ fn unfit_stop(unfit: &FatalError) -> Stop {
                  (tocommit({acknowledged}) is out of range [lastIndex({last})])"
             ),
             "do not start it with this data again, which is an older copy or damaged: remove the member with `etcdctl member \
-             remove`, remove its data directory, and add it again with `etcdctl member add`"
+             remove`, remove its data directory, and add it again with `etcdctl member add`. If you have just restored it on \
+             purpose, stop the old members instead"
                 .to_owned(),
         ),
         FatalError::OtherList { teller: MemberId(teller), member: MemberId(member) } => (
@@ -690,6 +691,12 @@ fn unfit_stop(unfit: &FatalError) -> Stop {
                 "if {member:x} is a learner that was never promoted, an older etcd lists it wrongly after `etcdctl member update`: \
                  remove that learner, and start this member again. Otherwise {WRONG_LIST_ADVICE}"
             ),
+        ),
+        FatalError::Diverged { leader: MemberId(leader) } => (
+            format!("split brain: this member has run alone, and its data has diverged from that of the leader {leader:x}"),
+            "remove the member with `etcdctl member remove`, move its data directory away, and add it again with `etcdctl member \
+             add`. If you restored it on purpose, stop the old members and restore it again"
+                .to_owned(),
         ),
         FatalError::TooOld(cluster) => (
             format!(

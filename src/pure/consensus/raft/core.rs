@@ -265,7 +265,7 @@ impl Raft {
         let standing = Standing::of(&engine);
         let elections = Elections::new(&config);
         Raft {
-            sole_voter: SoleVoter::new(&config, applied, last),
+            sole_voter: SoleVoter::new(applied, last),
             config,
             promised: (engine.term, engine.vote),
             counted: LogIndex(engine.raft_log.committed),

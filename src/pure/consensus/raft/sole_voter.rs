@@ -9,7 +9,7 @@
 
 use super::check::MessageRefused;
 use super::conf::{ConfChange, ConfChangeKind};
-use super::core::{Config, Raft};
+use super::core::Raft;
 use super::message::{Message, MessageKind};
 use super::types::MemberId;
 use etchd_stdx::types::LogIndex;
@@ -22,8 +22,8 @@ const UNKNOWN_PEER_ELECTIONS: u64 = 5;
 /// The evidence that this member's membership may be stale.
 #[derive(Debug)]
 pub(super) struct SoleVoter {
-    /// The first tick at which a sole voter may campaign.
-    listens_until: u64,
+    /// The tick from which a sole voter listens before it campaigns. `None` if its leader was removed.
+    listens_since: Option<u64>,
     /// The highest commit index that a leader has announced, and that leader.
     announced: (LogIndex, MemberId),
     /// The last peer from outside the membership that has made contact.
@@ -33,10 +33,9 @@ pub(super) struct SoleVoter {
 }
 
 impl SoleVoter {
-    pub(super) fn new(config: &Config, applied: LogIndex, last: LogIndex) -> SoleVoter {
+    pub(super) fn new(applied: LogIndex, last: LogIndex) -> SoleVoter {
         SoleVoter {
-            // etcd waits for a random part of this time.
-            listens_until: u64::from(config.election_ticks),
+            listens_since: Some(0),
             announced: (LogIndex(0), MemberId::NONE),
             unknown_peer: None,
             // The first entry only names the member itself.
@@ -49,7 +48,7 @@ impl SoleVoter {
         self.unknown_peer.take_if(|peer| *peer == change.member);
         if change.kind == ConfChangeKind::RemoveNode && self.announced.1 == change.member {
             self.announced = (LogIndex(0), MemberId::NONE);
-            self.listens_until = 0;
+            self.listens_since = None;
         }
     }
 }
@@ -91,12 +90,18 @@ impl Raft {
         if is_from_leader && message.term >= self.term() {
             self.sole_voter.announced = self.sole_voter.announced.max((message.commit, message.from));
             self.listen_again();
+        } else if !is_from_leader
+            && self.conf_state().learners.contains(&message.from)
+            && self.engine.raft_log.is_up_to_date(message.index.0, message.log_term.0)
+        {
+            // The learner was promoted in entries that this member has lost, and it can win.
+            self.listen_again();
         }
         Ok(())
     }
 
     fn listen_again(&mut self) {
-        self.sole_voter.listens_until = self.elections.now() + u64::from(self.config.election_ticks);
+        self.sole_voter.listens_since = Some(self.elections.now());
     }
 
     fn ignores(&self, message: &Message, is_from_leader: bool) -> bool {
@@ -111,8 +116,8 @@ impl Raft {
             // Any true successor has a later term than the last one that this member has led.
             self.engine.vote == self.config.id.0 && message.term <= self.term()
         } else {
-            // Its vote could let a leftover minority overwrite restored data.
-            !self.sole_voter.started_empty
+            // Its vote could let a leftover minority overwrite restored data, which has no learners.
+            !self.sole_voter.started_empty && !self.conf_state().contains(message.from)
         }
     }
 
@@ -123,11 +128,13 @@ impl Raft {
         if self.injected_bugs.skips_listening {
             return false;
         }
-        let SoleVoter { listens_until, announced: (committed, _), unknown_peer, .. } = self.sole_voter;
-        let now = self.elections.now();
-        let awaits_election =
-            unknown_peer.is_some() && now < UNKNOWN_PEER_ELECTIONS * u64::from(self.config.election_ticks);
-        let has_doubt = now < listens_until || awaits_election || self.last_index() < committed;
+        let SoleVoter { listens_since, announced: (committed, _), unknown_peer, .. } = self.sole_voter;
+        let (now, election) = (self.elections.now(), u64::from(self.config.election_ticks));
+        // A learner that was promoted campaigns within three timeouts, even if it avoids leading.
+        let wait = if self.is_alone() { election } else { 3 * election };
+        let is_listening = listens_since.is_some_and(|since| now < since + wait);
+        let awaits_election = unknown_peer.is_some() && now < UNKNOWN_PEER_ELECTIONS * election;
+        let has_doubt = is_listening || awaits_election || self.last_index() < committed;
         self.is_sole() && has_doubt && !self.config.forces_sole_vote
     }
 

@@ -8,6 +8,11 @@ use etchd_store::files::FileName;
 /// The reason why a member can't continue.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum FatalError {
+    /// This member has committed entries alone that the rest of its cluster does not have.
+    Diverged {
+        /// The leader of the other members.
+        leader: MemberId,
+    },
     /// A part of the member's log is gone. Its vote could elect a leader that lacks writes which clients were
     /// told of.
     LogLost {

@@ -48,6 +48,11 @@ impl ListCheck {
         self.ask_at
     }
 
+    /// True until the list is confirmed, if it needs that.
+    pub(super) fn is_pending(&self, core: &Core) -> bool {
+        self.ask_at.is_some() || core.doubts_members()
+    }
+
     /// Handles the list of another member, or the failure to ask for it.
     pub(super) fn handle_list(&mut self, member: MemberId, list: Option<Vec<Member>>) {
         self.awaited.remove(&member);

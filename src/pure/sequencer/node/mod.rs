@@ -537,6 +537,10 @@ impl Node {
         self.do_what_is_due();
         let still_serves = self.feed_raft();
         self.apply_entries();
+        // A list that an earlier release has stored can be wrong for another reason.
+        if !self.list_check.is_pending(&self.core) {
+            foreign_leader::check_history(&mut self.core);
+        }
         self.reported_alarms.turn(&mut self.core);
         // The results of applying, such as an election or proposals of this member, do not have to wait for
         // another event.

@@ -230,7 +230,7 @@ fn a_sole_voter_says_nothing_before_its_term_is_on_disk() {
     let start =
         Start { conf_state, hard_state: state(1, ME, 1), entries, applied: LogIndex(1), ..Start::default() };
     let mut raft = Raft::restart(config(), start).unwrap();
-    (0..10).for_each(|_| raft.handle_tick());
+    (0..30).for_each(|_| raft.handle_tick());
     let sent = poll(&mut raft);
     assert_eq!(
         sent,
@@ -260,7 +260,7 @@ fn a_sole_voter_does_not_campaign_with_a_write_open() {
     let now = from_other(MessageKind::TimeoutNow, 9);
     assert_eq!(raft.handle_message(OTHER, now), Err(MessageRefused::NotReady));
     assert_eq!(raft.role(), Role::Follower);
-    (0..10).for_each(|_| raft.handle_tick());
+    (0..30).for_each(|_| raft.handle_tick());
     raft.handle_persisted(on_disk(4, 2, 3)).unwrap();
     assert_eq!((raft.role(), raft.term()), (Role::Leader, Term(10)));
 }

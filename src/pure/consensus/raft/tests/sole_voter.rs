@@ -47,7 +47,7 @@ fn it_waits_for_an_election_among_unknown_peers() {
     raft.handle_unknown_peer(OTHER);
     let learner = ConfChange { kind: ConfChangeKind::AddLearnerNode, member: OTHER, ..ConfChange::default() };
     raft.apply_conf_change(Some(&learner)).unwrap();
-    assert_eq!(ticks_to_lead(&mut raft), Some(10), "the rest of its log has named that peer");
+    assert_eq!(ticks_to_lead(&mut raft), Some(30), "the rest of its log has named that peer");
 }
 
 #[test]
@@ -67,6 +67,19 @@ fn it_votes_for_another_member_only_if_it_has_no_data() {
     let mut raft = Raft::bootstrap(config(), vec![(ME, "{}".into())]);
     raft.handle_message(OTHER, vote_request()).unwrap();
     assert!(poll(&mut raft).iter().any(|effect| effect.starts_with("PreVoteResponse to 8")));
+}
+
+#[test]
+fn it_votes_and_waits_for_a_learner_that_campaigns_with_a_newer_log() {
+    for (request, ticks) in [(vote_request(), 30), (Message { log_term: Term(1), ..vote_request() }, 1)] {
+        let mut raft = restarted(config());
+        let learner =
+            ConfChange { kind: ConfChangeKind::AddLearnerNode, member: OTHER, ..ConfChange::default() };
+        raft.apply_conf_change(Some(&learner)).unwrap();
+        (0..29).for_each(|_| raft.handle_tick());
+        raft.handle_message(OTHER, request).unwrap();
+        assert_eq!(ticks_to_lead(&mut raft), Some(ticks));
+    }
 }
 
 #[test]

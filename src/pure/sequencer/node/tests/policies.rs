@@ -333,3 +333,14 @@ fn a_slow_apply_is_told() {
     desk.settle();
     assert_eq!(desk.node.status().counters().slow_applies, 1, "nothing was there to delete");
 }
+
+#[test]
+fn a_follower_stops_if_its_log_never_gave_the_leader_a_vote() {
+    let mut desk = desk_with(wal::Config::standard());
+    let own = Member { id: MEMBER, peer_urls: vec!["http://m:7".to_owned()], ..Member::default() };
+    let members = vec![(MemberId(MEMBER), context::encode(&own).into())];
+    desk.node.core.raft = Raft::bootstrap(raft::Config::standard(MemberId(MEMBER), 1), members);
+    desk.settle();
+    desk.is_led_by(8);
+    assert_eq!(desk.node.status().fatal_error(), Some(&FatalError::Diverged { leader: MemberId(8) }));
+}
