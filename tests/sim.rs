@@ -42,7 +42,7 @@ cargo sim --list                 the injected bugs";
 const SEEDS: u64 = 200;
 const SEEDS_QUICK: u64 = 100;
 /// The number of seeds for every commit in which members join and leave the cluster.
-const SEEDS_CHANGING: u64 = 40;
+const SEEDS_CHANGING: u64 = 70;
 /// The number of seeds for every commit in which members have small limits of memory.
 const SEEDS_LIMITED: u64 = 60;
 /// The number of seeds for every commit in which the operator makes mistakes.

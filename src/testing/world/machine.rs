@@ -101,6 +101,8 @@ pub(super) struct Machine {
     pub(super) known: (u64, u64),
     /// The index of the last entry that its log has now.
     pub(super) last_index: u64,
+    /// Since when the log has had entries that are not on disk.
+    pub(super) unwritten_since: Option<Time>,
     /// An earlier copy of the disk, and the members at that time.
     pub(super) old_copy: Option<(SimDisk, Arc<Vec<Member>>)>,
     /// The index of the last entry that the member has applied.
@@ -162,6 +164,7 @@ impl Machine {
             memory: Memory::Good,
             known: (0, 0),
             last_index: 0,
+            unwritten_since: None,
             old_copy: None,
             applied: 0,
             on_disk: (0, 0),

@@ -572,7 +572,12 @@ impl World {
     /// Records how long a leader has waited for its disk, if that is a second or more.
     fn see_late_lead(&mut self, member: usize) {
         let until = self.now;
-        let from = self.machines[member].write.as_ref().map_or(until, |write| write.began);
+        let machine = &mut self.machines[member];
+        // Nobody waits for the empty batch of an idle log, which etcd does not write at all.
+        let has_entries = machine.last_index > machine.on_disk.1;
+        machine.unwritten_since = has_entries.then(|| machine.unwritten_since.unwrap_or(until));
+        let waited = machine.write.as_ref().zip(machine.unwritten_since);
+        let from = waited.map_or(until, |(write, since)| write.began.max(since));
         if until - from < SECOND {
             return;
         }

@@ -65,6 +65,8 @@ impl Plan {
         };
         match self.operation {
             Operation::Stops => {
+                // Each stop costs an election timeout without clients at the next start.
+                self.fault_time *= 3;
                 self.faults.fill(0);
                 (self.faults[Fault::Stop as usize], self.faults[Fault::StickLink as usize]) = (1, 2);
             }
