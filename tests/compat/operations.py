@@ -6,6 +6,7 @@ Usage: operations.py --server PATH [--only NAME[,NAME]...] [--seed N]
 
 import argparse
 import http.client
+import json
 import os
 import random
 import re
@@ -40,6 +41,17 @@ def is_refused(member):
         return probe.connect_ex(("127.0.0.1", int(member.client.rpartition(":")[2]))) != 0
 
 
+PUTS_PER_SECOND = 500
+
+
+def await_revision(member, revision):
+    command = [servers.ETCDCTL, f"--endpoints={member.endpoint}", "get", "steady", "-w", "json"]
+    deadline = time.monotonic() + PATIENCE
+    while json.loads(subprocess.check_output(command))["header"]["revision"] < revision:
+        assert time.monotonic() < deadline, f"the load does not reach revision {revision:.0f}"
+        time.sleep(0.05)
+
+
 def restarts(options):
     """A lone member restarts under load. Nobody is refused, and the port closes when no start follows."""
     for io in ("auto", "epoll"):
@@ -49,9 +61,12 @@ def restarts(options):
             supervisor, refused = Supervisor(member), []
             supervisor.stop()
             supervisor.start()
-            with steady(member.endpoint) as felt, repeated(lambda m=member, r=refused: r.append(is_refused(m)) or time.sleep(0.005)):
+            load = steady(member.endpoint, f"-rate={PUTS_PER_SECOND}")
+            with load as felt, repeated(lambda m=member, r=refused: r.append(is_refused(m)) or time.sleep(0.005)):
+                began = time.monotonic()
                 for _ in range(4):
-                    time.sleep(0.1)
+                    # gRPC repeats a call only once, so the calls that have waited for one restart must not meet the next.
+                    await_revision(member, PUTS_PER_SECOND * (time.monotonic() - began + 0.2))
                     supervisor.stop()
                     assert len(supervisor.held) == 2, supervisor.held
                     supervisor.start()
