@@ -6,7 +6,6 @@ Usage: operations.py --server PATH [--only NAME[,NAME]...] [--seed N]
 
 import argparse
 import http.client
-import json
 import os
 import random
 import re
@@ -45,11 +44,7 @@ PUTS_PER_SECOND = 500
 
 
 def await_revision(member, revision):
-    command = [servers.ETCDCTL, f"--endpoints={member.endpoint}", "get", "steady", "-w", "json"]
-    deadline = time.monotonic() + PATIENCE
-    while json.loads(subprocess.check_output(command))["header"]["revision"] < revision:
-        assert time.monotonic() < deadline, f"the load does not reach revision {revision:.0f}"
-        time.sleep(0.05)
+    member.cluster.until(f"revision {revision:.0f}", lambda: member.status()["header"]["revision"] >= revision)
 
 
 def restarts(options):
