@@ -742,6 +742,9 @@ impl Shard {
         }
         lines.iter().for_each(reports::log_access);
         slow.iter().for_each(reports::log_slow);
+        while let Some(user) = front.poll_denied_user() {
+            reports::log_denied_watches(&user);
+        }
         self.foreign.tell(front.counters().bounds_reached()[Bound::Tls as usize], now);
         self.slot.announce_pinned(front.oldest_pinned());
         let watches = front.gauges().watch.watchers;

@@ -422,6 +422,14 @@ pub(super) fn log_slow(slow: &SlowRequests) {
     );
 }
 
+/// Logs that a user's watches were cancelled, which etcd does not do.
+pub(super) fn log_denied_watches(user: &str) {
+    tracing::warn!(
+        user,
+        "canceled watches whose user lost the read permission; --cancel-denied-watches=false keeps them open, as etcd does"
+    );
+}
+
 /// Logs a write of the log that took more than a second, with the line for which operators of etcd search.
 /// Returns true if it did.
 pub(super) fn log_slow_sync(took: Duration) -> bool {

@@ -620,6 +620,12 @@ impl Front {
         self.context.recorder.take_records(now)
     }
 
+    /// The next user who has lost watches together with their permission, for the log.
+    #[inline]
+    pub fn poll_denied_user(&mut self) -> Option<std::sync::Arc<str>> {
+        self.context.watches.permitted.poll_denied()
+    }
+
     /// Adds what the shard has counted to the member's board, and adapts the shares to what the other shards
     /// and members see. `cpu` and `log` are what the core and the log have done since the last call, which
     /// should be [`REPORT_INTERVAL`] ago.

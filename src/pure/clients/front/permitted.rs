@@ -3,7 +3,7 @@
 //! Only watches are checked that were created for a user. The end of a token, a new password and
 //! `auth enable` therefore end none.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use crate::watch::{Hub, StreamKey};
@@ -24,6 +24,8 @@ pub(super) struct Permitted {
     /// The streams that the check has not reached, and the watches that are left of the one that it has.
     streams: Vec<StreamKey>,
     watches: Vec<(StreamKey, i64)>,
+    /// The users who have lost a watch since the last report.
+    denied: BTreeSet<Arc<str>>,
 }
 
 impl Permitted {
@@ -40,6 +42,11 @@ impl Permitted {
     /// True while a check is under way. The hub must not read further events meanwhile.
     pub(super) fn is_checking(&self) -> bool {
         !self.streams.is_empty() || !self.watches.is_empty()
+    }
+
+    /// The next user whose watches a finished check has cancelled.
+    pub(super) fn poll_denied(&mut self) -> Option<Arc<str>> {
+        if self.denied.is_empty() || self.is_checking() { None } else { self.denied.pop_first() }
     }
 
     /// Begins a check if users or roles have changed, and continues it for a slice.
@@ -59,9 +66,9 @@ impl Permitted {
     fn step(&mut self, hub: &mut Hub, view: &View) {
         if let Some((stream, id)) = self.watches.pop() {
             let Some((user, _)) = self.users.get(&stream) else { return };
-            hub.cancel_unless(stream, id, &view.kv, |key, range_end| {
-                view.auth.may_read(user, key, range_end)
-            });
+            if hub.cancel_unless(stream, id, &view.kv, |key, end| view.auth.may_read(user, key, end)) {
+                self.denied.insert(Arc::clone(user));
+            }
         } else if let Some(stream) = self.streams.pop()
             && let Some((user, checked)) = self.users.get_mut(&stream)
         {

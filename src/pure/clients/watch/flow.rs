@@ -15,7 +15,7 @@ use std::collections::VecDeque;
 
 use super::event::{EMPTY, Events, List};
 use super::index::Class;
-use super::registry::{Flags, NONE, Place, Registry};
+use super::registry::{Flags, NONE, Place, Registry, Watcher};
 use super::stream::Queued;
 use super::{StreamKey, WatchBug};
 use etchd_stdx::fetch::Wait;
@@ -54,6 +54,8 @@ pub(super) struct Flow {
     matched: Vec<u32>,
     /// The watchers of a sweep.
     members: Vec<u32>,
+    /// The records that a sweep has delivered since it was last empty.
+    turn_records: usize,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -90,6 +92,12 @@ impl Flow {
         Flow::new(Class::Far, Place::Far, 0)
     }
 
+    /// The sweep in which watchers take turns whose clients have made room for more events. The other sweeps
+    /// have moved on by then, and return only after a pass over the whole history.
+    pub(crate) fn resumed() -> Flow {
+        Flow::new(Class::Resumed, Place::Resumed, 0)
+    }
+
     fn new(class: Class, place: Place, next: Revision) -> Flow {
         Flow {
             class,
@@ -106,6 +114,7 @@ impl Flow {
             touched: Vec::new(),
             matched: Vec::new(),
             members: Vec::new(),
+            turn_records: 0,
         }
     }
 
@@ -138,9 +147,9 @@ impl Flow {
         entries.map(|entry| entry.watcher).filter(|watcher| *watcher != NONE)
     }
 
-    /// True if a sweep has no watchers.
-    pub(crate) fn is_empty(&self) -> bool {
-        self.members.is_empty()
+    /// True if a sweep has no watchers and holds no records.
+    pub(crate) fn is_idle(&self) -> bool {
+        self.members.is_empty() && self.ahead.is_empty() && self.records.is_empty()
     }
 
     /// Continues at the revision `next`. The flow must not be in the middle of a revision.
@@ -166,22 +175,20 @@ impl Flow {
                 continue;
             }
             match self.step(registry, view, view.revision(), work) {
-                Step::Done(()) => self.end_slice(registry, view.revision()),
+                Step::Done(()) => self.end_slice(registry),
                 stopped => return stopped,
             }
         }
         Step::Done(())
     }
 
-    /// Delivers revisions as a sweep, at most up to the head. An empty sweep starts at the first waiting
-    /// watcher at or above `zone`. When the sweep has arrived at the head, its watchers join it, unless the
-    /// head is in the middle of a revision.
+    /// Delivers revisions as a sweep, at most up to the head. When the sweep has arrived there, its watchers
+    /// join the head, unless that is in the middle of a revision.
     pub(crate) fn run_sweep(
         &mut self,
         registry: &mut Registry,
         view: &KvView,
         head: &Flow,
-        zone: Revision,
         work: &mut Work,
     ) -> Step<()> {
         loop {
@@ -190,16 +197,21 @@ impl Flow {
             }
             if !self.is_inside() {
                 if self.members.is_empty() {
-                    let Some(&(first, _)) = registry.waiting.range((zone, 0)..).next() else {
+                    self.turn_records = 0;
+                    let Some(first) = self.start(registry, head) else {
+                        if !self.is_idle() {
+                            // These records would keep their segments alive while the sweep is idle.
+                            self.seek(self.next);
+                        }
                         return Step::Done(());
                     };
                     if first != self.next {
-                        self.end_slice(registry, view.revision());
+                        self.end_slice(registry);
                         self.seek(first);
                     }
                 }
                 if self.next < view.compact_revision() {
-                    self.end_slice(registry, view.revision());
+                    self.end_slice(registry);
                     self.cancel_one(registry, view.compact_revision());
                     work.charge(1);
                     continue;
@@ -211,8 +223,17 @@ impl Flow {
                     if !self.take_in(registry, self.next, work) {
                         return Step::More;
                     }
-                    self.end_slice(registry, view.revision());
+                    self.end_slice(registry);
                     self.leave_one(registry, head.next);
+                    work.charge(1);
+                    continue;
+                }
+                if self.is_turn_over(registry)
+                    && let Some(&number) = self.members.last()
+                {
+                    self.end_slice(registry);
+                    self.leave(registry, number);
+                    registry.wait(number, self.next);
                     work.charge(1);
                     continue;
                 }
@@ -222,6 +243,24 @@ impl Flow {
                 stopped => return stopped,
             }
         }
+    }
+
+    /// The revision at which an empty sweep starts, if a watcher waits for it.
+    fn start(&self, registry: &Registry, head: &Flow) -> Option<Revision> {
+        let lowest = match self.place {
+            Place::Resumed => return registry.next_resumed(),
+            Place::Near => head.delivered() - registry.config.near_revisions,
+            _ => Revision::MIN,
+        };
+        registry.waiting.range((lowest, 0)..).next().map(|&(first, _)| first)
+    }
+
+    /// True if the watchers of this sweep have to make way for others. A turn grows with their number,
+    /// because each of them has to leave and join again.
+    fn is_turn_over(&self, registry: &Registry) -> bool {
+        self.place == Place::Resumed
+            && self.turn_records >= registry.config.turn_records + self.members.len()
+            && registry.next_resumed().is_some()
     }
 
     /// Skips the next revision at the head if it has a single record, whose key has no watcher. True if it
@@ -284,6 +323,7 @@ impl Flow {
                     self.phase = Phase::Matching { record: record + 1 };
                 }
                 Phase::Committing { at } if at == self.touched.len() => {
+                    self.turn_records += self.records.len();
                     self.touched.clear();
                     self.records.clear();
                     self.next += 1;
@@ -295,7 +335,7 @@ impl Flow {
                         return Step::More;
                     }
                     work.charge(u32::from(at % 4 == 0));
-                    self.commit(registry, self.touched[at], view.revision());
+                    self.commit(registry, self.touched[at]);
                     self.phase = Phase::Committing { at: at + 1 };
                 }
             }
@@ -431,7 +471,7 @@ impl Flow {
 
     /// Completes the revision under way for one watcher. Either the watcher gets its events, or it falls
     /// behind.
-    fn commit(&mut self, registry: &mut Registry, at: u32, view_revision: Revision) {
+    fn commit(&mut self, registry: &mut Registry, at: u32) {
         let entry = &mut self.entries[at as usize];
         entry.is_touched = false;
         let (number, list, committed) = (entry.watcher, entry.list, entry.committed);
@@ -455,7 +495,7 @@ impl Flow {
             registry.queued_bytes += more;
             self.entries[at as usize].committed = list;
             if self.events.revisions(list) >= CATCH_UP_REVISIONS_MAX {
-                self.flush(registry, at, view_revision);
+                self.flush(registry, at);
             }
             return;
         }
@@ -464,13 +504,13 @@ impl Flow {
             self.entries[at as usize].list = committed;
             return;
         }
-        self.flush(registry, at, view_revision);
+        self.flush(registry, at);
         self.leave(registry, number);
         registry.block(number, self.next);
     }
 
     /// Queues the events that a sweep has gathered for a watcher.
-    fn flush(&mut self, registry: &mut Registry, at: u32, view_revision: Revision) {
+    fn flush(&mut self, registry: &mut Registry, at: u32) {
         let entry = &mut self.entries[at as usize];
         let (number, list) = (entry.watcher, entry.committed);
         entry.list = EMPTY;
@@ -479,11 +519,24 @@ impl Flow {
             return;
         }
         self.unreserve(registry, registry.watchers[number].stream, list);
-        // As in etcd, the header has the newest revision. But a watcher that follows progress may take it for
-        // that: etcd's grpc-proxy would skip the events of the further responses.
-        let follows_progress = registry.watchers[number].flags.has(Flags::NOTIFY);
-        let reached = self.delivered().max(registry.watchers[number].last_event);
-        self.queue(registry, number, list, if follows_progress { reached } else { view_revision });
+        // Clients resume after the header's revision, so it must not cover an event of a later response.
+        let revision =
+            self.reached(&registry.watchers[number]) + i64::from(registry.has_bug(WatchBug::HeaderAhead));
+        self.queue(registry, number, list, revision);
+    }
+
+    /// The revision up to which this flow has found all events for one of its watchers.
+    fn reached(&self, watcher: &Watcher) -> Revision {
+        self.delivered().max(watcher.last_event).max(watcher.next_revision - 1)
+    }
+
+    /// Queues what was gathered for a watcher that is about to be cancelled. Returns the revision up to which
+    /// it then has all events.
+    pub(crate) fn finish(&mut self, registry: &mut Registry, number: u32) -> Revision {
+        if registry.watchers[number].entry != NONE {
+            self.flush(registry, registry.watchers[number].entry);
+        }
+        self.reached(&registry.watchers[number])
     }
 
     fn unreserve(&self, registry: &mut Registry, key: StreamKey, list: List) {
@@ -523,7 +576,7 @@ impl Flow {
 
     /// Queues everything that was gathered, and removes the events of the slice. In the middle of a revision,
     /// everything stays for the next slice.
-    pub(crate) fn end_slice(&mut self, registry: &mut Registry, view_revision: Revision) {
+    pub(crate) fn end_slice(&mut self, registry: &mut Registry) {
         if self.is_inside() {
             return;
         }
@@ -532,7 +585,7 @@ impl Flow {
             if number == NONE {
                 continue;
             }
-            self.flush(registry, at as u32, view_revision);
+            self.flush(registry, at as u32);
             registry.watchers[number].entry = NONE;
         }
         self.entries.clear();

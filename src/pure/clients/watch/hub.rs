@@ -1,9 +1,9 @@
 //! The hub, which is the interface of this module for a shard.
 //!
-//! Owns: the registry, the flow at the newest revision (the head), two sweeps, the streams that are being
+//! Owns: the registry, the flow at the newest revision (the head), three sweeps, the streams that are being
 //! closed, and the timers of progress notifications.
 //! Takes: requests, views, work units and the time. Gives: messages, and the revisions that have to be kept.
-//! Always true: both sweeps are at or below the head. Everything runs on the one thread of the shard.
+//! Always true: all sweeps are at or below the head. Everything runs on the one thread of the shard.
 //! Not here: how an event finds its watchers (`flow`, `index`).
 
 use std::collections::{BTreeSet, VecDeque};
@@ -28,16 +28,13 @@ use etchd_stdx::types::Revision;
 use etchd_stdx::work::{Step, Work};
 use etchd_store::mvcc::KvView;
 
-/// Revisions that a watcher may be behind the newest one to be served by the short sweep. So it never
-/// waits for a watcher that is far behind.
-const NEAR_REVISIONS: i64 = 2_000;
-
 /// The watch streams of one shard.
 pub struct Hub {
     registry: Registry,
     head: Flow,
     near: Flow,
     far: Flow,
+    resumed: Flow,
     unread: Unread,
     /// At most one for each flow, and one for the unread events.
     fetches: Vec<Fetch>,
@@ -100,6 +97,7 @@ impl Hub {
             head: Flow::head(0),
             near: Flow::near(),
             far: Flow::far(),
+            resumed: Flow::resumed(),
             unread: Unread::default(),
             fetches: Vec::new(),
             closing: VecDeque::new(),
@@ -211,6 +209,8 @@ impl Hub {
             id,
             next_revision,
             last_event: 0,
+            ticket: None,
+            is_behind_early: false,
             entry: NONE,
             member: NONE,
             serial: 0,
@@ -240,24 +240,31 @@ impl Hub {
         watchers.filter(|watcher| watcher.flags.has(Flags::OF_USER)).map(|watcher| watcher.id)
     }
 
-    /// Cancels a watch as denied, unless `may_read` accepts its key and its range end. Events that are
-    /// already queued come first.
+    /// Cancels a watch as denied and ends its stream, unless `may_read` accepts its key and its range end.
+    /// Events that are already queued come first. Returns true if it was cancelled.
     pub fn cancel_unless(
         &mut self,
         key: StreamKey,
         id: i64,
         view: &KvView,
         may_read: impl FnOnce(&[u8], &[u8]) -> bool,
-    ) {
+    ) -> bool {
         let Some(number) = self.registry.streams.get(key.0).and_then(|stream| self.registry.find(stream, id))
         else {
-            return;
+            return false;
         };
         let (first, range_end) = self.registry.index.range_of(number);
-        if !may_read(first, &range_end) {
-            self.registry.push(key, Queued::Denied { watch_id: id, revision: view.revision() });
-            self.remove(number);
+        if may_read(first, &range_end) {
+            return false;
         }
+        let reached = match self.flow_of(number) {
+            (Some(flow), registry) => flow.finish(registry, number),
+            (None, registry) => registry.watchers[number].next_revision - 1,
+        };
+        self.registry.push(key, Queued::Denied { watch_id: id, revision: reached.min(view.revision()) });
+        self.remove(number);
+        self.registry.end_stream(key, view.revision());
+        true
     }
 
     /// Handles the cancel request for a watch that a compaction has already cancelled. Its id is free from
@@ -327,8 +334,10 @@ impl Hub {
                     work,
                     |hub, work| hub.head.run_head(&mut hub.registry, view, work),
                 ),
-                self.run_flow(|hub| &mut hub.near.wait, work, |hub, work| hub.run_near(view, work)),
-                self.run_flow(|hub| &mut hub.far.wait, work, |hub, work| hub.run_far(view, work)),
+                match self.registry.behind_count == 0 && self.sweeps().into_iter().all(Flow::is_idle) {
+                    true => Step::Done(()),
+                    false => self.run_sweeps(view, work),
+                },
                 match self.unread.is_empty() {
                     true => Step::Done(()),
                     false => self.run_flow(
@@ -345,9 +354,11 @@ impl Hub {
                 break Step::More;
             }
         };
-        self.near.end_slice(&mut self.registry, view.revision());
-        self.far.end_slice(&mut self.registry, view.revision());
+        for sweep in [&mut self.near, &mut self.far, &mut self.resumed] {
+            sweep.end_slice(&mut self.registry);
+        }
         if !self.head.is_inside() {
+            self.registry.queue_ends(self.head.delivered());
             for key in std::mem::take(&mut self.registry.answerable) {
                 if let Some(stream) = self.registry.streams.get_mut(key.0) {
                     stream.is_answerable = false;
@@ -361,12 +372,12 @@ impl Hub {
     /// About the bytes of further memory that the events need which were found so far for unfinished
     /// revisions.
     pub fn bytes_to_finish(&self) -> usize {
-        [&self.head, &self.near, &self.far].into_iter().map(Flow::bytes_to_finish).sum()
+        [&self.head, &self.near, &self.far, &self.resumed].into_iter().map(Flow::bytes_to_finish).sum()
     }
 
     /// The streams with a watcher that gets at least `bytes_min` bytes of these events.
     pub fn streams_awaiting(&self, bytes_min: usize) -> BTreeSet<StreamKey> {
-        let flows = [&self.head, &self.near, &self.far].into_iter();
+        let flows = [&self.head, &self.near, &self.far, &self.resumed].into_iter();
         let watchers = flows.flat_map(|flow| flow.watchers_awaiting(bytes_min));
         watchers.map(|number| self.registry.watchers[number].stream).collect()
     }
@@ -375,8 +386,11 @@ impl Hub {
     pub fn has_work(&self, view: &KvView) -> bool {
         let flows_have_work = (self.registry.synced_count > 0 && self.head.delivered() < view.revision())
             || self.head.is_inside()
-            || (!self.registry.waiting.is_empty() || !self.far.is_empty()) && self.far.wait.is_over()
-            || !self.near.is_empty() && self.near.wait.is_over()
+            || (!self.registry.waiting.is_empty() || !self.far.is_idle()) && self.far.wait.is_over()
+            || !self.near.is_idle() && self.near.wait.is_over()
+            || (self.registry.next_resumed().is_some() || !self.resumed.is_idle())
+                && self.resumed.wait.is_over()
+            || !self.registry.ending.is_empty()
             || !self.registry.answerable.is_empty();
         // Sweeps and answers may wait for the head.
         flows_have_work && self.head.wait.is_over()
@@ -484,16 +498,11 @@ impl Hub {
     /// previous versions for the next events.
     pub fn pinned(&self) -> Option<Revision> {
         let head = (self.registry.synced_count > 0).then(|| self.head.delivered());
-        if !self.near.is_inside() && !self.far.is_inside() {
+        if !self.sweeps().into_iter().any(Flow::is_inside) {
             return head;
         }
         // A sweep ends the revision that it has begun, also if that is compacted meanwhile.
-        [&self.near, &self.far]
-            .into_iter()
-            .filter(|sweep| sweep.is_inside())
-            .map(Flow::delivered)
-            .chain(head)
-            .min()
+        self.sweeps().into_iter().filter(|sweep| sweep.is_inside()).map(Flow::delivered).chain(head).min()
     }
 
     /// True if a new revision may matter to a watcher. Watchers that are behind do not wait for one, because
@@ -558,13 +567,26 @@ impl Hub {
         id
     }
 
-    fn remove(&mut self, number: u32) {
-        match self.registry.watchers[number].place {
-            Place::Synced => self.head.leave(&mut self.registry, number),
-            Place::Near => self.near.leave(&mut self.registry, number),
-            Place::Far => self.far.leave(&mut self.registry, number),
-            Place::Waiting | Place::Blocked => {}
+    fn sweeps(&self) -> [&Flow; 3] {
+        [&self.near, &self.far, &self.resumed]
+    }
+
+    /// The flow that serves a watcher at the moment, with the registry that it works on.
+    fn flow_of(&mut self, number: u32) -> (Option<&mut Flow>, &mut Registry) {
+        let flow = match self.registry.watchers[number].place {
+            Place::Synced => Some(&mut self.head),
+            Place::Near => Some(&mut self.near),
+            Place::Far => Some(&mut self.far),
+            Place::Resumed => Some(&mut self.resumed),
+            Place::Waiting | Place::Blocked => None,
             Place::Free => unreachable!("a watcher is taken out once"),
+        };
+        (flow, &mut self.registry)
+    }
+
+    fn remove(&mut self, number: u32) {
+        if let (Some(flow), registry) = self.flow_of(number) {
+            flow.leave(registry, number);
         }
         self.registry.remove(number);
     }
@@ -636,13 +658,22 @@ impl Hub {
         Step::Done(())
     }
 
-    fn run_near(&mut self, view: &KvView, work: &mut Work) -> Step<()> {
-        let zone = self.head.delivered() - NEAR_REVISIONS;
-        self.near.run_sweep(&mut self.registry, view, &self.head, zone, work)
-    }
-
-    fn run_far(&mut self, view: &KvView, work: &mut Work) -> Step<()> {
-        self.far.run_sweep(&mut self.registry, view, &self.head, Revision::MIN, work)
+    /// Gives each sweep its quantum, unless records are fetched for it.
+    fn run_sweeps(&mut self, view: &KvView, work: &mut Work) -> Step<()> {
+        let Hub { registry, head, near, far, resumed, fetches, .. } = self;
+        let mut result = Step::Done(());
+        for sweep in [near, far, resumed] {
+            let mut own = Work::fetching(QUANTUM_UNITS);
+            if !sweep.wait.is_over() || sweep.run_sweep(registry, view, head, &mut own) == Step::More {
+                result = Step::More;
+            }
+            if let Some(fetch) = own.take_fetch() {
+                sweep.wait = fetch.wait();
+                fetches.push(fetch);
+            }
+            work.charge(own.used());
+        }
+        result
     }
 
     /// Handles one tick of a stream. False if the slice did not reach all of its watches.

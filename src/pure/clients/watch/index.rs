@@ -35,11 +35,13 @@ pub enum Class {
     Near = 1,
     /// The sweep that starts far behind.
     Far = 2,
+    /// The sweep for watchers that continue after their stream was full.
+    Resumed = 3,
     /// No flow at the moment.
-    Resting = 3,
+    Resting = 4,
 }
 
-const CLASSES: [Class; 4] = [Class::Synced, Class::Near, Class::Far, Class::Resting];
+const CLASSES: [Class; 5] = [Class::Synced, Class::Near, Class::Far, Class::Resumed, Class::Resting];
 
 /// A watched interval of keys, which is never empty.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -145,7 +147,7 @@ enum Holders {
 #[derive(Debug, Default)]
 struct Many {
     watchers: Vec<u32>,
-    bounds: [u32; 3],
+    bounds: [u32; CLASSES.len() - 1],
 }
 
 const NIL: u32 = u32::MAX;
@@ -186,8 +188,8 @@ impl Index {
                 0
             }
             Holders::One(first, class) => {
-                let mut many = Many { watchers: vec![*first, watcher], bounds: [0; 3] };
-                for bound in *class as usize..3 {
+                let mut many = Many { watchers: vec![*first, watcher], bounds: Default::default() };
+                for bound in *class as usize..many.bounds.len() {
                     many.bounds[bound] = 1;
                 }
                 *holders = Holders::Many(Box::new(many));
@@ -750,7 +752,7 @@ mod tests {
             let mut model: Vec<Option<(Owned, Class)>> = vec![None; 40];
             for _ in 0..400 {
                 let watcher = prng.below(40) as usize;
-                let class = CLASSES[prng.below(4) as usize];
+                let class = CLASSES[prng.below(CLASSES.len() as u64) as usize];
                 match &mut model[watcher] {
                     None => {
                         let interval = interval(&mut prng);
@@ -774,7 +776,7 @@ mod tests {
                     }
                 }
                 let key = key(&mut prng);
-                let class = CLASSES[prng.below(4) as usize];
+                let class = CLASSES[prng.below(CLASSES.len() as u64) as usize];
                 let mut found = Vec::new();
                 index.collect(&key, class, &mut found);
                 found.sort_unstable();

@@ -46,6 +46,8 @@ pub struct WatchMessage {
     pub fragment: bool,
     /// The encoded events.
     pub events: Option<Arc<Batch>>,
+    /// True if the caller has to end the stream with an error instead of sending this message.
+    pub ends_stream: bool,
 }
 
 /// Encoded events, which all watchers with the same events share.

@@ -4,9 +4,9 @@
 //! Takes: requests of clients, published views, and the time. Gives: messages, one stream at a time.
 //! Always true: a watcher gets every matching event from its start on exactly once, in ascending order. All
 //! events of a revision come in one response, or in fragments if the client allows them. `created` comes
-//! first, and nothing comes after `canceled`. No progress notification overtakes an event. A stream whose
-//! client does not read holds at most its bound and one revision. A compaction never cancels a synced
-//! watcher.
+//! first, and nothing comes after `canceled`. Neither a progress notification nor the header of a complete
+//! response covers a later event. A stream whose client does not read holds at most its bound and one
+//! revision. A compaction never cancels a synced watcher.
 //! Not here: connections and their flow control, permissions, and the log of revisions itself.
 //!
 //! The log of revisions is the queue between the sequencer and the shard. [`Hub::pump`] reads it up to the
@@ -40,6 +40,11 @@ use etchd_stdx::types::Revision;
 
 /// A send takes 10 to 30 µs in the kernel, so this many keep a turn below a millisecond.
 const SENDS_PER_TURN: usize = 32;
+/// Revisions that a watcher may be behind to be served by the short sweep, so that it never waits for a
+/// watcher that is far behind.
+const NEAR_REVISIONS: i64 = 2_000;
+/// A turn of this many records takes about as long as finding its start in a segment.
+const TURN_RECORDS: usize = 1_024;
 
 /// A watch stream of a hub. The key of a closed stream finds nothing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -90,6 +95,10 @@ pub struct HubConfig {
     /// The number of connections that get events in one turn of a shard that has little else to do. The
     /// events of a revision with more watchers than this give way to others.
     pub sends_per_turn: usize,
+    /// The revisions before the newest one that the short sweep covers.
+    pub near_revisions: i64,
+    /// The least number of records in one turn of watchers that continue after their stream was full.
+    pub turn_records: usize,
     /// The size in bytes from which a response is cut, if the client allows it.
     pub fragment_bytes: usize,
     /// The bytes of events that one turn may queue on a stream whose client has taken everything before.
@@ -122,6 +131,8 @@ impl HubConfig {
             progress_interval: progress_interval.max(interval_min),
             has_eager_progress: true,
             sends_per_turn: SENDS_PER_TURN,
+            near_revisions: NEAR_REVISIONS,
+            turn_records: TURN_RECORDS,
             fragment_bytes: max_request_bytes + limits::request::ENVELOPE_BYTES,
             queue_bytes_max: limits::watch::STREAM_QUEUE_BYTES_MAX,
             stalled_queue_bytes: limits::watch::STALLED_QUEUE_BYTES,
@@ -151,4 +162,8 @@ pub enum WatchBug {
     Swallow,
     /// M59: an eager progress notification names a revision that was not delivered yet.
     Hasty,
+    /// M63: the header of a catch-up response covers a revision that was not delivered yet.
+    HeaderAhead,
+    /// M64: the stream stays open after a cancellation that etcd would not have made.
+    SilentCancel,
 }

@@ -10,14 +10,17 @@
 //! ```text
 //!             create                      create (past start)
 //!               v                            v
-//!   +-------> Synced --no room--> Blocked --> Waiting --its revision comes--> Near / Far --+
+//!   +-------> Synced --no room--> Blocked --> Waiting --its revision comes--> a sweep ---+
 //!   |                              ^   (room again)                             |        |
 //!   |                              +---------------no room----------------------+        |
 //!   +--------------------------------the sweep has reached the head----------------------+
 //! ```
+//!
+//! The watchers of the sweep `Resumed` also return to `Waiting` at the end of their turn.
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::hash::BuildHasher;
+use std::num::NonZeroU64;
 
 use foldhash::quality::FixedState;
 
@@ -25,7 +28,7 @@ use super::index::{Class, Index, Interval};
 use super::pages::Pages;
 use super::stream::{Queued, Room, Stream};
 use super::{HubConfig, StreamKey, WatchBug};
-use etchd_stdx::limits::watch::MESSAGE_OVERHEAD_BYTES;
+use etchd_stdx::limits::watch::{MESSAGE_OVERHEAD_BYTES, STALLED_QUEUE_MESSAGES};
 use etchd_stdx::slab::Slab;
 use etchd_stdx::types::Revision;
 
@@ -38,6 +41,8 @@ pub(super) enum Place {
     Near,
     /// In the sweep that started far behind.
     Far,
+    /// In the sweep for watchers that continue after their stream was full.
+    Resumed,
     /// Behind, with room in its stream. It waits until a sweep reaches its next revision.
     Waiting,
     /// Behind, without room in its stream.
@@ -52,6 +57,7 @@ impl Place {
             Place::Synced => Class::Synced,
             Place::Near => Class::Near,
             Place::Far => Class::Far,
+            Place::Resumed => Class::Resumed,
             Place::Waiting | Place::Blocked | Place::Free => Class::Resting,
         }
     }
@@ -69,6 +75,10 @@ pub(super) struct Watcher {
     pub next_revision: Revision,
     /// The revision of the last event that it got, or 0.
     pub last_event: Revision,
+    /// Its key in [`Registry::resumed`] while it waits. `None` if its stream has never been full.
+    pub ticket: Option<NonZeroU64>,
+    /// True if it has fallen behind, since it was last synced, with fewer unread responses than etcd buffers.
+    pub is_behind_early: bool,
     /// The index of its entry in the present slice of its flow, or [`NONE`].
     pub entry: u32,
     /// Its position in the list of its sweep, or among the blocked watchers of its stream.
@@ -77,6 +87,14 @@ pub(super) struct Watcher {
     pub serial: u32,
     pub flags: Flags,
     pub place: Place,
+}
+
+impl Watcher {
+    /// True if it is synced and has begun, so that it may get a progress notification of the head's revision.
+    fn is_synced_at(&self, delivered: Revision) -> bool {
+        let first = self.next_revision - i64::from(!self.flags.has(Flags::FUTURE));
+        self.place == Place::Synced && delivered >= first
+    }
 }
 
 /// The options of a watcher, one bit each.
@@ -120,12 +138,16 @@ pub(super) struct Registry {
     pub streams: Slab<Stream>,
     /// Watchers that are behind and have room, by their next revision.
     pub waiting: BTreeSet<(Revision, u32)>,
+    /// Those of them whose stream has been full, in the order of their turns.
+    resumed: BTreeMap<NonZeroU64, u32>,
     /// Streams that have blocked watchers and room again.
     pub released: VecDeque<StreamKey>,
     /// Streams that have had messages since they were last empty.
     pub ready: VecDeque<StreamKey>,
     /// Streams whose progress request may be answered.
     pub answerable: Vec<StreamKey>,
+    /// Streams that have to end, each when the head has delivered this revision.
+    pub ending: VecDeque<(StreamKey, Revision)>,
     pub synced_count: usize,
     pub behind_count: usize,
     pub events_sent: u64,
@@ -151,9 +173,11 @@ impl Registry {
             free: Vec::new(),
             streams: Slab::default(),
             waiting: BTreeSet::new(),
+            resumed: BTreeMap::new(),
             released: VecDeque::new(),
             ready: VecDeque::new(),
             answerable: Vec::new(),
+            ending: VecDeque::new(),
             synced_count: 0,
             behind_count: 0,
             events_sent: 0,
@@ -243,7 +267,7 @@ impl Registry {
                 stream.behind += 1;
                 self.waiting.insert((next_revision, number));
             }
-            Place::Near | Place::Far | Place::Blocked | Place::Free => {
+            Place::Near | Place::Far | Place::Resumed | Place::Blocked | Place::Free => {
                 unreachable!("a new watcher is synced or waits")
             }
         }
@@ -283,7 +307,7 @@ impl Registry {
             self.behind_count -= 1;
         }
         if place == Place::Waiting {
-            self.waiting.remove(&(next_revision, number));
+            self.stop_waiting(number);
         }
         self.watchers[number].place = Place::Free;
         self.free.push(number);
@@ -303,6 +327,7 @@ impl Registry {
         let stream = self.streams.get_mut(watcher.stream.0).expect("a refusing stream lives");
         watcher.member = stream.blocked.len() as u32;
         stream.blocked.push(number);
+        watcher.is_behind_early |= stream.queued_messages() < STALLED_QUEUE_MESSAGES;
         // If a revision takes several slices, the queue may have drained since the refusal. Then nothing else
         // would let the watcher continue.
         let is_free = !stream.is_congested() && stream.blocked.len() == 1;
@@ -330,17 +355,45 @@ impl Registry {
         let is_twice = self.has_bug(WatchBug::Twice);
         let watcher = &mut self.watchers[number];
         watcher.next_revision -= i64::from(is_twice);
+        watcher.ticket = Some(NonZeroU64::MIN);
+        self.wait(number, Revision::MIN);
+        more
+    }
+
+    /// Lets a watcher that is behind wait for a sweep. It has all events below `next_revision`.
+    pub(crate) fn wait(&mut self, number: u32, next_revision: Revision) {
+        let watcher = &mut self.watchers[number];
+        watcher.next_revision = watcher.next_revision.max(next_revision);
         watcher.place = Place::Waiting;
         watcher.member = NONE;
+        self.index.set_class(number, Class::Resting);
         self.waiting.insert((watcher.next_revision, number));
-        more
+        if let Some(ticket) = &mut watcher.ticket {
+            *ticket =
+                self.resumed.last_key_value().map_or(NonZeroU64::MIN, |(last, _)| last.saturating_add(1));
+            self.resumed.insert(*ticket, number);
+        }
+    }
+
+    fn stop_waiting(&mut self, number: u32) {
+        let watcher = &self.watchers[number];
+        let was_waiting = self.waiting.remove(&(watcher.next_revision, number));
+        assert!(was_waiting, "a waiting watcher is listed");
+        if let Some(ticket) = watcher.ticket {
+            self.resumed.remove(&ticket);
+        }
+    }
+
+    /// The next revision of the resumed watcher that has waited longest.
+    #[inline]
+    pub(crate) fn next_resumed(&self) -> Option<Revision> {
+        self.resumed.first_key_value().map(|(_, &number)| self.watchers[number].next_revision)
     }
 
     /// Moves a waiting watcher into a sweep.
     pub(crate) fn enter(&mut self, number: u32, place: Place, member: u32) {
+        self.stop_waiting(number);
         let watcher = &mut self.watchers[number];
-        let was_waiting = self.waiting.remove(&(watcher.next_revision, number));
-        assert!(was_waiting, "only a waiting watcher enters a sweep");
         watcher.place = place;
         watcher.member = member;
         self.index.set_class(number, place.class());
@@ -352,6 +405,7 @@ impl Registry {
         assert!(watcher.next_revision <= next_revision, "the next revision only grows");
         watcher.next_revision = next_revision;
         watcher.place = Place::Synced;
+        watcher.is_behind_early = false;
         watcher.member = NONE;
         let key = watcher.stream;
         self.index.set_class(number, Class::Synced);
@@ -387,10 +441,8 @@ impl Registry {
 
     /// Queues a progress notification for a watcher, if it is synced, has begun, and its stream has room.
     pub(crate) fn notify(&mut self, number: u32, delivered: Revision) {
-        let Watcher { stream: key, id, next_revision, flags, place, .. } = self.watchers[number];
-        let first_told = if flags.has(Flags::FUTURE) { next_revision } else { next_revision - 1 };
-        if place == Place::Synced
-            && delivered >= first_told
+        let Watcher { stream: key, id, .. } = self.watchers[number];
+        if self.watchers[number].is_synced_at(delivered)
             && let Some(stream) = self.streams.get(key.0)
             && stream.admits(MESSAGE_OVERHEAD_BYTES, self.room().of(stream))
         {
@@ -410,11 +462,41 @@ impl Registry {
 
     /// Cancels a watcher whose next revision is compacted. The watcher has already left its sweep.
     pub(crate) fn cancel_compacted(&mut self, number: u32, compact_revision: Revision) {
-        let Watcher { stream, id, .. } = self.watchers[number];
+        let Watcher { stream, id, is_behind_early, .. } = self.watchers[number];
         self.push(stream, Queued::Compacted { watch_id: id, compact_revision });
         self.remove(number);
         if let Some(stream) = self.streams.get_mut(stream.0) {
             stream.lost.insert(id);
+        }
+        if is_behind_early {
+            self.end_stream(stream, compact_revision);
+        }
+    }
+
+    /// Ends a stream after a cancellation that etcd would not have made. Several clients ignore `canceled`,
+    /// and would wait for events for ever. The stream's other watches first get as far as `revision`.
+    pub(crate) fn end_stream(&mut self, key: StreamKey, revision: Revision) {
+        if !self.has_bug(WatchBug::SilentCancel)
+            && let Some(stream) = self.streams.get_mut(key.0)
+            && !std::mem::replace(&mut stream.is_ending, true)
+        {
+            self.ending.push_back((key, revision));
+        }
+    }
+
+    /// Queues the last messages of the streams that have to end. Each synced watch gets a progress
+    /// notification, because a quiet one would otherwise resume at a revision that may be compacted.
+    pub(crate) fn queue_ends(&mut self, delivered: Revision) {
+        while let Some(&(key, _)) = self.ending.front().filter(|(_, revision)| *revision <= delivered) {
+            self.ending.pop_front();
+            let Some(stream) = self.streams.get(key.0) else { continue };
+            let watchers = stream.ids.iter().map(|&number| &self.watchers[number]);
+            let quiet =
+                watchers.filter(|watcher| watcher.is_synced_at(delivered) && watcher.last_event < delivered);
+            for watch_id in quiet.map(|watcher| watcher.id).collect::<Vec<_>>() {
+                self.push(key, Queued::Progress { watch_id, revision: delivered });
+            }
+            self.push(key, Queued::End);
         }
     }
 
@@ -443,7 +525,9 @@ impl Registry {
             self.mark_answerable(key);
             return;
         }
-        if stream.ids.is_empty() || stream.starts_in_future(delivered, &mut self.watchers) {
+        // etcd's Go client panics if a notification for all watches closely follows a denied one.
+        if stream.is_ending || stream.ids.is_empty() || stream.starts_in_future(delivered, &mut self.watchers)
+        {
             stream.progress = None;
             return;
         }
@@ -470,6 +554,7 @@ impl Registry {
             if watcher.place == Place::Waiting {
                 waiting += 1;
                 assert!(self.waiting.contains(&(watcher.next_revision, number)));
+                assert!(watcher.ticket.is_none_or(|ticket| self.resumed[&ticket] == number));
             }
             let Some(stream) = self.streams.get(watcher.stream.0) else { continue };
             if watcher.place == Place::Blocked {
@@ -479,6 +564,7 @@ impl Registry {
             assert_eq!(watcher.flags.has(Flags::FUTURE), is_future);
         }
         assert_eq!((synced, behind, waiting), (self.synced_count, self.behind_count, self.waiting.len()));
+        assert!(self.resumed.values().all(|&number| self.watchers[number].place == Place::Waiting));
         let (mut pending, mut bytes) = (0, 0);
         for (_, stream) in self.streams.iter() {
             let watchers = stream.ids.iter().map(|&number| &self.watchers[number]);

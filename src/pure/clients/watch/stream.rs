@@ -41,6 +41,8 @@ pub(super) struct Stream {
     pub is_being_read: bool,
     /// True if the client had no room for the queued messages. This ends when it has taken all of them.
     pub is_stalled: bool,
+    /// True once the hub has decided to end the stream.
+    pub is_ending: bool,
     /// The size of everything that is queued, or that sweeps have gathered for this stream, in bytes.
     queued_bytes: usize,
     /// True after an event found no room, until the queue has drained to `resume_bytes`.
@@ -78,6 +80,7 @@ pub(super) enum Queued {
     Canceled { watch_id: i64, revision: Revision },
     Denied { watch_id: i64, revision: Revision },
     Compacted { watch_id: i64, compact_revision: Revision },
+    End,
 }
 
 /// How much the streams of a shard may queue at the moment.
@@ -137,6 +140,7 @@ impl Stream {
             read_pieces: 0,
             is_being_read: false,
             is_stalled: false,
+            is_ending: false,
             queued_bytes: 0,
             congested: false,
             resume_bytes: 0,
@@ -245,6 +249,11 @@ impl Stream {
         self.queued_bytes - answers.sum::<usize>()
     }
 
+    /// The number of messages in the queue.
+    pub(crate) fn queued_messages(&self) -> usize {
+        self.queue.len()
+    }
+
     /// The number of events in the queue.
     pub(crate) fn queued_events(&self) -> u64 {
         self.queue.iter().map(Queued::events).sum()
@@ -275,7 +284,8 @@ impl Queued {
             | Queued::Refused { .. }
             | Queued::Canceled { .. }
             | Queued::Denied { .. }
-            | Queued::Compacted { .. } => 0,
+            | Queued::Compacted { .. }
+            | Queued::End => 0,
         }
     }
 
@@ -289,7 +299,8 @@ impl Queued {
                 | Queued::Created { .. }
                 | Queued::Canceled { .. }
                 | Queued::Denied { .. }
-                | Queued::Compacted { .. } => 0,
+                | Queued::Compacted { .. }
+                | Queued::End => 0,
             }
     }
 
@@ -304,6 +315,7 @@ impl Queued {
             cancel_reason: "".into(),
             fragment: false,
             events: None,
+            ends_stream: false,
         };
         match self {
             Queued::Events { watch_id, revision, batch, fragment } => {
@@ -327,6 +339,7 @@ impl Queued {
             Queued::Compacted { watch_id, compact_revision } => {
                 WatchMessage { watch_id, canceled: true, compact_revision, ..empty }
             }
+            Queued::End => WatchMessage { ends_stream: true, ..empty },
         }
     }
 }

@@ -205,6 +205,8 @@ struct Client {
     /// The revisions of progress requests. There are more of them than answers, because requests that wait
     /// share one answer.
     progress: VecDeque<i64>,
+    /// True after a progress notification that only the end of the stream justifies.
+    expects_end: bool,
     events: u64,
     responses_large: u64,
     compacted: u64,
@@ -230,6 +232,7 @@ impl Client {
             cancels: VecDeque::new(),
             lost: BTreeSet::new(),
             progress: VecDeque::new(),
+            expects_end: false,
             events: 0,
             responses_large: 0,
             compacted: 0,
@@ -276,6 +279,12 @@ impl Client {
     }
 
     fn receive(&mut self, message: &WatchMessage, log: &Log, fragment_bytes: usize) -> Result<(), String> {
+        if message.ends_stream {
+            check!(self.compacted > 0, "an end without a cancellation");
+            self.expects_end = false;
+            return Ok(());
+        }
+        check!(!self.expects_end || message.events.is_none() && !message.created, "progress unasked");
         let bytes = Encoder::new(IDS).whole(message).to_vec();
         let response = WatchResponse::decode(&bytes[..]).map_err(|error| error.to_string())?;
         check!(response.encode_to_vec() == bytes, "the encoding is not canonical");
@@ -349,7 +358,7 @@ impl Client {
             if id != -1 && of != id {
                 continue;
             }
-            check!(id == -1 || watch.request.progress_notify, "progress unasked");
+            self.expects_end |= id != -1 && !watch.request.progress_notify;
             check!(watch.start <= revision, "progress before the start");
             check!(watch.fragments.is_empty(), "progress inside a revision");
             let upcoming = watch.upcoming(log);
@@ -408,7 +417,7 @@ impl Client {
         }
         check!(revision <= log.revision(), "a header of the future");
         let is_reached = watch.upcoming(log).is_none_or(|(at, _)| at > revision);
-        check!(is_reached || !watch.request.progress_notify, "the header overtakes an event");
+        check!(is_reached, "the header overtakes an event");
         check!(revisions <= 1_000, "too many revisions");
         if revisions > 1 {
             self.catch_ups += 1;
@@ -446,6 +455,7 @@ impl World {
         // These messages take at most a quarter of all bytes, so that each stream keeps its bound.
         config.stalled_messages = if config.queues_bytes_max <= 4 * config.queue_bytes_max { 8 } else { 0 };
         config.fragment_bytes = [150, 600, 9_000][prng.below(3) as usize];
+        (config.near_revisions, config.turn_records) = [(2_000, 1_024), (5, 1)][seed as usize % 2];
         config.injected_bug = injected_bug;
         let (fragment_bytes, queue_bytes_max) = (config.fragment_bytes, config.queue_bytes_max);
         let mut hub = Hub::new(config);
@@ -705,7 +715,9 @@ fn every_watch_gets_what_the_history_says() {
 /// The model has to find each injected bug.
 #[test]
 fn the_checker_finds_every_injected_bug() {
-    for injected_bug in [WatchBug::Overtake, WatchBug::Twice, WatchBug::Split, WatchBug::Swallow] {
+    for injected_bug in
+        [WatchBug::Overtake, WatchBug::Twice, WatchBug::Split, WatchBug::Swallow, WatchBug::HeaderAhead]
+    {
         let found: Vec<String> =
             (0..40).filter_map(|seed| World::run(seed, Some(injected_bug), 600).err()).collect();
         assert!(!found.is_empty(), "{injected_bug:?} survives");
@@ -1318,6 +1330,7 @@ fn messages_of_one_encoder_are_those_of_new_ones() {
             cancel_reason: reason.into(),
             fragment: false,
             events: None,
+            ends_stream: false,
         };
         assert_eq!(encoder.whole(&message), Encoder::new(IDS).whole(&message));
     }
@@ -1409,4 +1422,65 @@ fn the_timer_of_eager_progress_is_for_small_streams_that_have_asked_again() {
         scene.log.put("other", b"v");
         assert_eq!(scene.notified_at(50).len(), told);
     }
+}
+
+#[test]
+fn a_reading_watcher_does_not_wait_for_a_pass_after_each_response() {
+    let mut scene = Scene::new(|_| {});
+    (0..50).for_each(|_| _ = scene.log.put("watched", &[0; 30_000]));
+    (0..30_000).for_each(|_| _ = scene.log.put("other", b""));
+    scene.create(WatchCreate { start_revision: 1, ..on("watched") });
+    let (others, view) = (scene.hub.open_stream(Monotonic(0), &mut Prng::new(2)), scene.log.store.view());
+    let (mut events, mut units) = (0, 0);
+    while events < 50 {
+        scene.hub.create(others, &WatchCreate { start_revision: 1, ..on("quiet") }, Ok(()), &view);
+        let mut work = Work::new(1_000);
+        _ = scene.hub.pump(&view, &mut work);
+        units += work.used();
+        events += scene.taken().iter().map(|response| response.events.len()).sum::<usize>();
+    }
+    // One pass over the history takes 30,000 units.
+    assert!(units < 10 * 30_000, "{units} units");
+}
+
+impl Scene {
+    /// Delivers everything, and names each message by its kind, watch id and revision.
+    fn outline(&mut self) -> Vec<(&'static str, i64, i64)> {
+        let view = self.log.store.view();
+        while self.hub.pump(&view, &mut Work::new(1_000)) != Step::Done(()) {}
+        let kind = |message: &WatchMessage| match message {
+            WatchMessage { ends_stream: true, .. } => "end",
+            WatchMessage { created: true, .. } => "created",
+            WatchMessage { canceled: true, .. } => "canceled",
+            WatchMessage { events: Some(_), .. } => "events",
+            WatchMessage { .. } => "progress",
+        };
+        let messages = std::iter::from_fn(|| self.hub.poll_message(self.stream, 1));
+        messages.map(|message| (kind(&message), message.watch_id, message.revision)).collect()
+    }
+}
+
+#[test]
+fn a_denied_watch_ends_its_stream_after_progress_for_the_others() {
+    let mut scene = Scene::new(|_| {});
+    scene.create(on("secret"));
+    scene.create(on("quiet"));
+    let view = scene.log.store.view();
+    scene.hub.create(scene.stream, &on("forbidden"), Err("denied".into()), &view);
+    assert!(scene.outline().iter().all(|(kind, ..)| *kind == "created"), "a denied create ends nothing");
+    scene.log.put("secret", b"undelivered");
+    let view = scene.log.store.view();
+    assert!(scene.hub.cancel_unless(scene.stream, 0, &view, |_, _| false));
+    scene.hub.request_progress(scene.stream, &view, Monotonic(0));
+    assert_eq!(scene.outline(), [("canceled", 0, 1), ("progress", 1, 2), ("end", -1, 0)]);
+}
+
+#[test]
+fn a_compaction_ends_the_stream_if_etcd_would_have_buffered_the_events() {
+    let mut scene = Scene::new(|config| config.queue_bytes_max = 1);
+    scene.create(on("a"));
+    (0..3).for_each(|_| _ = scene.log.put("a", b""));
+    assert_eq!(scene.outline(), [("created", 0, 1)]);
+    scene.log.store.compact(4);
+    assert_eq!(scene.outline(), [("canceled", 0, 0), ("end", -1, 0)]);
 }

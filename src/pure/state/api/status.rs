@@ -181,6 +181,9 @@ pub const NO_MEMORY_FOR_ANSWER: Status = Status::new(
     Code::ResourceExhausted,
     "etchd: the answer does not fit into the memory of this member; ask for fewer keys, or raise its limit of memory",
 );
+/// Ends a watch stream after a cancellation that etcd would not have made. Clients reconnect after this code.
+pub const WATCH_STREAM_ENDED: Status =
+    Status::new(Code::Unavailable, "etchd: a watch on this stream was canceled; open a new stream");
 /// A write would take more memory than is left. Scripts that delete in smaller parts after a refusal look for
 /// the words about space.
 pub const NO_MEMORY_FOR_REQUEST: Status = Status::new(

@@ -11,7 +11,7 @@ use crate::watch::{self, Encoder, HeaderIds, StreamKey, WatchCreate, WatchMessag
 use etchd_protocol::session::{Bound, Meta, Piece, StreamId};
 use etchd_state::api::codec::decode;
 use etchd_state::api::requests::{WatchCreateRequest, WatchRequest};
-use etchd_state::api::status::Status;
+use etchd_state::api::status::{self, Status};
 use etchd_stdx::limits;
 use etchd_stdx::slab::Key;
 
@@ -152,6 +152,10 @@ pub(crate) fn deliver(scope: &mut ConnectionScope<'_>, call: Key) -> bool {
             }
             return room > 0;
         };
+        if message.ends_stream {
+            context.end_stream(connection, call, &status::WATCH_STREAM_ENDED);
+            return true;
+        }
         context.recorder.notified(&origin, connection, &message, || encoder.head(&message).len());
         room = room.saturating_sub(message.pieces_bytes() + limits::watch::MESSAGE_OVERHEAD_BYTES);
         send(connection, stream, &message, &mut encoder);
