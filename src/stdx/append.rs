@@ -13,6 +13,7 @@ use std::fmt::Debug;
 use std::ptr::NonNull;
 use std::sync::{Arc, OnceLock};
 
+use super::orphans::{Orphan, Orphans};
 use super::prefetch;
 use super::sync::{AtomicPtr, AtomicUsize, Lives, Ordering, owned};
 
@@ -182,6 +183,7 @@ pub struct AppendBuf {
     len: AtomicUsize,
     backing: OnceLock<Box<dyn Backing>>,
     span: OnceLock<Span>,
+    orphan: OnceLock<Orphan>,
     source: PageSource,
     lives: Lives,
 }
@@ -244,6 +246,17 @@ impl AppendBuf {
         self.span.get_or_init(|| span);
     }
 
+    /// Counts the buffer as `bytes` of `orphans` until it is freed.
+    pub fn disown(&self, orphans: &Arc<Orphans>, bytes: usize) {
+        self.orphan.get_or_init(|| orphans.add(bytes as u64, self.is_in_file()));
+    }
+
+    /// The buffer's entry among the orphans, if [`AppendBuf::disown`] was called.
+    #[inline]
+    pub fn orphan(&self) -> Option<&Orphan> {
+        self.orphan.get()
+    }
+
     /// Makes a complete buffer of memory that is already filled.
     ///
     /// # Safety
@@ -257,6 +270,7 @@ impl AppendBuf {
             len: AtomicUsize::new(len),
             backing,
             span: OnceLock::new(),
+            orphan: OnceLock::new(),
             source,
             lives,
         }
@@ -305,6 +319,7 @@ impl Appender {
         let (kept, lives, backing) = (OnceLock::new(), Lives::new(capacity), OnceLock::new());
         let buffer = AppendBuf {
             span: OnceLock::new(),
+            orphan: OnceLock::new(),
             start,
             capacity,
             kept,

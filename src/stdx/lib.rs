@@ -35,6 +35,7 @@ pub mod histogram;
 pub mod limits;
 #[warn(dead_code)]
 pub mod mesh;
+pub mod orphans;
 pub mod pool;
 pub mod prefetch;
 pub mod prng;

@@ -386,6 +386,14 @@ pub mod leases {
     pub const BACKLOG_BYTES_MIN: usize = super::request::PROPOSAL_BYTES_OUTSTANDING_MAX / 8;
 }
 
+/// Bounds on the compacted data that slow clients keep alive (`clients::front::pinned`).
+pub mod pinned {
+    /// Seconds for which a response may keep any amount alive, so that cleaning aborts no ordinary response.
+    pub const GRACE_SECONDS: u64 = 1;
+    /// Seconds without a read after which a snapshot download counts as stalled, and is aborted sooner.
+    pub const SNAPSHOT_STALL_SECONDS: u64 = 5;
+}
+
 /// Bounds on what the services Lock and Election keep.
 pub mod locks {
     /// Seconds for which the deletion of an abandoned key is repeated if it is lost. They are that many
@@ -426,7 +434,7 @@ pub mod watch {
     pub const STALLED_QUEUE_MESSAGES: usize = 128;
     /// Bytes queued on all watch streams of a shard. Each stream whose client does not read may queue at most
     /// a part of what is left, so it may queue less the fuller the queues are. When nothing is left,
-    /// only an empty queue takes another message.
+    /// only an empty queue takes another message. With little memory left, all shards share a quarter of that.
     pub const QUEUES_BYTES_MAX: usize = 64 << 20;
     /// The part that such a stream may use is one in this many.
     pub const QUEUES_PARTS: usize = 4;

@@ -173,6 +173,10 @@ impl JsonMessage for Verbatim {
     fn held_bytes(&self) -> usize {
         self.unwritten.capacity()
     }
+
+    fn pieces(&mut self) -> &mut [Piece] {
+        &mut []
+    }
 }
 
 fn answer(session: &mut Session, event: SessionEvent, turn: usize, now: Monotonic) {

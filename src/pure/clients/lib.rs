@@ -39,7 +39,7 @@
 //! | Which requests overtake waiting calls while no leader is known? | `front/overtaking.rs` |
 //! | How are requests counted for clients and prefixes, and which of them are sampled? | `front/record/meter.rs`; `pure/state/usage/board.rs` keeps the last hour |
 //! | What is in a line of the access log? | `front/record/access_log.rs`; `pure/sequencer/node/stages.rs` has the times of the log |
-//! | What happens to a client that does not read its answers? | `front/connections/connection.rs`, `is_stalled` |
+//! | What happens to a client that does not read its answers? | `front/connections/connection.rs`, `is_stalled`; `front/pinned/mod.rs` bounds the compacted data that it keeps alive |
 //! | Which hosts and web pages (CORS) may send requests over HTTP, and which paths are redirected? | `front/http_policy.rs` |
 //! | How does a web page talk to the gateway over WebSocket? | `gateway/socket.rs` begins it, `pure/protocol/session/socket.rs` has the messages, `gateway/socket_text.rs` finds the requests in them |
 //! | Which silent connections are closed when descriptors run low? | `front/connections/registry.rs`, `poll_silent` |

@@ -575,12 +575,12 @@ impl<I: Io> Loop<I> {
     /// work to do.
     fn turn_shard(&mut self, now: Monotonic) -> bool {
         let Some(shard) = &mut self.shard else { return false };
-        let has_watchers = shard.front.has_watchers();
-        shard.slot.announce_interest(has_watchers);
+        let is_interested = shard.front.follows_revisions();
+        shard.slot.announce_interest(is_interested);
         let busy = shard.drain(now);
         // If the first watcher arrived in this turn, it arrived after the interest was announced. Another
         // turn is needed then.
-        busy || (!has_watchers && shard.front.has_watchers())
+        busy || (!is_interested && shard.front.follows_revisions())
     }
 
     /// Tells the other members of a commit after its first answers have left, because each send takes tens of
@@ -742,8 +742,8 @@ impl Shard {
         }
         lines.iter().for_each(reports::log_access);
         slow.iter().for_each(reports::log_slow);
-        while let Some(user) = front.poll_denied_user() {
-            reports::log_denied_watches(&user);
+        while let Some(warning) = front.poll_warning() {
+            reports::log_warning(&warning, now);
         }
         self.foreign.tell(front.counters().bounds_reached()[Bound::Tls as usize], now);
         self.slot.announce_pinned(front.oldest_pinned());

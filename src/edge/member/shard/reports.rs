@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use crate::start::WRONG_LIST_ADVICE;
 use crate::status::metrics::CODES;
-use etchd_clients::front::{AccessLine, SlowRequests};
+use etchd_clients::front::{AccessLine, SlowRequests, Warning};
 use etchd_consensus::cluster::major_minor;
 use etchd_consensus::peers::News;
 use etchd_consensus::wal::Identity;
@@ -422,12 +422,23 @@ pub(super) fn log_slow(slow: &SlowRequests) {
     );
 }
 
-/// Logs that a user's watches were cancelled, which etcd does not do.
-pub(super) fn log_denied_watches(user: &str) {
-    tracing::warn!(
-        user,
-        "canceled watches whose user lost the read permission; --cancel-denied-watches=false keeps them open, as etcd does"
-    );
+/// Logs a warning about a client. Aborted responses are logged at most every 10 seconds.
+pub(super) fn log_warning(warning: &Warning, now: Monotonic) {
+    static REPEATS: Repeats = Repeats::new();
+    match warning {
+        Warning::DeniedWatches { user } => tracing::warn!(
+            user = &**user,
+            "canceled watches whose user lost the read permission; --cancel-denied-watches=false keeps them open, as etcd does"
+        ),
+        Warning::Aborted { address } => {
+            let Some(repeated) = REPEATS.count(String::new(), now) else { return };
+            tracing::warn!(
+                remote = address.as_deref(),
+                repeated = (repeated > 0).then_some(repeated),
+                "aborted a response to a slow client, because it kept too much compacted data alive"
+            );
+        }
+    }
 }
 
 /// Logs a write of the log that took more than a second, with the line for which operators of etcd search.

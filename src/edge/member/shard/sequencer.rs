@@ -70,6 +70,8 @@ pub struct Sequencer {
     announced: Watched,
     /// What the last view shows.
     published: Watched,
+    /// The number of orphaned segments for which the shards were woken.
+    orphans_announced: u64,
     write_began: Monotonic,
     /// The number of turns with applied entries until the next one that is timed.
     untimed_turns: u32,
@@ -107,6 +109,7 @@ impl Sequencer {
             next_slice: None,
             announced: Watched::default(),
             published: Watched::default(),
+            orphans_announced: 0,
             write_began: Monotonic(0),
             untimed_turns: 0,
             bytes_in_use: u64::MAX,
@@ -164,8 +167,8 @@ impl Sequencer {
                 self.next_slice = Some(now + pause);
             }
         }
-        self.wake_shards(slots, to_wake);
         self.publisher.collect();
+        self.wake_shards(slots, to_wake);
         self.leaderless.tell(now);
         busy
     }
@@ -206,7 +209,10 @@ impl Sequencer {
     /// [`ShardSlot::announce_interest`].
     fn wake_shards(&mut self, slots: &[ShardSlot], to_wake: &mut [bool]) {
         let (new, old) = (self.published, std::mem::replace(&mut self.announced, self.published));
-        if (new.has_leader, new.is_left_behind) != (old.has_leader, old.is_left_behind) {
+        // A shard whose clients have all stalled has no other reason to look at what they pin.
+        let orphans = self.node.orphans_created();
+        let has_new_orphans = std::mem::replace(&mut self.orphans_announced, orphans) != orphans;
+        if has_new_orphans || (new.has_leader, new.is_left_behind) != (old.has_leader, old.is_left_behind) {
             to_wake.fill(true);
         } else if (new.revision, new.auth_revision) != (old.revision, old.auth_revision) {
             mark_interested(slots, to_wake);

@@ -34,6 +34,7 @@ mod leaderless;
 mod locks;
 mod overtaking;
 mod permitted;
+mod pinned;
 mod reads;
 mod record;
 mod request;
@@ -56,13 +57,14 @@ use context::Context;
 use drain::Drain;
 use fan_out::Lane;
 use headroom::Headroom;
+use pinned::{Pinned, Victim};
 use record::Recorder;
 use request::ConnectionScope;
 use schedule::Scheduler;
 use sequencer::SequencerLink;
 
 use crate::watch;
-use etchd_protocol::session::{Bound, HttpRequest, Transmit};
+use etchd_protocol::session::{Bound, HttpRequest, ResetCode, Transmit};
 use etchd_sequencer::node::{FromSequencer, Refusal, ToSequencer, View};
 use etchd_state::api::status::{self, Status};
 use etchd_state::credentials::{CredentialJob, CredentialResult};
@@ -82,10 +84,10 @@ pub use context::HttpOrigin;
 #[cfg(any(test, feature = "testing"))]
 pub use context::LockBug;
 pub use http_policy::{Access, Allowed, AllowedOrigin, NotServed};
-pub use record::Records;
 pub use record::access_log::AccessLine;
 pub use record::counters::{ClientCount, Counters, Durations, RpcCounts, SlowRequests, seconds};
 pub use record::meter::REPORT_INTERVAL;
+pub use record::{Records, Warning};
 
 /// Units that one long read may use before the next one has its turn.
 const RANGE_QUANTUM_UNITS: u32 = 128;
@@ -99,6 +101,7 @@ pub struct Front {
     connections: Connections,
     output: Output,
     headroom: Headroom,
+    pinned: Pinned,
     /// It is there from the beginning of a stop on.
     drain: Option<Drain>,
     /// The common names that the clients of some listeners have without certificates, for tests.
@@ -144,6 +147,7 @@ impl Front {
             connections,
             output: Output::default(),
             headroom: Headroom::default(),
+            pinned: Pinned::default(),
             drain: None,
             #[cfg(any(test, feature = "testing"))]
             client_names: Default::default(),
@@ -184,7 +188,9 @@ impl Front {
     pub fn turn(&mut self, view: &View, now: Monotonic) -> bool {
         self.set_time(now);
         self.context.recorder.counters.slow_after = view.settings.slow_request;
-        self.context.sequencer.set_room(view.room_for_requests / self.context.config.shards);
+        let room = view.room_for_requests / self.context.config.shards;
+        self.context.sequencer.set_room(room);
+        self.context.watches.hub.set_queues_bytes_max(room.min(self.context.config.hub.queues_bytes_max));
         self.context.limits_memory = view.settings.client_limits.bytes.is_some();
         let request_units = self.context.scheduler.units_of_turn();
         self.context.scheduler.begin_turn(view, &self.context.config.board, now);
@@ -252,7 +258,30 @@ impl Front {
         if self.context.has_abandoned_renewals {
             abandoned::give_up_renewals(&mut self.context);
         }
+        if self.pinned.has_work(&self.context.calls, view) {
+            for victim in self.pinned.turn(&mut self.context, &mut self.connections, view) {
+                self.abort(victim);
+            }
+        }
         self.context.watches.has_work(view)
+    }
+
+    /// Drops a response that keeps too much compacted data alive.
+    fn abort(&mut self, victim: Victim) {
+        let (Victim::Snapshot(key, _) | Victim::Stream(key, _) | Victim::Connection(key)) = victim;
+        let Some(connection) = self.connections.get_mut(key) else { return };
+        self.context.recorder.aborted(connection);
+        match victim {
+            Victim::Snapshot(_, call) => self.end_streams(vec![call], &status::SNAPSHOT_TOO_SLOW),
+            // No status can follow half a message. After this code, etcd's client resumes its watches.
+            Victim::Stream(_, stream) => self.visit(key, |context, connection| {
+                connection.session.reset(stream, ResetCode::Internal);
+                if let Some(call) = connection.calls.remove(&stream) {
+                    context.give_up(connection, call, &status::NO_MEMORY_FOR_ANSWER);
+                }
+            }),
+            Victim::Connection(_) => self.close(key, None),
+        }
     }
 
     /// Finds new events, and gives some connections their messages. `request_units` is the work for requests
@@ -313,6 +342,7 @@ impl Front {
             self.drain.and_then(|drain| drain.check_at),
             self.context.watches.hub.next_timeout(),
             self.context.leaderless.next_timeout(),
+            self.pinned.next_timeout(),
             self.context.early_reads.next_timeout(),
             self.context.recorder.meter.next_timeout(),
             self.context.scheduler.next_timeout(self.context.calls.listing_clients()),
@@ -489,7 +519,12 @@ impl Front {
     /// The next records to fetch from their files. [`Front::turn`] has to be called when that is done.
     #[inline]
     pub fn poll_fetch(&mut self) -> Option<Fetch> {
-        self.context.watches.hub.poll_fetch().or_else(|| self.context.calls.poll_fetch())
+        self.context
+            .watches
+            .hub
+            .poll_fetch()
+            .or_else(|| self.context.calls.poll_fetch())
+            .or_else(|| self.pinned.fetch.take())
     }
 
     /// The next thing to do for a connection. The bytes to send are put into `transmit`, which has to be
@@ -590,6 +625,11 @@ impl Front {
         self.context.sequencer.poll_read_index()
     }
 
+    /// True if each new revision matters: to a watcher, or to the bound on what a snapshot download pins.
+    pub fn follows_revisions(&self) -> bool {
+        self.has_watchers() || !self.context.calls.snapshot_pins.is_empty()
+    }
+
     /// True if a new view may matter to a watcher.
     pub fn has_watchers(&self) -> bool {
         self.context.watches.hub.has_watchers()
@@ -620,10 +660,11 @@ impl Front {
         self.context.recorder.take_records(now)
     }
 
-    /// The next user who has lost watches together with their permission, for the log.
+    /// The next warning for the log.
     #[inline]
-    pub fn poll_denied_user(&mut self) -> Option<std::sync::Arc<str>> {
-        self.context.watches.permitted.poll_denied()
+    pub fn poll_warning(&mut self) -> Option<Warning> {
+        let denied = self.context.watches.permitted.poll_denied().map(|user| Warning::DeniedWatches { user });
+        denied.or_else(|| self.context.recorder.warnings.pop())
     }
 
     /// Adds what the shard has counted to the member's board, and adapts the shares to what the other shards
@@ -706,6 +747,12 @@ impl Front {
     #[cfg(any(test, feature = "testing"))]
     pub fn deny_every(&mut self, writes: u64) {
         self.context.deny_every = writes;
+    }
+
+    /// Turns on the injected bug M65: clients may keep any amount of compacted data alive.
+    #[cfg(any(test, feature = "testing"))]
+    pub fn ignore_pins(&mut self) {
+        self.pinned.is_disabled = true;
     }
 
     /// Turns on the injected bugs of locks and of fetches.

@@ -505,7 +505,7 @@ fn encode_small(message: &impl Encode) -> Vec<u8> {
 }
 
 /// A stored message as memory that a session may hold.
-struct RecordMemory(RecordRef);
+pub(super) struct RecordMemory(pub RecordRef);
 
 impl AsRef<[u8]> for RecordMemory {
     fn as_ref(&self) -> &[u8] {

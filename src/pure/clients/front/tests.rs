@@ -35,6 +35,7 @@ mod fan_out;
 mod gateway;
 mod headroom;
 mod pace;
+mod pinned;
 mod shares;
 mod snapshots;
 

@@ -156,6 +156,10 @@ impl JsonMessage for Writer {
         };
         self.input.pieces.iter().map(|piece| size_of::<Piece>() + own(piece)).sum()
     }
+
+    fn pieces(&mut self) -> &mut [Piece] {
+        self.input.pieces.make_contiguous()
+    }
 }
 
 impl Message {

@@ -7,6 +7,7 @@
 //! Not here: how an event finds its watchers (`flow`, `index`).
 
 use std::collections::{BTreeSet, VecDeque};
+use std::sync::Arc;
 use std::time::Duration;
 
 use hashbrown::hash_table;
@@ -14,7 +15,7 @@ use hashbrown::hash_table;
 use super::eager::EagerProgress;
 use super::flow::Flow;
 use super::index::Interval;
-use super::message::WatchMessage;
+use super::message::{Batch, WatchMessage};
 use super::registry::{Flags, NONE, Place, Registry, Watcher};
 use super::stream::{Queued, Stream};
 use super::unread::Unread;
@@ -527,6 +528,16 @@ impl Hub {
     /// The number of bytes that a stream holds.
     pub fn queued_bytes(&self, key: StreamKey) -> usize {
         self.registry.streams.get(key.0).map_or(0, Stream::queued_bytes)
+    }
+
+    /// The queued events of a stream. A record in them may be replaced by a copy of itself.
+    pub(crate) fn batches_mut(&mut self, key: StreamKey) -> impl Iterator<Item = &mut Arc<Batch>> {
+        self.registry.streams.get_mut(key.0).into_iter().flat_map(Stream::batches_mut)
+    }
+
+    /// Sets the bytes of events that may be queued on all streams together. Nothing that is queued is dropped.
+    pub(crate) fn set_queues_bytes_max(&mut self, bytes: usize) {
+        self.registry.config.queues_bytes_max = bytes;
     }
 
     /// Checks that all parts agree. The time grows with the number of watchers and streams.

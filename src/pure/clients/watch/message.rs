@@ -51,12 +51,13 @@ pub struct WatchMessage {
 }
 
 /// Encoded events, which all watchers with the same events share.
+#[derive(Clone)]
 pub struct Batch {
     pub(super) events: u32,
     pub(super) bytes: usize,
     /// True if some of its records lay unread in files when it was made.
     pub(super) has_unread: bool,
-    pub(super) pieces: Box<[Piece]>,
+    pub(crate) pieces: Box<[Piece]>,
 }
 
 /// A change of a key, as the server itself reads it from a message.

@@ -249,6 +249,14 @@ impl Stream {
         self.queued_bytes - answers.sum::<usize>()
     }
 
+    /// The events of the queued messages.
+    pub(crate) fn batches_mut(&mut self) -> impl Iterator<Item = &mut Arc<Batch>> {
+        self.queue.iter_mut().filter_map(|message| match message {
+            Queued::Events { batch, .. } => Some(batch),
+            _ => None,
+        })
+    }
+
     /// The number of messages in the queue.
     pub(crate) fn queued_messages(&self) -> usize {
         self.queue.len()

@@ -64,6 +64,9 @@ pub trait JsonMessage: fmt::Debug + Send {
 
     /// The bytes of memory that the message uses, without memory that is kept for other reasons anyway.
     fn held_bytes(&self) -> usize;
+
+    /// The pieces that the message still holds.
+    fn pieces(&mut self) -> &mut [Piece];
 }
 
 impl fmt::Debug for JsonWriter {
@@ -264,6 +267,11 @@ impl Exchange {
         self.event_bytes + self.sizes.held
     }
 
+    /// The pieces of each message that waits to be written.
+    pub(super) fn pieces(&mut self) -> impl Iterator<Item = &mut [Piece]> {
+        self.messages.iter_mut().map(|message| message.pieces())
+    }
+
     /// Writes the next part of the first message, with the JSON that encloses each message of a stream.
     /// Returns true at the end of the message.
     fn write_message(&mut self, out: &mut Vec<u8>) -> bool {
@@ -456,10 +464,8 @@ impl Http1 {
 
     /// Ends an answer without a status. The connection is closed, which tells the client that the answer is
     /// incomplete.
-    #[cfg(any(test, feature = "internals"))]
     pub(super) fn reset(&mut self, stream: StreamId) {
-        if self.exchange(stream).is_some() {
-            self.json = None;
+        if self.json.take_if(|json| json.stream == stream).is_some() {
             self.cut();
         }
     }
@@ -528,6 +534,10 @@ pub(super) mod tests {
 
         fn held_bytes(&self) -> usize {
             0
+        }
+
+        fn pieces(&mut self) -> &mut [Piece] {
+            &mut []
         }
     }
 

@@ -40,7 +40,7 @@ pub use crate::wire::h2::connection::Counters;
 pub use crate::wire::h2::error::{Bound, Bounds, Code as ResetCode};
 pub use crate::wire::h2::guard::PingPolicy;
 pub use crate::wire::h2::streams::StreamId;
-pub use crate::wire::h2::transmit::{Part, Piece, SharedBytes, Transmit};
+pub use crate::wire::h2::transmit::{Part, Piece, SharedBytes, SharedMemory, Transmit};
 pub use events::Upcoming;
 pub use http1::{HttpRequest, HttpVersion, Refusal, refuse_in_text};
 use json::HttpWriter;
@@ -509,7 +509,6 @@ impl Session {
     }
 
     /// Ends an answer without a status. The application gets no event for this.
-    #[cfg(any(test, feature = "internals"))]
     pub fn reset(&mut self, stream: StreamId, code: ResetCode) {
         match &mut self.protocol {
             Protocol::Http2(rpc) => rpc.reset(stream, code),
@@ -534,6 +533,26 @@ impl Session {
             Protocol::Http2(rpc) => rpc.stream_unsent(stream),
             Protocol::Http1(http1) => http1.stream_unsent(stream),
             Protocol::Sniffing { .. } | Protocol::Closed => 0,
+        }
+    }
+
+    /// The streams that may have unsent pieces. The time grows with the number of all streams.
+    pub fn unsent_streams(&self) -> Vec<StreamId> {
+        match &self.protocol {
+            Protocol::Http2(rpc) => rpc.unsent_streams(),
+            Protocol::Http1(http1) => vec![http1.last_stream],
+            Protocol::Sniffing { .. } | Protocol::Closed => Vec::new(),
+        }
+    }
+
+    /// Passes the unsent pieces of a stream to `visit`, which may replace shared memory by a copy of itself.
+    pub fn visit_unsent(&mut self, stream: StreamId, visit: impl FnMut(&mut [Piece])) {
+        match &mut self.protocol {
+            Protocol::Http2(rpc) => rpc.visit_unsent(stream, visit),
+            Protocol::Http1(http1) if http1.last_stream == stream => {
+                http1.json.iter_mut().flat_map(|json| json.pieces()).for_each(visit);
+            }
+            Protocol::Http1(_) | Protocol::Sniffing { .. } | Protocol::Closed => {}
         }
     }
 

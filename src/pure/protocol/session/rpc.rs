@@ -583,11 +583,11 @@ impl Rpc {
         key.is_some()
     }
 
-    #[cfg(any(test, feature = "internals"))]
     pub(super) fn reset(&mut self, stream: StreamId, code: ResetCode) {
         if let Some(key) = self.connection.find(stream)
             && let Some(call) = self.connection.reset(key, code)
         {
+            self.has_dead_events = true;
             self.forget(&call);
         }
     }

@@ -126,6 +126,16 @@ impl Parts {
         self.remaining_bytes
     }
 
+    /// The few records of the pages that are being written. Each may be replaced by a copy of itself.
+    pub fn records_mut(&mut self) -> Vec<&mut RecordRef> {
+        let Stage::Write { writer, .. } = &mut self.snapshot.stage else { return Vec::new() };
+        let records = writer.values_mut().filter_map(|value| match value {
+            Stored::Record(record) => Some(record),
+            Stored::Bytes(_) => None,
+        });
+        records.collect()
+    }
+
     /// Continues until a part is complete. Gives the part and the bytes of the file that follow it; after the
     /// last part, an empty one. `None` means that the work was spent before. `note` gets all bytes of the
     /// file once and in order.

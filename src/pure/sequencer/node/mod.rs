@@ -701,6 +701,12 @@ impl Node {
         is_wanted && !self.core.applier.is_busy() && self.cleaning_wait.is_over()
     }
 
+    /// Grows whenever a reader keeps a segment alive that cleaning has replaced.
+    #[inline]
+    pub fn orphans_created(&self) -> u64 {
+        self.core.applier.store().orphans().created()
+    }
+
     /// Cleans for a slice. `oldest_pinned` is the lowest revision that a running read or watch still needs.
     /// The caller has waited until every shard has seen the view with the current compact revision. Returns
     /// true if a client or the quota waits for the space.

@@ -184,6 +184,11 @@ pub const NO_MEMORY_FOR_ANSWER: Status = Status::new(
 /// Ends a watch stream after a cancellation that etcd would not have made. Clients reconnect after this code.
 pub const WATCH_STREAM_ENDED: Status =
     Status::new(Code::Unavailable, "etchd: a watch on this stream was canceled; open a new stream");
+/// A snapshot download keeps compacted revisions whose space other clients need.
+pub const SNAPSHOT_TOO_SLOW: Status = Status::new(
+    Code::Unavailable,
+    "etchd: the snapshot was read too slowly, and the member needs the space of compacted revisions; download it again",
+);
 /// A write would take more memory than is left. Scripts that delete in smaller parts after a refusal look for
 /// the words about space.
 pub const NO_MEMORY_FOR_REQUEST: Status = Status::new(

@@ -41,7 +41,7 @@ pub use load::{
 };
 pub use origin::Original;
 pub use range::RangeWalk;
-pub use records::{RecordRef, require_some};
+pub use records::{RecordArena, RecordRef, require_some};
 pub use segments::SealedSegment;
 pub use snapshot::SnapshotWalk;
 pub use store::{LOOK_AHEAD, Retired, Store};

@@ -19,7 +19,7 @@ use etchd_stdx::types::Revision;
 use etchd_stdx::work::{Step, Work};
 
 use super::index::From;
-use super::records::{RecordRef, Stubs, require_some};
+use super::records::{RecordArena, RecordRef, require_some};
 use super::versions::Entry;
 use super::view::KvView;
 use super::{KeyRange, LOOK_AHEAD, RangeQuery, RangeResult, Reads, SortOrder, SortTarget, Version};
@@ -47,7 +47,7 @@ pub struct RangeWalk {
     fetched: usize,
     /// The number of further keys whose records were required.
     required: usize,
-    stubs: Stubs,
+    stubs: RecordArena,
     found: Found,
     /// True if the walk is over, and sorted records are being moved to the answer.
     walked: bool,
@@ -111,7 +111,7 @@ impl RangeWalk {
             page_end: None,
             fetched: 0,
             required: 0,
-            stubs: Stubs::default(),
+            stubs: RecordArena::default(),
             found,
             walked: false,
             answer: Vec::new(),
@@ -140,7 +140,7 @@ impl RangeWalk {
         let Found::InKeyOrder(records) = &mut self.found else {
             unreachable!("sorted records are not in their places yet")
         };
-        self.stubs.bytes = self.stubs.bytes.min(Stubs::BLOCK_BYTES_MAX);
+        self.stubs.bytes = self.stubs.bytes.min(RecordArena::BLOCK_BYTES_MAX);
         std::mem::take(records)
     }
 
@@ -234,7 +234,7 @@ impl RangeWalk {
         if self.query.reads == Reads::Keys && record.is_unread() {
             // The copies of long keys bound a slice, too.
             work.charge((key.len() / BYTES_PER_UNIT) as u32);
-            self.stubs.make(key, version)
+            self.stubs.stub(key, version)
         } else {
             record
         }

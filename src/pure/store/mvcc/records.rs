@@ -15,6 +15,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 
 use etchd_stdx::append::{AppendBuf, Appender, PageSource};
 use etchd_stdx::limits::fetch::{BYTES_MAX, RECORDS_MAX};
+use etchd_stdx::orphans::{Orphan, Orphans};
 use etchd_stdx::types::{LeaseId, Revision};
 use etchd_stdx::work::Work;
 use etchd_stdx::{crc, prefetch, varint};
@@ -223,12 +224,17 @@ impl RecordRef {
     /// Does the same if that needs no wait for the disk.
     #[cold]
     pub fn check_if_resident(&self, work: &mut Work) {
+        if self.is_resident(work) {
+            self.check();
+        }
+    }
+
+    /// True if the record can be read without waiting for the disk.
+    pub fn is_resident(&self, work: &mut Work) -> bool {
         let mut trial = Work::fetching(u32::MAX);
         self.require(&mut trial);
         work.charge(if trial.must_fetch() { 1 } else { trial.used() });
-        if !trial.must_fetch() {
-            self.check();
-        }
+        !trial.must_fetch()
     }
 
     /// True if the record lies in a file, and was not read through this reference yet.
@@ -248,6 +254,12 @@ impl RecordRef {
     pub fn prefetch(&self, bytes_max: usize) {
         let start = self.segment.bytes().as_ptr().wrapping_add(self.offset());
         prefetch::far_lines(start, bytes_max.min(self.length as usize));
+    }
+
+    /// The segment that this reference keeps alive, if the store no longer needs it.
+    #[inline]
+    pub fn orphan(&self) -> Option<&Orphan> {
+        self.segment.orphan()
     }
 
     /// True if both refer to the same place.
@@ -346,28 +358,41 @@ pub fn require_some(records: impl Iterator<Item = impl Borrow<RecordRef>>, work:
     count
 }
 
-/// Memory for records without values, which stand in for records in files.
+/// Memory for records outside of the store, in blocks that grow with their number.
 #[derive(Default)]
-pub(super) struct Stubs {
+pub struct RecordArena {
     block: Option<Appender>,
     /// The bytes of all blocks so far.
-    pub bytes: usize,
+    pub(super) bytes: usize,
 }
 
-impl Stubs {
+impl RecordArena {
     pub(crate) const BLOCK_BYTES_MAX: usize = 64 * 1024;
 
-    /// Makes a record with all that the index knows of a version.
-    pub(crate) fn make(&mut self, key: &[u8], version: Version) -> RecordRef {
+    /// Makes a record without a value, with all that the index knows of a version. It stands in for a record
+    /// in a file.
+    pub(crate) fn stub(&mut self, key: &[u8], version: Version) -> RecordRef {
         let change = Change { sub: 0, version, key, value: &[] };
-        self.block.take_if(|block| block.room() < change.bytes_max());
-        let block = self.block.get_or_insert_with(|| {
-            let bytes = self.bytes.min(Stubs::BLOCK_BYTES_MAX).max(change.bytes_max());
-            self.bytes += bytes;
-            Appender::new(bytes, PageSource::HEAP)
-        });
+        let block = self.block_for(change.bytes_max());
         let (offset, length) = change.append(block);
         RecordRef::at(Arc::clone(block.buffer()), offset, length)
+    }
+
+    /// Copies a record, which must have been required. The copy counts among `orphans`.
+    pub fn copy(&mut self, record: &RecordRef, orphans: &Arc<Orphans>) -> RecordRef {
+        let block = self.block_for(record.stored_bytes());
+        let offset = block.append(&[record.bytes()]);
+        block.buffer().disown(orphans, block.buffer().capacity());
+        RecordRef::at(Arc::clone(block.buffer()), offset, record.stored_bytes())
+    }
+
+    fn block_for(&mut self, record_bytes: usize) -> &mut Appender {
+        self.block.take_if(|block| block.room() < record_bytes);
+        self.block.get_or_insert_with(|| {
+            let bytes = self.bytes.min(RecordArena::BLOCK_BYTES_MAX).max(record_bytes);
+            self.bytes += bytes;
+            Appender::new(bytes, PageSource::HEAP)
+        })
     }
 }
 

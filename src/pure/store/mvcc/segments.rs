@@ -12,6 +12,7 @@ use std::sync::Arc;
 use crate::revfile::{self, DeadRecords, HEADER_BYTES};
 use etchd_stdx::append::{AppendBuf, Appender, Directory, PageSource};
 use etchd_stdx::cow::{Map, Weigh};
+use etchd_stdx::orphans::Orphans;
 use etchd_stdx::types::Revision;
 
 use super::origin::{Origin, Original};
@@ -143,6 +144,8 @@ pub struct SealedSegment {
 pub(super) struct Log {
     pub directory: Arc<Directory<AppendBuf>>,
     pub table: Table,
+    /// The replaced segments that readers still refer to.
+    pub orphans: Arc<Orphans>,
     /// The position of the last record.
     pub end: Position,
     active: Option<Active>,
@@ -167,6 +170,7 @@ impl Log {
             pages,
             directory: Arc::new(Directory::default()),
             table: Table::default(),
+            orphans: Arc::default(),
             end: Position::default(),
             active: None,
             dead: Vec::new(),
@@ -400,7 +404,11 @@ impl Log {
             self.bytes_dead -= dead.bytes;
             self.bytes_total -= segment.record_bytes();
             self.retiring.push_back(segment.number);
-            garbage.push(Garbage::Segment { directory: Arc::clone(&self.directory), number: segment.number });
+            garbage.push(Garbage::Segment {
+                directory: Arc::clone(&self.directory),
+                number: segment.number,
+                orphans: Arc::clone(&self.orphans),
+            });
         }
         if let Some((first, segment, origin)) = output {
             self.dead[segment.number as usize].origin = origin;

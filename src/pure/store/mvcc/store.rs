@@ -9,6 +9,7 @@ use std::sync::Arc;
 
 use etchd_stdx::append::{AppendBuf, PageSource};
 use etchd_stdx::limits;
+use etchd_stdx::orphans::Orphans;
 use etchd_stdx::pool::Allocate;
 use etchd_stdx::prefetch;
 use etchd_stdx::types::{LeaseId, Revision};
@@ -284,6 +285,7 @@ impl Store {
             table: self.log.table.clone(),
             end: self.log.end,
             directory: Arc::clone(&self.log.directory),
+            orphans: Arc::clone(&self.log.orphans),
             // Later changes of the open transaction may change what its revision shows, so its reads must not
             // leave counts for others.
             pages: if self.changes == 0 { Arc::clone(&self.pages) } else { Arc::default() },
@@ -364,6 +366,12 @@ impl Store {
     /// The bytes of retained records, and those of all segments.
     pub fn bytes(&self) -> Bytes {
         self.log.bytes()
+    }
+
+    /// The segments that cleaning has replaced, and that readers still refer to.
+    #[inline]
+    pub fn orphans(&self) -> &Orphans {
+        &self.log.orphans
     }
 
     /// Takes the memory that was cut off and that no view can reach any more. Dropping it frees it. Readers

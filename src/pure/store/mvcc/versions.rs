@@ -24,6 +24,7 @@ use std::sync::Arc;
 
 use super::{Addr, Version};
 use etchd_stdx::append::{AppendBuf, Directory};
+use etchd_stdx::orphans::Orphans;
 use etchd_stdx::pool::{Allocate, Place, Pool};
 use etchd_stdx::prefetch;
 use etchd_stdx::sync::{AtomicI64, AtomicPtr, AtomicU16, AtomicU64, Life, Ordering, owned};
@@ -710,7 +711,7 @@ impl EntryCell {
 pub(super) enum Garbage {
     Chunks { _chain: Chain },
     Entry { entry: EntryRef },
-    Segment { directory: Arc<Directory<AppendBuf>>, number: u32 },
+    Segment { directory: Arc<Directory<AppendBuf>>, number: u32, orphans: Arc<Orphans> },
 }
 
 impl Drop for Garbage {
@@ -722,11 +723,14 @@ impl Drop for Garbage {
                 // is dropped when no view can reach it any more (fact 2).
                 unsafe { entry.free() };
             }
-            Garbage::Segment { directory, number } => {
+            Garbage::Segment { directory, number, orphans } => {
                 // SAFETY: all slots got other addresses before the segment became garbage, and no view is
                 // left that existed before (fact 2). So no address of this segment is looked up any more. The
                 // store uses the number again only after it finds the place free.
-                drop(unsafe { directory.take(*number) });
+                let segment = unsafe { directory.take(*number) };
+                if let Some(segment) = segment.filter(|segment| Arc::strong_count(segment) > 1) {
+                    segment.disown(orphans, segment.len());
+                }
             }
         }
     }

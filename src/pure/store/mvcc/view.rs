@@ -7,6 +7,7 @@
 use std::sync::Arc;
 
 use etchd_stdx::append::{AppendBuf, Directory};
+use etchd_stdx::orphans::Orphans;
 use etchd_stdx::prefetch;
 use etchd_stdx::types::Revision;
 use etchd_stdx::work::{Step, Work};
@@ -46,6 +47,7 @@ pub struct KvView {
     pub(super) end: Position,
     pub(super) directory: Arc<Directory<AppendBuf>>,
     pub(super) pages: Arc<Pages>,
+    pub(super) orphans: Arc<Orphans>,
     pub(super) _hold: Arc<Hold>,
 }
 
@@ -190,6 +192,12 @@ impl KvView {
     /// then, or if that version was compacted.
     pub fn previous(&self, key: &[u8], main: Revision) -> Option<Version> {
         self.get(key, (main - 1).min(self.revision))
+    }
+
+    /// The segments that cleaning has replaced, and that readers refer to at this moment.
+    #[inline]
+    pub fn orphans(&self) -> &Arc<Orphans> {
+        &self.orphans
     }
 
     /// The number of live keys.

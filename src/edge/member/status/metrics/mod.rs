@@ -526,6 +526,17 @@ fn clients(families: &mut Families, now: &Sources) {
         "Bytes held for clients: requests under way, answers not sent.",
         number(now.shards.held_bytes as u64),
     );
+    let orphans = now.view.kv.orphans();
+    families.gauge(
+        "etchd_pinned_memory_bytes",
+        "Memory of compacted data that unread responses or a running checkpoint keep alive.",
+        number(orphans.bytes(false)),
+    );
+    families.gauge(
+        "etchd_pinned_file_bytes",
+        "Disk space of compacted data that unread responses or a running checkpoint keep alive.",
+        number(orphans.bytes(true)),
+    );
     families.counter(
         "etchd_watchers_turned_behind_total",
         "Times that a watcher found no room in its stream's queue; it reads on from the store.",

@@ -1,6 +1,7 @@
 //! An answer that is made part by part, because it is long or because its records have to be fetched from
 //! files.
 
+use crate::front::pinned::Visitor;
 use etchd_state::api::responses::{Body, LongList, LongTxn, RangeResponse, Required, TxnResponse, Unsent};
 use etchd_stdx::limits::response::PART_BYTES;
 use etchd_stdx::work::Work;
@@ -91,6 +92,19 @@ impl LongAnswer {
             Message::Range(range) => range.fill(body, bytes_max, &mut self.required, work),
             Message::Txn(txn) => txn.fill(body, bytes_max, &mut self.required, work),
             Message::Encoded(unsent) => unsent.fill(body, bytes_max, &mut self.required, work),
+        }
+    }
+
+    /// Shows the records that are still to be sent.
+    pub(crate) fn visit(&mut self, visitor: &mut Visitor<'_>) {
+        match &mut self.message {
+            Message::Range(range) => visitor.records(range.list.records_mut()),
+            Message::Txn(txn) => {
+                let (lists, between) = txn.parts_mut();
+                lists.iter_mut().for_each(|list| visitor.records(list.records_mut()));
+                between.iter_mut().for_each(|unsent| visitor.response_pieces(unsent.pieces_mut()));
+            }
+            Message::Encoded(unsent) => visitor.response_pieces(unsent.pieces_mut()),
         }
     }
 

@@ -370,7 +370,7 @@ impl State {
             State::Txn { .. } => LONG_ANSWERS_MAX,
             // Further streams begin only when it is known how much memory these hold while they wait.
             State::RangeStream(read) => u32::from(!read.is_waiting),
-            State::Snapshot(read) => u32::from(!read.is_waiting),
+            State::Snapshot(read) => u32::from(read.waiting_since.is_none()),
             _ => 0,
         }
     }

@@ -2,15 +2,18 @@
 //!
 //! etcd keeps a transaction of its database open meanwhile. Here the compact revision of the snapshot's
 //! instant is pinned from the first byte to the last, also while the snapshot waits for its client. The
-//! cleaner keeps everything above it.
+//! cleaner keeps everything above it, until `pinned::history` aborts the download.
 
 use std::sync::{Arc, Weak};
 
 use aws_lc_rs::digest::{Context, SHA256};
 
+use super::Origin;
+use crate::front::pinned::Space;
 use etchd_sequencer::etcd::snapshot::{Parts, Snapshot};
 use etchd_sequencer::node::View;
 use etchd_stdx::limits::response::SNAPSHOT_BLOB_BYTES;
+use etchd_stdx::time::Monotonic;
 use etchd_stdx::types::Revision;
 use etchd_stdx::work::Work;
 use etchd_store::mvcc::KvView;
@@ -21,15 +24,17 @@ const BYTES_HASHED_PER_UNIT: usize = 128;
 
 /// A snapshot that is being sent to a client.
 pub(crate) struct SnapshotRead {
-    parts: Parts,
+    pub parts: Parts,
     /// The release whose tools and members take the snapshot.
     pub version: String,
     /// The revision stays pinned as long as this reference lives.
-    _pinned: Arc<Revision>,
+    _pin: Arc<Pin>,
     /// The checksum of everything that was made so far.
     hash: Context,
-    /// True while the snapshot waits for its client.
-    pub is_waiting: bool,
+    /// The member's free space when the snapshot began.
+    pub space_at_start: Space,
+    /// The time since which the snapshot has been waiting for its client.
+    pub waiting_since: Option<Monotonic>,
 }
 
 /// The result of a snapshot's step.
@@ -48,14 +53,15 @@ impl SnapshotRead {
     pub(crate) const KEPT_BYTES: usize = 2 * SNAPSHOT_BLOB_BYTES;
 
     /// Begins a snapshot of this view; `version` is what each message tells the client about its storage.
-    pub(crate) fn new(view: &View, version: String, pins: &mut Pins) -> SnapshotRead {
+    pub(crate) fn new(view: &View, version: String, origin: Origin, pins: &mut Pins) -> SnapshotRead {
         let snapshot = Snapshot::new(view);
         SnapshotRead {
-            _pinned: pins.add(snapshot.pinned()),
+            _pin: pins.add(Pin { revision: snapshot.pinned(), origin }),
             parts: Parts::new(snapshot),
             version,
             hash: Context::new(&SHA256),
-            is_waiting: false,
+            space_at_start: Space::of(view),
+            waiting_since: None,
         }
     }
 
@@ -76,13 +82,18 @@ impl SnapshotRead {
     }
 }
 
+/// The revision that one snapshot pins.
+struct Pin {
+    revision: Revision,
+    origin: Origin,
+}
+
 /// The revisions that a shard's snapshots pin. Each pin lasts as long as its snapshot, however that ends.
 #[derive(Default)]
-pub(crate) struct Pins(Vec<Weak<Revision>>);
+pub(crate) struct Pins(Vec<Weak<Pin>>);
 
 impl Pins {
-    fn add(&mut self, pinned: Revision) -> Arc<Revision> {
-        self.0.retain(|pinned| pinned.strong_count() > 0);
+    fn add(&mut self, pinned: Pin) -> Arc<Pin> {
         let pinned = Arc::new(pinned);
         self.0.push(Arc::downgrade(&pinned));
         pinned
@@ -90,6 +101,19 @@ impl Pins {
 
     /// The oldest pinned revision.
     pub(crate) fn oldest(&self) -> Option<Revision> {
-        self.0.iter().filter_map(|pinned| pinned.upgrade()).map(|pinned| *pinned).min()
+        self.0.iter().filter_map(|pinned| pinned.upgrade()).map(|pinned| pinned.revision).min()
+    }
+
+    /// True if there has been no snapshot since the last call of [`Pins::below`].
+    #[inline]
+    pub(crate) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// The requests of the snapshots that keep a compaction at this revision from freeing space.
+    pub(crate) fn below(&mut self, compact_revision: Revision) -> Vec<Origin> {
+        self.0.retain(|pinned| pinned.strong_count() > 0);
+        let pins = self.0.iter().filter_map(Weak::upgrade);
+        pins.filter(|pin| pin.revision < compact_revision).map(|pin| pin.origin).collect()
     }
 }

@@ -1,7 +1,7 @@
 //! One client connection of the shard.
 
 use std::collections::VecDeque;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use hashbrown::HashMap;
@@ -12,7 +12,7 @@ use crate::front::config::{Peer, Serves};
 use crate::front::identity::KnownToken;
 use crate::front::schedule::shares::ClientKey;
 use crate::watch::StreamKey;
-use etchd_protocol::session::{self, Account, MemoryPurpose, Session, StreamId};
+use etchd_protocol::session::{self, Account, MemoryPurpose, Session, SharedMemory, StreamId};
 use etchd_state::usage::{ClientTotals, Held, Holding, Usage};
 use etchd_stdx::limits::http2::{DRAIN_SECONDS, FROZEN_SECONDS, LINGER_SECONDS};
 use etchd_stdx::limits::request::UNREAD_ANSWERS_BYTES_MAX;
@@ -56,6 +56,8 @@ pub(crate) struct Connection {
     pub progress_asker: Option<StreamKey>,
     /// True while a send has not ended.
     pub is_sending: bool,
+    /// The shared memory in the last send. The kernel reads from it until that send ends.
+    pub in_flight: Vec<Weak<dyn SharedMemory>>,
     /// True if the connection is in the queue of those that may have something to send.
     pub is_in_output: bool,
     /// True if the connection is in the queue of those whose events wait.
@@ -128,6 +130,7 @@ impl Connection {
             sends_at_once: false,
             progress_asker: None,
             is_sending: false,
+            in_flight: Vec::new(),
             is_in_output: false,
             is_in_input: false,
             is_read_ahead: false,

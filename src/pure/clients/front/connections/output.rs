@@ -4,12 +4,13 @@
 //! A connection is in at most one of the queues, and in none of them while its bytes are being sent.
 
 use std::collections::VecDeque;
+use std::sync::Arc;
 
 use super::connection::Connection;
 use super::registry::Connections;
 use crate::front::schedule::Scheduler;
 use crate::front::schedule::shares::ClientKey;
-use etchd_protocol::session::Transmit;
+use etchd_protocol::session::{Part, Piece, Transmit};
 use etchd_stdx::limits;
 use etchd_stdx::slab::Key;
 use etchd_stdx::turns::{Queue, Turns};
@@ -133,6 +134,12 @@ fn fill(connection: &mut Connection, scheduler: &mut Scheduler, transmit: &mut T
     connection.session.poll_transmit(transmit);
     if !transmit.is_empty() {
         connection.is_sending = true;
+        connection.in_flight.clear();
+        for part in transmit.parts() {
+            if let Part::Piece(Piece::Shared(memory, _)) = part {
+                connection.in_flight.push(Arc::downgrade(memory));
+            }
+        }
         connection.sent_bytes += transmit.len() as u64;
         return Some(Outgoing::Send(connection.key));
     }

@@ -156,6 +156,11 @@ impl Connections {
         self.slots.iter_mut().filter_map(|slot| slot.as_deref_mut())
     }
 
+    /// The connection in the first used slot from `slot` on.
+    pub(crate) fn at_or_after(&self, slot: usize) -> Option<&Connection> {
+        self.slots.get(slot..)?.iter().find_map(|slot| slot.as_deref())
+    }
+
     /// Bytes that all connections hold for their clients.
     pub(crate) fn held_bytes(&self) -> usize {
         self.held_bytes

@@ -22,7 +22,7 @@ use super::connections::connection::Connection;
 use crate::watch::WatchMessage;
 use access_log::{AccessLine, AccessLog};
 use counters::{Counters, SlowRequests};
-use etchd_protocol::session::Meta;
+use etchd_protocol::session::{Bound, Meta};
 use etchd_protocol::wire::otlp::Span;
 use etchd_sequencer::node::{Ask, FromSequencer, Reply, View};
 use etchd_state::api::log_payload;
@@ -48,6 +48,20 @@ pub struct Records {
     pub slow: Option<SlowRequests>,
 }
 
+/// Something that was done to a client, and that etcd would not have done.
+pub enum Warning {
+    /// Watches were cancelled with their permission.
+    DeniedWatches {
+        /// The user of the watches.
+        user: Arc<str>,
+    },
+    /// A response was aborted because it kept too much compacted data alive.
+    Aborted {
+        /// The client's address, unless it uses a Unix socket.
+        address: Option<Arc<str>>,
+    },
+}
+
 /// Readings from which the cost of a request follows, if they are taken before and after its handler.
 pub(crate) struct Readings {
     /// The bytes that wait to be sent on its connection.
@@ -62,6 +76,8 @@ pub(crate) struct Readings {
 pub(crate) struct Recorder {
     pub counters: Counters,
     pub meter: Meter,
+    /// Those that the loop has not logged yet.
+    pub warnings: Vec<Warning>,
     access_log: AccessLog,
     /// `None` if requests are not traced.
     tracer: Option<Tracer>,
@@ -72,6 +88,7 @@ impl Recorder {
         Recorder {
             counters: Counters::new(config.is_timed),
             meter: Meter::new(config.seed),
+            warnings: Vec::new(),
             access_log: AccessLog::new(config.seed),
             tracer: config.traced_per_million.map(|rate| Tracer::new(rate, config.seed)),
         }
@@ -98,6 +115,12 @@ impl Recorder {
         if view.settings.access_log.is_on() {
             self.access_log.begin(view.settings.access_log, origin, from, user, bytes);
         }
+    }
+
+    /// A response to this connection is aborted because of what it pins.
+    pub(crate) fn aborted(&mut self, to: &Connection) {
+        self.counters.bounds_reached[Bound::Pinned as usize] += 1;
+        self.warnings.push(Warning::Aborted { address: to.peer.address.clone() });
     }
 
     /// A message of so many bytes has come on a stream of requests.

@@ -167,7 +167,8 @@ pub(crate) fn snapshot(request: &mut Request<'_>) -> HandlerResult {
         return Ok(admitted.wait_for_turn());
     }
     let version = storage_version(&admitted);
-    let read = SnapshotRead::new(admitted.view, version, &mut admitted.context.calls.snapshot_pins);
+    let read =
+        SnapshotRead::new(admitted.view, version, admitted.origin, &mut admitted.context.calls.snapshot_pins);
     let call = admitted.open_charged_call(State::Snapshot(Box::new(read)));
     admitted.context.calls.read_in_turn(call);
     Ok(admitted.leave())
@@ -175,8 +176,9 @@ pub(crate) fn snapshot(request: &mut Request<'_>) -> HandlerResult {
 
 /// Runs a slice of a snapshot.
 pub(crate) fn read_snapshot(to: &mut Responder<'_>, read: &mut SnapshotRead, work: &mut Work) -> Slice {
-    read.is_waiting = to.connection.session.stream_room(to.origin.stream) == 0;
-    if read.is_waiting {
+    let is_waiting = to.connection.session.stream_room(to.origin.stream) == 0;
+    read.waiting_since = is_waiting.then(|| read.waiting_since.unwrap_or(to.context.now));
+    if is_waiting {
         return to.wait_for_room();
     }
     match read.step(&to.view.kv, work) {

@@ -103,6 +103,18 @@ impl Rpc {
         }
     }
 
+    pub(crate) fn unsent_streams(&self) -> Vec<StreamId> {
+        self.connection.unsent_streams().collect()
+    }
+
+    pub(crate) fn visit_unsent(&mut self, stream: StreamId, mut visit: impl FnMut(&mut [Piece])) {
+        let Some(key) = self.connection.find(stream) else { return };
+        match self.connection.app_mut(key).and_then(Call::json_mut) {
+            Some(json) => json.pieces().for_each(visit),
+            None => visit(self.connection.queued_pieces(key)),
+        }
+    }
+
     /// Finds a live stream whose last answer was not given yet.
     pub(in super::super) fn find_unanswered(&mut self, stream: StreamId) -> Option<Key> {
         let key = self.connection.find(stream)?;

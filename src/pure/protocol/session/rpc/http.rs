@@ -76,7 +76,7 @@ impl Call {
         self.rare.as_mut()?.http.as_deref_mut()
     }
 
-    fn json_mut(&mut self) -> Option<&mut Exchange> {
+    pub(super) fn json_mut(&mut self) -> Option<&mut Exchange> {
         self.http_mut()?.json.as_mut()
     }
 }

@@ -62,6 +62,8 @@ pub enum Bound {
     Output,
     /// Too many keepalive PINGs came too early.
     Pings,
+    /// An unread response or a snapshot download kept too much compacted data alive.
+    Pinned,
     /// The client broke any other rule of RFC 9113 that ends a connection.
     Protocol,
     /// `RESETS_BURST`: too many streams were reset before their end.
@@ -82,7 +84,7 @@ pub enum Bound {
 
 impl Bound {
     /// All bounds with their names in the metrics, in the order of their numbers.
-    pub const ALL: [(Bound, &'static str); 23] = [
+    pub const ALL: [(Bound, &'static str); 24] = [
         (Bound::CheapFrames, "cheap_frames"),
         (Bound::ClientBytes, "client_bytes"),
         (Bound::ControlReplies, "control_replies"),
@@ -98,6 +100,7 @@ impl Bound {
         (Bound::MessageBytes, "message_bytes"),
         (Bound::Output, "output"),
         (Bound::Pings, "pings"),
+        (Bound::Pinned, "pinned"),
         (Bound::Protocol, "protocol"),
         (Bound::Resets, "resets"),
         (Bound::Settings, "settings"),

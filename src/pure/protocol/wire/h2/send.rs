@@ -220,6 +220,18 @@ impl<T: Default> Connection<T> {
         self.streams.get(key).map_or(0, Stream::queue_bytes)
     }
 
+    /// The streams on which something is queued.
+    pub fn unsent_streams(&self) -> impl Iterator<Item = StreamId> {
+        let streams = self.streams.keys().into_iter().filter_map(|key| self.streams.get(key));
+        streams.filter(|stream| stream.out.is_some()).map(|stream| StreamId(stream.id))
+    }
+
+    /// The pieces that are queued on a stream. Shared memory may be replaced by a copy of itself.
+    pub fn queued_pieces(&mut self, key: Key) -> &mut [Piece] {
+        let out = self.streams.get_mut(key).and_then(|stream| stream.out.as_mut());
+        out.map(|out| out.queue.make_contiguous()).unwrap_or_default()
+    }
+
     /// Asks for a report by [`Connection::poll_room`] when half of the stream's queue is free.
     pub fn want_room(&mut self, key: Key) {
         if let Some(stream) = self.streams.get_mut(key) {

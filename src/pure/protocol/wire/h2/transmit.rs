@@ -1,5 +1,6 @@
 //! The bytes for one write to a socket. Short pieces are copied together, and long ones are referenced.
 
+use std::any::Any;
 use std::fmt;
 use std::ops::Range;
 use std::sync::Arc;
@@ -7,7 +8,12 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 /// Memory that several owners share, for example a segment of stored records.
-pub type SharedBytes = Arc<dyn AsRef<[u8]> + Send + Sync>;
+pub type SharedBytes = Arc<dyn SharedMemory>;
+
+/// The owner of shared memory. The application can recover its type.
+pub trait SharedMemory: AsRef<[u8]> + Any + Send + Sync {}
+
+impl<T: AsRef<[u8]> + Any + Send + Sync> SharedMemory for T {}
 
 /// A part of an answer.
 #[derive(Clone)]
@@ -122,8 +128,7 @@ impl Transmit {
         self.bytes == 0
     }
 
-    /// The parts in their order. The range of a `Part::Copied` refers to [`Transmit::copied`].
-    #[cfg(any(test, feature = "internals"))]
+    /// The parts in their order.
     pub fn parts(&self) -> &[Part] {
         &self.parts
     }

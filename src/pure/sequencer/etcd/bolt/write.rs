@@ -141,6 +141,14 @@ impl<V: AsRef<[u8]>> Writer<V> {
         self.finished && self.is_empty()
     }
 
+    /// The values that were added and not taken yet, apart from those that were copied.
+    pub fn values_mut(&mut self) -> impl Iterator<Item = &mut V> {
+        self.output.iter_mut().chain(&mut self.leaf.data).filter_map(|piece| match piece {
+            Piece::Bytes(_) => None,
+            Piece::Value(value) => Some(value),
+        })
+    }
+
     fn write(&mut self, pages: Vec<Page<Vec<u8>>>) {
         for page in pages {
             match page {

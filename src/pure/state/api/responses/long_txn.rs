@@ -51,6 +51,11 @@ impl<R: StoredKv> LongList<R> {
         LongList { range: range.clone(), records, measured: 0, bytes: 0 }
     }
 
+    /// The records that are left. Each may be replaced by a copy of itself.
+    pub fn records_mut(&mut self) -> &mut [R] {
+        self.records.as_mut_slice()
+    }
+
     /// Continues to measure. Returns false if the work was spent before the end.
     pub fn measure(&mut self, work: &mut Work) -> bool {
         // The reference to a record knows its length, but not that of its value.
@@ -112,6 +117,11 @@ impl<R: StoredKv> LongTxn<R> {
         self.lists.iter().map(|list| list.records.len()).sum()
     }
 
+    /// The lists that are left, and the parts between them. After [`LongTxn::measure`] they hold all records.
+    pub fn parts_mut(&mut self) -> (&mut VecDeque<LongList<R>>, &mut VecDeque<Unsent<R>>) {
+        (&mut self.lists, &mut self.between)
+    }
+
     /// Continues to measure. Returns the length of the message when everything was measured.
     pub fn measure(&mut self, work: &mut Work) -> Option<usize> {
         while let Some(list) = self.lists.get_mut(self.measured) {
@@ -126,6 +136,7 @@ impl<R: StoredKv> LongTxn<R> {
             measure(&self.response, &mut lengths, &mut || lists.next().expect("each range has its list"));
         self.between =
             write_between(&self.response, &mut lengths.into_iter()).into_iter().map(Unsent::new).collect();
+        self.response.responses.clear();
         Some(length)
     }
 

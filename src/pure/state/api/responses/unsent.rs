@@ -48,6 +48,11 @@ impl<R: StoredKv> Unsent<R> {
         self.0.as_slice().iter().map(|piece| size_of::<Piece<R>>() + owned(piece)).sum()
     }
 
+    /// The pieces that are left. A record may be replaced by a copy of itself.
+    pub fn pieces_mut(&mut self) -> &mut [Piece<R>] {
+        self.0.as_mut_slice()
+    }
+
     /// Appends pieces until `body` has about `bytes_max` bytes. Returns true if none is left.
     pub fn fill(
         &mut self,

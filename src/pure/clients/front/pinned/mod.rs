@@ -1,0 +1,150 @@
+//! Bounds the compacted data that slow clients keep alive.
+//!
+//! Owns: the scan of unread responses, and its schedule. Gives: the responses to abort.
+//! Always true: nothing runs while no segment is orphaned and no snapshot is being downloaded.
+//! Not here: the buffers of the responses themselves (`connections`, `watch`).
+//!
+//! A response refers to records in the store's segments. When cleaning replaces such a segment, the response
+//! keeps all of it alive as an *orphan*. Scans find these references (`scan`), and copy the records out of
+//! orphans that are mostly unused. Responses are aborted only if the rest exceeds the budget (`ledger`). A
+//! snapshot download also keeps the cleaner from running (`history`). Decision 0031 has the reasons.
+
+mod history;
+mod ledger;
+mod scan;
+
+use std::time::Duration;
+
+use ledger::{Budget, Ledger};
+use scan::Scan;
+
+use super::calls::{Call, Calls, State};
+use super::connections::registry::Connections;
+use super::context::Context;
+use etchd_protocol::session::StreamId;
+use etchd_sequencer::node::View;
+use etchd_stdx::fetch::Fetch;
+use etchd_stdx::slab::Key;
+use etchd_stdx::time::Monotonic;
+use etchd_stdx::work::{Step, Work};
+
+pub(crate) use history::Space;
+pub(crate) use scan::Visitor;
+
+/// Units for the scan in one turn, which take about 100 µs.
+const SLICE_UNITS: u32 = 512;
+/// The pause after a scan for each of its slices. Scans then take about a twentieth of a core at most.
+const PAUSE_PER_SLICE: Duration = Duration::from_millis(2);
+/// The least pause after a scan, and that after one which found nothing new.
+const PAUSE_MIN: Duration = Duration::from_millis(20);
+const IDLE_PAUSE: Duration = Duration::from_millis(500);
+
+/// What has to be dropped. Each begins with the key of its connection.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Victim {
+    /// The call of a snapshot download.
+    Snapshot(Key, Key),
+    /// A stream with everything that is queued for it.
+    Stream(Key, StreamId),
+    /// A connection whose socket takes nothing. A send in flight ends only with its socket.
+    Connection(Key),
+}
+
+/// What the clients of one shard pin.
+#[derive(Default)]
+pub(super) struct Pinned {
+    scan: Option<Scan>,
+    /// The result of the last complete scan.
+    ledger: Ledger,
+    /// No scan begins before this time.
+    paused_until: Monotonic,
+    /// The number of orphans that there had been when the last scan began, unless it has left work.
+    settled_at: Option<u64>,
+    next_timeout: Option<Monotonic>,
+    /// Records that the next scan can copy once they are in the page cache.
+    pub(super) fetch: Option<Fetch>,
+    #[cfg(any(test, feature = "testing"))]
+    pub(super) is_disabled: bool,
+}
+
+impl Pinned {
+    /// True if [`Pinned::turn`] has to be called.
+    #[inline]
+    pub(super) fn has_work(&self, calls: &Calls, view: &View) -> bool {
+        #[cfg(any(test, feature = "testing"))]
+        if self.is_disabled {
+            return false;
+        }
+        self.next_timeout.is_some() || !view.kv.orphans().is_empty() || !calls.snapshot_pins.is_empty()
+    }
+
+    pub(super) fn next_timeout(&self) -> Option<Monotonic> {
+        self.next_timeout
+    }
+
+    /// Checks the snapshot downloads, and continues the scan if one is due.
+    #[cold]
+    pub(super) fn turn(
+        &mut self,
+        context: &mut Context,
+        connections: &mut Connections,
+        view: &View,
+    ) -> Vec<Victim> {
+        let mut victims = slow_snapshots(context, connections, view);
+        let snapshots_due = (!context.calls.snapshot_pins.is_empty()).then_some(context.now + IDLE_PAUSE);
+        if view.kv.orphans().is_empty() {
+            *self =
+                Pinned { next_timeout: snapshots_due, paused_until: self.paused_until, ..Pinned::default() };
+            return victims;
+        }
+        if self.scan_due(view) <= context.now {
+            victims.extend(self.continue_scan(context, connections, view));
+        }
+        self.next_timeout = snapshots_due.into_iter().chain([self.scan_due(view).max(context.now)]).min();
+        victims
+    }
+
+    fn scan_due(&self, view: &View) -> Monotonic {
+        let is_idle = self.scan.is_none() && self.settled_at == Some(view.kv.orphans().created());
+        self.paused_until + if is_idle { IDLE_PAUSE } else { Duration::ZERO }
+    }
+
+    fn continue_scan(
+        &mut self,
+        context: &mut Context,
+        connections: &mut Connections,
+        view: &View,
+    ) -> Vec<Victim> {
+        let orphans = view.kv.orphans();
+        let mut scan = self.scan.take().unwrap_or_else(|| {
+            self.settled_at = Some(orphans.created());
+            Scan::new(Budget::of(view, false, context.config.shards).spare)
+        });
+        if scan.step(context, connections, &self.ledger, orphans, &mut Work::new(SLICE_UNITS)) == Step::More {
+            self.scan = Some(scan);
+            return Vec::new();
+        }
+        self.paused_until = context.now + PAUSE_MIN + PAUSE_PER_SLICE * scan.slices;
+        self.fetch = scan.cold.take_fetch();
+        self.ledger = scan.ledger.following(&self.ledger, context.now);
+        if self.ledger.has_new_sparse() {
+            self.settled_at = None;
+        }
+        let budgets = [false, true].map(|in_files| Budget::of(view, in_files, context.config.shards));
+        budgets.into_iter().flat_map(|budget| self.ledger.take_victims(budget, context.now)).collect()
+    }
+}
+
+/// The snapshot downloads that hold back a compaction whose space is needed.
+fn slow_snapshots(context: &mut Context, connections: &mut Connections, view: &View) -> Vec<Victim> {
+    let space = Space::of(view);
+    let behind = context.calls.snapshot_pins.below(view.kv.compact_revision()).into_iter();
+    let victims = behind.filter_map(|origin| {
+        let key = *connections.get_mut(origin.connection)?.calls.get(&origin.stream)?;
+        let Call { state: State::Snapshot(read), .. } = context.calls.get(key)? else { return None };
+        let waited = read.waiting_since.map_or(Duration::ZERO, |since| context.now.since(since));
+        history::must_abort(read.space_at_start, space, waited)
+            .then_some(Victim::Snapshot(origin.connection, key))
+    });
+    victims.collect()
+}

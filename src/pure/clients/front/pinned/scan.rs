@@ -1,0 +1,232 @@
+//! Walks over the records of a shard's unread responses, in slices.
+//!
+//! A response that is read meanwhile moves under the walk, which may then miss some of its records. The
+//! result is exact for a stalled one.
+
+use std::any::Any;
+use std::borrow::BorrowMut;
+use std::collections::BTreeSet;
+use std::sync::{Arc, Weak};
+
+use super::ledger::{Holder, Ledger};
+use crate::front::calls::State;
+use crate::front::connections::connection::Connection;
+use crate::front::connections::registry::Connections;
+use crate::front::context::Context;
+use crate::front::request::RecordMemory;
+use crate::watch::{self, Batch};
+use etchd_protocol::session::{self, SharedBytes, StreamId};
+use etchd_state::api::responses;
+use etchd_stdx::limits::fetch::RECORDS_MAX;
+use etchd_stdx::limits::response::BYTES_PER_UNIT;
+use etchd_stdx::orphans::Orphans;
+use etchd_stdx::work::{Step, Work};
+use etchd_store::mvcc::{RecordArena, RecordRef};
+
+/// The records or pieces that are looked at for one unit of work.
+const ITEMS_PER_UNIT: usize = 8;
+/// Streams share a batch of events, and changing it gives each its own list of pieces. A batch with more
+/// pieces than this stays as it is.
+const BATCH_PIECES_MAX: usize = 1_024;
+
+/// One walk over all connections.
+pub(super) struct Scan {
+    /// The slot of the next connection.
+    slot: usize,
+    /// What is left of the present connection.
+    holders: BTreeSet<Holder>,
+    /// The items of the first of these that earlier slices have seen.
+    seen: usize,
+    pub ledger: Ledger,
+    /// Collects the records that could not be copied without waiting for the disk.
+    pub cold: Work,
+    cold_records: usize,
+    /// The bytes that may still be copied out of files, which frees no memory.
+    copy_room: u64,
+    pub slices: u32,
+}
+
+impl Scan {
+    pub(super) fn new(copy_room: u64) -> Scan {
+        let (holders, ledger) = Default::default();
+        Scan {
+            slot: 0,
+            holders,
+            seen: 0,
+            ledger,
+            cold: Work::fetching(0),
+            cold_records: 0,
+            copy_room,
+            slices: 0,
+        }
+    }
+
+    /// Continues for a slice. It copies the records of the orphans that are sparse in `before`.
+    pub(super) fn step(
+        &mut self,
+        context: &mut Context,
+        connections: &mut Connections,
+        before: &Ledger,
+        orphans: &Arc<Orphans>,
+        work: &mut Work,
+    ) -> Step<()> {
+        self.slices += 1;
+        while !work.is_spent() {
+            if let Some(&holder) = self.holders.first() {
+                let (skip, copies) = (self.seen, RecordArena::default());
+                let mut visitor = Visitor { scan: self, holder, skip, before, orphans, copies, work };
+                visitor.visit(context, connections);
+                if !work.is_spent() {
+                    self.holders.pop_first();
+                    self.seen = 0;
+                }
+            } else {
+                let Some(connection) = connections.at_or_after(self.slot) else { return Step::Done(()) };
+                self.slot = connection.key.slot() + 1;
+                self.holders = holders_of(connection);
+            }
+            work.charge(1);
+        }
+        Step::More
+    }
+}
+
+fn holders_of(connection: &Connection) -> BTreeSet<Holder> {
+    if !connection.is_sending && connection.session.unsent_bytes() == 0 {
+        return BTreeSet::new();
+    }
+    let streams = connection.calls.keys().copied().chain(connection.session.unsent_streams());
+    let send = Holder::Send(connection.key, connection.sent_bytes);
+    streams.map(|stream| Holder::Stream(connection.key, stream)).chain([send]).collect()
+}
+
+fn record_in(memory: &SharedBytes) -> Option<&RecordRef> {
+    (&**memory as &dyn Any).downcast_ref().map(|RecordMemory(record)| record)
+}
+
+/// Looks at the records of one holder for a slice.
+pub(crate) struct Visitor<'a> {
+    scan: &'a mut Scan,
+    holder: Holder,
+    /// The items to pass over before the slice begins.
+    skip: usize,
+    before: &'a Ledger,
+    orphans: &'a Arc<Orphans>,
+    copies: RecordArena,
+    work: &'a mut Work,
+}
+
+impl Visitor<'_> {
+    fn visit(&mut self, context: &mut Context, connections: &mut Connections) {
+        let (Holder::Stream(key, _) | Holder::Send(key, _)) = self.holder;
+        let Some(connection) = connections.get_mut(key) else { return };
+        match self.holder {
+            Holder::Stream(_, stream) => self.stream(context, connection, stream),
+            Holder::Send(_, bytes) if connection.is_sending && bytes == connection.sent_bytes => {
+                for memory in connection.in_flight.iter().filter_map(Weak::upgrade) {
+                    record_in(&memory).into_iter().for_each(|record| self.count(record));
+                }
+            }
+            Holder::Send(..) => {}
+        }
+    }
+
+    fn stream(&mut self, context: &mut Context, connection: &mut Connection, stream: StreamId) {
+        connection.session.visit_unsent(stream, |pieces| self.session_pieces(pieces));
+        let Some(call) = connection.calls.get(&stream).and_then(|key| context.calls.get_mut(*key)) else {
+            return;
+        };
+        if let Some(hub_stream) = call.hub_stream() {
+            context.watches.hub.batches_mut(hub_stream).for_each(|batch| self.batch(batch));
+        }
+        match &mut call.state {
+            State::Answering(answer) => answer.visit(self),
+            State::Snapshot(read) => self.records(&mut read.parts.records_mut()),
+            // No other call holds records while it waits for its client.
+            _ => {}
+        }
+    }
+
+    pub(crate) fn records(&mut self, records: &mut [impl BorrowMut<RecordRef>]) {
+        self.each(records.len(), |visitor, at| visitor.record(records[at].borrow_mut()));
+    }
+
+    pub(crate) fn response_pieces(&mut self, pieces: &mut [responses::Piece]) {
+        self.each(pieces.len(), |visitor, at| {
+            if let responses::Piece::Record(record) = &mut pieces[at] {
+                visitor.record(record);
+            }
+        });
+    }
+
+    fn session_pieces(&mut self, pieces: &mut [session::Piece]) {
+        self.each(pieces.len(), |visitor, at| {
+            if let session::Piece::Shared(memory, _) = &mut pieces[at]
+                && let Some(copy) = record_in(memory).and_then(|record| visitor.replacement(record))
+            {
+                *memory = Arc::new(RecordMemory(copy));
+            }
+        });
+    }
+
+    fn batch(&mut self, batch: &mut Arc<Batch>) {
+        self.each(batch.pieces.len(), |visitor, at| {
+            let watch::Piece::Record(record) = &batch.pieces[at] else { return };
+            if batch.pieces.len() > BATCH_PIECES_MAX {
+                visitor.count(record);
+            } else if let Some(copy) = visitor.replacement(record) {
+                Arc::make_mut(batch).pieces[at] = watch::Piece::Record(copy);
+            }
+        });
+    }
+
+    /// Calls `look` with the indexes of those of the next `count` items that belong to this slice.
+    fn each(&mut self, count: usize, mut look: impl FnMut(&mut Self, usize)) {
+        let first = self.skip.min(count);
+        self.skip -= first;
+        for at in first..count {
+            if self.work.is_spent() {
+                return;
+            }
+            self.scan.seen += 1;
+            self.work.charge(u32::from(self.scan.seen.is_multiple_of(ITEMS_PER_UNIT)));
+            look(self, at);
+        }
+    }
+
+    fn record(&mut self, record: &mut RecordRef) {
+        if let Some(copy) = self.replacement(record) {
+            *record = copy;
+        }
+    }
+
+    /// Counts a record, or else the copy that has to replace it.
+    fn replacement(&mut self, record: &RecordRef) -> Option<RecordRef> {
+        let (orphan, bytes) = (record.orphan()?, record.stored_bytes() as u64);
+        let cost = if orphan.is_file { bytes } else { 0 };
+        let is_worthwhile = self.before.is_sparse(orphan.id) && cost <= self.scan.copy_room;
+        let copy = (is_worthwhile && self.is_resident(record)).then(|| {
+            self.scan.copy_room -= cost;
+            self.work.charge(1 + (record.stored_bytes() / BYTES_PER_UNIT) as u32);
+            self.copies.copy(record, self.orphans)
+        });
+        self.count(copy.as_ref().unwrap_or(record));
+        copy
+    }
+
+    /// True if the record can be read without waiting for the disk. Otherwise it is fetched for the next scan.
+    fn is_resident(&mut self, record: &RecordRef) -> bool {
+        let is_resident = record.is_resident(self.work);
+        if !is_resident && self.scan.cold_records < RECORDS_MAX {
+            self.scan.cold_records += 1;
+            record.require(&mut self.scan.cold);
+        }
+        is_resident
+    }
+
+    fn count(&mut self, record: &RecordRef) {
+        if let Some(orphan) = record.orphan() {
+            self.scan.ledger.add(self.holder, orphan, record.stored_bytes());
+        }
+    }
+}
