@@ -148,7 +148,7 @@ const WRITER: JsonWriter = JsonWriter {
     last_line: |_, text| text.into(),
 };
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 struct Verbatim {
     unwritten: Vec<u8>,
     left: usize,
@@ -176,6 +176,10 @@ impl JsonMessage for Verbatim {
 
     fn pieces(&mut self) -> &mut [Piece] {
         &mut []
+    }
+
+    fn duplicate(&self) -> Box<dyn JsonMessage> {
+        Box::new(self.clone())
     }
 }
 

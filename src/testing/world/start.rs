@@ -339,7 +339,8 @@ pub(super) fn start(
     if disarms {
         node_config.settings.quota_bytes = Some(SMALL_QUOTA);
     }
-    let front = front_config(&world.borrow(), identity, ids, &mut seeds);
+    let mut front = front_config(&world.borrow(), identity, ids, &mut seeds);
+    front.unfinished_withdrawals = world.borrow().machines[number].unfinished_withdrawals.clone();
     let asked = {
         let machine = &mut world.borrow_mut().machines[number];
         machine.running = true;

@@ -72,6 +72,7 @@ struct Process {
     cpus: Vec<usize>,
     /// What the last run has left, until the next one takes it.
     unsaved: Cell<Option<Box<Unsaved>>>,
+    unfinished_withdrawals: front::UnfinishedWithdrawals,
 }
 
 /// What a member has only in memory, and must not lose by a restart that no operator has asked for.
@@ -127,7 +128,13 @@ pub fn serve(config: Config) -> Result<Stop, StartError> {
     if config.addresses.shares_ports {
         await_predecessor(&config);
     }
-    let mut process = Process { config, connections_max, cpus, unsaved: Cell::new(None) };
+    let mut process = Process {
+        config,
+        connections_max,
+        cpus,
+        unsaved: Cell::new(None),
+        unfinished_withdrawals: Default::default(),
+    };
     let (mut entrance, mut loaded) = (None, None);
     if import::has_received(&process.config) {
         // Reading a large state takes long, so clients are told the reason.
@@ -262,7 +269,7 @@ fn serve_by<I: HostIo>(
         .map_err(|error| StartError::SetUp(kind, error))?;
     announce::io(kind, &io.fast_paths());
     let opened = entrance.take().expect("it was opened above");
-    run_member(config, log, io, threads, opened, cpus.first().copied(), process.unsaved.take())
+    run_member(config, log, io, threads, opened, process)
 }
 
 /// The processors for the cores, if the threads are to be pinned. There must be at least as many processors
@@ -394,9 +401,9 @@ fn run_member<I: HostIo>(
     io: I,
     threads: CoreThreads,
     entrance: Entrance,
-    cpu: Option<usize>,
-    unsaved: Option<Box<Unsaved>>,
+    process: &Process,
 ) -> Result<Ended, StartError> {
+    let (cpu, unsaved) = (process.cpus.first().copied(), process.unsaved.take());
     let secure = entrance.handshakes(&config)?;
     let Entrance { mut listeners, members, jwt, connections_max, kept, monitoring, refusing, .. } = entrance;
     // Only a member that has served before has kept listeners.
@@ -416,7 +423,8 @@ fn run_member<I: HostIo>(
         token_ttl: config.credentials.token_ttl,
         ..node::Config::standard(identity.member_id)
     });
-    let front_config = front_config(&config, identity, ids, jwt, &mut seeds);
+    let mut front_config = front_config(&config, identity, ids, jwt, &mut seeds);
+    front_config.unfinished_withdrawals = process.unfinished_withdrawals.clone();
     let loaded = Arc::default();
     let feature =
         |(gate, is_on): (&Gate, &bool)| Feature { name: gate.name, stage: gate.stage_name(), is_on: *is_on };

@@ -48,7 +48,7 @@ impl<'a> Wanted<'a> {
 }
 
 /// Proof that a request was admitted, with the identity that it was admitted as.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 #[must_use]
 pub(super) struct Admission {
     identity: Identity,

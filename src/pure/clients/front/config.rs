@@ -75,6 +75,8 @@ pub struct Config {
     pub connections_max: usize,
     /// The bytes of memory that the process may have.
     pub memory_limit: u64,
+    /// Shared with the shards that have run before in this process, and with those that will.
+    pub unfinished_withdrawals: super::UnfinishedWithdrawals,
 }
 
 impl Config {
@@ -116,6 +118,7 @@ impl Config {
             ids,
             connections_max: usize::MAX,
             memory_limit: u64::MAX,
+            unfinished_withdrawals: Default::default(),
         }
     }
 

@@ -16,7 +16,7 @@ use etchd_stdx::time::Monotonic;
 use etchd_stdx::types::LogIndex;
 
 /// The sender of one request. While authentication is off, it names no user.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct Identity {
     name: Option<Arc<str>>,
     revision: u64,

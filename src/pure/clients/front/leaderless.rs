@@ -85,11 +85,8 @@ impl Leaderless {
                     _ => false,
                 };
                 let ending = calls.iter().filter(|(_, call)| ends(call)).map(|(key, _)| key);
-                let status = if has_leader || view.is_left_behind && view.is_learner {
-                    status::NOT_HERE
-                } else {
-                    status::NO_LEADER
-                };
+                // Clients give a watch up after `no leader`, also one that has not required a leader.
+                let status = if view.is_left_behind { status::NOT_HERE } else { status::NO_LEADER };
                 return Some((ending.collect(), status));
             }
             Leaderless::Electing(_) | Leaderless::Until(_) | Leaderless::Ended(_) => {}

@@ -84,6 +84,7 @@ pub use context::HttpOrigin;
 #[cfg(any(test, feature = "testing"))]
 pub use context::LockBug;
 pub use http_policy::{Access, Allowed, AllowedOrigin, NotServed};
+pub use locks::withdrawal::UnfinishedWithdrawals;
 pub use record::access_log::AccessLine;
 pub use record::counters::{ClientCount, Counters, Durations, RpcCounts, SlowRequests, seconds};
 pub use record::meter::REPORT_INTERVAL;
@@ -230,6 +231,9 @@ impl Front {
             self.end_streams(ending, &status);
         }
         self.context.early_reads.handle_timeout(now, &mut self.context.steps);
+        if !self.context.inherited.is_empty() {
+            self.context.resume_withdrawals(view);
+        }
         while let Some(call) = self.context.next_step(view) {
             self.visit(call.origin.connection, |context, connection| {
                 run::resume(&mut ConnectionScope { context, connection, view }, call);
@@ -343,6 +347,8 @@ impl Front {
             self.context.watches.hub.next_timeout(),
             self.context.leaderless.next_timeout(),
             self.pinned.next_timeout(),
+            // No shard is woken when the rules for locks become known.
+            (!self.context.inherited.is_empty()).then(|| self.context.now + Duration::from_secs(1)),
             self.context.early_reads.next_timeout(),
             self.context.recorder.meter.next_timeout(),
             self.context.scheduler.next_timeout(self.context.calls.listing_clients()),
@@ -376,6 +382,7 @@ impl Front {
         let calls = self.context.calls.iter();
         let streams = calls.filter(|(_, call)| call.is_endless()).map(|(key, _)| key).collect();
         self.end_streams(streams, &status::STOPPED);
+        self.context.save_withdrawals();
     }
 
     /// True when no connection is left, and nothing that has to be done for those that were there.

@@ -71,6 +71,7 @@ fn config() -> Config {
         ids: RequestIds::new(2, 0),
         connections_max: usize::MAX,
         memory_limit: u64::MAX,
+        unfinished_withdrawals: Default::default(),
     }
 }
 

@@ -19,7 +19,7 @@ const FIELD_HEAD_BYTES_MAX: usize = 5 + 10;
 
 /// Converts a message to JSON. The message was made by etchd, so its fields are in order, and the elements of
 /// a list follow each other.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct Writer {
     schema: &'static Schema,
     input: Input,
@@ -30,7 +30,7 @@ pub(super) struct Writer {
     value: Option<BytesValue>,
 }
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 struct Message {
     fields: &'static BTreeMap<u32, SchemaField>,
     /// The number of its bytes that were not read yet, without those of inner messages that are being
@@ -44,7 +44,7 @@ struct Message {
 
 /// The value of a `bytes` field. Base64 is written for three bytes at a time, and up to two are kept for the
 /// next step.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 struct BytesValue {
     left: usize,
     kept: [u8; 3],
@@ -52,7 +52,7 @@ struct BytesValue {
 }
 
 /// The pieces that were not completely read.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 struct Input {
     pieces: VecDeque<Piece>,
     /// The number of bytes of the first piece that were read.
@@ -159,6 +159,10 @@ impl JsonMessage for Writer {
 
     fn pieces(&mut self) -> &mut [Piece] {
         self.input.pieces.make_contiguous()
+    }
+
+    fn duplicate(&self) -> Box<dyn JsonMessage> {
+        Box::new(self.clone())
     }
 }
 

@@ -97,6 +97,8 @@ pub(super) struct Http1 {
     bounds: Bounds,
     /// The current request, if it is an RPC.
     pub(super) json: Option<Box<Exchange>>,
+    /// The bytes that are left of a chunk which is written in several parts.
+    pub(super) long_chunk: Option<std::ops::Range<usize>>,
     /// Present once the connection is a WebSocket.
     pub(super) socket: Option<Box<Socket>>,
     /// The current request. Streams are counted so that late answers to earlier requests have no effect.
@@ -125,6 +127,7 @@ impl Http1 {
             pressure: Pressure::default(),
             bounds: Bounds::default(),
             json: None,
+            long_chunk: None,
             socket: None,
             last_stream: StreamId(0),
             account: Account::default(),
@@ -258,6 +261,15 @@ impl Http1 {
         matches!(self.phase, Phase::Answering(_))
     }
 
+    /// True if an answer of unknown length is framed in chunks.
+    pub(super) fn has_chunks(&self) -> bool {
+        self.socket.is_none()
+            && matches!(
+                self.phase,
+                Phase::Answering(Answer { version: HttpVersion::Http11, bodyless: false, .. })
+            )
+    }
+
     pub(super) fn is_closed(&self) -> bool {
         matches!(self.phase, Phase::Closed)
     }
@@ -272,7 +284,11 @@ impl Http1 {
             if let Some(tail) = self.tail.take() {
                 transmit.reference(Piece::Bytes(tail));
             }
-            if transmit.has_room() {
+            // Measuring waits for earlier sends, so that its duplicate never waits for a stalled client.
+            if self.is_measuring() && transmit.is_empty() {
+                self.measure_json();
+            }
+            if transmit.has_room() && !self.is_measuring() {
                 self.write_json();
             }
             if !self.has_unsent() {
@@ -513,9 +529,17 @@ impl HttpWriter for Http1 {
             self.output.extend_from_slice(chunk);
             return;
         }
-        write!(self.output, "{:x}\r\n", chunk.len()).expect("memory takes all");
+        let mut left = self.long_chunk.take().unwrap_or(0..chunk.len());
+        if left.start == 0 {
+            write!(self.output, "{:x}\r\n", left.end).expect("memory takes all");
+        }
         self.output.extend_from_slice(chunk);
-        self.output.extend_from_slice(b"\r\n");
+        left.start += chunk.len();
+        if left.is_empty() {
+            self.output.extend_from_slice(b"\r\n");
+        } else {
+            self.long_chunk = Some(left);
+        }
     }
 
     fn end(&mut self) {

@@ -67,6 +67,9 @@ pub trait JsonMessage: fmt::Debug + Send {
 
     /// The pieces that the message still holds.
     fn pieces(&mut self) -> &mut [Piece];
+
+    /// A message that will write the same JSON. It shares the pieces.
+    fn duplicate(&self) -> Box<dyn JsonMessage>;
 }
 
 impl fmt::Debug for JsonWriter {
@@ -104,6 +107,8 @@ pub(super) struct Exchange {
     pub(super) wants_room: bool,
     /// What `messages` hold.
     sizes: Sizes,
+    /// A duplicate of the first message while it is measured, and the bytes of JSON so far.
+    measuring: Option<(Box<dyn JsonMessage>, usize)>,
 }
 
 /// The sizes of messages that are not completely written yet. They are kept as sums, because a stream may
@@ -151,6 +156,10 @@ pub(super) trait HttpWriter {
     fn cut(&mut self);
 }
 
+/// The JSON around each message of a stream.
+const LINE: (&[u8], &[u8]) = (b"{\"result\":", b"}\n");
+/// Bytes of JSON that are measured at a time.
+const MEASURED_BYTES: usize = 4 * JSON_PART_BYTES;
 const CONTENT_TYPE: (&str, &str) = ("Content-Type", "application/json");
 /// etcd's gateway also shows the metadata of the gRPC answer, which is always this field.
 const OF_GRPC: (&str, &str) = ("Grpc-Metadata-Content-Type", "application/grpc");
@@ -177,6 +186,7 @@ impl Exchange {
             end: None,
             wants_room: false,
             sizes: Sizes::default(),
+            measuring: None,
         }
     }
 
@@ -272,13 +282,30 @@ impl Exchange {
         self.messages.iter_mut().map(|message| message.pieces())
     }
 
+    /// True if the next thing to write is a message of a stream that takes several parts.
+    fn is_before_long_line(&self) -> bool {
+        let is_long =
+            self.messages.front().is_some_and(|first| first.unwritten() > CONNECTION_SEND_BYTES_MAX);
+        is_long && !self.is_unary && !self.is_inside
+    }
+
+    /// Measures a further part of that message. Returns the bytes of its line at the end.
+    fn measure_line(&mut self) -> Option<usize> {
+        let first = self.messages.front()?;
+        let (copy, bytes) = self.measuring.get_or_insert_with(|| (first.duplicate(), 0));
+        let mut part = Vec::new();
+        let is_over = copy.write(MEASURED_BYTES, &mut part);
+        *bytes += part.len();
+        self.measuring.take_if(|_| is_over).map(|(_, bytes)| LINE.0.len() + bytes + LINE.1.len())
+    }
+
     /// Writes the next part of the first message, with the JSON that encloses each message of a stream.
     /// Returns true at the end of the message.
     fn write_message(&mut self, out: &mut Vec<u8>) -> bool {
         let Some(message) = self.messages.front_mut() else { return true };
         let before = Sizes::of(&**message);
         if !std::mem::replace(&mut self.is_inside, true) && !self.is_unary {
-            out.extend_from_slice(b"{\"result\":");
+            out.extend_from_slice(LINE.0);
         }
         // Some clients treat each chunk of a stream as one message.
         let is_chunk = !self.is_unary && message.unwritten() <= CONNECTION_SEND_BYTES_MAX;
@@ -289,7 +316,7 @@ impl Exchange {
             return false;
         }
         if !self.is_unary {
-            out.extend_from_slice(b"}\n");
+            out.extend_from_slice(LINE.1);
         }
         self.messages.pop_front();
         self.is_inside = false;
@@ -454,6 +481,20 @@ impl Http1 {
         }
     }
 
+    /// True if the next message has to be measured before it is written. etcd sends each message as one chunk,
+    /// and etcd3gw stops watching at a chunk that is not complete JSON.
+    pub(super) fn is_measuring(&self) -> bool {
+        self.long_chunk.is_none()
+            && self.has_chunks()
+            && self.json.as_ref().is_some_and(|json| json.is_before_long_line())
+    }
+
+    /// Measures a part of that message.
+    pub(super) fn measure_json(&mut self) {
+        let bytes = self.json.as_mut().and_then(|json| json.measure_line());
+        self.long_chunk = bytes.map(|bytes| 0..bytes);
+    }
+
     /// Writes the next part of the answer to the output, if there is one.
     pub(super) fn write_json(&mut self) {
         let Some(mut json) = self.json.take_if(|json| json.has_output()) else { return };
@@ -505,7 +546,7 @@ pub(super) mod tests {
     };
 
     /// Writes the route, and then a star for each byte of the message.
-    #[derive(Debug)]
+    #[derive(Clone, Debug)]
     struct Stars {
         route: u16,
         length: usize,
@@ -538,6 +579,10 @@ pub(super) mod tests {
 
         fn pieces(&mut self) -> &mut [Piece] {
             &mut []
+        }
+
+        fn duplicate(&self) -> Box<dyn JsonMessage> {
+            Box::new(self.clone())
         }
     }
 

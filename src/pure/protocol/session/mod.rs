@@ -393,6 +393,12 @@ impl Session {
         }
     }
 
+    /// True if `poll_transmit` has to be called again although it has given nothing, because it measures a
+    /// long message in slices.
+    pub fn is_measuring(&self) -> bool {
+        matches!(&self.protocol, Protocol::Http1(http1) if http1.is_measuring())
+    }
+
     /// False if the socket should not be read now, because the client does not read its answers or sends too
     /// many requests at once. Bytes that are passed anyway are kept unparsed.
     pub fn wants_read(&self) -> bool {

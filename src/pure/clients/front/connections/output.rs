@@ -94,7 +94,7 @@ impl Output {
         while let Some(key) = self.small.pop() {
             let Some(connection) = connections.get_mut(key) else { continue };
             if connection.session.unsent_bytes() > limits::shard::SEND_SMALL_BYTES_MAX
-                && !connection.sends_at_once
+                && (!connection.sends_at_once || connection.session.is_measuring())
             {
                 self.large.of(connection.client).push_back(key);
                 continue;
@@ -113,8 +113,13 @@ impl Output {
             } else {
                 limits::shard::SEND_QUANTUM_BYTES
             });
-            let outgoing =
-                connections.get_mut(key).and_then(|connection| fill(connection, scheduler, transmit));
+            let Some(connection) = connections.get_mut(key) else { continue };
+            let outgoing = fill(connection, scheduler, transmit);
+            if outgoing.is_none() && connection.session.is_measuring() {
+                connection.is_in_output = true;
+                self.large.of(connection.client).push_back(key);
+                *budget = 0;
+            }
             *budget = budget.saturating_sub(transmit.len());
             if outgoing.is_some() {
                 return outgoing;

@@ -11,6 +11,7 @@
 //! Decision 0020 has the reasons.
 
 use std::collections::BTreeSet;
+use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
 
@@ -26,13 +27,17 @@ use etchd_stdx::types::Revision;
 /// marks it.
 const TOLD_KEYS_MAX: usize = 4_096;
 
+/// Withdrawals that are kept for the next start. Further keys stay until their leases end.
+const UNFINISHED_MAX: usize = 65_536;
+
 /// The number on the wire for a compare that holds if its left side is the greater one.
 const GREATER: i32 = 1;
 
 /// A key that a client has left behind, and that has to be deleted.
+#[derive(Clone, Debug)]
 pub(crate) struct Withdrawal {
     /// The client's user, in whose name the key is deleted.
-    pub admission: Admission,
+    pub(in crate::front) admission: Admission,
     /// The name of the lock or election.
     pub name: Bytes,
     pub key: Bytes,
@@ -84,6 +89,24 @@ impl Withdrawal {
             failure: vec![RequestOp::DeleteRange(delete)],
         };
         if_created(&self.key, self.created, RequestOp::Txn(unless_first))
+    }
+}
+
+/// Withdrawals that the member may not have finished when it restarts from a leader's snapshot. That restart
+/// ends all waiting calls, whose keys would then become holders that nobody releases.
+#[derive(Clone, Debug, Default)]
+pub struct UnfinishedWithdrawals(Arc<Mutex<Vec<Withdrawal>>>);
+
+impl UnfinishedWithdrawals {
+    pub(crate) fn add(&self, withdrawal: &Withdrawal) {
+        let mut all = self.0.lock().expect("a panic ends the process");
+        if all.len() < UNFINISHED_MAX {
+            all.push(Withdrawal { is_as_in_etcd: false, ..withdrawal.clone() });
+        }
+    }
+
+    pub(crate) fn take(&self) -> Vec<Withdrawal> {
+        std::mem::take(&mut self.0.lock().expect("a panic ends the process"))
     }
 }
 

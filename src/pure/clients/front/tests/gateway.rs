@@ -27,24 +27,25 @@ fn send(front: &mut Front, view: &View, now: Monotonic, reads: bool) -> Vec<u8> 
     Vec::new()
 }
 
-/// The body of an answer, which may be chunked.
-fn body(answer: &[u8]) -> Vec<u8> {
+/// The chunks of an answer so far, or its whole body.
+fn chunks(answer: &[u8]) -> Vec<&[u8]> {
     let end_of_line = |bytes: &[u8]| bytes.windows(2).position(|two| two == b"\r\n").expect("a line ends");
     let head = answer.windows(4).position(|four| four == b"\r\n\r\n").expect("a head") + 4;
     if !String::from_utf8_lossy(&answer[..head]).contains("chunked") {
-        return answer[head..].to_vec();
+        return vec![&answer[head..]];
     }
     let (mut rest, mut body) = (&answer[head..], Vec::new());
-    loop {
+    while !rest.is_empty() {
         let line = end_of_line(rest);
         let length = usize::from_str_radix(std::str::from_utf8(&rest[..line]).expect("a number"), 16);
         let length = length.expect("a number");
         if length == 0 {
             return body;
         }
-        body.extend_from_slice(&rest[line + 2..line + 2 + length]);
+        body.push(&rest[line + 2..line + 2 + length]);
         rest = &rest[line + 4 + length..];
     }
+    body
 }
 
 /// A list in JSON stays in the key space until the client reads it, as with gRPC. Many clients that request
@@ -97,8 +98,47 @@ fn lists_in_json_are_made_as_they_are_taken() {
             }
             answer.extend(sent);
         }
-        let json: serde_json::Value = serde_json::from_slice(&body(&answer)).expect("it is JSON");
+        let json: serde_json::Value = serde_json::from_slice(&chunks(&answer).concat()).expect("it is JSON");
         assert_eq!(json["count"], listed.keys.to_string());
         assert_eq!(json["kvs"].as_array().map(Vec::len), Some(listed.keys));
+    }
+}
+
+/// Everything that a new client gets for one request.
+fn exchange(view: &View, path: &str, body: &str) -> Vec<u8> {
+    let (mut front, key, now) = (front(), Slab::default().insert(()), Monotonic(1_000_000_000));
+    front.handle_accepted(key, 0, Peer::default(), now);
+    front.handle_bytes(key, &post(path, body), view, now);
+    let (origin, request) = front.poll_http().expect("a request has come");
+    front.begin_json(origin, &request, Vec::new(), view, now);
+    let mut answer = Vec::new();
+    for _ in 0..1_000 {
+        turn(&mut front, view, now);
+        answer.extend(send(&mut front, view, now, true));
+    }
+    answer
+}
+
+#[test]
+fn each_watch_response_is_one_chunk_however_long_it_is() {
+    let mut store = Store::new(1);
+    for keys in [4, 1, 3] {
+        (0..keys).for_each(|key| _ = store.put(&[b'k', key], &vec![key; 900_001], 0));
+        store.end_txn();
+    }
+    let create = r#"{"create_request":{"key":"aw==","range_end":"bA==","start_revision":1}}"#;
+    let answer = exchange(&view(&mut store), "/v3/watch", create);
+    let events = chunks(&answer).into_iter().map(|chunk| {
+        let json: serde_json::Value = serde_json::from_slice(chunk).expect("a chunk is JSON");
+        json["result"]["events"].as_array().map_or(0, Vec::len)
+    });
+    assert_eq!(events.collect::<Vec<_>>(), [0, 4, 1, 3]);
+}
+
+#[test]
+fn a_voter_that_is_left_behind_serves_no_stale_reads_in_json() {
+    for (is_left_behind, status) in [(false, b"HTTP/1.1 200"), (true, b"HTTP/1.1 503")] {
+        let view = View { is_left_behind, ..view(&mut Store::new(1)) };
+        assert!(exchange(&view, "/v3/kv/range", r#"{"key":"aw==","serializable":true}"#).starts_with(status));
     }
 }
