@@ -236,6 +236,19 @@ pub struct Watch {
     pub closed: Option<Time>,
     /// True if the client sent a progress request at the very end of the run, when nothing else was going on.
     pub asked_at_end: bool,
+    /// How the client has continued with a new watch, if it has.
+    pub resumed: Option<Resumption>,
+    /// True after a response that etcd would not have sent, and that only the end of the stream justifies.
+    pub awaits_end: bool,
+}
+
+/// The point at which a client has replaced a watch.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Resumption {
+    /// The number of responses that the client has used.
+    pub responses: usize,
+    /// The start revision of the new watch.
+    pub revision: Revision,
 }
 
 /// Everything that the clients of a run saw.

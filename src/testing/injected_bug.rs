@@ -66,11 +66,14 @@ pub enum InjectedBug {
     M60,
     M61,
     M62,
+    M63,
+    M64,
+    M65,
 }
 
 impl InjectedBug {
     /// All injected bugs, in the order of their numbers.
-    pub const ALL: [InjectedBug; 62] = [
+    pub const ALL: [InjectedBug; 65] = [
         InjectedBug::M1,
         InjectedBug::M2,
         InjectedBug::M3,
@@ -133,6 +136,9 @@ impl InjectedBug {
         InjectedBug::M60,
         InjectedBug::M61,
         InjectedBug::M62,
+        InjectedBug::M63,
+        InjectedBug::M64,
+        InjectedBug::M65,
     ];
 
     /// The name by which a run selects this bug, such as `M1`.
@@ -244,6 +250,9 @@ impl InjectedBug {
             InjectedBug::M60 => ("M60", "C29", "a sole voter elects itself without listening for a leader"),
             InjectedBug::M61 => ("M61", "C29", "a sole voter that leads responds to a foreign leader"),
             InjectedBug::M62 => ("M62", "C30", "a membership change is applied before its commit is durable"),
+            InjectedBug::M63 => ("M63", "C31", "the header of a catch-up response covers an unsent event"),
+            InjectedBug::M64 => ("M64", "C31", "the stream of a denied watch stays open"),
+            InjectedBug::M65 => ("M65", "C32", "a stalled client may keep any compacted data alive"),
             InjectedBug::M33 => {
                 ("M33", "C9", "a checkpoint is written although the log lacks its last entries")
             }

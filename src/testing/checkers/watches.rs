@@ -1,5 +1,6 @@
 //! C3: the events of a watch are right, ordered and unique. C4: a watch misses no event, and ends only for a
-//! reason. C5: after a progress notification no event comes with an older revision.
+//! reason. C5: after a progress notification no event comes with an older revision. C31: clients other than
+//! etcd's Go client miss no event silently either.
 
 use std::ops::ControlFlow;
 
@@ -15,6 +16,7 @@ pub fn check(history: &History, truth: &GroundTruth, model: &Model) -> Vec<Viola
         checker.order(&mut violations);
         checker.completeness(&mut violations);
         checker.bookmarks(&mut violations);
+        checker.continuity(&mut violations);
     }
     violations
 }
@@ -221,6 +223,32 @@ impl WatchChecker<'_> {
                 );
                 violations.push(self.wrong("C4", text));
             }
+        }
+    }
+
+    /// Checker C31: a client that resumes skips no event, and one that ignores `canceled` loses its stream.
+    fn continuity(&self, violations: &mut Vec<Violation>) {
+        if self.watch.awaits_end && self.watch.closed.is_none() {
+            violations.push(self.wrong(
+                "C31",
+                "unlike with etcd it was interrupted, and its stream has stayed open".to_owned(),
+            ));
+        }
+        let Some(resumed) = self.watch.resumed else { return };
+        let last =
+            self.watch.responses[..resumed.responses].iter().rev().find_map(|response| {
+                match &response.what {
+                    ResponseKind::Events { events, fragment: false } => {
+                        events.last().map(|event| event.kv.mod_revision)
+                    }
+                    _ => None,
+                }
+            });
+        let mut passed = self.wanted(resumed.revision - 1).map(|change| change.kv.mod_revision);
+        if let Some(skipped) = passed.find(|revision| Some(*revision) > last) {
+            let text =
+                format!("its client has resumed at {}, and never got revision {skipped}", resumed.revision);
+            violations.push(self.wrong("C31", text));
         }
     }
 

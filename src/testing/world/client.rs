@@ -4,13 +4,16 @@ use std::collections::{BTreeMap, VecDeque};
 
 use super::answers;
 use super::contests::OpenCall;
+use super::watch_style::WatchStyle;
 use super::wire::{ServerEvent, Wire};
 use super::{Event, MILLI, Phase, SECOND, World};
 use crate::history::{Call, Outcome, Refusal, Renewal, Request, ResponseKind, Time, Watch, WatchResponse};
+use crate::injected_bug::InjectedBug;
 use etchd_state::api::codec::{Encode, encode};
 use etchd_state::api::requests::{
     LeaseKeepAliveRequest, RangeRequest, WatchCancelRequest, WatchCreateRequest, WatchRequest,
 };
+use etchd_stdx::limits::watch::STALLED_QUEUE_MESSAGES;
 use etchd_stdx::prng::Prng;
 use etchd_stdx::types::{LeaseId, Revision};
 
@@ -31,6 +34,11 @@ pub(super) struct Client {
     /// The open watches of the watch stream, by their ids.
     pub(super) watches: BTreeMap<i64, usize>,
     next_watch_id: i64,
+    pub(super) watch_style: WatchStyle,
+    /// The number of responses on the watch stream.
+    watch_responses: usize,
+    /// The stream's watches that the member has cancelled where etcd would not have.
+    interrupted: Vec<usize>,
     held: bool,
     /// True if a compaction has ended a watch of the stream. As in etcd, the stream then gets no more answers
     /// to progress requests.
@@ -64,7 +72,7 @@ const DIAL_DELAY_MAX: Time = SECOND;
 const RETRIES_MAX: usize = 16;
 
 impl Client {
-    pub(super) fn new(id: usize, seed: u64) -> Client {
+    pub(super) fn new(id: usize, seed: u64, bug: Option<InjectedBug>) -> Client {
         Client {
             id,
             prng: Prng::new(seed),
@@ -77,6 +85,9 @@ impl Client {
             watch_stream: None,
             watches: BTreeMap::new(),
             next_watch_id: 1,
+            watch_style: WatchStyle::of(seed, bug),
+            watch_responses: 0,
+            interrupted: Vec::new(),
             held: false,
             compacted: false,
             keepalive_stream: None,
@@ -166,7 +177,7 @@ impl World {
                 return;
             }
             let link = self.dial(id);
-            let (now, window, patience) = (self.now, self.plan.window, self.plan.patience);
+            let (now, window, patience) = (self.now, self.plan.window_of(id), self.plan.patience);
             let client = &mut self.clients[id];
             client.link = Some(link);
             client.wire = Some(Wire::new(window));
@@ -331,6 +342,8 @@ impl World {
             responses: Vec::new(),
             closed: None,
             asked_at_end: false,
+            resumed: None,
+            awaits_end: false,
         });
     }
 
@@ -548,6 +561,7 @@ impl World {
         let answer = answers::watch(message);
         let client = &mut self.clients[id];
         client.latest = client.latest.max(answer.revision);
+        client.watch_responses += 1;
         let at = |revision, what| WatchResponse { at: now, revision, what };
         let guest = self.truth.guest.as_ref().filter(|guest| guest.client == id);
         if answer.created && answer.canceled && guest.is_some() {
@@ -569,7 +583,7 @@ impl World {
             }
             return;
         }
-        let Some(watch) = client.watches.get(&answer.watch_id).copied() else {
+        let Some(number) = client.watches.get(&answer.watch_id).copied() else {
             // As in etcd, the server answers a cancel request once more for a watch that a compaction has
             // already ended.
             if answer.canceled && client.compacted {
@@ -578,7 +592,7 @@ impl World {
             self.violation("C3", format!("a response for watch {} that is not open", answer.watch_id));
             return;
         };
-        let watch = &mut self.history.watches[watch];
+        let watch = &mut self.history.watches[number];
         if answer.created {
             if watch.created.replace(answer.revision).is_some() {
                 self.violation("C3", format!("watch {} was created twice", answer.watch_id));
@@ -590,17 +604,30 @@ impl World {
             let compact_revision = answer.compact_revision;
             client.compacted |= compact_revision > 0;
             self.counts.denied_watches += u64::from(is_revoked && compact_revision == 0);
+            let is_buffered_by_etcd =
+                watch.request.start_revision == 0 && client.watch_responses < STALLED_QUEUE_MESSAGES;
+            if !watch.cancel_asked && (compact_revision == 0 || is_buffered_by_etcd) {
+                watch.awaits_end = true;
+                client.interrupted.push(number);
+            }
             watch.cancel_asked |= is_revoked;
             self.counts.compacted_watches += u64::from(compact_revision > 0);
             watch.responses.push(at(answer.revision, ResponseKind::Canceled { compact_revision }));
         } else if answer.events.is_empty() {
             watch.responses.push(at(answer.revision, ResponseKind::Progress));
-            if !watch.request.progress_notify {
-                self.violation("C5", format!("watch {} wants no progress notification", answer.watch_id));
-            }
+            watch.awaits_end |= !watch.request.progress_notify;
         } else {
             let (events, fragment) = (answer.events, answer.fragment);
             watch.responses.push(at(answer.revision, ResponseKind::Events { events, fragment }));
+            if client.watch_style == WatchStyle::OneShot
+                && !fragment
+                && !watch.cancel_asked
+                && self.phase == Phase::Faults
+            {
+                client.resume.push(client.watch_style.resume(watch));
+                self.counts.reopened += 1;
+                self.cancel_watch(id, answer.watch_id);
+            }
         }
     }
 
@@ -609,14 +636,20 @@ impl World {
     fn watches_closed(&mut self, id: usize) {
         let now = self.now;
         let client = &mut self.clients[id];
-        client.compacted = false;
+        (client.compacted, client.watch_responses) = (false, 0);
+        for watch in std::mem::take(&mut client.interrupted) {
+            let watch = &mut self.history.watches[watch];
+            watch.closed = Some(now);
+            if client.watch_style == WatchStyle::IgnoresCanceled {
+                self.counts.cancels_ignored += 1;
+                client.resume.push(client.watch_style.resume(watch));
+            }
+        }
         for (_, watch) in std::mem::take(&mut client.watches) {
             let watch = &mut self.history.watches[watch];
             watch.closed = Some(now);
             if !watch.cancel_asked && client.prng.chance(3, 4) {
-                let mut request = watch.request.clone();
-                request.start_revision = next_revision(watch);
-                client.resume.push(request);
+                client.resume.push(client.watch_style.resume(watch));
             }
         }
     }
@@ -668,22 +701,4 @@ impl World {
         let time = self.delay(MILLI, 500 * MILLI);
         self.stop_reading(link, time);
     }
-}
-
-/// The revision at which a watch would continue.
-fn next_revision(watch: &Watch) -> Revision {
-    let mut next = match (watch.request.start_revision, watch.created) {
-        (0, Some(created)) => created + 1,
-        (start, _) => start,
-    };
-    for response in &watch.responses {
-        match &response.what {
-            ResponseKind::Events { events, fragment: false } => {
-                next = next.max(events.last().map_or(0, |event| event.kv.mod_revision) + 1);
-            }
-            ResponseKind::Progress => next = next.max(response.revision + 1),
-            ResponseKind::Events { .. } | ResponseKind::Canceled { .. } => {}
-        }
-    }
-    next
 }

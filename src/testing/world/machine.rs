@@ -82,6 +82,8 @@ pub(super) struct Machine {
     pub(super) memory_needed: u64,
     /// The limit that the member gets at its next measurement.
     pub(super) next_memory_limit: Option<u64>,
+    /// The time since which clients have kept too much compacted data alive.
+    pub(super) pinned_since: Option<Time>,
     /// A real member keeps these only through a snapshot install. Here any restart delays them, for C15.
     pub(super) unfinished_withdrawals: etchd_clients::front::UnfinishedWithdrawals,
     /// The pages of mapped files.
@@ -157,6 +159,7 @@ impl Machine {
             memory_limit: u64::MAX,
             memory_needed: 0,
             next_memory_limit: None,
+            pinned_since: None,
             unfinished_withdrawals: Default::default(),
             page_cache: Arc::default(),
             fetches: 0,

@@ -23,6 +23,7 @@ use etchd_consensus::cluster;
 use etchd_consensus::peers;
 use etchd_consensus::raft::{self, Message, MessageKind, Role};
 use etchd_member::shard::Stopped;
+use etchd_protocol::session::Bound;
 use etchd_protocol::wire::h2::frame::HEAD_BYTES;
 use etchd_sequencer::node::{self, View};
 use etchd_state::api::requests::CompactionRequest;
@@ -142,6 +143,10 @@ impl Member {
             let is_refusing =
                 cores.views().enter().load().full_memory.is_some() && !cores.node().testing().is_blocked;
             world.borrow_mut().check_memory(self.number, cores.node().testing().held(), is_refusing);
+            let pinned = cores.fronts().filter_map(|front| front.oldest_pinned()).min();
+            let aborted =
+                cores.fronts().map(|front| front.counters().bounds_reached()[Bound::Pinned as usize]).sum();
+            world.borrow_mut().check_pins(self.number, cores.views().enter().load(), pinned, aborted);
         }
         world.borrow_mut().machines[self.number].last_index = cores.node().testing().raft().last_index().0;
         if world.borrow_mut().see_return(self.number, cores.node().status()) {

@@ -35,7 +35,9 @@ mod plan;
 mod received;
 mod returns;
 mod shadow;
+mod stalled_reader;
 mod start;
+mod watch_style;
 mod wire;
 mod workload;
 
@@ -318,6 +320,10 @@ struct Counts {
     dials_barred: u64,
     errands: u64,
     denied_watches: u64,
+    reopened: u64,
+    cancels_ignored: u64,
+    /// The most responses that one member has aborted.
+    aborted: u64,
     limits_changed: u64,
     turns_short: u64,
     deletes_refused: u64,
@@ -337,6 +343,7 @@ impl Counts {
                 ("limits changed", self.limits_changed),
                 ("turns short of memory", self.turns_short),
                 ("deletes refused", self.deletes_refused),
+                ("responses aborted", self.aborted),
                 ("turns", self.turns),
             ];
         }
@@ -400,6 +407,8 @@ impl Counts {
             ("dials barred", self.dials_barred),
             ("calls of operators", self.errands),
             ("watches denied", self.denied_watches),
+            ("watches reopened after a response", self.reopened),
+            ("cancellations ignored", self.cancels_ignored),
             ("turns", self.turns),
         ];
         always.into_iter().chain(some).collect()
@@ -420,9 +429,10 @@ fn begin(seed: u64, options: Options) -> (Prng, Plan) {
         plan.leave_out(options.without);
         return (prng, plan);
     }
-    if options.injected_bug.map_or(seed >= LIMITED_FROM, |bug| bug.checker() == "C28") {
+    if options.injected_bug.map_or(seed >= LIMITED_FROM, |bug| matches!(bug.checker(), "C28" | "C32")) {
         let mut plan = Plan::draw(&mut prng, options.injected_bug, false);
         plan.draw_limits(&mut Prng::new(seed ^ 0x0000_11A1_7500), options.injected_bug);
+        plan.draw_stalled_reader(&mut Prng::new(seed ^ 0x0000_57A1_1ED0), options.injected_bug);
         plan.leave_out(options.without);
         return (prng, plan);
     }
@@ -475,7 +485,9 @@ impl World {
             now: SECOND,
             next_event: 0,
             events: BTreeMap::new(),
-            clients: (0..plan.clients).map(|id| Client::new(id, prng.next_u64())).collect(),
+            clients: (0..plan.clients)
+                .map(|id| Client::new(id, prng.next_u64(), options.injected_bug))
+                .collect(),
             contenders: Default::default(),
             network: Network::default(),
             dials: BTreeMap::new(),
@@ -651,6 +663,7 @@ impl World {
                 self.phase = Phase::Rest;
                 self.leave_faulty_members();
                 self.check_way_out();
+                self.dismiss_stalled_reader();
             }
             Event::LastWords => self.ask_progress_at_end(),
             Event::End => {

@@ -90,6 +90,8 @@ pub struct Plan {
     pub window: u32,
     /// True if clients sometimes stop reading their watches.
     pub stalls: bool,
+    /// True if the last client never reads its responses.
+    pub has_stalled_reader: bool,
     /// The size of the events that a watch stream may queue, in bytes.
     pub queue_bytes_max: usize,
     /// The size of a log segment in bytes.
@@ -241,7 +243,7 @@ pub const REMOVABLE_FAULTS: &[RemovableFault] = &[
     ("outage", |plan| plan.outage = None),
     ("small-windows", |plan| plan.flow = FlowLimits::REAL),
     ("bridges", |plan| plan.has_bridges = false),
-    ("stalled-watches", |plan| plan.stalls = false),
+    ("stalled-watches", |plan| (plan.stalls, plan.has_stalled_reader) = (false, false)),
     ("compactions", |plan| plan.compact_every = 0),
     ("defragmentations", |plan| plan.defragments = false),
     ("checkpoints", |plan| plan.checkpoint_log_bytes = 1 << 40),
@@ -322,6 +324,7 @@ impl Plan {
             streams_max: if prng.chance(1, 4) { 3 + prng.below(4) as u32 } else { u32::MAX },
             window: [65_535, 1 << 20, 2_000 + prng.below(20_000) as u32][prng.below(3) as usize],
             stalls: prng.chance(1, 2),
+            has_stalled_reader: false,
             queue_bytes_max: [1 << 20, 4 << 10, 200][prng.below(3) as usize],
             segment_bytes: (256 << 10) << prng.below(3),
             network_delay: (1 + prng.below(40)) * MILLI,
@@ -488,7 +491,9 @@ impl Plan {
     /// Draws users for some clusters. They have a generator of their own, and without them the plan stays as
     /// it is.
     pub(super) fn draw_users(&mut self, prng: &mut Prng, injected_bug: Option<InjectedBug>) {
-        if !injected_bug.map_or_else(|| prng.chance(1, 4), |bug| bug.checker() == "C11") {
+        if !injected_bug
+            .map_or_else(|| prng.chance(1, 4), |bug| bug.checker() == "C11" || bug == InjectedBug::M64)
+        {
             return;
         }
         self.clients = self.clients.max(2);
@@ -503,7 +508,8 @@ impl Plan {
                 self.grants.push(grant);
             }
         }
-        self.revokes = injected_bug.map_or(prng.chance(1, 2), |bug| bug == InjectedBug::M46);
+        self.revokes =
+            injected_bug.map_or(prng.chance(1, 2), |bug| matches!(bug, InjectedBug::M46 | InjectedBug::M64));
     }
 
     /// Draws greedy clients for some single members. Everything else that makes a client wait is taken out.

@@ -382,6 +382,9 @@ pub(super) fn start(
             _ => None,
         };
         front.inject_bugs(lock_bug, fetch_bug);
+        if world.borrow().injected_bug == Some(InjectedBug::M65) {
+            front.ignore_pins();
+        }
     }
     let often = plan.compares_data.then_some(Duration::from_secs(1));
     let corruption_checks =
@@ -474,6 +477,7 @@ fn front_config(world: &World, identity: Identity, ids: RequestIds, seeds: &mut 
     hub.stalled_messages = world.plan.queue_bytes_max / 2 / world.plan.answer_bytes_max() as usize;
     // The few clients of a run have to wait for their turns, as thousands do in a real server.
     hub.sends_per_turn = 1;
+    (hub.near_revisions, hub.turn_records) = (30, 4);
     hub.fragment_bytes = 4 << 10;
     hub.injected_bug = match world.injected_bug {
         Some(InjectedBug::M8) => Some(WatchBug::Overtake),
@@ -482,6 +486,8 @@ fn front_config(world: &World, identity: Identity, ids: RequestIds, seeds: &mut 
         Some(InjectedBug::M10) => Some(WatchBug::Twice),
         Some(InjectedBug::M11) => Some(WatchBug::Split),
         Some(InjectedBug::M59) => Some(WatchBug::Hasty),
+        Some(InjectedBug::M63) => Some(WatchBug::HeaderAhead),
+        Some(InjectedBug::M64) => Some(WatchBug::SilentCancel),
         _ => None,
     };
     front::Config {

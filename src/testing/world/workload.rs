@@ -4,6 +4,7 @@ use bytes::Bytes;
 
 use super::client::Client;
 use super::plan::Plan;
+use super::watch_style::WatchStyle;
 use super::{SECOND, World};
 use crate::history::Request;
 use etchd_state::api::requests::{
@@ -228,6 +229,9 @@ impl World {
         if !self.is_working() {
             return;
         }
+        if self.plan.stalled_reader() == Some(id) {
+            return self.stall(id);
+        }
         if let Some(limits) = self.plan.limits {
             return self.fill(id, limits);
         }
@@ -284,7 +288,8 @@ impl World {
             8..=13 => self.ask_progress(id),
             14..=17 if self.plan.stalls => {
                 let calm = self.phase != super::Phase::Faults;
-                let held = !calm && !self.is_held(id);
+                let held =
+                    !calm && (!self.is_held(id) || self.clients[id].watch_style == WatchStyle::Sleeper);
                 self.hold_watches(id, held);
             }
             18 => self.doze(id),

@@ -42,7 +42,7 @@ pub struct Held {
     pub keys: u64,
     /// What a start needs beyond them.
     pub start: u64,
-    /// Records that lie in no mapped file.
+    /// Records that lie in no mapped file, including the whole segments that responses keep alive.
     pub records: u64,
     /// Entries of the log, and requests that wait for memory.
     pub log: u64,
@@ -57,7 +57,7 @@ impl<'a> Testing<'a> {
         Held {
             keys: applier.store().key_bytes(),
             start: start_bytes(applier.store()),
-            records: applier.store().record_bytes_in_memory(),
+            records: applier.store().record_bytes_in_memory() + applier.store().orphans().bytes(false),
             log: self.core.log_bytes() + self.waiting_bytes,
             answer: applier.answer_bytes() as u64,
         }

@@ -25,7 +25,7 @@ use bytes::Bytes;
 use super::all;
 use crate::history::{
     Answer, Call, Change, Event, Found, GroundTruth, History, KeyValue, LeaseLife, Life, Outcome, Published,
-    Refusal, Renewal, Request, ResponseKind, Seen, Violation, Watch, WatchResponse,
+    Refusal, Renewal, Request, ResponseKind, Resumption, Seen, Violation, Watch, WatchResponse,
 };
 use etchd_state::api::requests::{
     CompactionRequest, DeleteRangeRequest, LeaseGrantRequest, PutRequest, RangeRequest, RequestOp,
@@ -241,6 +241,8 @@ fn watch(start_revision: Revision, responses: Vec<WatchResponse>) -> Watch {
         responses,
         closed: None,
         asked_at_end: false,
+        resumed: None,
+        awaits_end: false,
     }
 }
 

@@ -1,4 +1,4 @@
-//! Pairs for the checkers C3, C4 and C5.
+//! Pairs for the checkers C3, C4, C5 and C31.
 
 use super::*;
 
@@ -381,4 +381,21 @@ pub(super) const PAIRS: &[Pair] = &[
         h.watches[0].responses.push(again);
     })
     .also(&["C3"]),
+    pair(
+        "C31",
+        "a resumption beyond an event",
+        "resumed at 4, and never got revision 3",
+        |h, _| h.watches[0].resumed = Some(Resumption { responses: 1, revision: 3 }),
+        |h, _| h.watches[0].resumed = Some(Resumption { responses: 1, revision: 4 }),
+    ),
+    pair(
+        "C31",
+        "a cancellation on a stream that stays open",
+        "its stream has stayed open",
+        |h, t| {
+            compacted(h, t);
+            (h.watches[1].awaits_end, h.watches[1].closed) = (true, Some(SECOND));
+        },
+        |h, _| h.watches[1].closed = None,
+    ),
 ];
