@@ -604,10 +604,10 @@ pub(crate) fn backups(input: &[u8]) {
     let catalogue = Catalogue::new(objects);
     for span in catalogue.spans() {
         let chain = catalogue.chain(span.chain);
-        for point in [Point::Revision(span.oldest), Point::Revision(span.last.0), Point::Newest] {
+        for point in [Point::Revision(span.oldest), Point::Revision(span.last.revision), Point::Newest] {
             assert!(chain.plan(point).is_some(), "{point:?} of {span:?}");
         }
-        for point in [Point::Revision(span.oldest), Point::Time(span.last.1), Point::Newest] {
+        for point in [Point::Revision(span.oldest), Point::Time(span.last.time), Point::Newest] {
             let catalogue = &mut catalogue.clone();
             assert!(
                 Choice { catalogue, source: &Unreadable, now: 0, warnings: Vec::new() }

@@ -13,14 +13,13 @@ use crate::list::end;
 use crate::reading::{Backup, name};
 use crate::selection::Selection;
 use crate::times::{exact, rfc_3339, time_of};
-use etchd_backup_core::catalogue::{Chain, Span};
+use etchd_backup_core::catalogue::{Chain, Position, Span};
 use etchd_backup_core::changes::Changes;
 use etchd_backup_core::clock::Steps;
 use etchd_backup_core::names::{Object, Time};
 use etchd_backup_core::replay::{Problem, Source, have_same_keys};
 use etchd_platform::log::progress::{Progress, Unit};
 use etchd_stdx::text::visible;
-use etchd_stdx::types::Revision;
 use etchd_tool::command_line::CommandLine;
 use etchd_tool::output::complain;
 
@@ -50,7 +49,7 @@ pub(crate) fn run(line: &CommandLine) -> Result<i32, Failure> {
         time.map_or(Ok(()), |time| log.remark(&format!("{word} {} UTC", exact(time)), None))?;
     }
     let mut extents: Vec<Span> = backup.catalogue.chains().filter_map(|chain| chain.extent()).collect();
-    extents.sort_by_key(|extent| extent.first.1);
+    extents.sort_by_key(|extent| extent.first.time);
     for (at, extent) in extents.iter().enumerate() {
         let earlier = extents[..at].iter().filter(|it| it.chain.cluster == extent.chain.cluster);
         let chain = backup.catalogue.chain(extent.chain);
@@ -64,20 +63,23 @@ pub(crate) fn run(line: &CommandLine) -> Result<i32, Failure> {
         }
         // Retention may have removed the beginning of the chain.
         let stored = [chain.bases, chain.changes].map(|it| it.first().map_or(Time::MAX, |it| it.time));
-        let first = (extent.first.0, chain.steps().shown(stored[0].min(stored[1])));
+        let first = Position { time: chain.steps().shown(stored[0].min(stored[1])), ..extent.first };
         // A chain that goes on beside this one has the changes that its run has missed, unless it is of a
         // twin.
-        let ended = earlier.clone().filter(|it| it.last.1 < first.1).max_by_key(|it| it.last.1);
-        match ended.filter(|_| !earlier.clone().any(|it| it.last.1 >= first.1 && it.last.0 >= first.0)) {
+        let ended = earlier.clone().filter(|it| it.last.time < first.time).max_by_key(|it| it.last.time);
+        match ended.filter(|_| {
+            !earlier.clone().any(|it| it.last.time >= first.time && it.last.revision >= first.revision)
+        }) {
             Some(before) => log.gap(chain, before, first)?,
-            None if earlier.count() == 0 && (1..first.1).contains(&since) => {
+            None if earlier.count() == 0 && (1..first.time).contains(&since) => {
                 log.limit("BEGIN", "before", first)?
             }
             None => {}
         }
         log.chain(chain, extent)?;
     }
-    if let Some(last) = extents.iter().map(|it| it.last).max_by_key(|it| it.1).filter(|it| it.1 < until) {
+    if let Some(last) = extents.iter().map(|it| it.last).max_by_key(|it| it.time).filter(|it| it.time < until)
+    {
         log.limit("END", "after", last)?;
     }
     log.progress.end();
@@ -100,36 +102,46 @@ impl Log<'_> {
 
     /// Shows the changes between two chains from the history in the first base of the later one, and the hole
     /// that is left.
-    fn gap(&mut self, chain: Chain<'_>, before: &Span, first: (Revision, Time)) -> Result<(), Failure> {
+    fn gap(&mut self, chain: Chain<'_>, before: &Span, first: Position) -> Result<(), Failure> {
         let (last, both) = (before.last, [self.backup.catalogue.chain(before.chain), chain]);
-        if !self.is_asked(last.1, first.1) {
+        if !self.is_asked(last.time, first.time) {
             return Ok(());
         }
-        if first.0 < last.0 || !have_same_keys(&self.backup.reader, both).unwrap_or(!both[0].is_kept()) {
-            let what =
-                format!("the chain {} goes on from revision {} of another history", name(chain.id), first.0);
+        if first.revision < last.revision
+            || !have_same_keys(&self.backup.reader, both).unwrap_or(!both[0].is_kept())
+        {
+            let what = format!(
+                "the chain {} goes on from revision {} of another history",
+                name(chain.id),
+                first.revision
+            );
             return self.hole_of(&what, last, first);
         }
         // A compaction may have removed the deletes of its own revision.
-        let known_after =
-            chain.bases.first().map_or(first.0, |base| chain.oldest(base)).max(last.0).min(first.0);
-        if known_after != last.0 {
-            self.hole(last, (known_after, first.1))?;
+        let known_after = chain
+            .bases
+            .first()
+            .map_or(first.revision, |base| chain.oldest(base))
+            .max(last.revision)
+            .min(first.revision);
+        if known_after != last.revision {
+            self.hole(last, Position { revision: known_after, ..first })?;
         }
-        if known_after >= first.0 {
+        if known_after >= first.revision {
             return Ok(());
         }
         let Some(base) = chain.bases.first() else { return Ok(()) };
-        let times = (chain.steps().steady(last.1), chain.steps().steady(first.1));
+        let times = (chain.steps().steady(last.time), chain.steps().steady(first.time));
         let text = format!(
             "unsure: no run saw the revisions {} to {}, which were made between {} UTC and the time that they show",
             known_after + 1,
-            first.0,
-            exact(last.1)
+            first.revision,
+            exact(last.time)
         );
         self.remark(&text, None)?;
         let changes = self.backup.reader.load(base, &[]).and_then(|(database, _)| {
-            Changes::in_base(&database, known_after + 1..=first.0, times).map_err(Problem::damaged(base))
+            Changes::in_base(&database, known_after + 1..=first.revision, times)
+                .map_err(Problem::damaged(base))
         });
         self.events(chain, base, changes).map(drop)
     }
@@ -137,11 +149,12 @@ impl Log<'_> {
     fn chain(&mut self, chain: Chain<'_>, extent: &Span) -> Result<(), Failure> {
         let (backup, steps, mut reached, mut is_named) = (self.backup, chain.steps(), extent.first, false);
         for unbroken in chain.changes.chunk_by(|one, next| one.last == next.after) {
-            let first = (unbroken[0].after, steps.shown(unbroken[0].time));
+            let first = Position { revision: unbroken[0].after, time: steps.shown(unbroken[0].time) };
             self.loss(reached, first)?;
             let is_asked = |object: &&Object| {
-                let (_, from) = std::mem::replace(&mut reached, (object.last, steps.shown(object.time)));
-                object.after < object.last && self.is_asked(from, reached.1)
+                let from = reached.time;
+                reached = Position { revision: object.last, time: steps.shown(object.time) };
+                object.after < object.last && self.is_asked(from, reached.time)
             };
             let objects: Vec<Object> = unbroken.iter().filter(is_asked).copied().collect();
             for ((object, changes), done) in objects.iter().zip(backup.reader.changes(&objects)).zip(0..) {
@@ -158,7 +171,7 @@ impl Log<'_> {
             }
         }
         // A base can reach the place before the changes that lead to it.
-        match reached.0 < extent.last.0 && self.is_asked(reached.1, extent.last.1) {
+        match reached.revision < extent.last.revision && self.is_asked(reached.time, extent.last.time) {
             true => self.hole(reached, extent.last),
             false => Ok(()),
         }
@@ -207,8 +220,8 @@ impl Log<'_> {
     }
 
     /// Shows the hole between two objects of a chain, if there is one.
-    fn loss(&mut self, last: (Revision, Time), next: (Revision, Time)) -> Result<(), Failure> {
-        if last.0 >= next.0 || !self.is_asked(last.1, next.1) {
+    fn loss(&mut self, last: Position, next: Position) -> Result<(), Failure> {
+        if last.revision >= next.revision || !self.is_asked(last.time, next.time) {
             return Ok(());
         }
         self.has_failed = true;
@@ -216,25 +229,32 @@ impl Log<'_> {
     }
 
     /// Says that the changes after one revision are missing, up to another one.
-    fn hole(&mut self, last: (Revision, Time), next: (Revision, Time)) -> Result<(), Failure> {
-        self.hole_of(&format!("the revisions {} to {} are missing", last.0 + 1, next.0), last, next)
+    fn hole(&mut self, last: Position, next: Position) -> Result<(), Failure> {
+        self.hole_of(
+            &format!("the revisions {} to {} are missing", last.revision + 1, next.revision),
+            last,
+            next,
+        )
     }
 
     fn hole_of(
         &mut self,
         what: &str,
-        last: (Revision, Time),
-        (revision, time): (Revision, Time),
+        last: Position,
+        Position { revision, time }: Position,
     ) -> Result<(), Failure> {
-        let text = format!("HOLE: {what}, between {} UTC and {} UTC", exact(last.1), exact(time));
-        self.remark(
-            &text,
-            Some(json!({"type": "HOLE", "after": end(last), "before": end((revision + 1, time))})),
-        )
+        let text = format!("HOLE: {what}, between {} UTC and {} UTC", exact(last.time), exact(time));
+        let before = end(Position { revision: revision + 1, time });
+        self.remark(&text, Some(json!({"type": "HOLE", "after": end(last), "before": before})))
     }
 
     /// Says where the backup begins or ends.
-    fn limit(&mut self, kind: &str, side: &str, (revision, time): (Revision, Time)) -> Result<(), Failure> {
+    fn limit(
+        &mut self,
+        kind: &str,
+        side: &str,
+        Position { revision, time }: Position,
+    ) -> Result<(), Failure> {
         let text = format!("the backup has no changes {side} {} UTC", exact(time));
         self.remark(&text, Some(json!({"type": kind, "revision": revision, "time": rfc_3339(time)})))
     }

@@ -5,9 +5,8 @@ use serde_json::{Value, json};
 use crate::commands::Failure;
 use crate::reading::{Backup, defects, name};
 use crate::times::{exact, rfc_3339};
-use etchd_backup_core::catalogue::{Catalogue, Gap, Span};
+use etchd_backup_core::catalogue::{Catalogue, Gap, Position, Span};
 use etchd_backup_core::names::Time;
-use etchd_stdx::types::Revision;
 use etchd_tool::command_line::CommandLine;
 use etchd_tool::output::print;
 
@@ -26,7 +25,8 @@ fn with_gaps(catalogue: &Catalogue) -> Vec<(Option<Gap>, Span)> {
     let mut gaps = catalogue.gaps().into_iter().peekable();
     let with_gap = |span: Span| {
         let gap = gaps.next_if(|gap| gap.after == span);
-        (gap, Span { first: (gap.map_or(span.first.0, |gap| gap.resumes_at()), span.first.1), ..span })
+        let revision = gap.map_or(span.first.revision, |gap| gap.resumes_at());
+        (gap, Span { first: Position { revision, ..span.first }, ..span })
     };
     catalogue.spans().into_iter().map(with_gap).collect()
 }
@@ -66,17 +66,24 @@ fn table(catalogue: &Catalogue, spans: &[(Option<Gap>, Span)]) -> String {
             row("CHAIN", "REVISIONS", "FROM (UTC)", "UNTIL (UTC)")
         );
         for (gap, span) in spans {
-            if let Some((last, from)) = gap.filter(|gap| !gap.is_filled()).map(|gap| gap.before.last) {
-                let revisions = match span.first.0 - last {
+            if let Some(Position { revision: last, time: from }) =
+                gap.filter(|gap| !gap.is_filled()).map(|gap| gap.before.last)
+            {
+                let revisions = match span.first.revision - last {
                     ..0 => "the cluster went back".to_owned(),
                     0 | 1 => "none".to_owned(),
-                    _ => format!("{} to {}", last + 1, span.first.0 - 1),
+                    _ => format!("{} to {}", last + 1, span.first.revision - 1),
                 };
-                let [from, until] = ends(from, span.first.1);
+                let [from, until] = ends(from, span.first.time);
                 text += &row("HOLE", &revisions, &from, &until);
             }
-            let [from, until] = ends(span.first.1, span.last.1);
-            text += &row(&name(span.chain), &format!("{} to {}", span.first.0, span.last.0), &from, &until);
+            let [from, until] = ends(span.first.time, span.last.time);
+            text += &row(
+                &name(span.chain),
+                &format!("{} to {}", span.first.revision, span.last.revision),
+                &from,
+                &until,
+            );
         }
     }
     text.extend(warnings(catalogue).into_iter().map(|warning| format!("warning: {warning}\n")));
@@ -84,7 +91,7 @@ fn table(catalogue: &Catalogue, spans: &[(Option<Gap>, Span)]) -> String {
 }
 
 /// A revision with its time, as all output in JSON has it.
-pub(crate) fn end((revision, time): (Revision, Time)) -> Value {
+pub(crate) fn end(Position { revision, time }: Position) -> Value {
     json!({"revision": revision, "time": rfc_3339(time)})
 }
 

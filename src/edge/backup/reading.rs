@@ -6,7 +6,7 @@ use crate::envelope::Identities;
 use crate::place::Place;
 use crate::source::Reader;
 use crate::times::{exact, time_of};
-use etchd_backup_core::catalogue::{Catalogue, Chain, Point, Span};
+use etchd_backup_core::catalogue::{Catalogue, Chain, Point, Position, Span};
 use etchd_backup_core::choice::{Choice, Doubt, Refusal, Warning};
 use etchd_backup_core::names::{ChainId, Object, Time};
 use etchd_backup_core::replay::State;
@@ -21,7 +21,7 @@ pub(crate) struct Backup {
     /// The objects of the chain that `--chain` names, or all.
     pub catalogue: Catalogue,
     /// The highest revision of any chain in the place, and the time at which that chain ends.
-    pub highest: (Revision, Time),
+    pub highest: Position,
 }
 
 /// The name of a chain for people.
@@ -117,7 +117,7 @@ impl Backup {
 
     /// Lines that say which state this is.
     pub(crate) fn describe(&self, state: &State, point: Point) -> String {
-        let (revision, time) = state.table.reached();
+        let Position { revision, time } = state.table.reached();
         let mut text = match point {
             Point::Time(asked) => format!("time       {} UTC\n", exact(asked)),
             _ => String::new(),
@@ -135,7 +135,7 @@ impl Backup {
         let Some((earliest, latest)) = state.next else { return String::new() };
         let [earliest, latest] =
             [earliest.max(state.chain.began), latest].map(|it| self.shown(state.chain, it));
-        let next = state.table.reached().0 + 1;
+        let next = state.table.reached().revision + 1;
         format!(
             "unsure     revision {next} is left out; it may have been made between {earliest} and {latest}\n"
         )
@@ -145,8 +145,8 @@ impl Backup {
     fn defects_around(&self, point: Point) -> Vec<String> {
         let covers = |extent: Span| match point {
             Point::Newest => true,
-            Point::Revision(revision) => revision <= extent.last.0,
-            Point::Time(time) => (extent.first.1..=extent.last.1).contains(&time),
+            Point::Revision(revision) => revision <= extent.last.revision,
+            Point::Time(time) => (extent.first.time..=extent.last.time).contains(&time),
         };
         self.catalogue.chains().filter(|chain| chain.extent().is_some_and(covers)).flat_map(defects).collect()
     }
@@ -163,8 +163,8 @@ impl Backup {
         let spans = self.catalogue.spans();
         let is_after = |span: &Span| match point {
             Point::Newest => true,
-            Point::Revision(revision) => revision > span.last.0,
-            Point::Time(time) => time > span.last.1,
+            Point::Revision(revision) => revision > span.last.revision,
+            Point::Time(time) => time > span.last.time,
         };
         let why = match (spans.iter().filter(|span| is_after(span)).count(), &causes[..]) {
             (_, [_, ..]) => causes.iter().map(|cause| format!(":\n  {cause}")).collect(),
@@ -178,8 +178,8 @@ impl Backup {
 }
 
 /// Names the revision that can be restored instead.
-pub(crate) fn nearest_text(nearest: Option<(ChainId, (Revision, Time))>) -> String {
-    nearest.map_or("Nothing else can be restored.".to_owned(), |(chain, (revision, time))| {
+pub(crate) fn nearest_text(nearest: Option<(ChainId, Position)>) -> String {
+    nearest.map_or("Nothing else can be restored.".to_owned(), |(chain, Position { revision, time })| {
         format!(
             "The nearest state is that of {} UTC:\n  --chain {} --revision {revision}",
             exact(time),
@@ -204,9 +204,9 @@ fn ambiguity(doubt: &Doubt, spans: &[Span]) -> String {
             "\n  --chain {} is of the cluster {:x}, from {} UTC on, with the revisions {} to {}",
             name(*chain),
             chain.cluster,
-            exact(first.1),
-            first.0,
-            last.0
+            exact(first.time),
+            first.revision,
+            last.revision
         )
     };
     format!("{why}. Choose one:{}", spans.iter().map(line).collect::<String>())
@@ -227,7 +227,7 @@ fn warning(warning: &Warning) -> String {
     format!(
         "the chain {} goes on until revision {} at {} UTC, {what}",
         name(span.chain),
-        span.last.0,
-        exact(span.last.1)
+        span.last.revision,
+        exact(span.last.time)
     )
 }

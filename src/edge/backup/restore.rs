@@ -57,9 +57,10 @@ pub(crate) fn run(line: &CommandLine) -> Result<i32, Failure> {
     );
     text += "next       Stop all members, and move their data away. Then run this on each. In a cluster, add its --name, \
              --initial-cluster and --initial-advertise-peer-urls. etcdutl snapshot restore takes the same arguments.\n";
-    let ((highest, at), now) = (backup.highest, Clock.unix_millis());
-    let unseen = now.saturating_sub(at).saturating_mul(UNSEEN_PER_MILLISECOND).saturating_add(UNSEEN_MIN);
-    let bump = highest.abs_diff(state.table.reached().0).saturating_add(unseen);
+    let (highest, now) = (backup.highest, Clock.unix_millis());
+    let unseen =
+        now.saturating_sub(highest.time).saturating_mul(UNSEEN_PER_MILLISECOND).saturating_add(UNSEEN_MIN);
+    let bump = highest.revision.abs_diff(state.table.reached().revision).saturating_add(unseen);
     // With its old id, the cluster would seem to have gone back to an earlier term, which Patroni refuses.
     let token = format!("restored-{:08x}", Clock.entropy_u64() as u32);
     Ok(print(&format!(

@@ -42,7 +42,7 @@ pub(crate) fn run(line: &CommandLine) -> Result<i32, Failure> {
 
 fn verify(backup: &mut Backup) -> Result<i32, Failure> {
     let (mut is_good, catalogue) = (true, &backup.catalogue);
-    let start = |chain: Chain<'_>| chain.extent().map(|it| it.first.1);
+    let start = |chain: Chain<'_>| chain.extent().map(|it| it.first.time);
     let began = catalogue.chains().filter(|it| !it.spans().is_empty()).filter_map(start).max();
     for chain in catalogue.chains() {
         // A run that was stopped before its first base has left nothing that matters, if a later one has gone
@@ -63,9 +63,9 @@ fn verify(backup: &mut Backup) -> Result<i32, Failure> {
         let what = format!(
             "chain {}, revisions {} to {}, until {} UTC",
             name(span.chain),
-            span.first.0,
-            span.last.0,
-            exact(span.last.1)
+            span.first.revision,
+            span.last.revision,
+            exact(span.last.time)
         );
         match restore(backup, span) {
             Ok(Ok(how)) => say("good", &format!("{what}: {how}")),
@@ -141,7 +141,7 @@ fn read_all(backup: &Backup) -> Result<Vec<Problem>, String> {
 /// Builds the last state of a span from its newest base. If it has an earlier base, that has to give the same
 /// keys, which also proves that the watch has missed nothing in between. The inner error names a difference.
 fn restore(backup: &Backup, span: &Span) -> Result<Result<String, String>, Problem> {
-    let point = Point::Revision(span.last.0);
+    let point = Point::Revision(span.last.revision);
     let chain = backup.catalogue.chain(span.chain);
     let Some(plan) = chain.plan(point) else { return Ok(Err("it needs a bad object".to_owned())) };
     let table = replay(&backup.reader, plan, point)?.table;

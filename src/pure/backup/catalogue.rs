@@ -18,6 +18,15 @@ pub struct Chain<'a> {
     pub notes: &'a [Object],
 }
 
+/// A revision and a time by which it was committed. Positions sort by revision first.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Position {
+    /// The revision.
+    pub revision: Revision,
+    /// Milliseconds of Unix time.
+    pub time: Time,
+}
+
 /// Revisions of one chain, each of which can be restored. Its times are those of the machine's clock as it
 /// was last set.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -25,9 +34,9 @@ pub struct Span {
     /// The chain that has them.
     pub chain: ChainId,
     /// The revision and the time of its first base.
-    pub first: (Revision, Time),
+    pub first: Position,
     /// The newest revision, and the latest time.
-    pub last: (Revision, Time),
+    pub last: Position,
     /// The oldest revision that the history in that base gives. The times before the base are not known.
     pub oldest: Revision,
 }
@@ -66,32 +75,34 @@ pub struct Plan<'a> {
 impl Gap {
     /// True if a time of day lies in it.
     pub fn has(&self, time: Time) -> bool {
-        self.before.last.1 < time && time < self.after.first.1
+        self.before.last.time < time && time < self.after.first.time
     }
 
     /// True if the later span has all revisions that were made meanwhile. Otherwise the gap is a hole.
     pub fn is_filled(&self) -> bool {
-        !self.is_noted && (self.after.oldest..=self.after.first.0).contains(&self.before.last.0)
+        !self.is_noted && (self.after.oldest..=self.after.first.revision).contains(&self.before.last.revision)
     }
 
     /// The first revision after the gap's beginning that can be restored.
     pub fn resumes_at(&self) -> Revision {
-        (self.before.last.0 + 1).max(self.after.oldest).min(self.after.first.0)
+        (self.before.last.revision + 1).max(self.after.oldest).min(self.after.first.revision)
     }
 }
 
 impl Span {
     /// True if both have some time in common.
     pub fn overlaps(&self, other: &Span) -> bool {
-        self.first.1 <= other.last.1 && other.first.1 <= self.last.1
+        self.first.time <= other.last.time && other.first.time <= self.last.time
     }
 
     /// How far a point is outside of the span, in revisions or milliseconds.
     pub(crate) fn distance(&self, point: Point) -> u64 {
         match point {
             Point::Newest => 0,
-            Point::Revision(revision) => revision.abs_diff(revision.clamp(self.first.0, self.last.0)),
-            Point::Time(time) => time.abs_diff(time.clamp(self.first.1, self.last.1)),
+            Point::Revision(revision) => {
+                revision.abs_diff(revision.clamp(self.first.revision, self.last.revision))
+            }
+            Point::Time(time) => time.abs_diff(time.clamp(self.first.time, self.last.time)),
         }
     }
 }
@@ -135,7 +146,7 @@ impl Catalogue {
     /// All that can be restored, cluster by cluster, in the order of the first times.
     pub fn spans(&self) -> Vec<Span> {
         let mut spans: Vec<Span> = self.chains().flat_map(|chain| chain.spans()).collect();
-        spans.sort_by_key(|span| (span.chain.cluster, span.first.1));
+        spans.sort_by_key(|span| (span.chain.cluster, span.first.time));
         spans
     }
 
@@ -144,24 +155,24 @@ impl Catalogue {
         let mut reached: Option<Span> = None;
         let gap_before = |after: Span| {
             let before = reached.filter(|before| before.chain.cluster == after.chain.cluster);
-            reached = before.filter(|before| before.last.1 > after.last.1).or(Some(after));
-            let before = before.filter(|before| before.last.1 < after.first.1)?;
+            reached = before.filter(|before| before.last.time > after.last.time).or(Some(after));
+            let before = before.filter(|before| before.last.time < after.first.time)?;
             Some(Gap { before, after, is_noted: self.chain(before.chain).is_kept() })
         };
         self.spans().into_iter().filter_map(gap_before).collect()
     }
 
     /// The end of a span that is closest to a point which no span has.
-    pub fn nearest(&self, point: Point) -> Option<(ChainId, (Revision, Time))> {
+    pub fn nearest(&self, point: Point) -> Option<(ChainId, Position)> {
         let spans = self.spans().into_iter().map(|span| match point {
-            Point::Revision(_) => Span { first: (span.oldest, span.first.1), ..span },
+            Point::Revision(_) => Span { first: Position { revision: span.oldest, ..span.first }, ..span },
             _ => span,
         });
-        let span = spans.min_by_key(|span| (span.distance(point), Time::MAX - span.last.1))?;
+        let span = spans.min_by_key(|span| (span.distance(point), Time::MAX - span.last.time))?;
         let is_before = match point {
             Point::Newest => false,
-            Point::Revision(revision) => revision < span.first.0,
-            Point::Time(time) => time < span.first.1,
+            Point::Revision(revision) => revision < span.first.revision,
+            Point::Time(time) => time < span.first.time,
         };
         Some((span.chain, if is_before { span.first } else { span.last }))
     }
@@ -184,18 +195,24 @@ impl<'a> Chain<'a> {
         let ends = [self.bases, self.changes].map(|objects| [objects.first(), objects.last()]);
         let (ends, steps) = (|| ends.into_iter().flatten().flatten(), self.steps());
         let oldest = ends().map(|object| object.after).min()?;
-        let last = (ends().map(|it| it.last).max()?, steps.shown(ends().map(|it| it.time).max()?));
-        Some(Span { chain: self.id, first: (oldest, steps.shown(self.id.began).min(last.1)), last, oldest })
+        let time = steps.shown(ends().map(|it| it.time).max()?);
+        let first = Position { revision: oldest, time: steps.shown(self.id.began).min(time) };
+        let last = Position { revision: ends().map(|it| it.last).max()?, time };
+        Some(Span { chain: self.id, first, last, oldest })
     }
 
     /// What it can restore, in the order of the revisions.
     pub fn spans(&self) -> Vec<Span> {
         let (mut spans, steps) = (Vec::<Span>::new(), self.steps());
         for base in self.bases {
-            let Some(((revision, time), _)) = self.reach(base) else { continue };
-            let (first, last) = ((base.last, steps.shown(base.time)), (revision, steps.shown(time)));
-            match spans.last_mut().filter(|open| open.last.0 >= first.0) {
-                Some(open) => open.last = (open.last.0.max(last.0), open.last.1.max(last.1)),
+            let Some((end, _)) = self.reach(base) else { continue };
+            let first = Position { revision: base.last, time: steps.shown(base.time) };
+            let last = Position { time: steps.shown(end.time), ..end };
+            match spans.last_mut().filter(|open| open.last.revision >= first.revision) {
+                Some(open) => {
+                    open.last.revision = open.last.revision.max(last.revision);
+                    open.last.time = open.last.time.max(last.time);
+                }
                 None => spans.push(Span { chain: self.id, first, last, oldest: self.oldest(base) }),
             }
         }
@@ -222,7 +239,7 @@ impl<'a> Chain<'a> {
     /// The objects that give a point, beginning with the newest base that fits. A time is one of the chain's
     /// steady clock.
     pub fn plan(&self, point: Point) -> Option<Plan<'a>> {
-        let fits = |base: &Object, (revision, time): (Revision, Time)| match point {
+        let fits = |base: &Object, Position { revision, time }: Position| match point {
             Point::Newest => true,
             Point::Revision(wanted) => (self.oldest(base)..=revision).contains(&wanted),
             Point::Time(wanted) => (base.time..=time).contains(&wanted),
@@ -244,21 +261,22 @@ impl<'a> Chain<'a> {
 
     /// The last revision and time that a base can restore, and the changes that follow it without a gap.
     /// `None` if it lacks changes up to its upper bound.
-    pub(crate) fn reach(&self, base: &Object) -> Option<((Revision, Time), &'a [Object])> {
+    pub(crate) fn reach(&self, base: &Object) -> Option<(Position, &'a [Object])> {
         let is_before = |object: &Object| object.last <= base.after && object.after < base.after;
         let following = &self.changes[self.changes.partition_point(is_before)..];
-        let (mut last, mut count) = ((base.after, base.time), 0);
+        let (mut last, mut count) = (Position { revision: base.after, time: base.time }, 0);
         for object in following {
-            if object.after > last.0 {
+            if object.after > last.revision {
                 break;
             }
-            last = (last.0.max(object.last), last.1.max(object.time));
+            last = Position { revision: last.revision.max(object.last), time: last.time.max(object.time) };
             count += 1;
         }
         // A later base can show that nothing has changed after the last changes.
-        let later = self.bases[..self.bases.partition_point(|it| it.after <= last.0)].iter();
-        last.1 = later.rev().find(|it| it.last <= last.0).map_or(last.1, |it| it.time.max(last.1));
-        (last.0 >= base.last).then(|| (last, &following[..count]))
+        let later = self.bases[..self.bases.partition_point(|it| it.after <= last.revision)].iter();
+        last.time =
+            later.rev().find(|it| it.last <= last.revision).map_or(last.time, |it| it.time.max(last.time));
+        (last.revision >= base.last).then(|| (last, &following[..count]))
     }
 }
 
@@ -293,7 +311,11 @@ pub(crate) mod tests {
     const CHAIN: &str = "b1:2-3@10 c1:1-4@11 c1:4-4@20 c1:4-7@30 b1:6-8@31 c1:7-9@40 c1:9-9@50";
 
     fn spans(catalogue: &Catalogue) -> Vec<[(Revision, Time); 2]> {
-        catalogue.spans().iter().map(|span| [span.first, span.last]).collect()
+        catalogue
+            .spans()
+            .iter()
+            .map(|span| [span.first, span.last].map(|it| (it.revision, it.time)))
+            .collect()
     }
 
     #[test]
@@ -307,7 +329,7 @@ pub(crate) mod tests {
         let [[before, after]] = chain.missing()[..] else { panic!("one is missing") };
         assert_eq!((before.last, after.after), (4, 5));
         let nearest = [Point::Revision(5), Point::Revision(7), Point::Time(99)]
-            .map(|point| cut.nearest(point).unwrap().1.0);
+            .map(|point| cut.nearest(point).unwrap().1.revision);
         assert_eq!(nearest, [4, 8, 9]);
     }
 

@@ -79,7 +79,7 @@ impl<S: Source> Choice<'_, S> {
     /// There is no such state, or more than one.
     pub fn state_at(&mut self, point: Point) -> Result<State, Refusal> {
         let mut spans = self.catalogue.spans();
-        spans.sort_by_key(|span| Reverse((span.last.1, span.chain)));
+        spans.sort_by_key(|span| Reverse((span.last.time, span.chain)));
         let (span, state) = match point {
             Point::Newest => self.newest(&spans)?,
             Point::Revision(revision) => self.at_revision(&spans, revision)?,
@@ -94,29 +94,31 @@ impl<S: Source> Choice<'_, S> {
         let latest = *spans.first().ok_or(Refusal::Absent(Point::Newest, None))?;
         require_one_id(spans.iter().filter(|it| it.overlaps(&latest)))?;
         let of_cluster = spans.iter().rev().filter(|it| it.chain.cluster == latest.chain.cluster);
-        let highest = *of_cluster.max_by_key(|it| it.last.0).expect("the latest is one");
+        let highest = *of_cluster.max_by_key(|it| it.last.revision).expect("the latest is one");
         let mut span = latest;
         if highest.overlaps(&latest) {
             span = highest;
-        } else if highest.first.0 >= latest.last.0
-            && latest.last.0 > latest.first.0
+        } else if highest.first.revision >= latest.last.revision
+            && latest.last.revision > latest.first.revision
             && self.compare(&latest, None, &highest).is_ok()
         {
             // Only a wrong clock explains this. A restored cluster would have made other changes than the
             // first time.
             self.warnings.push(Warning::Overtaken(latest));
             span = highest;
-        } else if latest.last.1 > self.now.saturating_add(AHEAD_MAX) {
+        } else if latest.last.time > self.now.saturating_add(AHEAD_MAX) {
             return Err(Refusal::Ambiguous(Doubt::Times, vec![latest, highest]));
         }
         let chain = self.catalogue.chain(span.chain);
-        if let Some([_, later]) = chain.missing().last().filter(|[_, later]| later.last > span.last.0) {
+        if let Some([_, later]) = chain.missing().last().filter(|[_, later]| later.last > span.last.revision)
+        {
             let last = chain.changes.last().unwrap_or(later).last;
             return Err(Refusal::Absent(Point::Revision(last), None));
         }
-        let is_other = |it: &&Span| it.chain.cluster != span.chain.cluster || it.last.0 > span.last.0;
+        let is_other =
+            |it: &&Span| it.chain.cluster != span.chain.cluster || it.last.revision > span.last.revision;
         self.warnings.extend(spans.iter().find(is_other).copied().map(Warning::Other));
-        Ok((span, self.read(span.chain, Point::Revision(span.last.0))?))
+        Ok((span, self.read(span.chain, Point::Revision(span.last.revision))?))
     }
 
     fn at_revision(&mut self, spans: &[Span], revision: Revision) -> Result<(Span, State), Refusal> {
@@ -132,12 +134,13 @@ impl<S: Source> Choice<'_, S> {
 
     /// Finds a revision that no run has watched in the history of a later base.
     fn in_history(&mut self, spans: &[Span], revision: Revision) -> Result<(Span, State), Refusal> {
-        let having = require_one_id(spans.iter().filter(|it| (it.oldest..it.first.0).contains(&revision)))?;
+        let having =
+            require_one_id(spans.iter().filter(|it| (it.oldest..it.first.revision).contains(&revision)))?;
         let point = Point::Revision(revision);
         let span = *having.iter().min_by_key(|it| it.first).ok_or(Refusal::Absent(point, None))?;
         let state = self.read(span.chain, point)?;
         let earlier = spans.iter().filter(|it| {
-            it.chain.cluster == span.chain.cluster && (span.oldest..revision).contains(&it.last.0)
+            it.chain.cluster == span.chain.cluster && (span.oldest..revision).contains(&it.last.revision)
         });
         if let Some(before) = earlier.max_by_key(|it| it.last) {
             self.compare(&span, None, before)?;
@@ -158,9 +161,12 @@ impl<S: Source> Choice<'_, S> {
         for span in &having {
             found.push((*span, self.read_time(span, time).map_err(|why| among(why, &having))?));
         }
-        found.sort_by_key(|(_, (state, _))| Reverse(state.table.reached().0));
+        found.sort_by_key(|(_, (state, _))| Reverse(state.table.reached().revision));
         let Some((span, (mut state, mut latest))) = found.pop() else { return self.in_gap(time) };
-        if found.first().is_some_and(|(_, (other, _))| other.table.reached().0 > state.table.reached().0) {
+        if found
+            .first()
+            .is_some_and(|(_, (other, _))| other.table.reached().revision > state.table.reached().revision)
+        {
             // Another run has seen the next revision by then.
             if state.next.is_some_and(|(earliest, _)| earliest > latest.saturating_add(SKEW_MAX)) {
                 return Err(Refusal::Ambiguous(Doubt::Times, having));
@@ -169,7 +175,7 @@ impl<S: Source> Choice<'_, S> {
             latest = Time::MAX;
         }
         for (other, _) in found {
-            self.compare_at(state.table.reached().0.max(other.oldest), &span, Some(&state), &other)?;
+            self.compare_at(state.table.reached().revision.max(other.oldest), &span, Some(&state), &other)?;
         }
         state.next.take_if(|(earliest, _)| *earliest > latest);
         Ok((span, state))
@@ -192,7 +198,8 @@ impl<S: Source> Choice<'_, S> {
             return Err(Refusal::ClockSet(span.chain, revisions));
         }
         let mut state = self.read(span.chain, Point::Time(earliest))?;
-        let shows_no_change = |base: &Object| base.time >= latest && base.last == state.table.reached().0;
+        let shows_no_change =
+            |base: &Object| base.time >= latest && base.last == state.table.reached().revision;
         state.next.take_if(|_| self.catalogue.chain(span.chain).bases.iter().any(shows_no_change));
         Ok((state, latest))
     }
@@ -208,8 +215,8 @@ impl<S: Source> Choice<'_, S> {
     fn lags_behind(&self, span: &Span, later: &Span) -> bool {
         let complete_until = self.last_changes(span.chain).and_then(|last| last.complete_until);
         let steps = self.catalogue.chain(span.chain).steps();
-        let is_before = complete_until.is_some_and(|time| steps.shown(time) < later.first.1);
-        is_before && span.last.0 < later.oldest && span.overlaps(later)
+        let is_before = complete_until.is_some_and(|time| steps.shown(time) < later.first.time);
+        is_before && span.last.revision < later.oldest && span.overlaps(later)
     }
 
     fn last_changes(&self, chain: ChainId) -> Option<Changes> {
@@ -225,12 +232,12 @@ impl<S: Source> Choice<'_, S> {
         require_one_id(gaps.iter().map(|gap| &gap.before))?;
         let gap = gaps.pop().filter(|gap| gap.is_filled()).ok_or(Refusal::Absent(Point::Time(time), None))?;
         if self.lacks_notes(gap.before.chain) {
-            return Err(Refusal::ClockSet(gap.before.chain, vec![gap.before.last.0]));
+            return Err(Refusal::ClockSet(gap.before.chain, vec![gap.before.last.revision]));
         }
-        let mut state = self.read(gap.before.chain, Point::Revision(gap.before.last.0))?;
+        let mut state = self.read(gap.before.chain, Point::Revision(gap.before.last.revision))?;
         self.compare(&gap.before, Some(&state), &gap.after)?;
         let steps = self.catalogue.chain(gap.before.chain).steps();
-        state.next = Some((steps.steady(gap.before.last.1), steps.steady(gap.after.first.1)));
+        state.next = Some((steps.steady(gap.before.last.time), steps.steady(gap.after.first.time)));
         Ok((gap.before, state))
     }
 
@@ -279,7 +286,7 @@ impl<S: Source> Choice<'_, S> {
     fn warn_of_broken(&mut self, span: &Span, point: Point) {
         let broken = self.catalogue.chains().filter(|it| it.id != span.chain).find_map(|chain| {
             let covers = |it: &Span| match point {
-                Point::Newest => it.last.1 > span.last.1 && it.last.0 != span.last.0,
+                Point::Newest => it.last.time > span.last.time && it.last.revision != span.last.revision,
                 _ => it.distance(point) == 0,
             };
             let is_broken =
@@ -291,7 +298,7 @@ impl<S: Source> Choice<'_, S> {
 
     /// Requires the same keys at the last revision that two spans have in common.
     fn compare(&mut self, span: &Span, known: Option<&State>, other: &Span) -> Result<(), Refusal> {
-        self.compare_at(span.last.0.min(other.last.0), span, known, other)
+        self.compare_at(span.last.revision.min(other.last.revision), span, known, other)
     }
 
     /// Requires the same keys at a revision. `known` is a state of the first span, which may spare reading
@@ -304,7 +311,7 @@ impl<S: Source> Choice<'_, S> {
         other: &Span,
     ) -> Result<(), Refusal> {
         let both = [*span, *other];
-        if both.iter().any(|it| !(it.oldest..=it.last.0).contains(&revision)) {
+        if both.iter().any(|it| !(it.oldest..=it.last.revision).contains(&revision)) {
             if !self.lags_behind(span, other) && !self.lags_behind(other, span) {
                 return Err(Refusal::Ambiguous(Doubt::Times, both.to_vec()));
             }
@@ -313,7 +320,7 @@ impl<S: Source> Choice<'_, S> {
         }
         let mut read =
             |it: &Span| self.read(it.chain, Point::Revision(revision)).map_err(|why| among(why, &both));
-        let own = match known.filter(|known| known.table.reached().0 == revision) {
+        let own = match known.filter(|known| known.table.reached().revision == revision) {
             Some(known) => known,
             None => &read(span)?,
         };

@@ -14,9 +14,10 @@ use etchd_stdx::types::{LeaseId, Revision};
 /// The search for TTLs ends after so many objects in a row that have none of them. A lease that ended at once
 /// is in no object.
 const FRUITLESS_OBJECTS: usize = 300;
-/// The most revisions by which two chains are compared, and the most objects of one of them that are read for
-/// it.
-const COMPARED: (Revision, usize) = (1_000, 64);
+/// The most revisions whose events are compared between two chains.
+const COMPARED_REVISIONS_MAX: Revision = 1_000;
+/// The most objects that this comparison reads from each chain.
+const COMPARED_OBJECTS_MAX: usize = 64;
 
 /// Why something could not be read.
 #[derive(Clone, Debug)]
@@ -102,7 +103,7 @@ impl State {
         let leases = self.table.leases().into_iter();
         let mut unknown: BTreeSet<LeaseId> =
             leases.filter(|(_, ttl)| ttl.is_none()).map(|(id, _)| id).collect();
-        let (revision, changes) = (self.table.reached().0, catalogue.chain(self.chain).changes);
+        let (revision, changes) = (self.table.reached().revision, catalogue.chain(self.chain).changes);
         let mut later = source.changes(&changes[changes.partition_point(|object| object.after < revision)..]);
         let mut fruitless = 0;
         while !unknown.is_empty() && fruitless < FRUITLESS_OBJECTS {
@@ -135,7 +136,8 @@ impl State {
 /// Whether two chains have the same keys at the last revision of the one that ends lower. `None` if one can't
 /// give that state.
 pub fn have_same_keys(source: &impl Source, chains: [Chain<'_>; 2]) -> Option<bool> {
-    let point = Point::Revision(chains[0].spans().pop()?.last.0.min(chains[1].spans().pop()?.last.0));
+    let point =
+        Point::Revision(chains[0].spans().pop()?.last.revision.min(chains[1].spans().pop()?.last.revision));
     let plans = [chains[0].plan(point)?, chains[1].plan(point)?];
     let table = |plan| replay(source, plan, point).ok().map(|state| state.table);
     Some(table(plans[0])?.difference(&table(plans[1])?).is_none())
@@ -145,12 +147,12 @@ pub fn have_same_keys(source: &impl Source, chains: [Chain<'_>; 2]) -> Option<bo
 /// read, or prove too little, because none of them is a put.
 pub(crate) fn have_same_events(source: &impl Source, chains: [Chain<'_>; 2]) -> Option<bool> {
     let last = chains[0].changes.last()?.last.min(chains[1].changes.last()?.last);
-    let first = chains[0].changes[0].after.max(chains[1].changes[0].after).max(last - COMPARED.0);
+    let first = chains[0].changes[0].after.max(chains[1].changes[0].after).max(last - COMPARED_REVISIONS_MAX);
     let digests = |chain: Chain<'_>| {
         let mut digests = BTreeMap::new();
         let objects = chain.changes.iter().rev().filter(|it| it.after.max(first) < it.last.min(last));
         // One object at a time keeps the memory of a run small.
-        for object in objects.take(COMPARED.1) {
+        for object in objects.take(COMPARED_OBJECTS_MAX) {
             let changes = source.changes(std::slice::from_ref(object)).next()?.ok()?;
             let commits = changes.commits.iter().filter(|it| first < it.revision && it.revision <= last);
             digests.extend(commits.map(|commit| (commit.revision, Digest::of(&commit.events))));

@@ -8,7 +8,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use crate::catalogue::{Catalogue, Chain, Span};
+use crate::catalogue::{Catalogue, Chain, Position, Span};
 use crate::names::{ChainId, Kind, Object, Time};
 use crate::replay::{Source, have_same_events, have_same_keys};
 use etchd_stdx::time::Monotonic;
@@ -55,8 +55,16 @@ struct Entry<'a> {
     extent: Span,
     /// Its last span, if it has any.
     span: Option<Span>,
-    /// The least age of its end in milliseconds, and the pauses that were left out of it.
-    age: (Time, [Time; DOUBTED_PAUSES]),
+    /// The age of its end.
+    age: Age,
+}
+
+/// A lower bound on an age.
+#[derive(Clone, Copy)]
+struct Age {
+    millis: Time,
+    /// The pauses between runs that `millis` excludes, in milliseconds, longest first.
+    excluded_pauses: [Time; DOUBTED_PAUSES],
 }
 
 /// What becomes of a chain.
@@ -128,28 +136,28 @@ impl Retention {
             let known = before.get(&chain.id).copied().filter(|end| end.objects == objects);
             let end = known.unwrap_or(End { objects, unseen_at, seen_at: now });
             self.ends.insert(chain.id, end);
-            let age = (since(end.seen_at), [0; DOUBTED_PAUSES]);
+            let age = Age { millis: since(end.seen_at), excluded_pauses: [0; DOUBTED_PAUSES] };
             entries.push(Entry { chain, extent, span: chain.spans().pop(), age });
         }
-        entries.sort_by_key(|entry| std::cmp::Reverse((entry.extent.last.1, entry.chain.id)));
+        entries.sort_by_key(|entry| std::cmp::Reverse((entry.extent.last.time, entry.chain.id)));
         for at in 0..entries.len() {
             let ages = entries[..at].iter().filter_map(|later| later.age_of(&entries[at].extent));
             // Of equal ages, that by way of the nearest chain has left out the least.
-            let older = |one: (Time, _), next: (Time, _)| if next.0 >= one.0 { next } else { one };
-            let (id, (age, doubted)) = (entries[at].chain.id, ages.fold(entries[at].age, older));
+            let older = |one: Age, next: Age| if next.millis >= one.millis { next } else { one };
+            let (id, age) = (entries[at].chain.id, ages.fold(entries[at].age, older));
             // Whatever the clock of a chain says, what this run has seen arrive is no older than that.
             let arrival = if id == own { Some(self.ends[&id].seen_at) } else { self.ends[&id].unseen_at };
-            entries[at].age = (age.min(arrival.map_or(Time::MAX, since)), doubted);
+            entries[at].age = Age { millis: age.millis.min(arrival.map_or(Time::MAX, since)), ..age };
         }
         entries
     }
 
     /// The fate of another chain than the run's own.
     fn fate(&self, entry: &Entry<'_>, all: &[Entry<'_>], source: &impl Source) -> Fate {
-        let (extent, age) = (entry.extent, entry.age.0);
+        let (extent, age) = (entry.extent, entry.age.millis);
         let others = || all.iter().filter(|it| it.chain.id != entry.chain.id);
-        let later = || others().filter(|it| it.extent.first.1 > extent.last.1);
-        let next = later().filter(|it| it.span.is_some()).min_by_key(|it| it.extent.first.1);
+        let later = || others().filter(|it| it.extent.first.time > extent.last.time);
+        let next = later().filter(|it| it.span.is_some()).min_by_key(|it| it.extent.first.time);
         let is_replaced = age >= self.keep && next.is_some_and(|next| next.age_of_start() >= self.keep);
         let Some(span) = entry.span else { return if is_replaced { Fate::Goes } else { Fate::Stays } };
         #[cfg(feature = "testing")]
@@ -157,8 +165,8 @@ impl Retention {
             return Fate::Goes;
         }
         let mut following =
-            later().filter(|it| next.is_none_or(|next| it.extent.first.1 <= next.extent.first.1));
-        if !entry.chain.is_kept() && following.any(|it| it.extent.first.0 < span.last.0) {
+            later().filter(|it| next.is_none_or(|next| it.extent.first.time <= next.extent.first.time));
+        if !entry.chain.is_kept() && following.any(|it| it.extent.first.revision < span.last.revision) {
             return Fate::Noted;
         }
         let mut beside = others().filter(|it| it.extent.overlaps(&extent)).peekable();
@@ -190,10 +198,10 @@ impl Retention {
 
     /// The newest base from which a chain gives all states that are not too old, and its last state.
     fn first_needed(&self, Entry { chain, extent, span, age }: &Entry<'_>) -> Option<Object> {
-        let (steps, last) = (chain.steps(), span.as_ref()?.last.1);
-        let limit = steps.steady(extent.last.1).saturating_add(age.0).checked_sub(self.keep)?;
+        let (steps, last) = (chain.steps(), span.as_ref()?.last.time);
+        let limit = steps.steady(extent.last.time).saturating_add(age.millis).checked_sub(self.keep)?;
         let reaches = |base: &&Object| {
-            chain.reach(base).is_some_and(|((_, time), _)| time >= limit.min(steps.steady(last)))
+            chain.reach(base).is_some_and(|(end, _)| end.time >= limit.min(steps.steady(last)))
         };
         chain.bases.iter().rev().filter(|base| base.time <= limit).find(reaches).copied()
     }
@@ -203,24 +211,24 @@ impl Entry<'_> {
     /// The least age of its first base.
     fn age_of_start(&self) -> Time {
         let began = self.chain.bases.first().map_or(Time::MAX, |base| self.chain.steps().shown(base.time));
-        self.age.0.saturating_add(self.extent.last.1.saturating_sub(began))
+        self.age.millis.saturating_add(self.extent.last.time.saturating_sub(began))
     }
 
     /// The least age of the end of an earlier chain, counted from where both the revisions and the times of
     /// this one have passed it.
-    fn age_of(&self, earlier: &Span) -> Option<(Time, [Time; DOUBTED_PAUSES])> {
-        let (revision, time) = earlier.last;
+    fn age_of(&self, earlier: &Span) -> Option<Age> {
+        let Position { revision, time } = earlier.last;
         let first_beyond = |objects: &[Object]| {
-            let is_before = |it: &Object| self.extent.first.0 < revision && it.last <= revision;
+            let is_before = |it: &Object| self.extent.first.revision < revision && it.last <= revision;
             objects.get(objects.partition_point(is_before)).map(|object| object.time)
         };
         let passed = [self.chain.bases, self.chain.changes].into_iter().filter_map(first_beyond).min()?;
-        let run = self.extent.last.1.saturating_sub(self.chain.steps().shown(passed).max(time));
-        let ((age, mut doubted), mut pause) = (self.age, self.extent.first.1.saturating_sub(time));
-        for longer in &mut doubted {
+        let run = self.extent.last.time.saturating_sub(self.chain.steps().shown(passed).max(time));
+        let (mut age, mut pause) = (self.age, self.extent.first.time.saturating_sub(time));
+        for longer in &mut age.excluded_pauses {
             (*longer, pause) = (pause.max(*longer), pause.min(*longer));
         }
-        Some((age.saturating_add(run).saturating_add(pause), doubted))
+        Some(Age { millis: age.millis.saturating_add(run).saturating_add(pause), ..age })
     }
 }
 

@@ -7,7 +7,7 @@ use foldhash::fast::FixedState;
 use hashbrown::HashMap;
 use prost::Message;
 
-use crate::catalogue::Point;
+use crate::catalogue::{Point, Position};
 use crate::changes::{Changes, KeyValue};
 use crate::names::{Object, Time};
 use etchd_sequencer::etcd::bolt::{Plan, Writer};
@@ -25,7 +25,7 @@ pub struct Table {
     keys: HashMap<Bytes, Version, FixedState>,
     ttls: BTreeMap<LeaseId, i64>,
     /// The last revision that was applied, and a time by which it was made.
-    reached: (Revision, Time),
+    reached: Position,
     /// The upper bound of the base.
     base_last: Revision,
     /// The revision and the key of the last delete that was read.
@@ -62,7 +62,7 @@ impl Table {
             tables,
             keys: HashMap::default(),
             ttls,
-            reached: (base.after.min(until), base.time),
+            reached: Position { revision: base.after.min(until), time: base.time },
             base_last: base.last,
             tombstone: (0, Bytes::new()),
         };
@@ -99,7 +99,7 @@ impl Table {
     /// An event is none that etcd would send.
     pub fn apply_until(&mut self, changes: &Changes, point: Point) -> Result<Option<(Time, Time)>, String> {
         self.ttls.extend(changes.leases.iter().map(|lease| (lease.id, lease.ttl)));
-        let applied = self.reached.0;
+        let applied = self.reached.revision;
         for commit in changes.commits.iter().filter(|commit| commit.revision > applied) {
             let is_beyond = match point {
                 Point::Newest => false,
@@ -109,7 +109,7 @@ impl Table {
             if is_beyond {
                 return Ok(Some((commit.earliest, commit.latest)));
             }
-            self.reached = (commit.revision, commit.latest);
+            self.reached = Position { revision: commit.revision, time: commit.latest };
             for (event, sub) in commit.events.iter().zip(0..) {
                 let place = RevisionKey::new(commit.revision, sub, event.is_delete);
                 self.insert(place.as_bytes(), &event.kv, commit.revision)?;
@@ -129,7 +129,7 @@ impl Table {
     }
 
     /// The revision of the table, and a time by which it was made.
-    pub fn reached(&self) -> (Revision, Time) {
+    pub fn reached(&self) -> Position {
         self.reached
     }
 
@@ -175,7 +175,7 @@ impl Table {
     pub fn write<E>(&self, mut put: impl FnMut(&[u8], u64) -> Result<(), E>) -> Result<(), E> {
         const PART_BYTES: usize = 1 << 20;
         // A cluster that was never written to has the revision 1, and has not been compacted.
-        let compaction = Some(self.reached.0).filter(|revision| *revision > 1);
+        let compaction = Some(self.reached.revision).filter(|revision| *revision > 1);
         let tables = Tables {
             scheduled_compaction: compaction,
             finished_compaction: compaction,
@@ -187,7 +187,7 @@ impl Table {
         records.sort_unstable_by_key(|(place, _)| *place);
         // etcdutl takes the revision of a snapshot from its last record. Without a put or a delete at that
         // revision, the file gets a record without a key, as etcdutl itself makes one.
-        let revision = self.reached.0;
+        let revision = self.reached.revision;
         let lacks_last = revision > records.last().map_or(1, |((main, _), _)| *main);
         let deleted = (lacks_last && self.tombstone.0 == revision).then(|| self.tombstone.1.clone());
         let last =

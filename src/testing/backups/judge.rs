@@ -25,7 +25,7 @@ const QUESTIONS: usize = 6;
 type Keys = (Revision, Vec<KeyValue>);
 
 fn keys(state: &State) -> Keys {
-    (state.table.reached().0, state.table.with_prefix(b""))
+    (state.table.reached().revision, state.table.with_prefix(b""))
 }
 
 impl World {
@@ -68,7 +68,7 @@ impl World {
     pub(super) fn judge_revisions(&mut self) {
         let catalogue = self.place.catalogue();
         for span in catalogue.spans() {
-            for revision in span.oldest..=span.last.0 {
+            for revision in span.oldest..=span.last.revision {
                 let found = self.restore(catalogue.chain(span.chain), Point::Revision(revision));
                 if found.as_ref().is_none_or(|it| it.0 != revision || self.made(span.chain, it).is_none()) {
                     return self.violation(format!("revision {revision} of {span:?} gives {found:?}"));
@@ -98,8 +98,8 @@ impl World {
             let is_warned = choice.warnings.iter().any(|it| !matches!(it, Warning::Bypassed(_)));
             let is_offered = whole.spans().iter().any(|span| match point {
                 Point::Newest => true,
-                Point::Revision(revision) => (span.oldest..=span.last.0).contains(&revision),
-                Point::Time(time) => (span.first.1..=span.last.1).contains(&time),
+                Point::Revision(revision) => (span.oldest..=span.last.revision).contains(&revision),
+                Point::Time(time) => (span.first.time..=span.last.time).contains(&time),
             });
             let (what, verdict) = match found {
                 Ok(state) if state.next.is_some() => {
@@ -128,7 +128,7 @@ impl World {
         let Some(made) = self.made(state.chain, &found) else { return wrong("never had these keys") };
         let cluster = &self.clusters[truth.cluster];
         let has_rival = catalogue.spans().iter().any(|other| {
-            let has_it = matches!(point, Point::Revision(it) if (other.first.0..=other.last.0).contains(&it));
+            let has_it = matches!(point, Point::Revision(it) if (other.first.revision..=other.last.revision).contains(&it));
             self.are_twins(state.chain, other.chain)
                 || has_it && self.restore(catalogue.chain(other.chain), point).as_ref() != Some(&found)
         });
@@ -136,7 +136,7 @@ impl World {
             _ if has_rival && !is_warned => wrong("is chosen among several histories without a word"),
             Point::Revision(wanted) if wanted != found.0 => wrong("is another one"),
             Point::Newest if self.clusters.len() == 1 && !self.plan.restores && !is_warned => {
-                let has_newer = catalogue.spans().iter().any(|it| it.last.0 > found.0);
+                let has_newer = catalogue.spans().iter().any(|it| it.last.revision > found.0);
                 if has_newer { wrong("is not the newest") } else { None }
             }
             Point::Time(time) if self.knows_clock(chain) => {
@@ -190,8 +190,9 @@ impl World {
         }
         let (_, acknowledged) = self.clusters[nth].at(self.now - STEP - age.unsigned_abs());
         let spans = self.place.catalogue().spans();
-        let is_there =
-            spans.iter().any(|it| self.chains[&it.chain].cluster == nth && it.last.0 >= status.revision);
+        let is_there = spans
+            .iter()
+            .any(|it| self.chains[&it.chain].cluster == nth && it.last.revision >= status.revision);
         if !is_there || status.revision < acknowledged && !self.plan.restores {
             self.violation(format!(
                 "{status:?} is current at revision {acknowledged}, and the place has {spans:?}"
@@ -263,7 +264,7 @@ impl World {
         }
         for gap in catalogue.gaps().iter().filter(|gap| gap.is_filled()) {
             *self.counts.entry("revisions of gaps").or_default() +=
-                gap.after.first.0.abs_diff(gap.before.last.0);
+                gap.after.first.revision.abs_diff(gap.before.last.revision);
         }
         let is_left =
             |it: &&Object| it.kind == Kind::Base && Some(it.chain) != self.machines[0].process.chain;

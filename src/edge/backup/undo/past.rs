@@ -5,7 +5,7 @@ use super::wishes::Wishes;
 use crate::commands::Failure;
 use crate::reading::Backup;
 use crate::selection::Selection;
-use etchd_backup_core::catalogue::{Gap, Point};
+use etchd_backup_core::catalogue::{Gap, Point, Position};
 use etchd_backup_core::changes::KeyValue;
 use etchd_backup_core::names::ChainId;
 use etchd_backup_core::replay::State;
@@ -42,7 +42,7 @@ impl Past {
         start.check(&wishes.selection).map_err(Failure::Work)?;
         let end = wishes.end.map(|point| backup.state_at(point)).transpose().map_err(Failure::Work)?;
         if let Some(end) = &end {
-            let (revision, time) = end.table.reached();
+            let Position { revision, time } = end.table.reached();
             // The plan would leave out changes of the span, and call them later ones.
             let is_in_gap = |gap: &Gap| matches!(wishes.end, Some(Point::Time(it)) if gap.has(it));
             if end.next.is_some() && backup.catalogue.gaps().iter().any(is_in_gap) {
@@ -74,7 +74,7 @@ impl Past {
 
 impl Keys {
     fn of(State { chain, table, .. }: State) -> Keys {
-        Keys { chain, revision: table.reached().0, pairs: table.with_prefix(b"") }
+        Keys { chain, revision: table.reached().revision, pairs: table.with_prefix(b"") }
     }
 
     pub(crate) fn get(&self, key: &[u8]) -> Option<&KeyValue> {
