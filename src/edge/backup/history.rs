@@ -16,8 +16,9 @@ use crate::times::{exact, rfc_3339, time_of};
 use etchd_backup_core::catalogue::{Chain, Position, Span};
 use etchd_backup_core::changes::Changes;
 use etchd_backup_core::clock::Steps;
+use etchd_backup_core::lineage::{Depth, Lineage};
 use etchd_backup_core::names::{Object, Time};
-use etchd_backup_core::replay::{Problem, Source, have_same_keys};
+use etchd_backup_core::replay::{Problem, Source};
 use etchd_platform::log::progress::{Progress, Unit};
 use etchd_stdx::text::visible;
 use etchd_tool::command_line::CommandLine;
@@ -70,7 +71,7 @@ pub(crate) fn run(line: &CommandLine) -> Result<i32, Failure> {
         match ended.filter(|_| {
             !earlier.clone().any(|it| it.last.time >= first.time && it.last.revision >= first.revision)
         }) {
-            Some(before) => log.gap(chain, before, first)?,
+            Some(before) => log.gap(chain, *before, Span { first, ..*extent })?,
             None if earlier.count() == 0 && (1..first.time).contains(&since) => {
                 log.limit("BEGIN", "before", first)?
             }
@@ -102,13 +103,13 @@ impl Log<'_> {
 
     /// Shows the changes between two chains from the history in the first base of the later one, and the hole
     /// that is left.
-    fn gap(&mut self, chain: Chain<'_>, before: &Span, first: Position) -> Result<(), Failure> {
-        let (last, both) = (before.last, [self.backup.catalogue.chain(before.chain), chain]);
+    fn gap(&mut self, chain: Chain<'_>, before: Span, after: Span) -> Result<(), Failure> {
+        let (last, first) = (before.last, after.first);
         if !self.is_asked(last.time, first.time) {
             return Ok(());
         }
-        if first.revision < last.revision
-            || !have_same_keys(&self.backup.reader, both).unwrap_or(!both[0].is_kept())
+        if Lineage::of(&self.backup.catalogue, [before, after], Depth::Keys(&self.backup.reader))
+            .is_different()
         {
             let what = format!(
                 "the chain {} goes on from revision {} of another history",

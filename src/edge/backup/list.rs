@@ -6,6 +6,7 @@ use crate::commands::Failure;
 use crate::reading::{Backup, defects, name};
 use crate::times::{exact, rfc_3339};
 use etchd_backup_core::catalogue::{Catalogue, Gap, Position, Span};
+use etchd_backup_core::lineage::{Depth, Evidence, Lineage};
 use etchd_backup_core::names::Time;
 use etchd_tool::command_line::CommandLine;
 use etchd_tool::output::print;
@@ -29,6 +30,10 @@ fn with_gaps(catalogue: &Catalogue) -> Vec<(Option<Gap>, Span)> {
         (gap, Span { first: Position { revision, ..span.first }, ..span })
     };
     catalogue.spans().into_iter().map(with_gap).collect()
+}
+
+fn is_rollback(catalogue: &Catalogue, gap: &Gap) -> bool {
+    Lineage::of(catalogue, [gap.before, gap.after], Depth::Names) == Lineage::Different(Evidence::Rollback)
 }
 
 fn warnings(catalogue: &Catalogue) -> Vec<String> {
@@ -66,11 +71,10 @@ fn table(catalogue: &Catalogue, spans: &[(Option<Gap>, Span)]) -> String {
             row("CHAIN", "REVISIONS", "FROM (UTC)", "UNTIL (UTC)")
         );
         for (gap, span) in spans {
-            if let Some(Position { revision: last, time: from }) =
-                gap.filter(|gap| !gap.is_filled()).map(|gap| gap.before.last)
-            {
+            if let Some(gap) = gap.filter(|gap| !gap.is_filled()) {
+                let Position { revision: last, time: from } = gap.before.last;
                 let revisions = match span.first.revision - last {
-                    ..0 => "the cluster went back".to_owned(),
+                    _ if is_rollback(catalogue, &gap) => "the cluster went back".to_owned(),
                     0 | 1 => "none".to_owned(),
                     _ => format!("{} to {}", last + 1, span.first.revision - 1),
                 };

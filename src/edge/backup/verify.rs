@@ -7,7 +7,8 @@ use crate::reading::{Backup, defects, name, nearest_text};
 use crate::times::exact;
 use etchd_backup_core::catalogue::{Chain, Point, Span};
 use etchd_backup_core::changes::Changes;
-use etchd_backup_core::replay::{Problem, Source, have_same_keys, replay};
+use etchd_backup_core::lineage::{Depth, Evidence, Lineage};
+use etchd_backup_core::replay::{Problem, Source, replay};
 use etchd_platform::log::progress::{Progress, Unit};
 use etchd_stdx::text::{visible, wrapped};
 use etchd_tool::command_line::CommandLine;
@@ -84,9 +85,11 @@ fn verify(backup: &mut Backup) -> Result<i32, Failure> {
     for gap in
         backup.catalogue.gaps().iter().filter(|gap| gap.is_filled() && gap.before.chain != gap.after.chain)
     {
-        let both = [gap.before, gap.after].map(|it| backup.catalogue.chain(it.chain));
-        if have_same_keys(&backup.reader, both) == Some(false) {
-            let [before, after] = both.map(|it| name(it.id));
+        let both = [gap.before, gap.after];
+        if Lineage::of(&backup.catalogue, both, Depth::Keys(&backup.reader))
+            == Lineage::Different(Evidence::Keys)
+        {
+            let [before, after] = both.map(|it| name(it.chain));
             say(
                 "note",
                 &format!("the chain {after} has another history than {before}, and does not continue it"),

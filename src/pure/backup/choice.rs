@@ -8,8 +8,9 @@ use std::cmp::Reverse;
 
 use crate::catalogue::{Catalogue, Point, Span};
 use crate::changes::Changes;
+use crate::lineage::{Depth, Lineage};
 use crate::names::{ChainId, Object, Time};
-use crate::replay::{Problem, Source, State, have_same_events, have_same_keys, replay};
+use crate::replay::{Problem, Source, State, replay};
 use etchd_stdx::types::Revision;
 
 /// Milliseconds by which two clocks, or two settings of one, may differ about a state. The earlier state is
@@ -248,23 +249,21 @@ impl<S: Source> Choice<'_, S> {
         let extents: Vec<_> = spans.iter().map(|it| self.catalogue.chain(it.chain).extent()).collect();
         let mut is_compared = false;
         for (one, other) in (0..spans.len()).flat_map(|one| (0..one).map(move |other| (other, one))) {
-            let overlap = extents[one].zip(extents[other]).is_some_and(|(one, other)| one.overlaps(&other));
+            let overlapping = extents[one].zip(extents[other]).filter(|(one, other)| one.overlaps(other));
             let (one, other) =
                 if spans[other] == span { (span, spans[one]) } else { (spans[one], spans[other]) };
-            if !overlap || one.chain == other.chain {
-                continue;
-            }
-            let both = [one, other].map(|it| self.catalogue.chain(it.chain));
+            let Some(both) = overlapping.filter(|_| one.chain != other.chain) else { continue };
+            let lineage = |depth| Lineage::of(self.catalogue, both.into(), depth);
             let is_beside = one == span && one.overlaps(other);
-            match have_same_events(self.source, both) {
-                Some(false) if one == span => {
+            match lineage(Depth::Events(self.source)) {
+                Lineage::Different(_) if one == span => {
                     return Err(Refusal::Ambiguous(Doubt::Keys, vec![*one, *other]));
                 }
                 // Twins may get the same writes for a while. All keys cost a restore, so they are compared
                 // only once without need.
-                Some(true) if !is_beside || is_compared => {}
+                Lineage::Same if !is_beside || is_compared => {}
                 _ if is_beside => is_compared = self.compare(span, Some(state), other).map(|()| true)?,
-                None if have_same_keys(self.source, both) == Some(true) => {}
+                Lineage::Unknown if lineage(Depth::Keys(self.source)) == Lineage::Same => {}
                 _ => self.warn_of_other(other),
             }
         }
@@ -301,8 +300,8 @@ impl<S: Source> Choice<'_, S> {
         self.compare_at(span.last.revision.min(other.last.revision), span, known, other)
     }
 
-    /// Requires the same keys at a revision. `known` is a state of the first span, which may spare reading
-    /// it.
+    /// Requires the same keys at a revision. Unlike [`Lineage`], this is about one state, which diverged
+    /// histories may share. `known` is a state of the first span, which may spare reading it.
     fn compare_at(
         &mut self,
         revision: Revision,
@@ -359,5 +358,73 @@ fn among(refusal: Refusal, spans: &[Span]) -> Refusal {
             Refusal::Ambiguous(Doubt::Unreadable(problem), spans.to_vec())
         }
         other => other,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Point::{Newest, Revision, Time};
+    use super::{Choice, Point, Refusal, Warning};
+    use crate::catalogue::tests::catalogue;
+    use crate::replay::tests::Storage;
+
+    /// Describes the result as `chain:revision` with its warnings, for chain 1 and some more objects.
+    fn choose(more: &str, source: &Storage, point: Point) -> String {
+        let catalogue = &mut catalogue(&format!("b1:2-2@10 c1:2-5@20 c1:5-9@40 {more}"));
+        let mut choice = Choice { catalogue, source, now: 1_000, warnings: Vec::new() };
+        let state = match choice.state_at(point) {
+            Ok(state) => state,
+            Err(Refusal::Absent(..)) => return "absent".to_owned(),
+            Err(Refusal::Ambiguous(doubt, _)) => return format!("ambiguous {doubt:?}"),
+            Err(other) => panic!("{other:?}"),
+        };
+        let mut text = format!("{}:{}", state.chain.began, state.table.reached().revision);
+        text.extend(state.next.map(|_| " unsure"));
+        text.extend(choice.warnings.iter().map(|warning| match warning {
+            Warning::Bypassed(_) => " bypassed".to_owned(),
+            Warning::Broken(span) => format!(" broken {}", span.chain.began),
+            Warning::Other(span) => format!(" other {}", span.chain.began),
+            Warning::Overtaken(span) => format!(" overtaken {}", span.chain.began),
+        }));
+        text
+    }
+
+    #[test]
+    fn one_history_gives_the_requested_state() {
+        for (more, point, expected) in [
+            ("", Newest, "1:9"),
+            ("", Revision(4), "1:4"),
+            ("", Revision(10), "absent"),
+            ("", Time(30), "1:5"),
+            ("", Time(5), "absent"),
+            ("c1:10-11@45", Newest, "absent"),
+            ("b1:7-7@33", Newest, "1:9 bypassed"),
+            ("c50:9-12@60", Newest, "1:9 broken 50"),
+            ("b20:4-4@21 c20:4-12@60", Newest, "20:12"),
+            ("b50:12-12@51", Newest, "50:12"),
+            ("b50:12-12@51", Revision(10), "absent"),
+            ("b50:12-12@51 h50:1-12@51", Newest, "50:12"),
+            ("b50:12-12@51 h50:1-12@51", Revision(10), "50:10"),
+            ("b50:12-12@51 h50:1-12@51", Time(45), "1:9 unsure"),
+            ("b0:9-9@0 c0:9-12@0", Newest, "0:12 overtaken 1"),
+        ] {
+            let storage = Storage { corrupt: Some(33), ..Storage::default() };
+            assert_eq!(choose(more, &storage, point), expected, "{more} {point:?}");
+        }
+    }
+
+    #[test]
+    fn diverged_histories_give_an_error_or_a_warning() {
+        for (more, point, expected) in [
+            ("b20:4-4@21 c20:4-12@60", Newest, "ambiguous Keys"),
+            ("b50:3-3@51", Newest, "50:3 other 1"),
+            ("b50:3-3@51 c50:3-12@60", Revision(8), "ambiguous Keys"),
+            ("b50:12-12@51 h50:1-12@51", Revision(10), "ambiguous Keys"),
+            ("b50:12-12@51 h50:1-12@51", Time(45), "ambiguous Keys"),
+            ("k1:2-2@10 b50:12-12@51", Newest, "50:12 other 1"),
+            ("b90000:3-3@90000", Newest, "ambiguous Times"),
+        ] {
+            assert_eq!(choose(more, &Storage::forked_at(7), point), expected, "{more} {point:?}");
+        }
     }
 }

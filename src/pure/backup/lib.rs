@@ -12,7 +12,8 @@
 //! | `clock.rs` | the steady clock of a run, and what a time means after the clock of the machine was set | |
 //! | `catalogue.rs` | what the names in a place say: spans, gaps, and the objects that a restore needs | whether an object can be read |
 //! | `table.rs` | the keys at one revision, and a snapshot of them | |
-//! | `replay.rs` | the state that the objects of one chain give, and whether two chains have the same history | how objects are fetched |
+//! | `replay.rs` | the state that the objects of one chain give | how objects are fetched |
+//! | `lineage.rs` | whether two chains share a history | what each command does about it |
 //! | `choice.rs` | which chain gives the state at a point, or why none may be chosen | the texts for the user |
 //! | `retention.rs` | what has expired, and which last states stay | |
 //!
@@ -31,6 +32,7 @@ pub mod catalogue;
 pub mod changes;
 pub mod choice;
 pub mod clock;
+pub mod lineage;
 pub mod names;
 pub mod replay;
 pub mod retention;

@@ -1,23 +1,19 @@
-//! The state that the objects of one chain give, and whether two chains have the same history.
+//! The state that the objects of one chain give.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use bytes::Bytes;
 
-use crate::catalogue::{Catalogue, Chain, Plan, Point};
-use crate::changes::{Changes, Digest};
+use crate::catalogue::{Catalogue, Plan, Point};
+use crate::changes::Changes;
 use crate::names::{ChainId, Object, Time};
 use crate::table::Table;
 use etchd_sequencer::etcd::source;
-use etchd_stdx::types::{LeaseId, Revision};
+use etchd_stdx::types::LeaseId;
 
 /// The search for TTLs ends after so many objects in a row that have none of them. A lease that ended at once
 /// is in no object.
 const FRUITLESS_OBJECTS: usize = 300;
-/// The most revisions whose events are compared between two chains.
-const COMPARED_REVISIONS_MAX: Revision = 1_000;
-/// The most objects that this comparison reads from each chain.
-const COMPARED_OBJECTS_MAX: usize = 64;
 
 /// Why something could not be read.
 #[derive(Clone, Debug)]
@@ -133,36 +129,60 @@ impl State {
     }
 }
 
-/// Whether two chains have the same keys at the last revision of the one that ends lower. `None` if one can't
-/// give that state.
-pub fn have_same_keys(source: &impl Source, chains: [Chain<'_>; 2]) -> Option<bool> {
-    let point =
-        Point::Revision(chains[0].spans().pop()?.last.revision.min(chains[1].spans().pop()?.last.revision));
-    let plans = [chains[0].plan(point)?, chains[1].plan(point)?];
-    let table = |plan| replay(source, plan, point).ok().map(|state| state.table);
-    Some(table(plans[0])?.difference(&table(plans[1])?).is_none())
-}
+#[cfg(test)]
+pub(crate) mod tests {
+    use super::*;
+    use crate::changes::{Commit, KeyValue};
+    use crate::table::tests::{commit, database};
+    use etchd_stdx::types::Revision;
+    use prost::Message;
 
-/// Whether the last revisions that two chains have in common have the same events. `None` if they can't be
-/// read, or prove too little, because none of them is a put.
-pub(crate) fn have_same_events(source: &impl Source, chains: [Chain<'_>; 2]) -> Option<bool> {
-    let last = chains[0].changes.last()?.last.min(chains[1].changes.last()?.last);
-    let first = chains[0].changes[0].after.max(chains[1].changes[0].after).max(last - COMPARED_REVISIONS_MAX);
-    let digests = |chain: Chain<'_>| {
-        let mut digests = BTreeMap::new();
-        let objects = chain.changes.iter().rev().filter(|it| it.after.max(first) < it.last.min(last));
-        // One object at a time keeps the memory of a run small.
-        for object in objects.take(COMPARED_OBJECTS_MAX) {
-            let changes = source.changes(std::slice::from_ref(object)).next()?.ok()?;
-            let commits = changes.commits.iter().filter(|it| first < it.revision && it.revision <= last);
-            digests.extend(commits.map(|commit| (commit.revision, Digest::of(&commit.events))));
-        }
-        Some(digests)
-    };
-    let (one, other) = (digests(chains[0])?, digests(chains[1])?);
-    let mut pairs = one.iter().filter_map(|(revision, digest)| Some((digest, other.get(revision)?)));
-    if pairs.clone().any(|(one, other)| one != other) {
-        return Some(false);
+    /// Generates the contents of any object, for a cluster that puts the same key in each revision.
+    #[derive(Clone, Copy, Debug, Default)]
+    pub(crate) struct Storage {
+        /// From this revision on, each chain has its own values.
+        pub fork: Option<Revision>,
+        pub is_too_large: bool,
+        /// The time in the name of a corrupt base.
+        pub corrupt: Option<Time>,
     }
-    pairs.any(|(digest, _)| digest.has_put).then_some(true)
+
+    impl Storage {
+        pub(crate) fn forked_at(revision: Revision) -> Storage {
+            Storage { fork: Some(revision), ..Storage::default() }
+        }
+
+        fn contents(&self, object: &Object) -> Changes {
+            let put = |revision| {
+                let writer = self.fork.filter(|fork| *fork <= revision).map_or(0, |_| object.chain.began);
+                let pair = KeyValue {
+                    key: "key".into(),
+                    value: writer.to_string().into(),
+                    create_revision: 2,
+                    mod_revision: revision,
+                    version: revision - 1,
+                    lease: 0,
+                };
+                Commit { earliest: object.time, latest: object.time, ..commit(pair) }
+            };
+            Changes { commits: (object.after + 1..=object.last).map(put).collect(), ..Changes::default() }
+        }
+    }
+
+    impl Source for Storage {
+        fn load(&self, base: &Object, changes: &[Object]) -> Result<(Bytes, Vec<Bytes>), Problem> {
+            if self.is_too_large {
+                return Err(Problem::Other("too large".to_owned()));
+            }
+            if self.corrupt == Some(base.time) {
+                return Err(Problem::damaged(base)("bad checksum".to_owned()));
+            }
+            let changes = changes.iter().map(|it| self.contents(it).encode_to_vec().into()).collect();
+            Ok((database(&self.contents(&Object { after: 1, ..*base }).commits, None), changes))
+        }
+
+        fn changes(&self, objects: &[Object]) -> impl Iterator<Item = Result<Changes, Problem>> {
+            objects.iter().map(|object| Ok(self.contents(object)))
+        }
+    }
 }

@@ -9,8 +9,9 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use crate::catalogue::{Catalogue, Chain, Position, Span};
+use crate::lineage::{Depth, Lineage};
 use crate::names::{ChainId, Kind, Object, Time};
-use crate::replay::{Source, have_same_events, have_same_keys};
+use crate::replay::Source;
 use etchd_stdx::time::Monotonic;
 
 /// A chain that has got no object for so long has ended. A run stores one each minute.
@@ -103,7 +104,8 @@ impl Retention {
             (self.entries(catalogue, own, now), Expired::default(), BTreeMap::new());
         for entry in &entries {
             let Entry { chain, .. } = entry;
-            match if chain.id == own { Fate::Trimmed } else { self.fate(entry, &entries, source) } {
+            match if chain.id == own { Fate::Trimmed } else { self.fate(entry, &entries, catalogue, source) }
+            {
                 Fate::Stays => {}
                 Fate::Goes => drop(cuts.insert(chain.id, None)),
                 fate => {
@@ -153,7 +155,13 @@ impl Retention {
     }
 
     /// The fate of another chain than the run's own.
-    fn fate(&self, entry: &Entry<'_>, all: &[Entry<'_>], source: &impl Source) -> Fate {
+    fn fate(
+        &self,
+        entry: &Entry<'_>,
+        all: &[Entry<'_>],
+        catalogue: &Catalogue,
+        source: &impl Source,
+    ) -> Fate {
         let (extent, age) = (entry.extent, entry.age.millis);
         let others = || all.iter().filter(|it| it.chain.id != entry.chain.id);
         let later = || others().filter(|it| it.extent.first.time > extent.last.time);
@@ -166,7 +174,9 @@ impl Retention {
         }
         let mut following =
             later().filter(|it| next.is_none_or(|next| it.extent.first.time <= next.extent.first.time));
-        if !entry.chain.is_kept() && following.any(|it| it.extent.first.revision < span.last.revision) {
+        let differs =
+            |other: &Entry<'_>, depth| Lineage::of(catalogue, [span, other.extent], depth).is_different();
+        if !entry.chain.is_kept() && following.any(|it| differs(it, Depth::Names)) {
             return Fate::Noted;
         }
         let mut beside = others().filter(|it| it.extent.overlaps(&extent)).peekable();
@@ -179,15 +189,12 @@ impl Retention {
             return Fate::Trimmed;
         }
         let mut fate = if is_replaced && let Some(next) = next {
-            let keys_differ = have_same_keys(source, [entry.chain, next.chain]) == Some(false);
-            if keys_differ { Fate::Noted } else { Fate::Goes }
+            if differs(next, Depth::Keys(source)) { Fate::Noted } else { Fate::Goes }
         } else {
             Fate::Trimmed
         };
         for other in beside {
-            // A run can't afford the keys of a large cluster.
-            let both = [entry.chain, other.chain];
-            if have_same_keys(source, both).or_else(|| have_same_events(source, both)) != Some(true) {
+            if Lineage::of(catalogue, [extent, other.extent], Depth::Keys(source)) != Lineage::Same {
                 fate = Fate::Noted;
             } else if other.span.is_some_and(|it| (it.last, it.chain) > (span.last, span.chain)) {
                 return Fate::Goes;

@@ -242,3 +242,40 @@ impl Version {
         KeyValue::decode(self.record.clone()).expect("it was checked")
     }
 }
+
+#[cfg(test)]
+pub(crate) mod tests {
+    use super::*;
+    use crate::changes::{Commit, Event};
+
+    /// A revision with one event. Version 0 makes it a delete.
+    pub(crate) fn commit(pair: KeyValue) -> Commit {
+        let event = Event { is_delete: pair.version == 0, kv: pair.encode_to_vec().into() };
+        Commit { revision: pair.mod_revision, events: vec![event], ..Commit::default() }
+    }
+
+    /// A base's database with the records of these single-event revisions.
+    pub(crate) fn database(commits: &[Commit], compaction: Option<Revision>) -> Bytes {
+        let record = |Commit { revision, events, .. }: &Commit| {
+            (RevisionKey::new(*revision, 0, events[0].is_delete).as_bytes().to_vec(), events[0].kv.to_vec())
+        };
+        let buckets = BUCKETS.map(|name| match name {
+            "key" => (name, commits.iter().map(record).collect()),
+            "meta" => (name, Tables { scheduled_compaction: compaction, ..Tables::default() }.pairs(name)),
+            _ => (name, Vec::new()),
+        });
+        let mut plan = Plan::default();
+        for (name, pairs) in &buckets {
+            pairs.iter().for_each(|(key, value)| plan.pair(key.len(), value.len()));
+            plan.end_bucket(name.as_bytes());
+        }
+        let (mut writer, mut file) = (Writer::new(plan.finish()), Vec::new());
+        for (name, pairs) in &buckets {
+            pairs.iter().for_each(|(key, value)| writer.pair(key, value));
+            writer.end_bucket(name.as_bytes());
+        }
+        writer.finish();
+        writer.take(&mut file, usize::MAX);
+        file.into()
+    }
+}
