@@ -8,12 +8,12 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 
 use futures_util::stream::{self, StreamExt, TryStreamExt};
-use object_store::aws::Checksum;
+use object_store::aws::{AwsCredential, AwsCredentialProvider, Checksum};
 use object_store::path::Path;
 use object_store::prefix::PrefixStore;
-use object_store::{Error, ObjectStore, ObjectStoreExt, PutPayload, Result, RetryConfig};
+use object_store::{CredentialProvider, Error, ObjectStore, ObjectStoreExt, PutPayload, Result, RetryConfig};
 
-use super::settings::Settings;
+use super::settings::{NOT_A_HEADER, Settings, is_header_value};
 use super::transport::Connector;
 use super::{path, store_error};
 use etchd_backup_core::names::Object;
@@ -44,12 +44,11 @@ impl Bucket {
         // http://.
         let builder =
             builder.with_allow_http(true).with_retry(retry).with_http_connector(Connector::new(timeout));
+        let credentials = CheckedCredentials(Arc::clone(builder.clone().build()?.credentials()));
+        let builder = builder.with_credentials(Arc::new(credentials));
         let store = builder.clone().build()?;
-        let fallback = builder
-            .with_credentials(Arc::clone(store.credentials()))
-            .with_checksum_algorithm(Checksum::SHA256)
-            .with_disable_bulk_delete(true)
-            .build()?;
+        let fallback =
+            builder.with_checksum_algorithm(Checksum::SHA256).with_disable_bulk_delete(true).build()?;
         let [store, fallback] = [store, fallback].map(|it| Box::new(PrefixStore::new(it, prefix.clone())));
         Ok(Bucket { description, store, fallback, needs_checksums: AtomicBool::new(false) })
     }
@@ -159,6 +158,23 @@ impl Bucket {
             }
         }
         Ok(())
+    }
+}
+
+/// Rejects credentials on which signing would panic. Those of a role arrive after the settings are checked.
+#[derive(Debug)]
+struct CheckedCredentials(AwsCredentialProvider);
+
+#[async_trait::async_trait]
+impl CredentialProvider for CheckedCredentials {
+    type Credential = AwsCredential;
+
+    async fn get_credential(&self) -> Result<Arc<AwsCredential>> {
+        let keys = self.0.get_credential().await?;
+        if !is_header_value(&keys.key_id) || !keys.token.as_deref().is_none_or(is_header_value) {
+            return Err(store_error(format!("the role's access key or session token {NOT_A_HEADER}")));
+        }
+        Ok(keys)
     }
 }
 

@@ -18,6 +18,18 @@ use etchd_tool::command_line::CommandLine;
 use etchd_tool::spans;
 
 const KEYS: &str = "the variables AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY";
+/// Bytes of `BUCKET/PATH` and of a URL setting. No storage accepts more, and escaped they still fit a URI.
+const URL_PART_BYTES_MAX: usize = 8 << 10;
+/// The settings that the library copies into HTTP headers unchecked. The secret key is only hashed.
+const HEADER_SETTINGS: [Key; 5] = [
+    Key::AccessKeyId,
+    Key::Token,
+    Key::Region,
+    Key::DefaultRegion,
+    Key::Client(ClientConfigKey::DefaultContentType),
+];
+pub(super) const NOT_A_HEADER: &str =
+    "contains a character that is not printable ASCII, such as a curly quote or a line break";
 
 pub(super) struct Settings {
     pub builder: AmazonS3Builder,
@@ -40,7 +52,7 @@ impl Settings {
         if builder.get_config_value(&Key::AccessKeyId).is_none() {
             // Without keys the library asks the metadata address of the instance.
             if line.is_set("instance-role")? {
-                check_sources_of_role()?;
+                check_sources_of_role(&builder)?;
             } else {
                 builder = with_keys_of_file(builder).map_err(|why| {
                     format!("S3 needs {KEYS}, a file of credentials, or --instance-role: {why}")
@@ -55,11 +67,7 @@ impl Settings {
             builder = builder.with_config(Key::S3Endpoint, &url);
             url
         } else {
-            let region = builder.get_config_value(&Key::Region).unwrap_or_else(|| "us-east-1".to_owned());
-            if !is_name(&region, "-") {
-                return Err("AWS_REGION or AWS_DEFAULT_REGION is no region such as eu-central-1".to_owned());
-            }
-            format!("Amazon in {region}")
+            amazon(&builder, name)?
         };
         let description = match prefix.as_ref() {
             "" => format!("the bucket {name} at {storage}"),
@@ -69,6 +77,36 @@ impl Settings {
         let timeout = timeout.map_err(|_| "AWS_TIMEOUT is no duration such as 30s")?;
         Ok(Settings { builder, prefix, description, timeout })
     }
+}
+
+/// The region, checked for use in a host name.
+fn region(builder: &AmazonS3Builder) -> Result<String, String> {
+    let region = builder.get_config_value(&Key::Region).unwrap_or_else(|| "us-east-1".to_owned());
+    if !is_name(&region, "-") || !is_url(&format!("https://s3.{region}.amazonaws.com")) {
+        return Err("AWS_REGION or AWS_DEFAULT_REGION is no region such as eu-central-1".to_owned());
+    }
+    Ok(region)
+}
+
+/// Describes Amazon's endpoint, after checking the settings that may become part of its host name.
+fn amazon(builder: &AmazonS3Builder, bucket: &str) -> Result<String, String> {
+    if !is_name(bucket, "-._") || !is_url(&format!("https://{bucket}.s3.amazonaws.com")) {
+        return Err(
+            "BUCKET is not a valid Amazon S3 bucket name; other storage needs --s3-endpoint".to_owned()
+        );
+    }
+    Ok(format!("Amazon in {}", region(builder)?))
+}
+
+/// True for an HTTP URL that both of the library's parsers accept.
+fn is_url(text: &str) -> bool {
+    text.len() <= URL_PART_BYTES_MAX
+        && Url::parse(text).is_ok()
+        && text.parse::<http::Uri>().is_ok_and(|uri| matches!(uri.scheme_str(), Some("http" | "https")))
+}
+
+pub(super) fn is_header_value(text: &str) -> bool {
+    http::HeaderValue::from_str(text).is_ok()
 }
 
 /// A variable without the blanks and the ends of lines that editors add. An empty one counts as missing.
@@ -81,6 +119,9 @@ fn is_name(text: &str, signs: &str) -> bool {
 }
 
 fn bucket_and_path(place: &str) -> Result<(&str, Path), String> {
+    if place.len() > URL_PART_BYTES_MAX {
+        return Err("s3://BUCKET/PATH is too long".to_owned());
+    }
     let (name, path) = place.split_once('/').unwrap_or((place, ""));
     // A secret key can have slashes. A colon alone is no sign of one: Ceph has it after the tenant.
     if name.contains(':') && place.contains('@') {
@@ -103,7 +144,7 @@ fn endpoint(setting: &str, text: &str) -> Result<String, String> {
         url.set_username("").and(url.set_password(None)).ok()?;
         Some(url.as_str().trim_end_matches('/').to_owned())
     });
-    url.filter(|url| !url.contains(['@', '?', '#']) && url.parse::<http::Uri>().is_ok())
+    url.filter(|url| !url.contains(['@', '?', '#']) && is_url(url))
         .ok_or_else(|| format!("{setting} is no URL such as https://storage.example:9000"))
 }
 
@@ -119,6 +160,9 @@ fn from_variables() -> Result<AmazonS3Builder, String> {
         if value.contains(char::is_control) && key != Key::Client(ClientConfigKey::ProxyCaCertificate) {
             return Err(format!("{name} has several lines, or a control character"));
         }
+        if HEADER_SETTINGS.contains(&key) && !is_header_value(value) {
+            return Err(format!("{name} {NOT_A_HEADER}"));
+        }
         // Storage without users takes empty keys.
         if !value.is_empty() || matches!(key, Key::AccessKeyId | Key::SecretAccessKey) {
             builder = builder.with_config(key, value);
@@ -127,16 +171,27 @@ fn from_variables() -> Result<AmazonS3Builder, String> {
     Ok(builder)
 }
 
-fn check_sources_of_role() -> Result<(), String> {
-    let names = [
-        "AWS_METADATA_ENDPOINT",
-        "AWS_ENDPOINT_URL_STS",
-        "AWS_CONTAINER_CREDENTIALS_FULL_URI",
-        "AWS_CONTAINER_CREDENTIALS_RELATIVE_URI",
-    ];
-    let wrong =
-        names.into_iter().find(|name| variable(name).is_some_and(|url| url.parse::<http::Uri>().is_err()));
-    wrong.map_or(Ok(()), |name| Err(format!("{name} is no URL")))
+fn check_sources_of_role(builder: &AmazonS3Builder) -> Result<(), String> {
+    for (name, key, origin) in [
+        ("AWS_METADATA_ENDPOINT", Key::MetadataEndpoint, ""),
+        ("AWS_ENDPOINT_URL_STS", Key::StsEndpoint, ""),
+        ("AWS_CONTAINER_CREDENTIALS_FULL_URI", Key::ContainerCredentialsFullUri, ""),
+        ("AWS_CONTAINER_CREDENTIALS_RELATIVE_URI", Key::ContainerCredentialsRelativeUri, "http://host"),
+    ] {
+        if builder.get_config_value(&key).is_some_and(|url| !is_url(&format!("{origin}{url}"))) {
+            return Err(format!("{name} is no URL"));
+        }
+    }
+    // The default STS endpoint has the region in its host name.
+    if variable("AWS_WEB_IDENTITY_TOKEN_FILE").is_some() && variable("AWS_ENDPOINT_URL_STS").is_none() {
+        region(builder)?;
+    }
+    let token =
+        variable("AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE").and_then(|path| fs::read_to_string(path).ok());
+    if token.is_some_and(|token| !is_header_value(&token)) {
+        return Err(format!("the file in AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE {NOT_A_HEADER}"));
+    }
+    Ok(())
 }
 
 fn with_keys_of_file(builder: AmazonS3Builder) -> Result<AmazonS3Builder, String> {
@@ -156,6 +211,11 @@ fn with_keys_of_file(builder: AmazonS3Builder) -> Result<AmazonS3Builder, String
             format!("{path:?} has no {name} in the profile {profile:?}; AWS_PROFILE names another")
         })
     };
+    for name in ["aws_access_key_id", "aws_session_token"] {
+        if value(name).is_ok_and(|text| !is_header_value(text)) {
+            return Err(format!("{name} in {path:?} {NOT_A_HEADER}"));
+        }
+    }
     let builder = builder
         .with_access_key_id(value("aws_access_key_id")?)
         .with_secret_access_key(value("aws_secret_access_key")?);
@@ -183,6 +243,22 @@ fn section<'a>(text: &'a str, name: &str) -> HashMap<String, &'a str> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn amazon_needs_a_valid_host_name() {
+        for (bucket, region, is_valid) in [
+            ("Old_bucket.1", "eu-central-1", true),
+            ("tenant:bucket", "eu-central-1", false),
+            ("100%", "eu-central-1", false),
+            ("bucket", "eu central", false),
+        ] {
+            assert_eq!(
+                amazon(&AmazonS3Builder::new().with_region(region), bucket).is_ok(),
+                is_valid,
+                "{bucket} {region}"
+            );
+        }
+    }
 
     #[test]
     fn no_text_of_other_profiles_changes_the_keys() {

@@ -4,6 +4,7 @@
 //! gives up on silence, and goes to the next address of the storage's name after each failure.
 
 use std::net::SocketAddr;
+use std::ops::Range;
 use std::pin::pin;
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::Duration;
@@ -30,6 +31,8 @@ use etchd_tool::spans;
 
 /// Bytes of a body that are handed to the connection at once. Each piece that it takes is a sign of life.
 const PIECE_BYTES: usize = 16 << 10;
+/// The maximum frame sizes that HTTP/2 allows. The library panics on any other.
+const FRAME_BYTES: Range<u32> = 1 << 14..1 << 24;
 
 #[derive(Debug)]
 pub(super) struct Connector {
@@ -217,8 +220,8 @@ fn client(options: &ClientOptions, tls: &ClientConfig, turn: usize) -> object_st
         builder = builder.pool_max_idle_per_host(count.parse().map_err(|_| wrong(Key::PoolMaxIdlePerHost))?);
     }
     if let Some(bytes) = text(Key::Http2MaxFrameSize) {
-        builder =
-            builder.http2_max_frame_size(bytes.parse::<u32>().map_err(|_| wrong(Key::Http2MaxFrameSize))?);
+        let bytes = bytes.parse().ok().filter(|bytes| FRAME_BYTES.contains(bytes));
+        builder = builder.http2_max_frame_size(bytes.ok_or_else(|| wrong(Key::Http2MaxFrameSize))?);
     }
     let spans: [(_, fn(_, Duration) -> _); 5] = [
         (Key::ConnectTimeout, ClientBuilder::connect_timeout),
