@@ -384,5 +384,24 @@ def large(options, folder):
     return "200,000 keys are back at each of three servers"
 
 
+def locks(options, folder):
+    """Undoes a delete next to released locks and a changed election key, whose leases are still alive."""
+    skipped = {b"/app/job/4d": 0x4D, b"/app/job/-4d": -0x4D, b"/app/leader/4d": 0x4D}
+    ordinary = {b"/app/node4d": 0x4D, b"/app/other/4e": 0x4D, b"/app/plain/0": 0}
+    with single(options, folder) as (client, urls, place):
+        for lease in set(skipped.values()):
+            client.call("Lease/LeaseGrant", rpc.LeaseGrantRequest(ID=lease, TTL=600))
+        good = max(client.put(key, lease=lease) for key, lease in (skipped | ordinary).items())
+        with Run(place, urls) as running:
+            running.await_safe()
+        delete(client, b"/app/")
+        client.put(b"/app/leader/4d", b"proclaimed", 0x4D)
+        before = client.state()
+        said = place.ask("undo", "--prefix=/app/", "--revision", good, "--endpoints", urls[0], "--overwrite", "--yes")
+        assert written(client, before) == set(ordinary), said
+        check_says(said, "keys with a lease: 2", *(f"leave {key.decode()} (it is a lock" for key in skipped))
+    return "lock and election keys are skipped, and the plan says so"
+
+
 if __name__ == "__main__":
-    run_scenes(__doc__, (undo, selection, previews, strangers, rights, arguments, namespace), (kubernetes, large))
+    run_scenes(__doc__, (undo, selection, locks, previews, strangers, rights, arguments, namespace), (kubernetes, large))

@@ -3,6 +3,7 @@
 use std::collections::btree_map::{BTreeMap, Entry};
 
 use super::live::{Fate, Live, NOW, has_code, unreadable};
+use super::note;
 use super::past::Past;
 use super::preview::outdated;
 use super::wishes::Wishes;
@@ -64,6 +65,8 @@ impl<'a> Plan<'a> {
                 "it was changed or deleted after the span"
             } else if !leases[&pair.lease] {
                 "its lease has ended"
+            } else if is_lock_key(pair) {
+                "it is a lock or election key"
             } else if fate != shown && (wishes.overwrites || [fate, shown].contains(&Fate::Missing)) {
                 plan.unseen += 1;
                 "it was changed or deleted since the preview"
@@ -87,6 +90,21 @@ impl<'a> Plan<'a> {
                 "keys to write: {count}. They get new revisions, and not all at once. Nothing is deleted."
             ),
         };
-        wrapped(&format!("plan       {text}\n"), 11)
+        let leased = match self.steps.iter().filter(|(pair, _)| pair.lease != 0).count() {
+            0 => String::new(),
+            count => note(&format!(
+                "keys with a lease: {count}. If a client uses one of them as a lock, leave it out with --exclude"
+            )),
+        };
+        leased + &wrapped(&format!("plan       {text}\n"), 11)
     }
+}
+
+/// True for a key named `NAME/LEASE` after its own lease, as in etcd's locks and elections. Writing one would
+/// make a client hold a lock that it has released, for as long as its session lives.
+fn is_lock_key(KeyValue { key, lease, .. }: &KeyValue) -> bool {
+    // Go prints a negative id with a sign, and other languages print its two's complement.
+    let sign = if *lease < 0 { "-" } else { "" };
+    let suffixes = || [format!("/{sign}{:x}", lease.unsigned_abs()), format!("/{lease:x}")];
+    *lease != 0 && suffixes().iter().any(|suffix| key.ends_with(suffix.as_bytes()))
 }
