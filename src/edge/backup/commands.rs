@@ -34,8 +34,11 @@ const INSTANCE_ROLE: Row = Word(
     "",
     "Without these keys, get some as the instance, the container or the pod. This may ask the metadata address.",
 );
-const IDENTITY: Row =
-    Word("--identity", "FILE", "The secret key of an encrypted backup, as age-keygen writes it.");
+const IDENTITY: Row = Word(
+    "--identity",
+    "FILE",
+    "The secret key of an encrypted backup, as age-keygen writes it. It may be given several times.",
+);
 const CHAIN: Row = Word("--chain", "NAME", "Look only at this chain, as list names it.");
 const REVISION: Row = Word("--revision", "NUMBER", "The state after this revision.");
 const TIME: Row = Word(

@@ -1,6 +1,7 @@
 //! What is around the contents of each object: a line with its format and its name, a checksum, gzip, and
 //! maybe age.
 
+use std::ffi::OsStr;
 use std::fs::{self, File};
 use std::io::{self, BufRead, BufReader, Read, Write};
 use std::path::PathBuf;
@@ -152,8 +153,16 @@ pub(crate) enum Unreadable {
 pub(crate) struct Identities(Vec<Box<dyn age::Identity + Send + Sync>>);
 
 impl Identities {
+    /// Reads every file that `--identity` names. Fails if one of them is unreadable or has no key.
     pub(crate) fn of(line: &CommandLine) -> Result<Identities, String> {
-        let Some(path) = line.value("identity") else { return Ok(Identities(Vec::new())) };
+        let mut keys = Vec::new();
+        for path in line.values("identity") {
+            keys.extend(Identities::read(path)?.0);
+        }
+        Ok(Identities(keys))
+    }
+
+    fn read(path: &OsStr) -> Result<Identities, String> {
         if is_key_itself(path) {
             return Err("--identity takes the name of a file, not the secret key itself".to_owned());
         }
