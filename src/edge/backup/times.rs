@@ -1,6 +1,8 @@
 //! Times and spans as people write them. All output is in UTC.
 
+use std::path::Path;
 use std::time::Duration;
+use std::{env, fs};
 
 use chrono::{DateTime, Days, FixedOffset, Local, NaiveDate, NaiveTime, TimeZone, Utc};
 
@@ -62,17 +64,56 @@ pub(crate) fn span_of(line: &CommandLine, flag: &str) -> Result<Option<Duration>
 /// The time that a flag names.
 ///
 /// # Errors
-/// It is no time, or the local clock has shown it twice or never.
+/// It is not a time, or it is a local time that is ambiguous, was skipped, or is in an unknown zone.
 pub(crate) fn time_of(line: &CommandLine, flag: &str) -> Result<Option<Time>, String> {
-    let read =
-        |text| parse(text, &Local, Clock.unix_millis()).map_err(|why| format!("--{flag}: {text:?} {why}"));
-    line.text(flag)?.map(read).transpose()
+    let Some(text) = line.text(flag)? else { return Ok(None) };
+    let (variable, now) = (env::var_os("TZ"), Clock.unix_millis());
+    let time = match local_zone(variable.as_ref().map(|it| it.to_string_lossy()).as_deref(), SYSTEM_ZONE) {
+        LocalZone::Utc => parse(text, Some(&Utc), now),
+        LocalZone::Known => parse(text, Some(&Local), now),
+        LocalZone::Unknown => parse(text, None::<&Local>, now),
+    };
+    time.map(Some).map_err(|why| format!("--{flag}: {text:?} {why}"))
 }
+
+const SYSTEM_ZONE: &str = "/etc/localtime";
+
+#[derive(Debug, PartialEq)]
+enum LocalZone {
+    /// It is UTC by name, which needs no zone file.
+    Utc,
+    /// [`Local`] has its rules.
+    Known,
+    /// Its rules can't be loaded, and [`Local`] would silently use another zone.
+    Unknown,
+}
+
+/// Classifies the zone in the variable `TZ`, or else the one in the system's zone file.
+fn local_zone(variable: Option<&str>, system_file: &str) -> LocalZone {
+    const UTC_NAMES: [&str; 6] = ["UTC", "UCT", "GMT", "Greenwich", "Universal", "Zulu"];
+    let zone = variable.filter(|zone| *zone != "localtime").unwrap_or(system_file);
+    let name = zone.strip_prefix(':').unwrap_or(zone);
+    let is_unconfigured = name == system_file && fs::symlink_metadata(name).is_err();
+    if is_unconfigured || tz::TimeZone::from_posix_tz(zone).is_ok() {
+        return LocalZone::Known;
+    }
+    let is_utc = |path: &Path| {
+        path.file_name().is_some_and(|file| UTC_NAMES.iter().any(|utc| file.eq_ignore_ascii_case(utc)))
+    };
+    if name.is_empty() || is_utc(&fs::read_link(name).unwrap_or_else(|_| name.into())) {
+        LocalZone::Utc
+    } else {
+        LocalZone::Unknown
+    }
+}
+
+const UNKNOWN_ZONE: &str = "is a local time, but the time zone in TZ or /etc/localtime is unknown; \
+     add UTC or an offset such as +02:00, or install tzdata";
 
 const NO_TIME: &str = "is no time such as 14:03, \"2026-05-04 14:03:20 UTC\", \"yesterday 2pm\" or \"10m ago\"; \
      a zone is UTC or an offset such as +02:00";
 
-fn parse(text: &str, local: &impl TimeZone, now: Time) -> Result<Time, &'static str> {
+fn parse(text: &str, local: Option<&impl TimeZone>, now: Time) -> Result<Time, &'static str> {
     // A time that is pasted may have been broken over two lines.
     let written = text.split_whitespace().collect::<Vec<_>>().join(" ");
     let text = written.to_ascii_lowercase();
@@ -90,7 +131,7 @@ fn parse(text: &str, local: &impl TimeZone, now: Time) -> Result<Time, &'static 
         (None, Some(at)) => {
             in_zone(&text[..at], &text[at..].parse::<FixedOffset>().map_err(|_| NO_TIME)?, now)
         }
-        (None, None) => in_zone(&text, local, now),
+        (None, None) => in_zone(&text, local.ok_or(UNKNOWN_ZONE)?, now),
     }
 }
 
@@ -138,7 +179,7 @@ mod tests {
                 [(" ", " UTC"), (" ", "Z"), ("T", "Z"), ("T", "000+00:00"), ("\r\n  ", "\n  UTC\r")]
             {
                 let text = exact(time).replace(' ', middle) + end;
-                assert_eq!(parse(&text, &west, 0), Ok(time), "{text}");
+                assert_eq!(parse(&text, Some(&west), 0), Ok(time), "{text}");
             }
             let span =
                 Duration::from_nanos(time >> 26) * [1, 1_000, 1_000_000, 3_600_000_000][time as usize % 4];
@@ -151,15 +192,38 @@ mod tests {
     }
 
     #[test]
+    fn a_zone_without_rules_is_unknown() {
+        use LocalZone::{Known, Unknown, Utc};
+        let directory = tempfile::tempdir().unwrap();
+        let path = |name| format!("{}/{name}", directory.path().display());
+        std::os::unix::fs::symlink("missing/Europe/Berlin", path("dangling")).unwrap();
+        std::os::unix::fs::symlink("missing/Etc/UTC", path("dangling-utc")).unwrap();
+        fs::write(path("corrupt"), "TZif").unwrap();
+        for (variable, file, expected) in [
+            (Some("Europe/Nowhere"), "absent", Unknown),
+            (Some(":Europe/Nowhere"), "absent", Unknown),
+            (Some("CET-1CEST,M3.5.0,M10.5.0/3"), "dangling", Known),
+            (Some(""), "dangling", Utc),
+            (Some(":/missing/UTC"), "dangling", Utc),
+            (None, "absent", Known),
+            (None, "dangling", Unknown),
+            (None, "dangling-utc", Utc),
+            (None, "corrupt", Unknown),
+        ] {
+            assert_eq!(local_zone(variable, &path(file)), expected, "{variable:?} {file}");
+        }
+    }
+
+    #[test]
     fn a_span_before_now_is_read_like_any_other() {
-        assert_eq!(parse("1D AGO", &Utc, 86_400_001), Ok(1));
-        assert!(parse("1M ago", &Utc, 1 << 40).unwrap_err().contains("minutes or months"));
+        assert_eq!(parse("1D AGO", Some(&Utc), 86_400_001), Ok(1));
+        assert!(parse("1M ago", Some(&Utc), 1 << 40).unwrap_err().contains("minutes or months"));
     }
 
     #[test]
     fn times_are_read_as_people_write_them() {
         let east = FixedOffset::east_opt(2 * 3_600).unwrap();
-        let now = parse("2026-05-04T12:00:00Z", &east, 0).unwrap();
+        let now = parse("2026-05-04T12:00:00Z", Some(&east), 0).unwrap();
         for (text, expected) in [
             ("13:03", "2026-05-04 11:03:00.000"),
             ("14:03:20", "2026-05-03 12:03:20.000"),
@@ -175,7 +239,7 @@ mod tests {
             ("1h 30m ago", "2026-05-04 10:30:00.000"),
             ("10 minutes ago", "2026-05-04 11:50:00.000"),
         ] {
-            assert_eq!(parse(text, &east, now).map(exact).as_deref(), Ok(expected), "{text}");
+            assert_eq!(parse(text, Some(&east), now).map(exact).as_deref(), Ok(expected), "{text}");
         }
         for text in [
             "",
@@ -191,7 +255,7 @@ mod tests {
             "é:é+",
             "1:00+99",
         ] {
-            assert_eq!(parse(text, &east, now), Err(NO_TIME), "{text}");
+            assert_eq!(parse(text, Some(&east), now), Err(NO_TIME), "{text}");
         }
     }
 }
