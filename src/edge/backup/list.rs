@@ -32,6 +32,10 @@ fn with_gaps(catalogue: &Catalogue) -> Vec<(Option<Gap>, Span)> {
     catalogue.spans().into_iter().map(with_gap).collect()
 }
 
+fn is_hole(catalogue: &Catalogue, gap: &Gap) -> bool {
+    !gap.is_filled() || is_rollback(catalogue, gap)
+}
+
 fn is_rollback(catalogue: &Catalogue, gap: &Gap) -> bool {
     Lineage::of(catalogue, [gap.before, gap.after], Depth::Names) == Lineage::Different(Evidence::Rollback)
 }
@@ -71,7 +75,7 @@ fn table(catalogue: &Catalogue, spans: &[(Option<Gap>, Span)]) -> String {
             row("CHAIN", "REVISIONS", "FROM (UTC)", "UNTIL (UTC)")
         );
         for (gap, span) in spans {
-            if let Some(gap) = gap.filter(|gap| !gap.is_filled()) {
+            if let Some(gap) = gap.filter(|gap| is_hole(catalogue, gap)) {
                 let Position { revision: last, time: from } = gap.before.last;
                 let revisions = match span.first.revision - last {
                     _ if is_rollback(catalogue, &gap) => "the cluster went back".to_owned(),
@@ -105,9 +109,8 @@ fn json(catalogue: &Catalogue, spans: &[(Option<Gap>, Span)]) -> Value {
         json!({"cluster": cluster, "chain": name(*chain), "first": end(*first), "last": end(*last)})
     };
     let hole = |(gap, span): &(Option<Gap>, Span)| {
-        Some(
-            json!({"after": end(gap.filter(|gap| !gap.is_filled())?.before.last), "before": end(span.first)}),
-        )
+        let hole = gap.filter(|gap| is_hole(catalogue, gap))?;
+        Some(json!({"after": end(hole.before.last), "before": end(span.first)}))
     };
     let (holes, spans): (Value, Value) =
         (spans.iter().filter_map(hole).collect(), spans.iter().map(span).collect());

@@ -7,7 +7,7 @@ use crate::reading::{Backup, defects, name, nearest_text};
 use crate::times::exact;
 use etchd_backup_core::catalogue::{Chain, Point, Span};
 use etchd_backup_core::changes::Changes;
-use etchd_backup_core::lineage::{Depth, Evidence, Lineage};
+use etchd_backup_core::lineage::{Depth, Lineage};
 use etchd_backup_core::replay::{Problem, Source, replay};
 use etchd_platform::log::progress::{Progress, Unit};
 use etchd_stdx::text::{visible, wrapped};
@@ -82,13 +82,9 @@ fn verify(backup: &mut Backup) -> Result<i32, Failure> {
             }
         }
     }
-    for gap in
-        backup.catalogue.gaps().iter().filter(|gap| gap.is_filled() && gap.before.chain != gap.after.chain)
-    {
+    for gap in backup.catalogue.gaps().iter().filter(|gap| gap.before.chain != gap.after.chain) {
         let both = [gap.before, gap.after];
-        if Lineage::of(&backup.catalogue, both, Depth::Keys(&backup.reader))
-            == Lineage::Different(Evidence::Keys)
-        {
+        if Lineage::of(&backup.catalogue, both, Depth::Keys(&backup.reader)).is_different() {
             let [before, after] = both.map(|it| name(it.chain));
             say(
                 "note",

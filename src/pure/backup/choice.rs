@@ -87,6 +87,7 @@ impl<S: Source> Choice<'_, S> {
             Point::Time(time) => self.at_time(&spans, time)?,
         };
         self.check_twins(&spans, &span, &state)?;
+        self.warn_of_breaks(&spans, &span, point);
         self.warn_of_broken(&span, point);
         Ok(state)
     }
@@ -275,8 +276,41 @@ impl<S: Source> Choice<'_, S> {
         Ok(())
     }
 
+    /// Warns if a chain of the cluster does not continue an earlier one. `spans` are sorted by their ends,
+    /// latest first.
+    fn warn_of_breaks(&mut self, spans: &[Span], chosen: &Span, point: Point) {
+        let spans = || spans.iter().filter(|it| it.chain.cluster == chosen.chain.cluster);
+        let precedes = |earlier: &Span, later: &Span| {
+            earlier.chain != later.chain && earlier.last.time < later.first.time
+        };
+        let predecessor = spans().find(|it| precedes(it, chosen));
+        let mut pairs = spans()
+            .flat_map(|later| spans().map(move |earlier| (earlier, later)))
+            .filter(|(earlier, later)| precedes(earlier, later));
+        let found = pairs.find(|&(earlier, later)| {
+            // Keys cost two more restores. They are worth it only for the chain that would otherwise be the newest.
+            let is_rival = point == Point::Newest && later == chosen && Some(earlier) == predecessor;
+            let depth = if is_rival { Depth::Keys(self.source) } else { Depth::Names };
+            let is_explained =
+                self.warnings.iter().any(|it| matches!(it, Warning::Overtaken(span) if span == later));
+            !is_explained && Lineage::of(self.catalogue, [*earlier, *later], depth).is_different()
+        });
+        if let Some((earlier, later)) = found {
+            self.warn_of_other(if precedes(earlier, chosen) || later.chain == chosen.chain {
+                earlier
+            } else {
+                later
+            });
+        }
+    }
+
+    /// Adds at most one such warning for each cluster id.
     fn warn_of_other(&mut self, other: &Span) {
-        if !self.warnings.iter().any(|it| matches!(it, Warning::Other(_))) {
+        if !self
+            .warnings
+            .iter()
+            .any(|it| matches!(it, Warning::Other(span) if span.chain.cluster == other.chain.cluster))
+        {
             self.warnings.push(Warning::Other(*other));
         }
     }
@@ -418,6 +452,11 @@ mod tests {
         for (more, point, expected) in [
             ("b20:4-4@21 c20:4-12@60", Newest, "ambiguous Keys"),
             ("b50:3-3@51", Newest, "50:3 other 1"),
+            ("b50:3-3@51 c50:3-12@60", Newest, "50:12 other 1"),
+            ("b50:3-3@51 c50:3-12@60", Revision(11), "50:11 other 1"),
+            ("b50:3-3@51 c50:3-12@60", Time(30), "1:5 other 50"),
+            ("b50:3-3@51 c50:3-12@60 b70:20-20@71", Newest, "70:20 other 1"),
+            ("b50:12-12@51 h50:1-12@51", Newest, "50:12 other 1"),
             ("b50:3-3@51 c50:3-12@60", Revision(8), "ambiguous Keys"),
             ("b50:12-12@51 h50:1-12@51", Revision(10), "ambiguous Keys"),
             ("b50:12-12@51 h50:1-12@51", Time(45), "ambiguous Keys"),

@@ -57,7 +57,11 @@ impl Lineage {
         spans.sort_by_key(|span| span.first.time);
         let ([earlier, later], chains) = (spans, spans.map(|span| catalogue.chain(span.chain)));
         let is_sequential = earlier.last.time < later.first.time;
-        if is_sequential && later.first.revision < earlier.last.revision {
+        // The cluster may have passed its old revision between the start of the chain and its first base.
+        let mut starts = chains[1].extent().into_iter().chain([later]).map(|span| span.first);
+        if is_sequential
+            && starts.any(|it| it.time > earlier.last.time && it.revision < earlier.last.revision)
+        {
             return Lineage::Different(Evidence::Rollback);
         }
         let events = |contents: &dyn Contents| contents.have_same_events(chains).zip(Some(Evidence::Events));
@@ -153,6 +157,7 @@ mod tests {
             (FOLLOWS, large(forked), [Unknown; 3]),
             ("b50:12-12@51", forked, [Unknown; 3]),
             ("b50:8-8@51 c50:8-12@60", same, [Different(Rollback); 3]),
+            ("c50:3-12@55 b50:12-12@56", same, [Different(Rollback); 3]),
             (NOTED, same, [Different(Note), Different(Note), Same]),
             (NOTED, large(same), [Different(Note); 3]),
         ] {

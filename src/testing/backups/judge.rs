@@ -129,11 +129,17 @@ impl World {
         let cluster = &self.clusters[truth.cluster];
         let has_rival = catalogue.spans().iter().any(|other| {
             let has_it = matches!(point, Point::Revision(it) if (other.first.revision..=other.last.revision).contains(&it));
-            self.are_twins(state.chain, other.chain)
-                || has_it && self.restore(catalogue.chain(other.chain), point).as_ref() != Some(&found)
+            self.are_twins(state.chain, other.chain) || has_it && self.restore(catalogue.chain(other.chain), point).as_ref() != Some(&found)
+        });
+        let went_back = catalogue.gaps().iter().any(|gap| {
+            gap.after.chain.cluster == state.chain.cluster
+                && gap.after.first.revision < gap.before.last.revision
         });
         match point {
             _ if has_rival && !is_warned => wrong("is chosen among several histories without a word"),
+            _ if went_back && !is_warned => {
+                wrong("is chosen without a warning, although the cluster went back")
+            }
             Point::Revision(wanted) if wanted != found.0 => wrong("is another one"),
             Point::Newest if self.clusters.len() == 1 && !self.plan.restores && !is_warned => {
                 let has_newer = catalogue.spans().iter().any(|it| it.last.revision > found.0);
