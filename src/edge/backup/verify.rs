@@ -1,4 +1,4 @@
-//! `etchd-backup verify` reads all objects, and restores the ends of each span without saving them.
+//! `etchd-backup verify` reads all objects, and replays each span without saving the result.
 
 use std::io::sink;
 
@@ -146,6 +146,18 @@ fn restore(backup: &Backup, span: &Span) -> Result<Result<String, String>, Probl
     let table = replay(&backup.reader, plan, point)?.table;
     let earlier = Chain { bases: &chain.bases[..chain.bases.partition_point(|it| *it < plan.base)], ..chain };
     let Some(earlier) = earlier.plan(point) else { return Ok(Ok(format!("{} keys", table.key_count()))) };
+    // A restore of an older revision checks its events against an older base, so it could still fail.
+    for (at, pair) in chain
+        .bases
+        .windows(2)
+        .enumerate()
+        .filter(|(_, pair)| pair[0].last >= span.first.revision && pair[1] <= earlier.base)
+    {
+        let (older, end) = (Chain { bases: &chain.bases[at..=at], ..chain }, Point::Revision(pair[1].last));
+        if let Some(plan) = older.plan(end) {
+            replay(&backup.reader, plan, end)?;
+        }
+    }
     let other = replay(&backup.reader, earlier, point)?.table;
     Ok(match table.difference(&other) {
         None => Ok(format!("{} keys, the same from two bases", table.key_count())),

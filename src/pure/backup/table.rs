@@ -13,6 +13,7 @@ use crate::names::{Object, Time};
 use etchd_sequencer::etcd::bolt::{Plan, Writer};
 use etchd_sequencer::etcd::schema::{BUCKETS, Change, Lease, Record, RevisionKey, Tables};
 use etchd_sequencer::etcd::source::Source;
+use etchd_stdx::text::visible;
 use etchd_stdx::types::{LeaseId, Revision};
 
 /// The TTL in seconds of a lease that had ended before the run could ask for it.
@@ -28,6 +29,8 @@ pub struct Table {
     reached: Position,
     /// The upper bound of the base.
     base_last: Revision,
+    /// The revision at which its snapshot was taken. Changes up to it are already in the keys.
+    snapshot_revision: Revision,
     /// The revision and the key of the last delete that was read.
     tombstone: (Revision, Bytes),
 }
@@ -35,6 +38,8 @@ pub struct Table {
 struct Version {
     /// The revision, and the position in it.
     place: (Revision, i64),
+    create_revision: Revision,
+    version: i64,
     lease: LeaseId,
     /// An encoded [`KeyValue`] that was checked.
     record: Bytes,
@@ -42,8 +47,7 @@ struct Version {
 
 impl Table {
     /// Reads the database of a base. The table is right once the changes up to the upper bound of the base
-    /// are applied: a change that the base has already does no harm, because the last one of each key counts.
-    /// For a revision below that bound, the later records are left out.
+    /// are applied. For a revision below that bound, the later records are left out.
     ///
     /// # Errors
     /// The database is damaged, or is compacted beyond that revision.
@@ -54,7 +58,8 @@ impl Table {
             Point::Revision(revision) if revision < base.last => revision,
             _ => Revision::MAX,
         };
-        if tables.scheduled_compaction.max(tables.finished_compaction) > Some(until) {
+        let compaction = tables.scheduled_compaction.max(tables.finished_compaction);
+        if compaction > Some(until) {
             return Err(format!("it is compacted beyond revision {until}"));
         }
         let ttls = tables.leases.drain(..).map(|lease| (lease.id, lease.ttl)).collect();
@@ -64,39 +69,68 @@ impl Table {
             ttls,
             reached: Position { revision: base.after.min(until), time: base.time },
             base_last: base.last,
+            // A compaction can remove all records of the last revisions.
+            snapshot_revision: compaction.unwrap_or(0),
             tombstone: (0, Bytes::new()),
         };
-        while let Some((place, record)) = records.next().map_err(|error| error.to_string())? {
-            table.insert(place, &database.slice_ref(record), until)?;
+        while let Some((place, encoded)) = records.next().map_err(|error| error.to_string())? {
+            let record = Record::decode(place, encoded).map_err(|error| error.to_string())?;
+            table.snapshot_revision = table.snapshot_revision.max(record.main);
+            if record.main <= until {
+                table.insert(&record, &database.slice_ref(encoded));
+            }
         }
         Ok(table)
     }
 
-    fn insert(&mut self, place: &[u8], record: &Bytes, until: Revision) -> Result<(), String> {
-        let Record { main, sub, key, change } =
-            Record::decode(place, record).map_err(|error| error.to_string())?;
+    /// Fails unless an event can follow the current version of its key.
+    fn check(&self, &Record { main, key, change, .. }: &Record<'_>) -> Result<(), String> {
+        let follows = match (change, self.keys.get(key)) {
+            (Change::Delete, current) => current.is_some(),
+            (Change::Put { create, version, .. }, None) => create == main && version == 1,
+            (Change::Put { create, version, .. }, Some(current)) => {
+                create == current.create_revision && version - 1 == current.version
+            }
+        };
+        if follows {
+            return Ok(());
+        }
+        Err(format!(
+            "revision {main} contradicts the previous state of the key \"{}\". If the backup was taken through \
+             grpc-proxy --namespace, only its bases are correct, such as revision {}",
+            visible(key),
+            self.base_last
+        ))
+    }
+
+    fn insert(&mut self, &Record { main, sub, key, change }: &Record<'_>, record: &Bytes) {
         match change {
             // etcdutl raises the revision with a record that has no key.
-            _ if key.is_empty() || main > until => {}
+            _ if key.is_empty() => {}
             Change::Delete => {
                 self.keys.remove(key);
                 self.tombstone = (main, record.slice_ref(key));
             }
-            Change::Put { lease, .. } => {
+            Change::Put { create, version, lease, .. } => {
                 self.keys.insert(
                     record.slice_ref(key),
-                    Version { place: (main, sub), lease, record: record.clone() },
+                    Version {
+                        place: (main, sub),
+                        create_revision: create,
+                        version,
+                        lease,
+                        record: record.clone(),
+                    },
                 );
             }
         }
-        Ok(())
     }
 
     /// Applies the next changes up to a point, but at least up to the upper bound of the base. Returns the
     /// bounds of the time of the first revision that is left out.
     ///
     /// # Errors
-    /// An event is none that etcd would send.
+    /// An event is malformed, or contradicts the state of its key.
     pub fn apply_until(&mut self, changes: &Changes, point: Point) -> Result<Option<(Time, Time)>, String> {
         self.ttls.extend(changes.leases.iter().map(|lease| (lease.id, lease.ttl)));
         let applied = self.reached.revision;
@@ -112,7 +146,14 @@ impl Table {
             self.reached = Position { revision: commit.revision, time: commit.latest };
             for (event, sub) in commit.events.iter().zip(0..) {
                 let place = RevisionKey::new(commit.revision, sub, event.is_delete);
-                self.insert(place.as_bytes(), &event.kv, commit.revision)?;
+                let record =
+                    Record::decode(place.as_bytes(), &event.kv).map_err(|error| error.to_string())?;
+                if commit.revision > self.snapshot_revision {
+                    self.check(&record)?;
+                    self.insert(&record, &event.kv);
+                } else if event.is_delete {
+                    self.tombstone = (commit.revision, event.kv.slice_ref(record.key));
+                }
             }
         }
         Ok(None)
@@ -246,6 +287,7 @@ impl Version {
 #[cfg(test)]
 pub(crate) mod tests {
     use super::*;
+    use crate::catalogue::tests::catalogue;
     use crate::changes::{Commit, Event};
 
     /// A revision with one event. Version 0 makes it a delete.
@@ -277,5 +319,56 @@ pub(crate) mod tests {
         writer.finish();
         writer.take(&mut file, usize::MAX);
         file.into()
+    }
+
+    /// Revisions from 2 on, each given as key, create revision and version.
+    fn history(events: &[(&'static str, Revision, i64)]) -> Vec<Commit> {
+        let pair = |(&(key, create_revision, version), mod_revision)| KeyValue {
+            key: Bytes::from(key),
+            create_revision,
+            version,
+            mod_revision,
+            ..KeyValue::default()
+        };
+        events.iter().zip(2..).map(pair).map(commit).collect()
+    }
+
+    fn apply(base: &str, database: &Bytes, commits: Vec<Commit>) -> Result<Table, String> {
+        let mut table = Table::new(&catalogue(base).objects()[0], database, Point::Newest)?;
+        table.apply_until(&Changes { commits, ..Changes::default() }, Point::Newest).map(|_| table)
+    }
+
+    #[test]
+    fn an_event_has_to_follow_the_state_of_its_key() {
+        for (event, is_valid) in [
+            (("a", 2, 2), true),
+            (("a", 0, 0), true),
+            (("b", 3, 1), true),
+            (("a", 2, 3), false),
+            (("a", 1, 2), false),
+            (("a", 3, 1), false),
+            (("b", 2, 2), false),
+            (("b", 2, 1), false),
+            (("b", 0, 0), false),
+        ] {
+            for base in ["b1:2-2@1", "b1:1-3@1"] {
+                let commits = history(&[("a", 2, 1), event]);
+                assert_eq!(
+                    apply(base, &database(&commits[..1], None), commits).is_ok(),
+                    is_valid,
+                    "{event:?}"
+                );
+            }
+        }
+    }
+
+    #[test]
+    fn changes_may_repeat_what_the_snapshot_has() {
+        let commits = || history(&[("a", 2, 1), ("a", 2, 2), ("a", 0, 0), ("a", 5, 1)]);
+        let uncompacted = (1..=4).map(|count| database(&commits()[..count], None));
+        for database in uncompacted.chain([database(&[], Some(4))]) {
+            let keys = apply("b1:2-5@1", &database, commits()).unwrap().with_prefix(b"");
+            assert_eq!(keys, [commits()[3].events[0].key_value().unwrap()]);
+        }
     }
 }

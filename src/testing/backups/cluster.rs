@@ -9,7 +9,7 @@ use prost::Message;
 use etchd_backup_core::changes::{Event, KeyValue};
 use etchd_backup_core::names::Time;
 use etchd_sequencer::etcd::bolt::{Plan, Writer};
-use etchd_sequencer::etcd::schema::{BUCKETS, RevisionKey};
+use etchd_sequencer::etcd::schema::{BUCKETS, RevisionKey, Tables};
 use etchd_stdx::prng::Prng;
 use etchd_stdx::types::Revision;
 
@@ -112,12 +112,15 @@ impl Cluster {
             let events = made.events.iter().zip(0..);
             records.extend(events.map(|(it, sub)| (place(main, sub, it.is_delete), it.kv.to_vec())));
         }
-        database(&records)
+        let tables = Tables { scheduled_compaction: Some(self.compacted), ..Tables::default() };
+        database(&[("key", records.into_iter().collect()), ("meta", tables.pairs("meta"))].into())
     }
 }
 
-fn database(records: &BTreeMap<Vec<u8>, Vec<u8>>) -> Bytes {
-    let pairs = |name| records.iter().filter(move |_| name == "key");
+type Pairs = Vec<(Vec<u8>, Vec<u8>)>;
+
+fn database(buckets: &BTreeMap<&str, Pairs>) -> Bytes {
+    let pairs = |name| buckets.get(name).into_iter().flatten();
     let mut plan = Plan::default();
     for name in BUCKETS {
         pairs(name).for_each(|(key, value)| plan.pair(key.len(), value.len()));

@@ -2,12 +2,15 @@
 //!
 //! - A restore gives the keys that one cluster had at the revision or time, or it is refused, or it says that
 //!   it is unsure.
+//! - Changes that contradict their base are never restored.
 //! - While the metric is current, a current state can be restored, unless the damage is newer than the last
 //!   checks of the run.
 //! - Nothing removes a state that is not old enough, or the last state of a history.
 //!
 //! Nothing can show that a clock is wrong before it is put right. Nor can names tell two histories apart if
 //! one follows the other both in time and in its revisions.
+
+use prost::Message;
 
 use super::{BEGIN, KEEP, SLOW, STEP, World};
 use crate::history::Violation;
@@ -72,6 +75,33 @@ impl World {
                 let found = self.restore(catalogue.chain(span.chain), Point::Revision(revision));
                 if found.as_ref().is_none_or(|it| it.0 != revision || self.made(span.chain, it).is_none()) {
                     return self.violation(format!("revision {revision} of {span:?} gives {found:?}"));
+                }
+            }
+        }
+    }
+
+    /// Renames the keys in each chain's changes but not in its base, as a namespace proxy does. The replay has to
+    /// fail if the changes update a key of the base.
+    pub(super) fn judge_namespaced(&mut self) {
+        let (catalogue, mut place) = (self.place.catalogue(), self.place.clone());
+        for plan in catalogue.chains().filter_map(|chain| chain.plan(Point::Newest)) {
+            let mut updates_base = false;
+            for (object, changes) in plan.changes.iter().zip(self.place.changes(plan.changes)) {
+                let mut changes = changes.expect("the catalogue has only readable objects");
+                for event in changes.commits.iter_mut().flat_map(|commit| &mut commit.events) {
+                    let pair = event.key_value().expect("the model encoded it");
+                    updates_base |= !event.is_delete
+                        && pair.create_revision <= plan.base.after
+                        && pair.mod_revision > plan.base.last;
+                    event.kv =
+                        KeyValue { key: pair.key.to_ascii_uppercase().into(), ..pair }.encode_to_vec().into();
+                }
+                place.objects.insert(*object, Some(changes.encode_to_vec().into()));
+            }
+            if updates_base {
+                self.count("namespaced replays");
+                if replay(&place, plan, Point::Newest).is_ok() {
+                    self.violation(format!("{} accepts changes of another namespace", plan.base));
                 }
             }
         }

@@ -35,9 +35,10 @@ use etchd_stdx::time::Monotonic;
 use etchd_stdx::types::Revision;
 
 /// What a run counts. Each of these has to occur in some seed.
-const EVENTS: [&str; 8] = [
+const EVENTS: [&str; 9] = [
     "chains removed",
     "last states kept",
+    "namespaced replays",
     "refused restores",
     "restores under a backup",
     "revisions of gaps",
@@ -260,6 +261,7 @@ impl World {
         }
         if self.now == if self.config.keep.is_some() { CALM } else { END } {
             self.judge_revisions();
+            self.judge_namespaced();
         }
         if self.now == END {
             self.judge_end();

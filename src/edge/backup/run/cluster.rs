@@ -16,7 +16,7 @@ use etchd_backup_core::run::{Base, Probe, Users, Watch, WatchResponse};
 use etchd_platform::grpc_client::Connection;
 use etchd_platform::os::clock::Clock;
 use etchd_state::api::codec::encode;
-use etchd_state::api::requests::{RangeRequest, WatchCreateRequest, WatchRequest};
+use etchd_state::api::requests::{RangeRequest, RequestOp, TxnRequest, WatchCreateRequest, WatchRequest};
 use etchd_state::api::rpcs::Rpc;
 use etchd_state::api::status::COMPACTED;
 use etchd_stdx::limits::keys::{ANSWER_BYTES_MAX, QUIET_SECONDS_MAX};
@@ -44,6 +44,23 @@ impl<'a> Caller<'a> {
         Caller { servers, kept: None }
     }
 
+    /// Connects to a server, and rejects a proxy that rewrites keys: it passes snapshots through unchanged, so
+    /// bases and changes would not match.
+    fn connect(&self, endpoint: usize) -> Result<Connection, String> {
+        let mut connection = self.servers.connect(&self.servers.endpoints[endpoint])?;
+        // A server rejects an empty key even in the branch that does not run. With a prefix the key is valid.
+        let request = TxnRequest {
+            compare: Vec::new(),
+            success: Vec::new(),
+            failure: vec![RequestOp::Range(RangeRequest::default())],
+        };
+        match call::<()>(&mut connection, Rpc::Txn, &encode(&request)) {
+Ok(()) => Err("this endpoint rewrites keys, as grpc-proxy --namespace does; name the members in --endpoints".to_owned()),
+Err(error @ CallError::Failed(_)) => Err(error.to_string()),
+Err(CallError::Refused(_) | CallError::Unimplemented) => Ok(connection),
+}
+    }
+
     /// Does work at the server with this number. If that refuses it on an old connection, its token may have
     /// ended.
     pub(crate) fn with<T>(
@@ -53,8 +70,7 @@ impl<'a> Caller<'a> {
     ) -> Result<T, String> {
         let kept = self.kept.take().filter(|(of, _)| *of == endpoint);
         let is_old = kept.is_some();
-        let mut connection = kept
-            .map_or_else(|| self.servers.connect(&self.servers.endpoints[endpoint]), |(_, kept)| Ok(kept))?;
+        let mut connection = kept.map_or_else(|| self.connect(endpoint), |(_, kept)| Ok(kept))?;
         match work(&mut connection) {
             Err(CallError::Refused(_)) if is_old => self.with(endpoint, work),
             done => {
