@@ -6,7 +6,7 @@ use bytes::Bytes;
 use prost::Message;
 
 use crate::names::{Object, Time};
-use etchd_sequencer::etcd::schema::{Change, Record};
+use etchd_sequencer::etcd::schema::{self, Change, Record};
 use etchd_sequencer::etcd::source::Source;
 pub use etchd_state::api::key_value::KeyValue;
 use etchd_stdx::crc;
@@ -67,6 +67,15 @@ pub struct Lease {
     /// The TTL in seconds.
     #[prost(int64, tag = "2")]
     pub ttl: i64,
+    /// The TTL was read after this revision. Releases up to 0.5 do not record it.
+    #[prost(int64, optional, tag = "3")]
+    pub read_after: Option<Revision>,
+}
+
+impl From<schema::Lease> for Lease {
+    fn from(schema::Lease { id, ttl, .. }: schema::Lease) -> Lease {
+        Lease { id, ttl, read_after: None }
+    }
 }
 
 /// What is compared of one revision.

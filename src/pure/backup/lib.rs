@@ -12,6 +12,7 @@
 //! | `clock.rs` | the steady clock of a run, and what a time means after the clock of the machine was set | |
 //! | `catalogue.rs` | what the names in a place say: spans, gaps, and the objects that a restore needs | whether an object can be read |
 //! | `table.rs` | the keys at one revision, and a snapshot of them | |
+//! | `ttls.rs` | which TTL a restored lease gets | when a run asks for it |
 //! | `replay.rs` | the state that the objects of one chain give | how objects are fetched |
 //! | `lineage.rs` | whether two chains share a history | what each command does about it |
 //! | `choice.rs` | which chain gives the state at a point, or why none may be chosen | the texts for the user |
@@ -38,3 +39,4 @@ pub mod replay;
 pub mod retention;
 pub mod run;
 pub mod table;
+pub(crate) mod ttls;

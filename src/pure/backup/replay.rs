@@ -1,15 +1,12 @@
 //! The state that the objects of one chain give.
 
-use std::collections::BTreeSet;
-
 use bytes::Bytes;
 
 use crate::catalogue::{Catalogue, Plan, Point};
-use crate::changes::Changes;
+use crate::changes::{Changes, Lease};
 use crate::names::{ChainId, Object, Time};
 use crate::table::Table;
 use etchd_sequencer::etcd::source;
-use etchd_stdx::types::LeaseId;
 
 /// The search for TTLs ends after so many objects in a row that have none of them. A lease that ended at once
 /// is in no object.
@@ -96,36 +93,29 @@ impl State {
     /// Looks for the TTLs that the run has learnt only later, and in the next base for those that it had no
     /// time to ask for. What can't be read stays unknown.
     pub fn find_ttls(&mut self, source: &impl Source, catalogue: &Catalogue) {
-        let leases = self.table.leases().into_iter();
-        let mut unknown: BTreeSet<LeaseId> =
-            leases.filter(|(_, ttl)| ttl.is_none()).map(|(id, _)| id).collect();
         let (revision, changes) = (self.table.reached().revision, catalogue.chain(self.chain).changes);
         let mut later = source.changes(&changes[changes.partition_point(|object| object.after < revision)..]);
         let mut fruitless = 0;
-        while !unknown.is_empty() && fruitless < FRUITLESS_OBJECTS {
+        while self.table.ttls.unconfirmed() > 0 && fruitless < FRUITLESS_OBJECTS {
             let (found, is_end) = match later.next() {
-                Some(changes) => {
-                    (changes.iter().flat_map(|it| &it.leases).map(|it| (it.id, it.ttl)).collect(), false)
-                }
+                Some(changes) => (changes.map(|it| it.leases).unwrap_or_default(), false),
                 None => (self.ttls_of_next_base(source, catalogue).unwrap_or_default(), true),
             };
-            fruitless += 1;
-            for (id, ttl) in found.into_iter().filter(|(id, _)| unknown.remove(id)) {
-                self.table.add_lease(id, ttl);
-                fruitless = 0;
-            }
+            let before = self.table.ttls.unconfirmed();
+            found.into_iter().for_each(|lease| self.table.ttls.learn(lease));
+            fruitless = if self.table.ttls.unconfirmed() < before { 0 } else { fruitless + 1 };
             if is_end {
                 break;
             }
         }
     }
 
-    fn ttls_of_next_base(&self, source: &impl Source, catalogue: &Catalogue) -> Option<Vec<(LeaseId, i64)>> {
+    fn ttls_of_next_base(&self, source: &impl Source, catalogue: &Catalogue) -> Option<Vec<Lease>> {
         let gap =
             catalogue.gaps().into_iter().find(|gap| gap.before.chain == self.chain && gap.is_filled())?;
         let (database, _) = source.load(catalogue.chain(gap.after.chain).bases.first()?, &[]).ok()?;
         let leases = source::Source::of_database(&database).ok()?.tables.leases;
-        Some(leases.into_iter().map(|lease| (lease.id, lease.ttl)).collect())
+        Some(leases.into_iter().map(Lease::from).collect())
     }
 }
 

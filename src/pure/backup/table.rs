@@ -1,7 +1,5 @@
 //! The keys at one revision, and a snapshot of them in etcd's format.
 
-use std::collections::{BTreeMap, BTreeSet};
-
 use bytes::Bytes;
 use foldhash::fast::FixedState;
 use hashbrown::HashMap;
@@ -10,6 +8,7 @@ use prost::Message;
 use crate::catalogue::{Point, Position};
 use crate::changes::{Changes, KeyValue};
 use crate::names::{Object, Time};
+use crate::ttls::Ttls;
 use etchd_sequencer::etcd::bolt::{Plan, Writer};
 use etchd_sequencer::etcd::schema::{BUCKETS, Change, Lease, Record, RevisionKey, Tables};
 use etchd_sequencer::etcd::source::Source;
@@ -24,7 +23,7 @@ pub struct Table {
     /// All but the keys and the leases, as it was in the base.
     tables: Tables,
     keys: HashMap<Bytes, Version, FixedState>,
-    ttls: BTreeMap<LeaseId, i64>,
+    pub(crate) ttls: Ttls,
     /// The last revision that was applied, and a time by which it was made.
     reached: Position,
     /// The upper bound of the base.
@@ -62,11 +61,11 @@ impl Table {
         if compaction > Some(until) {
             return Err(format!("it is compacted beyond revision {until}"));
         }
-        let ttls = tables.leases.drain(..).map(|lease| (lease.id, lease.ttl)).collect();
+        let leases = std::mem::take(&mut tables.leases);
         let mut table = Table {
             tables,
             keys: HashMap::default(),
-            ttls,
+            ttls: Ttls::default(),
             reached: Position { revision: base.after.min(until), time: base.time },
             base_last: base.last,
             // A compaction can remove all records of the last revisions.
@@ -80,6 +79,7 @@ impl Table {
                 table.insert(&record, &database.slice_ref(encoded));
             }
         }
+        leases.into_iter().for_each(|lease| table.ttls.learn(lease.into()));
         Ok(table)
     }
 
@@ -108,11 +108,12 @@ impl Table {
             // etcdutl raises the revision with a record that has no key.
             _ if key.is_empty() => {}
             Change::Delete => {
-                self.keys.remove(key);
+                let former = self.keys.remove(key);
+                self.ttls.move_key(former.map_or(0, |it| it.lease), 0, main);
                 self.tombstone = (main, record.slice_ref(key));
             }
             Change::Put { create, version, lease, .. } => {
-                self.keys.insert(
+                let former = self.keys.insert(
                     record.slice_ref(key),
                     Version {
                         place: (main, sub),
@@ -122,6 +123,7 @@ impl Table {
                         record: record.clone(),
                     },
                 );
+                self.ttls.move_key(former.map_or(0, |it| it.lease), lease, main);
             }
         }
     }
@@ -132,8 +134,7 @@ impl Table {
     /// # Errors
     /// An event is malformed, or contradicts the state of its key.
     pub fn apply_until(&mut self, changes: &Changes, point: Point) -> Result<Option<(Time, Time)>, String> {
-        self.ttls.extend(changes.leases.iter().map(|lease| (lease.id, lease.ttl)));
-        let applied = self.reached.revision;
+        let (applied, mut next) = (self.reached.revision, None);
         for commit in changes.commits.iter().filter(|commit| commit.revision > applied) {
             let is_beyond = match point {
                 Point::Newest => false,
@@ -141,7 +142,8 @@ impl Table {
                 Point::Time(time) => commit.latest > time && commit.revision > self.base_last,
             };
             if is_beyond {
-                return Ok(Some((commit.earliest, commit.latest)));
+                next = Some((commit.earliest, commit.latest));
+                break;
             }
             self.reached = Position { revision: commit.revision, time: commit.latest };
             for (event, sub) in commit.events.iter().zip(0..) {
@@ -156,12 +158,8 @@ impl Table {
                 }
             }
         }
-        Ok(None)
-    }
-
-    /// Takes a TTL in seconds from an object that comes after the table.
-    pub fn add_lease(&mut self, id: LeaseId, ttl: i64) {
-        self.ttls.insert(id, ttl);
+        changes.leases.iter().for_each(|lease| self.ttls.learn(*lease));
+        Ok(next)
     }
 
     /// True if clients had to log in when the base was taken.
@@ -203,9 +201,7 @@ impl Table {
 
     /// The leases that have keys, each with its TTL if that is known. They are in the order of a snapshot.
     pub fn leases(&self) -> Vec<(LeaseId, Option<i64>)> {
-        let used = self.keys.values().map(|version| version.lease.cast_unsigned()).filter(|id| *id != 0);
-        let used = used.collect::<BTreeSet<u64>>().into_iter().map(u64::cast_signed);
-        used.map(|id| (id, self.ttls.get(&id).copied())).collect()
+        self.ttls.in_use()
     }
 
     /// Gives the database of a snapshot to `put`, part by part and with its whole length. It is compacted at

@@ -9,9 +9,9 @@ use prost::Message;
 use etchd_backup_core::changes::{Event, KeyValue};
 use etchd_backup_core::names::Time;
 use etchd_sequencer::etcd::bolt::{Plan, Writer};
-use etchd_sequencer::etcd::schema::{BUCKETS, RevisionKey, Tables};
+use etchd_sequencer::etcd::schema::{BUCKETS, Lease, RevisionKey, Tables};
 use etchd_stdx::prng::Prng;
-use etchd_stdx::types::Revision;
+use etchd_stdx::types::{LeaseId, Revision};
 
 /// A revision with its true time, its events, and the keys after it.
 #[derive(Default)]
@@ -19,6 +19,8 @@ pub(super) struct Made {
     pub at: Time,
     pub events: Vec<Event>,
     pub keys: BTreeMap<Bytes, KeyValue>,
+    /// The TTL of each lease. An id without keys is granted again on its next use, with a longer TTL.
+    pub ttls: BTreeMap<LeaseId, i64>,
 }
 
 /// The revisions from 1 on, and the time from which the cluster had them.
@@ -56,6 +58,10 @@ impl Cluster {
         &self.histories.last().expect("there is one").revisions
     }
 
+    pub(crate) fn newest(&self) -> &Made {
+        self.revisions().last().expect("it has revision 1")
+    }
+
     pub(crate) fn revision(&self) -> Revision {
         self.revisions().len() as Revision
     }
@@ -75,7 +81,8 @@ impl Cluster {
 
     fn change(&mut self, prng: &mut Prng, letters: impl Iterator<Item = u8>, at: Time) {
         let (revision, mut events) = (self.revision() + 1, Vec::new());
-        let mut keys = self.revisions().last().expect("it has revision 1").keys.clone();
+        let before = self.newest();
+        let (mut keys, mut ttls) = (before.keys.clone(), before.ttls.clone());
         for key in letters.map(|letter| Bytes::from(vec![letter])) {
             let old = keys.remove(&key);
             let mut pair = KeyValue { key: key.clone(), mod_revision: revision, ..KeyValue::default() };
@@ -85,11 +92,19 @@ impl Cluster {
                     old.map_or((revision, 1), |old| (old.create_revision, old.version + 1));
                 pair.value = prng.next_u64().to_string().into();
                 pair.lease = prng.below(3).cast_signed();
+                if pair.lease != 0 && before.keys.values().all(|it| it.lease != pair.lease) {
+                    ttls.insert(pair.lease, 100 + revision);
+                }
                 keys.insert(key, pair.clone());
             }
             events.push(Event { is_delete, kv: pair.encode_to_vec().into() });
         }
-        self.histories.last_mut().expect("there is one").revisions.push(Rc::new(Made { at, events, keys }));
+        self.histories.last_mut().expect("there is one").revisions.push(Rc::new(Made {
+            at,
+            events,
+            keys,
+            ttls,
+        }));
     }
 
     /// Goes back to an earlier revision. It may pass its old one before anybody looks.
@@ -113,7 +128,16 @@ impl Cluster {
             records.extend(events.map(|(it, sub)| (place(main, sub, it.is_delete), it.kv.to_vec())));
         }
         let tables = Tables { scheduled_compaction: Some(self.compacted), ..Tables::default() };
-        database(&[("key", records.into_iter().collect()), ("meta", tables.pairs("meta"))].into())
+        let leases =
+            self.newest().ttls.iter().map(|(&id, &ttl)| Lease { id, ttl, remaining_ttl: 0 }.encode());
+        database(
+            &[
+                ("lease", leases.collect()),
+                ("key", records.into_iter().collect()),
+                ("meta", tables.pairs("meta")),
+            ]
+            .into(),
+        )
     }
 }
 

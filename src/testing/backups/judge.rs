@@ -3,6 +3,7 @@
 //! - A restore gives the keys that one cluster had at the revision or time, or it is refused, or it says that
 //!   it is unsure.
 //! - Changes that contradict their base are never restored.
+//! - Once a run has caught up, no lease is restored with the TTL of an earlier grant of its id.
 //! - While the metric is current, a current state can be restored, unless the damage is newer than the last
 //!   checks of the run.
 //! - Nothing removes a state that is not old enough, or the last state of a history.
@@ -280,6 +281,41 @@ impl World {
             next.is_some_and(|it| it.0 < last.0) && !self.plan.sets_clocks && self.damaged_at == 0;
         let is_only_history = self.clusters.len() == 1 && histories.len() == 1;
         !is_continued && (is_only_history || goes_back || stored().any(|(id, _)| self.are_twins(chain, *id)))
+    }
+
+    /// Checks the TTLs at the last revisions of each running backup. A run that lags can only learn the TTL of a
+    /// later grant, which is longer in this model.
+    pub(super) fn judge_ttls(&mut self) {
+        let catalogue = self.place.catalogue();
+        for span in catalogue.spans() {
+            let cluster = &self.clusters[self.chains[&span.chain].cluster];
+            let is_running = self.machines.iter().any(|it| it.process.chain == Some(span.chain));
+            if !is_running
+                || self.damaged_at > 0
+                || cluster.histories.len() > 1
+                || cluster.away_until >= self.now
+            {
+                continue;
+            }
+            let history = cluster.revisions().to_vec();
+            let ttl_at = |revision: Revision, id| history[revision as usize - 1].ttls.get(&id).copied();
+            for revision in (span.first.revision..=span.last.revision).rev().take(QUESTIONS) {
+                let point = Point::Revision(revision);
+                let plan = catalogue.chain(span.chain).plan(point).expect("the span has it");
+                let mut state = replay(&self.place, plan, point).expect("no object is damaged");
+                state.find_ttls(&self.place, &catalogue);
+                for (id, ttl) in state.table.leases() {
+                    if ttl_at(plan.base.last, id) < ttl_at(revision, id) {
+                        self.count("regranted leases");
+                    }
+                    if ttl < ttl_at(revision, id) {
+                        self.violation(format!(
+                            "lease {id} has the outdated TTL {ttl:?} at revision {revision}"
+                        ));
+                    }
+                }
+            }
+        }
     }
 
     /// After the calm time, each run is current, and what has expired is gone.

@@ -35,11 +35,12 @@ use etchd_stdx::time::Monotonic;
 use etchd_stdx::types::Revision;
 
 /// What a run counts. Each of these has to occur in some seed.
-const EVENTS: [&str; 9] = [
+const EVENTS: [&str; 10] = [
     "chains removed",
     "last states kept",
     "namespaced replays",
     "refused restores",
+    "regranted leases",
     "restores under a backup",
     "revisions of gaps",
     "sure restores",
@@ -265,6 +266,7 @@ impl World {
         }
         if self.now == END {
             self.judge_end();
+            self.judge_ttls();
         }
     }
 
@@ -420,9 +422,11 @@ impl World {
                 }
                 Probe { cluster: cluster.id, revision, users: None }
             })),
-            Work::Asked(Effect::AskTtls(_, ids)) => Outcome::Ttls(
-                server.map(|()| ids.into_iter().map(|id| Lease { id, ttl: 100 + id }).collect()),
-            ),
+            Work::Asked(Effect::AskTtls(_, ids)) => {
+                let lease =
+                    |id| Some(Lease { id, ttl: *cluster.newest().ttls.get(&id)?, ..Lease::default() });
+                Outcome::Ttls(server.map(|()| ids.into_iter().filter_map(lease).collect()))
+            }
             Work::Asked(Effect::TakeBase(_, chain, asked)) => {
                 return self.later(nth, Work::Snapshot(chain, asked, history, revision, false));
             }

@@ -114,8 +114,9 @@ fn oldest(connection: &mut Connection, last: Revision) -> Result<Revision, CallE
 
 /// Those of the leases that have not ended.
 pub(super) fn leases(connection: &mut Connection, ids: &[LeaseId]) -> Result<Vec<Lease>, CallError> {
+    let lease = |id, ttl| Lease { id, ttl, read_after: None };
     ids.iter()
-        .filter_map(|&id| granted_ttl(connection, id).map(|ttl| Some(Lease { id, ttl: ttl? })).transpose())
+        .filter_map(|&id| granted_ttl(connection, id).map(|ttl| Some(lease(id, ttl?))).transpose())
         .collect()
 }
 

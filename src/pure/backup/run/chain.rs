@@ -10,9 +10,9 @@ use prost::Message;
 
 use super::messages::{Break, WatchResponse};
 use super::recent::Recent;
-use crate::changes::{Changes, Commit, Digest, Lease};
+use crate::changes::{Changes, Commit, Digest, KeyValue, Lease};
 use crate::names::{ChainId, Kind, Object, Time};
-use etchd_stdx::types::{LeaseId, Revision};
+use etchd_stdx::types::Revision;
 
 /// The most probes that wait for their revisions. Further ones only make times less exact.
 const PROBES_MAX: usize = 100_000;
@@ -160,29 +160,26 @@ impl Chain {
         }
     }
 
-    /// Takes a message of the watch, and gives the leases of its new events to `on_lease`.
+    /// Takes a message of the watch, and gives the events of each new, complete revision to `on_event`.
     pub(crate) fn watched(
         &mut self,
         response: WatchResponse,
         now: Time,
-        mut on_lease: impl FnMut(LeaseId),
+        mut on_event: impl FnMut(&KeyValue),
     ) -> Result<(), Break> {
         for event in response.events {
             let pair = event.key_value().map_err(|_| Break::Unproven)?;
             if pair.mod_revision != self.open.revision {
-                self.close(now)?;
+                self.close(now, &mut on_event)?;
                 self.open.revision = pair.mod_revision;
-            }
-            if pair.lease != 0 && pair.mod_revision > self.received {
-                on_lease(pair.lease);
             }
             self.open.events.push(event);
         }
-        if response.fragment { Ok(()) } else { self.close(now) }
+        if response.fragment { Ok(()) } else { self.close(now, &mut on_event) }
     }
 
     /// Ends the open revision.
-    fn close(&mut self, now: Time) -> Result<(), Break> {
+    fn close(&mut self, now: Time, on_event: &mut impl FnMut(&KeyValue)) -> Result<(), Break> {
         let mut commit = std::mem::take(&mut self.open);
         if commit.events.is_empty() {
             return Ok(());
@@ -210,6 +207,7 @@ impl Chain {
                 self.received = commit.revision;
                 commit.earliest = self.complete_until;
                 commit.latest = self.time;
+                commit.events.iter().flat_map(|event| event.key_value()).for_each(|pair| on_event(&pair));
                 self.append(&Changes { commits: vec![commit], ..Changes::default() });
                 Check::Passed
             }

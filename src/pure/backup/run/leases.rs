@@ -1,58 +1,137 @@
 //! The leases whose TTLs a run has to ask for, because events have only their ids.
+//!
+//! An id can be granted again with another TTL, and no event shows that. But a lease can't end without its
+//! keys being deleted. So the run tracks one key of each lease, and asks again once that key has left it.
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::hash::BuildHasher;
+use std::time::Duration;
+
+use foldhash::quality::FixedState;
 
 use super::retry::{PAUSE_MAX, Retry};
+use crate::changes::{KeyValue, Lease};
 use etchd_stdx::time::Monotonic;
-use etchd_stdx::types::LeaseId;
+use etchd_stdx::types::{LeaseId, Revision};
 
 /// The most leases that are remembered, and the most that wait. Beyond that some are asked for twice, or
 /// never.
 const LEASES_MAX: usize = 100_000;
 /// The most leases in one piece of work.
 const BATCH: usize = 64;
+/// The pause after a batch that was not full. Without it, a busy lock would cost a request each time it is taken.
+const BATCH_PAUSE: Duration = Duration::from_millis(50);
 
 /// The leases that a run has seen.
 #[derive(Default)]
 pub(super) struct Leases {
-    seen: BTreeSet<LeaseId>,
+    /// The leases that have a tracked key.
+    tracked: BTreeSet<LeaseId>,
+    /// The same leases by the hash of that key, because keys can be large.
+    by_key: BTreeMap<u64, LeaseId>,
     waiting: VecDeque<LeaseId>,
-    /// So many of the first ones are being asked for.
-    asked: usize,
+    /// The waiting leases that no request has included yet.
+    unasked: BTreeSet<LeaseId>,
+    in_flight: Option<Request>,
+    next_at: Monotonic,
     retry: Retry,
 }
 
+struct Request {
+    /// It is for this many of the first waiting leases.
+    count: usize,
+    /// The chain's last revision when it was sent; `None` if that chain has ended.
+    revision: Option<Revision>,
+}
+
 impl Leases {
-    pub(crate) fn see(&mut self, id: LeaseId) {
-        if self.seen.len() == LEASES_MAX {
+    /// Takes each new event, in order. A delete has no lease.
+    pub(crate) fn see(&mut self, KeyValue { key, lease, .. }: &KeyValue) {
+        let hash = FixedState::default().hash_one(key);
+        if self.by_key.get(&hash) == Some(lease) {
+            return;
+        }
+        if let Some(former) = self.by_key.remove(&hash) {
+            self.tracked.remove(&former);
+        }
+        if self.tracked.len() == LEASES_MAX {
             self.forget();
         }
-        if self.waiting.len() < LEASES_MAX && self.seen.insert(id) {
-            self.waiting.push_back(id);
+        if *lease != 0 && self.waiting.len() < LEASES_MAX && self.tracked.insert(*lease) {
+            self.by_key.insert(hash, *lease);
+            if self.unasked.insert(*lease) {
+                self.waiting.push_back(*lease);
+            }
         }
     }
 
-    /// Asks anew for each lease that is seen from now on, since its id may have got another TTL.
-    pub(crate) fn forget(&mut self) {
-        self.seen.clear();
+    fn forget(&mut self) {
+        self.tracked.clear();
+        self.by_key.clear();
     }
 
-    /// The leases to ask for now.
-    pub(crate) fn ask(&mut self, now: Monotonic) -> Option<Vec<LeaseId>> {
-        if self.asked > 0 || self.waiting.is_empty() || !self.retry.is_due(now) {
+    /// Starts over, because the next chain may skip events or belong to another history.
+    pub(crate) fn end_chain(&mut self) {
+        self.forget();
+        if let Some(request) = &mut self.in_flight {
+            request.revision = None;
+        }
+    }
+
+    /// The leases to ask for now, when the chain has reached `revision`.
+    pub(crate) fn ask(&mut self, revision: Revision, now: Monotonic) -> Option<Vec<LeaseId>> {
+        if self.in_flight.is_some()
+            || self.waiting.is_empty()
+            || now < self.next_at
+            || !self.retry.is_due(now)
+        {
             return None;
         }
-        self.asked = self.waiting.len().min(BATCH);
-        Some(self.waiting.range(..self.asked).copied().collect())
+        let ids: Vec<LeaseId> = self.waiting.iter().take(BATCH).copied().collect();
+        for id in &ids {
+            self.unasked.remove(id);
+        }
+        if ids.len() < BATCH {
+            self.next_at = now + BATCH_PAUSE;
+        }
+        self.in_flight = Some(Request { count: ids.len(), revision: Some(revision) });
+        Some(ids)
     }
 
-    pub(crate) fn answered(&mut self, has_failed: bool, now: Monotonic) {
-        let asked = std::mem::take(&mut self.asked);
-        if has_failed {
-            self.retry.delay(now, PAUSE_MAX);
-        } else {
-            self.waiting.drain(..asked);
-            self.retry = Retry::default();
+    pub(crate) fn failed(&mut self, now: Monotonic) {
+        self.in_flight = None;
+        self.retry.delay(now, PAUSE_MAX);
+    }
+
+    /// Takes a response, and returns the TTLs to add to the current chain.
+    pub(crate) fn answered(&mut self, leases: Vec<Lease>) -> Vec<Lease> {
+        let Request { count, revision } = self.in_flight.take().expect("it was asked for");
+        self.waiting.drain(..count);
+        self.retry = Retry::default();
+        leases.into_iter().filter_map(|lease| Some(Lease { read_after: Some(revision?), ..lease })).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_lease_is_asked_for_again_only_if_it_may_have_ended() {
+        let pair = |key: &'static str, lease| KeyValue { key: key.into(), lease, ..KeyValue::default() };
+        for (events, expected) in [
+            ([("a", 7), ("b", 7)], &[][..]),
+            ([("b", 0), ("b", 7)], &[]),
+            ([("a", 0), ("b", 7)], &[7]),
+            ([("a", 8), ("a", 7)], &[8, 7]),
+        ] {
+            let mut leases = Leases::default();
+            leases.see(&pair("a", 7));
+            assert_eq!(leases.ask(2, Monotonic(0)), Some(vec![7]));
+            events.iter().for_each(|&(key, lease)| leases.see(&pair(key, lease)));
+            assert_eq!(leases.answered(vec![Lease::default()])[0].read_after, Some(2));
+            assert_eq!(leases.ask(4, Monotonic(0)), None);
+            assert_eq!(leases.ask(4, Monotonic(0) + BATCH_PAUSE).unwrap_or_default(), expected, "{events:?}");
         }
     }
 }

@@ -177,13 +177,15 @@ impl Run {
                 self.leave_server("watch", why, now.monotonic);
             }
             Outcome::Watched(_, Ok(response)) => self.watched(response, now),
-            Outcome::Ttls(result) => {
-                self.leases.answered(result.is_err(), now.monotonic);
-                match (result, &mut self.chain) {
-                    (Ok(leases), Some(chain)) => chain.add_leases(leases),
-                    (Ok(_), None) => {}
-                    (Err(why), _) => self.fail("ask for a lease", Some(self.endpoint), why),
+            Outcome::Ttls(Ok(leases)) => {
+                let leases = self.leases.answered(leases);
+                if let Some(chain) = &mut self.chain {
+                    chain.add_leases(leases);
                 }
+            }
+            Outcome::Ttls(Err(why)) => {
+                self.leases.failed(now.monotonic);
+                self.fail("ask for a lease", Some(self.endpoint), why);
             }
             Outcome::BaseTaken(result) => match (self.bases.step, result) {
                 (Step::Taking(watch), Ok(base)) => self.bases.step = Step::Taken(watch, base),
@@ -214,7 +216,9 @@ impl Run {
         self.turn_outbox(now.monotonic);
         if !self.is_stopping {
             self.turn_watch(now);
-            if let Some(leases) = self.leases.ask(now.monotonic) {
+            if let Some(chain) = &self.chain
+                && let Some(leases) = self.leases.ask(chain.received, now.monotonic)
+            {
                 self.effects.push_back(Effect::AskTtls(self.endpoint, leases));
             }
         }
@@ -292,6 +296,7 @@ impl Run {
         self.unwatch();
         self.seal(now);
         let chain = self.chain.take().expect("it has not ended before");
+        self.leases.end_chain();
         // The new history may have passed this revision already, and would then look like a continuation.
         if let Some((base, _)) = self.bases.of(chain.id)
             && why == Break::Restored
@@ -342,7 +347,7 @@ impl Run {
             WatchResponse { fragment: response.fragment && !self.bugs.ends_at_fragments, ..response };
         self.watching.hear(now.monotonic);
         let chain = self.chain.as_mut().expect("a watch has a chain");
-        if let Err(why) = chain.watched(response, now.unix, |lease| self.leases.see(lease)) {
+        if let Err(why) = chain.watched(response, now.unix, |pair| self.leases.see(pair)) {
             self.end_chain(why, now.monotonic);
         }
     }
@@ -436,7 +441,6 @@ impl Run {
         let id = self.chain.as_ref().map(|chain| chain.id);
         match (self.bases.step, self.chain.as_ref().filter(is_trusted).zip(watch)) {
             (Step::None, Some((chain, watch))) if self.bases.begin(&self.config, chain.id, watch, now) => {
-                self.leases.forget();
                 self.effects.push_back(Effect::TakeBase(self.endpoint, chain.id, moment));
             }
             (Step::Taken(of, _), _) if Some(of) != watch => self.bases.fail(Step::None, now),

@@ -1,0 +1,99 @@
+//! Decides which of the recorded TTLs a lease has in a restored state.
+//!
+//! An id can be granted again whenever it has no keys, and a run reads TTLs only after the events. So the TTL
+//! that counts is the first one read after the lease last went from no keys to one.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use crate::changes::Lease;
+use etchd_stdx::types::{LeaseId, Revision};
+
+/// The leases of a replay.
+#[derive(Default)]
+pub(crate) struct Ttls {
+    leases: BTreeMap<LeaseId, Usage>,
+    /// The leases with keys whose TTL is unknown, or may be that of an earlier grant.
+    unconfirmed: BTreeSet<LeaseId>,
+}
+
+#[derive(Default)]
+struct Usage {
+    keys: usize,
+    /// It has had keys ever since this revision.
+    since: Revision,
+    /// In seconds.
+    ttl: Option<i64>,
+}
+
+impl Ttls {
+    /// Notes that a key changes its lease at a revision. The id 0 means no lease or no key.
+    pub(crate) fn move_key(&mut self, from: LeaseId, to: LeaseId, revision: Revision) {
+        if to != 0 {
+            let usage = self.leases.entry(to).or_default();
+            usage.keys += 1;
+            if usage.keys == 1 {
+                usage.since = revision;
+                self.unconfirmed.insert(to);
+            }
+        }
+        if from != 0 {
+            let usage = self.leases.get_mut(&from).expect("it has this key");
+            usage.keys -= 1;
+            if usage.keys == 0 {
+                self.unconfirmed.remove(&from);
+            }
+        }
+    }
+
+    /// Takes TTLs in the order in which they were read. One without a revision counts as current.
+    pub(crate) fn learn(&mut self, Lease { id, ttl, read_after }: Lease) {
+        let usage = self.leases.entry(id).or_default();
+        if usage.keys == 0 || self.unconfirmed.contains(&id) {
+            usage.ttl = Some(ttl);
+        }
+        if read_after.is_none_or(|revision| revision >= usage.since) {
+            self.unconfirmed.remove(&id);
+        }
+    }
+
+    /// The number of leases for which later objects may have a better TTL.
+    pub(crate) fn unconfirmed(&self) -> usize {
+        self.unconfirmed.len()
+    }
+
+    /// The leases that have keys, each with its best known TTL in seconds. Negative ids come last, as in a snapshot.
+    pub(crate) fn in_use(&self) -> Vec<(LeaseId, Option<i64>)> {
+        let all = self.leases.range(0..).chain(self.leases.range(..0));
+        all.filter(|(_, usage)| usage.keys > 0).map(|(id, usage)| (*id, usage.ttl)).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_first_ttl_read_after_the_first_key_counts() {
+        // The lease had a TTL of 30 s and lost its key. It has had a key again since revision 5.
+        for (reads, expected, unconfirmed) in [
+            (&[][..], 30, 1),
+            (&[(40, Some(4))], 40, 1),
+            (&[(40, Some(4)), (50, Some(5))], 50, 0),
+            (&[(50, Some(5)), (60, Some(9))], 50, 0),
+            (&[(50, None)], 50, 0),
+        ] {
+            let mut ttls = Ttls::default();
+            ttls.move_key(0, 7, 2);
+            ttls.learn(Lease { id: 7, ttl: 30, read_after: Some(2) });
+            for (from, to, revision) in [(7, 0, 3), (0, 7, 5), (7, 7, 6)] {
+                ttls.move_key(from, to, revision);
+            }
+            reads.iter().for_each(|&(ttl, read_after)| ttls.learn(Lease { id: 7, ttl, read_after }));
+            assert_eq!(
+                (ttls.in_use(), ttls.unconfirmed()),
+                (vec![(7, Some(expected))], unconfirmed),
+                "{reads:?}"
+            );
+        }
+    }
+}
