@@ -18,7 +18,7 @@ use etchd_platform::os::clock::Clock;
 use etchd_state::api::codec::encode;
 use etchd_state::api::requests::{RangeRequest, RequestOp, TxnRequest, WatchCreateRequest, WatchRequest};
 use etchd_state::api::rpcs::Rpc;
-use etchd_state::api::status::COMPACTED;
+use etchd_state::api::status::{COMPACTED, Code};
 use etchd_stdx::limits::keys::{ANSWER_BYTES_MAX, QUIET_SECONDS_MAX};
 use etchd_stdx::text::visible;
 use etchd_stdx::types::{LeaseId, Revision};
@@ -32,6 +32,8 @@ pub(super) const MESSAGE_BYTES_MAX: usize = 32 << 20;
 /// A longer message is passed on in fragments of so many bytes, so that the run can end objects and pause
 /// within it.
 const FRAGMENT_BYTES: usize = 1 << 20;
+const REWRITES_KEYS: &str =
+    "this endpoint rewrites keys, as grpc-proxy --namespace does; name the members in --endpoints";
 
 /// Keeps a connection from one piece of work to the next.
 pub(super) struct Caller<'a> {
@@ -44,8 +46,8 @@ impl<'a> Caller<'a> {
         Caller { servers, kept: None }
     }
 
-    /// Connects to a server, and rejects a proxy that rewrites keys: it passes snapshots through unchanged, so
-    /// bases and changes would not match.
+    /// Connects to a server, and rejects a proxy that rewrites keys: its snapshots keep the original keys,
+    /// so bases and changes would not match.
     fn connect(&self, endpoint: usize) -> Result<Connection, String> {
         let mut connection = self.servers.connect(&self.servers.endpoints[endpoint])?;
         // A server rejects an empty key even in the branch that does not run. With a prefix the key is valid.
@@ -55,10 +57,12 @@ impl<'a> Caller<'a> {
             failure: vec![RequestOp::Range(RangeRequest::default())],
         };
         match call::<()>(&mut connection, Rpc::Txn, &encode(&request)) {
-Ok(()) => Err("this endpoint rewrites keys, as grpc-proxy --namespace does; name the members in --endpoints".to_owned()),
-Err(error @ CallError::Failed(_)) => Err(error.to_string()),
-Err(CallError::Refused(_) | CallError::Unimplemented) => Ok(connection),
-}
+            Ok(()) => Err(REWRITES_KEYS.to_owned()),
+            // A proxy that can't reach its members has not answered the question.
+            Err(CallError::Refused(it)) if it.code == Code::Unavailable as u32 => Err(visible(it.text)),
+            Err(error @ CallError::Failed(_)) => Err(error.to_string()),
+            Err(CallError::Refused(_) | CallError::Unimplemented) => Ok(connection),
+        }
     }
 
     /// Does work at the server with this number. If that refuses it on an old connection, its token may have
