@@ -147,13 +147,11 @@ fn restore(backup: &Backup, span: &Span) -> Result<Result<String, String>, Probl
     let earlier = Chain { bases: &chain.bases[..chain.bases.partition_point(|it| *it < plan.base)], ..chain };
     let Some(earlier) = earlier.plan(point) else { return Ok(Ok(format!("{} keys", table.key_count()))) };
     // A restore of an older revision checks its events against an older base, so it could still fail.
-    for (at, pair) in chain
-        .bases
-        .windows(2)
-        .enumerate()
-        .filter(|(_, pair)| pair[0].last >= span.first.revision && pair[1] <= earlier.base)
-    {
-        let (older, end) = (Chain { bases: &chain.bases[at..=at], ..chain }, Point::Revision(pair[1].last));
+    for pair in chain.bases.windows(2) {
+        if pair[0].last < span.first.revision || pair[1] > earlier.base {
+            continue;
+        }
+        let (older, end) = (Chain { bases: &pair[..1], ..chain }, Point::Revision(pair[1].last));
         if let Some(plan) = older.plan(end) {
             replay(&backup.reader, plan, end)?;
         }

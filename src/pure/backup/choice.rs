@@ -288,7 +288,7 @@ impl<S: Source> Choice<'_, S> {
             .flat_map(|later| spans().map(move |earlier| (earlier, later)))
             .filter(|(earlier, later)| precedes(earlier, later));
         let found = pairs.find(|&(earlier, later)| {
-            // Keys cost two more restores. They are worth it only for the chain that would otherwise be the newest.
+            // Keys cost two more restores. Only the runner-up for the newest state is worth that.
             let is_rival = point == Point::Newest && later == chosen && Some(earlier) == predecessor;
             let depth = if is_rival { Depth::Keys(self.source) } else { Depth::Names };
             let is_explained =
@@ -296,20 +296,15 @@ impl<S: Source> Choice<'_, S> {
             !is_explained && Lineage::of(self.catalogue, [*earlier, *later], depth).is_different()
         });
         if let Some((earlier, later)) = found {
-            self.warn_of_other(if precedes(earlier, chosen) || later.chain == chosen.chain {
-                earlier
-            } else {
-                later
-            });
+            let is_after_break = precedes(earlier, chosen) || later.chain == chosen.chain;
+            self.warn_of_other(if is_after_break { earlier } else { later });
         }
     }
 
     /// Adds at most one such warning for each cluster id.
     fn warn_of_other(&mut self, other: &Span) {
-        if !self
-            .warnings
-            .iter()
-            .any(|it| matches!(it, Warning::Other(span) if span.chain.cluster == other.chain.cluster))
+        let cluster = other.chain.cluster;
+        if !self.warnings.iter().any(|it| matches!(it, Warning::Other(span) if span.chain.cluster == cluster))
         {
             self.warnings.push(Warning::Other(*other));
         }

@@ -88,12 +88,12 @@ impl Lineage {
 
 /// The comparisons that read objects. Every [`Source`] provides them.
 pub trait Contents {
-    /// Whether two chains have the same keys at the last revision of the one that ends lower. `None` if one can't
-    /// give that state.
+    /// Whether two chains have the same keys at the last revision of the one that ends lower. `None` if one
+    /// can't give that state.
     fn have_same_keys(&self, chains: [Chain<'_>; 2]) -> Option<bool>;
 
-    /// Whether the last revisions that two chains have in common have the same events. `None` if they can't be
-    /// read, or prove too little, because none of them is a put.
+    /// Whether the last revisions that two chains have in common have the same events. `None` if they can't
+    /// be read, or prove too little, because none of them is a put.
     fn have_same_events(&self, chains: [Chain<'_>; 2]) -> Option<bool>;
 }
 

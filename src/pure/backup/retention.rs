@@ -104,8 +104,9 @@ impl Retention {
             (self.entries(catalogue, own, now), Expired::default(), BTreeMap::new());
         for entry in &entries {
             let Entry { chain, .. } = entry;
-            match if chain.id == own { Fate::Trimmed } else { self.fate(entry, &entries, catalogue, source) }
-            {
+            let fate =
+                if chain.id == own { Fate::Trimmed } else { self.fate(entry, &entries, catalogue, source) };
+            match fate {
                 Fate::Stays => {}
                 Fate::Goes => drop(cuts.insert(chain.id, None)),
                 fate => {

@@ -96,10 +96,9 @@ impl Table {
             return Ok(());
         }
         Err(format!(
-            "revision {main} contradicts the previous state of the key \"{}\". If the backup was taken through \
-             grpc-proxy --namespace, only its bases are correct, such as revision {}",
-            visible(key),
-            self.base_last
+            "revision {main} contradicts the previous state of the key \"{}\". If the backup was taken \
+             through grpc-proxy --namespace, only its bases are correct",
+            visible(key)
         ))
     }
 

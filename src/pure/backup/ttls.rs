@@ -61,7 +61,7 @@ impl Ttls {
         self.unconfirmed.len()
     }
 
-    /// The leases that have keys, each with its best known TTL in seconds. Negative ids come last, as in a snapshot.
+    /// The leases that have keys, each with its best known TTL in seconds, in a snapshot's order.
     pub(crate) fn in_use(&self) -> Vec<(LeaseId, Option<i64>)> {
         let all = self.leases.range(0..).chain(self.leases.range(..0));
         all.filter(|(_, usage)| usage.keys > 0).map(|(id, usage)| (*id, usage.ttl)).collect()

@@ -81,8 +81,8 @@ impl World {
         }
     }
 
-    /// Renames the keys in each chain's changes but not in its base, as a namespace proxy does. The replay has to
-    /// fail if the changes update a key of the base.
+    /// Renames the keys in each chain's changes but not in its base, as a namespace proxy does. The replay
+    /// has to fail if the changes update a key of the base.
     pub(super) fn judge_namespaced(&mut self) {
         let (catalogue, mut place) = (self.place.catalogue(), self.place.clone());
         for plan in catalogue.chains().filter_map(|chain| chain.plan(Point::Newest)) {
@@ -159,8 +159,10 @@ impl World {
         let Some(made) = self.made(state.chain, &found) else { return wrong("never had these keys") };
         let cluster = &self.clusters[truth.cluster];
         let has_rival = catalogue.spans().iter().any(|other| {
-            let has_it = matches!(point, Point::Revision(it) if (other.first.revision..=other.last.revision).contains(&it));
-            self.are_twins(state.chain, other.chain) || has_it && self.restore(catalogue.chain(other.chain), point).as_ref() != Some(&found)
+            let revisions = other.first.revision..=other.last.revision;
+            let has_it = matches!(point, Point::Revision(it) if revisions.contains(&it));
+            self.are_twins(state.chain, other.chain)
+                || has_it && self.restore(catalogue.chain(other.chain), point).as_ref() != Some(&found)
         });
         let went_back = catalogue.gaps().iter().any(|gap| {
             gap.after.chain.cluster == state.chain.cluster
@@ -283,8 +285,8 @@ impl World {
         !is_continued && (is_only_history || goes_back || stored().any(|(id, _)| self.are_twins(chain, *id)))
     }
 
-    /// Checks the TTLs at the last revisions of each running backup. A run that lags can only learn the TTL of a
-    /// later grant, which is longer in this model.
+    /// Checks the TTLs at the last revisions of each running backup. A run that lags can only learn the TTL
+    /// of a later grant, which is longer in this model.
     pub(super) fn judge_ttls(&mut self) {
         let catalogue = self.place.catalogue();
         for span in catalogue.spans() {

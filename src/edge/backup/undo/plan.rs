@@ -93,7 +93,7 @@ impl<'a> Plan<'a> {
         let leased = match self.steps.iter().filter(|(pair, _)| pair.lease != 0).count() {
             0 => String::new(),
             count => note(&format!(
-                "keys with a lease: {count}. If a client uses one of them as a lock, leave it out with --exclude"
+                "keys with a lease: {count}. If a client uses one as a lock, leave it out with --exclude"
             )),
         };
         leased + &wrapped(&format!("plan       {text}\n"), 11)

@@ -19,7 +19,7 @@ use etchd_stdx::types::{LeaseId, Revision};
 const LEASES_MAX: usize = 100_000;
 /// The most leases in one piece of work.
 const BATCH: usize = 64;
-/// The pause after a batch that was not full. Without it, a busy lock would cost a request each time it is taken.
+/// The pause after a batch that was not full, so that a busy lock does not cost a request per use.
 const BATCH_PAUSE: Duration = Duration::from_millis(50);
 
 /// The leases that a run has seen.
