@@ -27,7 +27,7 @@ const BATCH_PAUSE: Duration = Duration::from_millis(50);
 pub(super) struct Leases {
     /// The leases that have a tracked key.
     tracked: BTreeSet<LeaseId>,
-    /// The same leases by the hash of that key, because keys can be large.
+    /// The lease of each tracked key. Keys are hashed because they can be large.
     by_key: BTreeMap<u64, LeaseId>,
     waiting: VecDeque<LeaseId>,
     /// The waiting leases that no request has included yet.
