@@ -1,4 +1,4 @@
-//! `etchd-backup verify` reads all objects, and restores the ends of each span without saving them.
+//! `etchd-backup verify` reads all objects, and replays each span without saving the result.
 
 use std::io::sink;
 
@@ -7,7 +7,8 @@ use crate::reading::{Backup, defects, name, nearest_text};
 use crate::times::exact;
 use etchd_backup_core::catalogue::{Chain, Point, Span};
 use etchd_backup_core::changes::Changes;
-use etchd_backup_core::replay::{Problem, Source, have_same_keys, replay};
+use etchd_backup_core::lineage::{Depth, Lineage};
+use etchd_backup_core::replay::{Problem, Source, replay};
 use etchd_platform::log::progress::{Progress, Unit};
 use etchd_stdx::text::{visible, wrapped};
 use etchd_tool::command_line::CommandLine;
@@ -42,7 +43,7 @@ pub(crate) fn run(line: &CommandLine) -> Result<i32, Failure> {
 
 fn verify(backup: &mut Backup) -> Result<i32, Failure> {
     let (mut is_good, catalogue) = (true, &backup.catalogue);
-    let start = |chain: Chain<'_>| chain.extent().map(|it| it.first.1);
+    let start = |chain: Chain<'_>| chain.extent().map(|it| it.first.time);
     let began = catalogue.chains().filter(|it| !it.spans().is_empty()).filter_map(start).max();
     for chain in catalogue.chains() {
         // A run that was stopped before its first base has left nothing that matters, if a later one has gone
@@ -63,9 +64,9 @@ fn verify(backup: &mut Backup) -> Result<i32, Failure> {
         let what = format!(
             "chain {}, revisions {} to {}, until {} UTC",
             name(span.chain),
-            span.first.0,
-            span.last.0,
-            exact(span.last.1)
+            span.first.revision,
+            span.last.revision,
+            exact(span.last.time)
         );
         match restore(backup, span) {
             Ok(Ok(how)) => say("good", &format!("{what}: {how}")),
@@ -81,12 +82,10 @@ fn verify(backup: &mut Backup) -> Result<i32, Failure> {
             }
         }
     }
-    for gap in
-        backup.catalogue.gaps().iter().filter(|gap| gap.is_filled() && gap.before.chain != gap.after.chain)
-    {
-        let both = [gap.before, gap.after].map(|it| backup.catalogue.chain(it.chain));
-        if have_same_keys(&backup.reader, both) == Some(false) {
-            let [before, after] = both.map(|it| name(it.id));
+    for gap in backup.catalogue.gaps().iter().filter(|gap| gap.before.chain != gap.after.chain) {
+        let both = [gap.before, gap.after];
+        if Lineage::of(&backup.catalogue, both, Depth::Keys(&backup.reader)).is_different() {
+            let [before, after] = both.map(|it| name(it.chain));
             say(
                 "note",
                 &format!("the chain {after} has another history than {before}, and does not continue it"),
@@ -141,12 +140,22 @@ fn read_all(backup: &Backup) -> Result<Vec<Problem>, String> {
 /// Builds the last state of a span from its newest base. If it has an earlier base, that has to give the same
 /// keys, which also proves that the watch has missed nothing in between. The inner error names a difference.
 fn restore(backup: &Backup, span: &Span) -> Result<Result<String, String>, Problem> {
-    let point = Point::Revision(span.last.0);
+    let point = Point::Revision(span.last.revision);
     let chain = backup.catalogue.chain(span.chain);
     let Some(plan) = chain.plan(point) else { return Ok(Err("it needs a bad object".to_owned())) };
     let table = replay(&backup.reader, plan, point)?.table;
     let earlier = Chain { bases: &chain.bases[..chain.bases.partition_point(|it| *it < plan.base)], ..chain };
     let Some(earlier) = earlier.plan(point) else { return Ok(Ok(format!("{} keys", table.key_count()))) };
+    // A restore of an older revision checks its events against an older base, so it could still fail.
+    for pair in chain.bases.windows(2) {
+        if pair[0].last < span.first.revision || pair[1] > earlier.base {
+            continue;
+        }
+        let (older, end) = (Chain { bases: &pair[..1], ..chain }, Point::Revision(pair[1].last));
+        if let Some(plan) = older.plan(end) {
+            replay(&backup.reader, plan, end)?;
+        }
+    }
     let other = replay(&backup.reader, earlier, point)?.table;
     Ok(match table.difference(&other) {
         None => Ok(format!("{} keys, the same from two bases", table.key_count())),

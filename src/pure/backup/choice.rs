@@ -8,8 +8,9 @@ use std::cmp::Reverse;
 
 use crate::catalogue::{Catalogue, Point, Span};
 use crate::changes::Changes;
+use crate::lineage::{Depth, Lineage};
 use crate::names::{ChainId, Object, Time};
-use crate::replay::{Problem, Source, State, have_same_events, have_same_keys, replay};
+use crate::replay::{Problem, Source, State, replay};
 use etchd_stdx::types::Revision;
 
 /// Milliseconds by which two clocks, or two settings of one, may differ about a state. The earlier state is
@@ -79,13 +80,14 @@ impl<S: Source> Choice<'_, S> {
     /// There is no such state, or more than one.
     pub fn state_at(&mut self, point: Point) -> Result<State, Refusal> {
         let mut spans = self.catalogue.spans();
-        spans.sort_by_key(|span| Reverse((span.last.1, span.chain)));
+        spans.sort_by_key(|span| Reverse((span.last.time, span.chain)));
         let (span, state) = match point {
             Point::Newest => self.newest(&spans)?,
             Point::Revision(revision) => self.at_revision(&spans, revision)?,
             Point::Time(time) => self.at_time(&spans, time)?,
         };
         self.check_twins(&spans, &span, &state)?;
+        self.warn_of_breaks(&spans, &span, point);
         self.warn_of_broken(&span, point);
         Ok(state)
     }
@@ -94,29 +96,31 @@ impl<S: Source> Choice<'_, S> {
         let latest = *spans.first().ok_or(Refusal::Absent(Point::Newest, None))?;
         require_one_id(spans.iter().filter(|it| it.overlaps(&latest)))?;
         let of_cluster = spans.iter().rev().filter(|it| it.chain.cluster == latest.chain.cluster);
-        let highest = *of_cluster.max_by_key(|it| it.last.0).expect("the latest is one");
+        let highest = *of_cluster.max_by_key(|it| it.last.revision).expect("the latest is one");
         let mut span = latest;
         if highest.overlaps(&latest) {
             span = highest;
-        } else if highest.first.0 >= latest.last.0
-            && latest.last.0 > latest.first.0
+        } else if highest.first.revision >= latest.last.revision
+            && latest.last.revision > latest.first.revision
             && self.compare(&latest, None, &highest).is_ok()
         {
             // Only a wrong clock explains this. A restored cluster would have made other changes than the
             // first time.
             self.warnings.push(Warning::Overtaken(latest));
             span = highest;
-        } else if latest.last.1 > self.now.saturating_add(AHEAD_MAX) {
+        } else if latest.last.time > self.now.saturating_add(AHEAD_MAX) {
             return Err(Refusal::Ambiguous(Doubt::Times, vec![latest, highest]));
         }
         let chain = self.catalogue.chain(span.chain);
-        if let Some([_, later]) = chain.missing().last().filter(|[_, later]| later.last > span.last.0) {
+        if let Some([_, later]) = chain.missing().last().filter(|[_, later]| later.last > span.last.revision)
+        {
             let last = chain.changes.last().unwrap_or(later).last;
             return Err(Refusal::Absent(Point::Revision(last), None));
         }
-        let is_other = |it: &&Span| it.chain.cluster != span.chain.cluster || it.last.0 > span.last.0;
+        let is_other =
+            |it: &&Span| it.chain.cluster != span.chain.cluster || it.last.revision > span.last.revision;
         self.warnings.extend(spans.iter().find(is_other).copied().map(Warning::Other));
-        Ok((span, self.read(span.chain, Point::Revision(span.last.0))?))
+        Ok((span, self.read(span.chain, Point::Revision(span.last.revision))?))
     }
 
     fn at_revision(&mut self, spans: &[Span], revision: Revision) -> Result<(Span, State), Refusal> {
@@ -132,12 +136,13 @@ impl<S: Source> Choice<'_, S> {
 
     /// Finds a revision that no run has watched in the history of a later base.
     fn in_history(&mut self, spans: &[Span], revision: Revision) -> Result<(Span, State), Refusal> {
-        let having = require_one_id(spans.iter().filter(|it| (it.oldest..it.first.0).contains(&revision)))?;
+        let having =
+            require_one_id(spans.iter().filter(|it| (it.oldest..it.first.revision).contains(&revision)))?;
         let point = Point::Revision(revision);
         let span = *having.iter().min_by_key(|it| it.first).ok_or(Refusal::Absent(point, None))?;
         let state = self.read(span.chain, point)?;
         let earlier = spans.iter().filter(|it| {
-            it.chain.cluster == span.chain.cluster && (span.oldest..revision).contains(&it.last.0)
+            it.chain.cluster == span.chain.cluster && (span.oldest..revision).contains(&it.last.revision)
         });
         if let Some(before) = earlier.max_by_key(|it| it.last) {
             self.compare(&span, None, before)?;
@@ -158,9 +163,12 @@ impl<S: Source> Choice<'_, S> {
         for span in &having {
             found.push((*span, self.read_time(span, time).map_err(|why| among(why, &having))?));
         }
-        found.sort_by_key(|(_, (state, _))| Reverse(state.table.reached().0));
+        found.sort_by_key(|(_, (state, _))| Reverse(state.table.reached().revision));
         let Some((span, (mut state, mut latest))) = found.pop() else { return self.in_gap(time) };
-        if found.first().is_some_and(|(_, (other, _))| other.table.reached().0 > state.table.reached().0) {
+        if found
+            .first()
+            .is_some_and(|(_, (other, _))| other.table.reached().revision > state.table.reached().revision)
+        {
             // Another run has seen the next revision by then.
             if state.next.is_some_and(|(earliest, _)| earliest > latest.saturating_add(SKEW_MAX)) {
                 return Err(Refusal::Ambiguous(Doubt::Times, having));
@@ -169,7 +177,7 @@ impl<S: Source> Choice<'_, S> {
             latest = Time::MAX;
         }
         for (other, _) in found {
-            self.compare_at(state.table.reached().0.max(other.oldest), &span, Some(&state), &other)?;
+            self.compare_at(state.table.reached().revision.max(other.oldest), &span, Some(&state), &other)?;
         }
         state.next.take_if(|(earliest, _)| *earliest > latest);
         Ok((span, state))
@@ -192,7 +200,8 @@ impl<S: Source> Choice<'_, S> {
             return Err(Refusal::ClockSet(span.chain, revisions));
         }
         let mut state = self.read(span.chain, Point::Time(earliest))?;
-        let shows_no_change = |base: &Object| base.time >= latest && base.last == state.table.reached().0;
+        let shows_no_change =
+            |base: &Object| base.time >= latest && base.last == state.table.reached().revision;
         state.next.take_if(|_| self.catalogue.chain(span.chain).bases.iter().any(shows_no_change));
         Ok((state, latest))
     }
@@ -208,8 +217,8 @@ impl<S: Source> Choice<'_, S> {
     fn lags_behind(&self, span: &Span, later: &Span) -> bool {
         let complete_until = self.last_changes(span.chain).and_then(|last| last.complete_until);
         let steps = self.catalogue.chain(span.chain).steps();
-        let is_before = complete_until.is_some_and(|time| steps.shown(time) < later.first.1);
-        is_before && span.last.0 < later.oldest && span.overlaps(later)
+        let is_before = complete_until.is_some_and(|time| steps.shown(time) < later.first.time);
+        is_before && span.last.revision < later.oldest && span.overlaps(later)
     }
 
     fn last_changes(&self, chain: ChainId) -> Option<Changes> {
@@ -225,12 +234,12 @@ impl<S: Source> Choice<'_, S> {
         require_one_id(gaps.iter().map(|gap| &gap.before))?;
         let gap = gaps.pop().filter(|gap| gap.is_filled()).ok_or(Refusal::Absent(Point::Time(time), None))?;
         if self.lacks_notes(gap.before.chain) {
-            return Err(Refusal::ClockSet(gap.before.chain, vec![gap.before.last.0]));
+            return Err(Refusal::ClockSet(gap.before.chain, vec![gap.before.last.revision]));
         }
-        let mut state = self.read(gap.before.chain, Point::Revision(gap.before.last.0))?;
+        let mut state = self.read(gap.before.chain, Point::Revision(gap.before.last.revision))?;
         self.compare(&gap.before, Some(&state), &gap.after)?;
         let steps = self.catalogue.chain(gap.before.chain).steps();
-        state.next = Some((steps.steady(gap.before.last.1), steps.steady(gap.after.first.1)));
+        state.next = Some((steps.steady(gap.before.last.time), steps.steady(gap.after.first.time)));
         Ok((gap.before, state))
     }
 
@@ -241,23 +250,21 @@ impl<S: Source> Choice<'_, S> {
         let extents: Vec<_> = spans.iter().map(|it| self.catalogue.chain(it.chain).extent()).collect();
         let mut is_compared = false;
         for (one, other) in (0..spans.len()).flat_map(|one| (0..one).map(move |other| (other, one))) {
-            let overlap = extents[one].zip(extents[other]).is_some_and(|(one, other)| one.overlaps(&other));
+            let overlapping = extents[one].zip(extents[other]).filter(|(one, other)| one.overlaps(other));
             let (one, other) =
                 if spans[other] == span { (span, spans[one]) } else { (spans[one], spans[other]) };
-            if !overlap || one.chain == other.chain {
-                continue;
-            }
-            let both = [one, other].map(|it| self.catalogue.chain(it.chain));
+            let Some(both) = overlapping.filter(|_| one.chain != other.chain) else { continue };
+            let lineage = |depth| Lineage::of(self.catalogue, both.into(), depth);
             let is_beside = one == span && one.overlaps(other);
-            match have_same_events(self.source, both) {
-                Some(false) if one == span => {
+            match lineage(Depth::Events(self.source)) {
+                Lineage::Different(_) if one == span => {
                     return Err(Refusal::Ambiguous(Doubt::Keys, vec![*one, *other]));
                 }
                 // Twins may get the same writes for a while. All keys cost a restore, so they are compared
                 // only once without need.
-                Some(true) if !is_beside || is_compared => {}
+                Lineage::Same if !is_beside || is_compared => {}
                 _ if is_beside => is_compared = self.compare(span, Some(state), other).map(|()| true)?,
-                None if have_same_keys(self.source, both) == Some(true) => {}
+                Lineage::Unknown if lineage(Depth::Keys(self.source)) == Lineage::Same => {}
                 _ => self.warn_of_other(other),
             }
         }
@@ -269,8 +276,36 @@ impl<S: Source> Choice<'_, S> {
         Ok(())
     }
 
+    /// Warns if a chain of the cluster does not continue an earlier one. `spans` are sorted by their ends,
+    /// latest first.
+    fn warn_of_breaks(&mut self, spans: &[Span], chosen: &Span, point: Point) {
+        let spans = || spans.iter().filter(|it| it.chain.cluster == chosen.chain.cluster);
+        let precedes = |earlier: &Span, later: &Span| {
+            earlier.chain != later.chain && earlier.last.time < later.first.time
+        };
+        let predecessor = spans().find(|it| precedes(it, chosen));
+        let mut pairs = spans()
+            .flat_map(|later| spans().map(move |earlier| (earlier, later)))
+            .filter(|(earlier, later)| precedes(earlier, later));
+        let found = pairs.find(|&(earlier, later)| {
+            // Keys cost two more restores. Only the runner-up for the newest state is worth that.
+            let is_rival = point == Point::Newest && later == chosen && Some(earlier) == predecessor;
+            let depth = if is_rival { Depth::Keys(self.source) } else { Depth::Names };
+            let is_explained =
+                self.warnings.iter().any(|it| matches!(it, Warning::Overtaken(span) if span == later));
+            !is_explained && Lineage::of(self.catalogue, [*earlier, *later], depth).is_different()
+        });
+        if let Some((earlier, later)) = found {
+            let is_after_break = precedes(earlier, chosen) || later.chain == chosen.chain;
+            self.warn_of_other(if is_after_break { earlier } else { later });
+        }
+    }
+
+    /// Adds at most one such warning for each cluster id.
     fn warn_of_other(&mut self, other: &Span) {
-        if !self.warnings.iter().any(|it| matches!(it, Warning::Other(_))) {
+        let cluster = other.chain.cluster;
+        if !self.warnings.iter().any(|it| matches!(it, Warning::Other(span) if span.chain.cluster == cluster))
+        {
             self.warnings.push(Warning::Other(*other));
         }
     }
@@ -279,7 +314,7 @@ impl<S: Source> Choice<'_, S> {
     fn warn_of_broken(&mut self, span: &Span, point: Point) {
         let broken = self.catalogue.chains().filter(|it| it.id != span.chain).find_map(|chain| {
             let covers = |it: &Span| match point {
-                Point::Newest => it.last.1 > span.last.1 && it.last.0 != span.last.0,
+                Point::Newest => it.last.time > span.last.time && it.last.revision != span.last.revision,
                 _ => it.distance(point) == 0,
             };
             let is_broken =
@@ -291,11 +326,11 @@ impl<S: Source> Choice<'_, S> {
 
     /// Requires the same keys at the last revision that two spans have in common.
     fn compare(&mut self, span: &Span, known: Option<&State>, other: &Span) -> Result<(), Refusal> {
-        self.compare_at(span.last.0.min(other.last.0), span, known, other)
+        self.compare_at(span.last.revision.min(other.last.revision), span, known, other)
     }
 
-    /// Requires the same keys at a revision. `known` is a state of the first span, which may spare reading
-    /// it.
+    /// Requires the same keys at a revision. Unlike [`Lineage`], this is about one state, which diverged
+    /// histories may share. `known` is a state of the first span, which may spare reading it.
     fn compare_at(
         &mut self,
         revision: Revision,
@@ -304,7 +339,7 @@ impl<S: Source> Choice<'_, S> {
         other: &Span,
     ) -> Result<(), Refusal> {
         let both = [*span, *other];
-        if both.iter().any(|it| !(it.oldest..=it.last.0).contains(&revision)) {
+        if both.iter().any(|it| !(it.oldest..=it.last.revision).contains(&revision)) {
             if !self.lags_behind(span, other) && !self.lags_behind(other, span) {
                 return Err(Refusal::Ambiguous(Doubt::Times, both.to_vec()));
             }
@@ -313,7 +348,7 @@ impl<S: Source> Choice<'_, S> {
         }
         let mut read =
             |it: &Span| self.read(it.chain, Point::Revision(revision)).map_err(|why| among(why, &both));
-        let own = match known.filter(|known| known.table.reached().0 == revision) {
+        let own = match known.filter(|known| known.table.reached().revision == revision) {
             Some(known) => known,
             None => &read(span)?,
         };
@@ -352,5 +387,78 @@ fn among(refusal: Refusal, spans: &[Span]) -> Refusal {
             Refusal::Ambiguous(Doubt::Unreadable(problem), spans.to_vec())
         }
         other => other,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Point::{Newest, Revision, Time};
+    use super::{Choice, Point, Refusal, Warning};
+    use crate::catalogue::tests::catalogue;
+    use crate::replay::tests::Storage;
+
+    /// Describes the result as `chain:revision` with its warnings, for chain 1 and some more objects.
+    fn choose(more: &str, source: &Storage, point: Point) -> String {
+        let catalogue = &mut catalogue(&format!("b1:2-2@10 c1:2-5@20 c1:5-9@40 {more}"));
+        let mut choice = Choice { catalogue, source, now: 1_000, warnings: Vec::new() };
+        let state = match choice.state_at(point) {
+            Ok(state) => state,
+            Err(Refusal::Absent(..)) => return "absent".to_owned(),
+            Err(Refusal::Ambiguous(doubt, _)) => return format!("ambiguous {doubt:?}"),
+            Err(other) => panic!("{other:?}"),
+        };
+        let mut text = format!("{}:{}", state.chain.began, state.table.reached().revision);
+        text.extend(state.next.map(|_| " unsure"));
+        text.extend(choice.warnings.iter().map(|warning| match warning {
+            Warning::Bypassed(_) => " bypassed".to_owned(),
+            Warning::Broken(span) => format!(" broken {}", span.chain.began),
+            Warning::Other(span) => format!(" other {}", span.chain.began),
+            Warning::Overtaken(span) => format!(" overtaken {}", span.chain.began),
+        }));
+        text
+    }
+
+    #[test]
+    fn one_history_gives_the_requested_state() {
+        for (more, point, expected) in [
+            ("", Newest, "1:9"),
+            ("", Revision(4), "1:4"),
+            ("", Revision(10), "absent"),
+            ("", Time(30), "1:5"),
+            ("", Time(5), "absent"),
+            ("c1:10-11@45", Newest, "absent"),
+            ("b1:7-7@33", Newest, "1:9 bypassed"),
+            ("c50:9-12@60", Newest, "1:9 broken 50"),
+            ("b20:4-4@21 c20:4-12@60", Newest, "20:12"),
+            ("b50:12-12@51", Newest, "50:12"),
+            ("b50:12-12@51", Revision(10), "absent"),
+            ("b50:12-12@51 h50:1-12@51", Newest, "50:12"),
+            ("b50:12-12@51 h50:1-12@51", Revision(10), "50:10"),
+            ("b50:12-12@51 h50:1-12@51", Time(45), "1:9 unsure"),
+            ("b0:9-9@0 c0:9-12@0", Newest, "0:12 overtaken 1"),
+        ] {
+            let storage = Storage { corrupt: Some(33), ..Storage::default() };
+            assert_eq!(choose(more, &storage, point), expected, "{more} {point:?}");
+        }
+    }
+
+    #[test]
+    fn diverged_histories_give_an_error_or_a_warning() {
+        for (more, point, expected) in [
+            ("b20:4-4@21 c20:4-12@60", Newest, "ambiguous Keys"),
+            ("b50:3-3@51", Newest, "50:3 other 1"),
+            ("b50:3-3@51 c50:3-12@60", Newest, "50:12 other 1"),
+            ("b50:3-3@51 c50:3-12@60", Revision(11), "50:11 other 1"),
+            ("b50:3-3@51 c50:3-12@60", Time(30), "1:5 other 50"),
+            ("b50:3-3@51 c50:3-12@60 b70:20-20@71", Newest, "70:20 other 1"),
+            ("b50:12-12@51 h50:1-12@51", Newest, "50:12 other 1"),
+            ("b50:3-3@51 c50:3-12@60", Revision(8), "ambiguous Keys"),
+            ("b50:12-12@51 h50:1-12@51", Revision(10), "ambiguous Keys"),
+            ("b50:12-12@51 h50:1-12@51", Time(45), "ambiguous Keys"),
+            ("k1:2-2@10 b50:12-12@51", Newest, "50:12 other 1"),
+            ("b90000:3-3@90000", Newest, "ambiguous Times"),
+        ] {
+            assert_eq!(choose(more, &Storage::forked_at(7), point), expected, "{more} {point:?}");
+        }
     }
 }

@@ -1,22 +1,16 @@
-//! The state that the objects of one chain give, and whether two chains have the same history.
-
-use std::collections::{BTreeMap, BTreeSet};
+//! The state that the objects of one chain give.
 
 use bytes::Bytes;
 
-use crate::catalogue::{Catalogue, Chain, Plan, Point};
-use crate::changes::{Changes, Digest};
+use crate::catalogue::{Catalogue, Plan, Point};
+use crate::changes::{Changes, Lease};
 use crate::names::{ChainId, Object, Time};
 use crate::table::Table;
 use etchd_sequencer::etcd::source;
-use etchd_stdx::types::{LeaseId, Revision};
 
 /// The search for TTLs ends after so many objects in a row that have none of them. A lease that ended at once
 /// is in no object.
 const FRUITLESS_OBJECTS: usize = 300;
-/// The most revisions by which two chains are compared, and the most objects of one of them that are read for
-/// it.
-const COMPARED: (Revision, usize) = (1_000, 64);
 
 /// Why something could not be read.
 #[derive(Clone, Debug)]
@@ -99,68 +93,86 @@ impl State {
     /// Looks for the TTLs that the run has learnt only later, and in the next base for those that it had no
     /// time to ask for. What can't be read stays unknown.
     pub fn find_ttls(&mut self, source: &impl Source, catalogue: &Catalogue) {
-        let leases = self.table.leases().into_iter();
-        let mut unknown: BTreeSet<LeaseId> =
-            leases.filter(|(_, ttl)| ttl.is_none()).map(|(id, _)| id).collect();
-        let (revision, changes) = (self.table.reached().0, catalogue.chain(self.chain).changes);
+        let (revision, changes) = (self.table.reached().revision, catalogue.chain(self.chain).changes);
         let mut later = source.changes(&changes[changes.partition_point(|object| object.after < revision)..]);
         let mut fruitless = 0;
-        while !unknown.is_empty() && fruitless < FRUITLESS_OBJECTS {
+        while self.table.ttls.unconfirmed() > 0 && fruitless < FRUITLESS_OBJECTS {
             let (found, is_end) = match later.next() {
-                Some(changes) => {
-                    (changes.iter().flat_map(|it| &it.leases).map(|it| (it.id, it.ttl)).collect(), false)
-                }
+                Some(changes) => (changes.map(|it| it.leases).unwrap_or_default(), false),
                 None => (self.ttls_of_next_base(source, catalogue).unwrap_or_default(), true),
             };
-            fruitless += 1;
-            for (id, ttl) in found.into_iter().filter(|(id, _)| unknown.remove(id)) {
-                self.table.add_lease(id, ttl);
-                fruitless = 0;
-            }
+            let before = self.table.ttls.unconfirmed();
+            found.into_iter().for_each(|lease| self.table.ttls.learn(lease));
+            fruitless = if self.table.ttls.unconfirmed() < before { 0 } else { fruitless + 1 };
             if is_end {
                 break;
             }
         }
     }
 
-    fn ttls_of_next_base(&self, source: &impl Source, catalogue: &Catalogue) -> Option<Vec<(LeaseId, i64)>> {
+    fn ttls_of_next_base(&self, source: &impl Source, catalogue: &Catalogue) -> Option<Vec<Lease>> {
         let gap =
             catalogue.gaps().into_iter().find(|gap| gap.before.chain == self.chain && gap.is_filled())?;
         let (database, _) = source.load(catalogue.chain(gap.after.chain).bases.first()?, &[]).ok()?;
         let leases = source::Source::of_database(&database).ok()?.tables.leases;
-        Some(leases.into_iter().map(|lease| (lease.id, lease.ttl)).collect())
+        Some(leases.into_iter().map(Lease::from).collect())
     }
 }
 
-/// Whether two chains have the same keys at the last revision of the one that ends lower. `None` if one can't
-/// give that state.
-pub fn have_same_keys(source: &impl Source, chains: [Chain<'_>; 2]) -> Option<bool> {
-    let point = Point::Revision(chains[0].spans().pop()?.last.0.min(chains[1].spans().pop()?.last.0));
-    let plans = [chains[0].plan(point)?, chains[1].plan(point)?];
-    let table = |plan| replay(source, plan, point).ok().map(|state| state.table);
-    Some(table(plans[0])?.difference(&table(plans[1])?).is_none())
-}
+#[cfg(test)]
+pub(crate) mod tests {
+    use super::*;
+    use crate::changes::{Commit, KeyValue};
+    use crate::table::tests::{commit, database};
+    use etchd_stdx::types::Revision;
+    use prost::Message;
 
-/// Whether the last revisions that two chains have in common have the same events. `None` if they can't be
-/// read, or prove too little, because none of them is a put.
-pub(crate) fn have_same_events(source: &impl Source, chains: [Chain<'_>; 2]) -> Option<bool> {
-    let last = chains[0].changes.last()?.last.min(chains[1].changes.last()?.last);
-    let first = chains[0].changes[0].after.max(chains[1].changes[0].after).max(last - COMPARED.0);
-    let digests = |chain: Chain<'_>| {
-        let mut digests = BTreeMap::new();
-        let objects = chain.changes.iter().rev().filter(|it| it.after.max(first) < it.last.min(last));
-        // One object at a time keeps the memory of a run small.
-        for object in objects.take(COMPARED.1) {
-            let changes = source.changes(std::slice::from_ref(object)).next()?.ok()?;
-            let commits = changes.commits.iter().filter(|it| first < it.revision && it.revision <= last);
-            digests.extend(commits.map(|commit| (commit.revision, Digest::of(&commit.events))));
+    /// Generates the contents of any object, for a cluster that puts the same key in each revision.
+    #[derive(Clone, Copy, Debug, Default)]
+    pub(crate) struct Storage {
+        /// From this revision on, each chain has its own values.
+        pub fork: Option<Revision>,
+        pub is_too_large: bool,
+        /// The time in the name of a corrupt base.
+        pub corrupt: Option<Time>,
+    }
+
+    impl Storage {
+        pub(crate) fn forked_at(revision: Revision) -> Storage {
+            Storage { fork: Some(revision), ..Storage::default() }
         }
-        Some(digests)
-    };
-    let (one, other) = (digests(chains[0])?, digests(chains[1])?);
-    let mut pairs = one.iter().filter_map(|(revision, digest)| Some((digest, other.get(revision)?)));
-    if pairs.clone().any(|(one, other)| one != other) {
-        return Some(false);
+
+        fn contents(&self, object: &Object) -> Changes {
+            let put = |revision| {
+                let writer = self.fork.filter(|fork| *fork <= revision).map_or(0, |_| object.chain.began);
+                let pair = KeyValue {
+                    key: "key".into(),
+                    value: writer.to_string().into(),
+                    create_revision: 2,
+                    mod_revision: revision,
+                    version: revision - 1,
+                    lease: 0,
+                };
+                Commit { earliest: object.time, latest: object.time, ..commit(pair) }
+            };
+            Changes { commits: (object.after + 1..=object.last).map(put).collect(), ..Changes::default() }
+        }
     }
-    pairs.any(|(digest, _)| digest.has_put).then_some(true)
+
+    impl Source for Storage {
+        fn load(&self, base: &Object, changes: &[Object]) -> Result<(Bytes, Vec<Bytes>), Problem> {
+            if self.is_too_large {
+                return Err(Problem::Other("too large".to_owned()));
+            }
+            if self.corrupt == Some(base.time) {
+                return Err(Problem::damaged(base)("bad checksum".to_owned()));
+            }
+            let changes = changes.iter().map(|it| self.contents(it).encode_to_vec().into()).collect();
+            Ok((database(&self.contents(&Object { after: 1, ..*base }).commits, None), changes))
+        }
+
+        fn changes(&self, objects: &[Object]) -> impl Iterator<Item = Result<Changes, Problem>> {
+            objects.iter().map(|object| Ok(self.contents(object)))
+        }
+    }
 }

@@ -1,18 +1,18 @@
 //! The keys at one revision, and a snapshot of them in etcd's format.
 
-use std::collections::{BTreeMap, BTreeSet};
-
 use bytes::Bytes;
 use foldhash::fast::FixedState;
 use hashbrown::HashMap;
 use prost::Message;
 
-use crate::catalogue::Point;
+use crate::catalogue::{Point, Position};
 use crate::changes::{Changes, KeyValue};
 use crate::names::{Object, Time};
+use crate::ttls::Ttls;
 use etchd_sequencer::etcd::bolt::{Plan, Writer};
 use etchd_sequencer::etcd::schema::{BUCKETS, Change, Lease, Record, RevisionKey, Tables};
 use etchd_sequencer::etcd::source::Source;
+use etchd_stdx::text::visible;
 use etchd_stdx::types::{LeaseId, Revision};
 
 /// The TTL in seconds of a lease that had ended before the run could ask for it.
@@ -23,11 +23,13 @@ pub struct Table {
     /// All but the keys and the leases, as it was in the base.
     tables: Tables,
     keys: HashMap<Bytes, Version, FixedState>,
-    ttls: BTreeMap<LeaseId, i64>,
+    pub(crate) ttls: Ttls,
     /// The last revision that was applied, and a time by which it was made.
-    reached: (Revision, Time),
+    reached: Position,
     /// The upper bound of the base.
     base_last: Revision,
+    /// The revision at which its snapshot was taken. Changes up to it are already in the keys.
+    snapshot_revision: Revision,
     /// The revision and the key of the last delete that was read.
     tombstone: (Revision, Bytes),
 }
@@ -35,6 +37,8 @@ pub struct Table {
 struct Version {
     /// The revision, and the position in it.
     place: (Revision, i64),
+    create_revision: Revision,
+    version: i64,
     lease: LeaseId,
     /// An encoded [`KeyValue`] that was checked.
     record: Bytes,
@@ -42,8 +46,7 @@ struct Version {
 
 impl Table {
     /// Reads the database of a base. The table is right once the changes up to the upper bound of the base
-    /// are applied: a change that the base has already does no harm, because the last one of each key counts.
-    /// For a revision below that bound, the later records are left out.
+    /// are applied. For a revision below that bound, the later records are left out.
     ///
     /// # Errors
     /// The database is damaged, or is compacted beyond that revision.
@@ -54,52 +57,83 @@ impl Table {
             Point::Revision(revision) if revision < base.last => revision,
             _ => Revision::MAX,
         };
-        if tables.scheduled_compaction.max(tables.finished_compaction) > Some(until) {
+        let compaction = tables.scheduled_compaction.max(tables.finished_compaction);
+        if compaction > Some(until) {
             return Err(format!("it is compacted beyond revision {until}"));
         }
-        let ttls = tables.leases.drain(..).map(|lease| (lease.id, lease.ttl)).collect();
+        let leases = std::mem::take(&mut tables.leases);
         let mut table = Table {
             tables,
             keys: HashMap::default(),
-            ttls,
-            reached: (base.after.min(until), base.time),
+            ttls: Ttls::default(),
+            reached: Position { revision: base.after.min(until), time: base.time },
             base_last: base.last,
+            // A compaction can remove all records of the last revisions.
+            snapshot_revision: compaction.unwrap_or(0),
             tombstone: (0, Bytes::new()),
         };
-        while let Some((place, record)) = records.next().map_err(|error| error.to_string())? {
-            table.insert(place, &database.slice_ref(record), until)?;
+        while let Some((place, encoded)) = records.next().map_err(|error| error.to_string())? {
+            let record = Record::decode(place, encoded).map_err(|error| error.to_string())?;
+            table.snapshot_revision = table.snapshot_revision.max(record.main);
+            if record.main <= until {
+                table.insert(&record, &database.slice_ref(encoded));
+            }
         }
+        leases.into_iter().for_each(|lease| table.ttls.learn(lease.into()));
         Ok(table)
     }
 
-    fn insert(&mut self, place: &[u8], record: &Bytes, until: Revision) -> Result<(), String> {
-        let Record { main, sub, key, change } =
-            Record::decode(place, record).map_err(|error| error.to_string())?;
+    /// Fails unless an event can follow the current version of its key.
+    fn check(&self, &Record { main, key, change, .. }: &Record<'_>) -> Result<(), String> {
+        let follows = match (change, self.keys.get(key)) {
+            (Change::Delete, current) => current.is_some(),
+            (Change::Put { create, version, .. }, None) => create == main && version == 1,
+            (Change::Put { create, version, .. }, Some(current)) => {
+                create == current.create_revision && version - 1 == current.version
+            }
+        };
+        if follows {
+            return Ok(());
+        }
+        Err(format!(
+            "revision {main} contradicts the previous state of the key \"{}\". If the backup was taken \
+             through grpc-proxy --namespace, only its bases are correct",
+            visible(key)
+        ))
+    }
+
+    fn insert(&mut self, &Record { main, sub, key, change }: &Record<'_>, record: &Bytes) {
         match change {
             // etcdutl raises the revision with a record that has no key.
-            _ if key.is_empty() || main > until => {}
+            _ if key.is_empty() => {}
             Change::Delete => {
-                self.keys.remove(key);
+                let former = self.keys.remove(key);
+                self.ttls.move_key(former.map_or(0, |it| it.lease), 0, main);
                 self.tombstone = (main, record.slice_ref(key));
             }
-            Change::Put { lease, .. } => {
-                self.keys.insert(
+            Change::Put { create, version, lease, .. } => {
+                let former = self.keys.insert(
                     record.slice_ref(key),
-                    Version { place: (main, sub), lease, record: record.clone() },
+                    Version {
+                        place: (main, sub),
+                        create_revision: create,
+                        version,
+                        lease,
+                        record: record.clone(),
+                    },
                 );
+                self.ttls.move_key(former.map_or(0, |it| it.lease), lease, main);
             }
         }
-        Ok(())
     }
 
     /// Applies the next changes up to a point, but at least up to the upper bound of the base. Returns the
     /// bounds of the time of the first revision that is left out.
     ///
     /// # Errors
-    /// An event is none that etcd would send.
+    /// An event is malformed, or contradicts the state of its key.
     pub fn apply_until(&mut self, changes: &Changes, point: Point) -> Result<Option<(Time, Time)>, String> {
-        self.ttls.extend(changes.leases.iter().map(|lease| (lease.id, lease.ttl)));
-        let applied = self.reached.0;
+        let (applied, mut next) = (self.reached.revision, None);
         for commit in changes.commits.iter().filter(|commit| commit.revision > applied) {
             let is_beyond = match point {
                 Point::Newest => false,
@@ -107,20 +141,24 @@ impl Table {
                 Point::Time(time) => commit.latest > time && commit.revision > self.base_last,
             };
             if is_beyond {
-                return Ok(Some((commit.earliest, commit.latest)));
+                next = Some((commit.earliest, commit.latest));
+                break;
             }
-            self.reached = (commit.revision, commit.latest);
+            self.reached = Position { revision: commit.revision, time: commit.latest };
             for (event, sub) in commit.events.iter().zip(0..) {
                 let place = RevisionKey::new(commit.revision, sub, event.is_delete);
-                self.insert(place.as_bytes(), &event.kv, commit.revision)?;
+                let record =
+                    Record::decode(place.as_bytes(), &event.kv).map_err(|error| error.to_string())?;
+                if commit.revision > self.snapshot_revision {
+                    self.check(&record)?;
+                    self.insert(&record, &event.kv);
+                } else if event.is_delete {
+                    self.tombstone = (commit.revision, event.kv.slice_ref(record.key));
+                }
             }
         }
-        Ok(None)
-    }
-
-    /// Takes a TTL in seconds from an object that comes after the table.
-    pub fn add_lease(&mut self, id: LeaseId, ttl: i64) {
-        self.ttls.insert(id, ttl);
+        changes.leases.iter().for_each(|lease| self.ttls.learn(*lease));
+        Ok(next)
     }
 
     /// True if clients had to log in when the base was taken.
@@ -129,7 +167,7 @@ impl Table {
     }
 
     /// The revision of the table, and a time by which it was made.
-    pub fn reached(&self) -> (Revision, Time) {
+    pub fn reached(&self) -> Position {
         self.reached
     }
 
@@ -162,9 +200,7 @@ impl Table {
 
     /// The leases that have keys, each with its TTL if that is known. They are in the order of a snapshot.
     pub fn leases(&self) -> Vec<(LeaseId, Option<i64>)> {
-        let used = self.keys.values().map(|version| version.lease.cast_unsigned()).filter(|id| *id != 0);
-        let used = used.collect::<BTreeSet<u64>>().into_iter().map(u64::cast_signed);
-        used.map(|id| (id, self.ttls.get(&id).copied())).collect()
+        self.ttls.in_use()
     }
 
     /// Gives the database of a snapshot to `put`, part by part and with its whole length. It is compacted at
@@ -175,7 +211,7 @@ impl Table {
     pub fn write<E>(&self, mut put: impl FnMut(&[u8], u64) -> Result<(), E>) -> Result<(), E> {
         const PART_BYTES: usize = 1 << 20;
         // A cluster that was never written to has the revision 1, and has not been compacted.
-        let compaction = Some(self.reached.0).filter(|revision| *revision > 1);
+        let compaction = Some(self.reached.revision).filter(|revision| *revision > 1);
         let tables = Tables {
             scheduled_compaction: compaction,
             finished_compaction: compaction,
@@ -187,7 +223,7 @@ impl Table {
         records.sort_unstable_by_key(|(place, _)| *place);
         // etcdutl takes the revision of a snapshot from its last record. Without a put or a delete at that
         // revision, the file gets a record without a key, as etcdutl itself makes one.
-        let revision = self.reached.0;
+        let revision = self.reached.revision;
         let lacks_last = revision > records.last().map_or(1, |((main, _), _)| *main);
         let deleted = (lacks_last && self.tombstone.0 == revision).then(|| self.tombstone.1.clone());
         let last =
@@ -240,5 +276,94 @@ impl Table {
 impl Version {
     fn key_value(&self) -> KeyValue {
         KeyValue::decode(self.record.clone()).expect("it was checked")
+    }
+}
+
+#[cfg(test)]
+pub(crate) mod tests {
+    use super::*;
+    use crate::catalogue::tests::catalogue;
+    use crate::changes::{Commit, Event};
+
+    /// A revision with one event. Version 0 makes it a delete.
+    pub(crate) fn commit(pair: KeyValue) -> Commit {
+        let event = Event { is_delete: pair.version == 0, kv: pair.encode_to_vec().into() };
+        Commit { revision: pair.mod_revision, events: vec![event], ..Commit::default() }
+    }
+
+    /// A base's database with the records of these single-event revisions.
+    pub(crate) fn database(commits: &[Commit], compaction: Option<Revision>) -> Bytes {
+        let record = |Commit { revision, events, .. }: &Commit| {
+            (RevisionKey::new(*revision, 0, events[0].is_delete).as_bytes().to_vec(), events[0].kv.to_vec())
+        };
+        let buckets = BUCKETS.map(|name| match name {
+            "key" => (name, commits.iter().map(record).collect()),
+            "meta" => (name, Tables { scheduled_compaction: compaction, ..Tables::default() }.pairs(name)),
+            _ => (name, Vec::new()),
+        });
+        let mut plan = Plan::default();
+        for (name, pairs) in &buckets {
+            pairs.iter().for_each(|(key, value)| plan.pair(key.len(), value.len()));
+            plan.end_bucket(name.as_bytes());
+        }
+        let (mut writer, mut file) = (Writer::new(plan.finish()), Vec::new());
+        for (name, pairs) in &buckets {
+            pairs.iter().for_each(|(key, value)| writer.pair(key, value));
+            writer.end_bucket(name.as_bytes());
+        }
+        writer.finish();
+        writer.take(&mut file, usize::MAX);
+        file.into()
+    }
+
+    /// Revisions from 2 on, each given as key, create revision and version.
+    fn history(events: &[(&'static str, Revision, i64)]) -> Vec<Commit> {
+        let pair = |(&(key, create_revision, version), mod_revision)| KeyValue {
+            key: Bytes::from(key),
+            create_revision,
+            version,
+            mod_revision,
+            ..KeyValue::default()
+        };
+        events.iter().zip(2..).map(pair).map(commit).collect()
+    }
+
+    fn apply(base: &str, database: &Bytes, commits: Vec<Commit>) -> Result<Table, String> {
+        let mut table = Table::new(&catalogue(base).objects()[0], database, Point::Newest)?;
+        table.apply_until(&Changes { commits, ..Changes::default() }, Point::Newest).map(|_| table)
+    }
+
+    #[test]
+    fn an_event_has_to_follow_the_state_of_its_key() {
+        for (event, is_valid) in [
+            (("a", 2, 2), true),
+            (("a", 0, 0), true),
+            (("b", 3, 1), true),
+            (("a", 2, 3), false),
+            (("a", 1, 2), false),
+            (("a", 3, 1), false),
+            (("b", 2, 2), false),
+            (("b", 2, 1), false),
+            (("b", 0, 0), false),
+        ] {
+            for base in ["b1:2-2@1", "b1:1-3@1"] {
+                let commits = history(&[("a", 2, 1), event]);
+                assert_eq!(
+                    apply(base, &database(&commits[..1], None), commits).is_ok(),
+                    is_valid,
+                    "{event:?}"
+                );
+            }
+        }
+    }
+
+    #[test]
+    fn changes_may_repeat_what_the_snapshot_has() {
+        let commits = || history(&[("a", 2, 1), ("a", 2, 2), ("a", 0, 0), ("a", 5, 1)]);
+        let uncompacted = (1..=4).map(|count| database(&commits()[..count], None));
+        for database in uncompacted.chain([database(&[], Some(4))]) {
+            let keys = apply("b1:2-5@1", &database, commits()).unwrap().with_prefix(b"");
+            assert_eq!(keys, [commits()[3].events[0].key_value().unwrap()]);
+        }
     }
 }

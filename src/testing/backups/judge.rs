@@ -2,12 +2,16 @@
 //!
 //! - A restore gives the keys that one cluster had at the revision or time, or it is refused, or it says that
 //!   it is unsure.
+//! - Changes that contradict their base are never restored.
+//! - Once a run has caught up, no lease is restored with the TTL of an earlier grant of its id.
 //! - While the metric is current, a current state can be restored, unless the damage is newer than the last
 //!   checks of the run.
 //! - Nothing removes a state that is not old enough, or the last state of a history.
 //!
 //! Nothing can show that a clock is wrong before it is put right. Nor can names tell two histories apart if
 //! one follows the other both in time and in its revisions.
+
+use prost::Message;
 
 use super::{BEGIN, KEEP, SLOW, STEP, World};
 use crate::history::Violation;
@@ -25,7 +29,7 @@ const QUESTIONS: usize = 6;
 type Keys = (Revision, Vec<KeyValue>);
 
 fn keys(state: &State) -> Keys {
-    (state.table.reached().0, state.table.with_prefix(b""))
+    (state.table.reached().revision, state.table.with_prefix(b""))
 }
 
 impl World {
@@ -68,10 +72,37 @@ impl World {
     pub(super) fn judge_revisions(&mut self) {
         let catalogue = self.place.catalogue();
         for span in catalogue.spans() {
-            for revision in span.oldest..=span.last.0 {
+            for revision in span.oldest..=span.last.revision {
                 let found = self.restore(catalogue.chain(span.chain), Point::Revision(revision));
                 if found.as_ref().is_none_or(|it| it.0 != revision || self.made(span.chain, it).is_none()) {
                     return self.violation(format!("revision {revision} of {span:?} gives {found:?}"));
+                }
+            }
+        }
+    }
+
+    /// Renames the keys in each chain's changes but not in its base, as a namespace proxy does. The replay
+    /// has to fail if the changes update a key of the base.
+    pub(super) fn judge_namespaced(&mut self) {
+        let (catalogue, mut place) = (self.place.catalogue(), self.place.clone());
+        for plan in catalogue.chains().filter_map(|chain| chain.plan(Point::Newest)) {
+            let mut updates_base = false;
+            for (object, changes) in plan.changes.iter().zip(self.place.changes(plan.changes)) {
+                let mut changes = changes.expect("the catalogue has only readable objects");
+                for event in changes.commits.iter_mut().flat_map(|commit| &mut commit.events) {
+                    let pair = event.key_value().expect("the model encoded it");
+                    updates_base |= !event.is_delete
+                        && pair.create_revision <= plan.base.after
+                        && pair.mod_revision > plan.base.last;
+                    event.kv =
+                        KeyValue { key: pair.key.to_ascii_uppercase().into(), ..pair }.encode_to_vec().into();
+                }
+                place.objects.insert(*object, Some(changes.encode_to_vec().into()));
+            }
+            if updates_base {
+                self.count("namespaced replays");
+                if replay(&place, plan, Point::Newest).is_ok() {
+                    self.violation(format!("{} accepts changes of another namespace", plan.base));
                 }
             }
         }
@@ -98,8 +129,8 @@ impl World {
             let is_warned = choice.warnings.iter().any(|it| !matches!(it, Warning::Bypassed(_)));
             let is_offered = whole.spans().iter().any(|span| match point {
                 Point::Newest => true,
-                Point::Revision(revision) => (span.oldest..=span.last.0).contains(&revision),
-                Point::Time(time) => (span.first.1..=span.last.1).contains(&time),
+                Point::Revision(revision) => (span.oldest..=span.last.revision).contains(&revision),
+                Point::Time(time) => (span.first.time..=span.last.time).contains(&time),
             });
             let (what, verdict) = match found {
                 Ok(state) if state.next.is_some() => {
@@ -128,15 +159,23 @@ impl World {
         let Some(made) = self.made(state.chain, &found) else { return wrong("never had these keys") };
         let cluster = &self.clusters[truth.cluster];
         let has_rival = catalogue.spans().iter().any(|other| {
-            let has_it = matches!(point, Point::Revision(it) if (other.first.0..=other.last.0).contains(&it));
+            let revisions = other.first.revision..=other.last.revision;
+            let has_it = matches!(point, Point::Revision(it) if revisions.contains(&it));
             self.are_twins(state.chain, other.chain)
                 || has_it && self.restore(catalogue.chain(other.chain), point).as_ref() != Some(&found)
         });
+        let went_back = catalogue.gaps().iter().any(|gap| {
+            gap.after.chain.cluster == state.chain.cluster
+                && gap.after.first.revision < gap.before.last.revision
+        });
         match point {
             _ if has_rival && !is_warned => wrong("is chosen among several histories without a word"),
+            _ if went_back && !is_warned => {
+                wrong("is chosen without a warning, although the cluster went back")
+            }
             Point::Revision(wanted) if wanted != found.0 => wrong("is another one"),
             Point::Newest if self.clusters.len() == 1 && !self.plan.restores && !is_warned => {
-                let has_newer = catalogue.spans().iter().any(|it| it.last.0 > found.0);
+                let has_newer = catalogue.spans().iter().any(|it| it.last.revision > found.0);
                 if has_newer { wrong("is not the newest") } else { None }
             }
             Point::Time(time) if self.knows_clock(chain) => {
@@ -190,8 +229,9 @@ impl World {
         }
         let (_, acknowledged) = self.clusters[nth].at(self.now - STEP - age.unsigned_abs());
         let spans = self.place.catalogue().spans();
-        let is_there =
-            spans.iter().any(|it| self.chains[&it.chain].cluster == nth && it.last.0 >= status.revision);
+        let is_there = spans
+            .iter()
+            .any(|it| self.chains[&it.chain].cluster == nth && it.last.revision >= status.revision);
         if !is_there || status.revision < acknowledged && !self.plan.restores {
             self.violation(format!(
                 "{status:?} is current at revision {acknowledged}, and the place has {spans:?}"
@@ -245,6 +285,41 @@ impl World {
         !is_continued && (is_only_history || goes_back || stored().any(|(id, _)| self.are_twins(chain, *id)))
     }
 
+    /// Checks the TTLs at the last revisions of each running backup. A run that lags can only learn the TTL
+    /// of a later grant, which is longer in this model.
+    pub(super) fn judge_ttls(&mut self) {
+        let catalogue = self.place.catalogue();
+        for span in catalogue.spans() {
+            let cluster = &self.clusters[self.chains[&span.chain].cluster];
+            let is_running = self.machines.iter().any(|it| it.process.chain == Some(span.chain));
+            if !is_running
+                || self.damaged_at > 0
+                || cluster.histories.len() > 1
+                || cluster.away_until >= self.now
+            {
+                continue;
+            }
+            let history = cluster.revisions().to_vec();
+            let ttl_at = |revision: Revision, id| history[revision as usize - 1].ttls.get(&id).copied();
+            for revision in (span.first.revision..=span.last.revision).rev().take(QUESTIONS) {
+                let point = Point::Revision(revision);
+                let plan = catalogue.chain(span.chain).plan(point).expect("the span has it");
+                let mut state = replay(&self.place, plan, point).expect("no object is damaged");
+                state.find_ttls(&self.place, &catalogue);
+                for (id, ttl) in state.table.leases() {
+                    if ttl_at(plan.base.last, id) < ttl_at(revision, id) {
+                        self.count("regranted leases");
+                    }
+                    if ttl < ttl_at(revision, id) {
+                        self.violation(format!(
+                            "lease {id} has the outdated TTL {ttl:?} at revision {revision}"
+                        ));
+                    }
+                }
+            }
+        }
+    }
+
     /// After the calm time, each run is current, and what has expired is gone.
     pub(super) fn judge_end(&mut self) {
         let (catalogue, mut wrong) = (self.place.catalogue(), Vec::new());
@@ -263,7 +338,7 @@ impl World {
         }
         for gap in catalogue.gaps().iter().filter(|gap| gap.is_filled()) {
             *self.counts.entry("revisions of gaps").or_default() +=
-                gap.after.first.0.abs_diff(gap.before.last.0);
+                gap.after.first.revision.abs_diff(gap.before.last.revision);
         }
         let is_left =
             |it: &&Object| it.kind == Kind::Base && Some(it.chain) != self.machines[0].process.chain;

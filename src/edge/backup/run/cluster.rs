@@ -16,9 +16,9 @@ use etchd_backup_core::run::{Base, Probe, Users, Watch, WatchResponse};
 use etchd_platform::grpc_client::Connection;
 use etchd_platform::os::clock::Clock;
 use etchd_state::api::codec::encode;
-use etchd_state::api::requests::{RangeRequest, WatchCreateRequest, WatchRequest};
+use etchd_state::api::requests::{RangeRequest, RequestOp, TxnRequest, WatchCreateRequest, WatchRequest};
 use etchd_state::api::rpcs::Rpc;
-use etchd_state::api::status::COMPACTED;
+use etchd_state::api::status::{COMPACTED, Code};
 use etchd_stdx::limits::keys::{ANSWER_BYTES_MAX, QUIET_SECONDS_MAX};
 use etchd_stdx::text::visible;
 use etchd_stdx::types::{LeaseId, Revision};
@@ -32,6 +32,8 @@ pub(super) const MESSAGE_BYTES_MAX: usize = 32 << 20;
 /// A longer message is passed on in fragments of so many bytes, so that the run can end objects and pause
 /// within it.
 const FRAGMENT_BYTES: usize = 1 << 20;
+const REWRITES_KEYS: &str =
+    "this endpoint rewrites keys, as grpc-proxy --namespace does; name the members in --endpoints";
 
 /// Keeps a connection from one piece of work to the next.
 pub(super) struct Caller<'a> {
@@ -44,6 +46,25 @@ impl<'a> Caller<'a> {
         Caller { servers, kept: None }
     }
 
+    /// Connects to a server, and rejects a proxy that rewrites keys: its snapshots keep the original keys,
+    /// so bases and changes would not match.
+    fn connect(&self, endpoint: usize) -> Result<Connection, String> {
+        let mut connection = self.servers.connect(&self.servers.endpoints[endpoint])?;
+        // A server rejects an empty key even in the branch that does not run. With a prefix the key is valid.
+        let request = TxnRequest {
+            compare: Vec::new(),
+            success: Vec::new(),
+            failure: vec![RequestOp::Range(RangeRequest::default())],
+        };
+        match call::<()>(&mut connection, Rpc::Txn, &encode(&request)) {
+            Ok(()) => Err(REWRITES_KEYS.to_owned()),
+            // A proxy that can't reach its members has not answered the question.
+            Err(CallError::Refused(it)) if it.code == Code::Unavailable as u32 => Err(visible(it.text)),
+            Err(error @ CallError::Failed(_)) => Err(error.to_string()),
+            Err(CallError::Refused(_) | CallError::Unimplemented) => Ok(connection),
+        }
+    }
+
     /// Does work at the server with this number. If that refuses it on an old connection, its token may have
     /// ended.
     pub(crate) fn with<T>(
@@ -53,8 +74,7 @@ impl<'a> Caller<'a> {
     ) -> Result<T, String> {
         let kept = self.kept.take().filter(|(of, _)| *of == endpoint);
         let is_old = kept.is_some();
-        let mut connection = kept
-            .map_or_else(|| self.servers.connect(&self.servers.endpoints[endpoint]), |(_, kept)| Ok(kept))?;
+        let mut connection = kept.map_or_else(|| self.connect(endpoint), |(_, kept)| Ok(kept))?;
         match work(&mut connection) {
             Err(CallError::Refused(_)) if is_old => self.with(endpoint, work),
             done => {
@@ -98,8 +118,9 @@ fn oldest(connection: &mut Connection, last: Revision) -> Result<Revision, CallE
 
 /// Those of the leases that have not ended.
 pub(super) fn leases(connection: &mut Connection, ids: &[LeaseId]) -> Result<Vec<Lease>, CallError> {
+    let lease = |id, ttl| Lease { id, ttl, read_after: None };
     ids.iter()
-        .filter_map(|&id| granted_ttl(connection, id).map(|ttl| Some(Lease { id, ttl: ttl? })).transpose())
+        .filter_map(|&id| granted_ttl(connection, id).map(|ttl| Some(lease(id, ttl?))).transpose())
         .collect()
 }
 
