@@ -1,0 +1,301 @@
+#!/usr/bin/env python3
+"""Checks that real clients miss no event and no lock where the server deliberately differs from etcd.
+
+Each case runs on etcd and on the server side by side. The cases with Patroni and python-etcd3 need
+`scripts/fetch-oracles old_patroni etcd3`, and the one with a full disk needs root.
+"""
+
+import argparse
+import contextlib
+import json
+import logging
+import multiprocessing
+import os
+import pathlib
+import queue
+import signal
+import subprocess
+import sys
+import types
+
+from harness import configs, servers
+from harness.clusters import PATIENCE, Cluster, field
+from harness.scrape import Scrape
+from harness.testbed import call, put, text
+
+USER, PASSWORD = "alice", "secret"
+SCOPE = "/service/shop/"
+LEADER_KEY = SCOPE + "leader"
+BURST = 300
+MIB = 1 << 20
+
+
+def cluster_of(binary, size=1, flags=(), mtls=False):
+    """Only the reactor follows the selected configuration."""
+    config = configs.Config(configs.selected().io, mtls)
+    return Cluster(*[binary] * size, flags=["--bcrypt-cost=4", *flags], config=config)
+
+
+def as_root(cluster, command):
+    return cluster.ctl("--user", f"root:{PASSWORD}", *command.split())
+
+
+def enable_auth(cluster, *prefixes):
+    for command in (
+        f"user add root:{PASSWORD}", "user grant-role root root", f"user add {USER}:{PASSWORD}", "role add app",
+        *(f"role grant-permission app readwrite {prefix} --prefix" for prefix in prefixes),
+        f"user grant-role {USER} app", "auth enable",
+    ):  # fmt: skip
+        cluster.ctl(*command.split())
+
+
+def regrant(cluster, prefix):
+    as_root(cluster, f"role revoke-permission app {prefix} --prefix")
+    as_root(cluster, f"role grant-permission app readwrite {prefix} --prefix")
+
+
+def await_watchers(member, count):
+    member.cluster.until(f"{count} watchers", lambda: Scrape(member).total("etcd_debugging_mvcc_watcher_total") == count)
+
+
+class Patroni:
+    """The DCS class of Patroni 4.0.6. It reads from a cache that a watch updates, and ignores `canceled`."""
+
+    def __init__(self, member, **login):
+        sys.path.insert(0, os.path.join(servers.ORACLES, "patroni-4.0"))
+        from patroni.dcs.etcd3 import Etcd3
+        from patroni.postgresql.mpp import get_mpp
+
+        logging.disable()
+        times = {"ttl": 30, "loop_wait": 2, "retry_timeout": 10}
+        # This release lists the members before it logs in, which the newest etcd denies. `use_proxies` skips that.
+        hosts = {"hosts": [other.endpoint for other in member.cluster.members], "use_proxies": bool(login)}
+        self.dcs = Etcd3({"scope": "shop", "name": "replica", **hosts, **times, **login}, get_mpp({}))
+        self.leader()
+        # Patroni has picked a member at random.
+        self.dcs._client.set_base_uri(member.client)
+        member.cluster.until("Patroni to see the leader key", lambda: self.leader() == "primary")
+        await_watchers(member, 1)
+
+    def leader(self):
+        """Does what a replica does in each cycle. Returns the leader's name, None without a leader, or the error."""
+        from patroni.exceptions import DCSError
+
+        try:
+            leader = self.dcs.get_cluster().leader
+            self.dcs.touch_member({"role": "replica"})
+        except DCSError as error:
+            return error
+        return leader and leader.name
+
+
+def patroni_regrant(binary):
+    with cluster_of(binary) as cluster:
+        cluster.ctl("put", LEADER_KEY, "primary")
+        enable_auth(cluster, SCOPE)
+        patroni = Patroni(cluster.members[0], username=USER, password=PASSWORD)
+        regrant(cluster, SCOPE)
+        as_root(cluster, f"del {LEADER_KEY}")
+        cluster.until("Patroni to see the leader key go", lambda: patroni.leader() is None)
+    return "Patroni saw the leader key go"
+
+
+def patroni_full_disk(binary):
+    """etcd exits when its disk is full. etchd keeps running, and has to send Patroni to another member."""
+    if subprocess.run(["unshare", "--mount", "true"], capture_output=True, check=False).returncode:
+        servers.skip("a full disk needs a mount namespace")
+        return "skipped"
+    cluster = cluster_of(binary, 3)
+    leader, follower, _ = cluster.members
+    os.mkdir(follower.data)
+    mount = 'mount -t tmpfs -o size=256m,mode=700 tmpfs "$0" && exec "$@"'
+    follower.host = types.SimpleNamespace(within=["unshare", "--mount", "sh", "-c", mount, follower.data])
+
+    def has_stopped_following():
+        put(leader, b"ballast", bytes(MIB), PATIENCE)
+        return not call(follower, "kv/range", PATIENCE, key=text(b"any"))
+
+    with cluster:
+        cluster.let_lead(leader)
+        cluster.ctl("put", LEADER_KEY, "primary")
+        patroni = Patroni(follower)
+        with open(f"/proc/{follower.process.pid}/root{follower.data}/ballast", "wb", buffering=0) as ballast:
+            assert ballast.write(bytes(256 * MIB)) < 256 * MIB, "the disk is not full"
+        cluster.until("the follower to run out of space", has_stopped_following)
+        cluster.ctl("del", LEADER_KEY, endpoints=[leader])
+        cluster.until("Patroni to see the leader key go", lambda: patroni.leader() is None)
+        assert servers.is_etcd(binary) or follower.process.poll() is None, "the follower has exited"
+    return "Patroni saw the leader key go"
+
+
+def python_client(member, **login):
+    sys.path[:0] = [os.path.join(servers.ORACLES, folder) for folder in ("etcd3", "etcd3/needs")]
+    os.environ["GRPC_ENABLE_FORK_SUPPORT"] = "0"
+    import etcd3
+
+    tls = dict(zip(("ca_cert", "cert_cert", "cert_key"), member.cluster.certificate or ()))
+    return etcd3.client(*member.endpoint.removeprefix("https://").split(":"), timeout=PATIENCE, **tls, **login)
+
+
+def python_burst(binary):
+    """The client takes one response from each watch, and opens the next one after that response's header revision."""
+    with cluster_of(binary) as cluster:
+        client = python_client(cluster.members[0])
+        written = [client.put(f"burst/{number}", "v" * 1000).header.revision for number in range(BURST)]
+        seen, revision = [], written[0] - 1
+        for _ in written:
+            response = client.watch_prefix_once_response("burst/", timeout=PATIENCE, start_revision=revision + 1)
+            seen += [event.mod_revision for event in response.events]
+            revision = response.header.revision
+            if revision >= written[-1]:
+                break
+        assert seen == written, f"got {len(seen)} of {BURST} events"
+    return f"got all {BURST} events"
+
+
+def python_regrant(binary):
+    """The client ignores `canceled`, but passes the end of its stream on to the callback. It needs TLS to log in."""
+    with cluster_of(binary, mtls=True) as cluster:
+        enable_auth(cluster, "key")
+        client, results = python_client(cluster.members[0], user=USER, password=PASSWORD), queue.Queue()
+        client.add_watch_callback("key", results.put)
+        regrant(cluster, "key")
+        as_root(cluster, "put key value")
+        cluster.until("an event or an error", results.qsize)
+        result = results.get()
+        if isinstance(result, Exception):
+            assert result.code().name == "UNAVAILABLE", result
+            return f"got the error {result.details()!r}"
+        assert [event.value for event in result.events] == [b"value"], result.events
+    return "got the event"
+
+
+@contextlib.contextmanager
+def interactive_watch(member):
+    """Runs `etcdctl watch -i`, whose watches share one stream. Yields its input, and a function that returns its output."""
+    path = pathlib.Path(member.folder, "watch.out")
+    command = [servers.ETCDCTL, f"--endpoints={member.endpoint}", f"--dial-timeout={PATIENCE}s", f"--user={USER}:{PASSWORD}"]
+    with (
+        path.open("wb") as output,
+        servers.popen([*command, "watch", "-i"], stdin=subprocess.PIPE, stdout=output, stderr=output, bufsize=0) as process,
+    ):
+        try:
+            yield process.stdin, path.read_text
+        finally:
+            process.kill()
+
+
+def go_sibling(binary):
+    """A watch whose last event was compacted survives when another watch of its stream loses the permission."""
+    with cluster_of(binary) as cluster:
+        (member,) = cluster.members
+        enable_auth(cluster, "quiet", "revoked")
+
+        def streams():
+            return Scrape(member).total("grpc_server_started_total", 'grpc_method="Watch"')
+
+        def expect_event(value):
+            as_root(cluster, f"put quiet {value}")
+            cluster.until(f"the event {value}", lambda: value in output() or "compacted" in output())
+            assert output().count(value) == 1, output()
+
+        with interactive_watch(member) as (commands, output):
+            commands.write(b"watch quiet\nwatch revoked\n")
+            await_watchers(member, 2)
+            commands.write(b"watch forbidden\n")
+            cluster.until("the denied create", lambda: "permission denied" in output())
+            expect_event("after-denial")
+            assert streams() == 1, "a denied create has ended the stream"
+
+            for _ in range(3):
+                response = json.loads(as_root(cluster, "put other value -w json"))
+            as_root(cluster, f"compaction --physical {response['header']['revision']}")
+            as_root(cluster, "role revoke-permission app revoked --prefix")
+            as_root(cluster, "put revoked confidential")
+            expect_event("after-revocation")
+            if not servers.is_etcd(binary):
+                assert "confidential" not in output(), output()
+                assert streams() == 2, f"the client has opened {streams()} streams instead of 2"
+                cluster.until("the cancellation", lambda: output().count("permission denied") >= 2)
+                words = '"level":"warn"', f'"user":"{USER}"', "--cancel-denied-watches=false"
+                is_warning = lambda line: all(word in line for word in words)
+                cluster.until("the warning", lambda: any(map(is_warning, member.log().splitlines())))
+            return f"the quiet watch got its event on stream {streams()}"
+
+
+def lock_snapshot(binary):
+    """A Lock call waits at a follower that installs a snapshot. It has to get the lock, or fail and leave no key."""
+    # With these flags, the leader soon drops the entries that the follower lacks.
+    flags = ["--snapshot-count=100", "--snapshot-catchup-entries=5"] if servers.is_etcd(binary) else ["--memory-bytes=64MiB"]
+    with cluster_of(binary, 3, ["--unsafe-no-fsync", *flags]) as cluster:
+        leader = cluster.await_leader()
+        follower = next(member for member in cluster.members if member is not leader)
+        holder, waiter, latecomer = 1, 2, 3
+
+        def ask(path, **request):
+            response = call(leader, path, PATIENCE, **request)
+            assert response, f"{path} has failed"
+            return response
+
+        def contenders():
+            return [int(kv["lease"]) for kv in ask("kv/range", key=text(b"lock/"), range_end=text(b"lock0")).get("kvs", [])]
+
+        for lease in (holder, waiter, latecomer):
+            ask("lease/grant", ID=lease, TTL=100 * PATIENCE)
+        held = ask("lock/lock", name=text(b"lock"), lease=holder)
+        with follower.channel() as to_follower, leader.channel() as to_leader:
+            waiting = to_follower.unary_unary("/v3lockpb.Lock/Lock").future(field(1, b"lock") + field(2, waiter))
+            cluster.until("the waiter's key", lambda: contenders() == [holder, waiter])
+            cluster.ctl("get", "lock", endpoints=[follower])
+            follower.process.send_signal(signal.SIGSTOP)
+            # More messages than etcd keeps in flight, and more bytes than etchd keeps in its log.
+            for _ in range(700):
+                to_leader.unary_unary("/etcdserverpb.KV/Put")(field(1, b"ballast") + field(2, bytes(50_000)), PATIENCE)
+            follower.process.send_signal(signal.SIGCONT)
+            cluster.until("the follower to catch up", lambda: call(follower, "kv/range", key=text(b"any")))
+            logs = "".join(member.log() for member in cluster.members)
+            assert "sending a snapshot" in logs or "sending merged snapshot" in logs, "the follower needed no snapshot"
+            ask("lock/unlock", key=held["key"])
+            error = waiting.exception(PATIENCE)
+        if not error:
+            ask("lease/revoke", ID=waiter)
+        cluster.until("the waiter's key to go", lambda: not contenders())
+        ask("lock/lock", name=text(b"lock"), lease=latecomer)
+    return f"the waiter got {repr(error.details()) if error else 'the lock'}, and the next client got the lock"
+
+
+def report(case, binary):
+    name = f"{case.__name__} on {os.path.basename(binary)}"
+    try:
+        print(f"{name}: {case(binary)}")
+    except (AssertionError, RuntimeError) as error:
+        sys.exit(f"{name}: FAILED: {error}")
+
+
+def passes(case, server):
+    """Uses a process for each server, because the client libraries leave threads that reconnect forever."""
+    runs = [multiprocessing.Process(target=report, args=(case, binary)) for binary in (servers.ETCD, server)]
+    for run in runs:
+        run.start()
+    for run in runs:
+        run.join(4 * PATIENCE)
+        if run.is_alive():
+            print(f"{case.__name__}: FAILED: it hangs", flush=True)
+            run.kill()
+    return all(run.exitcode == 0 for run in runs)
+
+
+def main():
+    every = patroni_regrant, patroni_full_disk, python_burst, python_regrant, go_sibling, lock_snapshot
+    cases = {case.__name__: case for case in every}
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("--server", required=True, type=os.path.abspath, help="the server under test")
+    parser.add_argument("--only", nargs="+", choices=cases, default=list(cases))
+    options = parser.parse_args()
+    results = [passes(cases[name], options.server) for name in options.only]
+    print(f"{results.count(True)} passed, {results.count(False)} failed")
+    return 0 if all(results) else 1
+
+
+if __name__ == "__main__":
+    sys.exit(main())
