@@ -31,7 +31,7 @@
 //! | What happens when a file was damaged by the disk? | `node/storage/scrubber.rs` while the server runs, `edge/member/recovery/` at a start |
 //! | What does a defragmentation do? | `pure/store/mvcc/clean.rs` rewrites the segments when `node/storage/cleaner.rs` asks for it, then `node/storage/checkpoints.rs` makes a checkpoint |
 //! | Which records leave the memory for their files? | `node/storage/eviction.rs` |
-//! | When is the memory short, and what follows for writes, entries, the log and the cleaner? | `node/storage/memory.rs`; `edge/platform/os/memory.rs` measures it, and `node/memory_use.rs` has the margin |
+//! | When is the memory short, and what follows for writes, entries, the log and the cleaner? | `node/storage/memory/budget.rs` and `node/storage/memory/state.rs`; `edge/platform/os/memory.rs` measures it, and `node/memory_use.rs` has the margin |
 //! | Which request is too large for the memory, and which waits for others? | `node/storage/admission.rs`; `pure/state/apply/need.rs` estimates what it takes |
 //! | What is in a snapshot for a client or for another member, and what comes next in it? | `etcd/snapshot.rs`; `pure/clients/front/calls/snapshot.rs` and `edge/member/shard/snapshots.rs` send it |
 //! | How is a snapshot or a directory of etcd checked before an import? | `etcd/source.rs` |

@@ -12,7 +12,7 @@ use std::collections::VecDeque;
 
 use bytes::Bytes;
 
-use super::memory::{Memory, Room, Write};
+use super::memory::{AdmissionMode, Memory, Room, Write};
 use crate::node::core::Core;
 use crate::node::messages::{Proposal, Ticket};
 use etchd_consensus::raft::Message;
@@ -47,7 +47,7 @@ pub(super) fn bytes_of(message: &Message) -> u64 {
 /// True while a new leader can't judge requests, because nothing is reserved for the entries of former
 /// leaders.
 fn awaits_former_entries(core: &Core, room: &Room) -> bool {
-    room.unchecked == 0 && core.leads() && core.applied_term != core.raft.term()
+    room.needs_exact_admission() && core.leads() && core.applied_term != core.raft.term()
 }
 
 /// The decision about a request.
@@ -137,7 +137,8 @@ impl Admission {
     /// decoded.
     #[inline]
     fn guess(&self, core: &Core, room: &Room, bytes: u64) -> Option<u64> {
-        Some(bytes * PLAIN_GROWTH_MAX).filter(|most| self.reserved(core) + most < room.unchecked)
+        let AdmissionMode::Estimated { reserved_max } = room.budget.admission else { return None };
+        Some(bytes * PLAIN_GROWTH_MAX).filter(|most| self.reserved(core) + most < reserved_max)
     }
 
     #[cold]
@@ -170,8 +171,8 @@ impl Admission {
                 Verdict::TooLarge { needed: now.data, left }
             };
         }
-        if now.answer > room.for_answer {
-            return Verdict::TooLarge { needed: now.answer, left: room.for_answer };
+        if now.answer > room.budget.response_max {
+            return Verdict::TooLarge { needed: now.answer, left: room.budget.response_max };
         }
         if awaits_former_entries(core, room) {
             return Verdict::Waits;
@@ -180,9 +181,9 @@ impl Admission {
         let Need { data, answer, adds } =
             if reserved == 0 { now } else { need_after(1 + unapplied + core.requests.waiters()) };
         let fits = |bytes, room| bytes == 0 || reserved + bytes <= room;
-        let fits_beside_others = reserved < room.for_requests()
+        let fits_beside_others = reserved < room.budget.in_flight_max
             && fits(data, room.for_writes(core, adds, is_own))
-            && fits(answer, room.for_answer);
+            && fits(answer, room.budget.response_max);
         if reserved == 0 || fits_beside_others {
             Verdict::Fits(payload.len() as u64 + data + answer)
         } else {

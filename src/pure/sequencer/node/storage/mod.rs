@@ -30,7 +30,7 @@ use cleaner::Cleaner;
 use disarm::Disarm;
 use eviction::Eviction;
 use log::Log;
-use memory::{Circumstances, Cleaning, Write};
+use memory::{Circumstances, Cleaning, Room, Write};
 pub(super) use memory::{MayApply, Memory};
 use quota::Quota;
 use reserve::Reserve;
@@ -225,7 +225,7 @@ impl Storage {
     /// True if proposals of other members have to wait here for the next leader. Raft would not have them
     /// judged if that is this member.
     fn holds_for_next_leader(&self, core: &Core) -> bool {
-        core.raft.is_between_leaders() && self.memory.room().is_some_and(|room| room.unchecked == 0)
+        core.raft.is_between_leaders() && self.memory.room().is_some_and(Room::needs_exact_admission)
     }
 
     /// Judges the proposals of another member. If they do not fit, that member has more room than this one,
@@ -265,7 +265,10 @@ impl Storage {
     /// The bytes that the requests of all shards may hold until they are answered, as far as the memory is
     /// concerned.
     pub(super) fn room_for_requests(&self) -> usize {
-        self.memory.room().and_then(|room| usize::try_from(room.for_requests()).ok()).unwrap_or(usize::MAX)
+        self.memory
+            .room()
+            .and_then(|room| usize::try_from(room.budget.in_flight_max).ok())
+            .unwrap_or(usize::MAX)
     }
 
     /// True if the memory should be measured now.

@@ -1,0 +1,64 @@
+//! The states of the memory policy, and what each means for writes and for the cleaner.
+
+/// The states of the memory.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) enum State {
+    #[default]
+    Roomy,
+    /// Writes are too far ahead of the checkpoints, or the next entry waits for the room that a checkpoint
+    /// makes.
+    Holding,
+    /// The cleaner's copies of records are too far ahead of them, too.
+    Crowded,
+    /// Less than the margin is left.
+    Short,
+    /// The memory is short, and the checkpoints lag as well.
+    Jammed,
+    /// The next entry does not fit, and nothing is left that could make room.
+    Exhausted,
+}
+
+/// What becomes of a write.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Write {
+    /// It is taken if it fits.
+    Taken,
+    /// It waits for a checkpoint. An entry is dropped, and its leader sends it again.
+    Delayed,
+    Refused,
+}
+
+/// What the cleaner does.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Cleaning {
+    Usual,
+    /// It removes all dead records after each compaction.
+    Thorough,
+    /// It waits, because it copies records into memory.
+    Paused,
+}
+
+/// What a state means.
+#[derive(Clone, Copy)]
+pub(crate) struct Rules {
+    /// For a request of this member's client that adds data.
+    pub put: Write,
+    /// For a leader's entry, and for the put of another member's client.
+    pub entry: Write,
+    pub cleaning: Cleaning,
+}
+
+impl State {
+    pub(super) fn rules(self) -> Rules {
+        use {Cleaning::*, Write::*};
+        let (put, entry, cleaning) = match self {
+            State::Roomy => (Taken, Taken, Usual),
+            State::Holding => (Delayed, Delayed, Usual),
+            State::Crowded => (Delayed, Delayed, Paused),
+            State::Short => (Refused, Taken, Thorough),
+            State::Jammed => (Refused, Delayed, Paused),
+            State::Exhausted => (Refused, Refused, Thorough),
+        };
+        Rules { put, entry, cleaning }
+    }
+}

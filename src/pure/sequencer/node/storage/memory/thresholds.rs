@@ -1,0 +1,78 @@
+//! The thresholds of the memory policy. Decision 0030 explains their order.
+
+/// A numerator and a denominator.
+#[derive(Clone, Copy)]
+pub(super) struct Fraction(u64, u64);
+
+impl Fraction {
+    /// Divides first, so that an unlimited amount does not overflow.
+    #[inline]
+    pub(super) const fn of(self, bytes: u64) -> u64 {
+        bytes / self.1 * self.0
+    }
+}
+
+// Reserves, in descending order: the fraction of the margin that an action must leave unused. A shortage
+// begins when less than the whole margin is left.
+
+/// Admitting a local request that adds data.
+pub(super) const LOCAL_PUT_RESERVE: Fraction = Fraction(6, 8);
+/// Admitting a forwarded request that adds data.
+pub(super) const FORWARDED_PUT_RESERVE: Fraction = Fraction(5, 8);
+/// Buffering writes for the next checkpoint.
+pub(super) const BACKLOG_RESERVE: Fraction = Fraction(1, 2);
+/// Admitting a local delete.
+pub(super) const LOCAL_DELETE_RESERVE: Fraction = Fraction(4, 8);
+/// Admitting a forwarded delete.
+pub(super) const FORWARDED_DELETE_RESERVE: Fraction = Fraction(3, 8);
+/// Applying a committed entry.
+pub(super) const APPLY_RESERVE: Fraction = Fraction(1, 8);
+/// Keeping a received message.
+pub(super) const RECEIVE_RESERVE: Fraction = Fraction(1, 16);
+
+// Other fractions of the margin. The minimums guarantee progress when no headroom is left.
+
+/// Minimum of the memory that [`IN_FLIGHT_SHARE`] applies to.
+pub(super) const IN_FLIGHT_BASE_MIN: Fraction = Fraction(1, 2);
+/// Minimum size of the in-memory Raft log while the member follows or leads.
+pub(super) const LOG_MIN: Fraction = Fraction(1, 8);
+/// Minimum of the writes that may wait for a checkpoint.
+pub(super) const BACKLOG_MIN: Fraction = Fraction(1, 16);
+/// A response of up to this size is always built.
+pub(super) const RESPONSE_MIN: Fraction = Fraction(1, 64);
+/// How fast unexplained memory use may come to count as permanent.
+pub(super) const OVERHEAD_GROWTH_PER_SECOND: Fraction = Fraction(1, 8);
+/// Extra headroom that ends a shortage, so that the alarm does not flap.
+pub(super) const SHORTAGE_HYSTERESIS: Fraction = Fraction(1, 8);
+/// Writing this much triggers a new measurement.
+pub(super) const REMEASURE_AFTER: Fraction = Fraction(1, 32);
+
+// Shares of other amounts.
+
+/// Of the headroom above [`APPLY_RESERVE`], for the first local delete after a compaction.
+pub(super) const LOCAL_FIRST_DELETE_SHARE: Fraction = Fraction(1, 4);
+/// Of the headroom above [`APPLY_RESERVE`], for the first forwarded delete after a compaction.
+pub(super) const FORWARDED_FIRST_DELETE_SHARE: Fraction = Fraction(1, 2);
+/// Of the headroom above the margin. While the keys take no more, each of them can get another version.
+pub(super) const ESTIMATED_KEYS_SHARE: Fraction = Fraction(1, 4);
+/// Of the headroom, for requests that are admitted without being decoded.
+pub(super) const ESTIMATED_REQUESTS_SHARE: Fraction = Fraction(1, 8);
+/// Of the obtainable memory, for requests in flight.
+pub(super) const IN_FLIGHT_SHARE: Fraction = Fraction(1, 4);
+/// Of the obtainable memory above [`BACKLOG_RESERVE`]. Startup holds the backlog as entries and as records.
+pub(super) const BACKLOG_SHARE: Fraction = Fraction(1, 2);
+/// Of the maximum backlog. A larger backlog triggers a checkpoint.
+pub(super) const CHECKPOINT_TRIGGER_SHARE: Fraction = Fraction(1, 2);
+/// Of the obtainable memory above the margin, for records.
+pub(super) const RECORDS_SHARE: Fraction = Fraction(1, 2);
+/// Of `MemoryUse::budget`, for the newest records however large the data is.
+pub(super) const NEWEST_RECORDS_SHARE: Fraction = Fraction(1, 8);
+/// Of what the records leave of the obtainable memory above the margin, for the Raft log.
+pub(super) const LOG_SHARE: Fraction = Fraction(1, 2);
+/// Of the Raft log, for lagging members. A follower needs the rest for new entries.
+pub(super) const CATCH_UP_LOG_SHARE: Fraction = Fraction(1, 2);
+/// Of all records. A snapshot is hardly larger than this many bytes of entries.
+pub(super) const CATCH_UP_DATA_SHARE: Fraction = Fraction(1, 2);
+
+/// One more version of every key takes at most this many times the memory of the keys.
+pub(super) const NEW_VERSIONS_FACTOR: u64 = 3;
