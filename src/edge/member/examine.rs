@@ -107,15 +107,16 @@ fn inspect(data: &DataDirectory, flags: StartFlags, report: &mut String) -> Resu
     if let Some(warning) = log.verdict.warning() {
         line(report, "warning", &warning);
     }
-    let is_doubtful =
-        restored.replicated.members.len() > 1 && !data.has_checked_members() && !flags.leaves_others;
-    let mut judge = || {
+    let start = recovery::take_start(&restored, &mut log);
+    let is_doubtful = recovery::may_have_wrong_members(&restored, start.as_ref())
+        && !data.has_checked_members()
+        && !flags.leaves_others;
+    let judge = || {
         if let Some(learners_max) = flags.learners_max
             && is_doubtful
         {
             recovery::check_learners(&restored, learners_max)?;
         }
-        let start = recovery::take_start(&restored, &mut log);
         if let Some(start) = start.as_ref()
             && flags.leaves_others
         {

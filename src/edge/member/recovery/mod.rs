@@ -495,6 +495,19 @@ fn fill_fresh<S: DataStore>(store: &S, fresh: &FreshSegment) -> Result<(), S::Er
     store.write_synced(fresh.number, 0, &fresh.header)
 }
 
+fn has_others(restored: &Restored, start: Option<&raft::Start>) -> bool {
+    let logged = start.iter().flat_map(|start| &start.entries);
+    // The log also holds entries whose effect is in the checkpoint.
+    let is_change = |entry: &&Entry| entry.kind == EntryKind::ConfChange && entry.index > restored.applied.1;
+    restored.replicated.members.len() + logged.filter(is_change).count() > 1
+}
+
+/// True if the membership includes other members, and may come from a snapshot that an earlier release has
+/// installed incorrectly. A membership that was built from the log alone is always right.
+pub fn may_have_wrong_members(restored: &Restored, start: Option<&raft::Start>) -> bool {
+    restored.identity.is_some() && has_others(restored, start)
+}
+
 impl Log {
     /// True if Raft has to be bootstrapped, because the log has no entries yet.
     pub fn is_new(&self) -> bool {
@@ -503,18 +516,12 @@ impl Log {
 
     /// True if there were other members, as far as a start can tell.
     pub fn has_others(&self) -> bool {
-        let logged = self.start.iter().flat_map(|start| &start.entries);
-        // The log also holds entries whose effect is in the checkpoint.
-        let applied = self.restored.applied.1;
-        let is_change = |entry: &&Entry| entry.kind == EntryKind::ConfChange && entry.index > applied;
-        let changes = logged.filter(is_change).count();
-        self.restored.replicated.members.len() + changes > 1
+        has_others(&self.restored, self.start.as_ref())
     }
 
-    /// True if the list of members can have come from a snapshot, and is not only what the log has made of
-    /// nothing.
-    pub fn has_checkpoint(&self) -> bool {
-        self.restored.identity.is_some()
+    /// See [`may_have_wrong_members`].
+    pub fn may_have_wrong_members(&self) -> bool {
+        may_have_wrong_members(&self.restored, self.start.as_ref())
     }
 
     /// The last entry that is in the log.

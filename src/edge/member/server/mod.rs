@@ -244,7 +244,7 @@ fn serve_by<I: HostIo>(
         Err(error) if error.is_full() => tracing::warn!(%error, "this start does not note where the log is"),
         noted => noted.map_err(data_error)?,
     }
-    if !data.has_checked_members() && !may_have_wrong_list(&log) {
+    if !data.has_checked_members() && !log.may_have_wrong_members() {
         note_checked_members(&data);
     }
     if config.storage.mirror_wal {
@@ -308,14 +308,8 @@ fn files(config: &Config) -> DataDirectory {
     DataDirectory::unlocked(&config.storage.data_dir, config.storage.wal_dir.as_deref())
 }
 
-/// True if the list of members has others, and can have come from a snapshot that an earlier release has
-/// installed.
-fn may_have_wrong_list(log: &Log) -> bool {
-    log.has_checkpoint() && log.has_others()
-}
-
-/// Spares later starts the confirmation of that list. Without the note they only ask again, so its failure is
-/// no reason to stop.
+/// Spares later starts the confirmation of the membership. Without the note they only ask again, so its
+/// failure is no reason to stop.
 fn note_checked_members(data: &DataDirectory) {
     if let Err(error) = data.note_checked_members() {
         tracing::warn!(%error, "this start does not note that the list of members is right");
@@ -329,7 +323,7 @@ fn start_raft(config: &Config, log: &mut Log) -> Result<Raft, StartError> {
         log.check_own_membership()?;
     }
     let is_forced = leaves_others(config, log);
-    let doubts_members = may_have_wrong_list(log) && !is_forced && !files(config).has_checked_members();
+    let doubts_members = log.may_have_wrong_members() && !is_forced && !files(config).has_checked_members();
     if doubts_members {
         recovery::check_learners(&log.restored, config.sequencer.learners_max)?;
     }
