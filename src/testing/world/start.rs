@@ -285,8 +285,7 @@ pub(super) fn start(
     let seed = seeds.next_u64();
     // Some starts are like the first one after an upgrade. With two learners that are away, such a start
     // would wait for them.
-    let doubts_members =
-        seed.is_multiple_of(4) && log.has_checkpoint() && log.has_others() && plan.spares < 2;
+    let doubts_members = seed.is_multiple_of(4) && log.may_have_wrong_members() && plan.spares < 2;
     let standard = raft::Config::standard(MemberId(identity.member_id), seed);
     let Flags { election_ticks, pre_vote, catch_up_entries, .. } = flags;
     let raft_config = raft::Config {
