@@ -9,10 +9,10 @@ use etchd_state::api::requests::{DeleteRangeRequest, EmptyRequest, HashKvRequest
 use etchd_stdx::skip::skip;
 
 use super::client::{
-    Client, Failure, PATIENCE, RESOURCE_EXHAUSTED, compaction, everything, get, integer, keys, nested, path,
-    put, revision,
+    Client, Endpoint, Failure, PATIENCE, RESOURCE_EXHAUSTED, compaction, everything, get, integer, keys,
+    nested, path, put, puts, revision,
 };
-use super::server::{Server, directed, is_contained, program_path};
+use super::server::{Server, directed, is_contained, on, program_path};
 use super::system::{Scratch, free_port};
 
 /// The client sends only messages that fit into the first window of a stream.
@@ -47,10 +47,16 @@ impl Group {
         if self.0.join(swap.0).exists() { write(swap.0, swap.1) } else { Ok(()) }
     }
 
-    fn server(&self, data: &Path, port: u16) -> Command {
+    /// The program without arguments, inside this group.
+    fn program(&self) -> Command {
         let mut command = Command::new("sh");
         command.args(["-c", r#"echo $$ > "$0" && exec "$@""#]).arg(self.0.join("cgroup.procs"));
         command.arg(program_path());
+        command
+    }
+
+    fn server(&self, data: &Path, port: u16) -> Command {
+        let mut command = self.program();
         if is_contained() {
             command.arg("--io=epoll");
         }
@@ -166,4 +172,43 @@ fn writes_are_refused_before_the_keys_fill_the_memory() {
         std::thread::sleep(Duration::from_millis(20));
     }
     server.stop();
+}
+
+/// Puts 100 new keys of 600 bytes. Returns true on success.
+fn put_long_keys(client: &mut Client, round: usize) -> bool {
+    let keys = (0..100).map(|nth| put(format!("{round:04}{nth:0596}").as_bytes(), b"v"));
+    client.unary(path::TXN, &puts(keys)).is_ok()
+}
+
+#[test]
+fn a_follower_that_stopped_for_lack_of_memory_survives_restarts() {
+    const STOPPED: &str = "no space in memory for the next entry";
+    let Some(group) = Group::with_limit("follower", 64 << 20) else { return };
+    let (scratch, ports) = (Scratch::new("limited-follower"), [(); 3].map(|()| free_port()));
+    let peers = [(); 3].map(|()| format!("http://127.0.0.1:{}", free_port()));
+    let cluster = format!("--initial-cluster=m0={},m1={},m2={}", peers[0], peers[1], peers[2]);
+    let spawn = |nth: usize, is_limited: bool| {
+        let (data, port, peer) = (scratch.0.join(nth.to_string()), ports[nth], &peers[nth]);
+        let mut command = if is_limited { group.server(&data, port) } else { on(&data, port) };
+        command.args([&format!("--name=m{nth}"), &cluster]);
+        command.args(["--listen-peer-urls", peer, "--initial-advertise-peer-urls", peer]);
+        Server::spawn(&mut command, Endpoint::Tcp(port))
+    };
+    let large = [spawn(0, false), spawn(1, false)];
+    large[0].wait_ready();
+    let mut small = spawn(2, true);
+    small.wait_ready();
+    let mut client = large[0].connect();
+    assert!((0..900).all(|round| put_long_keys(&mut client, round)), "{}", large[0].log());
+
+    // A new process has smaller buffers, which must not tempt it to accept too much.
+    for _ in 0..3 {
+        assert!(small.wait_line(STOPPED).contains("replace"));
+        small.stop();
+        small = spawn(2, true);
+    }
+    small.kill();
+    let mut with_more_memory = spawn(2, false);
+    with_more_memory.wait_ready();
+    with_more_memory.kill();
 }

@@ -2,7 +2,7 @@
 //!
 //! C28: a member never holds more than its limit, not at a start either. It refuses writes only while its
 //! keys are what fills the memory. Once a majority has the same limit, deletes and compactions lead back to
-//! an empty store that takes writes.
+//! an empty store that takes writes. The puts of larger members leave a small member room for I/O buffers.
 //!
 //! The limits are some hundred KiB, and requests, segments, windows and slices of cleaning are smaller to
 //! match.
@@ -24,6 +24,8 @@ use etchd_stdx::prng::Prng;
 const BASE_PART: u64 = 16;
 /// The longest request has this part of it.
 const REQUEST_PART: u64 = 64;
+/// I/O buffers and kernel memory can take this part of the margin between two measurements.
+const BURST_PART: u64 = 4;
 /// For this long a member may refuse writes although its keys leave room, because it measures only once a
 /// second.
 const NOTICE_MAX: Time = 3 * SECOND;
@@ -38,6 +40,15 @@ pub struct Limits {
     are_changing: bool,
     /// The member that has half as much to the end.
     small_member: Option<usize>,
+    /// True if the others have far more memory, and clients keep adding data when that member is short of it.
+    overruns_small_member: bool,
+}
+
+impl Limits {
+    /// The limit of the members that are not small. To overrun one, a leader has to keep the log for it.
+    fn large_bytes(self) -> u64 {
+        if self.overruns_small_member { 4 * self.bytes } else { self.bytes }
+    }
 }
 
 /// What the clients fill the memory with.
@@ -97,7 +108,7 @@ impl Plan {
         let growth = [Growth::ShortKeys, Growth::LongKeys, Growth::History, Growth::Values];
         let (bytes, growth) = ((256 + prng.below(256)) << 10, growth[prng.below(4) as usize]);
         let small_member = (self.members > 1 && prng.chance(1, 4)).then(|| prng.below(3) as usize);
-        self.limits = Some(Limits { bytes, growth, are_changing: prng.chance(1, 3), small_member });
+        let are_changing = prng.chance(1, 3);
         self.members = self.members.min(if prng.chance(1, 2) { 3 } else { 5 });
         self.faults[Fault::NoSpace as usize] = 0;
         if self.members > 1 && growth == Growth::Values {
@@ -123,11 +134,21 @@ impl Plan {
         self.calm_time = 30 * SECOND;
         self.rest_time = 10 * SECOND;
         self.rot = false;
+        let overruns_small_member = self.members > 1 && growth != Growth::Values && prng.chance(1, 4);
+        let small_member = small_member.or(overruns_small_member.then_some(0));
+        let are_changing = are_changing && !overruns_small_member;
+        self.limits = Some(Limits { bytes, growth, are_changing, small_member, overruns_small_member });
         if bug == Some(InjectedBug::M54) {
             // Only reservations protect a member that is alone. Under this limit, one transaction takes the
             // last free slot of each key, and the chunks for the next one do not fit.
             let (bytes, growth) = (280 << 10, Growth::History);
-            self.limits = Some(Limits { bytes, growth, are_changing: false, small_member: None });
+            self.limits = Some(Limits {
+                bytes,
+                growth,
+                are_changing: false,
+                small_member: None,
+                overruns_small_member: false,
+            });
             self.members = 1;
             self.clients = 4;
             self.calls_at_once = 8;
@@ -141,7 +162,8 @@ impl World {
     pub(super) fn begin_limits(&mut self) {
         let Some(limits) = self.plan.limits else { return };
         for (number, machine) in self.machines.iter_mut().enumerate() {
-            machine.memory_limit = limits.bytes >> u32::from(limits.small_member == Some(number));
+            machine.memory_limit =
+                if limits.small_member == Some(number) { limits.bytes / 2 } else { limits.large_bytes() };
         }
         if limits.are_changing {
             self.after(SECOND, Event::LimitChanges);
@@ -191,7 +213,8 @@ impl World {
                 machine.is_faulty = true;
                 self.truth.faulty_lives.insert(machine.life);
             } else if limits.are_changing || limits.small_member.is_some() {
-                machine.memory_limit = if limits.are_changing { limits.bytes * 3 / 2 } else { limits.bytes };
+                machine.memory_limit =
+                    if limits.are_changing { limits.bytes * 3 / 2 } else { limits.large_bytes() };
             }
         }
     }
@@ -207,7 +230,12 @@ impl World {
         let lasting = Held { keys: held.keys + held.start, records: 0, log: 0, answer: 0, ..held };
         let Some(memory) = self.measure(member, Some(lasting)) else { return };
         self.counts.turns_short += u64::from(is_refusing);
-        self.filling.has_been_short |= is_refusing;
+        let is_overrun = |limits: Limits| limits.overruns_small_member && limits.small_member == Some(member);
+        if self.plan.limits.is_some_and(is_overrun) {
+            self.check_burst(member, MemoryUse { used: memory.used + held.log, ..memory });
+        } else {
+            self.filling.has_been_short |= is_refusing;
+        }
         let has_room = memory.needed() + memory.margin() / 2 < memory.limit;
         if self.lasted(member, is_refusing && has_room) > NOTICE_MAX {
             self.violation(
@@ -217,6 +245,16 @@ impl World {
                     memory.limit
                 ),
             );
+        }
+    }
+
+    /// Checks that keys and log leave room for what the leader keeps sending. Bulk deletes and snapshots may
+    /// use that room.
+    fn check_burst(&mut self, member: usize, memory: MemoryUse) {
+        let is_only_growing =
+            self.phase == Phase::Faults && !self.filling.has_been_short && self.counts.restored == 0;
+        if is_only_growing && memory.used + memory.margin() / BURST_PART > memory.limit {
+            self.violation("C28", format!("member {member} is killed by a burst of entries: {memory:?}"));
         }
     }
 

@@ -6,7 +6,7 @@ use super::options::Options;
 use super::requests::saturate;
 use etchd_platform::reactor::pick::Preference;
 use etchd_stdx::limits::memory::LIMIT_BYTES_MIN;
-use etchd_stdx::limits::shard::{RECEIVE_BUFFERS, SHARDS_MAX};
+use etchd_stdx::limits::shard::{RECEIVE_BUFFER_BYTES, RECEIVE_BUFFERS, SHARDS_MAX};
 
 /// The most shards that a member has without `--shards`. Each revision wakes every shard with a watcher, and
 /// seven shards already have more CPU than a saturated sequencer asks of them.
@@ -17,6 +17,15 @@ const MEMORY_BYTES_PER_SHARD: u64 = 32 << 20;
 const RECEIVE_BUFFERS_MIN: usize = 16;
 /// A shard has a ring or an epoll, and an eventfd.
 const DESCRIPTORS_PER_SHARD: u64 = 2;
+/// The receive buffers of one core take at most this part of the memory limit.
+const RECEIVE_BUFFERS_PART: u64 = 128;
+
+/// The most receive buffers of a core under a memory limit of so many bytes, a power of two. One turn can
+/// fill and copy all of them before the memory policy sees a message, so they must fit into its reserves.
+pub fn receive_buffers_max(memory_limit: u64) -> u16 {
+    let fitting = memory_limit / RECEIVE_BUFFERS_PART / RECEIVE_BUFFER_BYTES as u64;
+    1 << fitting.clamp(RECEIVE_BUFFERS_MIN as u64, RECEIVE_BUFFERS.into()).ilog2()
+}
 
 /// The settings of the threads that serve.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -120,6 +129,13 @@ mod tests {
         {
             let threads = from_arguments(&[format!("--shards={shards}")]).expect("it is allowed").threads;
             assert_eq!((threads.receive_buffers(), threads.extra_descriptors()), (buffers, descriptors));
+        }
+    }
+
+    #[test]
+    fn a_small_memory_limit_gets_fewer_receive_buffers() {
+        for (mib, buffers) in [(1, 16), (64, 32), (96, 32), (256, 128), (512, 256), (1 << 30, 256)] {
+            assert_eq!(receive_buffers_max(mib << 20), buffers, "{mib}");
         }
     }
 }

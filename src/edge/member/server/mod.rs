@@ -21,6 +21,7 @@ use self::join::discover_members;
 pub use self::program::{EXIT_LOG_FAILED, Exit, run, run_with};
 use self::threads::CoreThreads;
 use crate::config::flags::{GATES, Gate};
+use crate::config::threads::receive_buffers_max;
 use crate::config::{Config, Listen};
 use crate::entrance::{self, Entrance, connections_max};
 use crate::import;
@@ -258,7 +259,8 @@ fn serve_by<I: HostIo>(
     // The rings of the other cores come first, because they are necessary. What the first core registers in
     // addition to its ring is optional.
     let threads = CoreThreads::start::<I>(kind, &config.threads, cpus)?;
-    let io = I::set_up(HostOptions::new(Vec::new(), Some(data)))
+    let receive_buffers = receive_buffers_max(memory::measure().limit);
+    let io = I::set_up(HostOptions { receive_buffers, ..HostOptions::new(Vec::new(), Some(data)) })
         .map_err(|error| StartError::SetUp(kind, error))?;
     announce::io(kind, &io.fast_paths());
     let opened = entrance.take().expect("it was opened above");

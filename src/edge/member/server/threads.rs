@@ -7,11 +7,11 @@ use std::os::fd::OwnedFd;
 use std::sync::mpsc;
 use std::thread::{self, JoinHandle};
 
-use crate::config::threads::Threads;
+use crate::config::threads::{Threads, receive_buffers_max};
 use crate::shard::{CoreParts, Loop};
 use crate::start::StartError;
 use etchd_platform::io::{SetupError, Waker};
-use etchd_platform::os::system;
+use etchd_platform::os::{memory, system};
 use etchd_platform::reactor::host::{HostIo, HostOptions};
 use etchd_platform::reactor::pick::Kind;
 
@@ -59,7 +59,7 @@ impl CoreThreads {
         cpus: &[usize],
     ) -> Result<CoreThreads, StartError> {
         let cores = threads.shards;
-        let receive_buffers = threads.receive_buffers();
+        let receive_buffers = threads.receive_buffers().min(receive_buffers_max(memory::measure().limit));
         let mut others = Vec::new();
         for core in 1..cores {
             let cpu = cpus.get(core).copied();

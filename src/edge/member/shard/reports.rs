@@ -326,7 +326,8 @@ pub(super) fn log(report: &Report, own: &Identity, folders: &Folders, compacting
         Report::EntryWaits { needed, left } => tracing::error!(
             mib_needed = needed.div_ceil(1 << 20),
             mib_left = left >> 20,
-            what_to_do = "raise the limit of memory; no restart is needed",
+            what_to_do =
+                "raise the memory limit (no restart is needed), or shrink the data and replace this member",
             "no space in memory for the next entry of the log: this member has stopped following its cluster, and takes no writes"
         ),
         Report::MemoryHasRoom => tracing::info!("there is space in memory again"),

@@ -12,13 +12,12 @@ use std::collections::VecDeque;
 
 use bytes::Bytes;
 
-use super::memory::{AdmissionMode, Memory, Room, Write};
+use super::memory::{Memory, Room, Write};
 use crate::node::core::Core;
 use crate::node::messages::{Proposal, Ticket};
 use etchd_consensus::raft::Message;
 use etchd_state::api::log_payload;
 use etchd_state::apply::need::{Need, Outlook};
-use etchd_stdx::limits::memory::PLAIN_GROWTH_MAX;
 use etchd_stdx::time::Monotonic;
 use etchd_stdx::types::LogIndex;
 
@@ -94,7 +93,7 @@ impl Admission {
         prospects: Prospects,
     ) -> Verdict {
         let Some(room) = memory.room() else { return Verdict::Fits(0) };
-        match self.guess(core, room, proposal.payload.len() as u64) {
+        match room.estimate(proposal.payload.len() as u64, self.reserved(core)) {
             Some(bytes) if proposal.is_plain => Verdict::Fits(bytes),
             _ => self.judge(core, memory, &proposal.payload, true, prospects),
         }
@@ -110,7 +109,7 @@ impl Admission {
         prospects: Prospects,
     ) -> Verdict {
         let Some(room) = memory.room() else { return Verdict::Fits(0) };
-        let verdict = match (self.guess(core, room, bytes_of(message)), &message.entries[..]) {
+        let verdict = match (room.estimate(bytes_of(message), self.reserved(core)), &message.entries[..]) {
             (Some(bytes), _) => Verdict::Fits(bytes),
             (None, [entry]) => self.judge(core, memory, &entry.payload, false, prospects),
             (None, _) => Verdict::Waits,
@@ -131,14 +130,6 @@ impl Admission {
             return 0;
         }
         (core.requests.reserved_bytes() + self.forwarded_bytes).max(core.raft.uncommitted_bytes() as u64)
-    }
-
-    /// The most that plain requests of this size can need, if there is so much room that they need not be
-    /// decoded.
-    #[inline]
-    fn guess(&self, core: &Core, room: &Room, bytes: u64) -> Option<u64> {
-        let AdmissionMode::Estimated { reserved_max } = room.budget.admission else { return None };
-        Some(bytes * PLAIN_GROWTH_MAX).filter(|most| self.reserved(core) + most < reserved_max)
     }
 
     #[cold]

@@ -2,8 +2,8 @@
 //!
 //! The kernel kills a process that exceeds its limit, and kills it again at each start if its keys are the
 //! reason. So nothing takes much memory unasked. A request is admitted only if there is room for it beside
-//! all that were admitted before (`admission.rs`), and an entry is applied only if there is room for it now
-//! ([`Memory::may_apply`]).
+//! all that were admitted before (`admission.rs`, and `appends.rs` on a follower), and an entry is applied
+//! only if there is room for it now ([`Memory::may_apply`]).
 //!
 //! Owns: the last measurement, the [`State`], and the entry that waits for memory.
 //! Always true: a member that is never measured has unlimited memory.
@@ -15,8 +15,7 @@ mod thresholds;
 
 use std::time::Duration;
 
-pub(super) use self::budget::AdmissionMode;
-use self::budget::{Budget, Previous, Usage, WriteKind};
+use self::budget::{AdmissionMode, Budget, Previous, Usage, WriteKind};
 pub(super) use self::state::{Cleaning, Write};
 use self::state::{Rules, State};
 use self::thresholds::{CHECKPOINT_TRIGGER_SHARE, NEW_VERSIONS_FACTOR, REMEASURE_AFTER, RESPONSE_MIN};
@@ -30,6 +29,7 @@ use etchd_state::api::requests::{Operation, PutView};
 use etchd_state::apply::need::{self, LEASE_BYTES, Outlook};
 use etchd_stdx::limits::memory::{LIMIT_BYTES_MIN, PLAIN_GROWTH_MAX};
 use etchd_stdx::time::Monotonic;
+use etchd_stdx::types::Term;
 
 /// The longest time between two measurements, and that for a process which is too small to be short of
 /// memory.
@@ -55,6 +55,7 @@ impl Room {
     /// Bytes that entries could take at the time of the measurement.
     fn for_entry(&self, step: Step) -> u64 {
         match step {
+            Step::Append(_) => self.budget.append_max,
             Step::Apply => self.budget.apply_max,
             Step::RevokeLease => self.budget.transient_max,
         }
@@ -67,6 +68,19 @@ impl Room {
         self.budget.write_max(self.spent(core), WriteKind { adds_data, is_local, is_store_compacted })
     }
 
+    /// Bytes that all unapplied entries may take if a follower appends a put now.
+    pub(crate) fn for_appends(&self, core: &Core) -> u64 {
+        self.budget.append_max.saturating_sub(self.spent(core))
+    }
+
+    /// The most that plain requests of `bytes` can need. Returns `None` if they have to be decoded, because
+    /// too little is left after `reserved` bytes.
+    #[inline]
+    pub(crate) fn estimate(&self, bytes: u64, reserved: u64) -> Option<u64> {
+        let AdmissionMode::Estimated { reserved_max } = self.budget.admission else { return None };
+        Some(bytes * PLAIN_GROWTH_MAX).filter(|most| reserved + most < reserved_max)
+    }
+
     /// True if every request has to be decoded before it is admitted.
     pub(crate) fn needs_exact_admission(&self) -> bool {
         self.budget.admission == AdmissionMode::Exact
@@ -76,6 +90,8 @@ impl Room {
 /// What an entry needs memory for.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Step {
+    /// The leader of this term has sent it, and it is not in the log yet.
+    Append(Term),
     Apply,
     /// The memory was reserved in advance, so taking it does not endanger the next startup.
     RevokeLease,
@@ -104,6 +120,13 @@ struct Blocked {
     bytes: u64,
     step: Step,
     since: Monotonic,
+}
+
+impl Blocked {
+    /// True if the entry may no longer exist, because another leader has been elected.
+    fn is_obsolete(&self, core: &Core) -> bool {
+        matches!(self.step, Step::Append(term) if term != core.raft.term())
+    }
 }
 
 /// The facts at the last measurement whose change calls for the next one.
@@ -178,6 +201,7 @@ impl Memory {
                 > room.budget.of_margin(REMEASURE_AFTER)
                 || self.marks.next_file != core.applier.store().next_file()
                 || self.marks.is_ready != core.is_ready()
+                || self.blocked.is_some_and(|blocked| blocked.is_obsolete(core))
                 || self.next_timeout().is_some_and(|at| at <= now)
         })
     }
@@ -224,7 +248,8 @@ impl Memory {
         let usage = self.usage(core, memory, &around);
         let (budget, store) = (Budget::new(memory, usage), core.applier.store());
         let mut room = Room { budget, grown_bytes_before: store.grown_bytes(), received_bytes: 0 };
-        self.blocked.take_if(|blocked| blocked.bytes <= room.for_entry(blocked.step));
+        self.blocked
+            .take_if(|blocked| blocked.is_obsolete(core) || blocked.bytes <= room.for_entry(blocked.step));
         let Circumstances { log, checkpoints, is_cleaning, written, .. } = around;
         self.marks = Marks { at: core.now, written, next_file: store.next_file(), is_ready: core.is_ready() };
         self.is_outdated = false;
@@ -300,6 +325,17 @@ impl Memory {
         let fits = bytes == 0 || room.spent(core) + bytes <= room.budget.receive_max;
         room.received_bytes += if fits { bytes } else { 0 };
         fits
+    }
+
+    /// Notes that the whole log is applied, and that the leader's next entry needs `bytes` and does not fit.
+    pub(super) fn block_append(&mut self, core: &Core, bytes: u64) {
+        self.blocked = Some(Blocked { bytes, step: Step::Append(core.raft.term()), since: core.now });
+        self.is_outdated = true;
+    }
+
+    /// True from [`Memory::block_append`] until a measurement finds room for the entry.
+    pub(super) fn is_append_blocked(&self) -> bool {
+        matches!(self.blocked, Some(Blocked { step: Step::Append(_), .. }))
     }
 
     /// Decides about a put of so many bytes in the log. The chunk of versions that it may need fits into what

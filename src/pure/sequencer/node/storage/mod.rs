@@ -14,6 +14,7 @@
 //! again, all writes are accepted.
 
 mod admission;
+mod appends;
 mod checkpoints;
 mod cleaner;
 mod disarm;
@@ -25,6 +26,7 @@ mod reserve;
 mod scrubber;
 
 use admission::{Admission, Prospects, Request, Verdict};
+use appends::Appends;
 use checkpoints::Checkpoints;
 use cleaner::Cleaner;
 use disarm::Disarm;
@@ -67,6 +69,7 @@ pub(super) struct Storage {
     scrubber: Scrubber,
     pub(super) memory: Memory,
     pub(super) admission: Admission,
+    appends: Appends,
     eviction: Eviction,
     /// The last entry in the last snapshot that could not be stored, or 0.
     pub(super) refused_snapshot: LogIndex,
@@ -118,6 +121,7 @@ impl Storage {
             scrubber: Scrubber::default(),
             memory: Memory::default(),
             admission: Admission::default(),
+            appends: Appends::default(),
             eviction: Eviction::default(),
             refused_snapshot: LogIndex(0),
             reported_full: None,
@@ -196,6 +200,11 @@ impl Storage {
         hand_over: &mut HandOver,
         message: Message,
     ) -> Option<Message> {
+        let message = match message.kind {
+            MessageKind::Append if !self.takes_entries() => return None,
+            MessageKind::Append => self.appends.admit(core, &mut self.memory, message)?,
+            _ => message,
+        };
         let has_entries = matches!(message.kind, MessageKind::Append | MessageKind::Propose);
         if has_entries
             && (core.stop == Stop::Done || !self.memory.may_receive(core, admission::bytes_of(&message)))
@@ -203,12 +212,6 @@ impl Storage {
             return None;
         }
         match message.kind {
-            MessageKind::Append => match self.memory.rules().entry {
-                Write::Taken => Some(message),
-                // No checkpoint would end the delay, and deletes have to come through.
-                Write::Delayed if self.is_disk_full() => Some(message),
-                Write::Delayed | Write::Refused => None,
-            },
             MessageKind::Propose if core.leads() || self.holds_for_next_leader(core) => {
                 let is_behind_held = self.admission.has_waiting();
                 match self.judge_forwarded(core, hand_over, &message, is_behind_held) {
@@ -219,6 +222,15 @@ impl Storage {
                 None
             }
             _ => Some(message),
+        }
+    }
+
+    fn takes_entries(&self) -> bool {
+        match self.memory.rules().entry {
+            Write::Taken => true,
+            // On a full disk no checkpoint would end the delay, and deletes have to come through.
+            Write::Delayed => self.is_disk_full(),
+            Write::Refused => false,
         }
     }
 
@@ -429,6 +441,7 @@ impl Storage {
             scrubber,
             memory,
             admission,
+            appends: _,
             eviction: _,
             refused_snapshot: _,
             reported_full: _,

@@ -269,6 +269,40 @@ fn a_follower_that_can_not_apply_an_entry_waits_for_more_memory() {
 }
 
 #[test]
+fn a_follower_appends_only_the_puts_that_leave_its_reserve() {
+    let mut desk = follower_with_keys();
+    desk.has_memory(SHORT);
+    let (last, payload) = (desk.node.core.raft.last_index(), desk.proposal(put_of(13_400)).payload);
+    desk.gets_entries(4, EntryKind::Normal, payload.clone());
+    desk.gets_entries(1, EntryKind::Normal, payload);
+    assert_eq!(desk.node.core.raft.last_index().0, last.0 + 2);
+    desk.settle();
+    let full = SHORT + 45_000;
+    desk.has_memory(full);
+    assert!(desk.follows(Operation::DeleteRange(delete(0, 10))), "deletes may use the reserve");
+
+    desk.sent.clear();
+    assert!(!desk.follows(put_of(1)) && desk.sent.is_empty());
+    desk.has_memory(full);
+    desk.uses(full, Duration::from_secs(1));
+    desk.settle();
+    assert!(desk.view().is_left_behind);
+    assert_eq!(desk.node.core.raft.last_index(), desk.node.core.applied, "a restart has nothing to replay");
+    desk.has_memory(SHORT);
+    assert!(desk.follows(put_of(1)) && !desk.view().is_left_behind);
+}
+
+#[test]
+fn a_follower_stops_waiting_for_the_put_of_a_former_leader() {
+    let mut desk = follower_with_keys();
+    desk.has_memory(SHORT);
+    assert!(!desk.follows(large_put()) && desk.node.storage.memory.is_blocking());
+    desk.is_elected();
+    desk.has_memory(SHORT);
+    assert!(!desk.node.storage.memory.is_blocking());
+}
+
+#[test]
 fn a_follower_that_can_not_store_a_snapshot_sends_its_readers_away_until_it_has_caught_up() {
     let mut desk = follower_with_keys();
     desk.ask(1, Ask::ReadIndex);

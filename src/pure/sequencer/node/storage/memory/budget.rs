@@ -46,7 +46,7 @@ pub(super) struct Previous {
 
 /// How admission finds out what a request needs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum AdmissionMode {
+pub(super) enum AdmissionMode {
     /// From its size alone, while all reservations stay below `reserved_max`.
     Estimated { reserved_max: u64 },
     /// By decoding it and looking up its keys, because memory is tight.
@@ -75,6 +75,8 @@ pub(crate) struct Budget {
     pub(super) headroom: u64,
     /// For received messages.
     pub(super) receive_max: u64,
+    /// For what a leader's new entries will add to the data.
+    pub(super) append_max: u64,
     /// For applying entries.
     pub(super) apply_max: u64,
     /// For allocations that do not add to what the next startup needs.
@@ -91,7 +93,7 @@ pub(crate) struct Budget {
     pub in_flight_max: u64,
     /// For the lists in responses.
     pub response_max: u64,
-    pub admission: AdmissionMode,
+    pub(super) admission: AdmissionMode,
 }
 
 impl Budget {
@@ -124,6 +126,7 @@ impl Budget {
         let startup_limit = if usage.is_starting { memory.hard_limit } else { memory.limit };
         let startup_headroom =
             if usage.is_single_member { u64::MAX } else { startup_limit.saturating_sub(at_startup) };
+        let append_reserve = if usage.is_starting { STARTUP_APPEND_RESERVE } else { APPEND_RESERVE };
         // Replayed entries were not admitted under this limit, so they wait for checkpoints as new writes do.
         let for_apply = if usage.replay_backlog > backlog_max { 0 } else { until_oom.min(startup_headroom) };
 
@@ -141,6 +144,7 @@ impl Budget {
             overhead,
             headroom,
             receive_max: until_oom.saturating_sub(RECEIVE_RESERVE.of(margin)),
+            append_max: startup_headroom.saturating_sub(usage.lease_expiry + append_reserve.of(margin)),
             apply_max: for_apply.saturating_sub(APPLY_RESERVE.of(margin)),
             transient_max: until_oom.saturating_sub(APPLY_RESERVE.of(margin)),
             backlog_max,
@@ -243,6 +247,22 @@ mod tests {
             let (log, in_flight) = (budget.log_max(false), budget.in_flight_max);
             let found = [headroom, apply_max, transient_max, receive_max, backlog_max, log, in_flight];
             assert_eq!(found, expected.map(|mib| mib * MIB), "{memory:?} {usage:?}");
+        }
+    }
+
+    #[test]
+    fn a_follower_appends_more_than_an_equal_leader_admits_and_less_than_it_can_replay() {
+        // MiB of keys and for lease expiry, then MiB that can be admitted, appended and applied.
+        let cases =
+            [(224, 0, [12, 16, 28]), (224, 8, [4, 8, 28]), (236, 0, [0, 4, 16]), (240, 0, [0, 0, 12])];
+        let put = WriteKind { adds_data: true, is_local: false, is_store_compacted: true };
+        for (mib, leases, expected) in cases {
+            let usage = Usage { lease_expiry: leases * MIB, ..keys(mib) };
+            let budget = Budget::new(using(mib), usage);
+            let found = [budget.write_max(0, put), budget.append_max, budget.apply_max];
+            assert_eq!(found, expected.map(|mib| mib * MIB), "{mib} {leases}");
+            let starting = Budget::new(using(mib), Usage { is_starting: true, ..usage });
+            assert_eq!([starting.append_max, starting.apply_max], [found[0], found[2]], "{mib} {leases}");
         }
     }
 

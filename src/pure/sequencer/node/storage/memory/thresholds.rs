@@ -19,6 +19,11 @@ impl Fraction {
 pub(super) const LOCAL_PUT_RESERVE: Fraction = Fraction(6, 8);
 /// Admitting a forwarded request that adds data.
 pub(super) const FORWARDED_PUT_RESERVE: Fraction = Fraction(5, 8);
+/// Replaces [`APPEND_RESERVE`] during startup, when the measurement does not include the I/O buffers yet.
+pub(super) const STARTUP_APPEND_RESERVE: Fraction = Fraction(5, 8);
+/// Appending a leader's entry that adds data. This covers the I/O buffers and the kernel memory of a follower
+/// that stops here.
+pub(super) const APPEND_RESERVE: Fraction = Fraction(4, 8);
 /// Buffering writes for the next checkpoint.
 pub(super) const BACKLOG_RESERVE: Fraction = Fraction(1, 2);
 /// Admitting a local delete.
