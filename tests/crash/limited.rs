@@ -212,3 +212,26 @@ fn a_follower_that_stopped_for_lack_of_memory_survives_restarts() {
     with_more_memory.wait_ready();
     with_more_memory.kill();
 }
+
+#[test]
+fn offline_checks_leave_a_running_server_its_memory() {
+    let Some(group) = Group::with_limit("inspect", 128 << 20) else { return };
+    let (scratch, port) = (Scratch::new("limited-inspect"), free_port());
+    let data = scratch.0.join("data");
+    let server = Server::start_with(&mut group.server(&data, port), port);
+    let mut client = server.connect();
+    let expect = |command: &mut Command, code, text| {
+        let output = command.output().expect("the program starts");
+        let report = String::from_utf8_lossy(&output.stdout);
+        assert!(output.status.code() == Some(code) && report.contains(text), "{output:?}");
+    };
+    let inspect = |code, text| expect(group.program().arg("inspect").arg(&data), code, text);
+    assert!((0..50).all(|round| put_long_keys(&mut client, round)));
+    inspect(0, "verdict      good");
+
+    assert!((50..3_000).any(|round| !put_long_keys(&mut client, round)));
+    inspect(3, "verdict      not checked");
+    expect(group.server(&data, port).arg("--check"), 0, "not checked");
+    server.stop();
+    inspect(0, "verdict      good");
+}

@@ -13,7 +13,7 @@ use std::os::fd::AsFd as _;
 use std::path::Path;
 
 use crate::rescue::{self, Exported};
-use etchd_member::examine::{Found, examine};
+use etchd_member::examine::{Found, UNCHECKED, examine};
 use etchd_member::import::StartFlags;
 use etchd_platform::net::reason;
 use etchd_platform::os::system::MappedFile;
@@ -22,8 +22,8 @@ use etchd_stdx::text::wrapped;
 use etchd_tool::command_line::CommandLine;
 
 /// Runs the program and returns the exit code. An inspection gives 0 if a start would continue with the data
-/// or the snapshot is good, and 1 if not. An export gives 0 if it has saved everything, 1 if it has saved
-/// nothing, and 3 if something is lost.
+/// or the snapshot is good, 1 if not, and 3 if too little memory is free to tell. An export gives 0 if it has
+/// saved everything, 1 if it has saved nothing, and 3 if something is lost.
 ///
 /// # Errors
 /// What is wrong with the arguments.
@@ -50,6 +50,7 @@ pub fn run(line: &CommandLine) -> Result<i32, String> {
     let found = examine(folder, log, StartFlags::default(), &mut report);
     let (verdict, code) = match found {
         Ok(Found::Own(verdict)) => (verdict, 0),
+        Ok(Found::Unchecked) => (UNCHECKED.to_owned(), 3),
         Ok(Found::OfEtcd) => ("the data of an etcd: a start imports it, and keeps it".to_owned(), 0),
         Ok(Found::Nothing) => {
             (format!("{} has no data; a start there begins with none", folder.display()), 1)

@@ -1,7 +1,8 @@
 //! Finds out what a start would do with a data directory, for `etchd inspect` and `etchd --check`.
 //!
 //! Always true: nothing is written and no lock is held. Every byte that a start would read is read and
-//! checked by the same code. If that takes long, a terminal shows the progress.
+//! checked by the same code, unless other processes leave too little memory. If that takes long, a terminal
+//! shows the progress.
 
 use std::fmt::Write;
 use std::path::Path;
@@ -10,16 +11,22 @@ use crate::import::{self, StartFlags};
 use crate::recovery::{self, DataStore, raft_error, recover_error};
 use crate::start::DAMAGED_ADVICE;
 use etchd_consensus::raft::StartRefused;
-use etchd_consensus::wal::{self, Outcome};
+use etchd_consensus::wal::Outcome;
 use etchd_platform::disk::{DataDirectory, DiskError, has_data_of_etcd, has_former_layout, own_folder};
 use etchd_platform::log::progress::{Progress, Unit};
 use etchd_state::checkpoint::{DamageKind, Manifest, Restore, Restored};
 use etchd_store::files::FileName;
 
+/// The verdict for [`Found::Unchecked`].
+pub const UNCHECKED: &str = "not checked: too little memory is free, and reading the data could get a running server OOM-killed. \
+                             Run this outside the server's cgroup, on a copy elsewhere, or after stopping the server";
+
 /// What a start would find in a data directory.
 pub enum Found {
     /// Data of etchd, and what the start would do with it.
     Own(String),
+    /// Data of etchd that was not read completely, for the reason in [`UNCHECKED`].
+    Unchecked,
     /// The data of an etcd.
     OfEtcd,
     /// No data.
@@ -48,13 +55,13 @@ pub fn examine(
                 "the data is in the folder etchd: a start moves it below member if it can",
             );
         }
-        return inspect(&DataDirectory::unlocked(folder, log), flags, report).map(Found::Own);
+        return inspect(&DataDirectory::unlocked(folder, log), flags, report);
     }
     Ok(if has_data_of_etcd(folder) { Found::OfEtcd } else { Found::Nothing })
 }
 
 /// Adds a description of the data to the report. Returns what a start would say.
-fn inspect(data: &DataDirectory, flags: StartFlags, report: &mut String) -> Result<String, String> {
+fn inspect(data: &DataDirectory, flags: StartFlags, report: &mut String) -> Result<Found, String> {
     let told = |error: DiskError| error.to_string();
     data.refuse_outdated_log().map_err(told)?;
     let mut names = data.names().map_err(told)?;
@@ -88,18 +95,19 @@ fn inspect(data: &DataDirectory, flags: StartFlags, report: &mut String) -> Resu
     recovery::check_memory(data).map_err(|error| error.to_string())?;
     let mut progress = Progress::on_terminal(Unit::Bytes);
     let mut on_progress = |what, done, total| progress.note(what, done, total);
-    let found = recovery::read(wal::Config::standard(), data, 1, &mut on_progress);
+    let found = recovery::read_if_memory_allows(data, &mut on_progress);
     progress.end();
-    let (restored, outcome) = found.map_err(|error| {
+    let found = found.map_err(|error| {
         let error = recover_error(error, data);
         line(report, "what to do", &error.advice());
         error.to_string()
     })?;
+    let Some((restored, outcome)) = found else { return Ok(Found::Unchecked) };
     if restored.identity.is_some() {
         describe_state(&restored, report);
     }
     let Outcome::Log(mut log) = outcome else {
-        return Ok("empty: a start would begin a new member".to_owned());
+        return Ok(Found::Own("empty: a start would begin a new member".to_owned()));
     };
     let applied = restored.applied.1;
     line(report, "member", &format!("{:x} of cluster {:x}", log.identity.member_id, log.identity.cluster_id));
@@ -133,10 +141,10 @@ fn inspect(data: &DataDirectory, flags: StartFlags, report: &mut String) -> Resu
     }
     let condition =
         if is_doubtful { ", but serves only if other members confirm its list of members" } else { "" };
-    Ok(format!(
+    Ok(Found::Own(format!(
         "good: a start would apply {entries} entries of the log (up to {} of term {}){condition}",
         log.last.1.0, log.last.0.0
-    ))
+    )))
 }
 
 /// Describes the state in the checkpoint, without the changes in the log.

@@ -259,6 +259,7 @@ pub const COMMANDS: &[Command] = &[
         rows: &[
             Text(
                 "It only reads, and also while a server runs with the directory, whose newest writes may then be missing. \
+                 It exits with 3 if the server leaves too little memory for that. \
                  If DIR is a file, it says whether that is a good snapshot.",
             ),
             Word("--wal-dir", "DIR", "Where the log is, if it is not in the data directory."),

@@ -25,7 +25,7 @@ use etchd_store::files::FileName;
 use etchd_store::mvcc::ScannedSegment;
 
 /// The bytes of memory that even the shortest key takes during a start.
-const KEY_BYTES_MIN: u64 = 100;
+pub(super) const KEY_BYTES_MIN: u64 = 100;
 
 /// The error for the operator if the data directory can't be used.
 pub fn data_error(error: DiskError) -> StartError {

@@ -7,6 +7,7 @@
 
 mod append;
 mod directory;
+mod guarded;
 mod payloads;
 
 pub use self::append::append_committed;
@@ -14,6 +15,7 @@ pub use self::directory::{
     check_learners, check_memory, check_own_membership, data_error, log_is_gone, missing_log_advice, open,
     raft_error, recover_error,
 };
+pub use self::guarded::read_if_memory_allows;
 use self::payloads::Payloads;
 use crate::start::StartError;
 use bytes::Bytes;

@@ -14,7 +14,7 @@ use super::program::{Exit, print};
 use crate::config::options::{Form, Options};
 use crate::config::{Config, settings};
 use crate::entrance;
-use crate::examine::{Found, examine};
+use crate::examine::{Found, UNCHECKED, examine};
 use crate::import::StartFlags;
 use etchd_platform::disk::{MEMBER, bytes_below, has_former_layout, is_in_use};
 use etchd_platform::log::LogOutput;
@@ -139,6 +139,10 @@ fn check_data(config: &Config, report: &mut Report) -> bool {
             return false;
         }
         Ok(Found::Own(verdict)) => (verdict, 0, false),
+        Ok(Found::Unchecked) => {
+            report.add(WARNING, format!("the data was {UNCHECKED}"));
+            ("not checked".to_owned(), 0, false)
+        }
         Ok(Found::OfEtcd) => {
             let bytes = bytes_below(&folder.join(MEMBER));
             let text = format!("that of an etcd, {} MiB: a start imports it, and keeps it", bytes >> 20);

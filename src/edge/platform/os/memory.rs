@@ -12,7 +12,7 @@ use std::time::Duration;
 use crate::os::system::{self, field};
 use crate::os::{heap, huge_pages, mapped};
 use etchd_sequencer::node::MemoryUse;
-use etchd_stdx::limits::memory::LIMIT_BYTES_MIN;
+use etchd_stdx::limits::memory::{EMPTY_MEMBER_BYTES, LIMIT_BYTES_MIN};
 use etchd_stdx::time::Monotonic;
 
 /// The least time between two readings of the limits, which can change while the process runs, and between
@@ -112,6 +112,25 @@ pub fn measure() -> MemoryUse {
 /// memory and the limit of each control group that the process is in.
 pub fn available() -> u64 {
     available_in(Path::new("/"))
+}
+
+/// Returns the bytes that are free before the kernel OOM-kills a process, including swap space. Returns
+/// `None` if the other processes under the same limit are too small to include a server with data.
+pub fn free_if_shared() -> Option<u64> {
+    free_if_shared_in(Path::new("/"))
+}
+
+fn free_if_shared_in(root: &Path) -> Option<u64> {
+    let (limits, available) = (limits_in(root), available_in(root));
+    let swap = limits.soft.saturating_sub(limits.budget);
+    let others = (limits.hard - swap).saturating_sub(available).saturating_sub(used_in(root));
+    let swapped = groups(root).into_iter().find_map(|group| match group {
+        Group::V1(folder) => field(&read(&folder.join("memory.stat")), "total_swap "),
+        Group::V2(folder) => number(&folder.join("memory.swap.current")),
+    });
+    let machine_swap = kilobytes(&read(&root.join("proc/meminfo")), "SwapFree:").unwrap_or(0);
+    let free_swap = swap.saturating_sub(swapped.unwrap_or(0)).min(machine_swap);
+    (others >= EMPTY_MEMBER_BYTES).then(|| available.saturating_add(free_swap))
 }
 
 /// The folder of a control group.
@@ -245,6 +264,25 @@ mod tests {
         // A group above, which the container can't see.
         write("sys/fs/cgroup/memory/memory.stat", "hierarchical_memory_limit 52428800\ntotal_rss 10485760\n");
         assert_eq!(found().1, 50);
+    }
+
+    #[test]
+    fn memory_is_shared_only_with_processes_under_the_same_limit() {
+        let scratch = Scratch::new("shared");
+        let write = |path, text| write(&scratch, path, text);
+        let free = || free_if_shared_in(&scratch.0).map(|bytes| bytes >> 20);
+        write("proc/meminfo", "MemTotal: 9216000 kB\nMemAvailable: 4096000 kB\n");
+        assert_eq!(free(), Some(4_000));
+        write("proc/self/cgroup", "0::/\n");
+        write("sys/fs/cgroup/memory.max", "209715200\n");
+        write("sys/fs/cgroup/memory.stat", "anon 104857600\n");
+        assert_eq!(free(), Some(100));
+        write("proc/meminfo", "SwapTotal: 1024000 kB\nSwapFree: 512000 kB\n");
+        write("sys/fs/cgroup/memory.swap.max", "52428800\n");
+        write("sys/fs/cgroup/memory.swap.current", "10485760\n");
+        assert_eq!(free(), Some(140));
+        write("proc/self/status", "RssAnon:\t 100000 kB\n");
+        assert_eq!(free(), None);
     }
 
     #[test]

@@ -1,0 +1,156 @@
+//! Reads a data directory without taking memory that other processes need.
+//!
+//! In a server's cgroup, the kernel would OOM-kill the server, because it is the larger process. The manifest
+//! does not say how much memory the keys take, and the server's use changes, so every step is checked.
+
+use std::io::ErrorKind;
+
+use super::directory::KEY_BYTES_MIN;
+use super::{DataStore, OnProgress, RecoverError, read, read_with};
+use etchd_consensus::wal::{self, Outcome};
+use etchd_platform::disk::{DataDirectory, DiskError};
+use etchd_platform::os::memory;
+use etchd_sequencer::node::{MemoryUse, START_BYTES_PER_KEY};
+use etchd_state::checkpoint::{DamageKind, Restore, Restored};
+use etchd_stdx::append::PageSource;
+use etchd_stdx::workers::Workers;
+use etchd_store::files::FileName;
+use etchd_store::mvcc::ScannedSegment;
+
+/// Bytes that stay free for kernel memory, for huge pages, and for what the server allocates during a step.
+const RESERVE_BYTES: u64 = 8 << 20;
+/// Bytes per key for sorting the keys and building the index.
+const INDEX_BYTES_PER_KEY: u64 = 2 * START_BYTES_PER_KEY;
+/// The overhead of the shortest keys is this many times the size of their records.
+const KEY_OVERHEAD_FACTOR: u64 = 3;
+/// A decoded manifest or state file takes about this many times its size.
+const DECODED_FACTOR: u64 = 4;
+
+/// Reads like [`read`], but returns `None` if other processes leave too little memory.
+///
+/// # Errors
+/// Returns the error of an operation, or the reason why the data cannot be used.
+pub fn read_if_memory_allows(
+    data: &DataDirectory,
+    on_progress: OnProgress<'_>,
+) -> Result<Option<(Restored, Outcome)>, RecoverError<DiskError>> {
+    let (config, guarded, hash_seed) = (wal::Config::standard(), Guarded(data), 1);
+    if memory::free_if_shared().is_none() {
+        return read(config, data, hash_seed, on_progress).map(Some);
+    }
+    match read_with(config, &guarded, guarded.memory(), None, hash_seed, on_progress) {
+        Err(RecoverError::Store(DiskError::Failed { error, .. }))
+            if error.kind() == ErrorKind::OutOfMemory =>
+        {
+            Ok(None)
+        }
+        found => found.map(Some),
+    }
+}
+
+fn spare_bytes() -> u64 {
+    memory::free_if_shared().map_or(u64::MAX, |free| free.saturating_sub(RESERVE_BYTES))
+}
+
+/// A read-only data directory whose reads fail with [`ErrorKind::OutOfMemory`] before they take too much.
+struct Guarded<'a>(&'a DataDirectory);
+
+impl Guarded<'_> {
+    fn require(&self, bytes: u64) -> Result<(), DiskError> {
+        if bytes <= spare_bytes() { Ok(()) } else { self.fail("read", ErrorKind::OutOfMemory) }
+    }
+
+    fn fail(&self, action: &'static str, kind: ErrorKind) -> Result<(), DiskError> {
+        Err(DiskError::Failed { action, path: self.0.files().path().to_owned(), error: kind.into() })
+    }
+}
+
+/// The size of a file. If it is missing, the read reports that.
+fn file_bytes(path: &std::path::Path) -> u64 {
+    path.metadata().map_or(0, |metadata| metadata.len())
+}
+
+impl DataStore for Guarded<'_> {
+    type Error = DiskError;
+
+    const PAGES: PageSource = DataDirectory::PAGES;
+
+    /// Counts only spare memory, so that recovery leaves the values in their files if it is tight.
+    fn memory(&self) -> Option<MemoryUse> {
+        let own = memory::measure();
+        let limit = own.limit.min(own.used.saturating_add(spare_bytes()));
+        Some(MemoryUse::within(limit, own.used, own.budget.map(|budget| budget.min(limit))))
+    }
+
+    fn read(&self, name: FileName) -> Result<Vec<u8>, DiskError> {
+        self.require(file_bytes(&self.0.files().path_of(name)).saturating_mul(DECODED_FACTOR))?;
+        self.0.read(name)
+    }
+
+    fn read_segment(&self, number: u64) -> Result<Vec<u8>, DiskError> {
+        self.require(file_bytes(&self.0.log().segment_path(number)))?;
+        let image = self.0.read_segment(number)?;
+        // Recovery copies the entries. The unused end of a new segment is zeros.
+        let written = image.iter().rposition(|byte| *byte != 0).unwrap_or(0);
+        self.require(written as u64).map(|()| image)
+    }
+
+    fn read_segments(
+        &self,
+        restore: &Restore,
+        on_read: &mut (dyn FnMut(u64) + Send),
+    ) -> Result<Vec<Result<ScannedSegment, DamageKind>>, DiskError> {
+        let bytes =
+            restore.next_segments().iter().fold(0, |sum: u64, (.., bytes)| sum.saturating_add(*bytes));
+        let index = restore.keys().saturating_mul(INDEX_BYTES_PER_KEY);
+        // Long keys are copied, and short ones have a fixed overhead.
+        let overhead =
+            restore.keys().saturating_mul(KEY_BYTES_MIN).min(bytes.saturating_mul(KEY_OVERHEAD_FACTOR));
+        self.require(bytes.saturating_add(overhead).saturating_add(index))?;
+        self.0.read_segments(restore, on_read)
+    }
+
+    fn segments(&self) -> Result<Vec<(u64, u64)>, DiskError> {
+        self.0.segments()
+    }
+
+    fn read_head(&self, number: u64, bytes: usize) -> Result<Vec<u8>, DiskError> {
+        self.0.read_head(number, bytes)
+    }
+
+    fn names(&self) -> Result<Vec<FileName>, DiskError> {
+        self.0.names()
+    }
+
+    fn workers(bytes: u64) -> Workers {
+        DataDirectory::workers(bytes)
+    }
+
+    fn read_beside<L, E, R: Send>(
+        &self,
+        load: impl FnOnce() -> Result<L, E>,
+        read: impl FnOnce(&Self) -> R + Send,
+    ) -> Result<(L, R), E> {
+        self.0.read_beside(load, |_| read(self))
+    }
+
+    fn is_full(error: &DiskError) -> bool {
+        error.is_full()
+    }
+
+    fn create_segment(&self, _: u64, _: u64) -> Result<(), DiskError> {
+        self.fail("write", ErrorKind::Unsupported)
+    }
+
+    fn recycle_segment(&self, _: u64, _: u64) -> Result<(), DiskError> {
+        self.fail("write", ErrorKind::Unsupported)
+    }
+
+    fn write_synced(&self, _: u64, _: u64, _: &[u8]) -> Result<(), DiskError> {
+        self.fail("write", ErrorKind::Unsupported)
+    }
+
+    fn settle_segments(&self) -> Result<(), DiskError> {
+        self.fail("sync", ErrorKind::Unsupported)
+    }
+}
