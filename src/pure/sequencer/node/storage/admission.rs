@@ -18,7 +18,6 @@ use crate::node::messages::{Proposal, Ticket};
 use etchd_consensus::raft::Message;
 use etchd_state::api::log_payload;
 use etchd_state::apply::need::{Need, Outlook};
-use etchd_stdx::limits::memory::PLAIN_GROWTH_MAX;
 use etchd_stdx::time::Monotonic;
 use etchd_stdx::types::LogIndex;
 
@@ -47,7 +46,7 @@ pub(super) fn bytes_of(message: &Message) -> u64 {
 /// True while a new leader can't judge requests, because nothing is reserved for the entries of former
 /// leaders.
 fn awaits_former_entries(core: &Core, room: &Room) -> bool {
-    room.unchecked == 0 && core.leads() && core.applied_term != core.raft.term()
+    room.needs_exact_admission() && core.leads() && core.applied_term != core.raft.term()
 }
 
 /// The decision about a request.
@@ -94,7 +93,7 @@ impl Admission {
         prospects: Prospects,
     ) -> Verdict {
         let Some(room) = memory.room() else { return Verdict::Fits(0) };
-        match self.guess(core, room, proposal.payload.len() as u64) {
+        match room.estimate(proposal.payload.len() as u64, self.reserved(core)) {
             Some(bytes) if proposal.is_plain => Verdict::Fits(bytes),
             _ => self.judge(core, memory, &proposal.payload, true, prospects),
         }
@@ -110,7 +109,7 @@ impl Admission {
         prospects: Prospects,
     ) -> Verdict {
         let Some(room) = memory.room() else { return Verdict::Fits(0) };
-        let verdict = match (self.guess(core, room, bytes_of(message)), &message.entries[..]) {
+        let verdict = match (room.estimate(bytes_of(message), self.reserved(core)), &message.entries[..]) {
             (Some(bytes), _) => Verdict::Fits(bytes),
             (None, [entry]) => self.judge(core, memory, &entry.payload, false, prospects),
             (None, _) => Verdict::Waits,
@@ -131,13 +130,6 @@ impl Admission {
             return 0;
         }
         (core.requests.reserved_bytes() + self.forwarded_bytes).max(core.raft.uncommitted_bytes() as u64)
-    }
-
-    /// The most that plain requests of this size can need, if there is so much room that they need not be
-    /// decoded.
-    #[inline]
-    fn guess(&self, core: &Core, room: &Room, bytes: u64) -> Option<u64> {
-        Some(bytes * PLAIN_GROWTH_MAX).filter(|most| self.reserved(core) + most < room.unchecked)
     }
 
     #[cold]
@@ -170,8 +162,8 @@ impl Admission {
                 Verdict::TooLarge { needed: now.data, left }
             };
         }
-        if now.answer > room.for_answer {
-            return Verdict::TooLarge { needed: now.answer, left: room.for_answer };
+        if now.answer > room.budget.response_max {
+            return Verdict::TooLarge { needed: now.answer, left: room.budget.response_max };
         }
         if awaits_former_entries(core, room) {
             return Verdict::Waits;
@@ -180,9 +172,9 @@ impl Admission {
         let Need { data, answer, adds } =
             if reserved == 0 { now } else { need_after(1 + unapplied + core.requests.waiters()) };
         let fits = |bytes, room| bytes == 0 || reserved + bytes <= room;
-        let fits_beside_others = reserved < room.for_requests()
+        let fits_beside_others = reserved < room.budget.in_flight_max
             && fits(data, room.for_writes(core, adds, is_own))
-            && fits(answer, room.for_answer);
+            && fits(answer, room.budget.response_max);
         if reserved == 0 || fits_beside_others {
             Verdict::Fits(payload.len() as u64 + data + answer)
         } else {
