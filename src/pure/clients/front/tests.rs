@@ -92,6 +92,7 @@ fn view(store: &mut Store) -> View {
         is_learner: false,
         is_left_behind: false,
         full_disk: None,
+        memory: None,
         full_memory: None,
         room_for_requests: usize::MAX,
         local_read_ok: true,

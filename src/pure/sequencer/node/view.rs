@@ -54,6 +54,8 @@ pub struct View {
     pub is_left_behind: bool,
     /// The disk of this member that has no room, if there is one.
     pub full_disk: Option<Disk>,
+    /// The last measurement of this member's memory, without what can be evicted.
+    pub memory: Option<MemoryUse>,
     /// The memory of this member, if it has no room.
     pub full_memory: Option<MemoryUse>,
     /// The bytes of unanswered requests of all shards for which the memory has room.
@@ -112,6 +114,7 @@ impl View {
             fresh_at: None,
             is_left_behind: false,
             full_disk: None,
+            memory: None,
             full_memory: None,
             room_for_requests: usize::MAX,
             local_read_ok: false,

@@ -31,8 +31,8 @@ pub(crate) struct SnapshotRead {
     _pin: Arc<Pin>,
     /// The checksum of everything that was made so far.
     hash: Context,
-    /// The member's free space when the snapshot began.
-    pub space_at_start: Space,
+    /// The most free space that the member was seen to have since the snapshot began.
+    pub most_space: Space,
     /// The time since which the snapshot has been waiting for its client.
     pub waiting_since: Option<Monotonic>,
 }
@@ -60,7 +60,7 @@ impl SnapshotRead {
             parts: Parts::new(snapshot),
             version,
             hash: Context::new(&SHA256),
-            space_at_start: Space::of(view),
+            most_space: Space::of(view),
             waiting_since: None,
         }
     }

@@ -11,37 +11,61 @@ use etchd_stdx::limits::pinned::SNAPSHOT_STALL_SECONDS;
 const STALLED_PARTS: u64 = 2;
 /// The same for a download that makes progress, and may well finish.
 const READING_PARTS: u64 = 8;
+/// No download may use the last part in this many of a limit. Each of several staggered downloads would
+/// otherwise get its share of what the earlier ones have left.
+const FLOOR_PARTS: u64 = 16;
 
 /// The free space of a member.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Space {
-    /// The bytes that are left of the quota.
-    quota: u64,
-    /// Proportional to the memory that the keys leave.
-    memory: u64,
+    /// Of the quota, and of the memory.
+    resources: [Resource; 2],
     /// True if puts are rejected for lack of memory, disk space or quota.
     is_full: bool,
 }
 
+/// In bytes.
+#[derive(Clone, Copy, Debug)]
+struct Resource {
+    free: u64,
+    limit: u64,
+}
+
 impl Space {
     pub(crate) fn of(view: &View) -> Space {
+        let quota = (view.settings.quota_bytes.unwrap_or(u64::MAX), view.db_bytes_in_use);
+        let memory = view.memory.map_or((u64::MAX, 0), |memory| (memory.limit, memory.needed()));
         Space {
-            quota: view.settings.quota_bytes.unwrap_or(u64::MAX).saturating_sub(view.db_bytes_in_use),
-            memory: view.room_for_requests as u64,
+            resources: [quota, memory]
+                .map(|(limit, used)| Resource { free: limit.saturating_sub(used), limit }),
             is_full: view.is_full() || view.alarms.refuse_more().is_some(),
+        }
+    }
+
+    /// Keeps the greater free space of each resource.
+    pub(super) fn raise_to(&mut self, now: Space) {
+        self.is_full &= now.is_full;
+        for (most, now) in self.resources.iter_mut().zip(now.resources) {
+            most.free = most.free.max(now.free);
         }
     }
 }
 
-/// `start` is the space when the download began, and `waited` the time for which its client has read nothing.
-pub(super) fn must_abort(start: Space, now: Space, waited: Duration) -> bool {
+/// `most` is the most space that there has been during the download, and `waited` the time for which its
+/// client has read nothing.
+pub(super) fn must_abort(most: Space, now: Space, waited: Duration) -> bool {
     let is_stalled = waited >= Duration::from_secs(SNAPSHOT_STALL_SECONDS);
     // Operators take a backup of a full member before they repair it.
-    if start.is_full && now.is_full {
+    if most.is_full {
         return is_stalled;
     }
     let parts = if is_stalled { STALLED_PARTS } else { READING_PARTS };
-    now.is_full || now.quota < start.quota / parts || now.memory < start.memory / parts
+    let is_low = |(most, now): (Resource, Resource)| {
+        // A store that is nearly full by itself must still allow a backup.
+        let floor = now.limit / FLOOR_PARTS;
+        now.free < most.free / parts || now.free < floor && most.free >= floor
+    };
+    now.is_full || most.resources.into_iter().zip(now.resources).any(is_low)
 }
 
 #[cfg(test)]
@@ -50,9 +74,12 @@ mod tests {
 
     #[test]
     fn a_download_is_aborted_before_it_stops_writes() {
-        let space = |quota, memory, is_full| Space { quota, memory, is_full };
+        let space = |quota, memory, is_full| Space {
+            resources: [quota, memory].map(|free| Resource { free, limit: 960 }),
+            is_full,
+        };
         let (roomy, full) = (space(800, 800, false), space(0, 800, true));
-        for (start, now, waited, expected) in [
+        for (mut most, now, waited, expected) in [
             (roomy, roomy, 3_600, false),
             (roomy, space(400, 400, false), 5, false),
             (roomy, space(399, 800, false), 5, true),
@@ -61,14 +88,17 @@ mod tests {
             (roomy, space(99, 800, false), 0, true),
             (roomy, space(800, 99, false), 0, true),
             (roomy, space(800, 800, true), 0, true),
+            (space(100, 800, false), space(59, 800, false), 0, true),
+            (space(50, 800, false), space(10, 800, false), 0, false),
             (full, full, 4, false),
             (full, full, 5, true),
             (full, roomy, 5, false),
         ] {
+            most.raise_to(now);
             assert_eq!(
-                must_abort(start, now, Duration::from_secs(waited)),
+                must_abort(most, now, Duration::from_secs(waited)),
                 expected,
-                "{start:?} {now:?} {waited}"
+                "{most:?} {now:?} {waited}"
             );
         }
     }

@@ -141,9 +141,10 @@ fn slow_snapshots(context: &mut Context, connections: &mut Connections, view: &V
     let behind = context.calls.snapshot_pins.below(view.kv.compact_revision()).into_iter();
     let victims = behind.filter_map(|origin| {
         let key = *connections.get_mut(origin.connection)?.calls.get(&origin.stream)?;
-        let Call { state: State::Snapshot(read), .. } = context.calls.get(key)? else { return None };
+        let Call { state: State::Snapshot(read), .. } = context.calls.get_mut(key)? else { return None };
         let waited = read.waiting_since.map_or(Duration::ZERO, |since| context.now.since(since));
-        history::must_abort(read.space_at_start, space, waited)
+        read.most_space.raise_to(space);
+        history::must_abort(read.most_space, space, waited)
             .then_some(Victim::Snapshot(origin.connection, key))
     });
     victims.collect()

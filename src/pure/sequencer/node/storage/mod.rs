@@ -269,6 +269,11 @@ impl Storage {
         !Quota::has_room(core, 0) || self.memory.shortage().is_some()
     }
 
+    /// The last measurement of the memory, without what can be evicted.
+    pub(super) fn permanent_memory(&self) -> Option<MemoryUse> {
+        self.memory.room().map(|room| room.budget.permanent)
+    }
+
     /// The last measurement of the memory, if it is so short that nothing may be added.
     pub(super) fn memory_shortage(&self) -> Option<MemoryUse> {
         self.memory.shortage()

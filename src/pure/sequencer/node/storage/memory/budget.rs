@@ -67,7 +67,7 @@ pub(super) struct WriteKind {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Budget {
     /// The measurement, with only permanent memory counted as used.
-    pub(super) permanent: MemoryUse,
+    pub permanent: MemoryUse,
     /// The permanent memory that the store, the leases, the users and the roles account for.
     pub(super) data: u64,
     /// The permanent memory that nothing accounts for, such as buffers and fragmentation.
