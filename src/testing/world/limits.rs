@@ -232,7 +232,7 @@ impl World {
         self.counts.turns_short += u64::from(is_refusing);
         let is_overrun = |limits: Limits| limits.overruns_small_member && limits.small_member == Some(member);
         if self.plan.limits.is_some_and(is_overrun) {
-            self.check_burst(member, MemoryUse { used: memory.used + held.log, ..memory });
+            self.check_burst(member, held, MemoryUse { used: memory.used + held.log - held.freed, ..memory });
         } else {
             self.filling.has_been_short |= is_refusing;
         }
@@ -250,11 +250,14 @@ impl World {
 
     /// Checks that keys and log leave room for what the leader keeps sending. Bulk deletes and snapshots may
     /// use that room.
-    fn check_burst(&mut self, member: usize, memory: MemoryUse) {
+    fn check_burst(&mut self, member: usize, held: Held, memory: MemoryUse) {
         let is_only_growing =
             self.phase == Phase::Faults && !self.filling.has_been_short && self.counts.restored == 0;
         if is_only_growing && memory.used + memory.margin() / BURST_PART > memory.limit {
-            self.violation("C28", format!("member {member} is killed by a burst of entries: {memory:?}"));
+            self.violation(
+                "C28",
+                format!("member {member} is killed by a burst of entries: {held:?} of {}", memory.limit),
+            );
         }
     }
 
@@ -344,6 +347,8 @@ impl World {
                 (Step::Compact, _) => Step::Delete,
                 (Step::Delete, Outcome::Answered { .. }) => {
                     way.from = end(way);
+                    // Deletes may have been refused only until a stalled snapshot was aborted.
+                    way.refusals = way.refusals.saturating_sub(u32::from(self.plan.has_stalled_reader));
                     Step::Compact
                 }
                 (Step::Delete, Outcome::Refused(Refusal::NoSpace)) => {

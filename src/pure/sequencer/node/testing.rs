@@ -42,6 +42,8 @@ pub struct Held {
     pub keys: u64,
     /// What a start needs beyond them.
     pub start: u64,
+    /// The part of `start` that a running compaction has already freed.
+    pub freed: u64,
     /// Records that lie in no mapped file, including the whole segments that responses keep alive.
     pub records: u64,
     /// Entries of the log, and requests that wait for memory.
@@ -57,6 +59,7 @@ impl<'a> Testing<'a> {
         Held {
             keys: applier.store().key_bytes(),
             start: start_bytes(applier.store()),
+            freed: applier.store().bytes_freed_in_pass(),
             records: applier.store().record_bytes_in_memory() + applier.store().orphans().bytes(false),
             log: self.core.log_bytes() + self.waiting_bytes,
             answer: applier.answer_bytes() as u64,

@@ -4,6 +4,7 @@ package testserver
 
 import (
 	"bytes"
+	"context"
 	"fmt"
 	"net"
 	"net/url"
@@ -89,12 +90,14 @@ func start(t testing.TB, config *embed.Config) error {
 		case <-until:
 			server.Process.Kill()
 			<-ended
-			return fmt.Errorf("the server does not listen\n%s", log.String())
+			return fmt.Errorf("the server is not ready\n%s", log.String())
 		case <-time.After(10 * time.Millisecond):
 		}
 		if connection, err := net.Dial("tcp", config.ListenClientUrls[0].Host); err == nil {
 			connection.Close()
-			break
+			if isReady(t, config) {
+				break
+			}
 		}
 	}
 	t.Cleanup(func() {
@@ -102,6 +105,17 @@ func start(t testing.TB, config *embed.Config) error {
 		<-ended
 	})
 	return nil
+}
+
+// isReady reports whether the server responds to a read. It listens before it has elected itself, and tests that
+// count reads have to end before Kubernetes' compactor makes its first one.
+func isReady(t testing.TB, config *embed.Config) bool {
+	client := connect(t, config)
+	defer client.Close()
+	ctx, cancel := context.WithTimeout(context.Background(), 2*time.Second)
+	defer cancel()
+	_, err := client.KV.Get(ctx, "ready")
+	return err == nil
 }
 
 func arguments(config *embed.Config) []string {
