@@ -386,10 +386,12 @@ pub mod leases {
     pub const BACKLOG_BYTES_MIN: usize = super::request::PROPOSAL_BYTES_OUTSTANDING_MAX / 8;
 }
 
-/// Bounds on the compacted data that slow clients keep alive (`clients::front::pinned`).
+/// Bounds on the memory and disk space that slow clients keep alive (`clients::front::pinned`).
 pub mod pinned {
-    /// Seconds for which a response may keep any amount alive, so that cleaning aborts no ordinary response.
+    /// Seconds for which a response may be unread, or keep compacted data alive, before it can be aborted.
     pub const GRACE_SECONDS: u64 = 1;
+    /// Milliseconds for which it may be unread while the last spare memory is being used up.
+    pub const URGENT_GRACE_MILLISECONDS: u64 = 200;
     /// Seconds without a read after which a snapshot download counts as stalled, and is aborted sooner.
     pub const SNAPSHOT_STALL_SECONDS: u64 = 5;
 }

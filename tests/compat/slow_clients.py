@@ -141,7 +141,7 @@ class Usage:
         self.longest_pause = 0
         # The keys take too little memory to be subtracted.
         quarter = (setup.memory_limit or Scrape(member).total("etchd_memory_budget_bytes")) // 4
-        pinned, queued = min(quarter, setup.quota), min(quarter, setup.shards * QUEUED_EVENTS)
+        pinned, queued = min(2 * quarter, setup.quota), min(quarter, setup.shards * QUEUED_EVENTS)
         planned = memory(member, "RssAnon") + setup.quota + pinned + queued + len(KINDS) * ROUNDS * CONNECTION
         self.bounds = {
             "anonymous memory": setup.memory_limit or planned,

@@ -98,7 +98,7 @@ impl World {
         self.counts.aborted = self.counts.aborted.max(aborted);
         let keeps_full = view.is_full() && pinned.is_some_and(|pinned| pinned < view.kv.compact_revision());
         // During the faults, a checkpoint on a stuck disk keeps segments alive, too.
-        let is_beyond = self.phase != Phase::Faults && (keeps_full || bytes > machine.memory_limit / 4);
+        let is_beyond = self.phase != Phase::Faults && (keeps_full || bytes > machine.memory_limit / 2);
         machine.pinned_since = is_beyond.then(|| machine.pinned_since.unwrap_or(self.now));
         if machine.pinned_since.take_if(|since| self.now - *since > EXCESS_MAX).is_some() {
             self.violation(

@@ -436,7 +436,7 @@ pub(super) fn log_warning(warning: &Warning, now: Monotonic) {
             tracing::warn!(
                 remote = address.as_deref(),
                 repeated = (repeated > 0).then_some(repeated),
-                "aborted a response to a slow client, because it kept too much compacted data alive"
+                "aborted a response to a slow client, because the member needs its memory or disk space"
             );
         }
     }

@@ -262,7 +262,7 @@ impl Front {
         if self.context.has_abandoned_renewals {
             abandoned::give_up_renewals(&mut self.context);
         }
-        if self.pinned.has_work(&self.context.calls, view) {
+        if self.pinned.has_work(&self.context, &self.connections, view) {
             for victim in self.pinned.turn(&mut self.context, &mut self.connections, view) {
                 self.abort(victim);
             }
@@ -270,7 +270,7 @@ impl Front {
         self.context.watches.has_work(view)
     }
 
-    /// Drops a response that keeps too much compacted data alive.
+    /// Drops a response that holds too much memory or disk space.
     fn abort(&mut self, victim: Victim) {
         let (Victim::Snapshot(key, _) | Victim::Stream(key, _) | Victim::Connection(key)) = victim;
         let Some(connection) = self.connections.get_mut(key) else { return };
@@ -450,6 +450,7 @@ impl Front {
         let shared = self.connections.shared_bytes();
         self.visit(key, |context, connection| {
             connection.is_sending = false;
+            connection.oversized_send = 0;
             // Below this bound the pressure holds no call back.
             if connection.held_bytes > limits::account::ANSWERS_BYTES_MAX {
                 context.set_pressure(connection, shared, view);
@@ -549,6 +550,9 @@ impl Front {
                     && let Some(connection) = connections.get_mut(key)
                 {
                     connection.bulk_sent_at = Some(context.now);
+                }
+                if transmit.len() > 2 * limits::shard::SEND_BYTES_MAX {
+                    self.visit(key, |_, connection| connection.oversized_send = transmit.len());
                 }
             }
             Some(Outgoing::Close(key)) => self.forget(key),

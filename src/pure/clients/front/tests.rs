@@ -93,6 +93,7 @@ fn view(store: &mut Store) -> View {
         is_left_behind: false,
         full_disk: None,
         memory: None,
+        spare_memory: u64::MAX,
         full_memory: None,
         room_for_requests: usize::MAX,
         local_read_ok: true,

@@ -551,6 +551,12 @@ impl Session {
         }
     }
 
+    /// A number that changes when the client reads from an HTTP/2 stream. `None` if nothing waits for it.
+    pub fn stream_progress(&mut self, stream: StreamId) -> Option<u64> {
+        let Protocol::Http2(rpc) = &mut self.protocol else { return None };
+        rpc.stream_progress(stream)
+    }
+
     /// Passes the unsent pieces of a stream to `visit`, which may replace shared memory by a copy of itself.
     pub fn visit_unsent(&mut self, stream: StreamId, visit: impl FnMut(&mut [Piece])) {
         match &mut self.protocol {

@@ -656,6 +656,7 @@ impl Node {
             is_left_behind: self.storage.is_left_behind(core) || self.data_age.is_too_old,
             full_disk: self.storage.full_disk(),
             memory: self.storage.permanent_memory(),
+            spare_memory: self.storage.spare_memory(),
             full_memory: self.storage.memory_shortage(),
             room_for_requests: self.storage.room_for_requests(),
             local_read_ok: core.raft.reads_locally(),

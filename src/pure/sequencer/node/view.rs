@@ -56,6 +56,8 @@ pub struct View {
     pub full_disk: Option<Disk>,
     /// The last measurement of this member's memory, without what can be evicted.
     pub memory: Option<MemoryUse>,
+    /// The bytes of memory that are free or could be evicted, beyond the margin.
+    pub spare_memory: u64,
     /// The memory of this member, if it has no room.
     pub full_memory: Option<MemoryUse>,
     /// The bytes of unanswered requests of all shards for which the memory has room.
@@ -115,6 +117,7 @@ impl View {
             is_left_behind: false,
             full_disk: None,
             memory: None,
+            spare_memory: u64::MAX,
             full_memory: None,
             room_for_requests: usize::MAX,
             local_read_ok: false,

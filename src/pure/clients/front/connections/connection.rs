@@ -58,6 +58,8 @@ pub(crate) struct Connection {
     pub is_sending: bool,
     /// The shared memory in the last send. The kernel reads from it until that send ends.
     pub in_flight: Vec<Weak<dyn SharedMemory>>,
+    /// The bytes of the send in flight, if a long JSON message makes it larger than a send should be.
+    pub oversized_send: usize,
     /// True if the connection is in the queue of those that may have something to send.
     pub is_in_output: bool,
     /// True if the connection is in the queue of those whose events wait.
@@ -131,6 +133,7 @@ impl Connection {
             progress_asker: None,
             is_sending: false,
             in_flight: Vec::new(),
+            oversized_send: 0,
             is_in_output: false,
             is_in_input: false,
             is_read_ahead: false,

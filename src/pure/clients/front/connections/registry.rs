@@ -118,7 +118,7 @@ impl Connections {
         if is_silent || connection.silent_since.is_some() || is_in_handshake != connection.is_in_handshake {
             self.note_stage(connection, is_silent, is_in_handshake);
         }
-        let held = connection.session.held_bytes();
+        let held = connection.session.held_bytes() + connection.oversized_send;
         self.held_bytes = self.held_bytes - connection.held_bytes + held;
         connection.held_bytes = held;
         self.arm(connection);

@@ -1,4 +1,4 @@
-//! Which response keeps which orphans alive, and which responses are aborted when that is too much.
+//! Which response keeps which memory and files alive, and which responses are aborted when that is too much.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -7,15 +7,17 @@ use super::Victim;
 use etchd_protocol::session::StreamId;
 use etchd_sequencer::node::View;
 use etchd_stdx::limits::mvcc::QUOTA_BYTES_DEFAULT;
-use etchd_stdx::limits::pinned::GRACE_SECONDS;
+use etchd_stdx::limits::pinned::{GRACE_SECONDS, URGENT_GRACE_MILLISECONDS};
 use etchd_stdx::orphans::Orphan;
 use etchd_stdx::slab::Key;
 use etchd_stdx::time::Monotonic;
 
 /// An orphan is sparse if copies for all its references take at most one part in this many of it.
 const SPARSE_PARTS: u64 = 4;
+/// Watchers share buffers of at least this many bytes, which therefore count only once.
+const SHARED_BUFFER_BYTES_MIN: usize = 64 * 1024;
 
-/// Something that refers to records, with the key of its connection.
+/// A response or a part of one, with the key of its connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Holder {
     Stream(Key, StreamId),
@@ -26,15 +28,25 @@ pub(super) enum Holder {
 /// What one scan has found.
 #[derive(Default)]
 pub(super) struct Ledger {
-    /// By the id of the orphan.
-    segments: BTreeMap<u64, Segment>,
+    blocks: BTreeMap<BlockId, Block>,
     holders: BTreeMap<Holder, Holding>,
 }
 
-struct Segment {
+/// Memory or a file that is freed when all its holders are gone.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum BlockId {
+    Orphan(u64),
+    /// A large buffer, by its address.
+    Buffer(usize),
+    /// All small buffers of one holder.
+    Own(Holder),
+}
+
+#[derive(Default)]
+struct Block {
     bytes: u64,
     is_file: bool,
-    /// The bytes of its records, once for each reference.
+    /// The bytes of an orphan's records, once for each reference.
     referenced: u64,
     /// True if it is sparse and no scan has tried to copy its records yet.
     awaits_copy: bool,
@@ -42,107 +54,164 @@ struct Segment {
 
 #[derive(Default)]
 struct Holding {
-    segments: BTreeSet<u64>,
-    /// The end of the first of the successive scans that have found it.
-    since: Monotonic,
+    blocks: BTreeSet<BlockId>,
+    /// Changes when the client reads. `None` if the response does not wait for its client.
+    progress: Option<u64>,
+    /// The first of the successive scans that have found this progress.
+    stalled_since: Monotonic,
+    /// The first of the successive scans that have found an orphan among the blocks.
+    pinning_since: Option<Monotonic>,
 }
 
-/// The limit for the orphans in memory, or for those in files, in bytes.
+/// The member's limit for what responses hold in memory, or in files. All amounts are bytes.
 #[derive(Clone, Copy)]
 pub(super) struct Budget {
     in_files: bool,
-    /// What the orphans of the whole member exceed their limit by.
-    excess: u64,
-    /// This shard's part of the limit. It may pin more while there is no excess.
-    share: u64,
-    /// This shard's part of what is left of half the limit. Filling it gets no response aborted.
-    pub spare: u64,
+    limit: u64,
+    /// What the orphans of all shards take.
+    orphans: u64,
+    shards: u64,
+    /// The time after which a client that reads nothing counts as stalled.
+    patience: Duration,
+    /// True if clients that do read have to give up their orphans, too.
+    includes_readers: bool,
 }
 
 impl Budget {
     pub(super) fn of(view: &View, in_files: bool, shards: usize) -> Budget {
         // A single response pins no more than the store had.
         let quota = view.settings.quota_bytes.unwrap_or(view.db_bytes.max(QUOTA_BYTES_DEFAULT));
-        let limit = match in_files {
-            false => quota.min(view.room_for_requests as u64),
-            true if view.full_disk.is_some() => 0,
-            true => quota,
-        };
-        let (used, shards) = (view.kv.orphans().bytes(in_files), shards as u64);
-        let spare = (limit / 2).saturating_sub(used) / shards;
-        Budget { in_files, excess: used.saturating_sub(limit), share: limit / shards, spare }
+        let (orphans, shards) = (view.kv.orphans().bytes(in_files), shards as u64);
+        let mut patience = Duration::from_secs(GRACE_SECONDS);
+        if in_files {
+            let limit = if view.full_disk.is_some() { 0 } else { quota };
+            return Budget { in_files, limit, orphans, shards, patience, includes_readers: true };
+        }
+        // Responses may hold as much as they leave, which is half of what there would be without them.
+        let limit = view.spare_memory.max(view.room_for_requests as u64);
+        let limit = if orphans > quota { limit.min(quota) } else { limit };
+        let is_tight = view.spare_memory < view.room_for_requests as u64;
+        // The member is not full yet if the memory has gone only just now.
+        if is_tight && view.full_memory.is_none() {
+            patience = Duration::from_millis(URGENT_GRACE_MILLISECONDS);
+        }
+        Budget { in_files, limit, orphans, shards, patience, includes_readers: is_tight || orphans > quota }
+    }
+
+    /// What this shard may add without getting a response aborted.
+    pub(super) fn copy_room(self) -> u64 {
+        (self.limit / 2).saturating_sub(self.orphans) / self.shards
     }
 }
 
-impl Segment {
+impl Block {
     fn is_sparse(&self) -> bool {
-        self.referenced <= self.bytes / SPARSE_PARTS
+        (1..=self.bytes / SPARSE_PARTS).contains(&self.referenced)
+    }
+}
+
+impl BlockId {
+    fn is_orphan(&self) -> bool {
+        matches!(self, BlockId::Orphan(_))
     }
 }
 
 impl Ledger {
     /// Counts a reference to `record_bytes` of an orphan.
-    pub(super) fn add(&mut self, holder: Holder, orphan: &Orphan, record_bytes: usize) {
-        let new = Segment { bytes: orphan.bytes, is_file: orphan.is_file, referenced: 0, awaits_copy: false };
-        self.segments.entry(orphan.id).or_insert(new).referenced += record_bytes as u64;
-        self.holders.entry(holder).or_default().segments.insert(orphan.id);
+    pub(super) fn add_record(&mut self, holder: Holder, orphan: &Orphan, record_bytes: usize) {
+        let block = self.hold(holder, BlockId::Orphan(orphan.id));
+        (block.bytes, block.is_file) = (orphan.bytes, orphan.is_file);
+        block.referenced += record_bytes as u64;
+    }
+
+    /// Counts a buffer with encoded bytes of a response.
+    pub(super) fn add_buffer(&mut self, holder: Holder, buffer: &[u8]) {
+        if buffer.len() < SHARED_BUFFER_BYTES_MIN {
+            return self.add_own(holder, buffer.len());
+        }
+        self.hold(holder, BlockId::Buffer(buffer.as_ptr().addr())).bytes = buffer.len() as u64;
+    }
+
+    /// Counts memory that no other holder shares.
+    pub(super) fn add_own(&mut self, holder: Holder, bytes: usize) {
+        self.hold(holder, BlockId::Own(holder)).bytes += bytes as u64;
+    }
+
+    /// Notes that a response waits for its client, with a number that changes when the client reads.
+    pub(super) fn set_progress(&mut self, holder: Holder, progress: u64) {
+        self.holders.entry(holder).or_default().progress = Some(progress);
+    }
+
+    fn hold(&mut self, holder: Holder, id: BlockId) -> &mut Block {
+        self.holders.entry(holder).or_default().blocks.insert(id);
+        self.blocks.entry(id).or_default()
     }
 
     /// Completes the result of a scan with what the one before knew.
     pub(super) fn following(mut self, before: &Ledger, now: Monotonic) -> Ledger {
         for (holder, holding) in &mut self.holders {
-            holding.since = before.holders.get(holder).map_or(now, |before| before.since);
+            let before = before.holders.get(holder);
+            let unmoved =
+                before.filter(|before| before.progress.is_some() && before.progress == holding.progress);
+            holding.stalled_since = unmoved.map_or(now, |before| before.stalled_since);
+            let since = before.and_then(|before| before.pinning_since).unwrap_or(now);
+            holding.pinning_since = holding.blocks.iter().any(BlockId::is_orphan).then_some(since);
         }
-        for (id, segment) in &mut self.segments {
-            segment.awaits_copy = segment.is_sparse() && !before.is_sparse(*id);
+        for (id, block) in &mut self.blocks {
+            block.awaits_copy = block.is_sparse() && !before.blocks.get(id).is_some_and(Block::is_sparse);
         }
         self
     }
 
     /// True if copying the referenced records of this orphan would free most of it.
-    pub(super) fn is_sparse(&self, id: u64) -> bool {
-        self.segments.get(&id).is_some_and(Segment::is_sparse)
+    pub(super) fn is_sparse(&self, orphan: &Orphan) -> bool {
+        self.blocks.get(&BlockId::Orphan(orphan.id)).is_some_and(Block::is_sparse)
     }
 
     /// True if the next scan has records to copy.
     pub(super) fn has_new_sparse(&self) -> bool {
-        self.segments.values().any(|segment| segment.awaits_copy)
+        self.blocks.values().any(|block| block.awaits_copy)
     }
 
-    /// Removes holders until the budget is kept. The greatest product of bytes and age goes first, which
-    /// spares both a large list that is being read and a paused watcher with a few events.
+    /// Removes holders until the budget is kept: stalled ones before those that are read, and large ones first.
     pub(super) fn take_victims(&mut self, budget: Budget, now: Monotonic) -> Vec<Victim> {
-        if budget.excess == 0 {
-            return Vec::new();
-        }
-        let size = |id: &u64| {
-            let segment = &self.segments[id];
-            if segment.is_file == budget.in_files && !segment.awaits_copy { segment.bytes } else { 0 }
+        let size = |id: &BlockId| {
+            let block = &self.blocks[id];
+            if block.is_file == budget.in_files && !block.awaits_copy { block.bytes } else { 0 }
         };
-        let (mut candidates, mut holders_of) = (Vec::new(), BTreeMap::<u64, usize>::new());
-        for (holder, Holding { segments, since }) in &self.holders {
-            let age = now.since(*since);
-            if age >= Duration::from_secs(GRACE_SECONDS) {
-                candidates
-                    .push((u128::from(segments.iter().map(size).sum::<u64>()) * age.as_millis(), *holder));
-                segments.iter().for_each(|id| *holders_of.entry(*id).or_default() += 1);
+        let (mut candidates, mut holders_of, mut blocked) = (Vec::new(), BTreeMap::new(), BTreeSet::new());
+        for (holder, Holding { blocks, stalled_since, pinning_since, .. }) in &self.holders {
+            let is_stalled = now.since(*stalled_since) >= budget.patience;
+            let is_pinning = pinning_since.is_some_and(|since| now.since(since).as_secs() >= GRACE_SECONDS);
+            let bytes = blocks.iter().map(size).sum::<u64>();
+            if bytes > 0 && (is_stalled || is_pinning && budget.includes_readers) {
+                candidates.push((is_stalled, bytes, *holder));
+                blocks.iter().for_each(|id| *holders_of.entry(*id).or_insert(0_usize) += 1);
+            }
+            if let (Holder::Send(connection, _), true) = (holder, is_stalled) {
+                blocked.insert(*connection);
             }
         }
+        // A shard may exceed its part while the member keeps the limit. It can't see the buffers of other
+        // shards, and takes them for as large as its own.
+        let buffers = holders_of.keys().filter(|id| !id.is_orphan()).map(size).sum::<u64>();
+        let of_member = (budget.orphans + buffers * budget.shards).saturating_sub(budget.limit);
+        let of_shard = holders_of.keys().map(size).sum::<u64>().saturating_sub(budget.limit / budget.shards);
+        let (mut excess, mut victims) = (of_shard.min(of_member), Vec::new());
         candidates.sort_unstable();
-        let mut excess =
-            holders_of.keys().map(size).sum::<u64>().saturating_sub(budget.share).min(budget.excess);
-        let mut victims = Vec::new();
         while excess > 0
-            && let Some((_, holder)) = candidates.pop()
+            && let Some((.., holder)) = candidates.pop()
         {
-            for id in self.holders.remove(&holder).into_iter().flat_map(|holding| holding.segments) {
-                let holders = holders_of.get_mut(&id).expect("each segment of a candidate was counted");
+            for id in self.holders.remove(&holder).into_iter().flat_map(|holding| holding.blocks) {
+                let holders = holders_of.get_mut(&id).expect("each block of a candidate was counted");
                 *holders -= 1;
                 excess = excess.saturating_sub(if *holders == 0 { size(&id) } else { 0 });
             }
             victims.push(match holder {
-                Holder::Stream(connection, stream) => Victim::Stream(connection, stream),
-                Holder::Send(connection, _) => Victim::Connection(connection),
+                Holder::Stream(connection, stream) if !blocked.contains(&connection) => {
+                    Victim::Stream(connection, stream)
+                }
+                Holder::Stream(connection, _) | Holder::Send(connection, _) => Victim::Connection(connection),
             });
         }
         victims

@@ -1,13 +1,14 @@
-//! Bounds the compacted data that slow clients keep alive.
+//! Bounds the memory and disk space that slow clients keep alive.
 //!
 //! Owns: the scan of unread responses, and its schedule. Gives: the responses to abort.
-//! Always true: nothing runs while no segment is orphaned and no snapshot is being downloaded.
-//! Not here: the buffers of the responses themselves (`connections`, `watch`).
+//! Always true: nothing runs without an orphan, a snapshot download, or large buffers.
+//! Not here: how much is buffered for one response (`connections`, `watch`).
 //!
 //! A response refers to records in the store's segments. When cleaning replaces such a segment, the response
 //! keeps all of it alive as an *orphan*. Scans find these references (`scan`), and copy the records out of
-//! orphans that are mostly unused. Responses are aborted only if the rest exceeds the budget (`ledger`). A
-//! snapshot download also keeps the cleaner from running (`history`). Decision 0031 has the reasons.
+//! orphans that are mostly unused. Responses are aborted only if the rest and their buffers exceed the
+//! budget (`ledger`). A snapshot download also keeps the cleaner from running (`history`). See
+//! decision 0031.
 
 mod history;
 mod ledger;
@@ -18,7 +19,7 @@ use std::time::Duration;
 use ledger::{Budget, Ledger};
 use scan::Scan;
 
-use super::calls::{Call, Calls, State};
+use super::calls::{Call, State};
 use super::connections::registry::Connections;
 use super::context::Context;
 use etchd_protocol::session::StreamId;
@@ -37,7 +38,7 @@ const SLICE_UNITS: u32 = 512;
 const PAUSE_PER_SLICE: Duration = Duration::from_millis(2);
 /// The least pause after a scan, and that after one which found nothing new.
 const PAUSE_MIN: Duration = Duration::from_millis(20);
-const IDLE_PAUSE: Duration = Duration::from_millis(500);
+const IDLE_PAUSE: Duration = Duration::from_millis(200);
 
 /// What has to be dropped. Each begins with the key of its connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -70,12 +71,14 @@ pub(super) struct Pinned {
 impl Pinned {
     /// True if [`Pinned::turn`] has to be called.
     #[inline]
-    pub(super) fn has_work(&self, calls: &Calls, view: &View) -> bool {
+    pub(super) fn has_work(&self, context: &Context, connections: &Connections, view: &View) -> bool {
         #[cfg(any(test, feature = "testing"))]
         if self.is_disabled {
             return false;
         }
-        self.next_timeout.is_some() || !view.kv.orphans().is_empty() || !calls.snapshot_pins.is_empty()
+        self.next_timeout.is_some()
+            || needs_scans(context, connections, view)
+            || !context.calls.snapshot_pins.is_empty()
     }
 
     pub(super) fn next_timeout(&self) -> Option<Monotonic> {
@@ -92,7 +95,7 @@ impl Pinned {
     ) -> Vec<Victim> {
         let mut victims = slow_snapshots(context, connections, view);
         let snapshots_due = (!context.calls.snapshot_pins.is_empty()).then_some(context.now + IDLE_PAUSE);
-        if view.kv.orphans().is_empty() {
+        if !needs_scans(context, connections, view) {
             *self =
                 Pinned { next_timeout: snapshots_due, paused_until: self.paused_until, ..Pinned::default() };
             return victims;
@@ -118,7 +121,7 @@ impl Pinned {
         let orphans = view.kv.orphans();
         let mut scan = self.scan.take().unwrap_or_else(|| {
             self.settled_at = Some(orphans.created());
-            Scan::new(Budget::of(view, false, context.config.shards).spare)
+            Scan::new(Budget::of(view, false, context.config.shards).copy_room())
         });
         if scan.step(context, connections, &self.ledger, orphans, &mut Work::new(SLICE_UNITS)) == Step::More {
             self.scan = Some(scan);
@@ -133,6 +136,13 @@ impl Pinned {
         let budgets = [false, true].map(|in_files| Budget::of(view, in_files, context.config.shards));
         budgets.into_iter().flat_map(|budget| self.ledger.take_victims(budget, context.now)).collect()
     }
+}
+
+/// True if there are orphans, or if the shard's buffers come near its part of the budget.
+#[inline]
+fn needs_scans(context: &Context, connections: &Connections, view: &View) -> bool {
+    let buffered = connections.held_bytes() + context.watches.hub.counts().queued_bytes;
+    buffered * context.config.shards > view.room_for_requests / 2 || !view.kv.orphans().is_empty()
 }
 
 /// The snapshot downloads that hold back a compaction whose space is needed.

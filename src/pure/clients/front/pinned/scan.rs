@@ -1,4 +1,4 @@
-//! Walks over the records of a shard's unread responses, in slices.
+//! Walks over the records and buffers of a shard's unread responses, in slices.
 //!
 //! A response that is read meanwhile moves under the walk, which may then miss some of its records. The
 //! result is exact for a stalled one.
@@ -123,6 +123,8 @@ impl Visitor<'_> {
         match self.holder {
             Holder::Stream(_, stream) => self.stream(context, connection, stream),
             Holder::Send(_, bytes) if connection.is_sending && bytes == connection.sent_bytes => {
+                self.scan.ledger.set_progress(self.holder, bytes);
+                self.own(connection.oversized_send);
                 for memory in connection.in_flight.iter().filter_map(Weak::upgrade) {
                     record_in(&memory).into_iter().for_each(|record| self.count(record));
                 }
@@ -132,10 +134,16 @@ impl Visitor<'_> {
     }
 
     fn stream(&mut self, context: &mut Context, connection: &mut Connection, stream: StreamId) {
+        let of_http1 =
+            (connection.is_sending && !connection.session.is_http2()).then_some(connection.sent_bytes);
+        if let Some(progress) = connection.session.stream_progress(stream).or(of_http1) {
+            self.scan.ledger.set_progress(self.holder, progress);
+        }
         connection.session.visit_unsent(stream, |pieces| self.session_pieces(pieces));
         let Some(call) = connection.calls.get(&stream).and_then(|key| context.calls.get_mut(*key)) else {
             return;
         };
+        self.own(call.charged_bytes);
         if let Some(hub_stream) = call.hub_stream() {
             context.watches.hub.batches_mut(hub_stream).for_each(|batch| self.batch(batch));
         }
@@ -160,24 +168,32 @@ impl Visitor<'_> {
     }
 
     fn session_pieces(&mut self, pieces: &mut [session::Piece]) {
-        self.each(pieces.len(), |visitor, at| {
-            if let session::Piece::Shared(memory, _) = &mut pieces[at]
-                && let Some(copy) = record_in(memory).and_then(|record| visitor.replacement(record))
-            {
-                *memory = Arc::new(RecordMemory(copy));
+        self.each(pieces.len(), |visitor, at| match &mut pieces[at] {
+            session::Piece::Bytes(buffer) => visitor.scan.ledger.add_buffer(visitor.holder, buffer),
+            session::Piece::Shared(memory, _) => {
+                if let Some(copy) = record_in(memory).and_then(|record| visitor.replacement(record)) {
+                    *memory = Arc::new(RecordMemory(copy));
+                }
             }
         });
     }
 
     fn batch(&mut self, batch: &mut Arc<Batch>) {
         self.each(batch.pieces.len(), |visitor, at| {
-            let watch::Piece::Record(record) = &batch.pieces[at] else { return };
+            let record = match &batch.pieces[at] {
+                watch::Piece::Bytes(buffer) => return visitor.scan.ledger.add_buffer(visitor.holder, buffer),
+                watch::Piece::Record(record) => record,
+            };
             if batch.pieces.len() > BATCH_PIECES_MAX {
                 visitor.count(record);
             } else if let Some(copy) = visitor.replacement(record) {
                 Arc::make_mut(batch).pieces[at] = watch::Piece::Record(copy);
             }
         });
+    }
+
+    fn own(&mut self, bytes: usize) {
+        self.each(usize::from(bytes > 0), |visitor, _| visitor.scan.ledger.add_own(visitor.holder, bytes));
     }
 
     /// Calls `look` with the indexes of those of the next `count` items that belong to this slice.
@@ -204,7 +220,7 @@ impl Visitor<'_> {
     fn replacement(&mut self, record: &RecordRef) -> Option<RecordRef> {
         let (orphan, bytes) = (record.orphan()?, record.stored_bytes() as u64);
         let cost = if orphan.is_file { bytes } else { 0 };
-        let is_worthwhile = self.before.is_sparse(orphan.id) && cost <= self.scan.copy_room;
+        let is_worthwhile = self.before.is_sparse(orphan) && cost <= self.scan.copy_room;
         let copy = (is_worthwhile && self.is_resident(record)).then(|| {
             self.scan.copy_room -= cost;
             self.work.charge(1 + (record.stored_bytes() / BYTES_PER_UNIT) as u32);
@@ -226,7 +242,7 @@ impl Visitor<'_> {
 
     fn count(&mut self, record: &RecordRef) {
         if let Some(orphan) = record.orphan() {
-            self.scan.ledger.add(self.holder, orphan, record.stored_bytes());
+            self.scan.ledger.add_record(self.holder, orphan, record.stored_bytes());
         }
     }
 }

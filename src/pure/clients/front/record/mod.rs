@@ -55,7 +55,7 @@ pub enum Warning {
         /// The user of the watches.
         user: Arc<str>,
     },
-    /// A response was aborted because it kept too much compacted data alive.
+    /// A response was aborted because it held too much memory or disk space.
     Aborted {
         /// The client's address, unless it uses a Unix socket.
         address: Option<Arc<str>>,

@@ -63,9 +63,17 @@ impl Scene {
         frames.filter(|frame| frame.kind == kind::DATA).flat_map(|frame| frame.payload).collect()
     }
 
+    fn set_spare_memory(&mut self, bytes: usize) {
+        (self.world.view.spare_memory, self.world.view.room_for_requests) = (bytes as u64, bytes / 4);
+    }
+
     fn pinned(&self) -> u64 {
         self.store.orphans().bytes(false)
     }
+}
+
+fn watch_all() -> Vec<u8> {
+    call(1, "/etcdserverpb.Watch/Watch", b"\x0a\x06\x0a\x01k\x12\x01l")
 }
 
 fn list() -> Vec<u8> {
@@ -74,7 +82,7 @@ fn list() -> Vec<u8> {
 
 #[test]
 fn an_unread_response_keeps_about_its_own_size_and_stays_the_same() {
-    let watch = call(1, "/etcdserverpb.Watch/Watch", b"\x0a\x06\x0a\x01k\x12\x01l");
+    let watch = watch_all();
     let txn = call(1, "/etcdserverpb.KV/Txn", b"\x12\x08\x0a\x06\x0a\x01k\x12\x01l");
     for (request, count, bytes) in [
         (&watch, 100, 5_000),
@@ -115,10 +123,10 @@ fn records_in_files_are_fetched_before_they_are_copied() {
 }
 
 #[test]
-fn old_and_large_responses_are_aborted_beyond_the_budget() {
+fn the_largest_responses_are_aborted_beyond_the_budget() {
     let mut scene = Scene::new();
-    scene.world.view.room_for_requests = 2_500_000;
-    let clients = [10, 200, 200, 200].map(|count| {
+    scene.set_spare_memory(2_500_000);
+    let clients = [10, 200, 210, 220].map(|count| {
         scene.fill(count, 5_000, 0);
         let client = scene.stall(&list());
         scene.fill(count, 0, 0);
@@ -127,10 +135,10 @@ fn old_and_large_responses_are_aborted_beyond_the_budget() {
         scene.world.wait(2);
         client
     });
-    assert_eq!(clients.map(|client| scene.world.resets(client).len()), [0, 1, 0, 0]);
+    assert_eq!(clients.map(|client| scene.world.resets(client).len()), [0, 0, 0, 1]);
     assert!(scene.pinned() <= 2_500_000);
-    scene.world.get(clients[1], 3, b"padding");
-    assert_eq!(scene.world.ended(clients[1]).last(), Some(&3), "the connection stays usable");
+    scene.world.get(clients[3], 3, b"padding");
+    assert_eq!(scene.world.ended(clients[3]).last(), Some(&3), "the connection stays usable");
 }
 
 #[test]
@@ -147,7 +155,7 @@ fn a_send_that_never_ends_is_aborted_with_its_connection() {
     scene.compact();
     scene.world.wait(2);
     assert!(!scene.world.is_closed(key) && scene.pinned() > 500_000);
-    scene.world.view.room_for_requests = 100_000;
+    scene.set_spare_memory(100_000);
     scene.world.wait(1);
     assert!(scene.world.is_closed(key));
 }
@@ -164,4 +172,34 @@ fn a_stalled_snapshot_ends_only_if_it_holds_back_a_compaction() {
     scene.store.compact(scene.store.revision());
     scene.publish();
     assert_eq!((scene.world.front.oldest_pinned(), scene.world.reached(Bound::Pinned)), (None, 1));
+}
+
+#[test]
+fn a_client_that_reads_is_aborted_only_when_the_memory_runs_out() {
+    let mut scene = Scene::new();
+    scene.fill(200, 5_000, 0);
+    let client = scene.stall(&list());
+    scene.compact();
+    scene.set_spare_memory(100_000);
+    for spare in [100_000; 10].into_iter().chain([0]) {
+        assert!(scene.world.resets(client).is_empty());
+        scene.world.view.spare_memory = spare;
+        scene.world.send(client, &window_update(1, 100));
+        scene.world.now = scene.world.now + Duration::from_millis(500);
+        scene.world.settle();
+    }
+    assert_eq!(scene.world.resets(client), [1]);
+}
+
+#[test]
+fn copied_events_count_once_for_all_their_stalled_watchers() {
+    let mut scene = Scene::new();
+    scene.set_spare_memory(2_500_000);
+    for expects_aborts in [false, false, true] {
+        (0..5).for_each(|_| _ = scene.stall(&watch_all()));
+        (0..1_000).for_each(|key| _ = scene.store.put(format!("k{key}").as_bytes(), &[0; 1_000], 0));
+        scene.put("padding", 0);
+        scene.world.wait(2);
+        assert_eq!(scene.world.reached(Bound::Pinned) > 0, expects_aborts);
+    }
 }

@@ -107,11 +107,15 @@ impl Rpc {
         self.connection.unsent_streams().collect()
     }
 
+    pub(crate) fn stream_progress(&mut self, stream: StreamId) -> Option<u64> {
+        self.connection.find(stream).and_then(|key| self.connection.stream_progress(key))
+    }
+
     pub(crate) fn visit_unsent(&mut self, stream: StreamId, mut visit: impl FnMut(&mut [Piece])) {
         let Some(key) = self.connection.find(stream) else { return };
-        match self.connection.app_mut(key).and_then(Call::json_mut) {
-            Some(json) => json.pieces().for_each(visit),
-            None => visit(self.connection.queued_pieces(key)),
+        visit(self.connection.queued_pieces(key));
+        if let Some(json) = self.connection.app_mut(key).and_then(Call::json_mut) {
+            json.pieces().for_each(visit);
         }
     }
 

@@ -62,7 +62,7 @@ pub enum Bound {
     Output,
     /// Too many keepalive PINGs came too early.
     Pings,
-    /// An unread response or a snapshot download kept too much compacted data alive.
+    /// An unread response or a snapshot download held too much memory or disk space.
     Pinned,
     /// The client broke any other rule of RFC 9113 that ends a connection.
     Protocol,

@@ -220,6 +220,13 @@ impl<T: Default> Connection<T> {
         self.streams.get(key).map_or(0, Stream::queue_bytes)
     }
 
+    /// A number that changes when bytes of the stream are sent.
+    pub fn stream_progress(&self, key: Key) -> Option<u64> {
+        // The first count saturates, and the second one restarts whenever the queue is empty.
+        let stream = self.streams.get(key)?;
+        Some(u64::from(stream.sent_bytes) << 32 ^ stream.out.as_ref()?.sent as u64)
+    }
+
     /// The streams on which something is queued.
     pub fn unsent_streams(&self) -> impl Iterator<Item = StreamId> {
         let streams = self.streams.keys().into_iter().filter_map(|key| self.streams.get(key));

@@ -274,6 +274,11 @@ impl Storage {
         self.memory.room().map(|room| room.budget.permanent)
     }
 
+    /// The bytes of memory that are free or could be evicted, beyond the margin.
+    pub(super) fn spare_memory(&self) -> u64 {
+        self.memory.room().map_or(u64::MAX, |room| room.budget.spare)
+    }
+
     /// The last measurement of the memory, if it is so short that nothing may be added.
     pub(super) fn memory_shortage(&self) -> Option<MemoryUse> {
         self.memory.shortage()

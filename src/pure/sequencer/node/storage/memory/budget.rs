@@ -73,6 +73,8 @@ pub(crate) struct Budget {
     /// The permanent memory that nothing accounts for, such as buffers and fragmentation.
     pub(super) overhead: u64,
     pub(super) headroom: u64,
+    /// What could be freed now, beyond the margin.
+    pub spare: u64,
     /// For received messages.
     pub(super) receive_max: u64,
     /// For what a leader's new entries will add to the data.
@@ -143,6 +145,7 @@ impl Budget {
             data,
             overhead,
             headroom,
+            spare,
             receive_max: until_oom.saturating_sub(RECEIVE_RESERVE.of(margin)),
             append_max: startup_headroom.saturating_sub(usage.lease_expiry + append_reserve.of(margin)),
             apply_max: for_apply.saturating_sub(APPLY_RESERVE.of(margin)),
