@@ -36,7 +36,8 @@ impl Disarm {
     }
 
     pub(crate) fn turn(&mut self, core: &mut Core, cleaner: &mut Cleaner) {
-        let Some(member_id) = Disarm::alarm(core) else {
+        // During startup, the size is that of an earlier state.
+        let Some(member_id) = Disarm::alarm(core).filter(|_| core.is_ready()) else {
             *self = Disarm::default();
             return;
         };
