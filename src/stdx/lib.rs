@@ -9,6 +9,7 @@
 //! | `limits.rs` | has the bounds of queues and requests, each with its unit, its reason, and what happens beyond it | numbers that only tune one file |
 //! | `slab.rs`, `cow.rs`, `turns.rs`, `histogram.rs` | containers: values by key, a copy-on-write map, queues that take turns, a histogram | |
 //! | `append.rs`, `pool.rs` | memory: buffers that are read while they grow, and a pool for small values | where the pages come from |
+//! | `orphans.rs` | counts the buffers that only readers keep alive | which reader does |
 //! | `fetch.rs` | the parts of buffers that lie in mapped files, and the wait for them | the files, and the threads that read them |
 //! | `crc.rs`, `flipped.rs`, `varint.rs`, `prefetch.rs` | checksums of short inputs, the search for a flipped bit, short varints, and hints for the processor's cache | |
 //! | `time.rs`, `work.rs`, `prng.rs` | types for time and for slices of work, and a seeded random generator | the clock |

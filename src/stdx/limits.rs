@@ -436,7 +436,7 @@ pub mod watch {
     pub const STALLED_QUEUE_MESSAGES: usize = 128;
     /// Bytes queued on all watch streams of a shard. Each stream whose client does not read may queue at most
     /// a part of what is left, so it may queue less the fuller the queues are. When nothing is left,
-    /// only an empty queue takes another message. With little memory left, all shards share a quarter of that.
+    /// only an empty queue takes another message. With little memory left, the shards share a quarter of it.
     pub const QUEUES_BYTES_MAX: usize = 64 << 20;
     /// The part that such a stream may use is one in this many.
     pub const QUEUES_PARTS: usize = 4;

@@ -225,14 +225,19 @@ impl World {
     }
 
     /// Checks a member after a turn of its first core.
-    pub(super) fn check_memory(&mut self, member: usize, held: Held, is_refusing: bool) {
+    pub(super) fn check_memory(&mut self, member: usize, held: Held, is_refusing: bool, leads: bool) {
         self.check_fit(member, held, "while it runs");
         let lasting = Held { keys: held.keys + held.start, records: 0, log: 0, answer: 0, ..held };
         let Some(memory) = self.measure(member, Some(lasting)) else { return };
         self.counts.turns_short += u64::from(is_refusing);
         let is_overrun = |limits: Limits| limits.overruns_small_member && limits.small_member == Some(member);
         if self.plan.limits.is_some_and(is_overrun) {
-            self.check_burst(member, held, MemoryUse { used: memory.used + held.log - held.freed, ..memory });
+            self.check_burst(
+                member,
+                leads,
+                held,
+                MemoryUse { used: memory.used + held.log - held.freed, ..memory },
+            );
         } else {
             self.filling.has_been_short |= is_refusing;
         }
@@ -250,10 +255,10 @@ impl World {
 
     /// Checks that keys and log leave room for what the leader keeps sending. Bulk deletes and snapshots may
     /// use that room.
-    fn check_burst(&mut self, member: usize, held: Held, memory: MemoryUse) {
+    fn check_burst(&mut self, member: usize, leads: bool, held: Held, memory: MemoryUse) {
         let is_only_growing =
             self.phase == Phase::Faults && !self.filling.has_been_short && self.counts.restored == 0;
-        if is_only_growing && memory.used + memory.margin() / BURST_PART > memory.limit {
+        if is_only_growing && !leads && memory.used + memory.margin() / BURST_PART > memory.limit {
             self.violation(
                 "C28",
                 format!("member {member} is killed by a burst of entries: {held:?} of {}", memory.limit),

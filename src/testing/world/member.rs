@@ -142,7 +142,8 @@ impl Member {
         if has_limit && turned.is_ok() {
             let is_refusing =
                 cores.views().enter().load().full_memory.is_some() && !cores.node().testing().is_blocked;
-            world.borrow_mut().check_memory(self.number, cores.node().testing().held(), is_refusing);
+            let leads = cores.node().status().leads();
+            world.borrow_mut().check_memory(self.number, cores.node().testing().held(), is_refusing, leads);
             let pinned = cores.fronts().filter_map(|front| front.oldest_pinned()).min();
             let aborted =
                 cores.fronts().map(|front| front.counters().bounds_reached()[Bound::Pinned as usize]).sum();

@@ -1,8 +1,8 @@
 //! A client that never reads its watches, lists and snapshots, in a run with small memory limits, and checker
 //! C32.
 //!
-//! C32: what such a client keeps alive stays within the budget, and does not keep a member full. C28 counts it
-//! as used memory at every turn.
+//! C32: what such a client keeps alive stays within the budget, and does not keep a member full. C28 counts
+//! it as used memory at every turn.
 
 use super::plan::Plan;
 use super::{Phase, SECOND, World};

@@ -50,7 +50,7 @@ impl<'a> Wanted<'a> {
 /// Proof that a request was admitted, with the identity that it was admitted as.
 #[derive(Clone, Debug)]
 #[must_use]
-pub(super) struct Admission {
+pub(crate) struct Admission {
     identity: Identity,
 }
 

@@ -5,6 +5,8 @@ use std::time::Duration;
 
 use super::http_policy::Access;
 pub use super::http_policy::Serves;
+use super::locks::withdrawal::UnfinishedWithdrawals;
+use super::peer::Peer;
 use crate::watch::HubConfig;
 use etchd_consensus::cluster::{ETCD_CLUSTER_VERSION, ETCD_VERSION};
 use etchd_protocol::session::{self, Protocols, RpcKind};
@@ -76,7 +78,7 @@ pub struct Config {
     /// The bytes of memory that the process may have.
     pub memory_limit: u64,
     /// Shared with the shards that have run before in this process, and with those that will.
-    pub unfinished_withdrawals: super::UnfinishedWithdrawals,
+    pub unfinished_withdrawals: UnfinishedWithdrawals,
 }
 
 impl Config {
@@ -146,23 +148,6 @@ impl Serves {
         }
         session::Config { protocols, ..all }
     }
-}
-
-/// The other end of a connection.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Peer {
-    /// Common name of the verified certificate that the client has shown. `None` if it has shown none, or if
-    /// none was asked for (`--client-cert-auth`).
-    pub common_name: Option<Arc<str>>,
-    /// The client's address without its port. `None` if it has none, as on a socket file.
-    pub address: Option<Arc<str>>,
-    /// True if the client is on the same machine.
-    pub is_local: bool,
-    /// True if the client uses TLS.
-    pub is_encrypted: bool,
-    /// The server's address and port on this connection, for traces. `None` if it has none, or if nothing is
-    /// traced.
-    pub server: Option<(Arc<str>, u16)>,
 }
 
 /// Looks up a request's `:path` in the table of RPCs, for sessions.

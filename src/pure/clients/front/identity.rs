@@ -6,7 +6,7 @@
 
 use std::sync::Arc;
 
-use super::config::Peer;
+use super::peer::Peer;
 use etchd_protocol::session::Meta;
 use etchd_sequencer::node::View;
 use etchd_state::auth::Caller;

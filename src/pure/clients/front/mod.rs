@@ -33,6 +33,7 @@ mod identity;
 mod leaderless;
 mod locks;
 mod overtaking;
+mod peer;
 mod permitted;
 mod pinned;
 mod reads;
@@ -78,13 +79,14 @@ use etchd_stdx::work::Work;
 
 #[cfg(any(test, feature = "testing"))]
 pub use calls::FetchBug;
-pub use config::{Config, Peer, Serves, resolve};
+pub use config::{Config, Serves, resolve};
 pub use connections::output::Outgoing;
 pub use context::HttpOrigin;
 #[cfg(any(test, feature = "testing"))]
 pub use context::LockBug;
 pub use http_policy::{Access, Allowed, AllowedOrigin, NotServed};
 pub use locks::withdrawal::UnfinishedWithdrawals;
+pub use peer::Peer;
 pub use record::access_log::AccessLine;
 pub use record::counters::{ClientCount, Counters, Durations, RpcCounts, SlowRequests, seconds};
 pub use record::meter::REPORT_INTERVAL;

@@ -535,7 +535,7 @@ impl Hub {
         self.registry.streams.get_mut(key.0).into_iter().flat_map(Stream::batches_mut)
     }
 
-    /// Sets the bytes of events that may be queued on all streams together. Nothing that is queued is dropped.
+    /// Sets the bytes of events that may be queued on all streams together. It drops nothing.
     pub(crate) fn set_queues_bytes_max(&mut self, bytes: usize) {
         self.registry.config.queues_bytes_max = bytes;
     }

@@ -481,8 +481,8 @@ impl Http1 {
         }
     }
 
-    /// True if the next message has to be measured before it is written. etcd sends each message as one chunk,
-    /// and etcd3gw stops watching at a chunk that is not complete JSON.
+    /// True if the next message has to be measured before it is written. etcd sends each message as one
+    /// chunk, and etcd3gw stops watching at a chunk that is not complete JSON.
     pub(super) fn is_measuring(&self) -> bool {
         self.long_chunk.is_none()
             && self.has_chunks()

@@ -729,7 +729,7 @@ impl Drop for Garbage {
                 // store uses the number again only after it finds the place free.
                 let segment = unsafe { directory.take(*number) };
                 if let Some(segment) = segment.filter(|segment| Arc::strong_count(segment) > 1) {
-                    segment.disown(orphans, segment.len());
+                    segment.disown(orphans, segment.len() - crate::revfile::HEADER_BYTES);
                 }
             }
         }

@@ -1,7 +1,6 @@
 //! An answer that is made part by part, because it is long or because its records have to be fetched from
 //! files.
 
-use crate::front::pinned::Visitor;
 use etchd_state::api::responses::{Body, LongList, LongTxn, RangeResponse, Required, TxnResponse, Unsent};
 use etchd_stdx::limits::response::PART_BYTES;
 use etchd_stdx::work::Work;
@@ -95,16 +94,12 @@ impl LongAnswer {
         }
     }
 
-    /// Shows the records that are still to be sent.
-    pub(crate) fn visit(&mut self, visitor: &mut Visitor<'_>) {
+    /// The lists and the encoded parts that are still to be sent.
+    pub(crate) fn parts_mut(&mut self) -> (&mut [LongList], &mut [Unsent]) {
         match &mut self.message {
-            Message::Range(range) => visitor.records(range.list.records_mut()),
-            Message::Txn(txn) => {
-                let (lists, between) = txn.parts_mut();
-                lists.iter_mut().for_each(|list| visitor.records(list.records_mut()));
-                between.iter_mut().for_each(|unsent| visitor.response_pieces(unsent.pieces_mut()));
-            }
-            Message::Encoded(unsent) => visitor.response_pieces(unsent.pieces_mut()),
+            Message::Range(range) => (std::slice::from_mut(&mut range.list), &mut []),
+            Message::Txn(txn) => txn.parts_mut(),
+            Message::Encoded(unsent) => (&mut [], std::slice::from_mut(unsent)),
         }
     }
 

@@ -12,6 +12,7 @@ pub(crate) mod login;
 pub(crate) mod long_answer;
 pub(crate) mod range_stream;
 pub(crate) mod snapshot;
+pub(crate) mod snapshot_space;
 
 use std::collections::VecDeque;
 

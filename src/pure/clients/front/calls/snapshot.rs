@@ -2,17 +2,18 @@
 //!
 //! etcd keeps a transaction of its database open meanwhile. Here the compact revision of the snapshot's
 //! instant is pinned from the first byte to the last, also while the snapshot waits for its client. The
-//! cleaner keeps everything above it, until `pinned::history` aborts the download.
+//! cleaner keeps everything above it, until the member needs that space (`snapshot_space`).
 
 use std::sync::{Arc, Weak};
 
 use aws_lc_rs::digest::{Context, SHA256};
 
-use super::Origin;
-use crate::front::pinned::Space;
+use super::snapshot_space::Space;
+use etchd_protocol::session::StreamId;
 use etchd_sequencer::etcd::snapshot::{Parts, Snapshot};
 use etchd_sequencer::node::View;
 use etchd_stdx::limits::response::SNAPSHOT_BLOB_BYTES;
+use etchd_stdx::slab::Key;
 use etchd_stdx::time::Monotonic;
 use etchd_stdx::types::Revision;
 use etchd_stdx::work::Work;
@@ -53,7 +54,12 @@ impl SnapshotRead {
     pub(crate) const KEPT_BYTES: usize = 2 * SNAPSHOT_BLOB_BYTES;
 
     /// Begins a snapshot of this view; `version` is what each message tells the client about its storage.
-    pub(crate) fn new(view: &View, version: String, origin: Origin, pins: &mut Pins) -> SnapshotRead {
+    pub(crate) fn new(
+        view: &View,
+        version: String,
+        origin: (Key, StreamId),
+        pins: &mut Pins,
+    ) -> SnapshotRead {
         let snapshot = Snapshot::new(view);
         SnapshotRead {
             _pin: pins.add(Pin { revision: snapshot.pinned(), origin }),
@@ -85,7 +91,7 @@ impl SnapshotRead {
 /// The revision that one snapshot pins.
 struct Pin {
     revision: Revision,
-    origin: Origin,
+    origin: (Key, StreamId),
 }
 
 /// The revisions that a shard's snapshots pin. Each pin lasts as long as its snapshot, however that ends.
@@ -110,8 +116,8 @@ impl Pins {
         self.0.is_empty()
     }
 
-    /// The requests of the snapshots that keep a compaction at this revision from freeing space.
-    pub(crate) fn below(&mut self, compact_revision: Revision) -> Vec<Origin> {
+    /// The connections and streams of the snapshots that hold back a compaction at this revision.
+    pub(crate) fn below(&mut self, compact_revision: Revision) -> Vec<(Key, StreamId)> {
         self.0.retain(|pinned| pinned.strong_count() > 0);
         let pins = self.0.iter().filter_map(Weak::upgrade);
         pins.filter(|pin| pin.revision < compact_revision).map(|pin| pin.origin).collect()

@@ -8,8 +8,9 @@ use hashbrown::HashMap;
 
 use super::long_answers::LongAnswers;
 use crate::front::calls::Call;
-use crate::front::config::{Peer, Serves};
+use crate::front::config::Serves;
 use crate::front::identity::KnownToken;
+use crate::front::peer::Peer;
 use crate::front::schedule::shares::ClientKey;
 use crate::watch::StreamKey;
 use etchd_protocol::session::{self, Account, MemoryPurpose, Session, SharedMemory, StreamId};

@@ -37,7 +37,7 @@ const GREATER: i32 = 1;
 #[derive(Clone, Debug)]
 pub(crate) struct Withdrawal {
     /// The client's user, in whose name the key is deleted.
-    pub(in crate::front) admission: Admission,
+    pub admission: Admission,
     /// The name of the lock or election.
     pub name: Bytes,
     pub key: Bytes,

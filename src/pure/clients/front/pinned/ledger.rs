@@ -3,7 +3,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use super::Victim;
 use etchd_protocol::session::StreamId;
 use etchd_sequencer::node::View;
 use etchd_stdx::limits::mvcc::QUOTA_BYTES_DEFAULT;
@@ -16,6 +15,17 @@ use etchd_stdx::time::Monotonic;
 const SPARSE_PARTS: u64 = 4;
 /// Watchers share buffers of at least this many bytes, which therefore count only once.
 const SHARED_BUFFER_BYTES_MIN: usize = 64 * 1024;
+
+/// What has to be dropped. Each begins with the key of its connection.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Victim {
+    /// The call of a snapshot download.
+    Snapshot(Key, Key),
+    /// A stream with everything that is queued for it.
+    Stream(Key, StreamId),
+    /// A connection whose socket takes nothing. A send in flight ends only with its socket.
+    Connection(Key),
+}
 
 /// A response or a part of one, with the key of its connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -63,10 +73,19 @@ struct Holding {
     pinning_since: Option<Monotonic>,
 }
 
-/// The member's limit for what responses hold in memory, or in files. All amounts are bytes.
+/// What a budget limits.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Resource {
+    /// Buffers, and the orphans in memory.
+    Memory,
+    OrphansInMemory,
+    OrphansInFiles,
+}
+
+/// One of the member's limits for what responses hold. All amounts are bytes.
 #[derive(Clone, Copy)]
 pub(super) struct Budget {
-    in_files: bool,
+    resource: Resource,
     limit: u64,
     /// What the orphans of all shards take.
     orphans: u64,
@@ -78,24 +97,28 @@ pub(super) struct Budget {
 }
 
 impl Budget {
-    pub(super) fn of(view: &View, in_files: bool, shards: usize) -> Budget {
-        // A single response pins no more than the store had.
-        let quota = view.settings.quota_bytes.unwrap_or(view.db_bytes.max(QUOTA_BYTES_DEFAULT));
-        let (orphans, shards) = (view.kv.orphans().bytes(in_files), shards as u64);
-        let mut patience = Duration::from_secs(GRACE_SECONDS);
-        if in_files {
-            let limit = if view.full_disk.is_some() { 0 } else { quota };
-            return Budget { in_files, limit, orphans, shards, patience, includes_readers: true };
-        }
-        // Responses may hold as much as they leave, which is half of what there would be without them.
-        let limit = view.spare_memory.max(view.room_for_requests as u64);
-        let limit = if orphans > quota { limit.min(quota) } else { limit };
+    pub(super) fn of(view: &View, resource: Resource, shards: usize) -> Budget {
+        let limit = match resource {
+            // Responses may hold as much as they leave, which is half of what there would be without them.
+            Resource::Memory => view.spare_memory.max(view.room_for_requests as u64),
+            Resource::OrphansInFiles if view.full_disk.is_some() => 0,
+            // A single response pins no more than the store had.
+            _ => view.settings.quota_bytes.unwrap_or(view.db_bytes.max(QUOTA_BYTES_DEFAULT)),
+        };
         let is_tight = view.spare_memory < view.room_for_requests as u64;
         // The member is not full yet if the memory has gone only just now.
-        if is_tight && view.full_memory.is_none() {
-            patience = Duration::from_millis(URGENT_GRACE_MILLISECONDS);
+        let patience = match is_tight && view.full_memory.is_none() {
+            true => Duration::from_millis(URGENT_GRACE_MILLISECONDS),
+            false => Duration::from_secs(GRACE_SECONDS),
+        };
+        Budget {
+            resource,
+            limit,
+            orphans: view.kv.orphans().bytes(resource == Resource::OrphansInFiles),
+            shards: shards as u64,
+            patience,
+            includes_readers: is_tight || resource != Resource::Memory,
         }
-        Budget { in_files, limit, orphans, shards, patience, includes_readers: is_tight || orphans > quota }
     }
 
     /// What this shard may add without getting a response aborted.
@@ -173,11 +196,16 @@ impl Ledger {
         self.blocks.values().any(|block| block.awaits_copy)
     }
 
-    /// Removes holders until the budget is kept: stalled ones before those that are read, and large ones first.
+    /// Removes holders until the budget is kept: stalled ones first, and among those the largest.
     pub(super) fn take_victims(&mut self, budget: Budget, now: Monotonic) -> Vec<Victim> {
         let size = |id: &BlockId| {
             let block = &self.blocks[id];
-            if block.is_file == budget.in_files && !block.awaits_copy { block.bytes } else { 0 }
+            let counts = match budget.resource {
+                Resource::Memory => !block.is_file,
+                Resource::OrphansInMemory => !block.is_file && id.is_orphan(),
+                Resource::OrphansInFiles => block.is_file,
+            };
+            if counts && !block.awaits_copy { block.bytes } else { 0 }
         };
         let (mut candidates, mut holders_of, mut blocked) = (Vec::new(), BTreeMap::new(), BTreeSet::new());
         for (holder, Holding { blocks, stalled_since, pinning_since, .. }) in &self.holders {

@@ -7,49 +7,36 @@
 //! A response refers to records in the store's segments. When cleaning replaces such a segment, the response
 //! keeps all of it alive as an *orphan*. Scans find these references (`scan`), and copy the records out of
 //! orphans that are mostly unused. Responses are aborted only if the rest and their buffers exceed the
-//! budget (`ledger`). A snapshot download also keeps the cleaner from running (`history`). See
-//! decision 0031.
+//! budget (`ledger`). A snapshot download also keeps the cleaner from running (`calls::snapshot_space`).
+//! See decision 0031.
 
-mod history;
 mod ledger;
 mod scan;
 
 use std::time::Duration;
 
-use ledger::{Budget, Ledger};
+use ledger::{Budget, Ledger, Resource};
 use scan::Scan;
 
+use super::calls::snapshot_space::{Space, must_abort};
 use super::calls::{Call, State};
 use super::connections::registry::Connections;
 use super::context::Context;
-use etchd_protocol::session::StreamId;
 use etchd_sequencer::node::View;
 use etchd_stdx::fetch::Fetch;
-use etchd_stdx::slab::Key;
 use etchd_stdx::time::Monotonic;
 use etchd_stdx::work::{Step, Work};
 
-pub(crate) use history::Space;
-pub(crate) use scan::Visitor;
+pub(super) use ledger::Victim;
 
 /// Units for the scan in one turn, which take about 100 µs.
 const SLICE_UNITS: u32 = 512;
 /// The pause after a scan for each of its slices. Scans then take about a twentieth of a core at most.
 const PAUSE_PER_SLICE: Duration = Duration::from_millis(2);
-/// The least pause after a scan, and that after one which found nothing new.
+/// The least pause after a scan.
 const PAUSE_MIN: Duration = Duration::from_millis(20);
+/// The further pause while no segment is newly orphaned.
 const IDLE_PAUSE: Duration = Duration::from_millis(200);
-
-/// What has to be dropped. Each begins with the key of its connection.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Victim {
-    /// The call of a snapshot download.
-    Snapshot(Key, Key),
-    /// A stream with everything that is queued for it.
-    Stream(Key, StreamId),
-    /// A connection whose socket takes nothing. A send in flight ends only with its socket.
-    Connection(Key),
-}
 
 /// What the clients of one shard pin.
 #[derive(Default)]
@@ -119,9 +106,12 @@ impl Pinned {
         view: &View,
     ) -> Vec<Victim> {
         let orphans = view.kv.orphans();
+        let budgets @ [memory, in_memory, _] =
+            [Resource::Memory, Resource::OrphansInMemory, Resource::OrphansInFiles]
+                .map(|resource| Budget::of(view, resource, context.config.shards));
         let mut scan = self.scan.take().unwrap_or_else(|| {
             self.settled_at = Some(orphans.created());
-            Scan::new(Budget::of(view, false, context.config.shards).copy_room())
+            Scan::new(memory.copy_room().min(in_memory.copy_room()))
         });
         if scan.step(context, connections, &self.ledger, orphans, &mut Work::new(SLICE_UNITS)) == Step::More {
             self.scan = Some(scan);
@@ -133,7 +123,6 @@ impl Pinned {
         if self.ledger.has_new_sparse() {
             self.settled_at = None;
         }
-        let budgets = [false, true].map(|in_files| Budget::of(view, in_files, context.config.shards));
         budgets.into_iter().flat_map(|budget| self.ledger.take_victims(budget, context.now)).collect()
     }
 }
@@ -149,13 +138,12 @@ fn needs_scans(context: &Context, connections: &Connections, view: &View) -> boo
 fn slow_snapshots(context: &mut Context, connections: &mut Connections, view: &View) -> Vec<Victim> {
     let space = Space::of(view);
     let behind = context.calls.snapshot_pins.below(view.kv.compact_revision()).into_iter();
-    let victims = behind.filter_map(|origin| {
-        let key = *connections.get_mut(origin.connection)?.calls.get(&origin.stream)?;
+    let victims = behind.filter_map(|(connection, stream)| {
+        let key = *connections.get_mut(connection)?.calls.get(&stream)?;
         let Call { state: State::Snapshot(read), .. } = context.calls.get_mut(key)? else { return None };
         let waited = read.waiting_since.map_or(Duration::ZERO, |since| context.now.since(since));
         read.most_space.raise_to(space);
-        history::must_abort(read.most_space, space, waited)
-            .then_some(Victim::Snapshot(origin.connection, key))
+        must_abort(read.most_space, space, waited).then_some(Victim::Snapshot(connection, key))
     });
     victims.collect()
 }

@@ -105,7 +105,7 @@ fn record_in(memory: &SharedBytes) -> Option<&RecordRef> {
 }
 
 /// Looks at the records of one holder for a slice.
-pub(crate) struct Visitor<'a> {
+struct Visitor<'a> {
     scan: &'a mut Scan,
     holder: Holder,
     /// The items to pass over before the slice begins.
@@ -148,18 +148,22 @@ impl Visitor<'_> {
             context.watches.hub.batches_mut(hub_stream).for_each(|batch| self.batch(batch));
         }
         match &mut call.state {
-            State::Answering(answer) => answer.visit(self),
+            State::Answering(answer) => {
+                let (lists, encoded) = answer.parts_mut();
+                lists.iter_mut().for_each(|list| self.records(list.records_mut()));
+                encoded.iter_mut().for_each(|unsent| self.response_pieces(unsent.pieces_mut()));
+            }
             State::Snapshot(read) => self.records(&mut read.parts.records_mut()),
             // No other call holds records while it waits for its client.
             _ => {}
         }
     }
 
-    pub(crate) fn records(&mut self, records: &mut [impl BorrowMut<RecordRef>]) {
+    fn records(&mut self, records: &mut [impl BorrowMut<RecordRef>]) {
         self.each(records.len(), |visitor, at| visitor.record(records[at].borrow_mut()));
     }
 
-    pub(crate) fn response_pieces(&mut self, pieces: &mut [responses::Piece]) {
+    fn response_pieces(&mut self, pieces: &mut [responses::Piece]) {
         self.each(pieces.len(), |visitor, at| {
             if let responses::Piece::Record(record) = &mut pieces[at] {
                 visitor.record(record);
@@ -230,7 +234,7 @@ impl Visitor<'_> {
         copy
     }
 
-    /// True if the record can be read without waiting for the disk. Otherwise it is fetched for the next scan.
+    /// True if the record can be read without waiting for the disk. If not, it is fetched for later.
     fn is_resident(&mut self, record: &RecordRef) -> bool {
         let is_resident = record.is_resident(self.work);
         if !is_resident && self.scan.cold_records < RECORDS_MAX {

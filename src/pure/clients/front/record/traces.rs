@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 
 use crate::front::calls::Origin;
-use crate::front::config::Peer;
+use crate::front::peer::Peer;
 use etchd_protocol::session::StreamId;
 use etchd_protocol::wire::grpc::trace_context::{SAMPLED, TraceContext};
 use etchd_protocol::wire::otlp::{Span, is_fault};

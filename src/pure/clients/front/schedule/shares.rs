@@ -18,7 +18,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::pace::Bucket;
-use crate::front::config::Peer;
+use crate::front::peer::Peer;
 use crate::front::sequencer::{Outstanding, SequencerLink};
 use etchd_state::usage::{Board, ClientTotals};
 use etchd_stdx::limits::shares::{

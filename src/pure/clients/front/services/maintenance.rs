@@ -166,9 +166,9 @@ pub(crate) fn snapshot(request: &mut Request<'_>) -> HandlerResult {
     if !admitted.connection.may_make(1) {
         return Ok(admitted.wait_for_turn());
     }
+    let origin = (admitted.origin.connection, admitted.origin.stream);
     let version = storage_version(&admitted);
-    let read =
-        SnapshotRead::new(admitted.view, version, admitted.origin, &mut admitted.context.calls.snapshot_pins);
+    let read = SnapshotRead::new(admitted.view, version, origin, &mut admitted.context.calls.snapshot_pins);
     let call = admitted.open_charged_call(State::Snapshot(Box::new(read)));
     admitted.context.calls.read_in_turn(call);
     Ok(admitted.leave())

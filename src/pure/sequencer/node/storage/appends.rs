@@ -82,8 +82,7 @@ impl Appends {
                 message.entries.truncate(position);
                 return (bytes, Some(need.data));
             }
-            // The entry itself stays in memory until it is applied.
-            bytes += need.data + entry.payload.len() as u64;
+            bytes += need.data;
         }
         (bytes, None)
     }

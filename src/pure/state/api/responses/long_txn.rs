@@ -118,8 +118,8 @@ impl<R: StoredKv> LongTxn<R> {
     }
 
     /// The lists that are left, and the parts between them. After [`LongTxn::measure`] they hold all records.
-    pub fn parts_mut(&mut self) -> (&mut VecDeque<LongList<R>>, &mut VecDeque<Unsent<R>>) {
-        (&mut self.lists, &mut self.between)
+    pub fn parts_mut(&mut self) -> (&mut [LongList<R>], &mut [Unsent<R>]) {
+        (self.lists.make_contiguous(), self.between.make_contiguous())
     }
 
     /// Continues to measure. Returns the length of the message when everything was measured.

@@ -9,7 +9,7 @@ use etchd_stdx::limits::pinned::SNAPSHOT_STALL_SECONDS;
 
 /// A stalled download is aborted when only one part in this many of the free space is left.
 const STALLED_PARTS: u64 = 2;
-/// The same for a download that makes progress, and may well finish.
+/// A download that makes progress may well finish, and runs until one part in this many is left.
 const READING_PARTS: u64 = 8;
 /// No download may use the last part in this many of a limit. Each of several staggered downloads would
 /// otherwise get its share of what the earlier ones have left.
@@ -43,7 +43,7 @@ impl Space {
     }
 
     /// Keeps the greater free space of each resource.
-    pub(super) fn raise_to(&mut self, now: Space) {
+    pub(crate) fn raise_to(&mut self, now: Space) {
         self.is_full &= now.is_full;
         for (most, now) in self.resources.iter_mut().zip(now.resources) {
             most.free = most.free.max(now.free);
@@ -53,7 +53,7 @@ impl Space {
 
 /// `most` is the most space that there has been during the download, and `waited` the time for which its
 /// client has read nothing.
-pub(super) fn must_abort(most: Space, now: Space, waited: Duration) -> bool {
+pub(crate) fn must_abort(most: Space, now: Space, waited: Duration) -> bool {
     let is_stalled = waited >= Duration::from_secs(SNAPSHOT_STALL_SECONDS);
     // Operators take a backup of a full member before they repair it.
     if most.is_full {
