@@ -69,6 +69,8 @@ pub(super) struct Filling {
     keys: u64,
     /// True once a member has refused writes. Clients then try to delete keys, all at once.
     has_been_short: bool,
+    /// True once the small member has led. What it admits itself follows other rules.
+    has_small_member_led: bool,
     way_out: WayOut,
 }
 
@@ -258,7 +260,11 @@ impl World {
     fn check_burst(&mut self, member: usize, leads: bool, held: Held, memory: MemoryUse) {
         let is_only_growing =
             self.phase == Phase::Faults && !self.filling.has_been_short && self.counts.restored == 0;
-        if is_only_growing && !leads && memory.used + memory.margin() / BURST_PART > memory.limit {
+        self.filling.has_small_member_led |= leads;
+        if is_only_growing
+            && !self.filling.has_small_member_led
+            && memory.used + memory.margin() / BURST_PART > memory.limit
+        {
             self.violation(
                 "C28",
                 format!("member {member} is killed by a burst of entries: {held:?} of {}", memory.limit),
