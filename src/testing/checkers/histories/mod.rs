@@ -379,8 +379,8 @@ mod tests {
         assert_eq!(
             checkers,
             [
-                "C1", "C10", "C11", "C12", "C13", "C14", "C15", "C16", "C2", "C3", "C4", "C5", "C6", "C7",
-                "C8", "C9"
+                "C1", "C10", "C11", "C12", "C13", "C14", "C15", "C16", "C2", "C3", "C31", "C4", "C5", "C6",
+                "C7", "C8", "C9"
             ]
         );
         assert!(counts.values().all(|count| *count >= 10), "{counts:?}");

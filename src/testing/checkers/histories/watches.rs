@@ -57,6 +57,11 @@ fn bookmarked(history: &mut History, start: Revision, revision: Revision) {
     history.watches[1].closed = Some(SECOND);
 }
 
+/// The client of the last watch uses so many responses, and continues at `revision`.
+fn resume(history: &mut History, responses: usize, revision: Revision) {
+    history.watches.last_mut().expect("there is a watch").resumed = Some(Resumption { responses, revision });
+}
+
 pub(super) const PAIRS: &[Pair] = &[
     pair("C3", "an event twice", "an event of revision 3 after a response with 3", second, |h, _| {
         let again = h.watches[1].responses[0].clone();
@@ -384,9 +389,83 @@ pub(super) const PAIRS: &[Pair] = &[
     pair(
         "C31",
         "a resumption beyond an event",
-        "resumed at 4, and never got revision 3",
-        |h, _| h.watches[0].resumed = Some(Resumption { responses: 1, revision: 3 }),
-        |h, _| h.watches[0].resumed = Some(Resumption { responses: 1, revision: 4 }),
+        "never got revision 3",
+        |h, _| resume(h, 1, 3),
+        |h, _| resume(h, 1, 4),
+    ),
+    pair(
+        "C31",
+        "a resumption before any response",
+        "never got revision 2",
+        |h, _| resume(h, 0, 2),
+        |h, _| resume(h, 0, 5),
+    ),
+    pair(
+        "C31",
+        "a resumption beyond a progress notification",
+        "never got revision 4",
+        |h, _| resume(h, 3, 4),
+        |h, _| resume(h, 3, 5),
+    ),
+    pair(
+        "C31",
+        "a resumption beyond a catch-up response",
+        "never got revision 4",
+        |h, t| {
+            together(h, t);
+            resume(h, 1, 4);
+        },
+        |h, _| resume(h, 1, 5),
+    ),
+    pair(
+        "C31",
+        "a resumption after a fragment",
+        "never got revision 5",
+        |h, t| {
+            fragments(h, t);
+            resume(h, 6, 6);
+        },
+        |h, _| resume(h, 5, 6),
+    ),
+    pair(
+        "C31",
+        "a resumption beyond a delete",
+        "never got revision 5",
+        |h, t| {
+            deletion(h, t);
+            resume(h, 5, 6);
+        },
+        |h, _| resume(h, 4, 6),
+    ),
+    pair(
+        "C31",
+        "a resumption after the header of a cancellation",
+        "never got revision 3",
+        |h, t| {
+            ended(h, t);
+            resume(h, 2, 3);
+        },
+        |h, _| resume(h, 2, 4),
+    ),
+    pair(
+        "C31",
+        "a resumption of a watch with a later start",
+        "never got revision 3",
+        |h, t| {
+            second(h, t);
+            resume(h, 0, 3);
+        },
+        |h, _| resume(h, 0, 4),
+    ),
+    pair(
+        "C31",
+        "a resumption beyond an unwatched revision",
+        "never got revision 4",
+        |h, t| {
+            unwatched(h, t);
+            resume(h, 4, 6);
+        },
+        |h, _| resume(h, 3, 6),
     ),
     pair(
         "C31",
