@@ -49,6 +49,8 @@ pub(super) struct Member {
     leads: Option<usize>,
     /// True if the member could already expire leases in that period.
     expires_leases: bool,
+    /// True if it led and served clients at its last turn.
+    serves_as_leader: bool,
     /// The term, whether the member led, and its commit index, when its log was last examined.
     known: (u64, bool, LogIndex),
     /// The leader that it knew then.
@@ -68,6 +70,7 @@ impl Member {
             observed,
             leads: None,
             expires_leases: false,
+            serves_as_leader: false,
             known,
             leader: None,
         }
@@ -297,24 +300,27 @@ impl Member {
         }
     }
 
-    /// Records the periods in which this member leads and therefore expires leases.
+    /// Records the periods in which this member leads and therefore expires leases. It may do so before it
+    /// serves clients, for example while its initial corruption check waits for a paused peer.
     fn see_leader(&mut self, world: &mut World) {
-        let leads = self.is_ready && self.cores.as_mut().is_some_and(|cores| cores.node().status().leads());
+        let leads = self.cores.as_mut().is_some_and(|cores| cores.node().status().leads());
+        let has_served = std::mem::replace(&mut self.serves_as_leader, leads && self.is_ready);
+        if self.serves_as_leader && has_served && self.leads.is_some() {
+            world.see_late_lead(self.number);
+        } else if self.serves_as_leader {
+            world.counts.leaders += 1;
+            world.leader = self.number;
+        }
         match self.leads {
             None if leads => {
                 self.leads = Some(world.truth.lives.len());
                 self.expires_leases = false;
                 world.truth.lives.push(Life { ready: world.now, ended: Time::MAX });
-                world.counts.leaders += 1;
-                world.leader = self.number;
             }
-            Some(life) if leads => {
-                if !self.expires_leases {
-                    let node = self.cores.as_mut().expect("it leads").node();
-                    self.expires_leases = node.testing().expires_leases();
-                    world.truth.lives[life].ready = world.now;
-                }
-                world.see_late_lead(self.number);
+            Some(life) if leads && !self.expires_leases => {
+                let node = self.cores.as_mut().expect("it leads").node();
+                self.expires_leases = node.testing().expires_leases();
+                world.truth.lives[life].ready = world.now;
             }
             Some(life) if !leads => {
                 world.truth.lives[life].ended = world.now;
