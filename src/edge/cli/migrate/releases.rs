@@ -1,6 +1,6 @@
 //! What older releases of etcd do differently from etchd, as far as that can make members differ.
 //!
-//! `docs/etcd-releases.md` has the same changes with their threads, and those that make no difference.
+//! `docs/older-etcd-versions.md` has the same changes with their threads, and those that make no difference.
 
 use super::facts::{Facts, Member};
 use etchd_consensus::cluster::major_minor;
