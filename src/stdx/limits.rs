@@ -490,14 +490,12 @@ pub mod log {
     const _: () = assert!(ROOM_RESERVE_BYTES < SEGMENT_BYTES_FIRST / 2);
     const _: () = assert!((BATCH_BYTES_MAX as u64) < SEGMENT_BYTES);
     const _: () = assert!(ENTRY_BYTES_MAX < u32::MAX as usize - BATCH_BYTES_MAX);
-    /// Buffers that are registered with the ring: one is written while the other is filled. When both are in
-    /// use, unregistered ones are used.
-    pub const REGISTERED_BUFFERS: u16 = 2;
-    /// Bytes of each registered buffer. They count against RLIMIT_MEMLOCK, which is 8 MiB by default. A
-    /// larger batch uses an unregistered buffer.
-    pub const REGISTERED_BUFFER_BYTES: usize = 1 << 20;
-    /// Bytes of the unregistered buffer that is kept for such batches. Only the part that was ever used takes
-    /// memory.
+    /// WAL write buffers that are reused: one is written while the other is filled. When both are in use, a
+    /// temporary buffer is allocated.
+    pub const POOLED_BUFFERS: u16 = 2;
+    /// Bytes of each pooled buffer.
+    pub const POOLED_BUFFER_BYTES: usize = 1 << 20;
+    /// Bytes of the buffer that is kept for larger batches. Only the part that was ever used takes memory.
     pub const LARGE_BUFFER_BYTES: usize = 2 * BATCH_BYTES_MAX;
     /// Milliseconds for which the server retries to lock the data directory. A killed process holds the lock
     /// for about 40 ms more.
@@ -506,7 +504,7 @@ pub mod log {
     /// waits for it. One client's puts reach this number in about 50 ms.
     pub const INLINE_WRITE_THRESHOLD: u32 = 256;
 
-    const _: () = assert!(REGISTERED_BUFFER_BYTES.is_multiple_of(BLOCK_BYTES));
+    const _: () = assert!(POOLED_BUFFER_BYTES.is_multiple_of(BLOCK_BYTES));
     const _: () = assert!(SEGMENT_BYTES_FIRST.is_multiple_of(BLOCK_BYTES as u64));
     const _: () = assert!(SEGMENT_BYTES.is_multiple_of(BLOCK_BYTES as u64));
 }

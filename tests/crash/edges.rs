@@ -141,7 +141,7 @@ fn without_locked_memory_it_serves() {
             command
         };
         let log = serves(&start, port);
-        let (kind, in_use, not_in_use) = announced(&log);
+        let (kind, in_use, _) = announced(&log);
         println!("{locked_bytes} bytes of locked memory: {kind}, {in_use:?}");
         if log.contains(FALLS_BACK) {
             assert!(log.contains("raise the limit of locked memory") && kind == "epoll", "{log}");
@@ -149,7 +149,6 @@ fn without_locked_memory_it_serves() {
             assert_eq!(kind, "io_uring");
         }
         let warnings = usize::from(kind == "epoll");
-        assert!(not_in_use.iter().any(|name| name == "registered buffers"), "{not_in_use:?}");
         assert_eq!(log.lines().filter(|line| line.contains("\"level\":\"warn\"")).count(), warnings, "{log}");
         kinds.push(kind);
     }
@@ -159,8 +158,7 @@ fn without_locked_memory_it_serves() {
 /// The log line at the start names all fast paths, whether they are used or not.
 #[test]
 fn the_fast_paths_are_named_at_the_start() {
-    const ALL: [&str; 5] =
-        ["multishot receive", "buffer rings", "MSG_RING", "registered buffers", "O_DIRECT + RWF_DSYNC"];
+    const ALL: [&str; 4] = ["multishot receive", "buffer rings", "MSG_RING", "O_DIRECT + RWF_DSYNC"];
     for kind in ["uring", "epoll"] {
         let (scratch, port) = (Scratch::new("paths"), free_port());
         let log = serves(&|| with(on(&scratch.0.join("data"), port), &["--io", kind]), port);

@@ -324,7 +324,7 @@ pub trait SocketIo {
 
 /// The writes of the log. Only the loop that owns the log uses them.
 pub trait LogIo {
-    /// Returns an empty buffer of at least `capacity` bytes for [`LogIo::log_write`]. It is a registered one
+    /// Returns an empty buffer of at least `capacity` bytes for [`LogIo::log_write`]. It is a pooled one
     /// if such a buffer is free.
     fn log_buffer(&mut self, capacity: usize) -> AlignedBuffer;
 

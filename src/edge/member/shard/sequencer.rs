@@ -375,7 +375,7 @@ impl Sequencer {
     }
 }
 
-/// Lends a registered buffer of the ring to the writer of the log.
+/// Lends a pooled buffer of the reactor to the writer of the log.
 struct Lend<'a, I> {
     io: &'a mut I,
     buffer: Option<AlignedBuffer>,

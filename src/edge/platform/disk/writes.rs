@@ -28,7 +28,7 @@ use crate::io::{Completion, SetupError, Waker};
 use crate::os::buffer::{AlignedBuffer, Pool};
 use crate::os::clock::Clock;
 use crate::os::system;
-use etchd_stdx::limits::log::{BLOCK_BYTES, LARGE_BUFFER_BYTES, REGISTERED_BUFFER_BYTES, REGISTERED_BUFFERS};
+use etchd_stdx::limits::log::{BLOCK_BYTES, LARGE_BUFFER_BYTES, POOLED_BUFFER_BYTES, POOLED_BUFFERS};
 use etchd_stdx::time::Monotonic;
 use etchd_store::files::{FileJob, JobToken};
 
@@ -120,7 +120,7 @@ impl LogWrites {
             writes: VecDeque::new(),
             first: 0,
             depth,
-            pool: Pool::new(REGISTERED_BUFFERS, REGISTERED_BUFFER_BYTES),
+            pool: Pool::new(POOLED_BUFFERS, POOLED_BUFFER_BYTES),
             large: Pool::new(1, LARGE_BUFFER_BYTES),
             flush: Flush::new(),
             inline_writes: InlineWrites::default(),
@@ -136,14 +136,9 @@ impl LogWrites {
         self.data.log().opens_direct() == Some(true)
     }
 
-    /// Returns the buffers that are reused.
-    pub(crate) fn pool(&mut self) -> &mut Pool {
-        &mut self.pool
-    }
-
     /// Returns an empty buffer of at least `capacity` bytes.
     pub(crate) fn buffer(&mut self, capacity: usize) -> AlignedBuffer {
-        let pool = if capacity <= REGISTERED_BUFFER_BYTES { &mut self.pool } else { &mut self.large };
+        let pool = if capacity <= POOLED_BUFFER_BYTES { &mut self.pool } else { &mut self.large };
         let pooled = if capacity <= LARGE_BUFFER_BYTES { pool.take() } else { None };
         pooled.unwrap_or_else(|| AlignedBuffer::new(capacity))
     }
@@ -509,8 +504,8 @@ mod tests {
     fn large_batches_use_one_buffer_again() {
         let scratch = Scratch::new("large");
         let mut writes = writes(&scratch, 1, true);
-        writes.buffer(2 * REGISTERED_BUFFER_BYTES).room()[0] = 7;
-        assert_eq!(writes.buffer(3 * REGISTERED_BUFFER_BYTES).room()[0], 7);
+        writes.buffer(2 * POOLED_BUFFER_BYTES).room()[0] = 7;
+        assert_eq!(writes.buffer(3 * POOLED_BUFFER_BYTES).room()[0], 7);
         assert!(writes.buffer(2 * LARGE_BUFFER_BYTES).capacity() >= 2 * LARGE_BUFFER_BYTES);
     }
 

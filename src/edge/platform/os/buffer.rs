@@ -137,16 +137,6 @@ impl Pool {
         Pool { home: Home::default(), made: 0, count, bytes }
     }
 
-    /// Makes all buffers now, and returns their addresses and sizes in the order of their numbers.
-    pub(crate) fn fill(&mut self) -> Vec<(*mut u8, usize)> {
-        assert_eq!(self.made, 0, "none is out yet");
-        self.made = self.count;
-        let blocks: Vec<_> = (0..self.count).map(|_| Block::new(self.bytes)).collect();
-        let places = blocks.iter().map(|block| (block.address(), block.bytes())).collect();
-        (0..).zip(blocks).for_each(|(number, block)| self.home.put(number, block));
-        places
-    }
-
     /// Returns an empty buffer, which returns to the pool when it is dropped. Returns `None` if all are in
     /// use.
     pub(crate) fn take(&mut self) -> Option<AlignedBuffer> {
@@ -224,7 +214,8 @@ impl AlignedBuffer {
         self.length = length;
     }
 
-    /// Returns the number in the pool, which is also the index under which the kernel knows the buffer.
+    /// Returns the number in the pool.
+    #[cfg(test)]
     pub(crate) fn pool_number(&self) -> Option<u16> {
         self.home.as_ref().map(|home| home.1)
     }
@@ -365,11 +356,6 @@ mod tests {
         drop(first);
         assert_eq!(pool.take().expect("came back").pool_number(), Some(0));
         drop(second);
-        let mut filled = Pool::new(3, 100);
-        let places = filled.fill();
-        let buffer = filled.take().expect("three");
-        let number = usize::from(buffer.pool_number().expect("is pooled"));
-        assert_eq!((places.len(), places[number].0.cast_const()), (3, buffer.address()));
     }
 
     #[test]

@@ -837,9 +837,9 @@ fn writes_reach_the_file_and_complete_in_order<K: Kind>() {
 
         log_write(&mut world, 1, 0, b'a', BLOCK_BYTES);
         expect_written(&mut world, 1);
-        // Several at once, a registered buffer more than there are, and one too large for these.
+        // Several at once, a pooled buffer more than there are, and one too large for these.
         let large = 2 << 20;
-        assert!(large > limits::log::REGISTERED_BUFFER_BYTES);
+        assert!(large > limits::log::POOLED_BUFFER_BYTES);
         log_write(&mut world, 2, 8192, b'b', large);
         log_write(&mut world, 3, 4096, b'c', BLOCK_BYTES);
         log_write(&mut world, 4, 8192 + large as u64, b'd', BLOCK_BYTES);
@@ -1115,7 +1115,7 @@ fn fast_paths_are_named() {
         let (world, _) = World::<K>::with_log(&scratch, Syncs::On);
         world.io.fast_paths().into_iter().filter(|path| path.1).map(|path| path.0).collect()
     }
-    let whole = ["multishot receive", "buffer rings", "MSG_RING", "deferred task work", "registered buffers"];
+    let whole = ["multishot receive", "buffer rings", "MSG_RING", "deferred task work"];
     assert_eq!(in_use::<WholeRing>(), whole, "of a log without a segment");
     assert_eq!(in_use::<LeastRing>(), whole[..2]);
     assert!(in_use::<NoRing>().is_empty());

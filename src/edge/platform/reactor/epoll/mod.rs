@@ -121,7 +121,6 @@ impl HostIo for Epoll {
         let ring_only = ["multishot receive", "buffer rings", "MSG_RING", "deferred task work"];
         let mut paths = ring_only.map(|name| (name, false)).to_vec();
         if let Some(log) = &self.log {
-            paths.push(("registered buffers", false));
             paths.push(("O_DIRECT + RWF_DSYNC", log.is_direct()));
         }
         paths

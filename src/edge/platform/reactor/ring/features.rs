@@ -32,9 +32,6 @@ pub struct Features {
     /// Rings can send each other messages (Linux 5.18). Without this feature, a loop writes to the eventfd of
     /// the one that sleeps.
     pub messages: bool,
-    /// The log's buffers can be registered with the kernel, which needs locked memory. Without this feature,
-    /// plain writes are used.
-    pub registered_buffers: bool,
     /// The kernel handles completions only when the loop asks for them (Linux 6.1). Without this feature, it
     /// does so at any return to user space.
     pub deferred_task_work: bool,
@@ -42,18 +39,12 @@ pub struct Features {
 
 impl Features {
     /// All features.
-    pub const ALL: Features = Features {
-        multishot_receive: true,
-        buffer_rings: true,
-        messages: true,
-        registered_buffers: true,
-        deferred_task_work: true,
-    };
+    pub const ALL: Features =
+        Features { multishot_receive: true, buffer_rings: true, messages: true, deferred_task_work: true };
 
     /// The features that every ring needs.
     #[cfg(any(test, feature = "internals"))]
-    pub const LEAST: Features =
-        Features { messages: false, registered_buffers: false, deferred_task_work: false, ..Features::ALL };
+    pub const LEAST: Features = Features { messages: false, deferred_task_work: false, ..Features::ALL };
 
     /// Tries the features that every ring needs, and looks up the others. Leaves nothing behind.
     ///

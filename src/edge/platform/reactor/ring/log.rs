@@ -1,12 +1,11 @@
 //! Carries out the log's writes as operations of the ring.
 //!
-//! Owns: the registration of the lock files and of the buffers with the ring.
+//! Owns: the registration of the lock files with the ring.
 //! Takes: aligned buffers with the places to write them to.
 //! Gives: a completion once the data is durable or has finally failed.
 //! Always true: the buffer of a write does not move before the write's completion.
 //! Not here: the order of the writes (`platform::disk`), and what is written.
 
-use std::io;
 use std::os::fd::{AsRawFd, OwnedFd};
 use std::time::Duration;
 
@@ -19,32 +18,20 @@ use crate::disk::{DataDirectory, Durability, Left, LogWrites};
 use crate::io::{Completion, SetupError, Waker};
 use crate::os::buffer::AlignedBuffer;
 use crate::reactor::host::Operation;
-use etchd_stdx::limits::log::REGISTERED_BUFFER_BYTES;
 
 /// The writer of one log.
 pub(super) struct LogWriter {
     writes: LogWrites,
-    /// True if the pool's buffers are registered with the kernel.
-    registered: bool,
 }
 
 impl LogWriter {
-    /// With `register`, the buffers are registered with the kernel if the limit of locked memory allows it.
-    /// This is only an optimization.
-    pub(super) fn new(
-        data: DataDirectory,
-        queue: &Queue,
-        nudger: Waker,
-        register: bool,
-    ) -> Result<LogWriter, SetupError> {
+    pub(super) fn new(data: DataDirectory, queue: &Queue, nudger: Waker) -> Result<LogWriter, SetupError> {
         // If the process is killed, the kernel removes the ring only after its last write has reached the
         // disk, and releases this file together with it.
         queue
             .register_files(&data.lock_descriptors())
             .map_err(|error| SetupError::of_uring("register the lock file with io_uring", error))?;
-        let mut writes = LogWrites::new(data, nudger, usize::MAX)?;
-        let registered = register && register_buffers(&mut writes, queue);
-        Ok(LogWriter { writes, registered })
+        Ok(LogWriter { writes: LogWrites::new(data, nudger, usize::MAX)? })
     }
 
     pub(super) fn writes(&mut self) -> &mut LogWrites {
@@ -53,10 +40,6 @@ impl LogWriter {
 
     pub(super) fn blocked(&self) -> Duration {
         self.writes.blocked()
-    }
-
-    pub(super) fn is_registered(&self) -> bool {
-        self.registered
     }
 
     pub(super) fn is_direct(&self) -> bool {
@@ -136,28 +119,10 @@ impl LogWriter {
             let (address, buffer) = (next.buffer.address(), &next.buffer);
             let length = u32::try_from(buffer.len()).expect("batches are far below 4 GiB");
             let flags = next.durability.write_flags();
-            let is_registered = self.registered && buffer.capacity() == REGISTERED_BUFFER_BYTES;
-            let entry = match buffer.pool_number() {
-                Some(number) if is_registered => opcode::WriteFixed::new(file, address, length, number)
-                    .offset(next.offset)
-                    .rw_flags(flags)
-                    .build(),
-                _ => opcode::Write::new(file, address, length).offset(next.offset).rw_flags(flags).build(),
-            };
+            let entry = opcode::Write::new(file, address, length).offset(next.offset).rw_flags(flags).build();
             // SAFETY: the buffer's block does not move when the list of writes does, and nothing else uses it
             // until the completion was handled in `written`.
             unsafe { queue.push(entry, Token::of(Operation::LogWrite, next.number)) }
         }
     }
-}
-
-fn register_buffers(writes: &mut LogWrites, queue: &Queue) -> bool {
-    let places = writes.pool().fill();
-    let vector =
-        |(address, bytes): (*mut u8, usize)| libc::iovec { iov_base: address.cast(), iov_len: bytes };
-    let vectors: Vec<_> = places.into_iter().map(vector).collect();
-    // SAFETY: the kernel pins the pages and uses them only for the writes of this file. Each of these owns
-    // its buffer until its completion. A buffer that outlives the ring is not used for writes any more.
-    let registered: io::Result<()> = unsafe { queue.register_buffers(&vectors) };
-    registered.is_ok()
 }

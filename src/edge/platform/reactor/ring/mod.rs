@@ -97,14 +97,9 @@ impl Ring {
             .map_err(|error| SetupError::of_step("make an eventfd", error))?;
         let log = match options.data {
             None => None,
-            Some(data) => Some(LogWriter::new(data, &queue, wake.nudger(), wanted.registered_buffers)?),
+            Some(data) => Some(LogWriter::new(data, &queue, wake.nudger())?),
         };
-        let features = Features {
-            deferred_task_work: queue.defers_task_work(),
-            messages,
-            registered_buffers: log.as_ref().is_some_and(LogWriter::is_registered),
-            ..wanted
-        };
+        let features = Features { deferred_task_work: queue.defers_task_work(), messages, ..wanted };
         let sockets = Sockets::new(options.listeners, &mut queue);
         let mut ring = Ring {
             queue,
@@ -188,7 +183,6 @@ impl HostIo for Ring {
             ("deferred task work", self.features.deferred_task_work),
         ];
         if let Some(log) = &self.log {
-            paths.push(("registered buffers", self.features.registered_buffers));
             paths.push(("O_DIRECT + RWF_DSYNC", log.is_direct()));
         }
         paths

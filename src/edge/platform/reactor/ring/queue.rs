@@ -138,15 +138,6 @@ impl Queue {
         self.ring.submitter().register_files(files)
     }
 
-    /// Registers buffers for writes.
-    ///
-    /// # Safety
-    /// The memory stays allocated until the ring is gone.
-    pub(super) unsafe fn register_buffers(&self, buffers: &[libc::iovec]) -> io::Result<()> {
-        // SAFETY: the caller guarantees this.
-        unsafe { self.ring.submitter().register_buffers(buffers) }
-    }
-
     /// Registers a ring of provided buffers.
     ///
     /// # Safety

@@ -121,17 +121,16 @@ fn only_a_message_that_fails_completes_at_its_sender() {
 }
 
 #[test]
-fn registered_buffers_come_round() {
+fn pooled_wal_buffers_are_reused() {
     let scratch = Scratch::new("buffers");
     let (mut world, log) = World::with_log(&scratch, Syncs::On);
     log.create_segment(1, 1 << 20).expect("creates");
-    let count = usize::from(limits::log::REGISTERED_BUFFERS);
+    let count = usize::from(limits::log::POOLED_BUFFERS);
     for _ in 0..3 {
         let buffers: Vec<_> = (0..=count).map(|_| world.io.log_buffer(1)).collect();
         let pooled = buffers.iter().filter(|buffer| buffer.pool_number().is_some()).count();
         assert_eq!(pooled, count);
     }
-    assert!(world.io.log.as_ref().is_some_and(|log| log.is_registered()), "root may lock memory");
     for token in 0..10 {
         log_write(&mut world, token, 4096 * token, token as u8, 4096);
         let Completion::LogWritten { buffer, .. } = world.next() else { panic!("is not written") };
