@@ -95,8 +95,9 @@ impl Exporter {
     /// next attempt.
     fn send_all(&mut self, queue: &Queue) -> Duration {
         while !self.pending.is_empty() {
-            let (count, bytes) = self.batch();
-            let sent = self.send(&otlp::request(&self.settings.resource, &bytes));
+            let batch = self.batch();
+            let count = batch.len();
+            let sent = self.send(&otlp::request(&self.settings.resource, batch));
             self.report(&sent);
             if let Some(pause) = self.settle(queue, count, &sent, Clock.now()) {
                 // Members that have failed together do not come back together.
@@ -157,21 +158,22 @@ impl Exporter {
     }
 
     /// The first pending spans, as many as fit into one request, in their format.
-    fn batch(&self) -> (usize, Vec<u8>) {
+    fn batch(&self) -> Vec<Vec<u8>> {
         let (now, unix) = (Clock.now(), Clock.unix_time());
         let unix_nanos = |at: Monotonic| {
             let nanos = unix.saturating_sub(now.since(at)).as_nanos();
             u64::try_from(nanos).unwrap_or(u64::MAX)
         };
-        let (mut count, mut bytes) = (0, Vec::new());
+        let (mut batch, mut bytes) = (Vec::new(), 0);
         for span in self.pending.iter().take(self.retry.as_ref().map_or(usize::MAX, |retry| retry.spans)) {
-            if bytes.len() >= BATCH_BYTES {
+            if bytes >= BATCH_BYTES {
                 break;
             }
-            otlp::span(&mut bytes, span, unix_nanos);
-            count += 1;
+            let encoded = otlp::span(span, unix_nanos);
+            bytes += encoded.len();
+            batch.push(encoded);
         }
-        (count, bytes)
+        batch
     }
 
     fn send(&mut self, request: &[u8]) -> Sent {
@@ -232,7 +234,7 @@ mod tests {
         let mut attempt = |sent: Sent| {
             queue.push(vec![span()]);
             exporter.pending.extend(spans.try_iter().flatten());
-            let pause = exporter.settle(&queue, exporter.batch().0, &sent, now).unwrap_or_default();
+            let pause = exporter.settle(&queue, exporter.batch().len(), &sent, now).unwrap_or_default();
             now = now + pause;
             (pause.as_secs(), queue.dropped.load(Ordering::Relaxed))
         };

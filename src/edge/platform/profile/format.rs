@@ -2,14 +2,15 @@
 //! github.com/google/pprof).
 
 use std::collections::HashMap;
+use std::hash::Hash;
 use std::io::Write as _;
 use std::time::Duration;
 
 use flate2::Compression;
 use flate2::write::GzEncoder;
+use prost::Message;
 
 use super::stacks::Stacks;
-use etchd_protocol::wire::protobuf::{put_bytes_field, put_message_head, put_uint_field, put_varint};
 
 /// Texts that the rest of the message names by their numbers. The first one is empty.
 struct Texts {
@@ -34,95 +35,151 @@ pub(super) fn encode(stacks: &Stacks, period: Duration, begun: Duration, took: D
     let nanos = |time: Duration| u64::try_from(time.as_nanos()).unwrap_or(u64::MAX);
     let mut texts = Texts { numbers: HashMap::new(), all: Vec::new() };
     texts.number("");
-    let mut out = Vec::new();
-    let value_type = |out: &mut Vec<u8>, texts: &mut Texts, field: u32, kind: &str, unit: &str| {
-        let (kind, unit) = (texts.number(kind), texts.number(unit));
-        message(out, field, |out| {
-            put_uint_field(out, 1, kind);
-            put_uint_field(out, 2, unit);
-        });
+    let mut value_type = |kind, unit| ValueType { kind: texts.number(kind), unit: texts.number(unit) };
+    let mut profile = Profile {
+        sample_types: vec![value_type("samples", "count"), value_type("cpu", "nanoseconds")],
+        period_type: value_type("cpu", "nanoseconds"),
+        period: nanos(period),
+        time_nanos: nanos(begun),
+        duration_nanos: nanos(took),
+        ..Profile::default()
     };
-    value_type(&mut out, &mut texts, 1, "samples", "count");
-    value_type(&mut out, &mut texts, 1, "cpu", "nanoseconds");
-    value_type(&mut out, &mut texts, 11, "cpu", "nanoseconds");
-    put_uint_field(&mut out, 12, nanos(period));
-    put_uint_field(&mut out, 9, nanos(begun));
-    put_uint_field(&mut out, 10, nanos(took));
-    // Locations and functions have numbers from 1 on.
-    let mut locations: HashMap<u64, u64> = HashMap::new();
-    let thread = texts.number("thread");
-    for ((id, stack), count) in &stacks.counts {
-        let name = texts.number(stacks.threads.get(id).map_or("", String::as_str));
-        message(&mut out, 2, |out| {
-            let mut numbers = Vec::new();
-            for address in stack {
-                let next = locations.len() as u64 + 1;
-                put_varint(&mut numbers, *locations.entry(*address).or_insert(next));
-            }
-            put_bytes_field(out, 1, &numbers);
-            let mut values = Vec::new();
-            put_varint(&mut values, *count);
-            put_varint(&mut values, count * nanos(period));
-            put_bytes_field(out, 2, &values);
-            message(out, 3, |label| {
-                put_uint_field(label, 1, thread);
-                put_uint_field(label, 2, name);
-            });
+    let mut locations = HashMap::new();
+    for ((thread, stack), count) in &stacks.counts {
+        let name = stacks.threads.get(thread).map_or("", String::as_str);
+        profile.samples.push(Sample {
+            location_ids: stack.iter().map(|address| id_of(&mut locations, *address)).collect(),
+            values: vec![*count, count * nanos(period)],
+            label: Label { key: texts.number("thread"), text: texts.number(name) },
         });
     }
-    for (code, number) in stacks.code.iter().zip(1..) {
-        let path = texts.number(&code.path);
-        message(&mut out, 3, |out| {
-            put_uint_field(out, 1, number);
-            put_uint_field(out, 2, code.addresses.start);
-            put_uint_field(out, 3, code.addresses.end);
-            put_uint_field(out, 4, code.position);
-            put_uint_field(out, 5, path);
-            // It has the names of functions, so pprof does not look for them.
-            put_uint_field(out, 7, 1);
+    for (code, id) in stacks.code.iter().zip(1..) {
+        profile.mappings.push(Mapping {
+            id,
+            memory_start: code.addresses.start,
+            memory_limit: code.addresses.end,
+            file_offset: code.position,
+            filename: texts.number(&code.path),
+            // Otherwise pprof would look for the binary to symbolize it.
+            has_functions: true,
         });
     }
-    let mut functions: HashMap<&[u8], u64> = HashMap::new();
-    for (address, number) in locations {
+    let mut functions = HashMap::new();
+    for (address, id) in locations {
         let code = stacks.code.iter().zip(1..).find(|(code, _)| code.addresses.contains(&address));
-        let function = code.and_then(|(code, _)| code.symbol(address)).map(|symbol| {
-            let next = functions.len() as u64 + 1;
-            *functions.entry(symbol).or_insert(next)
-        });
-        message(&mut out, 4, |out| {
-            put_uint_field(out, 1, number);
-            put_uint_field(out, 2, code.map_or(0, |(_, number)| number));
-            put_uint_field(out, 3, address);
-            if let Some(function) = function {
-                message(out, 4, |line| put_uint_field(line, 1, function));
-            }
-        });
+        let symbol = code.and_then(|(code, _)| code.symbol(address));
+        let line = symbol.map(|symbol| Line { function_id: id_of(&mut functions, symbol) });
+        profile.locations.push(Location { id, mapping_id: code.map_or(0, |(_, id)| id), address, line });
     }
-    for (symbol, number) in functions {
+    for (symbol, id) in functions {
         let symbol = String::from_utf8_lossy(symbol);
         // This form of the name has no hash at its end.
         let name = texts.number(&format!("{:#}", rustc_demangle::demangle(&symbol)));
-        // pprof takes a name that equals its system name for one of C++, and cuts out the types in angle
-        // brackets.
-        let system_name = texts.number(&symbol);
-        message(&mut out, 5, |out| {
-            put_uint_field(out, 1, number);
-            put_uint_field(out, 2, name);
-            put_uint_field(out, 3, system_name);
-        });
+        // pprof treats a name that equals its system name as C++, and strips the types in angle brackets.
+        profile.functions.push(Function { id, name, system_name: texts.number(&symbol) });
     }
-    for text in &texts.all {
-        put_message_head(&mut out, 6, text.len());
-        out.extend_from_slice(text.as_bytes());
-    }
+    profile.string_table = texts.all;
     let mut compressed = GzEncoder::new(Vec::new(), Compression::fast());
-    compressed.write_all(&out).and_then(|()| compressed.finish()).expect("memory takes everything")
+    let written = compressed.write_all(&profile.encode_to_vec());
+    written.and_then(|()| compressed.finish()).expect("memory takes everything")
 }
 
-/// Appends a nested message, which `write` writes.
-fn message(out: &mut Vec<u8>, number: u32, write: impl FnOnce(&mut Vec<u8>)) {
-    let mut nested = Vec::new();
-    write(&mut nested);
-    put_message_head(out, number, nested.len());
-    out.extend_from_slice(&nested);
+/// Assigns ids from 1 on, because pprof reserves 0.
+fn id_of<K: Eq + Hash>(ids: &mut HashMap<K, u64>, key: K) -> u64 {
+    let next = ids.len() as u64 + 1;
+    *ids.entry(key).or_insert(next)
+}
+
+#[derive(Message)]
+struct Profile {
+    #[prost(message, repeated, tag = "1")]
+    sample_types: Vec<ValueType>,
+    #[prost(message, repeated, tag = "2")]
+    samples: Vec<Sample>,
+    #[prost(message, repeated, tag = "3")]
+    mappings: Vec<Mapping>,
+    #[prost(message, repeated, tag = "4")]
+    locations: Vec<Location>,
+    #[prost(message, repeated, tag = "5")]
+    functions: Vec<Function>,
+    #[prost(string, repeated, tag = "6")]
+    string_table: Vec<String>,
+    #[prost(uint64, tag = "9")]
+    time_nanos: u64,
+    #[prost(uint64, tag = "10")]
+    duration_nanos: u64,
+    #[prost(message, required, tag = "11")]
+    period_type: ValueType,
+    #[prost(uint64, tag = "12")]
+    period: u64,
+}
+
+#[derive(Message)]
+struct ValueType {
+    #[prost(uint64, tag = "1")]
+    kind: u64,
+    #[prost(uint64, tag = "2")]
+    unit: u64,
+}
+
+#[derive(Message)]
+struct Sample {
+    #[prost(uint64, repeated, tag = "1")]
+    location_ids: Vec<u64>,
+    #[prost(uint64, repeated, tag = "2")]
+    values: Vec<u64>,
+    #[prost(message, required, tag = "3")]
+    label: Label,
+}
+
+#[derive(Message)]
+struct Label {
+    #[prost(uint64, tag = "1")]
+    key: u64,
+    #[prost(uint64, tag = "2")]
+    text: u64,
+}
+
+#[derive(Message)]
+struct Mapping {
+    #[prost(uint64, tag = "1")]
+    id: u64,
+    #[prost(uint64, tag = "2")]
+    memory_start: u64,
+    #[prost(uint64, tag = "3")]
+    memory_limit: u64,
+    #[prost(uint64, tag = "4")]
+    file_offset: u64,
+    #[prost(uint64, tag = "5")]
+    filename: u64,
+    #[prost(bool, tag = "7")]
+    has_functions: bool,
+}
+
+#[derive(Message)]
+struct Location {
+    #[prost(uint64, tag = "1")]
+    id: u64,
+    #[prost(uint64, tag = "2")]
+    mapping_id: u64,
+    #[prost(uint64, tag = "3")]
+    address: u64,
+    #[prost(message, optional, tag = "4")]
+    line: Option<Line>,
+}
+
+#[derive(Message)]
+struct Line {
+    #[prost(uint64, tag = "1")]
+    function_id: u64,
+}
+
+#[derive(Message)]
+struct Function {
+    #[prost(uint64, tag = "1")]
+    id: u64,
+    #[prost(uint64, tag = "2")]
+    name: u64,
+    #[prost(uint64, tag = "3")]
+    system_name: u64,
 }

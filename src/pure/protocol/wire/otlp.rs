@@ -6,10 +6,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use prost::Message;
+
 use super::grpc::status::Code;
-use super::protobuf::{
-    Reader, Value, find_bytes, put_bytes_field, put_key, put_message_head, put_uint_field,
-};
 use etchd_stdx::time::Monotonic;
 
 /// The RPC that takes spans.
@@ -64,79 +63,72 @@ pub fn is_fault(code: Code) -> bool {
     matches!(code, Unknown | DeadlineExceeded | Unimplemented | Internal | Unavailable | DataLoss)
 }
 
-/// The message for [`EXPORT`]. `spans` are spans from [`span`], one after the other.
-pub fn request(resource: &Resource, spans: &[u8]) -> Vec<u8> {
-    let mut request = Vec::with_capacity(spans.len() + 256);
-    message(&mut request, 1, |of_resource| {
-        message(of_resource, 1, |out| {
-            resource.attributes.iter().for_each(|(key, value)| text_attribute(out, 1, key, value));
-        });
-        message(of_resource, 2, |of_scope| {
-            message(of_scope, 1, |scope| {
-                put_bytes_field(scope, 1, b"etchd");
-                put_bytes_field(scope, 2, resource.version.as_bytes());
-            });
-            of_scope.extend_from_slice(spans);
-        });
-    });
-    request
+/// The message for [`EXPORT`], with spans that [`span`] has encoded.
+pub fn request(resource: &Resource, spans: Vec<Vec<u8>>) -> Vec<u8> {
+    let attributes = resource.attributes.iter().map(|(key, value)| text_attribute(key, value)).collect();
+    let scope = proto::Scope { name: "etchd".into(), version: resource.version.into() };
+    let resource_spans = proto::ResourceSpans {
+        resource: proto::Resource { attributes },
+        scope_spans: proto::ScopeSpans { scope, spans },
+    };
+    proto::ExportRequest { resource_spans }.encode_to_vec()
 }
 
-/// Appends a span for [`request`]. `unix_nanos` converts the server's time to nanoseconds since 1970.
-pub fn span(out: &mut Vec<u8>, span: &Span, unix_nanos: impl Fn(Monotonic) -> u64) {
-    /// The kind of a span that serves a request.
-    const SERVER: u64 = 2;
+/// Encodes a span for [`request`]. `unix_nanos` converts the server's time to nanoseconds since 1970.
+pub fn span(span: &Span, unix_nanos: impl Fn(Monotonic) -> u64) -> Vec<u8> {
+    const KIND_SERVER: i32 = 2;
+    const STATUS_ERROR: i32 = 2;
     /// The flags that say that it is known where the parent is, and that it is in another process. Like etcd,
     /// this sets them for spans without a parent, too.
     const HAS_REMOTE: u32 = 1 << 8;
     const IS_REMOTE: u32 = 1 << 9;
-    /// The code of a status that is an error.
-    const ERROR: u64 = 2;
     let name = span.path.trim_start_matches('/');
-    message(out, 2, |out| {
-        put_bytes_field(out, 1, &span.trace_id);
-        put_bytes_field(out, 2, &span.span_id);
-        put_bytes_field(out, 3, span.state.as_bytes());
-        put_bytes_field(out, 4, span.parent.as_ref().map_or(&[], |parent| parent));
-        put_bytes_field(out, 5, name.as_bytes());
-        put_uint_field(out, 6, SERVER);
-        put_fixed64(out, 7, unix_nanos(span.begun));
-        put_fixed64(out, 8, unix_nanos(span.ended));
-        text_attribute(out, 9, "rpc.method", name);
-        text_attribute(out, 9, "rpc.system.name", "grpc");
-        if let Some((address, port)) = &span.server {
-            text_attribute(out, 9, "server.address", address);
-            attribute(out, 9, "server.port", |value| put_uint_field(value, 3, (*port).into()));
-        }
-        text_attribute(out, 9, "rpc.response.status_code", code_name(span.code));
-        message(out, 15, |status| {
-            if is_fault(span.code) {
-                put_bytes_field(status, 2, span.fault.as_bytes());
-                put_uint_field(status, 3, ERROR);
-            }
-        });
-        put_key(out, 16, FIXED32);
-        out.extend_from_slice(&(u32::from(span.flags) | HAS_REMOTE | IS_REMOTE).to_le_bytes());
-    });
+    let mut attributes = vec![text_attribute("rpc.method", name), text_attribute("rpc.system.name", "grpc")];
+    if let Some((address, port)) = &span.server {
+        let value = proto::AnyValue { string_value: None, int_value: Some((*port).into()) };
+        attributes.push(text_attribute("server.address", address));
+        attributes.push(proto::KeyValue { key: "server.port".into(), value });
+    }
+    attributes.push(text_attribute("rpc.response.status_code", code_name(span.code)));
+    let error = || proto::SpanStatus { message: span.fault.to_string(), code: STATUS_ERROR };
+    proto::Span {
+        trace_id: span.trace_id.into(),
+        span_id: span.span_id.into(),
+        trace_state: span.state.to_string(),
+        parent_span_id: span.parent.map(Vec::from).unwrap_or_default(),
+        name: name.into(),
+        kind: KIND_SERVER,
+        start_time_unix_nano: unix_nanos(span.begun),
+        end_time_unix_nano: unix_nanos(span.ended),
+        attributes,
+        status: if is_fault(span.code) { error() } else { proto::SpanStatus::default() },
+        flags: u32::from(span.flags) | HAS_REMOTE | IS_REMOTE,
+    }
+    .encode_to_vec()
 }
 
-/// The number of spans that an answer to [`EXPORT`] rejects, and the collector's message, which may also be a
-/// mere warning. Returns `None` if it has taken all spans without a word.
-pub fn partial_success(answer: &[u8]) -> Option<(u64, String)> {
-    let partial = find_bytes(answer, 1)?;
-    let (rejected, text) = (count(partial, 1), find_bytes(partial, 2).unwrap_or_default());
-    (rejected > 0 || !text.is_empty()).then(|| (rejected, String::from_utf8_lossy(text).into_owned()))
+fn text_attribute(key: &str, text: &str) -> proto::KeyValue {
+    let value = proto::AnyValue { string_value: Some(text.into()), int_value: None };
+    proto::KeyValue { key: key.into(), value }
 }
 
-/// Decides whether a refused request may be sent again, and returns the least time to wait then. `details` is
-/// the `google.rpc.Status` of the refusal, in which a `RetryInfo` may name that time.
+/// The number of spans that a response to [`EXPORT`] rejects, and the collector's message, which may be just a
+/// warning. Returns `None` if there is neither, or if the response is malformed.
+pub fn partial_success(response: &[u8]) -> Option<(u64, String)> {
+    let partial = proto::ExportResponse::decode(response).ok()?.partial_success;
+    let (rejected, text) = (at_least_zero(partial.rejected_spans), partial.error_message);
+    (rejected > 0 || !text.is_empty()).then(|| (rejected, String::from_utf8_lossy(&text).into_owned()))
+}
+
+/// Decides whether a rejected request may be retried, and returns the minimum delay. `details` is the error's
+/// `google.rpc.Status`, in which a `RetryInfo` may give that delay.
 pub fn retry_delay(code: u32, details: &[u8]) -> Option<Duration> {
     use Code::{Aborted, Canceled, DataLoss, DeadlineExceeded, OutOfRange, ResourceExhausted, Unavailable};
-    let asked = values(details, 3).find_map(|detail| {
-        let Value::Bytes(any) = detail else { return None };
-        find_bytes(any, 1).filter(|kind| kind.ends_with(b"/google.rpc.RetryInfo"))?;
-        let delay = find_bytes(any, 2).and_then(|info| find_bytes(info, 1)).unwrap_or_default();
-        Some(Duration::from_secs(count(delay, 1)).saturating_add(Duration::from_nanos(count(delay, 2))))
+    let details = proto::RpcStatus::decode(details).unwrap_or_default().details;
+    let asked = details.iter().find(|any| any.type_url.ends_with("/google.rpc.RetryInfo")).map(|any| {
+        let delay = proto::RetryInfo::decode(&any.value[..]).unwrap_or_default().retry_delay;
+        let nanos = Duration::from_nanos(at_least_zero(delay.nanos.into()));
+        Duration::from_secs(at_least_zero(delay.seconds)).saturating_add(nanos)
     });
     let passing = [Canceled, DeadlineExceeded, Aborted, OutOfRange, Unavailable, DataLoss];
     if passing.iter().any(|passing| *passing as u32 == code) {
@@ -146,50 +138,8 @@ pub fn retry_delay(code: u32, details: &[u8]) -> Option<Duration> {
     if code == ResourceExhausted as u32 { asked } else { None }
 }
 
-/// The values of a field, as far as the message can be read.
-fn values(message: &[u8], number: u32) -> impl Iterator<Item = Value<'_>> {
-    let mut reader = Reader::new(message);
-    std::iter::from_fn(move || reader.next().ok()?)
-        .filter(move |field| field.number == number)
-        .map(|field| field.value)
-}
-
-/// A signed number of a message; 0 if it is missing or negative.
-fn count(message: &[u8], number: u32) -> u64 {
-    match values(message, number).last() {
-        Some(Value::Varint(count)) if count.cast_signed() > 0 => count,
-        _ => 0,
-    }
-}
-
-const FIXED64: u8 = 1;
-const FIXED32: u8 = 5;
-
-fn put_fixed64(out: &mut Vec<u8>, number: u32, value: u64) {
-    put_key(out, number, FIXED64);
-    out.extend_from_slice(&value.to_le_bytes());
-}
-
-/// Appends a nested message, which `write` writes.
-fn message(out: &mut Vec<u8>, number: u32, write: impl FnOnce(&mut Vec<u8>)) {
-    let mut nested = Vec::new();
-    write(&mut nested);
-    put_message_head(out, number, nested.len());
-    out.extend_from_slice(&nested);
-}
-
-fn attribute(out: &mut Vec<u8>, number: u32, key: &str, value: impl FnOnce(&mut Vec<u8>)) {
-    message(out, number, |pair| {
-        put_bytes_field(pair, 1, key.as_bytes());
-        message(pair, 2, value);
-    });
-}
-
-fn text_attribute(out: &mut Vec<u8>, number: u32, key: &str, value: &str) {
-    attribute(out, number, key, |out| {
-        put_message_head(out, 1, value.len());
-        out.extend_from_slice(value.as_bytes());
-    });
+fn at_least_zero(number: i64) -> u64 {
+    u64::try_from(number).unwrap_or(0)
 }
 
 /// The name of a code in gRPC's specification.
@@ -215,9 +165,151 @@ fn code_name(code: Code) -> &'static str {
     }
 }
 
+/// The fields of OTLP and `google.rpc` that etchd uses. A repeated message that is sent exactly once is declared
+/// as `required`, which has the same encoding.
+mod proto {
+    use prost::Message;
+
+    #[derive(Message)]
+    pub(super) struct ExportRequest {
+        #[prost(message, required, tag = "1")]
+        pub(super) resource_spans: ResourceSpans,
+    }
+
+    #[derive(Message)]
+    pub(super) struct ResourceSpans {
+        #[prost(message, required, tag = "1")]
+        pub(super) resource: Resource,
+        #[prost(message, required, tag = "2")]
+        pub(super) scope_spans: ScopeSpans,
+    }
+
+    #[derive(Message)]
+    pub(super) struct Resource {
+        #[prost(message, repeated, tag = "1")]
+        pub(super) attributes: Vec<KeyValue>,
+    }
+
+    #[derive(Message)]
+    pub(super) struct ScopeSpans {
+        #[prost(message, required, tag = "1")]
+        pub(super) scope: Scope,
+        #[prost(bytes, repeated, tag = "2")]
+        pub(super) spans: Vec<Vec<u8>>,
+    }
+
+    #[derive(Message)]
+    pub(super) struct Scope {
+        #[prost(string, tag = "1")]
+        pub(super) name: String,
+        #[prost(string, tag = "2")]
+        pub(super) version: String,
+    }
+
+    #[derive(Message)]
+    pub(super) struct Span {
+        #[prost(bytes, tag = "1")]
+        pub(super) trace_id: Vec<u8>,
+        #[prost(bytes, tag = "2")]
+        pub(super) span_id: Vec<u8>,
+        #[prost(string, tag = "3")]
+        pub(super) trace_state: String,
+        #[prost(bytes, tag = "4")]
+        pub(super) parent_span_id: Vec<u8>,
+        #[prost(string, tag = "5")]
+        pub(super) name: String,
+        #[prost(int32, tag = "6")]
+        pub(super) kind: i32,
+        #[prost(fixed64, tag = "7")]
+        pub(super) start_time_unix_nano: u64,
+        #[prost(fixed64, tag = "8")]
+        pub(super) end_time_unix_nano: u64,
+        #[prost(message, repeated, tag = "9")]
+        pub(super) attributes: Vec<KeyValue>,
+        #[prost(message, required, tag = "15")]
+        pub(super) status: SpanStatus,
+        #[prost(fixed32, tag = "16")]
+        pub(super) flags: u32,
+    }
+
+    #[derive(Message)]
+    pub(super) struct SpanStatus {
+        #[prost(string, tag = "2")]
+        pub(super) message: String,
+        #[prost(int32, tag = "3")]
+        pub(super) code: i32,
+    }
+
+    #[derive(Message)]
+    pub(super) struct KeyValue {
+        #[prost(string, tag = "1")]
+        pub(super) key: String,
+        #[prost(message, required, tag = "2")]
+        pub(super) value: AnyValue,
+    }
+
+    #[derive(Message)]
+    pub(super) struct AnyValue {
+        #[prost(string, optional, tag = "1")]
+        pub(super) string_value: Option<String>,
+        #[prost(int64, optional, tag = "3")]
+        pub(super) int_value: Option<i64>,
+    }
+
+    #[derive(Message)]
+    pub(super) struct ExportResponse {
+        #[prost(message, required, tag = "1")]
+        pub(super) partial_success: PartialSuccess,
+    }
+
+    #[derive(Message)]
+    pub(super) struct PartialSuccess {
+        #[prost(int64, tag = "1")]
+        pub(super) rejected_spans: i64,
+        #[prost(bytes, tag = "2")]
+        pub(super) error_message: Vec<u8>,
+    }
+
+    #[derive(Message)]
+    pub(super) struct RpcStatus {
+        #[prost(message, repeated, tag = "3")]
+        pub(super) details: Vec<Any>,
+    }
+
+    #[derive(Message)]
+    pub(super) struct Any {
+        #[prost(string, tag = "1")]
+        pub(super) type_url: String,
+        #[prost(bytes, tag = "2")]
+        pub(super) value: Vec<u8>,
+    }
+
+    #[derive(Message)]
+    pub(super) struct RetryInfo {
+        #[prost(message, required, tag = "1")]
+        pub(super) retry_delay: Duration,
+    }
+
+    #[derive(Message)]
+    pub(super) struct Duration {
+        #[prost(int64, tag = "1")]
+        pub(super) seconds: i64,
+        #[prost(int32, tag = "2")]
+        pub(super) nanos: i32,
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::wire::protobuf::{put_bytes_field, put_uint_field};
+
+    /// Appends a nested message without prost, so that the tests also check the field numbers.
+    fn message(out: &mut Vec<u8>, number: u32, write: impl FnOnce(&mut Vec<u8>)) {
+        let mut nested = Vec::new();
+        write(&mut nested);
+        put_bytes_field(out, number, &nested);
+    }
 
     fn details(kind: &str, seconds: u64) -> Vec<u8> {
         let mut status = Vec::new();
