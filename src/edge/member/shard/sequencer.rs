@@ -252,6 +252,7 @@ impl Sequencer {
                             background::run(system::return_freed_memory);
                         }
                         self.disk.compaction_milliseconds.observe(compacting.as_secs_f64() * 1_000.0);
+                        self.disk.last_compaction_time = io.unix_time().as_secs();
                     }
                     self.leaderless.note(&report, io.now());
                     reports::log(&report, &self.node.identity(), &self.folders, compacting);

@@ -118,6 +118,8 @@ pub struct DiskCounts {
     pub log_bytes_written: u64,
     /// The time from each compaction until its space was reclaimed.
     pub compaction_milliseconds: Histogram,
+    /// Unix time in seconds at which the last compaction finished, or 0 if there was none since startup.
+    pub last_compaction_time: u64,
 }
 
 impl Default for DiskCounts {
@@ -127,6 +129,7 @@ impl Default for DiskCounts {
             commit_seconds: disk_histogram(),
             log_bytes_written: 0,
             compaction_milliseconds: Histogram::doubling(100.0, 14),
+            last_compaction_time: 0,
         }
     }
 }
@@ -412,6 +415,11 @@ fn debugging(families: &mut Families, now: &Sources) {
         "etcd_debugging_mvcc_db_compaction_total_duration_milliseconds",
         "Time of whole compactions.",
         &now.disk.compaction_milliseconds,
+    );
+    families.gauge(
+        "etcd_debugging_mvcc_db_compaction_last",
+        "Unix time at which the last compaction finished, or 0 if there was none since startup.",
+        number(now.disk.last_compaction_time),
     );
     families.counter("etcd_debugging_mvcc_events_total", "Events sent to watchers.", watch.events_sent);
     families.gauge(
