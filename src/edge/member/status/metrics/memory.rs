@@ -9,7 +9,7 @@ pub(super) fn add(families: &mut Families, now: &Sources) {
     if let Some(budget) = now.counters.memory_budget {
         families.gauge(
             "etchd_memory_budget_bytes",
-            "Bytes of memory that the member stays within.",
+            "Memory budget of this member, if it has one.",
             number(budget),
         );
     }
@@ -17,18 +17,18 @@ pub(super) fn add(families: &mut Families, now: &Sources) {
     let places = [("memory", now.view.db_bytes - in_files), ("file", in_files)];
     families.add(
         "etchd_store_bytes",
-        "Bytes of the data that are kept in memory, and of those that are read from files.",
+        "Size of the data that is held in memory (memory) or read from files (file).",
         MetricType::GAUGE,
         places.into_iter().map(|(place, bytes)| gauge(&[("place", place)], number(bytes))),
     );
     families.histogram(
         "etchd_fetch_duration_seconds",
-        "Waits of reads for values on the disk.",
+        "Time that reads waited for values from disk.",
         &fetch_seconds(),
     );
     families.counter(
         "etchd_core_major_faults_total",
-        "Times that a thread which serves has waited for a page from the disk.",
+        "Major page faults on event loop threads.",
         now.shards.major_faults,
     );
 }

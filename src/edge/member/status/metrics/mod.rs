@@ -158,7 +158,7 @@ pub fn render(now: &Sources, process: Option<&Process>) -> String {
 }
 
 fn has_leader(families: &mut Families, is_known: bool) {
-    families.gauge("etcd_server_has_leader", "1 when a leader is known.", flag(is_known));
+    families.gauge("etcd_server_has_leader", "1 if this member knows a leader.", flag(is_known));
 }
 
 fn server(families: &mut Families, now: &Sources) {
@@ -166,12 +166,17 @@ fn server(families: &mut Families, now: &Sources) {
     let id = format!("{:x}", now.member_id);
     families.labelled_gauge(
         "etcd_server_id",
-        "The member's id in hexadecimal, as a label.",
+        "The member ID in hexadecimal, as a label.",
         &[("server_id", &id)],
         1.0,
     );
     let version = [("server_version", etchd_consensus::cluster::ETCD_VERSION)];
-    families.labelled_gauge("etcd_server_version", "The version that runs, as a label.", &version, 1.0);
+    families.labelled_gauge(
+        "etcd_server_version",
+        "The etcd version that this server implements, as a label.",
+        &version,
+        1.0,
+    );
     if let Some(version) = &now.view.cluster_version {
         // etcd leaves out the patch version, which is always 0.
         let label = [("cluster_version", version.strip_suffix(".0").unwrap_or(version))];
@@ -180,17 +185,17 @@ fn server(families: &mut Families, now: &Sources) {
     has_leader(families, now.view.leader != 0);
     families.gauge(
         "etcd_server_is_leader",
-        "1 when this member leads.",
+        "1 if this member is the leader.",
         flag(now.view.leader == now.member_id),
     );
-    families.gauge("etcd_server_is_learner", "1 when this member has no vote.", flag(now.view.is_learner));
+    families.gauge("etcd_server_is_learner", "1 if this member is a learner.", flag(now.view.is_learner));
     if let Some(age) = now.data_age {
-        let help = "All that any client was told this long ago is visible at this learner.";
+        let help = "Upper bound on the staleness of a serving learner's data.";
         families.gauge("etchd_data_age_seconds", help, age.as_secs_f64());
     }
     families.counter(
         "etcd_server_leader_changes_seen_total",
-        "Leaders seen, the first one included.",
+        "Leader changes seen, including the first election.",
         counters.leader_changes,
     );
     families.gauge(
@@ -225,42 +230,50 @@ fn server(families: &mut Families, now: &Sources) {
     );
     families.counter(
         "etcd_server_learner_promote_successes",
-        "Learners that got their vote while this member led.",
+        "Learner promotions that succeeded while this member was leader.",
         counters.promotions,
     );
     families.add(
         "etcd_server_learner_promote_failures",
-        "Learners that were refused their vote while this member led.",
+        "Learner promotions that were rejected while this member was leader.",
         MetricType::COUNTER,
         counters.refused_promotions.iter().map(|(reason, count)| counter(&[("Reason", reason)], *count)),
     );
     families.gauge(
         "etcd_server_snapshot_apply_in_progress_total",
-        "1 while the leader's state takes the place of this member's.",
+        "1 while this member installs a snapshot from the leader.",
         flag(now.is_replaced),
     );
     families.add(
         "etcd_server_feature_enabled",
-        "Feature gates: 1 for those that are on.",
+        "1 for each enabled feature gate.",
         MetricType::GAUGE,
         now.features
             .iter()
             .map(|feature| gauge(&[("name", feature.name), ("stage", feature.stage)], flag(feature.is_on))),
     );
-    families.counter("etcd_server_slow_apply_total", "Applies that took too long.", counters.slow_applies);
+    families.counter(
+        "etcd_server_slow_apply_total",
+        "Entries that were slow to apply.",
+        counters.slow_applies,
+    );
     families.counter(
         "etcd_server_read_indexes_failed_total",
-        "Times that the leader changed while linearizable reads waited for it.",
+        "ReadIndex requests that failed because the leader changed.",
         counters.read_indexes_failed,
     );
     families.counter(
         "etcd_server_slow_read_indexes_total",
-        "Times that no leader confirmed the waiting linearizable reads in time.",
+        "ReadIndex requests that timed out.",
         counters.slow_read_indexes,
     );
     // As in etcd, this is negative without a quota, because alerts divide by it.
     let quota = now.view.settings.quota_bytes.map_or(-1.0, number);
-    families.gauge("etcd_server_quota_backend_bytes", "Quota of the data in bytes.", quota);
+    families.gauge(
+        "etcd_server_quota_backend_bytes",
+        "Storage quota in bytes, or -1 if there is none.",
+        quota,
+    );
     families.add(
         "etcd_debugging_server_alarms",
         "1 for each active alarm.",
@@ -272,7 +285,7 @@ fn server(families: &mut Families, now: &Sources) {
     );
     families.add(
         "etcd_server_client_requests_total",
-        "Requests by kind of client.",
+        "Client requests by API version.",
         MetricType::COUNTER,
         now.shards.clients.iter().map(|client| {
             let version = if client.version.is_empty() { "unknown" } else { &client.version };
@@ -283,7 +296,7 @@ fn server(families: &mut Families, now: &Sources) {
     applies(families, counters.apply_times.kinds());
     families.add(
         "etcd_server_request_duration_seconds",
-        "Time of requests by their kind.",
+        "Request latency by request type.",
         MetricType::HISTOGRAM,
         Rpc::ALL.iter().zip(&now.shards.durations).flat_map(|(rpc, durations)| {
             let results = [("true", &durations.succeeded), ("false", &durations.failed)];
@@ -300,7 +313,7 @@ fn server(families: &mut Families, now: &Sources) {
 fn applies(families: &mut Families, applies: &[Applies]) {
     families.add(
         "etcd_server_apply_duration_seconds",
-        "Time of applies by kind of request.",
+        "Apply latency by operation.",
         MetricType::HISTOGRAM,
         applies.iter().map(|applies| {
             let success = if applies.success { "true" } else { "false" };
@@ -314,23 +327,23 @@ fn storage(families: &mut Families, now: &Sources) {
     let counters = &now.counters;
     families.histogram(
         "etcd_disk_wal_fsync_duration_seconds",
-        "Time of the log's syncs.",
+        "Latency of durable WAL writes, including the fsync.",
         &now.disk.sync_seconds,
     );
     families.histogram(
         "etcd_disk_backend_commit_duration_seconds",
-        "Time of commits of the data's storage.",
+        "Latency of durable checkpoint writes.",
         &now.disk.commit_seconds,
     );
     families.add(
         "etchd_certificate_expiration_timestamp_seconds",
-        "Unix time at which the certificate that a flag names ends.",
+        "Unix time at which the certificate given by a flag expires.",
         MetricType::GAUGE,
         now.certificate_ends.iter().map(|(name, end)| gauge(&[("flag", name)], number(*end))),
     );
     families.add(
         "etchd_disk_full",
-        "1 for a disk that has no room, so that what adds to the data is refused.",
+        "1 if the WAL disk (log) or the data disk (data) is full, so that writes that add data are rejected.",
         MetricType::GAUGE,
         [(Disk::Log, "log"), (Disk::Data, "data")]
             .into_iter()
@@ -338,7 +351,7 @@ fn storage(families: &mut Families, now: &Sources) {
     );
     families.gauge(
         "etcd_disk_wal_write_bytes_total",
-        "Bytes written to the log.",
+        "Bytes written to the WAL.",
         number(now.disk.log_bytes_written),
     );
     let succeeded = |rpc: Rpc| -> &Histogram {
@@ -347,47 +360,51 @@ fn storage(families: &mut Families, now: &Sources) {
     };
     families.histogram(
         "etcd_disk_backend_defrag_duration_seconds",
-        "Time of defragmentations.",
+        "Duration of defragmentations.",
         succeeded(Rpc::Defragment),
     );
     families.histogram(
         "etcd_disk_backend_snapshot_duration_seconds",
-        "Time of answers with the whole database.",
+        "Duration of snapshot downloads by clients.",
         succeeded(Rpc::Snapshot),
     );
-    families.histogram(
-        "etcd_mvcc_hash_duration_seconds",
-        "Time of hashes of the database.",
-        succeeded(Rpc::Hash),
-    );
+    families.histogram("etcd_mvcc_hash_duration_seconds", "Duration of Hash calls.", succeeded(Rpc::Hash));
     families.histogram(
         "etcd_mvcc_hash_rev_duration_seconds",
-        "Time of hashes of the key space.",
+        "Duration of HashKV calls.",
         succeeded(Rpc::HashKV),
     );
-    families.gauge("etcd_disk_defrag_inflight", "1 while the storage is defragmented.", 0.0);
+    families.gauge(
+        "etcd_disk_defrag_inflight",
+        "Always 0, because defragmentation does not block the member.",
+        0.0,
+    );
     families.gauge(
         "etcd_mvcc_db_total_size_in_bytes",
-        "Bytes of all records, also of those that a compaction has not removed yet.",
+        "Size of all records, including compacted ones that are not reclaimed yet.",
         number(now.view.db_bytes),
     );
     families.gauge(
         "etcd_mvcc_db_total_size_in_use_in_bytes",
-        "Bytes of the data in use.",
+        "Size of the records in use.",
         number(now.view.db_bytes_in_use),
     );
-    families.counter("etcd_mvcc_range_total", "Ranges.", now.shards.calls[Rpc::Range as usize].started);
+    families.counter(
+        "etcd_mvcc_range_total",
+        "Range requests.",
+        now.shards.calls[Rpc::Range as usize].started,
+    );
     families.counter("etcd_mvcc_put_total", "Puts applied.", counters.puts);
     families.counter("etcd_mvcc_delete_total", "Deletes applied.", counters.deletes);
     families.counter("etcd_mvcc_txn_total", "Transactions.", counters.txns);
     families.counter(
         "etcd_network_client_grpc_received_bytes_total",
-        "Bytes of messages from gRPC clients.",
+        "Message bytes received from gRPC clients.",
         now.shards.received_bytes,
     );
     families.counter(
         "etcd_network_client_grpc_sent_bytes_total",
-        "Bytes of messages to gRPC clients.",
+        "Message bytes sent to gRPC clients.",
         now.shards.sent_bytes,
     );
 }
@@ -397,13 +414,13 @@ fn debugging(families: &mut Families, now: &Sources) {
     let watch = now.shards.watch;
     families.gauge(
         "etcd_debugging_auth_revision",
-        "Revision of users and roles.",
+        "Current revision of users and roles.",
         number(now.view.auth.revision()),
     );
     families.gauge("etcd_debugging_mvcc_keys_total", "Live keys.", number(now.view.kv.live_keys()));
     families.gauge(
         "etcd_debugging_mvcc_current_revision",
-        "Revision of the store.",
+        "Current revision of the store.",
         now.view.kv.revision() as f64,
     );
     families.gauge(
@@ -413,7 +430,7 @@ fn debugging(families: &mut Families, now: &Sources) {
     );
     families.histogram(
         "etcd_debugging_mvcc_db_compaction_total_duration_milliseconds",
-        "Time of whole compactions.",
+        "Time from a compaction until its space is reclaimed.",
         &now.disk.compaction_milliseconds,
     );
     families.gauge(
@@ -441,7 +458,7 @@ fn debugging(families: &mut Families, now: &Sources) {
     families.counter("etcd_debugging_lease_granted_total", "Leases granted.", counters.leases_granted);
     families.histogram(
         "etcd_debugging_lease_ttl_total",
-        "Seconds that leases were granted for.",
+        "TTLs of granted leases, in seconds.",
         &counters.lease_ttls,
     );
     families.counter("etcd_debugging_lease_renewed_total", "Leases renewed.", counters.leases_renewed);
@@ -470,25 +487,25 @@ fn calls(families: &mut Families, now: &Sources) {
     };
     families.add(
         "grpc_server_started_total",
-        "Calls begun.",
+        "RPCs started.",
         MetricType::COUNTER,
         total(|counts| counts.started),
     );
     families.add(
         "grpc_server_msg_received_total",
-        "Messages from clients.",
+        "gRPC messages received.",
         MetricType::COUNTER,
         total(|counts| counts.received),
     );
     families.add(
         "grpc_server_msg_sent_total",
-        "Messages to clients.",
+        "gRPC messages sent.",
         MetricType::COUNTER,
         total(|counts| counts.sent),
     );
     families.add(
         "grpc_server_handling_seconds",
-        "Time of calls.",
+        "RPC latency. Requires --metrics=extensive.",
         MetricType::HISTOGRAM,
         Rpc::ALL.iter().zip(&now.shards.seconds).map(|(rpc, seconds)| histogram(&labels_of(*rpc), seconds)),
     );
@@ -498,31 +515,36 @@ fn calls(families: &mut Families, now: &Sources) {
             counter(&[("grpc_code", code), method, service, kind], count)
         })
     });
-    families.add("grpc_server_handled_total", "Calls ended, by code.", MetricType::COUNTER, handled);
+    families.add(
+        "grpc_server_handled_total",
+        "RPCs completed, by status code.",
+        MetricType::COUNTER,
+        handled,
+    );
 }
 
 /// Adds the metrics that etcd does not have.
 fn clients(families: &mut Families, now: &Sources) {
     families.histogram(
         "etchd_loop_turn_duration_seconds",
-        "Time of the turns of all cores. A request that arrives during a turn waits for its end.",
+        "Duration of event loop iterations. A new request waits for the current iteration to finish.",
         &now.shards.turn_seconds,
     );
     families.counter(
         "etchd_client_limit_refusals_total",
-        "Requests and watches that were refused because their client was over a limit.",
+        "Requests and watches rejected because their client exceeded a limit.",
         now.shards.over_limits,
     );
     families.add(
         "etchd_greedy_client_pause_seconds_total",
-        "Time for which greedy clients have paused in favour of modest ones, summed over clients and cores.",
+        "Time for which greedy clients were throttled, summed over clients and cores.",
         MetricType::COUNTER,
         std::iter::once(counter_value(&[], now.shards.paused.as_secs_f64())),
     );
     let watch = now.shards.watch;
     families.add(
         "etchd_client_bounds_reached_total",
-        "Times that clients have reached a bound.",
+        "Times that clients reached a built-in resource limit.",
         MetricType::COUNTER,
         Bound::ALL
             .iter()
@@ -531,7 +553,7 @@ fn clients(families: &mut Families, now: &Sources) {
     );
     families.gauge(
         "etchd_client_held_bytes",
-        "Bytes held for clients: requests under way, answers not sent.",
+        "Memory held for in-flight requests and unsent responses.",
         number(now.shards.held_bytes as u64),
     );
     let orphans = now.view.kv.orphans();
@@ -547,34 +569,34 @@ fn clients(families: &mut Families, now: &Sources) {
     );
     families.counter(
         "etchd_watchers_turned_behind_total",
-        "Times that a watcher found no room in its stream's queue; it reads on from the store.",
+        "Times that a watcher fell behind because its stream's queue was full. It then catches up from the store.",
         watch.became_unsynced,
     );
     families.counter(
         "etchd_trace_spans_dropped_total",
-        "Spans of requests that were not sent to the collector of traces.",
+        "Spans that did not reach the trace collector, or that it rejected.",
         traces::dropped(),
     );
     families.gauge(
         "etchd_watch_queued_bytes",
-        "Bytes of events that wait in the queues of watch streams.",
+        "Bytes of events queued for watch streams.",
         number(watch.queued_bytes as u64),
     );
 }
 
 fn health(families: &mut Families, counters: &HealthCounters) {
-    families.counter("etcd_server_health_success", "Requests for /health that found it good.", counters.good);
-    families.counter("etcd_server_health_failures", "Requests for /health that found it bad.", counters.bad);
+    families.counter("etcd_server_health_success", "Successful /health checks.", counters.good);
+    families.counter("etcd_server_health_failures", "Failed /health checks.", counters.bad);
     let done = || counters.checks().filter(|check| check.passed_count + check.failed_count > 0);
     families.add(
         "etcd_server_healthcheck",
-        "Last result of each check of /livez and /readyz.",
+        "Last result of each /livez and /readyz check.",
         MetricType::GAUGE,
         done().map(|check| gauge(&[("name", check.name), ("type", check.kind)], flag(check.passed_last))),
     );
     families.add(
         "etcd_server_healthchecks_total",
-        "Checks of /livez and /readyz.",
+        "Completed /livez and /readyz checks.",
         MetricType::COUNTER,
         done()
             .flat_map(|check| [(check, "success", check.passed_count), (check, "error", check.failed_count)])

@@ -16,7 +16,7 @@ pub(super) fn add(families: &mut Families, now: &Sources) {
     let members: Vec<u64> = now.view.members.iter().map(|member| member.id).collect();
     families.add(
         "etcd_network_known_peers",
-        "1 for each member of the cluster, 0 for those that were removed.",
+        "1 for each cluster member, 0 for each removed member.",
         MetricType::GAUGE,
         known(&members, 1.0).into_iter().chain(known(&now.view.removed_members.ids, 0.0)),
     );
@@ -24,7 +24,7 @@ pub(super) fn add(families: &mut Families, now: &Sources) {
     let between = |id: &str| [("Local", own.clone()), ("Remote", id.to_owned())];
     families.add(
         "etcd_network_active_peers",
-        "1 for each other member that is heard.",
+        "1 for each reachable peer.",
         MetricType::GAUGE,
         peers().map(|(id, peer)| {
             let [local, remote] = between(&id);
@@ -33,7 +33,7 @@ pub(super) fn add(families: &mut Families, now: &Sources) {
     );
     families.add(
         "etcd_network_disconnected_peers_total",
-        "How often another member was heard no more.",
+        "Times that a peer became unreachable.",
         MetricType::COUNTER,
         peers().map(|(id, peer)| {
             let [local, remote] = between(&id);
@@ -42,25 +42,25 @@ pub(super) fn add(families: &mut Families, now: &Sources) {
     );
     families.add(
         "etcd_network_peer_sent_bytes_total",
-        "Bytes to other members.",
+        "Bytes sent to peers.",
         MetricType::COUNTER,
         peers().map(|(id, peer)| counter(&[("To", &id)], peer.counts.sent_bytes)),
     );
     families.add(
         "etcd_network_peer_received_bytes_total",
-        "Bytes from other members.",
+        "Bytes received from peers.",
         MetricType::COUNTER,
         peers().map(|(id, peer)| counter(&[("From", &id)], peer.counts.received_bytes)),
     );
     families.add(
         "etcd_network_peer_sent_failures_total",
-        "Messages to other members that did not get there.",
+        "Messages that could not be sent to peers.",
         MetricType::COUNTER,
         peers().map(|(id, peer)| counter(&[("To", &id)], peer.counts.send_failures)),
     );
     families.add(
         "etcd_network_peer_round_trip_time_seconds",
-        "Time that other members take to answer.",
+        "Round-trip time to peers.",
         MetricType::HISTOGRAM,
         peers().map(|(id, peer)| histogram(&[("To", &id)], &peer.counts.round_trip_seconds)),
     );
@@ -74,25 +74,25 @@ fn snapshots(families: &mut Families, now: &Sources, verb: &str, label: &str, of
     let peers = || now.peers.iter().map(|peer| (format!("{:x}", peer.id), of(&peer.counts)));
     families.add(
         &name("inflights_total"),
-        "Snapshots between this member and another one that are on their way.",
+        "Snapshot transfers in flight.",
         MetricType::GAUGE,
         peers().map(|(id, transfers)| gauge(&[(label, &id)], number(transfers.under_way))),
     );
     families.add(
         &name("success"),
-        "Those that have arrived.",
+        "Completed snapshot transfers.",
         MetricType::COUNTER,
         peers().map(|(id, transfers)| counter(&[(label, &id)], transfers.done)),
     );
     families.add(
         &name("failures"),
-        "Those that were given up.",
+        "Failed snapshot transfers.",
         MetricType::COUNTER,
         peers().map(|(id, transfers)| counter(&[(label, &id)], transfers.failed)),
     );
     families.add(
         &name("total_duration_seconds"),
-        "Time that it took until they had arrived.",
+        "Duration of completed snapshot transfers.",
         MetricType::HISTOGRAM,
         peers().map(|(id, transfers)| histogram(&[(label, &id)], &transfers.seconds)),
     );

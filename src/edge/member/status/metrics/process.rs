@@ -121,42 +121,46 @@ impl Process {
 pub(super) fn add(families: &mut Families, process: &Process) {
     families.add(
         "process_cpu_seconds_total",
-        "Processor time used, in seconds.",
+        "CPU time used, in seconds.",
         MetricType::COUNTER,
         std::iter::once(counter_value(&[], process.cpu_seconds)),
     );
     families.gauge(
         "process_start_time_seconds",
-        "Begin of the process, Unix time in seconds.",
+        "Unix time at which the process started.",
         process.start_time_seconds,
     );
     families.gauge(
         "process_resident_memory_bytes",
-        "Memory resident, in bytes.",
+        "Resident memory in bytes.",
         number(process.resident_bytes),
     );
-    families.gauge("process_virtual_memory_bytes", "Memory mapped, in bytes.", number(process.virtual_bytes));
+    families.gauge("process_virtual_memory_bytes", "Virtual memory in bytes.", number(process.virtual_bytes));
     families.gauge(
         "process_virtual_memory_max_bytes",
-        "Memory that may be mapped, in bytes.",
+        "Virtual memory limit in bytes.",
         number(process.virtual_bytes_max.unwrap_or(u64::MAX)),
     );
     let network = [
         (
             "process_network_receive_bytes_total",
-            "Bytes that its network has received.",
+            "Bytes received in the process's network namespace.",
             process.received_bytes,
         ),
-        ("process_network_transmit_bytes_total", "Bytes that its network has sent.", process.sent_bytes),
+        (
+            "process_network_transmit_bytes_total",
+            "Bytes sent in the process's network namespace.",
+            process.sent_bytes,
+        ),
     ];
     network.into_iter().for_each(|(name, help, bytes)| families.counter(name, help, bytes));
-    families.gauge("process_open_fds", "Descriptors open.", number(process.open_descriptors));
-    families.gauge("process_max_fds", "Descriptors allowed.", number(process.descriptors_max));
-    families.gauge("os_fd_used", "Descriptors open.", number(process.open_descriptors));
-    families.gauge("os_fd_limit", "Descriptors allowed.", number(process.descriptors_max));
+    families.gauge("process_open_fds", "Open file descriptors.", number(process.open_descriptors));
+    families.gauge("process_max_fds", "File descriptor limit.", number(process.descriptors_max));
+    families.gauge("os_fd_used", "Open file descriptors.", number(process.open_descriptors));
+    families.gauge("os_fd_limit", "File descriptor limit.", number(process.descriptors_max));
     // Dashboards for etcd show these metrics. In etchd, threads take the place of goroutines.
-    families.gauge("go_goroutines", "Threads.", number(process.threads));
-    families.gauge("go_threads", "Threads.", number(process.threads));
+    families.gauge("go_goroutines", "Number of threads.", number(process.threads));
+    families.gauge("go_threads", "Number of threads.", number(process.threads));
 }
 
 #[cfg(test)]

@@ -9,18 +9,18 @@ pub(super) fn add(families: &mut Families, now: &Sources) {
     let results = [("equal", verdict.equal), ("different", verdict.different), ("unknown", verdict.unknown)];
     families.add(
         "etchd_shadow_comparisons_total",
-        "Comparisons of the shadow's data with that of the voters, also those before a restart.",
+        "Comparisons of a shadow's data with the voters' data. The count survives restarts.",
         MetricType::COUNTER,
         results.into_iter().map(|(result, count)| counter(&[("result", result)], count)),
     );
     families.gauge(
         "etchd_shadow_equal_revision",
-        "The highest revision at which the data was found equal.",
+        "Highest revision at which a shadow's data matched.",
         number(verdict.equal_revision),
     );
     families.gauge(
         "etchd_shadow_last_equal_timestamp_seconds",
-        "Unix time at which the data was last found equal.",
+        "Unix time at which a shadow's data last matched.",
         number(verdict.last_equal_time),
     );
 }

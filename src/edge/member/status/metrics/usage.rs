@@ -17,11 +17,11 @@ const NAMES_IN_METRICS: usize = 5;
 /// The end of the name of a measure's families, and what they count.
 fn describe(measure: Measure) -> (&'static str, &'static str) {
     match measure {
-        Measure::Requests => ("requests_per_second", "Requests a second"),
-        Measure::Bytes => ("bytes_per_second", "Bytes a second that were received and sent"),
-        Measure::Time => ("cores", "Estimated cores that were kept busy"),
-        Measure::Watches => ("watches_per_second", "Watches a second that were created"),
-        Measure::Events => ("events_per_second", "Events a second that were sent to watchers"),
+        Measure::Requests => ("requests_per_second", "Requests per second"),
+        Measure::Bytes => ("bytes_per_second", "Bytes received and sent per second"),
+        Measure::Time => ("cores", "Estimated CPU cores used"),
+        Measure::Watches => ("watches_per_second", "Watches created per second"),
+        Measure::Events => ("events_per_second", "Watch events sent per second"),
     }
 }
 
@@ -39,7 +39,7 @@ pub fn render(board: &Board, has_names: bool, now: Monotonic) -> String {
                 let labels = [(label, name.as_str()), ("rank", rank.as_str())];
                 gauge(&labels[usize::from(!has_names)..], weight(row))
             });
-            let help = format!("{what} in the last minute, for each {label} that is among the heaviest.");
+            let help = format!("{what} over the last minute, for the top {NAMES_IN_METRICS} by {label}.");
             families.add(&format!("etchd_{label}_{name}"), &help, MetricType::GAUGE, series);
         }
     }
@@ -48,11 +48,11 @@ pub fn render(board: &Board, has_names: bool, now: Monotonic) -> String {
     let cores = cores.map(|(time, core): (_, u32)| gauge(&[("core", &core.to_string())], share(*time)));
     families.add(
         "etchd_core_load",
-        "The part of the last minute in which a core was busy.",
+        "Fraction of the last minute in which an event loop was busy.",
         MetricType::GAUGE,
         cores,
     );
-    let help = "The part of the last minute in which a write of the log was under way.";
+    let help = "Fraction of the last minute in which a WAL write was in flight.";
     families.gauge("etchd_log_load", help, share(report.log_nanoseconds));
     families.encode()
 }
