@@ -30,6 +30,8 @@ pub mod cow;
 pub mod crc;
 pub mod fetch;
 pub mod flipped;
+#[cfg(any(test, feature = "internals"))]
+pub mod generated_docs;
 pub mod histogram;
 // `tests/unused` lets the containers have what nobody uses, but not the modules that are marked like this.
 #[warn(dead_code)]

@@ -10,6 +10,8 @@
 mod memory;
 mod peers;
 mod process;
+#[cfg(test)]
+mod reference;
 mod shadow;
 mod shards;
 mod usage;
@@ -141,6 +143,10 @@ fn disk_histogram() -> Histogram {
 
 /// Returns the text of a scrape. `process` is `None` if `/proc` cannot be read.
 pub fn render(now: &Sources, process: Option<&Process>) -> String {
+    collect(now, process).encode()
+}
+
+fn collect(now: &Sources, process: Option<&Process>) -> Families {
     let mut families = Families::default();
     server(&mut families, now);
     peers::add(&mut families, now);
@@ -154,7 +160,7 @@ pub fn render(now: &Sources, process: Option<&Process>) -> String {
     if let Some(process) = process {
         process::add(&mut families, process);
     }
-    families.encode()
+    families
 }
 
 fn has_leader(families: &mut Families, is_known: bool) {
@@ -686,12 +692,8 @@ impl Families {
         self.add(name, help, MetricType::HISTOGRAM, std::iter::once(histogram(&[], values)));
     }
 
-    /// Adds a metric family. As in etcd, a family without series is left out.
     fn add(&mut self, name: &str, help: &str, kind: MetricType, metrics: impl Iterator<Item = Metric>) {
         let mut metrics: Vec<Metric> = metrics.collect();
-        if metrics.is_empty() {
-            return;
-        }
         metrics.sort_by(by_labels);
         let mut family = MetricFamily::default();
         family.set_name(name.to_owned());
@@ -702,6 +704,8 @@ impl Families {
     }
 
     fn encode(mut self) -> String {
+        // As in etcd, a family without series is left out.
+        self.0.retain(|family| !family.get_metric().is_empty());
         self.0.sort_by(|left, right| left.name().cmp(right.name()));
         let mut bytes = Vec::with_capacity(160 * 1024);
         let encoded = TextEncoder::new().encode(&self.0, &mut bytes);
@@ -757,6 +761,10 @@ mod tests {
     const OWN: u64 = 0x03db_3ab4_d40c_c978;
 
     fn text() -> String {
+        render(&sources(), Some(&Process { open_descriptors: 9, ..Process::default() }))
+    }
+
+    pub(super) fn sources() -> Sources {
         let mut node = node();
         let mut view = node.view();
         view.cluster_version = Some("3.7.0".into());
@@ -778,7 +786,7 @@ mod tests {
         let mut counts = Counts { sent_bytes: 700, send_failures: 2, disconnections: 1, ..Counts::default() };
         counts.round_trip_seconds.observe(0.0002);
         let peers = [Peer { id: 0x7a, is_active: true, counts }];
-        let now = Sources {
+        Sources {
             data_age: None,
             member_id: OWN,
             features: Vec::new(),
@@ -790,8 +798,7 @@ mod tests {
             raft: node.status().raft_status(),
             disk,
             peers: peers.into(),
-        };
-        render(&now, Some(&Process { open_descriptors: 9, ..Process::default() }))
+        }
     }
 
     #[test]

@@ -27,6 +27,10 @@ fn describe(measure: Measure) -> (&'static str, &'static str) {
 
 /// Returns the text of these families.
 pub fn render(board: &Board, has_names: bool, now: Monotonic) -> String {
+    collect(board, has_names, now).encode()
+}
+
+pub(super) fn collect(board: &Board, has_names: bool, now: Monotonic) -> Families {
     let (report, mut families) = (board.report(Window::Minute, NAMES_KEPT, now), Families::default());
     for measure in Measure::ALL {
         let (name, what) = describe(measure);
@@ -54,7 +58,7 @@ pub fn render(board: &Board, has_names: bool, now: Monotonic) -> String {
     );
     let help = "Fraction of the last minute in which a WAL write was in flight.";
     families.gauge("etchd_log_load", help, share(report.log_nanoseconds));
-    families.encode()
+    families
 }
 
 #[cfg(test)]
