@@ -602,11 +602,11 @@ mod tests {
         assert_eq!(submitted(&mut writes), [(0, Durability::Write)]);
         writes.completed(0, Ok(BLOCK_BYTES));
         while writes.flush.way(false) == Durability::Write {
-            writes.flush.took(Durability::Write, Duration::from_mins(1));
+            writes.flush.took(Durability::Write, Duration::from_secs(60));
         }
         assert_eq!(submitted(&mut writes), [(1, Durability::Sync)]);
         while writes.flush.way(false) == Durability::Sync {
-            writes.flush.took(Durability::Sync, Duration::from_mins(1));
+            writes.flush.took(Durability::Sync, Duration::from_secs(60));
         }
         assert!(submitted(&mut writes).is_empty(), "the sync of 1 says nothing of a later write");
         writes.completed(1, Ok(BLOCK_BYTES));
