@@ -7,7 +7,7 @@ use std::time::Duration;
 use prometheus::proto::MetricFamily;
 
 use super::{Feature, Process, applies, collect, tests, usage};
-use crate::status::http::Response;
+use crate::status::http::{self, Status, Step};
 use etchd_sequencer::node::Applies;
 use etchd_state::api::rpcs::Rpc;
 use etchd_state::usage::{Board, Period};
@@ -26,8 +26,10 @@ fn all_families() -> BTreeMap<String, MetricFamily> {
     now.counters.refused_promotions.insert(String::new(), 1);
     now.shards.seconds.push(seconds.clone());
     now.shards.durations[Rpc::Put as usize].succeeded.observe(1.0);
-    let checks = vec![("livez", "serializable_read", true)];
-    now.shards.health.record(&Response { checks, ..Response::new(200, "", Vec::new()) });
+    let Step::Answer(checked) = http::handle("GET", "/readyz/non_learner", &Status::default()) else {
+        panic!("this check needs no read")
+    };
+    now.shards.health.record(&checked);
     let mut families = collect(&now, Some(&Process::default()));
     applies(&mut families, &[Applies { operation: "Put", success: true, seconds }]);
 
