@@ -20,6 +20,7 @@ use etchd_testing::injected_bug::InjectedBug;
 use etchd_testing::world::{
     CHANGING_FROM, LIMITED_FROM, MISTAKES_FROM, Options, REMOVABLE_FAULTS, Report, plan, run,
 };
+use libtest_mimic::Trial;
 
 const HELP: &str = "\
 cargo sim                        the set of every commit: histories, seeds, determinism, injected bugs
@@ -38,6 +39,8 @@ cargo sim --trace N [--trace ..] only the hash of a seed's trace
 cargo sim --marks N              a seed's whole trace
 cargo sim --list                 the injected bugs";
 
+/// The first argument under `cargo sim`, from the alias in `.cargo/config.toml`.
+const AS_COMMAND: &str = "--as-command";
 /// The number of seeds that are run for every commit.
 const SEEDS: u64 = 200;
 const SEEDS_QUICK: u64 = 100;
@@ -75,49 +78,6 @@ struct Arguments {
     help: bool,
     quick: bool,
     without: u64,
-    /// True under `cargo sim`, and false under `cargo test`.
-    is_command: bool,
-    selection: Selection,
-}
-
-/// What `cargo test` has been asked for, which it passes on to every test program.
-#[derive(Default)]
-struct Selection {
-    filters: Vec<String>,
-    skips: Vec<String>,
-    is_exact: bool,
-    /// Only ignored tests or benches are wanted, and there are none here.
-    wants_none: bool,
-}
-
-impl Selection {
-    /// Takes one argument of Rust's test harness, and its value from `rest`. Returns false for an unknown
-    /// option.
-    fn take(&mut self, word: &str, rest: &mut impl Iterator<Item = String>) -> bool {
-        let (name, value) = word.split_once('=').map_or((word, None), |(name, value)| (name, Some(value)));
-        let mut value = || value.map(str::to_owned).or_else(|| rest.next());
-        match name {
-            "--exact" => self.is_exact = true,
-            "--ignored" | "--bench" => self.wants_none = true,
-            "--skip" => self.skips.extend(value()),
-            "--test-threads" | "--color" | "--format" | "--logfile" | "--shuffle-seed" | "-Z" => {
-                drop(value())
-            }
-            "--no-capture" | "--show-output" | "--include-ignored" | "--test" | "--report-time"
-            | "--shuffle" => {}
-            _ if name.starts_with("-Z") => {}
-            _ if name.starts_with('-') => return false,
-            _ => self.filters.push(word.to_owned()),
-        }
-        true
-    }
-
-    fn has(&self, test: &str) -> bool {
-        let fits = |text: &String| if self.is_exact { test == text } else { test.contains(text) };
-        !self.wants_none
-            && (self.filters.is_empty() || self.filters.iter().any(fits))
-            && !self.skips.iter().any(fits)
-    }
 }
 
 type Test = fn(&mut Tally, &Arguments);
@@ -144,9 +104,8 @@ const TESTS: [(&str, Test); 8] = [
     ("sim::injected_bugs", |tally, _| injected_bugs(tally, &InjectedBug::ALL)),
 ];
 
-fn parse() -> Result<Arguments, String> {
+fn parse(mut words: impl Iterator<Item = String>) -> Result<Arguments, String> {
     let mut arguments = Arguments { from: 1, ..Arguments::default() };
-    let mut words = std::env::args().skip(1);
     while let Some(word) = words.next() {
         let mut number = || {
             let value = words.next().ok_or(format!("{word} wants a number"))?;
@@ -185,11 +144,8 @@ fn parse() -> Result<Arguments, String> {
                 arguments.injected_bug =
                     Some(InjectedBug::by_name(&name).ok_or(format!("no injected bug {name}: see --list"))?);
             }
-            // The alias in .cargo/config.toml passes this first.
-            "--as-command" => arguments.is_command = true,
             "--nocapture" | "--quiet" | "-q" => {}
             "--help" | "-h" => arguments.help = true,
-            other if !arguments.is_command && arguments.selection.take(other, &mut words) => {}
             other => return Err(format!("{other} is unknown\n{HELP}")),
         }
     }
@@ -413,7 +369,8 @@ fn known() -> Vec<u64> {
 
 /// Runs this program again in another process, and returns its output.
 fn another(arguments: &[String]) -> String {
-    let output = std::env::current_exe().and_then(|me| Command::new(me).args(arguments).output());
+    let output =
+        std::env::current_exe().and_then(|me| Command::new(me).arg(AS_COMMAND).args(arguments).output());
     output.map(|output| String::from_utf8_lossy(&output.stdout).into_owned()).unwrap_or_default()
 }
 
@@ -496,24 +453,37 @@ fn unit_histories(tally: &mut Tally) {
     println!("pairs of histories: {}; {} judged wrongly", counts.join(", "), tally.failed - before);
 }
 
+/// Runs [`TESTS`] with the command line of Rust's test harness.
+fn run_as_tests() -> ExitCode {
+    let trials = TESTS.map(|(name, test)| {
+        Trial::test(name, move || {
+            let mut tally = Tally::default();
+            test(&mut tally, &Arguments { from: 1, ..Arguments::default() });
+            if tally.end() == ExitCode::SUCCESS { Ok(()) } else { Err("see the output above".into()) }
+        })
+    });
+    // Each test uses all CPUs.
+    let harness = libtest_mimic::Arguments { test_threads: Some(1), ..libtest_mimic::Arguments::from_args() };
+    libtest_mimic::run(&harness, trials.into()).exit_code()
+}
+
 fn main() -> ExitCode {
-    let arguments = match parse() {
+    // A panic is a violation like any other, and it is reported with its seed.
+    std::panic::set_hook(Box::new(|panic| PANIC.set(panic.to_string())));
+    let mut words = std::env::args().skip(1);
+    if words.next().as_deref() != Some(AS_COMMAND) {
+        return run_as_tests();
+    }
+    let arguments = match parse(words) {
         Ok(arguments) => arguments,
         Err(text) => {
             eprintln!("{text}");
             return ExitCode::from(2);
         }
     };
-    // A panic is a violation like any other, and it is reported with its seed.
-    std::panic::set_hook(Box::new(|panic| PANIC.set(panic.to_string())));
     let mut tally = Tally::default();
-    let selected = TESTS.iter().filter(|(name, _)| arguments.selection.has(name));
     if arguments.help {
         println!("{HELP}");
-        return ExitCode::SUCCESS;
-    }
-    if arguments.list && !arguments.is_command {
-        selected.for_each(|(name, _)| println!("{name}: test"));
         return ExitCode::SUCCESS;
     }
     if arguments.list {
@@ -567,7 +537,7 @@ fn main() -> ExitCode {
             drop(seeds(&mut tally, &range(arguments.from, count), arguments.without, SEEDS_QUICK));
         }
         (None, None, None) if arguments.injected_bugs => injected_bugs(&mut tally, &InjectedBug::ALL),
-        (None, None, None) => selected.for_each(|(_, test)| test(&mut tally, &arguments)),
+        (None, None, None) => TESTS.iter().for_each(|(_, test)| test(&mut tally, &arguments)),
     }
     tally.end()
 }
