@@ -17,8 +17,8 @@ pub fn skip(reason: &str) {
     }
 }
 
-/// Passes on a verdict on how long something took. It is always true if the variable `ETCHD_TEST_UNTIMED` is
-/// set, as it is in the first two sizes of `scripts/test`: on a busy machine such a verdict fails by chance.
+/// Wraps a timing assertion, which can fail by chance on a busy machine. It is always true unless the variable
+/// `ETCHD_TEST_TIMED` is set, as it is by `scripts/test release`.
 pub fn in_time(verdict: bool) -> bool {
-    verdict || std::env::var_os("ETCHD_TEST_UNTIMED").is_some()
+    verdict || std::env::var_os("ETCHD_TEST_TIMED").is_none()
 }

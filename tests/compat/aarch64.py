@@ -86,7 +86,7 @@ def first_program(programs):
     root = shlex.quote(os.path.realpath(servers.ROOT))
     return f"""#!/bin/busybox sh
 /bin/busybox --install -s /bin
-export PATH=/bin ETCHD_TEST_UNTIMED=1 ETCHD_TEST_IO=uring
+export PATH=/bin ETCHD_TEST_IO=uring
 mkdir -p /proc /sys /dev /etc /tmp
 mount -t proc proc /proc && mount -t sysfs sys /sys && mount -t devtmpfs dev /dev
 for driver in {" ".join(DRIVERS)}; do insmod /lib/$driver.ko; done
@@ -186,7 +186,7 @@ def main():
     parser.add_argument("--native", required=True, help="an etchd for this machine")
     parser.add_argument("only", nargs="*", help=f"some of: {', '.join(PARTS)}")
     options = parser.parse_args()
-    os.environ["ETCHD_TEST_UNTIMED"] = "1"
+    os.environ.pop("ETCHD_TEST_TIMED", None)
     programs = build(options.native)
     failures = 0
     for name in options.only or PARTS:

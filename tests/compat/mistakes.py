@@ -98,7 +98,7 @@ def comeback(binary, who, role, disk, flags, others=None):
         victim.binary = victim.command[0] = binary
         if flags == "current":
             victim.command += cluster.naming("existing", cluster.members)
-        if "ETCHD_TEST_UNTIMED" in os.environ:
+        if "ETCHD_TEST_TIMED" not in os.environ:
             victim.command += SLOW_TIMERS
         before = term(healthy)
         victim.again()

@@ -201,7 +201,7 @@ async function deadline(c) {
   const start = Date.now();
   const ended = await watch.end();
   check(overdue(ended), `a watch past its deadline ends with ${show(ended)}`);
-  check(Date.now() - start < 5_000 || "ETCHD_TEST_UNTIMED" in process.env, "the deadline came late");
+  check(Date.now() - start < 5_000 || !("ETCHD_TEST_TIMED" in process.env), "the deadline came late");
   for (let i = 0; i < 20; i++) {
     try {
       await c.range("none", {}, i / 4);

@@ -37,10 +37,10 @@ def skip(reason):
 
 
 def in_time(verdict):
-    """Passes on a verdict on how long something took. It is always true if ETCHD_TEST_UNTIMED is set, as it is in the first
-    two sizes of scripts/test: on a busy machine such a verdict fails by chance.
+    """Wraps a timing assertion, which can fail by chance on a busy machine. It is always true unless ETCHD_TEST_TIMED is set,
+    as it is by scripts/test release.
     """
-    return verdict or "ETCHD_TEST_UNTIMED" in os.environ
+    return verdict or "ETCHD_TEST_TIMED" not in os.environ
 
 
 # With these flags etchd makes checkpoints all the time, and maps each segment as soon as it has a file. Without the gate, compactions

@@ -206,7 +206,7 @@ func (s *script) deadline() error {
 	if status.Code(err) != codes.DeadlineExceeded && !(*old && status.Code(err) == codes.Unknown) {
 		return wrong("a watch past its deadline ends with %v", err)
 	}
-	if _, isUntimed := os.LookupEnv("ETCHD_TEST_UNTIMED"); !isUntimed && time.Since(start) > 5*time.Second {
+	if _, isTimed := os.LookupEnv("ETCHD_TEST_TIMED"); isTimed && time.Since(start) > 5*time.Second {
 		return wrong("the deadline came late")
 	}
 	for i := range 20 {
