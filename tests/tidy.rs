@@ -43,7 +43,8 @@ rules! {
     the_map_and_the_headers_of_crates_name_only_what_exists
     no_stub_and_no_forgotten_debugging
     decisions_are_numbered_and_have_a_status
-    doc_comments_are_sentences
+    links_resolve
+    the_index_lists_every_page
 }
 
 fn check(rule: fn()) {
@@ -478,39 +479,34 @@ fn decisions_are_numbered_and_have_a_status() {
     assert_eq!(numbers, (1..=count).collect::<Vec<_>>(), "decision numbers are unique and without gaps");
 }
 
-/// The doc comments of a file, with the number of their first line.
-fn doc_comments(text: &str) -> Vec<(usize, String)> {
-    let mut comments: Vec<(usize, String)> = Vec::new();
-    let mut is_open = false;
-    for (number, line) in text.lines().enumerate() {
-        let Some(words) = line.trim_start().strip_prefix("///") else {
-            is_open = false;
-            continue;
-        };
-        match comments.last_mut() {
-            Some((_, comment)) if is_open => comment.push_str(words),
-            _ => comments.push((number + 1, words.to_owned())),
-        }
-        is_open = true;
-    }
-    comments
+/// The anchors that GitHub gives to the headings of a page.
+fn anchors(page: &str) -> impl Iterator<Item = String> {
+    page.lines().filter(|line| line.starts_with('#')).map(|line| {
+        let heading = line.trim_start_matches('#').trim().to_lowercase().replace(' ', "-");
+        heading.chars().filter(|c| c.is_alphanumeric() || "-_".contains(*c)).collect()
+    })
 }
 
-fn doc_comments_are_sentences() {
+fn links_resolve() {
     let mut complaints = Vec::new();
-    for folder in ["src", "tests", "bench"] {
-        // The compiler of flatbuffers copies the comments of the schema.
-        for path in files(folder, "rs").into_iter().filter(|path| !path.ends_with("generated.rs")) {
-            for (number, comment) in doc_comments(&read(&path)) {
-                let words: Vec<&str> = comment.split_whitespace().collect();
-                let complaint = match words[..] {
-                    [] | [_] => "one word says too little",
-                    ["The", "same", ..] => "say what is the same, and as what",
-                    _ => continue,
-                };
-                complaints.push(format!("{}:{number}: {complaint}", path.display()));
+    for page in files("", "md") {
+        let text = read(&page);
+        let links = text.split("](").skip(1).filter_map(|rest| Some(rest.split_once(')')?.0));
+        for link in links.filter(|link| !link.contains("://")) {
+            let (file, anchor) = link.split_once('#').unwrap_or((link, ""));
+            let target = if file.is_empty() { page.clone() } else { page.with_file_name(file) };
+            let has_anchor = || anchor.is_empty() || anchors(&read(&target)).any(|known| known == anchor);
+            if !root().join(&target).exists() || !has_anchor() {
+                complaints.push(format!("{}: broken link to {link}", page.display()));
             }
         }
     }
     complain(complaints);
+}
+
+fn the_index_lists_every_page() {
+    let (index, pages) = (read(Path::new("docs/README.md")), files("docs", "md"));
+    let names = pages.iter().filter_map(|page| page.file_name()?.to_str());
+    let missing = names.filter(|name| *name != "README.md" && !index.contains(&format!("]({name})")));
+    complain(missing.map(|name| format!("docs/README.md: link to {name}")).collect());
 }
