@@ -22,6 +22,7 @@ mod crash {
     mod damage;
     mod disk;
     mod edges;
+    mod failover;
     mod fault;
     mod first_steps;
     mod kill;
