@@ -41,7 +41,7 @@ fn scratch_folder() -> PathBuf {
 /// Explains the error of a [`scratch_file`].
 pub(crate) fn scratch_failed(error: io::Error) -> String {
     format!(
-        "a temporary file in {:?} can't be written: {error}; the variable TMPDIR names another folder",
+        "can't write a temporary file in {:?}: {error}; set TMPDIR to use another directory",
         scratch_folder()
     )
 }
@@ -63,7 +63,7 @@ impl Recipients {
         let keys = values.map(|(_, key)| recipient(key.to_str()?.trim())).collect::<Option<_>>();
         let recipients = keys
             .map(Recipients)
-            .ok_or("--recipient takes a public key of age-keygen, which begins with age1")?;
+            .ok_or("--recipient takes a public key from age-keygen, which begins with age1")?;
         // An encryptor draws a key, for which a static program needs /dev/urandom.
         if !recipients.encrypt() {
             return Ok(recipients);
@@ -174,7 +174,8 @@ impl Identities {
         let keys = keys.filter(|keys| !keys.is_empty());
         keys.map(Identities).ok_or_else(|| {
             format!(
-                "--identity: {path:?} is no file of age-keygen, with a line that begins with AGE-SECRET-KEY"
+                "--identity: {path:?} is not an age-keygen identity file; expected a line that begins \
+                 with AGE-SECRET-KEY"
             )
         })
     }
@@ -193,9 +194,9 @@ impl Identities {
         let keys = self.0.iter().map(|key| &**key as _);
         match Decryptor::new_buffered(BufReader::new(input)).and_then(|decryptor| decryptor.decrypt(keys)) {
             Ok(plain) => unpack(object, plain, output),
-            Err(_) if self.0.is_empty() => Err(Unreadable::Locked(
-                "is encrypted: name the file of its secret key with --identity".to_owned(),
-            )),
+            Err(_) if self.0.is_empty() => {
+                Err(Unreadable::Locked("is encrypted: pass its secret key file with --identity".to_owned()))
+            }
             Err(DecryptError::NoMatchingKeys) => {
                 Err(Unreadable::Locked("is not encrypted to the key in --identity".to_owned()))
             }
@@ -205,7 +206,7 @@ impl Identities {
 }
 
 fn damaged(why: impl ToString) -> Unreadable {
-    Unreadable::Damaged(format!("is damaged or cut short: {}", visible(why.to_string())))
+    Unreadable::Damaged(format!("is corrupt or truncated: {}", visible(why.to_string())))
 }
 
 fn unpack(object: &Object, input: impl Read, output: &mut impl Write) -> Result<u64, Unreadable> {
@@ -217,10 +218,10 @@ fn unpack(object: &Object, input: impl Read, output: &mut impl Write) -> Result<
         io::copy(&mut input, &mut io::sink()).map_err(damaged)?;
         return Err(match String::from_utf8_lossy(&first).split(' ').collect::<Vec<_>>()[..] {
             [MAGIC, VERSION, ..] => Unreadable::Damaged("was written under another name".to_owned()),
-            [MAGIC, version, ..] => {
-                Unreadable::Locked(format!("has the format {version:?}, which needs a later etchd-backup"))
-            }
-            _ => damaged("it does not begin as an object does"),
+            [MAGIC, version, ..] => Unreadable::Locked(format!(
+                "has format version {version:?}, which needs a newer etchd-backup"
+            )),
+            _ => damaged("invalid object header"),
         });
     }
     let (mut sum, mut held, mut length) = (Context::new(&SHA256), Vec::new(), 0);
@@ -235,7 +236,7 @@ fn unpack(object: &Object, input: impl Read, output: &mut impl Write) -> Result<
         output.write_all(contents.as_slice()).map_err(Unreadable::Output)?;
         length += contents.len() as u64;
     }
-    if sum.finish().as_ref() == held { Ok(length) } else { Err(damaged("its checksum is another")) }
+    if sum.finish().as_ref() == held { Ok(length) } else { Err(damaged("checksum mismatch")) }
 }
 
 #[cfg(test)]
@@ -286,7 +287,7 @@ mod tests {
     #[test]
     fn a_later_format_and_a_wrong_checksum_are_named() {
         for (plain, said) in [
-            (format!("etchd-backup 2 {NAME}\n"), "a later etchd-backup"),
+            (format!("etchd-backup 2 {NAME}\n"), "a newer etchd-backup"),
             (format!("etchd-backup 1 {NAME}\n{:40}", ""), "checksum"),
         ] {
             let mut packed = GzEncoder::new(Vec::new(), Compression::fast());

@@ -57,7 +57,7 @@ pub(crate) fn run(line: &CommandLine) -> Result<i32, Failure> {
         log.steps = Some(chain.steps()).filter(|steps| steps.count() > 0);
         if log.steps.is_some() {
             let text = format!(
-                "the clock of the chain {} was set; its times follow the last setting",
+                "the clock was changed during chain {}; its timestamps follow the latest clock setting",
                 name(chain.id)
             );
             log.remark(&text, Some(json!({"type": "CLOCK", "chain": name(chain.id)})))?;
@@ -86,7 +86,8 @@ pub(crate) fn run(line: &CommandLine) -> Result<i32, Failure> {
     log.progress.end();
     if stdout().is_terminal() {
         complain(
-            "Times are in UTC. To go back before a change, give undo or restore the revision below it: --revision 56 for 57.",
+            "Times are in UTC. To roll back a change, pass the preceding revision to undo or restore: \
+             --revision 56 for 57.",
         );
     }
     Ok(log.has_failed.into())
@@ -112,7 +113,7 @@ impl Log<'_> {
             .is_different()
         {
             let what = format!(
-                "the chain {} goes on from revision {} of another history",
+                "chain {} continues from revision {} of another history",
                 name(chain.id),
                 first.revision
             );
@@ -134,7 +135,8 @@ impl Log<'_> {
         let Some(base) = chain.bases.first() else { return Ok(()) };
         let times = (chain.steps().steady(last.time), chain.steps().steady(first.time));
         let text = format!(
-            "unsure: no run saw the revisions {} to {}, which were made between {} UTC and the time that they show",
+            "unsure: no backup process saw revisions {} to {}, which were written between {} UTC and the \
+             time shown",
             known_after + 1,
             first.revision,
             exact(last.time)

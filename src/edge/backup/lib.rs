@@ -57,13 +57,13 @@ pub fn execute(arguments: &[OsString], commit: &str) -> i32 {
     let Some((command, arguments)) = command else {
         // A flag is not repeated, because it may have a password.
         if word(0).starts_with('-') {
-            complain(&format!("{PROGRAM}: a command has to come first; {PROGRAM} help lists them"));
+            complain(&format!("{PROGRAM}: a subcommand must come first; {PROGRAM} help lists them"));
             return 2;
         }
         let similar = nearest(&word(0), COMMANDS.iter().map(|command| command.name));
         let hint =
             similar.map_or(format!("{PROGRAM} help lists them"), |name| format!("did you mean {name}?"));
-        complain(&format!("{PROGRAM}: there is no command {:?}; {hint}", word(0)));
+        complain(&format!("{PROGRAM}: unknown subcommand {:?}; {hint}", word(0)));
         return 2;
     };
     let program = match command.name {
@@ -86,7 +86,7 @@ pub fn execute(arguments: &[OsString], commit: &str) -> i32 {
     match CommandLine::parse(command, &arguments).map_err(Failure::Usage).and_then(run) {
         Ok(code) => code,
         Err(Failure::Usage(problem)) => {
-            complain(&format!("{name}: {problem}; {name} --help tells more"));
+            complain(&format!("{name}: {problem}; see {name} --help"));
             2
         }
         Err(Failure::Work(problem)) => {

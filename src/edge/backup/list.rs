@@ -46,12 +46,15 @@ fn warnings(catalogue: &Catalogue) -> Vec<String> {
         warnings.extend(defects(chain));
         if chain.is_kept() {
             warnings.push(format!(
-                "{} may be the end of another history, so --keep leaves its last state",
+                "{} may be the end of another history, so --keep retains its last state",
                 chain.id
             ));
         }
         if chain.steps().count() > 0 {
-            warnings.push(format!("the clock of {} was set; its times follow the last setting", chain.id));
+            warnings.push(format!(
+                "the clock was changed during chain {}; its timestamps follow the latest clock setting",
+                chain.id
+            ));
         }
     }
     warnings
@@ -78,7 +81,7 @@ fn table(catalogue: &Catalogue, spans: &[(Option<Gap>, Span)]) -> String {
             if let Some(gap) = gap.filter(|gap| is_hole(catalogue, gap)) {
                 let Position { revision: last, time: from } = gap.before.last;
                 let revisions = match span.first.revision - last {
-                    _ if is_rollback(catalogue, &gap) => "the cluster went back".to_owned(),
+                    _ if is_rollback(catalogue, &gap) => "the cluster rolled back".to_owned(),
                     0 | 1 => "none".to_owned(),
                     _ => format!("{} to {}", last + 1, span.first.revision - 1),
                 };

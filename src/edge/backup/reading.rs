@@ -33,8 +33,10 @@ pub(crate) fn name(chain: ChainId) -> String {
 pub(crate) fn defects(chain: Chain<'_>) -> Vec<String> {
     let id = chain.id;
     let missing = |[before, _]: [Object; 2]| format!("{id}/changes-{:019}-* is missing", before.last);
-    let baseless =
-        chain.bases.is_empty().then(|| format!("{id}/base-* is missing, or its run has not stored one"));
+    let baseless = chain
+        .bases
+        .is_empty()
+        .then(|| format!("{id}/base-* is missing, or the backup process has not stored a base snapshot"));
     chain.missing().into_iter().map(missing).chain(baseless).collect()
 }
 
@@ -46,7 +48,7 @@ pub(crate) fn point(line: &CommandLine) -> Result<Point, String> {
 /// The point that one of two flags names, if one is given. Giving both is an error.
 pub(crate) fn point_of(line: &CommandLine, revision: &str, time: &str) -> Result<Option<Point>, String> {
     match (revision_of(line, revision)?, time_of(line, time)?) {
-        (Some(_), Some(_)) => Err(format!("give --{revision} or --{time}, and not both")),
+        (Some(_), Some(_)) => Err(format!("use either --{revision} or --{time}, not both")),
         (revision, time) => Ok(revision.map(Point::Revision).or(time.map(Point::Time))),
     }
 }
@@ -57,7 +59,7 @@ pub(crate) fn revision_of(line: &CommandLine, flag: &str) -> Result<Option<Revis
         text.parse()
             .ok()
             .filter(|revision| *revision > 0)
-            .ok_or_else(|| format!("--{flag}: {text:?} is no revision"))
+            .ok_or_else(|| format!("--{flag}: {text:?} is not a valid revision"))
     };
     line.text(flag)?.map(number).transpose()
 }
@@ -68,18 +70,18 @@ impl Backup {
         let (identities, place) = (Identities::of(line)?, Place::of(line, "from")?);
         let mut objects = Vec::new();
         let listed = place.each(None, |object, _| objects.push(object));
-        listed.map_err(|why| Failure::Work(format!("the storage can't be listed: {why}")))?;
+        listed.map_err(|why| Failure::Work(format!("the backup storage can't be listed: {why}")))?;
         let mut catalogue = Catalogue::new(objects);
         let Some(highest) = catalogue.chains().filter_map(|chain| Some(chain.extent()?.last)).max() else {
             return Err(Failure::Work(
-                "there is no backup; --from has to name the storage that run had as --to".to_owned(),
+                "there is no backup; --from must match the --to of etchd-backup run".to_owned(),
             ));
         };
         if let Some(wanted) = line.text("chain")? {
             catalogue.retain(|object| name(object.chain) == wanted);
             if catalogue.objects().is_empty() {
                 return Err(Failure::Work(format!(
-                    "there is no chain {wanted:?}; etchd-backup list names all"
+                    "there is no chain {wanted:?}; etchd-backup list shows all chains"
                 )));
             }
         }
@@ -101,8 +103,8 @@ impl Backup {
             Refusal::ClockSet(chain, revisions) => {
                 let line = |revision| format!("\n  --chain {} --revision {revision}", name(chain));
                 format!(
-                    "the clock of the run was set, so nobody knows which state this time means. Find the revision with \
-                     etchd-backup log. It may be near:{}",
+                    "this time is ambiguous because the backup process's clock was changed. Find the \
+                     revision with etchd-backup log. It may be near:{}",
                     revisions.into_iter().map(line).collect::<String>()
                 )
             }
@@ -137,7 +139,8 @@ impl Backup {
             [earliest.max(state.chain.began), latest].map(|it| self.shown(state.chain, it));
         let next = state.table.reached().revision + 1;
         format!(
-            "unsure     revision {next} is left out; it may have been made between {earliest} and {latest}\n"
+            "unsure     revision {next} is left out; it may have been written between {earliest} and \
+             {latest}\n"
         )
     }
 
@@ -154,7 +157,7 @@ impl Backup {
     /// Says that a point can't be restored, why, and what can.
     fn absence(&self, point: Point, cause: Option<String>) -> String {
         let what = match point {
-            Point::Newest => "no chain has a base with the changes that belong to it".to_owned(),
+            Point::Newest => "no chain has both a base snapshot and the matching changes".to_owned(),
             Point::Revision(revision) => format!("revision {revision} can't be restored"),
             Point::Time(time) => format!("{} UTC can't be restored", exact(time)),
         };
@@ -170,8 +173,10 @@ impl Backup {
             (_, [_, ..]) => causes.iter().map(|cause| format!(":\n  {cause}")).collect(),
             _ if spans.is_empty() => String::new(),
             (0, _) => ", because the backup begins later".to_owned(),
-            (count, _) if count < spans.len() => ", because it is in a hole".to_owned(),
-            _ => ", because the backup ends before. While nothing changes, a run notes the time only once a minute".to_owned(),
+            (count, _) if count < spans.len() => ", because it falls in a gap in the backup".to_owned(),
+            _ => ", because the backup ends earlier. While no keys change, the backup process records the \
+                time only once per minute"
+                .to_owned(),
         };
         format!("{what}{why}\n{}", nearest_text(nearest))
     }
@@ -181,7 +186,7 @@ impl Backup {
 pub(crate) fn nearest_text(nearest: Option<(ChainId, Position)>) -> String {
     nearest.map_or("Nothing else can be restored.".to_owned(), |(chain, Position { revision, time })| {
         format!(
-            "The nearest state is that of {} UTC:\n  --chain {} --revision {revision}",
+            "The nearest restorable state is from {} UTC:\n  --chain {} --revision {revision}",
             exact(time),
             name(chain)
         )
@@ -190,18 +195,20 @@ pub(crate) fn nearest_text(nearest: Option<(ChainId, Position)>) -> String {
 
 fn ambiguity(doubt: &Doubt, spans: &[Span]) -> String {
     let why = match doubt {
-        Doubt::Clusters => "the storage has chains of several clusters",
+        Doubt::Clusters => "the backup storage contains chains from several clusters",
         Doubt::Keys => {
-            "several chains have the same revision, with different keys. Their cluster was restored, or two clusters have one id"
+            "several chains have the same revision with different keys. Either their cluster was \
+             restored, or two clusters share an ID"
         }
         Doubt::Times => {
-            "the revisions of these chains do not fit their times. A clock was wrong, or two clusters have one id"
+            "the revisions of these chains are inconsistent with their timestamps. Either a clock was \
+             wrong, or two clusters share an ID"
         }
-        Doubt::Unreadable(problem) => &format!("several chains have to be compared, and {}", problem.text()),
+        Doubt::Unreadable(problem) => &format!("several chains must be compared, but {}", problem.text()),
     };
     let line = |Span { chain, first, last, .. }: &Span| {
         format!(
-            "\n  --chain {} is of the cluster {:x}, from {} UTC on, with the revisions {} to {}",
+            "\n  --chain {} belongs to cluster {:x}, starts at {} UTC, and has revisions {} to {}",
             name(*chain),
             chain.cluster,
             exact(first.time),
@@ -215,17 +222,18 @@ fn ambiguity(doubt: &Doubt, spans: &[Span]) -> String {
 fn warning(warning: &Warning) -> String {
     let (span, what) = match warning {
         Warning::Bypassed(problem) => {
-            return format!("{}; other objects have the same state", problem.text());
+            return format!("{}; other objects provide the same state", problem.text());
         }
-        Warning::Broken(span) => (span, "but lacks its base or some changes"),
-        Warning::Overtaken(span) => (span, "but another one continues its revisions, so a clock was wrong"),
+        Warning::Broken(span) => (span, "but lacks its base snapshot or some changes"),
+        Warning::Overtaken(span) => (span, "but another chain continues its revisions, so a clock was wrong"),
         Warning::Other(span) => (
             span,
-            "and may be of another cluster, or from before a loss of data. If you want that one, name it with --chain",
+            "and may belong to another cluster or predate a data loss. To use that chain, select it with \
+             --chain",
         ),
     };
     format!(
-        "the chain {} goes on until revision {} at {} UTC, {what}",
+        "chain {} extends to revision {} at {} UTC, {what}",
         name(span.chain),
         span.last.revision,
         exact(span.last.time)

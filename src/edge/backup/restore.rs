@@ -24,12 +24,12 @@ const UNSEEN_PER_MILLISECOND: u64 = 1_000;
 /// Runs the command.
 pub(crate) fn run(line: &CommandLine) -> Result<i32, Failure> {
     let path = Path::new(
-        *line.words().first().ok_or_else(|| "name the file to write, such as restored.db".to_owned())?,
+        *line.words().first().ok_or_else(|| "specify an output file, such as restored.db".to_owned())?,
     );
     let point = point(line)?;
     let failed = |error: io::Error| Failure::Work(format!("{path:?} can't be written: {error}"));
     if path.symlink_metadata().is_ok() {
-        return Err(Failure::Work(format!("{path:?} exists already; nothing is overwritten")));
+        return Err(Failure::Work(format!("{path:?} already exists and will not be overwritten")));
     }
     let mut backup = Backup::of(line)?;
     let mut state = backup.state_at(point).map_err(Failure::Work)?;
@@ -47,7 +47,8 @@ pub(crate) fn run(line: &CommandLine) -> Result<i32, Failure> {
     );
     if let unknown @ 1.. = leases.iter().filter(|(_, ttl)| ttl.is_none()).count() {
         text += &format!(
-            "note       the TTL of {unknown} of these leases is not known, and counts as {UNKNOWN_TTL} seconds\n"
+            "note       the TTL of {unknown} of these leases is unknown and defaults to {UNKNOWN_TTL} \
+             seconds\n"
         );
     }
     text += &format!(
@@ -55,8 +56,9 @@ pub(crate) fn run(line: &CommandLine) -> Result<i32, Failure> {
         backup.shown(state.chain, state.base.time),
         if state.table.has_authentication() { "on" } else { "off" }
     );
-    text += "next       Stop all members, and move their data away. Then run this on each. In a cluster, add its --name, \
-             --initial-cluster and --initial-advertise-peer-urls. etcdutl snapshot restore takes the same arguments.\n";
+    text += "next       Stop all members and move their data aside. Then run this command on each member. \
+        In a cluster, add the member's --name, --initial-cluster and --initial-advertise-peer-urls. \
+        etcdutl snapshot restore takes the same arguments.\n";
     let (highest, now) = (backup.highest, Clock.unix_millis());
     let unseen =
         now.saturating_sub(highest.time).saturating_mul(UNSEEN_PER_MILLISECOND).saturating_add(UNSEEN_MIN);
@@ -65,7 +67,7 @@ pub(crate) fn run(line: &CommandLine) -> Result<i32, Failure> {
     let token = format!("restored-{:08x}", Clock.entropy_u64() as u32);
     Ok(print(&format!(
         "{}\n  etchd import {file} --data-dir DIR \\\n    --bump-revision {bump} --mark-compacted \\\n    --initial-cluster-token {token}\n\n\
-         last       Start the members. All have to show the same hash:\n\n  etcdctl endpoint hashkv --cluster\n",
+         last       Start the members. All must report the same hash:\n\n  etcdctl endpoint hashkv --cluster\n",
         wrapped(&text, 11)
     )))
 }

@@ -25,7 +25,9 @@ impl Selection {
         let all = |flag| line.values(flag).map(|value| value.as_bytes().to_vec()).collect::<Vec<_>>();
         let namespaces = line.values("namespace").map(|name| {
             let valid = name.to_str().filter(|name| !name.is_empty() && name.bytes().all(is_of_name));
-            valid.map(str::to_owned).ok_or_else(|| format!("--namespace: {name:?} is no name of a namespace"))
+            valid
+                .map(str::to_owned)
+                .ok_or_else(|| format!("--namespace: {name:?} is not a valid namespace name"))
         });
         let root = line.text("etcd-prefix")?;
         // kube-apiserver, too, adds the slashes that are missing and drops double ones.
@@ -39,7 +41,8 @@ impl Selection {
         match (selection.namespaces.is_empty(), selection.prefixes.is_empty()) {
             // Some would expect the prefix to narrow the namespace, and others to add to it.
             (false, false) => {
-                Err("give --namespace or --prefix, and not both; --exclude leaves out a part".to_owned())
+                Err("use either --namespace or --prefix, not both; use --exclude to narrow the selection"
+                    .to_owned())
             }
             (true, _) if root.is_some() => Err("--etcd-prefix needs --namespace".to_owned()),
             _ => Ok(selection),

@@ -42,7 +42,7 @@ impl Reader {
         let counted = Counted {
             input: &mut download,
             done: 0,
-            note: |done| progress.note("reading a base", done, total),
+            note: |done| progress.note("reading a base snapshot", done, total),
         };
         let read = self.identities.open(object, counted, output);
         progress.end();

@@ -55,7 +55,9 @@ pub(crate) fn span_of(line: &CommandLine, flag: &str) -> Result<Option<Duration>
             }
             // A backup with `--keep 6M` has to start after an upgrade, and the longer meaning loses nothing.
             let months = spans::above_zero(flag, &text.replace('M', "months")).ok();
-            months.inspect(|_| complain(&format!("warning: {refusal}. It counts as months"))).ok_or(refusal)
+            months
+                .inspect(|_| complain(&format!("warning: {refusal}. Interpreting it as months")))
+                .ok_or(refusal)
         })
     };
     line.text(flag)?.map(read).transpose()
@@ -110,8 +112,8 @@ fn local_zone(variable: Option<&str>, system_file: &str) -> LocalZone {
 const UNKNOWN_ZONE: &str = "is a local time, but the time zone in TZ or /etc/localtime is unknown; \
      add UTC or an offset such as +02:00, or install tzdata";
 
-const NO_TIME: &str = "is no time such as 14:03, \"2026-05-04 14:03:20 UTC\", \"yesterday 2pm\" or \"10m ago\"; \
-     a zone is UTC or an offset such as +02:00";
+const NO_TIME: &str = "is not a valid time such as 14:03, \"2026-05-04 14:03:20 UTC\", \"yesterday 2pm\" \
+    or \"10m ago\"; a time zone must be UTC or an offset such as +02:00";
 
 fn parse(text: &str, local: Option<&impl TimeZone>, now: Time) -> Result<Time, &'static str> {
     // A time that is pasted may have been broken over two lines.
@@ -160,8 +162,10 @@ fn in_zone(text: &str, zone: &impl TimeZone, now: Time) -> Result<Time, &'static
         date => NaiveDate::parse_from_str(date, "%Y-%m-%d").map_err(|_| NO_TIME)?,
     };
     let time = zone.from_local_datetime(&day.and_time(clock)).single();
-    let time = time
-        .ok_or("is not one time here, because the clocks were changed; add a zone such as UTC or +02:00")?;
+    let time = time.ok_or(
+        "is ambiguous or does not exist in the local time zone, because the clocks were changed; \
+            add a zone such as UTC or +02:00",
+    )?;
     time.timestamp_millis().try_into().map_err(|_| NO_TIME)
 }
 

@@ -33,7 +33,7 @@ pub(crate) fn run(line: &CommandLine) -> Result<i32, Failure> {
                 {
                     return Err(failure);
                 }
-                say("note", "objects were removed meanwhile, as --keep does; beginning again");
+                say("note", "objects were removed during verification, for example by --keep; starting over");
             }
             done => return done,
         }
@@ -88,7 +88,9 @@ fn verify(backup: &mut Backup) -> Result<i32, Failure> {
             let [before, after] = both.map(|it| name(it.chain));
             say(
                 "note",
-                &format!("the chain {after} has another history than {before}, and does not continue it"),
+                &format!(
+                    "chain {after} has a different history from chain {before} and does not continue it"
+                ),
             );
         }
     }
@@ -142,7 +144,7 @@ fn read_all(backup: &Backup) -> Result<Vec<Problem>, String> {
 fn restore(backup: &Backup, span: &Span) -> Result<Result<String, String>, Problem> {
     let point = Point::Revision(span.last.revision);
     let chain = backup.catalogue.chain(span.chain);
-    let Some(plan) = chain.plan(point) else { return Ok(Err("it needs a bad object".to_owned())) };
+    let Some(plan) = chain.plan(point) else { return Ok(Err("it depends on a bad object".to_owned())) };
     let table = replay(&backup.reader, plan, point)?.table;
     let earlier = Chain { bases: &chain.bases[..chain.bases.partition_point(|it| *it < plan.base)], ..chain };
     let Some(earlier) = earlier.plan(point) else { return Ok(Ok(format!("{} keys", table.key_count()))) };
@@ -158,9 +160,10 @@ fn restore(backup: &Backup, span: &Span) -> Result<Result<String, String>, Probl
     }
     let other = replay(&backup.reader, earlier, point)?.table;
     Ok(match table.difference(&other) {
-        None => Ok(format!("{} keys, the same from two bases", table.key_count())),
+        None => Ok(format!("{} keys, identical from two base snapshots", table.key_count())),
         Some(key) => Err(format!(
-            "the key \"{}\" is another one in {} than the changes before it give. Trust no revision of this chain below {}",
+            "the key \"{}\" in {} does not match the result of replaying the earlier changes. Do not \
+             trust any revision of this chain below {}",
             visible(key),
             plan.base,
             plan.base.last

@@ -118,7 +118,7 @@ impl Changes {
             Changes::decode(contents).map_err(|error| format!("its contents can't be read: {error}"))?;
         let is_whole =
             changes.commits.iter().map(|commit| commit.revision).eq(object.after + 1..=object.last);
-        if is_whole { Ok(changes) } else { Err("it has other revisions than its name says".to_owned()) }
+        if is_whole { Ok(changes) } else { Err("its revisions do not match its name".to_owned()) }
     }
 
     /// Takes revisions from the history in the database of a base. All get the same bounds of their time.

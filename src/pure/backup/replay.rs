@@ -24,7 +24,7 @@ pub enum Problem {
 impl Problem {
     /// Makes the problem of an object whose contents are wrong.
     pub fn damaged(object: &Object) -> impl Fn(String) -> Problem {
-        move |why| Problem::Object(*object, format!("is damaged: {why}"), false)
+        move |why| Problem::Object(*object, format!("is corrupt: {why}"), false)
     }
 
     /// Says what is wrong.

@@ -97,7 +97,7 @@ impl Table {
         }
         Err(format!(
             "revision {main} contradicts the previous state of the key \"{}\". If the backup was taken \
-             through grpc-proxy --namespace, only its bases are correct",
+             through grpc-proxy --namespace, only its base snapshots are correct",
             visible(key)
         ))
     }

@@ -39,9 +39,8 @@ fn listing(page: &str) -> Result<String, &'static str> {
     if element(page, "IsTruncated") == Some("true")
         && element(page, "NextContinuationToken").is_none_or(str::is_empty)
     {
-        return Err(
-            "the storage has cut a listing short, and does not say how to go on; it has to know ListObjectsV2",
-        );
+        return Err("the backup storage returned a truncated listing without a continuation token; it must \
+             support ListObjectsV2");
     }
     let is_path = |key| {
         quick_xml::escape::unescape(key)
@@ -57,7 +56,8 @@ fn listing(page: &str) -> Result<String, &'static str> {
 /// Keeps the code and the message. Other elements repeat the request, with its session token.
 fn refusal(text: &str) -> String {
     let Some(code) = element(text, "Code") else { return text.to_owned() };
-    let advice = if code == "AuthorizationHeaderMalformed" { " (AWS_REGION names the region)" } else { "" };
+    let advice =
+        if code == "AuthorizationHeaderMalformed" { " (set the region with AWS_REGION)" } else { "" };
     format!("{code}: {}{advice}", element(text, "Message").unwrap_or_default())
 }
 

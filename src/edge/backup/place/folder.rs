@@ -33,9 +33,10 @@ pub(super) fn meant(given: &Path) -> Result<&Path, &'static str> {
     }
     let text = given.to_string_lossy().trim().to_lowercase();
     if ["s3:", "s3;", "s3//"].iter().any(|start| text.starts_with(start)) {
-        Err("write s3://BUCKET/PATH, or begin with ./ for a folder of this name")
+        Err("write s3://BUCKET/PATH, or prefix the path with ./ if you mean a directory")
     } else if text.starts_with('~') {
-        Err("no shell has replaced the ~; write the whole path, or begin with ./ for a folder of this name")
+        Err("the ~ was not expanded by a shell; use the full path, or prefix it with ./ if the ~ is part \
+            of the directory name")
     } else {
         Ok(given.to_str().map_or(given, |text| Path::new(text.trim())))
     }

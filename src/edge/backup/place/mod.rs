@@ -66,14 +66,14 @@ impl Place {
         let given = line
             .value(flag)
             .filter(|place| !place.as_encoded_bytes().trim_ascii().is_empty())
-            .ok_or_else(|| format!("--{flag} has to name a folder or s3://BUCKET/PATH"))?;
+            .ok_or_else(|| format!("--{flag} must specify a directory or s3://BUCKET/PATH"))?;
         let storage = match given.to_str().and_then(|text| text.trim_start().split_once("://")) {
             Some(("s3", rest)) => {
                 Storage::Bucket(Bucket::open(Settings::of(line, rest)?).map_err(|error| explain(&error))?)
             }
             Some((scheme, _)) => {
                 return Err(format!(
-                    "--{flag}: {scheme:?} is no kind of place; write a folder or s3://BUCKET/PATH"
+                    "--{flag}: unsupported URL scheme {scheme:?}; use a directory or s3://BUCKET/PATH"
                 )
                 .into());
             }
@@ -81,7 +81,7 @@ impl Place {
                 let path = folder::meant(given.as_ref()).map_err(|why| format!("--{flag}: {why}"))?;
                 let opened = if flag == "to" { Folder::open_for_run(path) } else { Folder::open(path) };
                 Storage::Folder(opened.map_err(|error| {
-                    Failure::Work(format!("the folder {path:?} can't be used: {}", explain(&error)))
+                    Failure::Work(format!("the directory {path:?} can't be used: {}", explain(&error)))
                 })?)
             }
         };
@@ -90,7 +90,7 @@ impl Place {
             .max_blocking_threads(FETCHES)
             .enable_all()
             .build()
-            .map_err(|error| Failure::Work(format!("no thread can be started: {error}")))?;
+            .map_err(|error| Failure::Work(format!("failed to start a thread: {error}")))?;
         Ok(Place { storage, runtime })
     }
 
@@ -182,7 +182,7 @@ impl fmt::Display for Place {
     /// Says in words what was understood, without any secret.
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         match &self.storage {
-            Storage::Folder(folder) => write!(formatter, "the folder {:?}", folder.root),
+            Storage::Folder(folder) => write!(formatter, "the directory {:?}", folder.root),
             Storage::Bucket(bucket) => formatter.write_str(&bucket.description),
         }
     }

@@ -17,7 +17,7 @@ use super::explain;
 use etchd_tool::command_line::CommandLine;
 use etchd_tool::spans;
 
-const KEYS: &str = "the variables AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY";
+const KEYS: &str = "the environment variables AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY";
 /// Bytes of `BUCKET/PATH` and of a URL setting. No storage accepts more, and escaped they still fit a URI.
 const URL_PART_BYTES_MAX: usize = 8 << 10;
 /// The settings that the library copies into HTTP headers unchecked. The secret key is only hashed.
@@ -55,7 +55,7 @@ impl Settings {
                 check_sources_of_role(&builder)?;
             } else {
                 builder = with_keys_of_file(builder).map_err(|why| {
-                    format!("S3 needs {KEYS}, a file of credentials, or --instance-role: {why}")
+                    format!("S3 needs {KEYS}, a credentials file, or --instance-role: {why}")
                 })?;
             }
         }
@@ -74,7 +74,7 @@ impl Settings {
             path => format!("the path {path:?} of the bucket {name} at {storage}"),
         };
         let timeout = variable("AWS_TIMEOUT").map(|text| spans::parse(&text)).transpose();
-        let timeout = timeout.map_err(|_| "AWS_TIMEOUT is no duration such as 30s")?;
+        let timeout = timeout.map_err(|_| "AWS_TIMEOUT must be a duration such as 30s")?;
         Ok(Settings { builder, prefix, description, timeout })
     }
 }
@@ -83,7 +83,7 @@ impl Settings {
 fn region(builder: &AmazonS3Builder) -> Result<String, String> {
     let region = builder.get_config_value(&Key::Region).unwrap_or_else(|| "us-east-1".to_owned());
     if !is_name(&region, "-") || !is_url(&format!("https://s3.{region}.amazonaws.com")) {
-        return Err("AWS_REGION or AWS_DEFAULT_REGION is no region such as eu-central-1".to_owned());
+        return Err("AWS_REGION or AWS_DEFAULT_REGION must be a region such as eu-central-1".to_owned());
     }
     Ok(region)
 }
@@ -125,12 +125,10 @@ fn bucket_and_path(place: &str) -> Result<(&str, Path), String> {
     let (name, path) = place.split_once('/').unwrap_or((place, ""));
     // A secret key can have slashes. A colon alone is no sign of one: Ceph has it after the tenant.
     if name.contains(':') && place.contains('@') {
-        return Err(format!("s3://BUCKET/PATH takes no keys; they belong in {KEYS}"));
+        return Err(format!("s3://BUCKET/PATH must not contain credentials; put them in {KEYS}"));
     }
     if !is_name(name.trim(), "-._:%$+=~@") {
-        return Err(
-            "the BUCKET of s3://BUCKET/PATH is missing, or has a character that no bucket has".to_owned()
-        );
+        return Err("the BUCKET in s3://BUCKET/PATH is missing or contains an invalid character".to_owned());
     }
     // A blank stays, because a backup may be stored under a path that ends with one.
     let path = Path::parse(path.trim_end_matches(|letter: char| letter.is_ascii_control()));
@@ -145,7 +143,7 @@ fn endpoint(setting: &str, text: &str) -> Result<String, String> {
         Some(url.as_str().trim_end_matches('/').to_owned())
     });
     url.filter(|url| !url.contains(['@', '?', '#']) && is_url(url))
-        .ok_or_else(|| format!("{setting} is no URL such as https://storage.example:9000"))
+        .ok_or_else(|| format!("{setting} must be a URL such as https://storage.example:9000"))
 }
 
 fn from_variables() -> Result<AmazonS3Builder, String> {
@@ -158,7 +156,7 @@ fn from_variables() -> Result<AmazonS3Builder, String> {
         let key = name.to_ascii_lowercase().parse().ok();
         let (Some(key), value) = (key, value.trim()) else { continue };
         if value.contains(char::is_control) && key != Key::Client(ClientConfigKey::ProxyCaCertificate) {
-            return Err(format!("{name} has several lines, or a control character"));
+            return Err(format!("{name} contains a line break or another control character"));
         }
         if HEADER_SETTINGS.contains(&key) && !is_header_value(value) {
             return Err(format!("{name} {NOT_A_HEADER}"));
@@ -179,7 +177,7 @@ fn check_sources_of_role(builder: &AmazonS3Builder) -> Result<(), String> {
         ("AWS_CONTAINER_CREDENTIALS_RELATIVE_URI", Key::ContainerCredentialsRelativeUri, "http://host"),
     ] {
         if builder.get_config_value(&key).is_some_and(|url| !is_url(&format!("{origin}{url}"))) {
-            return Err(format!("{name} is no URL"));
+            return Err(format!("{name} is not a valid URL"));
         }
     }
     // The default STS endpoint has the region in its host name.
@@ -208,7 +206,9 @@ fn with_keys_of_file(builder: AmazonS3Builder) -> Result<AmazonS3Builder, String
     let value = |name: &str| {
         let found = values.get(name).copied().filter(|it| !it.is_empty() && !it.contains(char::is_control));
         found.ok_or_else(|| {
-            format!("{path:?} has no {name} in the profile {profile:?}; AWS_PROFILE names another")
+            format!(
+                "{path:?} has no {name} in the profile {profile:?}; set AWS_PROFILE to use another profile"
+            )
         })
     };
     for name in ["aws_access_key_id", "aws_session_token"] {

@@ -128,12 +128,14 @@ impl Exchange {
         self.silence = self.silence.max(Clock.now().since(began));
         arrived.map_err(|_| {
             self.leave_address();
-            let why =
-                format!("the storage was silent for {:.1?}; AWS_TIMEOUT sets this bound", self.patience);
+            let why = format!(
+                "the backup storage did not respond for {:.1?}; AWS_TIMEOUT sets this timeout",
+                self.patience
+            );
             // The library repeats a request after a timeout, and tells nobody. Any other kind reaches the
             // caller.
             let kind = if self.sort.is_step() {
-                tracing::warn!(error = why, "a request has got no answer");
+                tracing::warn!(error = why, "a backup storage request timed out");
                 HttpErrorKind::Timeout
             } else {
                 HttpErrorKind::Unknown
@@ -196,7 +198,7 @@ impl Resolve for Resolver {
 /// Makes a client that follows the library's variables, such as `AWS_PROXY_URL`.
 fn client(options: &ClientOptions, tls: &ClientConfig, turn: usize) -> object_store::Result<Client> {
     let text = |key| options.get_config_value(&key);
-    let wrong = |key: Key| store_error(format!("AWS_{} has a wrong value", key.as_ref().to_uppercase()));
+    let wrong = |key: Key| store_error(format!("AWS_{} has an invalid value", key.as_ref().to_uppercase()));
     let span = |key| text(key).map(|it| spans::parse(&it).map_err(|_| wrong(key))).transpose();
     let mut builder = Client::builder()
         .user_agent(text(Key::UserAgent).unwrap_or_else(|| "etchd-backup".to_owned()))

@@ -22,7 +22,7 @@ use super::settings::variable;
 pub(super) fn config(with_system: bool) -> ClientConfig {
     let mut listed = if with_system { rustls_native_certs::load_native_certs().certs } else { Vec::new() };
     let mut advice =
-        "name the file of this certificate, or of its authority, in AWS_CA_BUNDLE or SSL_CERT_FILE"
+        "set AWS_CA_BUNDLE or SSL_CERT_FILE to a file that contains this certificate or its CA certificate"
             .to_owned();
     for name in ["SSL_CERT_FILE", "AWS_CA_BUNDLE"] {
         match variable(name).map(std::fs::read) {
@@ -82,7 +82,7 @@ impl ServerCertVerifier for Verifier {
         };
         if !is_trusted {
             return Err(Error::General(format!(
-                "the certificate of the storage is not trusted; {}",
+                "the backup storage's certificate is not trusted; {}",
                 self.advice
             )));
         }

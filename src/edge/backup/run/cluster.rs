@@ -32,8 +32,8 @@ pub(super) const MESSAGE_BYTES_MAX: usize = 32 << 20;
 /// A longer message is passed on in fragments of so many bytes, so that the run can end objects and pause
 /// within it.
 const FRAGMENT_BYTES: usize = 1 << 20;
-const REWRITES_KEYS: &str =
-    "this endpoint rewrites keys, as grpc-proxy --namespace does; name the members in --endpoints";
+const REWRITES_KEYS: &str = "this endpoint rewrites keys, as grpc-proxy --namespace does; point \
+    --endpoints directly at the members";
 
 /// Keeps a connection from one piece of work to the next.
 pub(super) struct Caller<'a> {
@@ -143,8 +143,8 @@ pub(super) fn watch(
     loop {
         // The events share the memory of the message, which may be long.
         let answer = Bytes::from(message?.map_err(|refusal| visible(refusal.text))?);
-        let mut response =
-            WatchResponse::decode(answer).map_err(|error| format!("the answer can't be read: {error}"))?;
+        let mut response = WatchResponse::decode(answer)
+            .map_err(|error| format!("failed to decode the response: {error}"))?;
         let mut bytes = 0;
         for event in std::mem::take(&mut response.events) {
             if bytes >= FRAGMENT_BYTES {
@@ -182,7 +182,7 @@ pub(super) fn take_base(
         decode(connection.open_download(Rpc::Snapshot.row().path, QUIET)).map_err(failed)?;
     let last = second.with(endpoint, |connection| probe(connection, false))?.revision;
     if before.cluster != chain.cluster || last < before.revision {
-        return Err("the cluster is another one now".to_owned());
+        return Err("the cluster was replaced or restored".to_owned());
     }
     let object = Object {
         chain,
@@ -204,7 +204,7 @@ pub(super) fn take_base(
         part = decode(connection.next_message(QUIET)).map_err(failed)?;
     }
     if sum.finish().as_ref() != part.blob {
-        return Err("the checksum of the snapshot is wrong".to_owned());
+        return Err("snapshot checksum mismatch".to_owned());
     }
     let file = sealer
         .write(&part.blob)

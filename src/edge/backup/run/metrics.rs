@@ -20,7 +20,7 @@ pub(super) fn listen(urls: &str) -> Result<Vec<TcpListener>, String> {
         let address = url
             .trim()
             .strip_prefix("http://")
-            .ok_or_else(|| format!("{url:?} is no URL such as http://127.0.0.1:2382"))?;
+            .ok_or_else(|| format!("{url:?} is not a valid URL such as http://127.0.0.1:2382"))?;
         TcpListener::bind(address.trim_end_matches('/')).map_err(|error| format!("{url:?}: {error}"))
     };
     urls.split(',')
@@ -71,15 +71,20 @@ fn text(Status { safe_until, revision, holes, errors }: Status) -> String {
             "safe_until_timestamp_seconds",
             "gauge",
             safe_until as f64 / 1e3,
-            "All that was acknowledged by this time can be restored.",
+            "Unix time up to which all acknowledged writes can be restored.",
         ),
         ("revision", "gauge", revision as f64, "The newest revision that can be restored."),
-        ("holes_total", "counter", holes as f64, "The chains that could not be continued."),
+        (
+            "holes_total",
+            "counter",
+            holes as f64,
+            "Total number of backup chains that could not be continued.",
+        ),
         (
             "errors_total",
             "counter",
             errors as f64,
-            "The calls of the cluster and of the storage that have failed.",
+            "Total number of failed requests to the cluster and the backup storage.",
         ),
     ];
     let lines = |(name, kind, value, help)| {

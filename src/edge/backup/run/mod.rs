@@ -87,7 +87,8 @@ pub(crate) fn run(line: &CommandLine) -> Result<i32, Failure> {
 
     log::set_up(&LogConfig::EARLY).map_err(Failure::Work)?;
     let understood = format!(
-        "Backing up to {place}, {}. Changes are stored every {}, and a base at least every {}. {}.",
+        "Backing up to {place}, {}. Changes are stored every {}, and a base snapshot at least every {}. \
+         {}.",
         if is_encrypted { "encrypted" } else { "not encrypted" },
         in_words(interval),
         in_words(base_interval),
@@ -98,13 +99,13 @@ pub(crate) fn run(line: &CommandLine) -> Result<i32, Failure> {
     );
     if std::io::stderr().is_terminal() {
         log::write_for_people();
-        tracing::info!(target: SUMMARY, "{understood} Ctrl-C ends this.");
+        tracing::info!(target: SUMMARY, "{understood} Press Ctrl-C to stop.");
     } else {
         tracing::info!("{understood}");
     }
     system::map_blocks_from(MAPPED_BLOCK_BYTES_MIN);
-    let _signals =
-        Signals::install().map_err(|error| Failure::Work(format!("signals can't be received: {error}")))?;
+    let _signals = Signals::install()
+        .map_err(|error| Failure::Work(format!("failed to set up signal handling: {error}")))?;
     let reader = Reader { place, identities: Identities::default(), bytes_max: COMPARED_BYTES_MAX };
     let shared =
         Shared { servers, reader, keep, recipients, status: Mutex::default(), watch: Mutex::default() };
@@ -134,20 +135,19 @@ fn drive<'a>(mut run: Run, shared: &'a Shared, scope: &'a Scope<'a, '_>) -> i32 
         *shared.status.lock().unwrap_or_else(PoisonError::into_inner) = status;
         match stopped {
             Some(Some(true)) => {
-                tracing::info!(
-                    revision = status.revision,
-                    "stopped; all changes that have arrived are stored"
-                );
+                tracing::info!(revision = status.revision, "stopped; all received changes are stored");
                 return 0;
             }
             Some(Some(false)) => {
-                tracing::error!("stopped before a base was stored, so the present state can't be restored");
+                tracing::error!(
+                    "stopped before a base snapshot was stored, so the current state can't be restored"
+                );
                 return 1;
             }
             Some(None) if now.monotonic.since(*stopped_at.get_or_insert(now.monotonic)) > STOP_TIME => {
                 tracing::error!(
                     revision = status.revision,
-                    "stopped; the storage has not taken the changes after this revision"
+                    "stopped; changes after this revision could not be written to the backup storage"
                 );
                 return 1;
             }
@@ -248,14 +248,14 @@ impl Shared {
         let expired = retention.expired((&Catalogue::new(whole), &empty), &self.reader, own, Clock.now());
         let removed = place.remove(&expired.objects);
         if removed.is_ok() && !expired.objects.is_empty() {
-            tracing::info!(objects = expired.objects.len(), "removed what --keep does not need any more");
+            tracing::info!(objects = expired.objects.len(), "removed objects that have expired under --keep");
         }
         for note in expired.notes {
             self.store(&Object { is_encrypted: self.recipients.encrypt(), ..note }, &[], &mut None)?;
             tracing::warn!(
                 folder = %note.chain,
-                what_to_do = "delete this folder of the storage when nobody needs it any more",
-                "a chain may be the end of another history, so --keep leaves its last state"
+                what_to_do = "delete this directory from the backup storage when you no longer need it",
+                "a chain may be the end of another history, so --keep retains its last state"
             );
         }
         removed
@@ -301,34 +301,40 @@ fn seal(recipients: &Recipients, object: &Object, contents: &[u8]) -> Result<Byt
 fn tell(report: &Report, servers: &Servers, repeats: &Repeats) {
     match report {
         Report::Began(chain, revision) => {
-            tracing::info!(chain = name(*chain), revision, "began a chain, which needs a base first")
+            tracing::info!(
+                chain = name(*chain),
+                revision,
+                "started a new chain, which needs a base snapshot first"
+            )
         }
         Report::BaseStored(base) => {
-            tracing::info!(chain = name(base.chain), revision = base.last, "stored a base")
+            tracing::info!(chain = name(base.chain), revision = base.last, "stored a base snapshot")
         }
         Report::Broke(revision, why) => tracing::warn!(
             revision,
             reason = match why {
                 Break::Compacted => "the cluster has compacted revisions that the backup needs",
-                Break::Restored => "the cluster has another history now, as after a restore",
-                Break::Lost(_) => "the storage has lost an object of this chain, or a part of it",
-                Break::Unproven => "nothing proves that the cluster still has the same history",
+                Break::Restored => "the cluster now has another history, for example after a restore",
+                Break::Lost(_) => "the backup storage has lost all or part of an object in this chain",
+                Break::Unproven => "can't verify that the cluster still has the same history",
             },
             object = if let Break::Lost(object) = why { Some(object.to_string()) } else { None },
             "the chain ends here, and a new one begins"
         ),
         Report::Paused => tracing::warn!(
-            "the storage is far behind, so the watch pauses; a compaction meanwhile leaves a hole"
+            "pausing the watch because the backup storage is far behind; a compaction during the pause \
+             will leave a gap"
         ),
         Report::ClockSet(step) => tracing::warn!(
             seconds = *step as f64 / 1e3,
-            "the clock of this machine was set; a restore may refuse the times that this makes ambiguous"
+            "the system clock was changed; a restore may reject times that are now ambiguous"
         ),
         Report::Unchecked(error) => {
             if repeats.count("check".to_owned(), Clock.now()).is_some() {
                 tracing::warn!(
                     error,
-                    "the storage can't be listed, so only verify would notice a lost object"
+                    "the backup storage can't be listed, so only etchd-backup verify can detect a lost \
+                     object"
                 );
             }
         }
@@ -339,7 +345,7 @@ fn tell(report: &Report, servers: &Servers, repeats: &Repeats) {
             if let Some(repeated) = repeats.count(reason, Clock.now()) {
                 let is_denied = error.contains("permission denied") || error.contains("user name is empty");
                 let what_to_do = (is_denied && endpoint.is_some())
-                    .then_some("name a user with the role root, with --user");
+                    .then_some("use --user to authenticate as a user with the root role");
                 tracing::warn!(
                     endpoint,
                     error,

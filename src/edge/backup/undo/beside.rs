@@ -38,14 +38,15 @@ pub(super) fn lines(live: &mut Live<'_>, past: &Past, selection: &Selection) -> 
         text += &format!("outside    {} ({fate}; {tie})\n", selection.shown(&pair.key));
     }
     text += &note(
-        "all that is outside of the namespace is left alone, such as persistent volumes, cluster role bindings, \
-         webhooks and the definitions of custom resources",
+        "objects outside the namespace are left alone, such as persistent volumes, cluster role bindings, \
+         webhooks and custom resource definitions",
     );
     for (_, object) in
         selected().filter(|(pair, it)| it.is_namespace() && mentions(&pair.value, "Terminating"))
     {
         text += &note(&format!(
-            "the deletion of {} had already begun at this revision, and Kubernetes would finish it. Go further back",
+            "the deletion of {} had already begun at this revision, and Kubernetes would finish it. \
+             Choose an earlier revision",
             object.name
         ));
     }
@@ -62,9 +63,9 @@ fn tie(
     let words = format!("-{}-", object.name.replace([':', '.'], "-"));
     if object.kind == "customresourcedefinitions.apiextensions.k8s.io" {
         // Their schemas have prose, in which many a name of a namespace occurs.
-        kinds.contains(object.name).then_some("it defines a kind that the namespace has")
+        kinds.contains(object.name).then_some("it defines a kind used in the namespace")
     } else if namespaces.iter().any(|name| words.contains(&format!("-{name}-"))) {
-        Some("it is named like the namespace")
+        Some("its name contains the namespace name")
     } else if value.starts_with(b"k8s:enc:") {
         Some(ENCRYPTED)
     } else {

@@ -93,11 +93,13 @@ impl<'a> Live<'a> {
     /// Why the backup is not of this cluster, as far as the keys show that were read by now.
     pub(crate) fn why_foreign(&self) -> Option<String> {
         match self.past.states().map(|state| state.chain.cluster).find(|id| *id != self.cluster) {
-            Some(id) => Some(format!("the backup is of the cluster {id:x}, and this is {:x}", self.cluster)),
+            Some(id) => {
+                Some(format!("the backup is from cluster {id:x}, but this is cluster {:x}", self.cluster))
+            }
             None => self
                 .contradiction
                 .as_ref()
-                .map(|why| format!("this cluster has the id of the backup, but another history: {why}")),
+                .map(|why| format!("this cluster has the same ID as the backup, but another history: {why}")),
         }
     }
 
@@ -150,7 +152,7 @@ impl<'a> Live<'a> {
         for state in self.past.states().filter(|state| revision == NOW || state.revision <= revision) {
             if let Some(pair) = page.kvs.iter().find(|pair| state.contradicts(pair)) {
                 self.contradiction.get_or_insert_with(|| {
-                    format!("{} was not the same at revision {}", visible(&pair.key), state.revision)
+                    format!("{} differs at revision {}", visible(&pair.key), state.revision)
                 });
             }
         }

@@ -64,7 +64,8 @@ pub(crate) fn run(line: &CommandLine) -> Result<i32, Failure> {
             && wishes.overwrites
         {
             complain(&format!(
-                "warning: this preview can't be remembered ({error}), so the same command with --yes may overwrite more"
+                "warning: this preview can't be saved ({error}), so the same command with --yes may \
+                 overwrite more keys than shown"
             ));
         }
         if plan.steps.is_empty() {
@@ -75,7 +76,8 @@ pub(crate) fn run(line: &CommandLine) -> Result<i32, Failure> {
             // A command that is broken into lines could not be pasted.
             drop(writeln!(
                 stderr(),
-                "Nothing was written. --yes carries the plan out. For exactly this plan:\n  {command}"
+                "Nothing was written. Add --yes to apply the plan. To apply exactly this plan:\n  \
+                 {command}"
             ));
             return Ok(0);
         }
@@ -84,8 +86,8 @@ pub(crate) fn run(line: &CommandLine) -> Result<i32, Failure> {
         && !(wishes.has_chosen_chain && live.cluster == past.start.chain.cluster)
     {
         return Err(Failure::Work(
-            "nothing was written, because the backup is not of this cluster. Check --endpoints and --from; \
-             --other-cluster writes all the same"
+            "nothing was written, because the backup is not from this cluster. Check --endpoints and \
+             --from, or add --other-cluster to write anyway"
                 .to_owned(),
         ));
     }
@@ -105,14 +107,15 @@ fn carry_out(servers: &Servers, plan: &Plan<'_>) -> Result<i32, Failure> {
             .max((written.count < plan.steps.len()).into());
         if let Some(why) = written.failure {
             return Err(Failure::Work(format!(
-                "{why}; more keys may have been written. The same command plans the rest"
+                "{why}; more keys may have been written. Run the same command again to plan the remaining \
+                 keys"
             )));
         }
     }
     match plan.unseen {
         0 => Ok(code),
         count => Err(preview::outdated(&format!(
-            "keys that were left, as they have changed since the preview: {count}"
+            "keys skipped because they have changed since the preview: {count}"
         ))),
     }
 }
@@ -130,7 +133,7 @@ fn connect(servers: &Servers) -> Result<Connection, Failure> {
             Err(why) => failures += &format!("\n  {}: {why}", visible(endpoint)),
         }
     }
-    Err(Failure::Work(format!("no server of --endpoints answers:{failures}")))
+    Err(Failure::Work(format!("no server in --endpoints responded:{failures}")))
 }
 
 /// A learner takes connections, and then refuses the calls.
@@ -146,7 +149,7 @@ fn ask() -> bool {
     if !stdin().is_terminal() {
         return false;
     }
-    eprint!("Carry this plan out? [y/N] ");
+    eprint!("Apply this plan? [y/N] ");
     let mut answer = String::new();
     stdin().read_line(&mut answer).is_ok() && ["y", "yes"].contains(&answer.trim().to_lowercase().as_str())
 }

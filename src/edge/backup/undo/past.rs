@@ -47,12 +47,14 @@ impl Past {
             let is_in_gap = |gap: &Gap| matches!(wishes.end, Some(Point::Time(it)) if gap.has(it));
             if end.next.is_some() && backup.catalogue.gaps().iter().any(is_in_gap) {
                 return Err(Failure::Work(
-                    "no run was there at the time of --until; find its revision with etchd-backup log, and give --until-revision".to_owned(),
+                    "no backup process was recording at the --until time; find the revision with \
+                     etchd-backup log and use --until-revision"
+                        .to_owned(),
                 ));
             }
             if revision < start.revision {
                 return Err(Failure::Usage(format!(
-                    "the span to undo ends with revision {revision}, before it begins with {}",
+                    "the range to undo ends at revision {revision}, before its start at revision {}",
                     start.revision
                 )));
             }
@@ -102,7 +104,7 @@ impl Keys {
     /// Refuses a prefix or a namespace without keys, which would look like one that needs no help.
     fn check(&self, selection: &Selection) -> Result<(), String> {
         const ADVICE: &str =
-            "check the spelling, and go back before the delete, which etchd-backup log finds";
+            "check the spelling, and use etchd-backup log to find a revision before the delete";
         let lacks = |what: String| Err(format!("at revision {} the backup has no {what}", self.revision));
         if let Some(prefix) = selection.prefixes.iter().find(|prefix| !self.has_prefix(prefix)) {
             return lacks(format!("key that begins with {}; {ADVICE}", quoted_bytes(prefix)));
@@ -114,7 +116,7 @@ impl Keys {
                 let advice = root
                     .map_or(ADVICE.to_owned(), |root| format!("try --etcd-prefix {}", quoted_bytes(root)));
                 return lacks(format!(
-                    "namespace {name} below {}; {advice}",
+                    "namespace {name} under {}; {advice}",
                     quoted_bytes(selection.root.as_bytes())
                 ));
             }

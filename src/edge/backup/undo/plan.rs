@@ -62,9 +62,9 @@ impl<'a> Plan<'a> {
             }
             let name = wishes.selection.shown(&pair.key);
             let why = if past.end.as_ref().is_some_and(|end| Fate::of(pair, end.get(&pair.key)) != fate) {
-                "it was changed or deleted after the span"
+                "it was changed or deleted after the range to undo"
             } else if !leases[&pair.lease] {
-                "its lease has ended"
+                "its lease has expired or was revoked"
             } else if is_lock_key(pair) {
                 "it is a lock or election key"
             } else if fate != shown && (wishes.overwrites || [fate, shown].contains(&Fate::Missing)) {
@@ -87,7 +87,8 @@ impl<'a> Plan<'a> {
         let text = match self.steps.len() {
             0 => "there is nothing to write".to_owned(),
             count => format!(
-                "keys to write: {count}. They get new revisions, and not all at once. Nothing is deleted."
+                "keys to write: {count}. They get new revisions and are not written atomically. Nothing \
+                 is deleted."
             ),
         };
         let leased = match self.steps.iter().filter(|(pair, _)| pair.lease != 0).count() {

@@ -103,7 +103,10 @@ impl Memory {
         let revision =
             kept.strip_prefix(&revisions(past)).and_then(|rest| rest.strip_suffix('\n')?.parse().ok());
         revision.map(Some).ok_or_else(|| {
-            outdated("nothing was written, because the preview was of another revision; use the command that it has printed")
+            outdated(
+                "nothing was written, because the preview was for another revision; use the command \
+                that the preview printed",
+            )
         })
     }
 

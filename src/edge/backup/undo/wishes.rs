@@ -26,11 +26,12 @@ impl Wishes {
     pub(crate) fn of(line: &CommandLine) -> Result<Wishes, String> {
         let (selection, start) = (Selection::of(line)?, point(line)?);
         if selection.prefixes.is_empty() && selection.namespaces.is_empty() {
-            return Err("--prefix is missing, or --namespace; --prefix \"\" stands for all keys".to_owned());
+            return Err("--prefix or --namespace is required; --prefix \"\" selects all keys".to_owned());
         }
         if start == Point::Newest {
             return Err(
-                "--revision or --time has to say when the keys were still right; etchd-backup log finds that"
+                "--revision or --time must specify when the keys were still correct; find that point with \
+                 etchd-backup log"
                     .to_owned(),
             );
         }

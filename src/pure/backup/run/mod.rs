@@ -185,13 +185,13 @@ impl Run {
             }
             Outcome::Ttls(Err(why)) => {
                 self.leases.failed(now.monotonic);
-                self.fail("ask for a lease", Some(self.endpoint), why);
+                self.fail("read a lease TTL", Some(self.endpoint), why);
             }
             Outcome::BaseTaken(result) => match (self.bases.step, result) {
                 (Step::Taking(watch), Ok(base)) => self.bases.step = Step::Taken(watch, base),
                 (_, Err(why)) => {
                     self.bases.fail(Step::None, now.monotonic);
-                    self.fail("take a base", Some(self.endpoint), why);
+                    self.fail("take a base snapshot", Some(self.endpoint), why);
                 }
                 (_, Ok(_)) => unreachable!("it was asked for"),
             },
@@ -359,7 +359,9 @@ impl Run {
         }
         match self.chain.as_ref().and_then(|chain| self.watching.judge(chain, &self.config, at)) {
             Some(Verdict::Unproven) => self.end_chain(Break::Unproven, at),
-            Some(Verdict::Silent) => self.leave_server("watch", "the watch has fallen silent".to_owned(), at),
+            Some(Verdict::Silent) => {
+                self.leave_server("watch", "the watch stopped responding".to_owned(), at)
+            }
             // A base that is under way depends on this watch.
             Some(Verdict::CaughtUp) if matches!(self.bases.step, Step::None) => {
                 self.watching.wants_fragments = false;
@@ -478,7 +480,7 @@ impl Run {
             Err(why) => {
                 self.bases.fail(Step::Ready(base), now);
                 self.bases.storing.delay(now, PAUSE_MAX);
-                self.fail("store a base", None, why);
+                self.fail("store a base snapshot", None, why);
             }
         }
     }
