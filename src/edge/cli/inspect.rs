@@ -30,7 +30,7 @@ use etchd_tool::command_line::CommandLine;
 pub fn run(line: &CommandLine) -> Result<i32, String> {
     let folder = match line.words()[..] {
         [folder] => Path::new(folder),
-        ref folders => return Err(format!("it takes one data directory, not {}", folders.len())),
+        ref folders => return Err(format!("expected one data directory, got {}", folders.len())),
     };
     let path = |flag| match line.value(flag) {
         Some(value) if value.is_empty() => Err(format!("--{flag} needs a value")),
@@ -39,7 +39,10 @@ pub fn run(line: &CommandLine) -> Result<i32, String> {
     let log = path("wal-dir")?;
     if folder.is_file() {
         if log.is_some() || path("export")?.is_some() {
-            return Err(format!("{} is a file, and the flags are for a data directory", folder.display()));
+            return Err(format!(
+                "{} is a file, but these flags apply only to a data directory",
+                folder.display()
+            ));
         }
         return Ok(inspect_snapshot(folder));
     }
@@ -51,9 +54,11 @@ pub fn run(line: &CommandLine) -> Result<i32, String> {
     let (verdict, code) = match found {
         Ok(Found::Own(verdict)) => (verdict, 0),
         Ok(Found::Unchecked) => (UNCHECKED.to_owned(), 3),
-        Ok(Found::OfEtcd) => ("the data of an etcd: a start imports it, and keeps it".to_owned(), 0),
+        Ok(Found::OfEtcd) => {
+            ("etcd data: etchd will import it at startup and keep the original".to_owned(), 0)
+        }
         Ok(Found::Nothing) => {
-            (format!("{} has no data; a start there begins with none", folder.display()), 1)
+            (format!("{} has no data; a server started there will be empty", folder.display()), 1)
         }
         Err(problem) => (format!("a start would refuse: {problem}"), 1),
     };
@@ -66,7 +71,7 @@ fn inspect_snapshot(path: &Path) -> i32 {
     let file = file.map_err(|error| format!("the file can't be read: {}", reason(&error)));
     let report = file.and_then(|file| {
         let source = check_snapshot(&file).and_then(Source::of_database);
-        let tables = source.map_err(|error| format!("this file is no good snapshot: {error}"))?.tables;
+        let tables = source.map_err(|error| format!("this file is not a valid snapshot: {error}"))?.tables;
         Ok(format!(
             "snapshot     {} bytes, up to entry {} of the log, with {} leases\n\
              verdict      good: its checksum matches\n\
@@ -97,8 +102,8 @@ fn save(folder: &Path, log: Option<&Path>, file: &Path) -> i32 {
     match rescue::export(folder, log, file) {
         Ok(Exported { report, is_whole: true }) => print(&report),
         Ok(Exported { report, is_whole: false }) => 3.max(print(&format!(
-            "{report}verdict      not everything could be read. A key whose last change is lost has its former value in the snapshot, or \
-             is missing\n"
+            "{report}verdict      not everything could be read. A key whose last change was lost has its \
+             previous value in the snapshot, or is missing\n"
         ))),
         Err(problem) => {
             eprintln!("etchd inspect: {problem}");
@@ -114,8 +119,8 @@ mod tests {
     #[test]
     fn wrong_arguments_are_named() {
         for (line, text) in [
-            ("inspect", "it takes one data directory, not 0"),
-            ("inspect a b", "it takes one data directory, not 2"),
+            ("inspect", "expected one data directory, got 0"),
+            ("inspect a b", "expected one data directory, got 2"),
             ("inspect a --export", "--export needs a value"),
             ("inspect a --export=", "--export needs a value"),
             ("inspect a --force", "unknown flag --force"),

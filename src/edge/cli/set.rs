@@ -37,7 +37,7 @@ pub fn run(line: &CommandLine) -> Result<i32, String> {
 
 fn send(servers: &Servers, endpoint: &str, change: &SettingsMessage) -> Result<SettingsMessage, String> {
     let answer = servers.connect(endpoint)?.call(CHANGE, &encode(change))?.map_err(|refusal| refusal.text)?;
-    decode(&answer.into()).map_err(|error| format!("the answer can't be read: {error}"))
+    decode(&answer.into()).map_err(|error| format!("failed to decode the response: {error}"))
 }
 
 /// Reads settings such as `log-level=debug` as the flags of a server, so that values and errors are the same.
@@ -48,9 +48,9 @@ fn change(settings: &[&str]) -> Result<SettingsMessage, String> {
         if !SETTINGS.iter().any(|(known, _)| *known == name) {
             if name == *setting {
                 // It may be a password that has lost its flag.
-                return Err("an argument is no setting, which looks like NAME=VALUE".to_owned());
+                return Err("an argument is not a setting of the form NAME=VALUE".to_owned());
             }
-            return Err(format!("{name:?} is no setting that can be changed while a server runs"));
+            return Err(format!("{name:?} is not a setting that can be changed at runtime"));
         }
         if name == *setting {
             return Err(format!("{name} needs a value: {name}=..."));
@@ -84,7 +84,7 @@ fn change(settings: &[&str]) -> Result<SettingsMessage, String> {
         }
     }
     if has("auto-compaction-mode") && !has("auto-compaction-retention") {
-        return Err("auto-compaction-mode needs auto-compaction-retention with it".to_owned());
+        return Err("auto-compaction-mode must be set together with auto-compaction-retention".to_owned());
     }
     if !has("auto-compaction-retention") {
         all.compaction_period = 0;
@@ -143,12 +143,15 @@ mod tests {
     #[test]
     fn errors_name_the_argument() {
         for (line, text) in [
-            ("secret", "an argument is no setting, which looks like NAME=VALUE"),
-            ("name=x", "\"name\" is no setting that can be changed while a server runs"),
+            ("secret", "an argument is not a setting of the form NAME=VALUE"),
+            ("name=x", "\"name\" is not a setting that can be changed at runtime"),
             ("log-level", "log-level needs a value: log-level=..."),
             ("client-max-bytes=much", "parse error (expected a size such as 1048576, 512MiB or 8G)"),
             ("log-level=loud", "unrecognized level: \"loud\""),
-            ("auto-compaction-mode=revision", "auto-compaction-mode needs auto-compaction-retention with it"),
+            (
+                "auto-compaction-mode=revision",
+                "auto-compaction-mode must be set together with auto-compaction-retention",
+            ),
         ] {
             let error = parse(line).expect_err(line);
             assert!(error.contains(text), "{line}: {error}");

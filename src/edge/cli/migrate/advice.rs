@@ -80,10 +80,11 @@ impl Advice {
             && facts.voters().count() > 1;
         match releases::other_rules(facts) {
             Some(rules) if has_choice && !wishes.allows_older_etcd => advice.obstacles.push(format!(
-                "{rules} Upgrade etcd first. If your clients send no such requests, go on with --allow-older-etcd."
+                "{rules} Upgrade etcd first. If your clients send no such requests, continue with \
+                 --allow-older-etcd."
             )),
-Some(rules) if advice.stage != Stage::Done => advice.warnings.push(rules),
-_ => {}
+            Some(rules) if advice.stage != Stage::Done => advice.warnings.push(rules),
+            _ => {}
         }
         // Everything else rests on one of these lists, and could advise to remove a real voter.
         if let Some(disagreement) = lists::disagreement(facts) {
@@ -158,14 +159,19 @@ fn too_early(verdict: Verdict, trial: Duration, now: u64) -> Option<String> {
     let age = Duration::from_secs(now.saturating_sub(verdict.last_equal_time));
     let left = trial.saturating_sub(Duration::from_millis(verdict.equal_milliseconds));
     if verdict.equal == 0 {
-        Some("No comparison has found equal data yet. The first one comes within a minute after the shadow's start.".to_owned())
+        Some(
+            "No comparison has found equal data yet. The first comparison runs within a minute after the \
+            shadow starts."
+                .to_owned(),
+        )
     } else if age > RESULT_AGE_MAX {
-        Some(format!("No comparison could be made for {}. The shadow's log has the attempts.", span(age)))
+        Some(format!("No comparison could be made for {}. See the shadow's log for the attempts.", span(age)))
     } else {
         (!left.is_zero()).then(|| {
             format!(
-                "The data has to be equal for another {}; --after sets this time. It is counted when the shadow compares, which it does \
-                 after each compaction, and otherwise only once an hour, or as its --corrupt-check-time says.",
+                "The data must stay equal for another {}; --after sets this duration. The timer advances \
+                 only when the shadow compares data: after each compaction, and otherwise once per hour \
+                 or at its --corrupt-check-time interval.",
                 span(left)
             )
         })
@@ -195,8 +201,9 @@ fn back<'a>(facts: &'a Facts, wishes: &Wishes, steps: &Steps<'_>) -> (Advice, Op
         }
         _ if is_short => {
             let missing = format!(
-                "A voter seems to be missing. If you have removed it, go on with `etcdctl member add NAME --learner \
-                 --peer-urls=URL`. If {voters} are right, say so with --voters {voters}."
+                "A voter seems to be missing. If you removed it, continue with `etcdctl member add NAME \
+                 --learner --peer-urls=URL`. If the voter count of {voters} is intended, confirm it with \
+                 --voters {voters}."
             );
             Advice { obstacles: vec![missing], ..Advice::at(stage, None, None) }
         }

@@ -22,16 +22,18 @@ pub(super) fn disagreement(facts: &Facts) -> Option<String> {
             views.entry(role(list.iter().find(|listed| listed.id == id))).or_default().push(member.name());
         }
         let views: Vec<String> =
-            views.iter().map(|(role, names)| format!("{role} for {}", names.join(", "))).collect();
+            views.iter().map(|(role, names)| format!("{role} according to {}", names.join(", "))).collect();
         (views.len() > 1).then(|| format!("{id:x} is {}.", views.join("; but ")))
     };
     let differences: Vec<String> = ids.into_iter().filter_map(about).collect();
     (!differences.is_empty()).then(|| {
         format!(
-            "The members have different lists of members. {} If members were just changed, run this again. If a learner \
-             that was never promoted is a voter for some, remove that learner. Otherwise the members are wrong that take a voter for a \
-             learner, have a former peer URL, or lack a member that runs. They can lose writes, so replace them now, one after the \
-             other, by new members with empty data directories. Remove a member that does not run and that only some know.",
+            "The members have different member lists. {} If the membership just changed, run this command \
+             again. If some members list a learner that was never promoted as a voter, remove that \
+             learner. Otherwise, the incorrect members are those that list a voter as a learner, have an \
+             outdated peer URL, or omit a running member. They can lose writes, so replace them now, one \
+             at a time, with new members that have empty data directories. Remove any member that is not \
+             running and appears in only some lists.",
             differences.join(" ")
         )
     })

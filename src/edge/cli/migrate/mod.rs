@@ -44,7 +44,7 @@ pub fn run(line: &CommandLine) -> Result<i32, String> {
         Err(failures) if is_json => return Ok(print(&output::json_of_failures(&failures)).max(1)),
         Err(failures) => {
             let mut lines =
-                [&["etchd migrate: no voter lists the members".to_owned()], &failures[..]].concat();
+                [&["etchd migrate: no voter returned a member list".to_owned()], &failures[..]].concat();
             if failures.iter().any(|why| obstacles::asks_for_user(why)) {
                 lines.push(obstacles::USER_ADVICE.to_owned());
             }
@@ -64,7 +64,7 @@ fn wishes(line: &CommandLine) -> Result<Wishes, String> {
         text.parse()
             .ok()
             .filter(|count| *count > 0)
-            .ok_or_else(|| format!("--voters: {text:?} is no number such as 3"))
+            .ok_or_else(|| format!("--voters: {text:?} is not a positive integer such as 3"))
     };
     Ok(Wishes {
         goes_back: line.is_set("back")?,

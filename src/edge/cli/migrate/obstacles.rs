@@ -11,7 +11,8 @@ use etchd_stdx::text::visible;
 use etchd_tool::units::{bytes, span};
 
 /// What helps if a server does not answer everybody.
-pub(super) const USER_ADVICE: &str = "If authentication is on, name a user with the role root, with --user.";
+pub(super) const USER_ADVICE: &str =
+    "If authentication is enabled, use --user to authenticate as a user with the root role.";
 
 /// The oldest version of etcd that forms a cluster with etchd.
 const OLDEST: (u64, u64) = (3, 5);
@@ -30,7 +31,7 @@ pub(super) fn obstacles(
 ) -> Vec<String> {
     let mut found = Vec::new();
     if facts.leader == 0 {
-        found.push("The cluster has no leader. Bring a majority of its voters back.".to_owned());
+        found.push("The cluster has no leader. Bring a majority of its voters back online.".to_owned());
     }
     // Only a shadow and the way back need the place of a learner.
     let has_begun = !goes_back && matches!(stage, Stage::Mixed | Stage::Done);
@@ -47,12 +48,14 @@ pub(super) fn obstacles(
     let statuses = || facts.voters().filter_map(Member::status);
     if !goes_back {
         if statuses().any(|status| status.downgrade_info.enabled) {
-            found.push("A downgrade is under way. Finish it, or run `etcdctl downgrade cancel`.".to_owned());
+            found
+                .push("A downgrade is in progress. Finish it, or run `etcdctl downgrade cancel`.".to_owned());
         }
         found.extend(facts.managers.iter().map(|manager| {
             format!(
-                "{manager} manages this cluster, as its keys show. It promotes every learner and removes one that stalls, so do \
-                 not add a shadow. Try etchd on a snapshot instead, with `etchd import`."
+                "{manager} manages this cluster, judging by the stored keys. It promotes every learner \
+                 and removes stalled learners, so do not add a shadow. Instead, use `etchd import` to try \
+                 etchd on a snapshot."
             )
         }));
         found.extend(of_shadow(facts));
@@ -71,7 +74,8 @@ fn of_alarms(facts: &Facts) -> Vec<String> {
         ),
         (
             "CORRUPT",
-            "Replace the damaged member, which `etcdctl alarm list` names, and then run `etcdctl alarm disarm`.",
+            "Replace the corrupt member shown by `etcdctl alarm list`, and then run `etcdctl alarm \
+             disarm`.",
         ),
     ];
     // Such an error is `memberID:ID alarm:NAME`. An alarm that blames the whole cluster has no id.
@@ -83,17 +87,17 @@ fn of_alarms(facts: &Facts) -> Vec<String> {
     let of_alarm = |(alarm, remedy): (&str, &str)| {
         let errors = facts.voters().filter_map(Member::status).flat_map(|status| &status.errors);
         let errors: Vec<&String> = errors.filter(|error| error.contains(alarm)).collect();
-        let left = "A member that was removed has left it behind. Run `etcdctl alarm disarm`.";
+        let left = "It is left over from a removed member. Run `etcdctl alarm disarm`.";
         let remedy = if errors.iter().all(is_of_removed) { left } else { remedy };
-        (!errors.is_empty()).then(|| format!("The alarm {alarm} is active. {remedy}"))
+        (!errors.is_empty()).then(|| format!("The {alarm} alarm is active. {remedy}"))
     };
     remedies.into_iter().filter_map(of_alarm).collect()
 }
 
 fn of_refusal(voter: &Member) -> Option<String> {
     let why = voter.refusal()?;
-    let advice = if asks_for_user(why) { USER_ADVICE } else { "Its log may say why." };
-    Some(format!("{} does not serve a client ({}). {advice}", voter.name(), visible(why)))
+    let advice = if asks_for_user(why) { USER_ADVICE } else { "Check its log for the cause." };
+    Some(format!("{} failed to serve a client request ({}). {advice}", voter.name(), visible(why)))
 }
 
 fn is_last_etcd_left(facts: &Facts) -> bool {
@@ -107,8 +111,9 @@ fn rising_version(facts: &Facts) -> impl Iterator<Item = String> {
         move |voter: &&Member| is_older && voter.report().is_some_and(|report| !report.keeps_cluster_version);
     facts.voters().filter(lets_rise).map(|voter| {
         format!(
-            "{} runs without --keep-cluster-version, so the cluster's version rises once all members are etchd. An older etcd can \
-             then neither come back nor join. Restart it with that flag.",
+            "{} runs without --keep-cluster-version, so the cluster version will be upgraded once all \
+             members are etchd. After that, you can't roll back to an older etcd or add one as a member. \
+             Restart this member with that flag.",
             voter.name()
         )
     })
@@ -119,13 +124,13 @@ fn of_member(facts: &Facts, member: &Member, may_learn: bool) -> Vec<String> {
     let (name, removal) = (member.name(), format!("`etcdctl member remove {:x}`", member.listed.id));
     // The only list may be a wrong one, without the vote or the address of a healthy member.
     let doubt = match lists::told(facts).len() {
-        ..2 => " If it runs, add its address to --endpoints and remove nobody.",
+        ..2 => " If it is running, add its address to --endpoints and do not remove any member.",
         _ => "",
     };
     let answer = match &member.answer {
         Ok(answer) => answer,
         Err(why) if asks_for_user(why) => {
-            return vec![format!("{name} asks for a user. {USER_ADVICE}")];
+            return vec![format!("{name} requires authentication. {USER_ADVICE}")];
         }
         Err(_) if !member.has_run() && !member.listed.is_learner => {
             return vec![format!(
@@ -134,14 +139,14 @@ fn of_member(facts: &Facts, member: &Member, may_learn: bool) -> Vec<String> {
         }
         Err(why) if member.listed.is_learner => {
             return vec![format!(
-                "The learner {name} does not answer ({}).{doubt} Start it, or remove it with {removal}.",
+                "The learner {name} is not responding ({}).{doubt} Start it, or remove it with {removal}.",
                 visible(why)
             )];
         }
         Err(why) => {
             return vec![format!(
-                "{name} does not answer ({}).{doubt} Start it, or look in its log why it does not serve yet. If it is gone for \
-                 good, remove it with {removal}.",
+                "{name} is not responding ({}).{doubt} Start it, or check its log to see why it is not \
+                 serving yet. If it is permanently lost, remove it with {removal}.",
                 visible(why)
             )];
         }
@@ -154,7 +159,7 @@ fn of_member(facts: &Facts, member: &Member, may_learn: bool) -> Vec<String> {
         ));
     } else if version > major_minor(ETCD_VERSION) {
         found.push(format!(
-            "{name} is etcd {}, and this etchd knows only {ETCD_VERSION}.",
+            "{name} is etcd {}, but this etchd release supports etcd only up to {ETCD_VERSION}.",
             visible(&answer.status.version)
         ));
     }
@@ -164,16 +169,19 @@ fn of_member(facts: &Facts, member: &Member, may_learn: bool) -> Vec<String> {
         } else {
             "Promote"
         };
-        found.push(format!("{name} is a learner but no shadow. {restart} it, or remove it with {removal}."));
+        found.push(format!(
+            "{name} is a learner but not a shadow. {restart} it, or remove it with {removal}."
+        ));
     }
     if !member.listed.is_learner && member.verdict().is_some() {
         found.push(format!(
-            "{name} runs with --shadow, but has a vote. Remove it with {removal}, or restart it without that flag."
+            "{name} runs with --shadow, but is a voter. Remove it with {removal}, or restart it without \
+             that flag."
         ));
     }
     // All members list the alarms of the cluster.
     let own_errors = answer.status.errors.iter().filter(|error| !error.contains("alarm:"));
-    found.extend(own_errors.map(|error| format!("{name} says: {}.", visible(error))));
+    found.extend(own_errors.map(|error| format!("{name} reports: {}.", visible(error))));
     found
 }
 
@@ -182,15 +190,17 @@ fn of_shadow(facts: &Facts) -> Vec<String> {
     let (mut found, name) = (Vec::new(), shadow.name());
     if verdict.different > 0 {
         found.push(format!(
-            "The data of {name} differed from the cluster's at revision {}, {} ago. Do not migrate. The cluster is not affected. \
-             Stop the shadow, and keep its log and data directory as evidence; a new trial needs a new shadow.",
+            "The data on {name} differed from the cluster's at revision {}, {} ago. Do not migrate. The \
+             cluster is not affected. Stop the shadow, and keep its log and data directory as evidence; a \
+             new trial needs a new shadow.",
             verdict.different_revision,
             span(Duration::from_secs(facts.now.saturating_sub(verdict.different_time))),
         ));
     }
     if verdict.disputed_revision > 0 {
         found.push(format!(
-            "The voters differ among themselves at revision {}. The log of {name} has the id of one that differs from it. If they agree again, a later compaction shows that.",
+            "The voters differ among themselves at revision {}. The log of {name} shows the ID of a voter \
+             whose data differs from the shadow's. A later compaction will show whether they agree again.",
             verdict.disputed_revision
         ));
     }
@@ -215,14 +225,12 @@ pub(super) fn warnings(facts: &Facts, stage: Stage, goes_back: bool) -> Vec<Stri
         && facts.voters().any(|voter| !voter.is_etchd())
     {
         found.push(
-            "With fewer than three voters, the cluster does not answer while one is replaced.".to_owned(),
+            "With fewer than three voters, the cluster is unavailable while a voter is being replaced."
+                .to_owned(),
         );
     }
     if stage == Stage::Ready && facts.leases == Agreement::Unknown && !goes_back {
-        found.push(
-            "The leases have changed during each attempt to compare them, so nothing is known about them."
-                .to_owned(),
-        );
+        found.push("The leases could not be compared, because they changed during every attempt.".to_owned());
     }
     if stage == Stage::Done && facts.voters().count().is_multiple_of(2) {
         found.push("The number of voters is even. If you have removed one, add it again.".to_owned());
@@ -232,7 +240,7 @@ pub(super) fn warnings(facts: &Facts, stage: Stage, goes_back: bool) -> Vec<Stri
     }
     if goes_back && stage == Stage::Ready && facts.voters().count() > 1 {
         found.push(format!(
-            "Take the newest patch release of etcd. Those before {} apply requests that etchd refuses.",
+            "Use the latest etcd patch release. Releases before {} apply requests that etchd rejects.",
             releases::fitting(facts)
         ));
     }
@@ -240,8 +248,8 @@ pub(super) fn warnings(facts: &Facts, stage: Stage, goes_back: bool) -> Vec<Stri
         && !goes_back
     {
         found.push(format!(
-            "The shadow has the one place for a learner, which `kubeadm join` needs. Before that, remove it with `etcdctl member \
-             remove {:x}`.",
+            "The shadow occupies the only learner slot, which `kubeadm join` needs. Before you join a \
+             node, remove the shadow with `etcdctl member remove {:x}`.",
             shadow.listed.id
         ));
     }
@@ -263,10 +271,13 @@ pub(super) fn warnings(facts: &Facts, stage: Stage, goes_back: bool) -> Vec<Stri
 
 const COSTS_OF_A_LEARNER: [&str; 5] = [
     "A shadow is a learner. The leader sends it all data once, and then every write.",
-    "While there is a learner, `etcdctl endpoint health --cluster` fails, and so does monitoring that uses it. Clients that find \
-     the members by themselves may try the shadow, which sends them on.",
-    "A cluster takes one learner, so remove the shadow before `kubeadm join`. A learner that is down keeps the cluster's version \
-     from rising.",
-    "If one voter of three is damaged, etcd's check of compactions blames all members, because the shadow shows no hash.",
-    "A program that manages the cluster may promote or remove a learner. Do not use a shadow there.",
+    "While the cluster has a learner, `etcdctl endpoint health --cluster` fails, and so does monitoring \
+     that uses it. Clients that discover members automatically may try the shadow, which makes them retry \
+     on another member.",
+    "A cluster allows one learner, so remove the shadow before `kubeadm join`. A learner that is down \
+     blocks cluster version upgrades.",
+    "If one of three voters is corrupt, etcd's compaction hash check blames all members, because the \
+     shadow reports no hash.",
+    "Cluster management software may promote or remove a learner. Do not use a shadow in a managed \
+     cluster.",
 ];

@@ -39,10 +39,11 @@ pub(super) fn text(facts: &Facts, advice: &Advice) -> String {
         rows.push((
             "needs",
             format!(
-                "about {disk} of free disk on each member, and {memory} of memory to keep all values there"
+                "about {disk} of free disk space on each member, and {memory} of memory to keep all \
+                 values in RAM"
             ),
         ));
-        rows.extend(facts.shadow().map(|_| ("not shown", "how etchd answers your clients".to_owned())));
+        rows.extend(facts.shadow().map(|_| ("not shown", "how etchd responds to your clients".to_owned())));
     }
     rows.extend(advice.warnings.iter().map(|text| ("note", text.clone())));
     rows.extend(advice.obstacles.iter().map(|text| ("in the way", text.clone())));
@@ -64,13 +65,14 @@ fn done(facts: &Facts) -> &'static str {
     {
         None => "All members are etcd.",
         Some(false) => {
-            "All members are etchd. etchd migrate --back leads back to etcd. An etcd before 3.7 can't join any more, so give \
-             `kubeadm join` the image of etchd with --patches."
+            "All members are etchd. To roll back to etcd, run etchd migrate --back. etcd releases before \
+             3.7 can no longer join, so pass the etchd image to `kubeadm join` with --patches."
         }
         Some(true) => {
-            "All members are etchd. etchd migrate --back leads back to etcd. When you are sure, restart the members without \
-             --keep-cluster-version. Keep that flag as long as a new node would start an etcd before 3.7, as `kubeadm join` does unless \
-             --patches gives it the image of etchd."
+            "All members are etchd. To roll back to etcd, run etchd migrate --back. Once you are sure \
+             that you will stay on etchd, restart the members without --keep-cluster-version. Keep that \
+             flag as long as a new node would start an etcd release before 3.7, as `kubeadm join` does \
+             unless --patches selects the etchd image."
         }
     }
 }
@@ -84,7 +86,7 @@ fn cluster(facts: &Facts) -> String {
     let mut programs: BTreeMap<String, usize> = BTreeMap::new();
     for voter in facts.voters() {
         *programs
-            .entry(program(voter).map_or("without an answer".to_owned(), |it| format!("of {it}")))
+            .entry(program(voter).map_or("with no response".to_owned(), |it| format!("running {it}")))
             .or_default() += 1;
     }
     let voters =
@@ -114,7 +116,7 @@ fn shadow(facts: &Facts, verdict: Verdict) -> String {
     }
     if verdict.snapshot_time > 0 {
         let ago = span(Duration::from_secs(facts.now.saturating_sub(verdict.snapshot_time)));
-        parts.push(format!("a snapshot from the leader began the count again {ago} ago"));
+        parts.push(format!("a snapshot from the leader reset the count {ago} ago"));
     }
     parts.extend([("leases", facts.leases), ("users", facts.users)].map(
         |(what, agreement)| match agreement {
@@ -140,7 +142,7 @@ fn script(step: &Step) -> String {
             };
         }
     }
-    text + "\n  # Stop at a command that fails. Then run etchd migrate again, with its flags.\n"
+    text + "\n  # Stop if a command fails. Then rerun etchd migrate with the same flags.\n"
 }
 
 /// A command in lines that fit a terminal, unless a single word is too long.

@@ -24,21 +24,21 @@ struct Change {
 /// Without these changes, etcd applies a request that etchd refuses.
 const RULES: [Change; 5] = [
     Change { since: [8, 0, 0], needs_users: true, text: "grants permissions for empty ranges" },
-    Change { since: [28, 9, 0], needs_users: true, text: "checks no permission in a nested transaction" },
+    Change { since: [28, 9, 0], needs_users: true, text: "skips permission checks in a nested transaction" },
     Change {
         since: [30, 11, 0],
         needs_users: true,
-        text: "checks no permission for prev_kv or for the lease of a put in a transaction",
+        text: "skips permission checks for prev_kv and for the lease of a put in a transaction",
     },
     Change {
         since: [33, 14, 1],
         needs_users: false,
-        text: "applies puts in a nested transaction during the alarm NOSPACE",
+        text: "applies puts in a nested transaction during a NOSPACE alarm",
     },
     Change {
         since: [36, 0, 0],
         needs_users: true,
-        text: "checks no permission after it has raised an alarm",
+        text: "skips permission checks after it has raised an alarm",
     },
 ];
 
@@ -46,7 +46,7 @@ const RULES: [Change; 5] = [
 const RESTART: Change = Change {
     since: [6, 0, 0],
     needs_users: true,
-    text: "refuses users after it has got a snapshot, until it is restarted.",
+    text: "rejects users after it receives a snapshot, until it is restarted.",
 };
 
 /// Faults that a cluster has with or without etchd, and what an operator has to avoid because of them.
@@ -54,20 +54,22 @@ const FAULTS: [Change; 8] = [
     Change {
         since: [3, 0, 0],
         needs_users: true,
-        text: "refuses the simple tokens of all later releases, and so those of etchd. If clients log in with a password at several \
-               members, upgrade etcd first.",
+        text: "rejects the simple tokens issued by all later releases, and therefore etchd's. If clients \
+            authenticate with a password and use several members, upgrade etcd first.",
     },
     RESTART,
     Change {
         since: [23, 5, 0],
         needs_users: false,
-        text: "can damage its data if it crashes or gets a snapshot while it defragments. Do not defragment during the migration.",
+        text: "can corrupt its data if it crashes or receives a snapshot during defragmentation. Do not \
+            defragment during the migration.",
     },
     Change {
         since: [26, 0, 0],
         needs_users: false,
-        text: "leaves wrong members in its database, above all after a promotion. etchd corrects them, but etcd 3.6 may not. Upgrade \
-               to 3.5.26 or later before you upgrade to etcd 3.6.",
+        text: "leaves incorrect member records in its database, especially after a promotion. etchd \
+            corrects them, but etcd 3.6 may not. Upgrade to 3.5.26 or later before you upgrade to etcd \
+            3.6.",
     },
     Change {
         since: [0, 4, 0],
@@ -83,13 +85,15 @@ const FAULTS: [Change; 8] = [
     Change {
         since: [NEVER, NEVER, 0],
         needs_users: false,
-        text: "applies a transaction that writes and reads a compacted or future revision, except on the member that was asked. \
-               etchd never applies it. Members differ then, as they do without etchd.",
+        text: "applies a write transaction that reads a compacted or future revision, except on the \
+            member that received the request. etchd never applies it. The members then diverge, as they \
+            would without etchd.",
     },
     Change {
         since: [NEVER, 0, 0],
         needs_users: false,
-        text: "can hold keys of the v2 API, which etchd drops, and takes only one learner. Leave --max-learners of etchd at 1.",
+        text: "can hold v2 API keys, which etchd drops, and allows only one learner. Leave etchd's \
+            --max-learners at 1.",
     },
 ];
 
@@ -136,8 +140,8 @@ pub(super) fn other_rules(facts: &Facts) -> Option<String> {
     let (version, _) = lacked.first()?;
     let texts: Vec<&str> = lacked.iter().map(|(_, text)| *text).collect();
     Some(format!(
-        "etcd {version} applies requests that etchd refuses, so members can get different data without an alarm: it {}. The first \
-         releases that do none of this are {}.",
+        "etcd {version} applies requests that etchd rejects, so members can diverge without an alarm: it \
+         {}. The first releases without these bugs are {}.",
         texts.join("; it "),
         fitting(facts)
     ))

@@ -29,9 +29,10 @@ pub(super) enum What {
     Stop,
 }
 
-const FLAGS: &str = "With --config-file, put the further settings into that file.";
-const SHADOW_FLAGS: &str = "CLIENT_URL is its address for clients, such as https://10.0.0.9:2379. FLAGS has the settings that the \
-    members have for TLS, --auth-token, --max-learners and the quota. The certificates have to be valid for that machine.";
+const FLAGS: &str = "If you use --config-file, put the additional settings in that file.";
+const SHADOW_FLAGS: &str = "CLIENT_URL is its client URL, such as https://10.0.0.9:2379. FLAGS holds the \
+    other members' settings for TLS, --auth-token, --max-learners and the quota. The certificates must be \
+    valid for the shadow's machine.";
 
 /// Makes the steps for a cluster.
 pub(super) struct Steps<'a> {
@@ -49,8 +50,8 @@ impl<'a> Steps<'a> {
         let add = self.etcdctl(None, &format!("member add shadow --learner --peer-urls={url}"));
         Step {
             text: format!(
-                "Add a shadow, on a machine of its own. PEER_URL is its address for the members, such as https://10.0.0.9:2380. \
-                 {SHADOW_FLAGS}"
+                "Add a shadow on a separate machine. PEER_URL is its peer URL, such as \
+                 https://10.0.0.9:2380. {SHADOW_FLAGS}"
             ),
             actions: vec![add, self.shadow_at(None, &[url.to_owned()])],
         }
@@ -58,7 +59,10 @@ impl<'a> Steps<'a> {
 
     pub(crate) fn start_shadow(&self, learner: &Member) -> Step {
         Step {
-            text: format!("If you have added it as the shadow and not started it, do so. {SHADOW_FLAGS}"),
+            text: format!(
+                "If you added this learner as the shadow and have not started it, start it now. \
+                {SHADOW_FLAGS}"
+            ),
             actions: vec![self.shadow_at(Some(learner), &peer_urls(learner))],
         }
     }
@@ -78,7 +82,7 @@ impl<'a> Steps<'a> {
 
     pub(crate) fn remove_shadow(&self, shadow: &Member) -> Step {
         Step {
-            text: "Remove the shadow. It then ends by itself.".to_owned(),
+            text: "Remove the shadow. It then exits automatically.".to_owned(),
             actions: vec![self.etcdctl(None, &format!("member remove {:x}", shadow.listed.id))],
         }
     }
@@ -91,8 +95,9 @@ impl<'a> Steps<'a> {
         ];
         Step {
             text: format!(
-                "Replace {}. FLAGS has the flags of its etcd, and the commands have to run as the same user. If the check fails, start etcd \
-                 again. Otherwise etchd imports the data, and keeps that of etcd beside its own.",
+                "Replace {}. FLAGS holds its etcd flags. Run the commands as the same user as etcd. If \
+                 the check fails, start etcd again. Otherwise etchd imports the data, and keeps etcd's \
+                 files alongside its own.",
                 self.described(voter)
             ),
             actions: on(voter, whats),
@@ -115,8 +120,9 @@ impl<'a> Steps<'a> {
         ));
         Step {
             text: format!(
-                "Replace {}, by {}. FLAGS has the flags that it had as etcd, and DATA_DIR is its data directory. {FLAGS} Empty its \
-                 --wal-dir, too, if it has one. If etcdctl calls the cluster unhealthy, repeat that command after five seconds.",
+                "Replace {}, with {}. FLAGS holds the member's original etcd flags, and DATA_DIR is its \
+                 data directory. {FLAGS} If the member has a --wal-dir, empty that directory too. If \
+                 etcdctl reports an unhealthy cluster, retry that command after five seconds.",
                 self.described(voter),
                 self.fitting_etcd(),
             ),
@@ -129,8 +135,8 @@ impl<'a> Steps<'a> {
             [words("etcd $FLAGS"), self.joining(Some(learner), "\"$NAME\"", &peer_urls(learner))].concat();
         Step {
             text: format!(
-                "If you have not started it, start {} with an empty data directory. NAME is its name, and FLAGS has the flags that \
-                 it had as etcd. {FLAGS}",
+                "If you have not done so, start {} with an empty data directory. NAME is the member's \
+                 name, and FLAGS holds its original etcd flags. {FLAGS}",
                 self.fitting_etcd()
             ),
             actions: on(learner, [What::Start(command)]),
@@ -140,7 +146,7 @@ impl<'a> Steps<'a> {
     pub(crate) fn promote(&self, learner: &Member) -> Step {
         let mut step = Step {
             text: format!(
-                "Give {} its vote. If etcdctl says that it is not in sync, repeat the command.",
+                "Promote {} to a voter. If etcdctl reports that it is not in sync, retry the command.",
                 learner.name()
             ),
             actions: vec![self.etcdctl(None, &format!("member promote {:x}", learner.listed.id))],
@@ -156,7 +162,8 @@ impl<'a> Steps<'a> {
     pub(crate) fn restart_etcd(&self, member: &Member) -> Step {
         Step {
             text: format!(
-                "Restart {}, because its release refuses users after it has got the data. FLAGS has its flags.",
+                "Restart {}, because its etcd release rejects users after receiving a snapshot. FLAGS \
+                 holds its flags.",
                 member.name()
             ),
             actions: on(member, [What::Stop, What::Start(words("etcd $FLAGS"))]),
@@ -184,10 +191,11 @@ impl<'a> Steps<'a> {
         ];
         Step {
             text: format!(
-                "A single member goes back by a snapshot, to {}. To get from 3.7 to etcd 3.6, run `etcdctl downgrade enable 3.6` \
-                 first. Stop the clients, because later writes do not come along. FLAGS has the flags that it had as \
-                 etcd, and DATA_DIR is its data directory. If it has a --wal-dir, empty that, and give it to etcdutl, too. Take the \
-                 etcdutl of the newest etcd, because early ones of 3.5 lack these flags.",
+                "Use a snapshot to roll a single member back to {}. To get from 3.7 to etcd 3.6, run \
+                 `etcdctl downgrade enable 3.6` first. Stop the clients, because writes after the \
+                 snapshot will be lost. FLAGS holds the member's original etcd flags, and DATA_DIR is its \
+                 data directory. If it has a --wal-dir, empty that directory and pass it to etcdutl too. \
+                 Use etcdutl from the latest etcd release, because early 3.5 releases lack these flags.",
                 self.fitting_etcd()
             ),
             actions: on(voter, whats),
@@ -203,8 +211,10 @@ impl<'a> Steps<'a> {
     }
 
     fn fitting_etcd(&self) -> String {
-        let of_version = |(major, minor)| format!("an etcd {major}.{minor}, which is the cluster's version");
-        self.facts.cluster_version().map_or("an etcd of the cluster's version".to_owned(), of_version)
+        let of_version = |(major, minor)| format!("etcd {major}.{minor} (the cluster version)");
+        self.facts
+            .cluster_version()
+            .map_or("an etcd release that matches the cluster version".to_owned(), of_version)
     }
 
     /// The flags with which a member joins under this name. `former` is its entry in the list of members, if

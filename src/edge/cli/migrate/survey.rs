@@ -130,7 +130,8 @@ impl Asker<'_> {
         for _ in 0..ATTEMPTS {
             match &last {
                 Ok(status) if status.header.member_id != id => {
-                    let why = "another member answers there; add an address of this one to --endpoints";
+                    let why =
+                        "another member responds at that address; add this member's address to --endpoints";
                     return Err(CallError::Failed(why.to_owned()));
                 }
                 Ok(status) if status.raft_applied_index >= self.committed => break,

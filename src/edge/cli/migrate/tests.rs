@@ -99,16 +99,16 @@ fn each_stage_has_its_next_step() {
         ("eee", "", Stage::NoShadow, 0, "ETCDCTL_ENDPOINTS=h1:2379 etcdctl member add shadow --learner"),
         ("eeen", "", Stage::CatchingUp, 3, "m3=http://h3:2380,shadow=http://h4:2380"),
         ("eees", "--after 72h", Stage::Comparing, 3, "equal for another 47 hours"),
-        ("eees", "--after 72h", Stage::Comparing, 3, "otherwise only once an hour"),
-        ("ehes", "", Stage::Mixed, 0, "`kubeadm join` needs. Before that, remove it"),
+        ("eees", "--after 72h", Stage::Comparing, 3, "otherwise once per hour"),
+        ("ehes", "", Stage::Mixed, 0, "`kubeadm join` needs. Before you join a node, remove the shadow"),
         ("eees", "", Stage::Ready, 0, "Replace m2, which is a follower."),
         ("ehes", "--after 72h", Stage::Mixed, 0, "Replace m3, which is a follower."),
         ("ehh", "", Stage::Mixed, 0, "Replace m1, which is the leader."),
         ("hhhs", "", Stage::Mixed, 0, "etcdctl member remove 4"),
         ("hhh", "", Stage::Done, 0, "All members are etchd."),
-        ("es", "", Stage::Ready, 0, "does not answer while one is replaced"),
+        ("es", "", Stage::Ready, 0, "is unavailable while a voter is being replaced"),
         ("hhhs", "--back", Stage::Ready, 0, "etcdctl member remove 4"),
-        ("hhh", "--back", Stage::Ready, 0, "Replace m2, which is a follower, by an etcd 3.5"),
+        ("hhh", "--back", Stage::Ready, 0, "Replace m2, which is a follower, with etcd 3.5"),
         ("hee", "--back", Stage::Mixed, 0, "ETCDCTL_ENDPOINTS=h2:2379 etcdctl member remove 1"),
         ("hh", "--back", Stage::Mixed, 1, "A voter seems to be missing."),
         ("hhh", "--back --voters 4", Stage::Mixed, 1, "A voter seems to be missing."),
@@ -149,28 +149,33 @@ fn no_member_is_named_while_something_is_wrong_or_missing() {
             1,
             "m3 runs without",
         ),
-        ("hhh", |facts| answer(facts, 2).refusal = Some("timed out".into()), 1, "m3 does not serve a client"),
+        (
+            "hhh",
+            |facts| answer(facts, 2).refusal = Some("timed out".into()),
+            1,
+            "m3 failed to serve a client",
+        ),
         (
             "eee",
             |facts| answer(facts, 0).status.errors.push("memberID:9  alarm:NOSPACE".into()),
             1,
-            "has left it behind",
+            "left over from a removed member",
         ),
         (
             "eees",
             |facts| answer(facts, 3).list.as_mut().unwrap()[1].is_learner = true,
             1,
-            "2 is a learner at http://h2:2380 for m4",
+            "2 is a learner at http://h2:2380 according to m4",
         ),
         (
             "eee",
             |facts| drop(answer(facts, 1).list.as_mut().unwrap().pop()),
             1,
-            "for m1, m3; but unknown for m2.",
+            "according to m1, m3; but unknown according to m2.",
         ),
-        ("eexs", |_| {}, 1, "m3 does not answer (refused)"),
-        ("eeel", |_| {}, 1, "m4 is a learner but no shadow"),
-        ("ehen", |_| {}, 1, "The learner 4 does not answer"),
+        ("eexs", |_| {}, 1, "m3 is not responding (refused)"),
+        ("eeel", |_| {}, 1, "m4 is a learner but not a shadow"),
+        ("ehen", |_| {}, 1, "The learner 4 is not responding"),
         ("eees", |facts| facts.leader = 0, 1, "no leader"),
         ("eee", |facts| facts.managers.push("k3s"), 1, "k3s manages this cluster"),
         ("eees", |facts| answer(facts, 1).status.version = "3.4.37".into(), 1, "Upgrade the cluster to 3.5"),
@@ -179,20 +184,25 @@ fn no_member_is_named_while_something_is_wrong_or_missing() {
             "eees",
             |facts| answer(facts, 0).status.errors.push("memberID:2 alarm:NOSPACE".into()),
             1,
-            "alarm NOSPACE is active. Delete keys",
+            "NOSPACE alarm is active. Delete keys",
         ),
         (
             "eees",
             |facts| answer(facts, 3).status.errors.push("no space in memory".into()),
             1,
-            "m4 says: no space in memory",
+            "m4 reports: no space in memory",
         ),
-        ("eees", |facts| answer(facts, 0).status.downgrade_info.enabled = true, 1, "downgrade is under way"),
+        (
+            "eees",
+            |facts| answer(facts, 0).status.downgrade_info.enabled = true,
+            1,
+            "downgrade is in progress",
+        ),
         (
             "eees",
             |facts| facts.members[3].listed.is_learner = false,
             1,
-            "m4 runs with --shadow, but has a vote",
+            "m4 runs with --shadow, but is a voter",
         ),
         ("ehes", |facts| verdict(facts).different = 1, 1, "Do not migrate"),
         ("eees", |facts| verdict(facts).disputed_revision = 7, 1, "differ among themselves at revision 7"),
@@ -202,7 +212,7 @@ fn no_member_is_named_while_something_is_wrong_or_missing() {
             "eees",
             |facts| facts.members[3].answer = Err("h4: etcdserver: user name is empty".into()),
             1,
-            "m4 asks for a user",
+            "m4 requires authentication",
         ),
         ("eees", |facts| verdict(facts).equal = 0, 3, "No comparison has found equal data"),
         ("eees", |facts| facts.now += 3 * 3_600, 3, "No comparison could be made for 3 hours"),
@@ -224,7 +234,10 @@ fn a_wrong_list_leads_to_no_advice_about_the_real_voters() {
         answer(&mut facts, 0).list.as_mut().unwrap()[nth].is_learner = true;
     }
     let (_, exit, text) = told(&facts, "");
-    assert!(exit == 1 && text.contains("different lists") && !text.contains("member remove"), "{text}");
+    assert!(
+        exit == 1 && text.contains("different member lists") && !text.contains("member remove"),
+        "{text}"
+    );
 }
 
 #[test]
@@ -242,7 +255,7 @@ fn an_older_etcd_is_in_the_way_only_before_the_first_voter_is_replaced() {
         let mut facts = Facts { has_users, ..cluster(letters) };
         answer(&mut facts, 0).status.version = version.into();
         let (_, exit, text) = told(&facts, flags);
-        let names_it = text.contains(&format!("etcd {version} applies requests that etchd refuses"));
+        let names_it = text.contains(&format!("etcd {version} applies requests that etchd rejects"));
         assert_eq!((exit, names_it), (code, is_told), "{letters} {version} {flags}: {text}");
     }
 }

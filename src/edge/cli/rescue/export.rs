@@ -43,7 +43,7 @@ pub fn export(folder: &Path, log: Option<&Path>, file: &Path) -> Result<Exported
     let own = [folder.to_owned(), resting.data.log().path().to_owned()];
     if own.iter().filter_map(|own| own.canonicalize().ok()).any(|own| place.starts_with(own)) {
         return Err(format!(
-            "{} is inside of the data, which is only read: save it elsewhere",
+            "{} is inside the data or WAL directory, which this command never modifies: save it elsewhere",
             file.display()
         ));
     }
@@ -66,7 +66,7 @@ pub fn export(folder: &Path, log: Option<&Path>, file: &Path) -> Result<Exported
 }
 
 fn exists(file: &Path) -> String {
-    format!("{} exists, and is never overwritten", file.display())
+    format!("{} already exists and will not be overwritten", file.display())
 }
 
 /// One line for each thing that an operator has to know.
@@ -86,8 +86,8 @@ fn describe(contents: &Contents, saved: &str) -> String {
     // What a lone member has written is committed.
     if voters > 1 && contents.committed < contents.last.1 {
         let text = format!(
-            "the entries of the log from {} to {} are in the snapshot, but this member does not know whether the cluster has \
-             accepted them",
+            "WAL entries {} to {} are in the snapshot, but this member does not know whether the cluster \
+             committed them",
             contents.committed.next().0,
             contents.last.1.0
         );

@@ -46,9 +46,9 @@ impl Resting {
         let own = own_folder(folder);
         if !own.try_exists().map_err(|error| format!("{shown}: {error}"))? {
             return Err(if has_data_of_etcd(folder) {
-                format!("{shown} has the data of an etcd: etchd import reads it")
+                format!("{shown} contains etcd data: use etchd import to read it")
             } else {
-                format!("{shown} has no data of etchd")
+                format!("{shown} contains no etchd data")
             });
         }
         // A directory from which the lock was lost can't be in use.
@@ -56,7 +56,7 @@ impl Resting {
         if let Some(lock) = &lock
             && !share_lock(lock).map_err(|error| format!("{shown} can't be locked: {error}"))?
         {
-            return Err(format!("a server runs with {shown}"));
+            return Err(format!("a running server is using {shown}"));
         }
         if two_states(folder) {
             return Err(DiskError::TwoStates(folder.to_owned()).to_string());
@@ -64,8 +64,8 @@ impl Resting {
         let received = ReceivedFiles::new(folder);
         if received.mark().is_ok_and(|mark| mark.is_some()) {
             return Err(format!(
-                "{shown} has just received all data from another member, and its next start takes that: start it once, and stop \
-                 it again"
+                "{shown} has just received a snapshot from another member, which is installed at the next \
+                 startup: start the member once, then stop it"
             ));
         }
         let data = DataDirectory::unlocked(folder, log);
@@ -78,8 +78,8 @@ impl Resting {
         {
             // If the directory is a copy, that path has the log of the original, or of another member.
             return Err(format!(
-                "{shown} has its log in a directory of its own, which was {former:?} on its machine: add --wal-dir and that \
-                 directory, or its copy, after {shown}"
+                "{shown} uses a separate WAL directory, originally {former:?}: add --wal-dir with that \
+                 directory, or a copy of it, after {shown}"
             ));
         }
         Ok(Resting { data, _lock: lock })

@@ -37,13 +37,13 @@ fn places(line: &CommandLine) -> Result<Vec<Place>, String> {
             (None, _) => folders.push((value.into(), None)),
             (Some("wal-dir"), Some((_, log @ None))) => *log = Some(value.into()),
             (Some("wal-dir"), _) => {
-                return Err("each --wal-dir has to follow its own data directory".to_owned());
+                return Err("each --wal-dir must follow the data directory it belongs to".to_owned());
             }
             (Some(_), _) => {}
         }
     }
     if folders.is_empty() {
-        return Err("it needs the data directory of a member that is left".to_owned());
+        return Err("specify the data directory of at least one surviving member".to_owned());
     }
     Ok(folders)
 }
@@ -67,29 +67,29 @@ fn recover(folders: &[Place], is_agreed: bool) -> Result<(), String> {
             Err(problem) => println!("  can't be used: {problem}"),
         }
     }
-    let told = |unfit| {
-        match unfit {
+    let told = |unfit| match unfit {
         Unfit::Nobody => {
-            "none of these directories can be used. etchd inspect --export saves what can be read of one, or restore a backup"
+            "none of these directories can be used. Salvage the readable data from one with etchd inspect \
+             --export, or restore a backup"
                 .to_owned()
         }
         Unfit::Apart(one, other) => format!(
-            "{} and {} belong to different clusters: give only the directories of one",
+            "{} and {} belong to different clusters: specify directories from one cluster only",
             places[one].0.display(),
             places[other].0.display()
         ),
         Unfit::Twice(one, other) => format!(
-            "{} and {} have the log of the same member: give each member once, with its own log",
+            "{} and {} have the WAL of the same member: specify each member once, with its own WAL",
             places[one].0.display(),
             places[other].0.display()
         ),
         Unfit::Histories(one, other) => format!(
-            "{} and {} have different histories, so neither is the newer one. One of them is from before a restore or a recovery, \
-             which keep the ids. Nothing was changed: give only the directories that the cluster has used last",
+            "{} and {} have different histories, so neither is newer. One of them predates a restore or \
+             recovery that kept the IDs. Nothing was changed: specify only the directories that the \
+             cluster used most recently",
             places[one].0.display(),
             places[other].0.display()
         ),
-    }
     };
     let verdict = judge(&survivors).map_err(told)?;
     if places.len() > 1 {
@@ -107,7 +107,7 @@ fn recover(folders: &[Place], is_agreed: bool) -> Result<(), String> {
     let revision = survivor.revision;
     let (folder, resting, _) = places.swap_remove(verdict.newest);
     let Some(own) = survivor.members.iter().find(|member| member.id == survivor.id) else {
-        return Err(format!("{} is that of a member that was removed from its cluster", folder.display()));
+        return Err(format!("{} belongs to a member that was removed from its cluster", folder.display()));
     };
     let others: Vec<&Member> = survivor.members.iter().filter(|member| member.id != own.id).collect();
     if others.is_empty() && !own.is_learner && !read(&resting.data)?.has_uncommitted_change {
@@ -120,7 +120,12 @@ fn recover(folders: &[Place], is_agreed: bool) -> Result<(), String> {
     match is_agreed.then_some(true).or_else(|| ask(&question)) {
         Some(true) => {}
         Some(false) => return Err("nothing was changed".to_owned()),
-        None => return Err("nothing was changed: there is no terminal to ask. Add --yes to agree".to_owned()),
+        None => {
+            return Err(
+                "nothing was changed: there is no terminal for the confirmation prompt. Add --yes to confirm"
+                    .to_owned(),
+            );
+        }
     }
     let log = resting.data.log().path().to_owned();
     // This lets go of the lock, which the next step takes for itself.
@@ -134,9 +139,9 @@ fn recover(folders: &[Place], is_agreed: bool) -> Result<(), String> {
 fn look(resting: &Resting) -> Result<(Survivor, Option<Vec<u8>>), String> {
     let mut contents = read(&resting.data)?;
     if let Some(damage) = contents.lost.first().or(contents.mended.first()) {
-        return Err(format!("it is damaged ({damage})"));
+        return Err(format!("it is corrupt ({damage})"));
     }
-    let identity = contents.identity.ok_or("it does not say whose it is")?;
+    let identity = contents.identity.ok_or("it does not record which member it belongs to")?;
     let members = contents.state.members().to_vec();
     let revision = contents.state.store().revision();
     let committed = match contents.committed_revision {
@@ -178,16 +183,17 @@ fn losses(verdict: &Verdict) -> String {
     let missing: Vec<String> = verdict.missing.iter().map(shown).collect();
     let missing = missing.join(", ");
     if verdict.missing.is_empty() {
-        return "All members are here, so it has every write that a client was told of.\n".to_owned();
+        return "All members are present, so this directory has every acknowledged write.\n".to_owned();
     }
     if verdict.is_complete {
         return format!(
-            "Not here: {missing}. The others were most members, so they have every write that a client was told of.\n"
+            "Not here: {missing}. The missing members can't form a quorum, so the survivors have every \
+             acknowledged write.\n"
         );
     }
     format!(
-        "Not here: {missing}. They may have had newer writes, which clients were told of and which are lost then. If you still \
-         have one of their data directories, name it, too.\n"
+        "Not here: {missing}. They may have had newer acknowledged writes, which would be lost. If you \
+         still have any of their data directories, specify those too.\n"
     )
 }
 
@@ -206,7 +212,7 @@ fn leave_others(folder: &Path, log: &Path, own: &Member, others: &[&Member]) -> 
         recovery::recover(wal::Config::standard(), &data, None, Clock.entropy_u64(), on_progress)
     });
     let Found::Log(log) = found.map_err(|error| recover_error(error, &data).to_string())? else {
-        return Err(format!("{} has no log any more", folder.display()));
+        return Err(format!("{} no longer has a WAL", folder.display()));
     };
     let change = |kind, member: u64, context: Vec<u8>| {
         let change = ConfChange { id: 0, kind, member: MemberId(member), context: context.into() };
@@ -255,14 +261,14 @@ fn next_steps(folder: &Path, own: &Member, others: &[&Member], chown: Option<&st
     let additions: String = others.iter().copied().chain([own]).map(add).collect();
     format!(
         "
-{folder} is a cluster of its own now. Next:
+{folder} is now a single-member cluster. Next:
 
-1. Move the old data of all members away, except this directory. Never start
+1. Move the old data of all members aside, except this directory. Never start
    them with it: together they would form the old cluster again.
 2. Make this directory the data directory of one machine, and start the server
    there with that machine's usual flags. --force-new-cluster is not needed.{chown}
-3. The data is that of {own}. If it runs on another machine, tell it the address:
-{updates}{elsewhere}4. Add the other machines again, one after the other:
+3. The data belongs to {own}. On another machine, update its peer URL:
+{updates}{elsewhere}4. Add the other machines again, one at a time:
 {additions}   Start each with an empty data directory, the settings that this prints, and
    --auto-promote.
 ",

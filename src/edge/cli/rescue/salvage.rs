@@ -26,7 +26,7 @@ use etchd_store::mvcc::{CheckedImage, LostRecords, Marks, SalvagedSegment, salva
 use etchd_store::revfile::DeadRecords;
 
 /// The work, as the display of progress names it.
-const SALVAGING: &str = "reading what is left";
+const SALVAGING: &str = "salvaging readable data";
 
 /// What was found while the files were read.
 #[derive(Default)]
@@ -157,8 +157,8 @@ impl Findings {
         on_progress: OnProgress<'_>,
     ) -> Result<Checkpoint, String> {
         self.lost.push(format!(
-            "the manifest of the checkpoint in {}: keys that were deleted before the last compaction may be there again, and \
-             the history is gone",
+            "the checkpoint manifest in {}: keys that were deleted before the last compaction may \
+             reappear, and the history is gone",
             data.files().path().display()
         ));
         let mut found = Vec::new();
@@ -200,8 +200,8 @@ impl Findings {
         let state = self.decode(data, name, Replicated::decode)?.map(|(_, state)| state);
         if state.is_none() {
             self.lost.push(format!(
-                "{}: all users and roles, so that authentication is off, and the TTL of the leases, so that keys stay until \
-                 somebody deletes them",
+                "{}: all users and roles (so authentication is off) and the lease TTLs (so leased keys \
+                 stay until they are deleted)",
                 data.files().path_of(name).display()
             ));
         }
@@ -218,7 +218,7 @@ impl Findings {
             let place = if is_missing {
                 format!("{path} is missing")
             } else {
-                format!("{bytes} bytes of {path} from byte {offset} on")
+                format!("{bytes} bytes of {path} at offset {offset}")
             };
             self.lost.push(match (change, before) {
                 (Some((key, revision)), _) => {
@@ -249,8 +249,8 @@ impl Findings {
         };
         for (first, last) in log.gaps_after(applied) {
             self.lost.push(match last.0 - first.0 {
-                0 => format!("the entry {} of the log in {path}", first.0),
-                _ => format!("the entries {} to {} of the log in {path}", first.0, last.0),
+                0 => format!("WAL entry {} in {path}", first.0),
+                _ => format!("WAL entries {} to {} in {path}", first.0, last.0),
             });
         }
         let lost_ttl = lacks_leases.then_some(LEASE_TTL_UNKNOWN);
@@ -261,7 +261,7 @@ impl Findings {
         }
         if log.is_cut || newest.is_none_or(|(_, newest)| newest < applied) {
             self.lost.push(format!(
-                "what came after revision {}, if there was anything: the log in {path} is missing, or ends too early",
+                "any changes after revision {}: the WAL in {path} is missing or truncated",
                 state.store().revision()
             ));
         }

@@ -36,7 +36,7 @@ impl Failure {
 impl fmt::Display for Failure {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Failure::IsEtcd => formatter.write_str("etcd, which keeps no such figures"),
+            Failure::IsEtcd => formatter.write_str("etcd, which has no load statistics"),
             Failure::NotLocal => formatter.write_str(&NOT_LOCAL.message),
             Failure::NotStarted => formatter.write_str("not started yet"),
             Failure::Other(why) => formatter.write_str(&visible(why)),

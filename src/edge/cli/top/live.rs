@@ -47,7 +47,7 @@ pub(super) fn run(servers: Servers, targets: Vec<Target>, choice: Choice) -> i32
         ask
     };
     let windows: Vec<Sender<Window>> = targets.iter().cloned().enumerate().map(begin).collect();
-    let waiting = |target: &Target| target.unanswered(Failure::Other("no answer yet".to_owned()));
+    let waiting = |target: &Target| target.unanswered(Failure::Other("no response yet".to_owned()));
     let answers = targets.iter().map(waiting).collect();
     let (for_sizes, sizes) = (Arc::clone(&servers), sender.clone());
     thread::spawn(move || poll_sizes(&for_sizes, &targets, &sizes));
@@ -64,7 +64,7 @@ pub(super) fn run(servers: Servers, targets: Vec<Target>, choice: Choice) -> i32
     match shown {
         Ok(()) => signals::received().map_or(0, signals::end_by),
         Err(error) => {
-            eprintln!("etchd top: the terminal can't be used: {error}; --once needs none");
+            eprintln!("etchd top: the terminal can't be used: {error}; use --once to run without a terminal");
             1
         }
     }

@@ -65,7 +65,7 @@ fn ask_for_members(asker: &mut Asker<'_>) -> Result<(u64, Vec<ListedMember>), Fa
         Err(Failure::Other(why)) if why == NOT_SUPPORTED_FOR_LEARNER.message => {
             match asker.top(Window::Now) {
                 Ok(report) if !report.members.is_empty() => Ok((report.member_id, report.members)),
-                _ => Err(other("this learner lists no members: name a voter in --endpoints")),
+                _ => Err(other("this learner lists no members: specify a voter in --endpoints")),
             }
         }
         Err(failure) => Err(failure),
@@ -158,7 +158,7 @@ impl<'a> Probe<'a> {
                 (None, _) => {}
                 // Members that keep the default of --advertise-client-urls all have the same address.
                 (Some(id), Some((listed, _))) if id != *listed => {
-                    let why = "another member answers there; look at --advertise-client-urls";
+                    let why = "another member responds there; check --advertise-client-urls";
                     answer = Answer::new(endpoint, Err(Failure::Other(why.to_owned())), None);
                 }
                 (Some(_), _) if answer.name.is_some() => return answer,

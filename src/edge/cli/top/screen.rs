@@ -39,7 +39,7 @@ pub(super) fn is_warning(line: &str) -> bool {
 /// The lines of a summary, for so many columns and lines. They have no control characters.
 pub(super) fn table(summary: &Summary<'_>, (width, height): (usize, usize)) -> Vec<String> {
     let window = match summary.choice.window {
-        Window::Now => "the last seconds",
+        Window::Now => "the last few seconds",
         Window::Minute => "the last minute",
         Window::Hour => "the last hour",
     };
@@ -271,10 +271,10 @@ MEMBER                  SIZE/QUOTA CORES    LOG  REQ/S ERR/S   READ MS  WRITE MS
  b                      1.5M/2G    its load is shown only on its machine
  c (DISK FULL, NOSPACE) 1.5M/2G    22..222   0%      0     3         -         -
  d (learner, NO LEADER, CORRUPT, MEMORY FULL)
-                        1.5M/2G    etcd, which keeps no such figures
+                        1.5M/2G    etcd, which has no load statistics
  10.0.0.4:2379          word word word word word word word word word word word
                         word word word word word word word word word
-! NO LEADER: no writes until most members run and reach each other";
+! NO LEADER: no writes until a quorum of members is up and connected";
         assert_eq!(lines[1..10].join("\n"), expected);
         assert_eq!(
             lines.iter().filter(|line| is_warning(line) && line.len() < 80).count(),

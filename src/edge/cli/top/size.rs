@@ -26,7 +26,7 @@ pub fn run(line: &CommandLine) -> Result<i32, String> {
     let prefix = match line.texts()?[..] {
         [] => Vec::new(),
         [prefix] => prefix.into(),
-        _ => return Err("unexpected argument: there is only one prefix".to_owned()),
+        _ => return Err("unexpected argument: only one prefix is allowed".to_owned()),
     };
     let request = SizeRequest { prefix, levels: line.choice("depth", &DEPTHS)?, counts_keys: true };
     let (is_json, servers) =

@@ -42,10 +42,10 @@ impl Trouble {
     /// What it means and what helps. With the name it fits into 80 columns.
     pub(super) fn meaning(self) -> &'static str {
         match self {
-            Trouble::NoLeader => "no writes until most members run and reach each other",
+            Trouble::NoLeader => "no writes until a quorum of members is up and connected",
             Trouble::Corrupt => "no writes; compare the members with etcdctl endpoint hashkv",
-            Trouble::DiskFull => "the member takes no puts until there is room on its disk",
-            Trouble::MemoryFull => "the member takes no puts; delete and compact, or add memory",
+            Trouble::DiskFull => "the member rejects puts until disk space is freed",
+            Trouble::MemoryFull => "the member rejects puts; delete and compact, or add memory",
             Trouble::NoSpace => "no puts; compact or raise the quota, then etcdctl alarm disarm",
         }
     }
