@@ -1,5 +1,5 @@
-# Three members on one machine, to try a cluster or to develop against one. Load the image first, as the manual's page on
-# containers says. Programs on the machine reach the members at 127.0.0.1:2379, 127.0.0.1:22379 and 127.0.0.1:32379.
+# A three-member cluster on one machine, for evaluation or development. Load the image first; see the manual's page on
+# containers. Clients on the host reach the members at 127.0.0.1:2379, 127.0.0.1:22379 and 127.0.0.1:32379.
 # There is neither TLS nor authentication, so the ports are published to this machine only.
 name: etchd
 

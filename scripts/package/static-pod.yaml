@@ -1,5 +1,5 @@
-# One member that the kubelet runs by itself, for clients on the same machine. The kubelet reads this file from
-# /etc/kubernetes/manifests, and the profile from /var/lib/kubelet/seccomp/etchd.json.
+# A single member that runs as a static pod, for clients on the same machine. The kubelet reads this file from
+# /etc/kubernetes/manifests, and the seccomp profile from /var/lib/kubelet/seccomp/etchd.json.
 apiVersion: v1
 kind: Pod
 metadata:
@@ -25,7 +25,7 @@ spec:
         - --initial-advertise-peer-urls=http://127.0.0.1:2380
         - --initial-cluster=default=http://127.0.0.1:2380
         - --listen-metrics-urls=http://127.0.0.1:2381
-      # An import of etcd's data may take long. Until it ends, only /livez reports success.
+      # Importing etcd data can take a long time. Until the import finishes, only /livez reports success.
       startupProbe:
         httpGet: {host: 127.0.0.1, port: 2381, path: /livez}
         periodSeconds: 5

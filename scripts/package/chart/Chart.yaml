@@ -1,6 +1,6 @@
 apiVersion: v2
 name: etchd
-description: One, three or five members of etchd, a drop-in replacement for etcd
+description: A cluster of one, three or five etchd members, as a drop-in replacement for etcd
 # Both are the version in Cargo.toml.
 version: 0.6.0-dev
 appVersion: 0.6.0-dev

@@ -1,23 +1,23 @@
 # docs/kubernetes.md in the manual explains these values.
 image:
-  # Where you have put the image of the release, without a tag. No public registry has it.
+  # The repository that you pushed the release image to, without a tag. The image is not in any public registry.
   repository: ""
-  # By default it is the chart's appVersion.
+  # Defaults to the chart's appVersion.
   tag: ""
-  # Such as [{name: registry}].
+  # For example, [{name: registry}].
   pullSecrets: []
 
 # 1, 3 or 5. An upgrade can't change it.
 members: 3
-# More flags for each member, such as [--auto-compaction-retention=1h].
+# Extra flags for each member, such as [--auto-compaction-retention=1h].
 flags: []
 storage:
   size: 8Gi
-  # By default it is the default class of Kubernetes.
+  # If empty, the default StorageClass is used.
   class: ""
 resources:
   requests: {cpu: 100m, memory: 256Mi}
-# With `true`, members share a node if there are too few. The loss of that node can then stop the cluster.
+# If `true`, members share a node when there are too few nodes. Losing that node can then cause quorum loss.
 shareNodes: false
 nodeSelector: {}
 tolerations: []
@@ -27,31 +27,31 @@ podSecurityContext:
   runAsUser: 65532
   runAsGroup: 65532
   fsGroup: 65532
-  # Otherwise each start would open the data directory to the group.
+  # Without this, every pod startup would make the data directory group-accessible.
   fsGroupChangePolicy: OnRootMismatch
   seccompProfile: {type: RuntimeDefault}
 
 tls:
-  # A secret with tls.crt, tls.key and ca.crt. An upgrade can't turn TLS on or off.
+  # A Secret with tls.crt, tls.key and ca.crt. An upgrade can't turn TLS on or off.
   secret: ""
-  # The common name in tls.crt. Certificates with another one count only as clients.
+  # The common name (CN) in tls.crt. Certificates with a different CN are accepted only as clients, not as peers.
   commonName: etcd-member
 
 metrics:
-  # Makes a PodMonitor for the Prometheus Operator, and a PrometheusRule with the alert of the backup.
+  # Creates a PodMonitor for the Prometheus Operator, and a PrometheusRule with the backup alert.
   operator: false
-  # The labels by which your Prometheus selects those.
+  # The labels that your Prometheus uses to select these resources.
   labels: {}
 
 backup:
-  # Turns the backup on: s3://BUCKET/PATH, or a folder in /backups together with `claim`.
+  # Enables continuous backup to s3://BUCKET/PATH, or to a directory under /backups together with `claim`.
   to: ""
   # An existing PersistentVolumeClaim, which is mounted at /backups.
   claim: ""
   keep: 7d
-  # A secret with variables, such as AWS_ACCESS_KEY_ID and ETCDCTL_USER.
+  # A Secret with environment variables, such as AWS_ACCESS_KEY_ID and ETCDCTL_USER.
   secret: ""
-  # More flags for `etchd-backup run`, such as [--recipient=age1...].
+  # Extra flags for `etchd-backup run`, such as [--recipient=age1...].
   flags: []
   resources:
     requests: {cpu: 50m, memory: 128Mi}

@@ -45,7 +45,7 @@ volumes:
 
 {{/* The same for containers. It ends with `volumeMounts`. */}}
 {{- define "etchd.container" -}}
-{{- $repository := required "set image.repository to where you have put the image: see docs/kubernetes.md#install" .Values.image.repository -}}
+{{- $repository := required "set image.repository to the repository that you pushed the image to: see docs/kubernetes.md#install" .Values.image.repository -}}
 image: "{{ $repository }}:{{ .Values.image.tag | default .Chart.AppVersion }}"
 securityContext: {allowPrivilegeEscalation: false, readOnlyRootFilesystem: true, capabilities: {drop: [ALL]}}
 terminationMessagePolicy: FallbackToLogsOnError

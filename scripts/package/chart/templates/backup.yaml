@@ -1,7 +1,7 @@
 {{- with .Values.backup }}
 {{- if or .to .claim }}
 {{- if not (or (hasPrefix "s3://" .to) (and .claim (regexMatch "^/backups(/|$)" (clean .to)))) }}
-{{- fail "backup.to has to be s3://BUCKET/PATH, or a folder in /backups together with backup.claim" }}
+{{- fail "backup.to must be s3://BUCKET/PATH, or a directory under /backups together with backup.claim" }}
 {{- end }}
 {{- $labels := printf "{%s, app.kubernetes.io/component: backup}" (include "etchd.labels" $) }}
 apiVersion: apps/v1

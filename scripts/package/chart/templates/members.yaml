@@ -1,8 +1,8 @@
 {{- if not (has (toString .Values.members) (list "1" "3" "5")) }}
-{{- fail "members has to be 1, 3 or 5" }}
+{{- fail "members must be 1, 3 or 5" }}
 {{- end }}
 {{- if gt (len .Release.Name) 52 }}
-{{- fail "the name may have at most 52 characters, or Kubernetes can't label the pods" }}
+{{- fail "the release name must be at most 52 characters, or Kubernetes can't label the pods" }}
 {{- end }}
 {{- $labels := include "etchd.memberLabels" . }}
 {{- $scheme := include "etchd.scheme" . }}

@@ -28,7 +28,7 @@ spec:
           for: 1m
           labels: {severity: critical}
           annotations:
-            summary: No current state of {{ .Release.Namespace }}/{{ .Release.Name }} can be restored.
-            description: The log of the deployment {{ .Release.Name }}-backup has the cause.
+            summary: There is no up-to-date, restorable backup of {{ .Release.Namespace }}/{{ .Release.Name }}.
+            description: Check the logs of the {{ .Release.Name }}-backup Deployment for the cause.
 {{- end }}
 {{- end }}
