@@ -174,7 +174,7 @@ pub mod cold {
         }
 
         fn damaged(&self, _: &[u8], offset: usize) -> ! {
-            panic!("the record at byte {offset} is damaged")
+            panic!("the record at byte {offset} is corrupt")
         }
 
         fn touched(&self, bytes: &[u8]) {

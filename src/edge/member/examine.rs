@@ -52,7 +52,7 @@ pub fn examine(
             line(
                 report,
                 "layout",
-                "the data is in the folder etchd: a start moves it below member if it can",
+                "the data is in the etchd subdirectory: startup moves it to member/etchd if possible",
             );
         }
         return inspect(&DataDirectory::unlocked(folder, log), flags, report);
@@ -67,7 +67,7 @@ fn inspect(data: &DataDirectory, flags: StartFlags, report: &mut String) -> Resu
     let mut names = data.names().map_err(told)?;
     names.sort_unstable();
     match Restore::newest(&names) {
-        None => line(report, "checkpoint", "none: the log holds everything"),
+        None => line(report, "checkpoint", "none: all data is in the WAL"),
         Some(newest) => {
             let bytes = data.read(newest).map_err(told)?;
             let manifest = Manifest::decode(&bytes).map_err(|error| {
@@ -83,7 +83,7 @@ fn inspect(data: &DataDirectory, flags: StartFlags, report: &mut String) -> Resu
     {
         line(report, "what to do", &recovery::missing_log_advice());
         return Err(format!(
-            "the log was in {}, and {} has none",
+            "the WAL was in {}, and {} contains no WAL",
             former.display(),
             data.log().path().display()
         ));
@@ -107,7 +107,7 @@ fn inspect(data: &DataDirectory, flags: StartFlags, report: &mut String) -> Resu
         describe_state(&restored, report);
     }
     let Outcome::Log(mut log) = outcome else {
-        return Ok(Found::Own("empty: a start would begin a new member".to_owned()));
+        return Ok(Found::Own("empty: startup would create a new member".to_owned()));
     };
     let applied = restored.applied.1;
     line(report, "member", &format!("{:x} of cluster {:x}", log.identity.member_id, log.identity.cluster_id));
@@ -139,10 +139,13 @@ fn inspect(data: &DataDirectory, flags: StartFlags, report: &mut String) -> Resu
         line(report, "what to do", &error.advice());
         return Err(error.to_string());
     }
-    let condition =
-        if is_doubtful { ", but serves only if other members confirm its list of members" } else { "" };
+    let condition = if is_doubtful {
+        ", but the member serves clients only after its peers confirm its member list"
+    } else {
+        ""
+    };
     Ok(Found::Own(format!(
-        "good: a start would apply {entries} entries of the log (up to {} of term {}){condition}",
+        "good: startup would apply {entries} WAL entries (up to index {}, term {}){condition}",
         log.last.1.0, log.last.0.0
     )))
 }
@@ -154,7 +157,7 @@ fn describe_state(restored: &Restored, report: &mut String) {
         report,
         "state",
         &format!(
-            "at the checkpoint: revision {}, compacted to {}, {} MiB of records, {} MiB of them alive; {} leases, {} members, {} alarms",
+            "at the checkpoint: revision {}, compacted to {}, {} MiB of records, {} MiB of them live; {} leases, {} members, {} alarms",
             restored.store.revision(),
             restored.store.compact_revision(),
             bytes.total >> 20,
@@ -181,7 +184,7 @@ fn describe(manifest: &Manifest, newest: FileName, names: &[FileName], report: &
         line(
             report,
             "leftovers",
-            &format!("{left} files that the checkpoint does not name; a server removes them"),
+            &format!("{left} files that the checkpoint does not reference; the server removes them"),
         );
     }
 }

@@ -6,9 +6,9 @@ use etchd_sequencer::node::MemoryUse;
 /// What an operator can do about it.
 pub fn advice() -> &'static str {
     match mapped::is_possible() {
-        true => "etchd keeps all keys in memory: raise the limit of memory",
+        true => "etchd keeps all keys in memory: raise the memory limit",
         false => {
-            "with --memory-mlock, etchd keeps all data in memory: raise the limit of memory or leave that flag out"
+            "with --memory-mlock, etchd keeps all data in memory: raise the memory limit or remove that flag"
         }
     }
 }
@@ -18,8 +18,9 @@ pub fn quota_warning(quota: Option<u64>, memory: MemoryUse) -> Option<String> {
     let quota =
         quota.filter(|quota| memory.budget.is_none() && MemoryUse { used: *quota, ..memory }.is_short())?;
     Some(format!(
-        "the quota of {} MiB is more than fits into the {} MiB of memory that this process may have, and --memory-mlock keeps all data \
-         in memory: writes will be refused before the quota is reached. Set --quota-backend-bytes to half of the memory, or raise its limit",
+        "the quota of {} MiB does not fit within this process's memory limit of {} MiB, and --memory-mlock keeps all \
+         data in memory: writes will be rejected before the quota is reached. Set --quota-backend-bytes to half of the \
+         memory limit, or raise the limit",
         quota >> 20,
         memory.limit >> 20
     ))

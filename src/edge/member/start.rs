@@ -24,8 +24,9 @@ pub use etchd_platform::os::mapped::DAMAGED_ADVICE;
 
 /// What to do about a list of members that lacks a vote. The member may have committed entries alone, so its
 /// data can't be trusted.
-pub const WRONG_LIST_ADVICE: &str = "replace this member: run `etcdctl member remove` and `etcdctl member add` at another one, and start it \
-     with an empty data directory. Do not start an earlier release with this data, because that can lose writes";
+pub const WRONG_LIST_ADVICE: &str = "replace this member: run `etcdctl member remove` and `etcdctl member add` against \
+    another member, and start this member with an empty data directory. Do not start an earlier release with this \
+    data, because that can lose writes";
 
 /// Why a running server has stopped.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -102,15 +103,17 @@ impl StartError {
     /// Returns what the operator can do.
     pub fn advice(&self) -> String {
         match self {
-            StartError::Bootstrap(_) => "correct the flags named".to_owned(),
+            StartError::Bootstrap(_) => "correct the flags named in the error".to_owned(),
             StartError::AddressInUse { flags, .. } => {
-                format!("stop the process that listens there, or choose another address with {flags}")
+                format!(
+                    "stop the process that is listening on that address, or choose another address with {flags}"
+                )
             }
             StartError::Address { flags, .. } => {
-                format!("choose an address of this machine with {flags}; ports below 1024 need a privilege")
+                format!("choose a local address with {flags}; ports below 1024 require privileges")
             }
             StartError::Data { error, .. } if error.kind() == io::ErrorKind::PermissionDenied => {
-                "give this user the right to it, or choose another directory with --data-dir".to_owned()
+                "give this user access to that path, or choose another directory with --data-dir".to_owned()
             }
             StartError::Data { error, .. } if error.kind() == io::ErrorKind::StorageFull => {
                 "free space on that disk, or choose another directory with --data-dir".to_owned()
@@ -121,16 +124,17 @@ impl StartError {
                 "check the disk, or choose another directory with --data-dir".to_owned()
             }
             StartError::FewDescriptors { reserved, .. } => format!(
-                "raise the limit of open files, the hard one too (ulimit -n, systemd: LimitNOFILE, Docker: --ulimit \
-                 nofile){}: {reserved} are kept for the server itself, each client needs one more",
+                "raise the soft and hard open file limits (ulimit -n, systemd: LimitNOFILE, Docker: --ulimit \
+                 nofile){}: the server reserves {reserved} file descriptors, and each client connection needs one more",
                 if *reserved > RESERVED_DESCRIPTORS { ", or lower --shards" } else { "" }
             ),
             StartError::SetUp(Kind::Uring, _) => {
-                "do what the reason says; without --io=uring, or with --io=epoll, etchd serves by epoll"
+                "follow the advice in the error; without --io=uring, or with --io=epoll, etchd uses epoll"
                     .to_owned()
             }
             StartError::SetUp(Kind::Epoll, _) => {
-                "do what the reason says, or lower --shards, as each shard needs queues of its own".to_owned()
+                "follow the advice in the error, or lower --shards, because each shard needs its own queues"
+                    .to_owned()
             }
             StartError::Other { advice, .. } => advice.clone(),
         }
@@ -171,7 +175,10 @@ impl fmt::Display for StartError {
                 write!(formatter, "cannot {doing} {}: {}", path.display(), reason(error))
             }
             StartError::FewDescriptors { limit, reserved } => {
-                write!(formatter, "{FEW_DESCRIPTORS}: it is {limit}, recommended is more than {reserved}")
+                write!(
+                    formatter,
+                    "{FEW_DESCRIPTORS}: the limit is {limit}, but more than {reserved} is recommended"
+                )
             }
             StartError::SetUp(_, error) => error.fmt(formatter),
             StartError::Other { what, .. } => formatter.write_str(what),
@@ -213,14 +220,14 @@ mod tests {
             error: io::Error::from_raw_os_error(libc::EACCES),
         };
         assert_eq!(denied.to_string(), "cannot create /data: permission denied");
-        assert!(denied.advice().starts_with("give this user the right"));
+        assert!(denied.advice().starts_with("give this user access"));
         let few = StartError::FewDescriptors { limit: 64, reserved: RESERVED_DESCRIPTORS };
         assert!(few.to_string().starts_with(FEW_DESCRIPTORS) && few.advice().contains("ulimit -n"), "{few}");
         let full = |kind| {
             let error = io::Error::from_raw_os_error(libc::EMFILE);
             StartError::SetUp(kind, SetupError::of_step("set up its queues", error)).advice()
         };
-        assert!(full(Kind::Uring).contains("serves by epoll"));
+        assert!(full(Kind::Uring).contains("uses epoll"));
         assert!(!full(Kind::Epoll).contains("epoll") && full(Kind::Epoll).contains("--shards"));
     }
 }

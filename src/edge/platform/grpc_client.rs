@@ -250,7 +250,7 @@ impl Connection {
         if first.starts_with(&ALERT) && !self.is_secure() {
             return Err(OpenError::Tls(
                 Mismatch::ServerIsEncrypted,
-                "the server answers with TLS".to_owned(),
+                "the server responded with TLS".to_owned(),
             ));
         }
         if first == *b"HTTP/" {
@@ -262,9 +262,7 @@ impl Connection {
     fn log_in(&mut self, user: &Login) -> Result<(), OpenError> {
         let request = login::ask_token(&user.user, &user.password);
         let unanswered = |why: String| match &*why {
-            NO_ANSWER => {
-                OpenError::Failed(format!("{why} to the login, which needs a majority of the cluster"))
-            }
+            NO_ANSWER => OpenError::Failed(format!("{why} to the login request, which needs a quorum")),
             _ => OpenError::Failed(why),
         };
         match self.call(AUTHENTICATE, &request).map_err(unanswered)? {
@@ -346,7 +344,7 @@ impl Connection {
                 Err(why) if why == NO_ANSWER && !self.client.is_silent() => {}
                 Err(why) if why == NO_ANSWER => {
                     self.note_failure();
-                    return Err("the server has fallen silent".to_owned());
+                    return Err("the server stopped responding".to_owned());
                 }
                 other => return other,
             }

@@ -451,19 +451,19 @@ impl fmt::Display for SetupError {
             ),
             SetupError::Memory(error) => write!(
                 formatter,
-                "no memory for the queues of io_uring ({error}): raise the limit of locked memory to 8 MiB or more \
+                "not enough memory for the io_uring queues ({error}): raise the locked memory limit to 8 MiB or more \
                  (ulimit -l 8192, systemd: LimitMEMLOCK=8M)"
             ),
             SetupError::Descriptors(error) => write!(
                 formatter,
-                "no file descriptor for the queues of the kernel ({error}): raise the limit of open files \
+                "no file descriptor is available for the kernel I/O queues ({error}): raise the open file limit \
                  (ulimit -n, systemd: LimitNOFILE)"
             ),
             SetupError::Lacks(what) => {
-                write!(formatter, "io_uring of this kernel lacks {what}: run on Linux 6.1 or later")
+                write!(formatter, "this kernel's io_uring lacks {what}: run on Linux 6.1 or later")
             }
             SetupError::Failed(step, error) => {
-                write!(formatter, "failed to {step} ({error}): choose the other way with --io")
+                write!(formatter, "failed to {step} ({error}): select the other I/O backend with --io")
             }
         }
     }
@@ -477,11 +477,11 @@ mod tests {
 
     #[test]
     fn the_error_says_what_to_do() {
-        let of = |number| SetupError::of_step("make an eventfd", io::Error::from_raw_os_error(number));
+        let of = |number| SetupError::of_step("create an eventfd", io::Error::from_raw_os_error(number));
         for (error, advice) in [
-            (of(libc::ENOMEM), "make an eventfd"),
+            (of(libc::ENOMEM), "create an eventfd"),
             (of(libc::EMFILE), "ulimit -n"),
-            (of(libc::EIO), "make an eventfd"),
+            (of(libc::EIO), "create an eventfd"),
             (of(libc::EIO), "--io"),
             (SetupError::Lacks("ears"), "lacks ears: run on Linux 6.1"),
         ] {
@@ -492,14 +492,14 @@ mod tests {
 
     #[test]
     fn a_refused_call_of_io_uring_has_its_fix() {
-        let of = |number| SetupError::of_uring("receive by io_uring", io::Error::from_raw_os_error(number));
+        let of = |number| SetupError::of_uring("receive with io_uring", io::Error::from_raw_os_error(number));
         for (number, advice) in [
             (libc::EPERM, "allows io_uring_setup, io_uring_enter and io_uring_register"),
-            (libc::EACCES, "failed to receive by io_uring"),
+            (libc::EACCES, "failed to receive with io_uring"),
             (libc::ENOSYS, "run on Linux 6.1 or later"),
             (libc::ENOMEM, "ulimit -l"),
             (libc::EMFILE, "ulimit -n"),
-            (libc::EIO, "failed to receive by io_uring"),
+            (libc::EIO, "failed to receive with io_uring"),
         ] {
             let text = of(number).to_string();
             assert!(text.contains(advice), "{text}");

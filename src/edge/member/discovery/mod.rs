@@ -31,7 +31,8 @@ pub fn find(discovery: &Discovery) -> Result<Bootstrap, StartError> {
             StartError::Other {
                 what: format!("error setting up initial cluster: {reason}"),
                 advice: format!(
-                    "give {secure} or {plain} a record for each member, with host and port of its --initial-advertise-peer-urls"
+                    "add an SRV record for each member to {secure} or {plain}, with the host and port from the \
+                     member's --initial-advertise-peer-urls"
                 ),
             }
         })?,
@@ -52,14 +53,14 @@ fn by_records(own: &Bootstrap, domain: &str, suffix: &str) -> Result<String, Str
         match found {
             Ok(found) => {
                 for reason in found.passed_over {
-                    tracing::warn!(records = %name, %reason, "a record is passed over: no member comes of it");
+                    tracing::warn!(records = %name, %reason, "skipped an SRV record that does not resolve to a member");
                     reasons.push(reason);
                 }
                 members.extend(found.members);
             }
             // Most clusters have records for only one of the services.
             Err(reason) => {
-                tracing::info!(records = %name, %reason, "no members by these records");
+                tracing::info!(records = %name, %reason, "found no members in these SRV records");
                 reasons.push(format!("error querying DNS SRV records for {name}: {reason}"));
             }
         }

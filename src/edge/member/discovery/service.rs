@@ -40,8 +40,8 @@ pub(super) fn join(service: &Service, own: &Bootstrap) -> Result<String, StartEr
             RegistrationState::Complete(members) => return Ok(members),
             RegistrationState::Full => return Err(full()),
             RegistrationState::Ambiguous(name) => {
-                let advice = "give each its own --name, and the cluster a new --discovery-token".to_owned();
-                return Err(refused(&format!("two members are called {name:?}"), advice));
+                let advice = "give each member a unique --name, and use a new --discovery-token".to_owned();
+                return Err(refused(&format!("two members are named {name:?}"), advice));
             }
             RegistrationState::Waiting(found) => found,
         };
@@ -71,15 +71,18 @@ fn no_size(registry: &Registry, error: SizeError) -> StartError {
         SizeError::Missing => "discovery: size key not found",
         SizeError::Bad => "discovery: size key is bad",
     };
-    let advice = format!("write there how many members there will be: etcdctl put {} 3", registry.size_key());
+    let advice = format!(
+        "set the expected cluster size in the discovery service: etcdctl put {} 3",
+        registry.size_key()
+    );
     refused(why, advice)
 }
 
 fn full() -> StartError {
     refused(
         "discovery: cluster is full",
-        "do not reuse a --discovery-token: each new cluster needs its own; members that come later are added with `etcdctl \
-         member add`"
+        "do not reuse a --discovery-token: each new cluster needs its own; to add a member to an existing cluster, use \
+         `etcdctl member add`"
             .to_owned(),
     )
 }
@@ -103,7 +106,7 @@ struct DiscoveryClient<'a> {
 impl DiscoveryClient<'_> {
     fn new(service: &Service) -> Result<DiscoveryClient<'_>, StartError> {
         let tls = tls::Client::new(&service.access.security).map_err(|why| {
-            refused(&why, "look at --discovery-cert, --discovery-key and --discovery-cacert".to_owned())
+            refused(&why, "check --discovery-cert, --discovery-key and --discovery-cacert".to_owned())
         })?;
         Ok(DiscoveryClient { service, tls, connection: None, failures: 0 })
     }
@@ -117,7 +120,7 @@ impl DiscoveryClient<'_> {
     ) -> Result<T, StartError> {
         loop {
             let answer = self.ask_once(path, request).and_then(|answer| {
-                read(&answer).ok_or_else(|| RequestError::Transient("the answer can't be read".to_owned()))
+                read(&answer).ok_or_else(|| RequestError::Transient("cannot decode the response".to_owned()))
             });
             let why = match answer {
                 Ok(answer) => {
@@ -166,7 +169,7 @@ fn not_open(error: OpenError) -> RequestError {
     match error {
         OpenError::Failed(why) | OpenError::Tls(_, why) => RequestError::Transient(why),
         OpenError::LoginRefused(why) => {
-            let advice = "look at --discovery-user and --discovery-password".to_owned();
+            let advice = "check --discovery-user and --discovery-password".to_owned();
             RequestError::Permanent(refused(&why, advice))
         }
     }

@@ -22,7 +22,10 @@ pub(crate) fn inherit(sockets: Vec<OwnedFd>, wanted: &[ListenAddress]) {
     let listeners: Vec<Listener> =
         sockets.into_iter().filter_map(|socket| Listener::inherit(socket, wanted)).collect();
     if !listeners.is_empty() {
-        tracing::info!(sockets = listeners.len(), "took over the listening sockets of the last process");
+        tracing::info!(
+            sockets = listeners.len(),
+            "inherited the listening sockets from the previous process"
+        );
     }
     *INHERITED.lock().unwrap_or_else(PoisonError::into_inner) = listeners;
 }
@@ -41,7 +44,8 @@ pub(crate) fn hand_over(listeners: impl Iterator<Item = Listener>) {
             // Dropping it would remove the file of a unix socket.
             Ok(()) => std::mem::forget(listener),
             Err(error) => {
-                tracing::warn!(%error, "systemd does not hold a listening socket, so clients are refused until the next start")
+                tracing::warn!(%error, "failed to pass a listening socket to systemd; client connections will be \
+                    refused until the server restarts")
             }
         }
     }

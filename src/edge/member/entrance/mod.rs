@@ -63,7 +63,7 @@ impl Entrance {
         kept: Vec<Listener>,
         soon: bool,
     ) -> Result<Entrance, StartError> {
-        let why = "it starts with the state of another member";
+        let why = "the member is installing a snapshot from a peer";
         Entrance::open_with(config, connections_max, kept, (!soon).then_some(why))
     }
 
@@ -109,8 +109,8 @@ impl Entrance {
 /// soft limit to the hard one.
 pub fn connections_max(config: &Config) -> Result<u64, StartError> {
     let limit = system::raised_descriptor_limit().map_err(|error| StartError::Other {
-        what: format!("the limit of open files can't be read: {error}"),
-        advice: "allow the system call prlimit64".to_owned(),
+        what: format!("cannot read the open file limit: {error}"),
+        advice: "allow the prlimit64 system call".to_owned(),
     })?;
     let reserved = limits::shard::RESERVED_DESCRIPTORS + config.threads.extra_descriptors();
     net::connections_max(limit, reserved).ok_or(StartError::FewDescriptors { limit, reserved })
@@ -191,7 +191,7 @@ fn tls_members(config: &Config) -> Result<Option<tls::Members>, StartError> {
 fn unusable_files(what: String) -> StartError {
     StartError::Other {
         what,
-        advice: "give files of PEM that this user may read, a certificate and its own key".to_owned(),
+        advice: "provide a certificate and its matching key as PEM files that this user can read".to_owned(),
     }
 }
 
@@ -201,7 +201,7 @@ fn generate(tls: &Tls) -> Result<(), StartError> {
     let Settings { certificate, key, .. } = &tls.settings;
     let folder = certificate.parent().unwrap_or(certificate).to_owned();
     tls::generate(certificate, key, hosts, *years, Clock.unix_time()).map_err(|error| StartError::Data {
-        doing: "make a certificate in",
+        doing: "generate a certificate in",
         path: folder,
         error,
     })
@@ -212,7 +212,8 @@ fn jwt(config: &Config) -> Result<Option<Arc<Jwt>>, StartError> {
     let Some(signed) = &config.credentials.signed else { return Ok(None) };
     let unusable = |what: String| StartError::Other {
         what: format!("--auth-token: {what}"),
-        advice: "give the signing method and PEM files of its keys that this user may read".to_owned(),
+        advice: "specify the signing method, and provide its keys as PEM files that this user can read"
+            .to_owned(),
     };
     let read = |path: &Option<PathBuf>| {
         let Some(path) = path else { return Ok(Vec::new()) };
@@ -232,17 +233,17 @@ fn jwt(config: &Config) -> Result<Option<Arc<Jwt>>, StartError> {
 pub(crate) fn check_files(config: &Config, tell: &mut dyn FnMut(Result<String, String>)) {
     let is_there = |tls: &Option<Tls>| tls.as_ref().is_some_and(|tls| tls.generated.is_none());
     let mut judge = |what: &str, is_used: Result<bool, StartError>| match is_used {
-        Ok(true) => tell(Ok(format!("{what} can be used"))),
+        Ok(true) => tell(Ok(format!("{what} is usable"))),
         Ok(false) => {}
-        Err(error) => tell(Err(format!("{what} can't be used: {error}"))),
+        Err(error) => tell(Err(format!("{what} is not usable: {error}"))),
     };
     if is_there(&config.security.clients) {
-        judge("the certificate for clients", tls_server(config).map(|used| used.is_some()));
+        judge("the server certificate", tls_server(config).map(|used| used.is_some()));
     }
     if is_there(&config.security.peers) {
-        judge("the certificate for members", tls_members(config).map(|used| used.is_some()));
+        judge("the peer certificate", tls_members(config).map(|used| used.is_some()));
     }
-    judge("the key for tokens", jwt(config).map(|used| used.is_some()));
+    judge("the JWT key", jwt(config).map(|used| used.is_some()));
 }
 
 /// Looks whether a start could listen on its addresses, and tells the result for each.
@@ -280,8 +281,8 @@ pub(crate) fn handshakes(
 ) -> Result<tls::Secure, StartError> {
     let threads =
         tls::HandshakeThreads::start(server, threads, shards).map_err(|error| StartError::Other {
-            what: format!("the threads for TLS can't be started: {error}"),
-            advice: "raise the limit of processes".to_owned(),
+            what: format!("cannot start the TLS handshake threads: {error}"),
+            advice: "raise the process limit".to_owned(),
         })?;
     Ok(tls::Secure { endpoint, listeners, threads })
 }

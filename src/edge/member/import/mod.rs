@@ -51,15 +51,15 @@ pub fn prepare_data_dir(config: &Config, is_listening: bool) -> Result<(), Start
     if outlives_member(data_dir) {
         tracing::warn!(
             data_dir = %data_dir.display(),
-            what_to_do = "if member was deleted to begin without data, stop this server and delete it again",
-            "there is no folder member, but data of an earlier release in the folder etchd: this server goes on with that data"
+            what_to_do = "if you deleted the member directory to start without data, stop this server and delete that directory again",
+            "the member directory is missing, but the etchd directory contains data from an earlier release; continuing with that data"
         );
     }
     if outlives_snap(data_dir) {
         tracing::warn!(
             data_dir = %data_dir.display(),
-            what_to_do = "if snap and wal were deleted to begin without data, stop this server and delete the whole folder member",
-            "there is no folder member/snap, but the data is in member/etchd: this server goes on with that data"
+            what_to_do = "if you deleted snap and wal to start without data, stop this server and delete the whole member directory",
+            "member/snap is missing, but member/etchd contains data; continuing with that data"
         );
     }
     let is_imported = take_over::take_over(config)?;
@@ -74,14 +74,15 @@ pub fn prepare_data_dir(config: &Config, is_listening: bool) -> Result<(), Start
         Relocated::Moved if is_imported => {}
         Relocated::Moved => tracing::warn!(
             data_dir = %data_dir.display(),
-            what_to_do = "change backups and scripts that name the folder etchd, so that they take member or the whole data directory",
-            "the data was moved to member/etchd; etchd is only a link now, and a backup of it may be empty"
+            what_to_do = "update backups and scripts that refer to the etchd subdirectory to use member or the whole data directory",
+            "the data was moved to member/etchd; the etchd subdirectory is now a symlink, so a backup of it may be empty"
         ),
         Relocated::Stays(reason) => tracing::warn!(
             data_dir = %data_dir.display(),
             reason,
-            what_to_do = "back up, replace or delete the whole data directory; each start tries the move again",
-            "the data stays in the folder etchd: unlike with etcd, a copy of member has none of it, and deleting member deletes none"
+            what_to_do = "back up, replace or delete the whole data directory; the move is retried at every startup",
+            "the data stays in the etchd subdirectory: unlike with etcd, copying or deleting the member directory does \
+             not copy or delete the data"
         ),
     }
     Ok(())
@@ -145,8 +146,11 @@ fn carry_out(request: &Request) -> Result<String, Failure> {
         if let Some(place) = place
             && absolute(place)?.starts_with(absolute(&request.source)?)
         {
-            let what = format!("{} is inside of {}", place.display(), request.source.display());
-            return Err(Failure::new(what, &format!("Choose another {flag}: the source is only read.")));
+            let what = format!("{} is inside {}", place.display(), request.source.display());
+            return Err(Failure::new(
+                what,
+                &format!("Choose another {flag}: the import never writes to the source."),
+            ));
         }
     }
     let chown = chown_command(request);
@@ -157,12 +161,12 @@ fn carry_out(request: &Request) -> Result<String, Failure> {
         Relocation::begin(&request.data_dir).and_then(|found| found.map(Relocation::carry_out).transpose());
     if let Some(Relocated::Stays(reason)) = relocated.map_err(|error| Failure::new(error, ""))? {
         eprintln!(
-            "the data is in the folder etchd and not below member, so only the whole directory may be moved: {reason}"
+            "the data is in the etchd subdirectory rather than under member, so move the data directory only as a whole: {reason}"
         );
     }
     if let Some(command) = chown {
         eprintln!(
-            "the directory belongs to another user than the new files. If that user runs the server: {command}"
+            "the directory and the new files have different owners. If the server runs as the directory's owner, run: {command}"
         );
     }
     Ok(report)
@@ -199,7 +203,7 @@ fn begin_import<'a>(request: &Request, opened: &'a Opened) -> Result<Import<'a>,
             let database = check_snapshot(file).map_err(|error| {
                 let advice = match error {
                     Error::NoChecksum => {
-                        "A database that was copied from member/snap/db has no checksum: --skip-hash-check takes it."
+                        "A database copied from member/snap/db has no checksum: use --skip-hash-check to import it."
                     }
                     _ => DAMAGED_ADVICE,
                 };
@@ -210,7 +214,7 @@ fn begin_import<'a>(request: &Request, opened: &'a Opened) -> Result<Import<'a>,
     };
     if let Some((segment, offset)) = source.torn {
         eprintln!(
-            "{segment} ends within a record, at byte {offset}: what follows was never acknowledged, and is left out"
+            "{segment} ends in a partial record at byte {offset}: the rest was never acknowledged and is ignored"
         );
     }
     let import_as = request.import_as.clone();
@@ -224,12 +228,12 @@ fn refused(path: &Path) -> impl FnOnce(import::Error) -> Failure {
     move |error| {
         let advice = match &error {
             import::Error::OtherMembers(_) => {
-                "To replace a member of a running cluster, let a new one join it: `etcdctl member add`. \
-                 --force-new-cluster goes on with this member alone; stop the others first."
+                "To replace a member of a running cluster, add a new member with `etcdctl member add`. To continue \
+                 with only this member, stop the others and then use --force-new-cluster."
             }
             import::Error::OldCluster(_) => {
-                "Nothing was changed. Upgrade all members of the cluster to etcd 3.5 or newer first: those of 3.4 would end \
-                 as soon as this one says who it is."
+                "Nothing was changed. Upgrade all members of the cluster to etcd 3.5 or newer first: etcd 3.4 members \
+                 would exit as soon as this member publishes its attributes."
             }
             import::Error::NewCluster(_) => {
                 "Nothing was changed. Downgrade the cluster first, with `etcdctl downgrade enable`."

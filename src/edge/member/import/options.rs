@@ -34,19 +34,19 @@ pub(super) fn parse(line: &CommandLine) -> Result<Request, String> {
     }
     let bump = line.text("bump-revision")?.unwrap_or("0");
     let revision_bump = bump.parse().ok().filter(|number: &Revision| *number >= 0);
-    let revision_bump = revision_bump.ok_or_else(|| format!("--bump-revision {bump:?} is no number"))?;
+    let revision_bump = revision_bump.ok_or_else(|| format!("--bump-revision {bump:?} is not a number"))?;
     let source = match line.texts()?[..] {
         [source] => PathBuf::from(source),
-        ref sources => return Err(format!("it takes one source, not {}", sources.len())),
+        ref sources => return Err(format!("expected one source, got {}", sources.len())),
     };
-    line.value("data-dir").ok_or("--data-dir is needed")?;
+    line.value("data-dir").ok_or("--data-dir is required")?;
     let (is_new, is_forced) = (for_server.len() > 1, line.is_set("force-new-cluster")?);
     if line.is_set("mark-compacted")? != (revision_bump > 0) {
-        return Err("--bump-revision and --mark-compacted go together".to_owned());
+        return Err("--bump-revision and --mark-compacted must be used together".to_owned());
     }
     if is_new && is_forced {
         return Err(
-            "--force-new-cluster keeps the member, the flags of a new cluster make another".to_owned()
+            "--force-new-cluster keeps the member's identity, so it cannot be combined with flags that define a new cluster".to_owned()
         );
     }
     for_server.extend(line.text("wal-dir")?.map(|value| format!("--wal-dir={value}")));
@@ -58,8 +58,8 @@ pub(super) fn parse(line: &CommandLine) -> Result<Request, String> {
         // would assume that they are equal.
         if members.len() > 1 && source.is_dir() {
             return Err(format!(
-                "--initial-cluster: its members have to begin with the same data, and {} is that of one member; save a \
-                 snapshot, and import that for each of them",
+                "--initial-cluster: all members must start from the same data, but {} is one member's data directory; \
+                 save a snapshot and import it on each member",
                 source.display()
             ));
         }
@@ -118,22 +118,25 @@ mod tests {
         let names: Vec<&str> = members.iter().map(|member| member.name.as_str()).collect();
         assert_eq!((names, own.0), (vec!["a", "b"], members[1].id));
         let refused = request(&format!("/ {flags}")).err().unwrap();
-        assert!(refused.contains("/ is that of one member; save a snapshot"), "{refused}");
+        assert!(refused.contains("/ is one member's data directory; save a snapshot"), "{refused}");
     }
 
     #[test]
     fn what_does_not_fit_is_refused_by_name() {
         for (line, text) in [
-            ("--data-dir new", "it takes one source, not 0"),
-            ("a b --data-dir new", "it takes one source, not 2"),
-            ("old", "--data-dir is needed"),
+            ("--data-dir new", "expected one source, got 0"),
+            ("a b --data-dir new", "expected one source, got 2"),
+            ("old", "--data-dir is required"),
             ("old --data-dir", "--data-dir needs a value"),
             ("old --data-dir new --shards 2", "unknown flag --shards"),
-            ("old --data-dir new --bump-revision 5", "--bump-revision and --mark-compacted go together"),
-            ("old --data-dir new --bump-revision x", "--bump-revision \"x\" is no number"),
+            (
+                "old --data-dir new --bump-revision 5",
+                "--bump-revision and --mark-compacted must be used together",
+            ),
+            ("old --data-dir new --bump-revision x", "--bump-revision \"x\" is not a number"),
             (
                 "old --data-dir new --name x --force-new-cluster",
-                "--force-new-cluster keeps the member, the flags of a new cluster make another",
+                "--force-new-cluster keeps the member's identity, so it cannot be combined with flags that define a new cluster",
             ),
             ("old --help", "help"),
         ] {

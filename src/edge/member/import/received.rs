@@ -58,7 +58,7 @@ pub fn has_received(config: &Config) -> bool {
 pub fn prepare_received(config: &Config) -> Option<Loaded> {
     Files::new(&config.storage.data_dir, config.storage.wal_dir.clone()).prepare().unwrap_or_else(
         |Failure { what, .. }| {
-            tracing::debug!(error = what, "the state of another member can't be prepared");
+            tracing::debug!(error = what, "failed to prepare the snapshot received from a peer");
             None
         },
     )
@@ -107,7 +107,7 @@ impl Files {
     }
 }
 
-const ADVICE: &str = "Remove the folder: it comes again.";
+const ADVICE: &str = "Remove that directory: the leader will send the snapshot again.";
 
 impl Replace for Files {
     type Error = Failure;
@@ -121,7 +121,8 @@ impl Replace for Files {
             failed("read", parent.unwrap_or(folder))(error)
         };
         let Some(text) = self.received.mark().map_err(cannot_read)? else { return Ok(None) };
-        let unreadable = || Failure::new(format!("{}: its mark can't be read", folder.display()), ADVICE);
+        let unreadable =
+            || Failure::new(format!("{}: cannot parse the marker file", folder.display()), ADVICE);
         InstallMark::parse(&text).ok_or_else(unreadable).map(Some)
     }
 
@@ -131,12 +132,12 @@ impl Replace for Files {
 
     fn replace(&self, mark: InstallMark) -> Result<(), Failure> {
         let report = self.import(mark, |import, origin| self.target.fill(import, origin))?;
-        tracing::info!("took the state of another member: {report}");
+        tracing::info!("installed a snapshot from a peer: {report}");
         Ok(())
     }
 
     fn unmark(&self) -> Result<(), Failure> {
-        self.received.unmark().map_err(failed("remove the mark in", self.received.folder()))
+        self.received.unmark().map_err(failed("remove the marker file in", self.received.folder()))
     }
 
     fn clear(&self) -> Result<(), Failure> {

@@ -87,33 +87,33 @@ pub(super) fn open(path: &Path, log: Option<&Path>) -> Result<Opened, Failure> {
         let file = map(path)?;
         if let Some(program) = packer_of(&file) {
             let what = format!("{} is packed with {program}", path.display());
-            return Err(Failure::new(what, "Unpack it, and import the snapshot that it holds."));
+            return Err(Failure::new(what, "Unpack it and import the snapshot that it contains."));
         }
         return Ok(Opened::Database(file));
     }
     if path.metadata().is_ok_and(|found| !found.is_dir()) {
         let what = format!("{} is a pipe or a device, which can't be read more than once", path.display());
-        return Err(Failure::new(what, "Save the snapshot to a file, and import that."));
+        return Err(Failure::new(what, "Save the snapshot to a file and import the file."));
     }
     let snap = path.join("member").join("snap");
     let database = database_of(path);
     let is_there = database.try_exists().map_err(|error| {
         Failure::new(
             format!("{}: {error}", path.display()),
-            "Run this as the user of the server, or as root.",
+            "Run this command as the server's user or as root.",
         )
     })?;
     if !is_there || has_note(path) {
         let advice = match own_folder(path).exists() {
-            true => "It is etchd's own: start etchd with it.",
-            false => "Give the directory that etcd had as --data-dir, or a snapshot file.",
+            true => "This is already an etchd data directory: start etchd with it.",
+            false => "Specify etcd's --data-dir or a snapshot file.",
         };
-        return Err(Failure::new(format!("{}: there is no data of etcd", path.display()), advice));
+        return Err(Failure::new(format!("{}: no etcd data found", path.display()), advice));
     }
     let lock = File::open(&database).map_err(failed("open", &database))?;
     if !system::try_lock_shared(lock.as_fd()).map_err(failed("lock", &database))? {
-        let what = format!("{}: an etcd runs with it", path.display());
-        return Err(Failure::new(what, "Stop it, or import a snapshot: etcdctl snapshot save FILE"));
+        let what = format!("{}: in use by a running etcd", path.display());
+        return Err(Failure::new(what, "Stop etcd, or import a snapshot: etcdctl snapshot save FILE"));
     }
     let names = names(&snap)?;
     // The newest snapshots come first, because their names begin with the term.
@@ -160,8 +160,8 @@ fn log_of(data_dir: &Path, named: Option<&Path>, oldest: u64) -> Result<Vec<Segm
     if log.exists() {
         return segments(&log, oldest);
     }
-    let advice = "If that etcd was started with --wal-dir, etchd needs the same flag; `etchd import` calls it --source-wal-dir.";
-    Err(Failure::new(format!("{} is missing: the log of the etcd", log.display()), advice))
+    let advice = "If etcd was started with --wal-dir, etchd needs the same flag; for `etchd import`, use --source-wal-dir.";
+    Err(Failure::new(format!("{} is missing: etcd's WAL was expected there", log.display()), advice))
 }
 
 /// Returns the files of a log that may have entries after this index.

@@ -62,12 +62,12 @@ impl fmt::Display for Filled {
         let Identity { cluster_id, member_id } = self.identity;
         write!(
             formatter,
-            "member {member_id:x} of cluster {cluster_id:x} now: all up to revision {}, leases {}",
+            "now member {member_id:x} of cluster {cluster_id:x}: data up to revision {}, leases {}",
             self.revision, self.leases
         )?;
         match self.entries {
             0 => Ok(()),
-            some => write!(formatter, ", and {some} entries of the log, which the first start applies"),
+            some => write!(formatter, ", and {some} WAL entries to apply at the first startup"),
         }
     }
 }

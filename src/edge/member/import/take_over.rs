@@ -58,13 +58,12 @@ pub(super) fn take_over(config: &Config) -> Result<bool, StartError> {
     if !own_folder(&config.storage.data_dir).exists() {
         // If an etcd still runs with this data, its lock reveals that now. Later only its addresses would.
         let opened = open(&config.storage.data_dir, config.storage.wal_dir_of_etcd.as_deref())?;
-        let why = "the data of etcd is being imported";
+        let why = "the etcd data is being imported";
         while_unready(config, why, || import(config, &opened))??;
     }
     let kept = keep(&config.storage.data_dir)?;
     tracing::info!(
-        "the data of etcd is kept in {}; to go back with all that is written from now on, save a snapshot and restore it with \
-         etcdutl",
+        "the original etcd data is kept in {}; to roll back without losing later writes, save a snapshot and restore it with etcdutl",
         kept.display()
     );
     Ok(true)
@@ -139,10 +138,10 @@ pub(super) fn check_memory(opened: &Opened, before: MemoryUse) -> Result<(), Fai
     let before = MemoryUse { used: before.used.max(EMPTY_MEMBER_BYTES), ..before };
     let Some(after) = source.shortage(opened.bytes(), before) else { return Ok(()) };
     let advice = format!(
-        "Nothing was changed, so etcd can start here again. {}, or make the data smaller with etcd",
+        "Nothing was changed, so etcd can start here again. {}, or use etcd to shrink the data",
         crate::shortage::advice()
     );
-    Err(Failure::new(after.shortage("the data of etcd"), &advice))
+    Err(Failure::new(after.shortage("the etcd data"), &advice))
 }
 
 /// Returns what is wrong if data is missing, or if there is data of an etcd beside etchd's that was not
@@ -150,12 +149,16 @@ pub(super) fn check_memory(opened: &Opened, before: MemoryUse) -> Result<(), Fai
 fn conflict(data_dir: &Path) -> Option<Failure> {
     let (member, own) = (data_dir.join(MEMBER), own_folder(data_dir));
     if has_note(data_dir) && !own.exists() {
-        let what =
-            format!("{} says that the data is etchd's, but {} is missing", member.display(), own.display());
+        let what = format!(
+            "{} marks this as an etchd data directory, but {} is missing",
+            member.display(),
+            own.display()
+        );
         return Some(Failure::new(
             what,
-            "A copy of member that was made under an earlier release has no data: that is in the folder etchd beside it. If the cluster has \
-             other members, replace this one. If it is alone, restore a backup. To begin without data, remove member",
+            "A copy of the member directory made under an earlier release contains no data, because those releases \
+             keep it in the etchd directory next to member. If the cluster has other members, replace this member. \
+             Otherwise, restore a backup. To start without data, remove the member directory",
         ));
     }
     if !has_data_of_etcd(data_dir) || !own.exists() || is_mirrored(data_dir) {
@@ -169,12 +172,12 @@ fn conflict(data_dir: &Path) -> Option<Failure> {
         return None;
     }
     let what = format!(
-        "{} holds the data of etchd and, in {}, data of an etcd that was put there later, or written to",
+        "{} contains etchd data, but {} contains etcd data that was added or modified later",
         data_dir.display(),
         member.display()
     );
     let advice = format!(
-        "To go on with etchd's data, move snap and wal out of {}; to begin again from that of etcd, move {} away",
+        "To continue with the etchd data, move snap and wal out of {}; to start over from the etcd data, move {} elsewhere",
         member.display(),
         own.display()
     );
@@ -193,8 +196,9 @@ fn is_of_voter(opened: &Opened) -> bool {
 fn check(opened: &Opened, flags: StartFlags) -> Result<(), Failure> {
     check_memory(opened, memory::measure())?;
     if flags.is_shadow && is_of_voter(opened) {
-        let advice = "Nothing was changed, so etcd can start here again. A shadow is a new member: etchd migrate prints its commands";
-        return Err(Failure::new("--shadow is given, but this is the data of a voter of etcd", advice));
+        let advice = "Nothing was changed, so etcd can start here again. A shadow must be a new member: etchd migrate \
+                      prints the commands to add one";
+        return Err(Failure::new("--shadow is set, but this data belongs to a voting etcd member", advice));
     }
     Ok(())
 }
@@ -207,15 +211,14 @@ fn import(config: &Config, opened: &Opened) -> Result<(), Failure> {
     {
         tracing::warn!(
             uid,
-            what_to_do =
-                "before that user starts the server, give it the whole data directory again with chown -R",
-            "the data of etcd belongs to another user, who can't read the files that this start makes"
+            what_to_do = "before you start the server as that user, restore the ownership of the whole data directory with chown -R",
+            "the etcd data belongs to another user, who cannot read the files that this process creates"
         );
     }
-    tracing::info!(data_dir = %data_dir.display(), "found the data of an etcd: importing it");
+    tracing::info!(data_dir = %data_dir.display(), "found etcd data; importing it");
     let target = Target::in_place(data_dir, config.storage.wal_dir.clone());
     let report = import_to(&target, &flags.request(data_dir), opened)?;
-    tracing::info!("imported the data of etcd: {report}");
+    tracing::info!("imported the etcd data: {report}");
     Ok(())
 }
 
@@ -250,7 +253,7 @@ pub(super) fn keep(data_dir: &Path) -> Result<PathBuf, Failure> {
     if is_taken(&inside, &member) {
         set_aside(&inside).map_err(failed("move", &inside))?;
     }
-    move_content(&member, &inside).map_err(failed("move what is in", &member))?;
+    move_content(&member, &inside).map_err(failed("move the contents of", &member))?;
     Ok(inside)
 }
 

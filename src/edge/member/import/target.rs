@@ -82,7 +82,7 @@ impl Target {
             };
             if entries.filter_map(Result::ok).any(|entry| !is_ignored(&entry)) {
                 let what = format!("{} is not empty", path.display());
-                return Err(Failure::new(what, "Choose another --data-dir, or remove what is there."));
+                return Err(Failure::new(what, "Choose another --data-dir, or empty this directory."));
             }
         }
         Ok(Target { path: path.to_owned(), unfinished, wal_dir, existed, replaces: false })
@@ -114,8 +114,8 @@ impl Target {
             && !self.replaces
             && !data.log().segments().map_err(disk_failed)?.is_empty()
         {
-            let what = format!("{} holds the log of another data directory of etchd", wal_dir.display());
-            return Err(Failure::new(what, "Move its .log files away, or choose another --wal-dir"));
+            let what = format!("{} contains the WAL of another etchd data directory", wal_dir.display());
+            return Err(Failure::new(what, "Move its .log files elsewhere, or choose another --wal-dir"));
         }
         let filled = self.fill_locked(import, origin, &data);
         if filled.is_err() && !self.replaces && !self.path.join(OWN).exists() {
@@ -186,14 +186,14 @@ impl Target {
         let began = fs::read_to_string(&mark).ok();
         let is_same = began.as_deref() == Some(origin.state);
         // This is logged before the files of the other state are removed, which may take a while.
-        let begins_again = || tracing::info!(target: etchd_platform::log::ROUTINE, "beginning again: there is nothing of this state of the source yet");
+        let begins_again = || tracing::info!(target: etchd_platform::log::ROUTINE, "importing from scratch: no partial import matches the current state of the source");
         if began.is_some() && !is_same {
             begins_again();
         }
         let written = steps::resume(import, data, is_same).map_err(step_failed(origin.path))?;
         if let Some(bytes) = written {
             let (revision, mib) = (import.manifest().marks.revision, bytes >> 20);
-            tracing::info!(revision, mib, "going on with the import that had begun");
+            tracing::info!(revision, mib, "resuming the interrupted import");
             return Ok(bytes);
         }
         if is_same {
@@ -218,12 +218,12 @@ impl Target {
             return Ok(());
         }
         let what = format!(
-            "importing the data of etcd in {} needs {} MiB of free space, there are {}",
+            "importing the etcd data in {} needs {} MiB of free space, but only {} MiB is available",
             self.path.display(),
             needed >> 20,
             available >> 20
         );
-        Err(Failure::new(what, "Free some; nothing was changed"))
+        Err(Failure::new(what, "Free up disk space; nothing was changed"))
     }
 
     /// Returns true if the new data is in its place and the replaced data still exists.

@@ -69,8 +69,8 @@ fn a_server_finds_what_was_imported() {
     let scratch = Scratch::new("import");
     let request = request(&scratch, &[]);
     let report = carry_out(&request).unwrap_or_else(|failure| panic!("{}", failure.what));
-    let end = "cluster 1c45a069f3a1d796 now: all up to revision 32, leases 0, and 4 entries of the log, which the first \
-               start applies";
+    let end = "cluster 1c45a069f3a1d796: data up to revision 32, leases 0, and 4 WAL entries to apply at the first \
+               startup";
     assert!(report.ends_with(end), "{report}");
     let mode = fs::metadata(&request.data_dir).expect("it is there").permissions().mode();
     assert_eq!(mode & 0o777, 0o700, "for the server's user alone");
@@ -89,11 +89,7 @@ fn a_server_finds_what_was_imported() {
     assert!(text.ends_with("is not empty"), "{text}");
     // The file that etchd has left there is not a database.
     let Err(own) = source::open(&request.data_dir, None) else { panic!("it is etchd's own") };
-    assert!(
-        own.what.ends_with("there is no data of etcd") && own.advice.contains("start etchd"),
-        "{}",
-        own.what
-    );
+    assert!(own.what.ends_with("no etcd data found") && own.advice.contains("start etchd"), "{}", own.what);
 }
 
 /// Returns the names in a directory.
@@ -175,18 +171,18 @@ fn a_failed_import_leaves_nothing() {
     let database = request.source.join("member/snap/db");
     let lock = File::open(&database).expect("opens");
     assert!(etchd_platform::os::system::try_lock(lock.as_fd()).expect("locks"));
-    assert!(failure(&request).ends_with("an etcd runs with it"));
+    assert!(failure(&request).ends_with("in use by a running etcd"));
     drop(lock);
 
     let whole = fs::read(&database).expect("reads");
     fs::write(&database, &whole[..whole.len() / 2]).expect("writes");
-    assert!(failure(&request).contains("the database is damaged: cut short"));
+    assert!(failure(&request).contains("the database is corrupt: truncated"));
     fs::write(&database, whole).expect("writes");
 
     // This is the state after the import was killed.
     fs::create_dir_all(request.data_dir.join(UNFINISHED_IMPORT).join("etchd")).expect("makes a folder");
     let error = open(&request.data_dir).expect_err("half an import is none").to_string();
-    assert!(error.contains("has not ended"), "{error}");
+    assert!(error.contains("did not finish"), "{error}");
     assert!(carry_out(&request).is_ok(), "another one takes its place");
     assert_eq!(names(&request.data_dir), ["etchd", "member"]);
 }
@@ -220,7 +216,7 @@ fn data_of_etcd_beside_that_of_etchd_is_told_apart() {
     let written = database.metadata().and_then(|metadata| metadata.modified()).expect("known");
     database.set_modified(SystemTime::UNIX_EPOCH).expect("sets the time");
     assert!(
-        refusal().is_some_and(|text| text.contains("put there later")),
+        refusal().is_some_and(|text| text.contains("added or modified later")),
         "an etcd has written to it since"
     );
     database.set_modified(written).expect("sets the time");
@@ -257,7 +253,7 @@ fn data_of_etcd_beside_that_of_etchd_is_told_apart() {
         fs::remove_dir_all(member.join(name)).expect("removes the note");
         fs::rename(kept.join(name), member.join(name)).expect("moves it back");
     }
-    assert!(refusal().is_some_and(|text| text.contains("put there later")));
+    assert!(refusal().is_some_and(|text| text.contains("added or modified later")));
     fs::rename(&own, scratch.0.join("away")).expect("moves it away");
     assert_eq!(refusal(), None, "it is taken over again");
 
@@ -412,7 +408,7 @@ fn the_log_of_earlier_data_is_not_applied_to_an_import() {
     import_and_start().expect("the first log moves");
     fs::remove_dir_all(&request.data_dir).expect("removes");
     let refusal = import_and_start().expect_err("there are two logs").to_string();
-    assert!(refusal.contains("the log of earlier data"), "{refusal}");
+    assert!(refusal.contains("a WAL from earlier data"), "{refusal}");
     fs::remove_dir_all(&wal_dir).expect("removes");
     assert!(!DataDirectory::open(&options).expect("opens").log().segments().expect("lists").is_empty());
 }

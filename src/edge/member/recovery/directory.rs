@@ -33,7 +33,7 @@ pub fn data_error(error: DiskError) -> StartError {
         DiskError::Locked { .. } => "stop the process that holds the lock, or choose another --data-dir",
         DiskError::ForeignData(_) => "import it, or choose another --data-dir",
         DiskError::UnfinishedImport(_) => "run the import again, or choose another --data-dir",
-        DiskError::TwoStates(_) => "move one of the two away",
+        DiskError::TwoStates(_) => "move one of the two directories elsewhere",
         DiskError::OutdatedLog(_) => "move the old files out of the --wal-dir, and start again",
         DiskError::Failed { .. } => "",
     };
@@ -117,8 +117,9 @@ impl DataStore for DataDirectory {
 
     fn copy_to_file(&self, bytes: &[u8]) -> Option<Bytes> {
         let warn = |error: &_| {
-            let what_to_do = "if this start is killed, make room on the disk or raise the limit of memory";
-            tracing::warn!(%error, what_to_do, "no temporary file can be made: a long log stays in memory");
+            let what_to_do =
+                "if the server is OOM-killed during startup, free up disk space or raise the memory limit";
+            tracing::warn!(%error, what_to_do, "cannot create a temporary file; keeping a large WAL in memory");
             // The kernel may kill the process before the log's thread gets a turn.
             log::flush();
         };
@@ -181,7 +182,7 @@ pub fn recover_error(error: RecoverError<DiskError>, data: &DataDirectory) -> St
         RecoverError::Refused(refused) => refused_error(&refused, data.log()),
         RecoverError::Checkpoint(damage) => StartError::Other {
             what: format!(
-                "the checkpoint is damaged at {}: {}; nothing was changed",
+                "the checkpoint is corrupt at {}: {}; nothing was changed",
                 data.files().path_of(damage.file).display(),
                 damage.kind
             ),
@@ -189,14 +190,14 @@ pub fn recover_error(error: RecoverError<DiskError>, data: &DataDirectory) -> St
         },
         RecoverError::ManifestMissing(name) => StartError::Other {
             what: format!(
-                "{} is missing: the log goes on from that checkpoint; nothing was changed",
+                "{} is missing: the WAL continues from that checkpoint; nothing was changed",
                 data.files().path_of(name).display()
             ),
             advice: DAMAGED_ADVICE.to_owned(),
         },
         RecoverError::LogMissing => StartError::Other {
             what: format!(
-                "{} lacks the log that belongs to the checkpoint in {}; nothing was changed",
+                "{} does not contain the WAL for the checkpoint in {}; nothing was changed",
                 data.log().path().display(),
                 data.files().path().display()
             ),
@@ -217,12 +218,12 @@ pub fn check_learners(restored: &Restored, learners_max: usize) -> Result<(), St
     }
     Err(StartError::Other {
         what: format!(
-            "the list of members in this data is wrong: it has {learners} learners, and --max-learners is {learners_max} (membership: \
-             too many learner members in cluster)"
+            "the stored member list is wrong: it has {learners} learners, but --max-learners is {learners_max} \
+             (membership: too many learner members in cluster)"
         ),
         advice: format!(
-            "an earlier release has taken voters for learners, unless the other members list so many learners, too, and this one lacks \
-             their --max-learners. In the first case, {WRONG_LIST_ADVICE}"
+            "if the other members list the same number of learners, use their --max-learners value here. Otherwise, an \
+             earlier release recorded voters as learners, so {WRONG_LIST_ADVICE}"
         ),
     })
 }
@@ -253,23 +254,20 @@ pub fn check_own_membership(
     let why = if removed.contains(&identity.member_id) {
         "was removed from its cluster"
     } else {
-        "has never finished joining its cluster"
+        "never finished joining its cluster"
     };
     Err(StartError::Other {
-        what: format!("--force-new-cluster: this data is that of a member that {why}"),
-        advice: "go on with the data of another member, which is newer (see `etchd recover`), or restore a snapshot".to_owned(),
+        what: format!("--force-new-cluster: this data belongs to a member that {why}"),
+        advice: "use the newer data of another member (see `etchd recover`), or restore a snapshot"
+            .to_owned(),
     })
 }
 
 /// The error for the operator if Raft can't resume with the data.
 pub fn raft_error(refused: StartRefused) -> StartError {
     let (what, advice) = match refused {
-        StartRefused::Log => {
-            ("the log can't be continued: it does not fit to its checkpoint", DAMAGED_ADVICE)
-        }
-        StartRefused::NoVoter => {
-            ("the list of members in this data is wrong, because it has no voter", WRONG_LIST_ADVICE)
-        }
+        StartRefused::Log => ("cannot resume from the WAL: it does not match the checkpoint", DAMAGED_ADVICE),
+        StartRefused::NoVoter => ("the stored member list is wrong: it has no voter", WRONG_LIST_ADVICE),
     };
     StartError::Other { what: what.to_owned(), advice: advice.to_owned() }
 }
@@ -279,19 +277,19 @@ pub fn raft_error(refused: StartRefused) -> StartError {
 pub fn log_is_gone(data_dir: &Path, log: &LogFiles, former: &Path) -> StartError {
     StartError::Other {
         what: format!(
-            "the log of the data in {} is gone: {} has none, it was in {}; nothing was changed",
+            "the WAL for the data in {} is missing: it is not in {}, and was last in {}; nothing was changed",
             data_dir.display(),
             log.path().display(),
             former.display()
         ),
-        advice: format!("{}. To begin with empty data, choose another --data-dir", missing_log_advice()),
+        advice: format!("{}. To start without data, choose another --data-dir", missing_log_advice()),
     }
 }
 
 /// What to do about a log that is not where it was.
 pub fn missing_log_advice() -> String {
     format!(
-        "mount what is missing, or give the --wal-dir that was used before. If the log is lost, {DAMAGED_ADVICE}"
+        "mount the missing volume, or specify the previous --wal-dir. If the WAL is lost, {DAMAGED_ADVICE}"
     )
 }
 
@@ -301,7 +299,7 @@ fn refused_error(refused: &Refused, files: &LogFiles) -> StartError {
             let file: PathBuf = files.segment_path(corrupt.segment);
             StartError::Other {
                 what: format!(
-                    "the log is damaged at {}, offset {} ({corrupt}); nothing was changed",
+                    "the WAL is corrupt at {}, offset {} ({corrupt}); nothing was changed",
                     file.display(),
                     corrupt.offset
                 ),
@@ -310,7 +308,7 @@ fn refused_error(refused: &Refused, files: &LogFiles) -> StartError {
         }
         Refused::OtherVersion { segment, found, known } => StartError::Other {
             what: format!(
-                "{} was written in format {found} of a newer etchd; this one reads format {known}",
+                "{} was written in format {found} by a newer etchd; this version reads format {known}",
                 files.segment_path(*segment).display()
             ),
             advice: "start the newer version, or choose another --data-dir".to_owned(),

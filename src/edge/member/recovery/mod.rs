@@ -268,7 +268,7 @@ fn read_log<S: DataStore>(
     let mut recovery = Recovery::new(config, start, blocks).map_err(RecoverError::Refused)?;
     let (log_bytes, mut read) = (segments.iter().map(|(_, bytes)| bytes).sum(), 0);
     while let Some(number) = recovery.poll_segment() {
-        on_progress("reading the log", read, log_bytes);
+        on_progress("reading the WAL", read, log_bytes);
         if let Some((_, bytes)) = segments.iter().find(|(other, _)| *other == number)
             && recovery.skip_segment(*bytes)
         {

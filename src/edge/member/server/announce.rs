@@ -45,7 +45,7 @@ fn urls<'a>(config: &'a Config, serves: &[Serves]) -> Vec<&'a str> {
 pub(crate) fn io(kind: Kind, fast_paths: &[(&'static str, bool)]) {
     let named =
         |used| -> Vec<&str> { fast_paths.iter().filter(|path| path.1 == used).map(|path| path.0).collect() };
-    tracing::info!(target: ROUTINE, io = kind.name(), in_use = ?named(true), not_in_use = ?named(false), "fast paths of the kernel");
+    tracing::info!(target: ROUTINE, io = kind.name(), in_use = ?named(true), not_in_use = ?named(false), "kernel fast paths");
 }
 
 /// Logs that all addresses are bound. Monitoring is answered at the addresses in `monitoring`, and clients
@@ -80,9 +80,9 @@ pub(crate) fn differences(config: &Config, own: &Member) {
             name_in_data = %own.name,
             initial_advertise_peer_urls = ?advertised,
             peer_urls_in_data = ?own.peer_urls,
-            what_to_do = "if this is the data directory of another member, stop this one at once and correct --data-dir; if the member has \
-                          moved, tell the cluster with `etcdctl member update`",
-            "the data is that of a member with another name or other peer URLs, and this server goes on as that member"
+            what_to_do = "if this is another member's data directory, stop this server immediately and correct \
+                          --data-dir; if the member has moved, update its peer URLs with `etcdctl member update`",
+            "the data belongs to a member with a different name or different peer URLs; continuing as that member"
         );
     };
     if has_other_name || has_other_texts && !needs_name_server {

@@ -79,7 +79,8 @@ fn judge(config: &Config) -> Report {
     }
     let is_running = is_in_use(&config.storage.data_dir);
     if is_running {
-        report.add("server", "one runs with this data, and has to be stopped before another start");
+        report
+            .add("server", "a running server is using this data directory; stop it before you start another");
     }
     entrance::check_files(config, &mut |result| report.judge("certificate", result));
     // As with etcd, a server starts with them.
@@ -93,7 +94,7 @@ fn judge(config: &Config) -> Report {
     for output in &config.log.outputs {
         let LogOutput::File(path) = output else { continue };
         let result = system::may_write(if path.exists() { path } else { folder_of(path) });
-        let error = |error| format!("the log can't be written to {}: {error}", path.display());
+        let error = |error| format!("cannot write the log to {}: {error}", path.display());
         report.judge("log", result.map(|()| path.display().to_string()).map_err(error));
     }
     report
@@ -145,20 +146,24 @@ fn check_data(config: &Config, report: &mut Report) -> bool {
         }
         Ok(Found::OfEtcd) => {
             let bytes = bytes_below(&folder.join(MEMBER));
-            let text = format!("that of an etcd, {} MiB: a start imports it, and keeps it", bytes >> 20);
+            let text = format!("etcd data, {} MiB: startup imports it and keeps the original", bytes >> 20);
             (text, bytes, false)
         }
-        Ok(Found::Nothing) => ("none yet: a start makes a new member".to_owned(), 0, true),
+        Ok(Found::Nothing) => ("none yet: startup creates a new member".to_owned(), 0, true),
     };
     report.add("data", format!("{}: {text}", folder.display()));
     if has_former_layout(folder) {
-        report.add(WARNING, "a start moves the data from etchd to member/etchd if it can: backups of the folder etchd have to change");
+        report.add(
+            WARNING,
+            "startup moves the data from etchd to member/etchd if possible: update backups that refer \
+                             to the etchd subdirectory",
+        );
     }
     if config.cluster.force_new_cluster && !is_new {
         report.add(
             WARNING,
-            "--force-new-cluster: this member goes on alone with its data, and all others are dropped from the cluster; \
-             stop them before the start",
+            "--force-new-cluster: this member keeps its data, and all other members are dropped from the cluster; stop \
+             them before you start this member",
         );
     }
     for place in std::iter::once(folder.as_path()).chain(log) {
@@ -171,17 +176,17 @@ fn check_data(config: &Config, report: &mut Report) -> bool {
 fn check_disk(place: &Path, needed: u64) -> Result<String, String> {
     let mut existing = std::path::absolute(place).unwrap_or_else(|_| place.to_owned());
     while !existing.exists() && existing.pop() {}
-    let failed = |error| format!("{} can't be used: {error}", existing.display());
+    let failed = |error| format!("{} is not usable: {error}", existing.display());
     if !existing.is_dir() {
         return Err(failed(std::io::ErrorKind::NotADirectory.into()));
     }
     system::may_write(&existing).map_err(failed)?;
     let free = File::open(&existing).and_then(|folder| system::available_bytes(folder.as_fd()));
     let free = free.map_err(failed)?;
-    let text = format!("{} MiB are free below {}", free >> 20, existing.display());
+    let text = format!("{} MiB free in {}", free >> 20, existing.display());
     // A member with data starts on a full disk, so that data can be deleted.
     if needed > 0 && free < needed + RESERVE_BYTES {
-        return Err(format!("{text}, and the start needs {}", (needed + RESERVE_BYTES) >> 20));
+        return Err(format!("{text}, but startup needs {} MiB", (needed + RESERVE_BYTES) >> 20));
     }
     Ok(text)
 }
@@ -194,10 +199,10 @@ fn check_members(config: &Config, report: &mut Report) {
                 report.add("member", format!("{:x}: {}={urls}", member.id, member.name));
             }
             if bootstrap.joins {
-                report.add("cluster", "it exists already, and is asked for the member's id");
+                report.add("cluster", "already exists; the member ID is fetched from it at startup");
             }
         }
-        (Err(_), Some(_)) => report.add("cluster", "its members are asked for at the start"),
+        (Err(_), Some(_)) => report.add("cluster", "members are discovered at startup"),
         (Err(error), None) => report.problems.push(error.to_string()),
     }
 }
@@ -271,9 +276,11 @@ mod tests {
             judge(&from_arguments(&flags).expect("the flags are right")).problems.join("; ")
         };
         assert_eq!(problems(""), "");
-        assert!(problems("--shadow --initial-cluster-state=existing").contains("the data of a voter"));
+        assert!(
+            problems("--shadow --initial-cluster-state=existing").contains("belongs to a voting etcd member")
+        );
         fs::write(format!("{folder}/member/snap/db"), [1; 16_384]).expect("it can be written");
-        assert!(problems("").contains("the database is damaged"), "{}", problems(""));
+        assert!(problems("").contains("the database is corrupt"), "{}", problems(""));
     }
 
     #[test]
@@ -299,7 +306,7 @@ mod tests {
             );
             let flags: Vec<String> = flags.split_whitespace().map(str::to_owned).collect();
             let report = judge(&from_arguments(&flags).expect("the flags are right"));
-            assert!(report.lines.iter().any(|(_, text)| text.ends_with("a start makes a new member")));
+            assert!(report.lines.iter().any(|(_, text)| text.ends_with("startup creates a new member")));
             report.problems.join("; ")
         };
         assert_eq!(problems("http://127.0.0.1:0", ""), "");

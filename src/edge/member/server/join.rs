@@ -40,7 +40,7 @@ const ELECTIONS_AWAITED: u32 = 6;
 /// # Errors
 /// Returns an error if they cannot be found, or do not accept this member.
 pub(super) fn discover_members(config: &mut Config, entrance: &mut Entrance) -> Result<(), StartError> {
-    let _waiting = Waiting::begin("looking for the other members");
+    let _waiting = Waiting::begin("discovering the other members");
     if let Some(discovery) = &config.cluster.discovery {
         let found = discovery::find(discovery)?;
         let is_trusted = |peers: &Tls| peers.settings.authorities.is_some();
@@ -80,7 +80,8 @@ fn check_new(bootstrap: &Bootstrap, secure: Option<&Members>) -> Result<(), Star
     if found.is_some_and(|(_, members)| has_started(bootstrap.member_id, &members)) {
         return Err(bootstrapped(
             bootstrap.member_id,
-            "its data is gone: remove it with `etcdctl member remove`, add it again, and start it as that says",
+            "this member has lost its data: remove it with `etcdctl member remove`, add it again, and start it with \
+             the settings that `etcdctl member add` prints",
         ));
     }
     Ok(())
@@ -104,15 +105,17 @@ fn check_return(found: &Bootstrap, secure: Option<&Members>, election: Duration)
         if Clock.now() > until {
             return Err(bootstrapped(
                 found.member_id,
-                "its data is gone, and the other members have no leader without it: start those that are down. If they are \
-                 lost, too, continue with a survivor, as `etchd recover` says",
+                "this member has lost its data, and the other members have no leader without it: start the members \
+                 that are down. If they are also lost, run `etchd recover` for the steps to recover from a surviving \
+                 member",
             ));
         }
         sleep(election / 10);
     }
     tracing::warn!(
-        what_to_do = "if it ends with `tocommit is out of range`, start it again after `etcdctl move-leader`, or replace it",
-        "this member has lost its data, and returns under its former id"
+        what_to_do = "if the member exits with `tocommit is out of range`, run `etcdctl move-leader` and restart the \
+                      member, or replace it",
+        "this member has lost its data and is rejoining with its previous ID"
     );
     Ok(())
 }
@@ -166,7 +169,7 @@ fn find_cluster(bootstrap: Bootstrap, secure: Option<&Members>) -> Result<Bootst
     Err(mismatch.unwrap_or_else(|| {
         refused(
             "cannot fetch cluster info from peer urls: could not retrieve cluster information from the given URLs",
-            advice.as_deref().unwrap_or("look whether the members that --initial-cluster names can be reached from here"),
+            advice.as_deref().unwrap_or("check that the members in --initial-cluster are reachable from this host"),
         )
     }))
 }
@@ -206,7 +209,8 @@ fn find_own(named: &Bootstrap, members: &[Member]) -> Result<u64, &'static str> 
         .ok_or("error validating peerURLs: unmatched member while checking PeerURLs")
 }
 
-const ADVICE: &str = "add this member with `etcdctl member add` first, and start it with the --initial-cluster that this prints";
+const ADVICE: &str = "add this member with `etcdctl member add` first, and start it with the --initial-cluster value \
+                      that the command prints";
 
 fn refused(what: &str, advice: &str) -> StartError {
     StartError::Other { what: what.to_owned(), advice: advice.to_owned() }
@@ -245,7 +249,7 @@ fn request(
 ) -> Result<(Response, Vec<u8>), Failure> {
     let socket = dial(url, timeout).map_err(|why| match why {
         DialFailed::Refused => "connection refused".to_owned(),
-        _ => "the host is unknown, or does not answer".to_owned(),
+        _ => "the host is unknown or does not respond".to_owned(),
     })?;
     // The functions that are called here work for Unix sockets, too.
     let mut stream = DeadlineStream { stream: TcpStream::from(socket), end: Deadline::after(timeout) };
@@ -255,8 +259,8 @@ fn request(
         Some(secure) => Some(secure.connect(url)?),
         None if is_secure => {
             return Err(advised(
-                "this member has no certificate for other members",
-                "give it --peer-cert-file, --peer-key-file and --peer-trusted-ca-file",
+                "this member has no peer certificate",
+                "set --peer-cert-file, --peer-key-file and --peer-trusted-ca-file",
             ));
         }
         None => None,
@@ -305,7 +309,8 @@ fn request(
     Ok((response, content))
 }
 
-const TLS_ADVICE: &str = "the members can be reached, but TLS fails, as the warnings before this say: compare --peer-cert-file and --peer-trusted-ca-file with theirs";
+const TLS_ADVICE: &str = "the peers are reachable, but TLS fails (see the preceding warnings): compare this member's \
+                          --peer-cert-file and --peer-trusted-ca-file with theirs";
 
 fn advised(error: &str, advice: &str) -> Failure {
     Failure { error: error.to_owned(), advice: Some(advice.to_owned()) }
@@ -313,8 +318,8 @@ fn advised(error: &str, advice: &str) -> Failure {
 
 fn not_a_member() -> Failure {
     advised(
-        "the answer is not that of a member",
-        "--initial-cluster has to name the peer URLs of the members, with the scheme that `etcdctl member list` shows",
+        "the response is not from a peer endpoint",
+        "--initial-cluster must list the members' peer URLs, with the scheme that `etcdctl member list` shows",
     )
 }
 
@@ -323,8 +328,8 @@ fn not_a_member() -> Failure {
 fn broken(error: io::Error) -> Failure {
     match error.kind() {
         ErrorKind::UnexpectedEof | ErrorKind::ConnectionReset | ErrorKind::BrokenPipe => advised(
-            "the connection was closed without an answer",
-            "the members can be reached, but close the connection: look for `rejected connection on peer endpoint` in their logs",
+            "the connection was closed without a response",
+            "the peers are reachable, but close the connection: look for `rejected connection on peer endpoint` in their logs",
         ),
         _ => reason(&error).into(),
     }

@@ -110,8 +110,8 @@ pub fn serve(config: Config) -> Result<Stop, StartError> {
     // This has to come before the thread is pinned to a processor.
     let cpus = cpus(&config);
     background::start().map_err(|error| StartError::Other {
-        what: format!("no thread can be started for work in the background: {error}"),
-        advice: "raise the limit of processes".to_owned(),
+        what: format!("cannot start a background thread: {error}"),
+        advice: "raise the process limit".to_owned(),
     })?;
     if config.threads.has_profiles {
         profile::enable();
@@ -119,8 +119,8 @@ pub fn serve(config: Config) -> Result<Stop, StartError> {
     }
     if let Some(config) = &config.traces {
         traces::start(config).map_err(|error| StartError::Other {
-            what: format!("no thread can be started that sends traces: {error}"),
-            advice: "raise the limit of processes".to_owned(),
+            what: format!("cannot start the trace exporter thread: {error}"),
+            advice: "raise the process limit".to_owned(),
         })?;
     }
     if let Some(warning) = crate::shortage::quota_warning(config.sequencer.quota_bytes, memory::measure()) {
@@ -178,7 +178,7 @@ pub fn serve(config: Config) -> Result<Stop, StartError> {
 /// Waits until no other server has the data directory, as etcd does. With `--socket-reuse-port` a successor
 /// is started on purpose before its predecessor stops.
 fn await_predecessor(config: &Config) {
-    const WHAT: &str = "waiting until the server that has the data directory ends";
+    const WHAT: &str = "waiting for the server that is using the data directory to exit";
     if is_in_use(&config.storage.data_dir) {
         tracing::warn!(data_dir = %config.storage.data_dir.display(), "{WHAT}");
         let _waiting = Waiting::begin(WHAT);
@@ -249,7 +249,7 @@ fn serve_by<I: HostIo>(
     match data.note_log() {
         // The note only helps later starts to notice that the log is missing. On a full disk, the server has
         // to run now, so that data can be deleted.
-        Err(error) if error.is_full() => tracing::warn!(%error, "this start does not note where the log is"),
+        Err(error) if error.is_full() => tracing::warn!(%error, "failed to record the WAL location"),
         noted => noted.map_err(data_error)?,
     }
     if !data.has_checked_members() && !log.may_have_wrong_members() {
@@ -261,7 +261,7 @@ fn serve_by<I: HostIo>(
     }
     // This has to come before the other threads are started, because they inherit it.
     if let Err(error) = system::ask_for_short_turns(TURN_NANOSECONDS) {
-        tracing::debug!(%error, "the scheduler gives turns of the usual length");
+        tracing::debug!(%error, "using the kernel scheduler's default time slice");
     }
     // The rings of the other cores come first, because they are necessary. What the first core registers in
     // addition to its ring is optional.
@@ -285,7 +285,7 @@ fn cpus(config: &Config) -> Vec<usize> {
         tracing::warn!(
             shards = config.threads.shards,
             processors = cpus.len(),
-            "--pin has no effect: there are more shards than processors"
+            "--pin has no effect: there are more shards than CPUs"
         );
         return Vec::new();
     }
@@ -294,7 +294,7 @@ fn cpus(config: &Config) -> Vec<usize> {
 
 fn pin_error(error: std::io::Error) -> StartError {
     StartError::Other {
-        what: format!("--pin: the thread can't be tied to its processor: {error}"),
+        what: format!("--pin: cannot pin the thread to its CPU: {error}"),
         advice: "start without --pin".to_owned(),
     }
 }
@@ -321,7 +321,7 @@ fn files(config: &Config) -> DataDirectory {
 /// failure is no reason to stop.
 fn note_checked_members(data: &DataDirectory) {
     if let Err(error) = data.note_checked_members() {
-        tracing::warn!(%error, "this start does not note that the list of members is right");
+        tracing::warn!(%error, "failed to record that the member list is confirmed");
     }
 }
 
@@ -474,7 +474,7 @@ fn run_member<I: HostIo>(
     core.io().listen(client_listeners);
     let failed = |error: std::io::Error| StartError::Other {
         what: error.to_string(),
-        advice: "free resources".into(),
+        advice: "free up system resources".into(),
     };
     let mut signals = Signals::install().map_err(failed)?;
     let waker = core.io().waker();
@@ -522,23 +522,23 @@ fn become_ready<I: HostIo>(
         if status.has_other_data() {
             return Err(StartError::Other {
                 what: format!("{:x} found data inconsistency with peers", identity.member_id),
-                advice: "remove this member from the cluster and add it again without data, unless it is the others that are \
-                         damaged"
+                advice: "remove this member from the cluster and add it again without data, unless the corruption is \
+                         on the other members"
                     .to_owned(),
             });
         }
         let (applied, committed) = status.replayed();
         if first < applied && applied < committed {
-            progress.note("replaying the log", applied, committed);
+            progress.note("replaying the WAL", applied, committed);
         } else if applied < committed {
-            progress.wait("waiting for another member to send what this one lacks");
+            progress.wait("waiting for a peer to send the data that this member is missing");
         } else if status.doubts_members() {
             progress.wait(
-                "waiting for half of the voters and all learners but one to confirm the list of members, because an earlier release \
-                 has written this data: start them, or remove those that are gone for good",
+                "waiting for half of the voters and all learners but one to confirm the member list, because an \
+                 earlier release wrote this data: start those members, or remove any that are permanently lost",
             );
         } else if status.has_leader() {
-            progress.wait("waiting for the cluster to note where this member serves");
+            progress.wait("waiting for the cluster to record this member's client URLs");
         } else if status.members().len() == 1 {
             progress.wait("listening for an existing leader before this member elects itself");
         } else {
@@ -608,8 +608,9 @@ fn prepared(config: Config, waker: Waker, loaded: Arc<Mutex<Option<Loaded>>>) ->
 
 /// These are etcd's texts.
 const REMOVED: &str = "the member has been permanently removed from the cluster";
-const REMOVED_ADVICE: &str = "remove its data directory; to have it back, add it to the cluster as a new member, and start it with initial-cluster-state \
-     'existing', which has to be in the configuration file if there is one";
+const REMOVED_ADVICE: &str = "remove this member's data directory; to rejoin, add it to the cluster as a new member \
+                              and start it with initial-cluster-state 'existing', which must be set in the \
+                              configuration file if you use one";
 
 /// Ends a run. Before a restart within this process, everything that belonged to the run has to be gone,
 /// except for the listeners: those in use, and `listeners`.
@@ -644,7 +645,8 @@ fn ended<I: HostIo>(
         Stopped::Unfit(unfit) => unfit_stop(&unfit),
         Stopped::LogFailed(error) => Stop::LogFailed {
             what: format!("a write to the data directory failed: {error}"),
-            advice: "nothing was acknowledged after it; check the disk, then start again".to_owned(),
+            advice: "no write was acknowledged after the failure; check the disk, then restart the server"
+                .to_owned(),
         },
     })
 }
@@ -661,8 +663,8 @@ fn set_up_memory(config: &Config) {
         }
         Some(Err(error)) => tracing::warn!(
             %error,
-            what_to_do = "raise the limit of locked memory to unlimited (systemd: LimitMEMLOCK, Docker: --ulimit memlock), or give the \
-                          capability IPC_LOCK",
+            what_to_do = "set the locked memory limit to unlimited (systemd: LimitMEMLOCK, Docker: --ulimit memlock), \
+                          or grant the IPC_LOCK capability",
             "--memory-mlock has no effect"
         ),
     }
@@ -673,23 +675,23 @@ fn set_up_memory(config: &Config) {
 fn unfit_stop(unfit: &FatalError) -> Stop {
     let (what, advice) = match unfit {
         FatalError::Damaged { name, damage } => {
-            let what = format!("the checkpoint is damaged at {name}: {damage}");
+            let what = format!("the checkpoint is corrupt at {name}: {damage}");
             return Stop::LogFailed { what, advice: DAMAGED_ADVICE.to_owned() };
         }
         FatalError::LogLost { acknowledged: LogIndex(acknowledged), last: LogIndex(last) } => (
             format!(
-                "a part of this member's log is lost: it has acknowledged entries up to {acknowledged}, and has them up to {last} \
-                 (tocommit({acknowledged}) is out of range [lastIndex({last})])"
+                "part of this member's WAL is lost: the member acknowledged entries up to {acknowledged}, but its WAL \
+                 ends at {last} (tocommit({acknowledged}) is out of range [lastIndex({last})])"
             ),
-            "do not start it with this data again, which is an older copy or damaged: remove the member with `etcdctl member \
-             remove`, remove its data directory, and add it again with `etcdctl member add`. If you have just restored it on \
-             purpose, stop the old members instead"
+            "do not restart the member with this data, which is an older copy or is corrupt: remove the member with \
+             `etcdctl member remove`, remove its data directory, and add it again with `etcdctl member add`. If you \
+             have just restored it on purpose, stop the old members instead"
                 .to_owned(),
         ),
         FatalError::OtherList { teller: MemberId(teller), member: MemberId(member) } => (
             format!(
-                "the list of members in this data is wrong, or that of {teller:x}: they differ about the vote, the peer URLs or the \
-                 existence of {member:x}"
+                "the stored member list is wrong, either here or on member {teller:x}: the lists disagree on the \
+                 voting status, peer URLs or existence of member {member:x}"
             ),
             format!(
                 "if {member:x} is a learner that was never promoted, an older etcd lists it wrongly after `etcdctl member update`: \
@@ -697,19 +699,19 @@ fn unfit_stop(unfit: &FatalError) -> Stop {
             ),
         ),
         FatalError::Diverged { leader: MemberId(leader) } => (
-            format!("split brain: this member has run alone, and its data has diverged from that of the leader {leader:x}"),
+            format!("split brain: this member has run alone, and its data has diverged from the data on leader {leader:x}"),
             "remove the member with `etcdctl member remove`, move its data directory away, and add it again with `etcdctl member \
              add`. If you restored it on purpose, stop the old members and restore it again"
                 .to_owned(),
         ),
         FatalError::TooOld(cluster) => (
             format!(
-                "invalid downgrade; server version is lower than determined cluster version: this is {ETCD_VERSION}, the cluster \
-                 has decided on {cluster}"
+                "invalid downgrade; server version is lower than determined cluster version: the server version is \
+                 {ETCD_VERSION}, and the cluster version is {cluster}"
             ),
             format!(
-                "start a server of version {cluster} or newer; to go down by one minor version, first have the cluster do so: \
-                 `etcdctl downgrade enable`"
+                "start a server of version {cluster} or newer; to downgrade by one minor version, first run `etcdctl \
+                 downgrade enable` on the cluster"
             ),
         ),
     };

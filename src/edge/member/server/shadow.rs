@@ -17,12 +17,14 @@ use etchd_state::shadow::Verdict;
 pub(super) fn start(config: &Config) -> Result<Option<(ShadowConfig, Verdict)>, StartError> {
     let Some((delay, present_interval)) = config.sequencer.shadow else { return Ok(None) };
     let verdict = read(&VerdictFile::new(&config.storage.data_dir))?;
-    tracing::info!("this member is a shadow: it compares its data with the others', and changes nothing");
+    tracing::info!(
+        "this member is a shadow: it compares its data with the other members' data and changes nothing"
+    );
     if verdict.different > 0 {
         tracing::error!(
             revision = verdict.different_revision,
-            what_to_do = "do not migrate; etchd migrate tells more",
-            "the shadow has found a difference before this start"
+            what_to_do = "do not migrate; run etchd migrate for details",
+            "the shadow found a data mismatch before this restart"
         );
     }
     Ok(Some((ShadowConfig { delay, present_interval, began: (Clock.now(), Clock.unix_time()) }, verdict)))
@@ -42,17 +44,21 @@ pub(super) fn note_snapshot(config: &Config) -> Result<(), StartError> {
     if before.equal == 0 {
         return Ok(());
     }
-    tracing::warn!("a snapshot from the leader replaces the data of the shadow, so its count begins again");
+    tracing::warn!(
+        "a snapshot from the leader is replacing the shadow's data, so the comparison count is reset"
+    );
     file.write(&before.after_snapshot(Clock.unix_time().as_secs()).text()).map_err(failed("write", &file))
 }
 
 fn read(file: &VerdictFile) -> Result<Verdict, StartError> {
     let Some(text) = file.read().map_err(failed("read", file))? else { return Ok(Verdict::default()) };
     Verdict::parse(&text).ok_or_else(|| StartError::Other {
-        what: format!("the verdict of the shadow in {:?} is damaged, or of a later release", file.path()),
-        advice:
-            "remove that file to begin the comparisons anew; earlier logs say whether there was a difference"
-                .to_owned(),
+        what: format!(
+            "the shadow's verdict file {:?} is corrupt or was written by a later release",
+            file.path()
+        ),
+        advice: "remove that file to restart the comparisons; earlier logs show whether there was a mismatch"
+            .to_owned(),
     })
 }
 

@@ -68,8 +68,8 @@ impl CoreThreads {
             let body = move || run_core::<I>(cpu, receive_buffers, &say, &received);
             let spawned = thread::Builder::new().name(format!("shard-{core}")).spawn(body);
             let thread = spawned.map_err(|error| StartError::Other {
-                what: format!("thread {core} of {cores} can't be started: {error}"),
-                advice: "lower --shards, or raise the limit of processes".to_owned(),
+                what: format!("cannot start thread {core} of {cores}: {error}"),
+                advice: "lower --shards, or raise the process limit".to_owned(),
             })?;
             match ready.recv().expect("a thread says whether it is ready") {
                 Ready::Yes(waker) => others.push(Other { thread, waker, parts }),

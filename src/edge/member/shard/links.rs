@@ -190,7 +190,7 @@ impl Links {
                 // The connection is tried again several times a second.
                 if let Some(repeated) = self.failures.count(format!("{remote_addr} {error}"), now) {
                     let repeated = (repeated > 0).then_some(repeated);
-                    tracing::warn!(%remote_addr, error, repeated, what_to_do = advice, "no secure connection to another member");
+                    tracing::warn!(%remote_addr, error, repeated, what_to_do = advice, "TLS connection to a peer failed");
                 }
                 match tunnel.records(false) {
                     None => self.fail(io, conn, now),
@@ -470,7 +470,7 @@ impl Links {
                             from = format!("{:x}", from.0),
                             ?kind,
                             ?refused,
-                            "a member's message was not taken"
+                            "rejected a Raft message from a peer"
                         );
                     }
                 }
@@ -540,7 +540,7 @@ impl Links {
                 Err(error) => {
                     tracing::info!(
                         error,
-                        "reconnecting to a peer, because the TLS session can encrypt no more"
+                        "reconnecting to a peer because the TLS session can no longer encrypt data"
                     );
                     self.fail(io, conn, now);
                 }

@@ -83,14 +83,14 @@ impl Acceptor {
             return;
         }
         let what_to_do = if self.connections_max < limits::shard::CONNECTIONS_MAX {
-            "raise the limit of open files (ulimit -n, systemd: LimitNOFILE), or connect fewer clients"
+            "raise the open file limit (ulimit -n, systemd: LimitNOFILE), or reduce the number of client connections"
         } else {
-            "connect fewer clients"
+            "reduce the number of client connections"
         };
         tracing::warn!(
             connections_max = self.connections_max,
             what_to_do,
-            "further clients are turned away: as many are connected as are allowed"
+            "connection limit reached; rejecting new client connections"
         );
     }
 

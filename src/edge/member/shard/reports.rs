@@ -37,7 +37,7 @@ pub(super) fn log_link(news: &News, own: &Identity) {
         }
         News::Silent(member) => tracing::warn!(
             peer_id = %format_args!("{:x}", member.0),
-            "peer became inactive: it is not heard; this member goes on looking for it"
+            "peer became inactive: no messages received; this member keeps trying to reach it"
         ),
         News::OfOtherCluster { member, cluster: theirs } => tracing::error!(
             remote_peer_id = %format_args!("{:x}", member.0),
@@ -45,7 +45,7 @@ pub(super) fn log_link(news: &News, own: &Identity) {
             local_member_id = own,
             local_member_cluster_id = cluster,
             error = "cluster ID mismatch",
-            what_to_do = "look whether --initial-cluster and --initial-cluster-token are those that the cluster was made with",
+            what_to_do = "check that --initial-cluster and --initial-cluster-token match the values that the cluster was created with",
             "request sent was ignored by remote peer due to cluster ID mismatch"
         ),
         News::Stranger { member, cluster: theirs } => tracing::warn!(
@@ -53,12 +53,13 @@ pub(super) fn log_link(news: &News, own: &Identity) {
             remote_peer_cluster_id = %format_args!("{theirs:x}"),
             local_member_id = own,
             local_member_cluster_id = cluster,
-            "request cluster ID mismatch: a member of another cluster looks for its own here"
+            "request cluster ID mismatch: a member of another cluster tried to connect to this member"
         ),
         News::SnapshotFailed { member, reason } => tracing::warn!(
             remote_peer_id = %format_args!("{:x}", member.0),
             error = reason,
-            what_to_do = "look whether the member can be reached at its peer URL and has room on its disk; it is tried again after growing pauses",
+            what_to_do = "check that the member is reachable at its peer URL and has free disk space; the transfer is \
+                          retried with backoff",
             "failed to send database snapshot"
         ),
         News::ClockBehind { probe, drift } => tracing::warn!(
@@ -91,10 +92,10 @@ fn log_finding(own: &HistoryHash, finding: Finding) {
     let HistoryHash { revision, compact_revision, hash } = *own;
     match finding {
         Finding::Equal { members: 1 } => {
-            tracing::info!("the data equals that of 1 member up to revision {revision}")
+            tracing::info!("the data matches 1 member up to revision {revision}")
         }
         Finding::Equal { members } => {
-            tracing::info!("the data equals that of {members} members up to revision {revision}");
+            tracing::info!("the data matches {members} members up to revision {revision}");
         }
         Finding::Different { member, hash: peer_hash } => tracing::error!(
             revision,
@@ -103,7 +104,7 @@ fn log_finding(own: &HistoryHash, finding: Finding) {
             peer_id = %format_args!("{:x}", member.0),
             peer_hash,
             what_to_do = "do not migrate; stop the shadow, and keep its data directory as evidence; the cluster is not affected",
-            "the data of the shadow differs from that of the cluster"
+            "the shadow's data differs from the cluster's data"
         ),
         Finding::Disputed { member, hash: peer_hash } => tracing::error!(
             revision,
@@ -111,24 +112,25 @@ fn log_finding(own: &HistoryHash, finding: Finding) {
             hash,
             peer_id = %format_args!("{:x}", member.0),
             peer_hash,
-            what_to_do = "find the damaged member with `etcdctl endpoint hashkv --endpoints VOTERS --rev REVISION`, and replace it",
-            "the voters differ among themselves: some have the hash of the shadow, and this one has not"
+            what_to_do = "find the corrupt member with `etcdctl endpoint hashkv --endpoints VOTERS --rev REVISION`, and replace it",
+            "the voters disagree: some match the shadow's hash, but this voter does not"
         ),
         Finding::Behind { revision: cluster_revision } => tracing::warn!(
             revision,
             cluster_revision,
-            what_to_do = "look whether the shadow lacks disk space or memory, or can't reach the leader",
-            "the comparison does not count, because the shadow does not keep up with the voters"
+            what_to_do =
+                "check whether the shadow is low on disk space or memory, or cannot reach the leader",
+            "the comparison does not count, because the shadow is lagging behind the voters"
         ),
         Finding::OtherMembers { member } => tracing::warn!(
             peer_id = %format_args!("{:x}", member.0),
-            what_to_do = "unless members were just changed, run etchd migrate, which names the difference",
-            "the comparison does not count, because this voter has another list of members than the shadow"
+            what_to_do = "unless the membership has just changed, run etchd migrate to see the difference",
+            "the comparison does not count, because this voter and the shadow have different member lists"
         ),
         Finding::Unknown => tracing::info!(
             revision,
             compact_revision,
-            "the data could not be compared, because no member has given a hash of the same revisions; it is tried again"
+            "the data could not be compared, because no member returned a hash for the same revisions; will retry"
         ),
     }
 }
@@ -156,11 +158,11 @@ pub(super) fn log(report: &Report, own: &Identity, folders: &Folders, compacting
             current_leader_member_id = own,
             transferee_member_id = %format_args!("{:x}", to.0),
             reason = match reason {
-                HandOverReason::Operator => "an operator has asked for it",
-                HandOverReason::Stop => "this member stops",
-                HandOverReason::Removal => "this member is to be removed",
-                HandOverReason::StuckDisk => "the disk of this member's log is stuck",
-                HandOverReason::Memory { .. } => "this member is short of memory",
+                HandOverReason::Operator => "requested by an operator",
+                HandOverReason::Stop => "this member is shutting down",
+                HandOverReason::Removal => "this member is being removed",
+                HandOverReason::StuckDisk => "this member's WAL disk is stalled",
+                HandOverReason::Memory { .. } => "this member is low on memory",
                 HandOverReason::Reluctance => "this member has --avoid-leading",
             },
             "leadership transfer starting"
@@ -213,9 +215,9 @@ pub(super) fn log(report: &Report, own: &Identity, folders: &Folders, compacting
             );
             if major_minor(from) < major_minor(to) {
                 tracing::warn!(
-                    what_to_do = "to go back to an older etcd, go down by one minor version at a time: `etcdctl downgrade enable`, \
-                                  then replace every member by an etcd of that version",
-                    "the cluster's version has risen: an etcd that is older than {} can't be a member any more",
+                    what_to_do = "to roll back to an older etcd, downgrade one minor version at a time: run `etcdctl \
+                                  downgrade enable`, then replace every member with an etcd member of that version",
+                    "the cluster version was raised: etcd servers older than {} can no longer be members",
                     minor(to)
                 );
             }
@@ -246,7 +248,7 @@ pub(super) fn log(report: &Report, own: &Identity, folders: &Folders, compacting
             peer_id = %format_args!("{:x}", teller.0),
             about_id = %format_args!("{:x}", member.0),
             what_to_do = %format_args!("if this member does not become ready although the others have a leader, {WRONG_LIST_ADVICE}"),
-            "another member has another list of members than the one that an earlier release has stored here; this one may only be behind"
+            "a peer's member list differs from the list that an earlier release stored here; this member may just be lagging"
         ),
         Report::ForeignLeader(peer) => tracing::error!(
             peer_id = %format_args!("{:x}", peer.0),
@@ -255,23 +257,24 @@ pub(super) fn log(report: &Report, own: &Identity, folders: &Folders, compacting
             "split brain: this member is the only voter in its data, but a peer with the same cluster ID leads or campaigns; ignoring that peer"
         ),
         Report::ShadowHasVote => tracing::error!(
-            what_to_do = "if that was not meant, remove it with `etcdctl member remove` before you stop it",
-            "the shadow has a vote, so it is an ordinary member now and compares nothing"
+            what_to_do =
+                "if this was unintended, remove the member with `etcdctl member remove` before you stop it",
+            "the shadow was promoted to a voter, so it is now an ordinary member and no longer compares data"
         ),
         Report::DataAge { is_too_old: true, limit } => tracing::warn!(
             limit = ?limit,
-            what_to_do = "look at the connection to the leader, and at this member's disk",
-            "the data of this learner is older than --learner-max-age, so it sends its watchers away"
+            what_to_do = "check the connection to the leader and this member's disk",
+            "this learner's data is older than --learner-max-age; disconnecting its watchers"
         ),
-        Report::DataAge { .. } => tracing::info!("the data of this learner is new enough again"),
-        Report::Disarming => tracing::info!(
-            "the data has stayed below 90 % of the quota, so this member ends the alarm NOSPACE"
-        ),
+        Report::DataAge { .. } => tracing::info!("this learner's data is within --learner-max-age again"),
+        Report::Disarming => {
+            tracing::info!("the data has stayed below 90 % of the quota; disarming the NOSPACE alarm")
+        }
         Report::AlarmRaised(alarm) => {
             tracing::warn!(alarm = alarm.kind(), from = %format_args!("{:x}", alarm.member_id), "alarm raised");
         }
         Report::AlarmActive(alarm) => {
-            tracing::warn!(alarm = alarm.kind(), from = %format_args!("{:x}", alarm.member_id), "an alarm from before this start is still active");
+            tracing::warn!(alarm = alarm.kind(), from = %format_args!("{:x}", alarm.member_id), "an alarm raised before this member started is still active");
         }
         Report::LargestPrefixes(largest) => {
             let shown =
@@ -287,8 +290,8 @@ pub(super) fn log(report: &Report, own: &Identity, folders: &Folders, compacting
         }
         Report::DiskFull { disk, is_alone } => tracing::warn!(
             disk = match disk {
-                Disk::Log => "that of the log (--wal-dir, if it is given)",
-                Disk::Data => "that of the data directory",
+                Disk::Log => "WAL (--wal-dir, if set)",
+                Disk::Data => "data directory",
             },
             path = %match disk {
                 Disk::Log => folders.log.display(),
@@ -297,45 +300,47 @@ pub(super) fn log(report: &Report, own: &Identity, folders: &Folders, compacting
             mib_needed = ROOM_AGAIN_BYTES >> 20,
             "no space on the disk: {}",
             if *is_alone {
-                "until there is, what would add to the data is refused; reads, deletes and compactions work"
+                "writes that add data are rejected until space is freed; reads, deletes and compactions still work"
             } else {
-                "this member can't follow the others until there is, and sends its clients to them"
+                "this member cannot replicate until space is freed, and sends its clients to other members"
             }
         ),
-        Report::DiskHasRoom => tracing::info!("there is space on the disk again"),
+        Report::DiskHasRoom => tracing::info!("disk space is available again"),
         Report::ReadsFromDisk { bytes, budget } => tracing::info!(
             mib_data = bytes >> 20,
             mib_budget = budget >> 20,
-            "older values are read from the disk from now on, because the data has outgrown its part of the memory"
+            "older values are now read from disk, because the data has outgrown its memory budget"
         ),
         Report::FileDamaged { name, damage } => {
-            tracing::error!(file = %name, damage, "a file of the checkpoint is damaged on the disk: it is written again; check the disk");
+            tracing::error!(file = %name, damage, "a checkpoint file is corrupt and is being rewritten; check the disk");
         }
         Report::MemoryFull(memory) => tracing::warn!(
             mib_used = memory.used >> 20,
             mib_limit = memory.limit >> 20,
-            what_to_do = "raise the limit of memory, or delete keys and compact",
-            "no space in memory: until there is, this member refuses what would add to the data; reads, deletes and compactions work"
+            what_to_do = "raise the memory limit, or delete keys and compact",
+            "no space in memory: this member rejects writes that add data until memory is freed; reads, deletes and \
+             compactions still work"
         ),
         Report::RequestTooLarge { needed, left } => tracing::warn!(
             mib_needed = needed.div_ceil(1 << 20),
             mib_left = left >> 20,
-            what_to_do = "name fewer keys at a time, and compact after each part of a delete, or raise the limit of memory",
-            "no space in memory for a request, which was refused: lists take memory, and so do deleted keys until they are compacted"
+            what_to_do = "request fewer keys at a time and compact after each batch of deletes, or raise the memory limit",
+            "no space in memory for a request, which was rejected: range reads use memory, and so do deleted keys \
+             until they are compacted"
         ),
         Report::EntryWaits { needed, left } => tracing::error!(
             mib_needed = needed.div_ceil(1 << 20),
             mib_left = left >> 20,
             what_to_do =
                 "raise the memory limit (no restart is needed), or shrink the data and replace this member",
-            "no space in memory for the next entry of the log: this member has stopped following its cluster, and takes no writes"
+            "no space in memory for the next Raft entry: this member has stopped replicating and accepts no writes"
         ),
-        Report::MemoryHasRoom => tracing::info!("there is space in memory again"),
+        Report::MemoryHasRoom => tracing::info!("memory is available again"),
         Report::LearnerOverQuota { bytes, quota } => tracing::warn!(
             bytes,
             quota_size_bytes = quota,
             what_to_do = "raise --quota-backend-bytes before this member is promoted",
-            "the data is larger than the quota of this learner, which goes on; with a vote it would raise NOSPACE for the whole cluster"
+            "the data exceeds this learner's quota; it keeps replicating, but as a voter it would raise NOSPACE for the whole cluster"
         ),
         Report::SlowApply { operation, took } => {
             tracing::warn!(took = %go_duration(*took), request = operation, "apply request took too long");
@@ -477,8 +482,8 @@ impl ForeignClients {
         }
         tracing::warn!(
             clients = clients - self.told,
-            error = "the client speaks TLS, and this address does not",
-            what_to_do = "connect to http://, or serve by https:// in --listen-client-urls, with --cert-file and --key-file",
+            error = "the client sent a TLS handshake to a plaintext listener",
+            what_to_do = "connect with http://, or use https:// in --listen-client-urls and set --cert-file and --key-file",
             "rejected connection on client endpoint"
         );
         self.told = clients;
@@ -530,7 +535,7 @@ impl Leaderless {
         let Some((_, term)) = overdue else { return false };
         tracing::warn!(
             term = term.0,
-            "no leader is heard: writes and linearizable reads wait for the next one"
+            "no contact with a leader: writes and linearizable reads wait until a leader is elected"
         );
         true
     }

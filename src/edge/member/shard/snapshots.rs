@@ -145,7 +145,7 @@ impl Snapshots {
                     // Nothing that depends on the snapshot was acknowledged. This member may restart with its
                     // former state, and is sent the snapshot again.
                     Err(error) => {
-                        tracing::error!(error = %io::Error::from(error), "the state of another member can't be kept");
+                        tracing::error!(error = %io::Error::from(error), "failed to save the snapshot received from a peer");
                     }
                 }
                 // The delay gives the sender of the snapshot time to receive its answer.
@@ -157,7 +157,7 @@ impl Snapshots {
             && let Some(repeated) = self.failures.count(error.clone(), now)
         {
             let repeated = (repeated > 0).then_some(repeated);
-            tracing::error!(error, repeated, "a snapshot of another member can't be taken");
+            tracing::error!(error, repeated, "failed to receive a snapshot from a peer");
         }
         peers.answer_snapshot(now, connection, taken.as_ref().copied().map_err(String::as_str));
     }
@@ -243,7 +243,7 @@ impl Outgoing {
             }
             tracing::info!(
                 to = format!("{:x}", to.0),
-                "sending a snapshot: the log does not go back far enough"
+                "sending a snapshot: the Raft log no longer has the entries that the peer needs"
             );
         }
         if let Some(fetch) = work.take_fetch() {

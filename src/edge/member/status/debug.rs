@@ -27,9 +27,9 @@ const INDEX: &str = "<html>
 <body>
 <h1>/debug/pprof/</h1>
 <ul>
-<li><a href='profile?seconds=30'>profile</a>: the CPU time of each function. Give the time as <code>seconds</code>, and look at
+<li><a href='profile?seconds=30'>profile</a>: the CPU time of each function. Set the duration with <code>seconds</code>, and view
 the result with <code>go tool pprof</code>.</li>
-<li><a href='cmdline'>cmdline</a>: the arguments of this server.</li>
+<li><a href='cmdline'>cmdline</a>: this server's command line.</li>
 </ul>
 </body>
 </html>
@@ -71,7 +71,7 @@ pub(super) fn decide(method: &str, path: &str, query: &str) -> Option<Step> {
         name if PROFILES_OF_GO.contains(&name) => text(
             501,
             format!(
-                "there is no profile {name:?}, because this server has no Go runtime: see /debug/pprof/ for what there is\n"
+                "there is no profile {name:?}, because this server has no Go runtime: see /debug/pprof/ for the available profiles\n"
             ),
         ),
         _ => text(404, "Unknown profile\n".to_owned()),

@@ -294,7 +294,7 @@ fn checks_response(
     for name in names {
         let failure = match *name {
             DATA_CORRUPTION => status.alarms.contains(&Alarm::Corrupt).then_some("alarm activated: CORRUPT"),
-            NON_LEARNER if status.is_stale_learner => Some("the data of this learner is too old"),
+            NON_LEARNER if status.is_stale_learner => Some("this learner's data is too old"),
             NON_LEARNER => status.is_learner.then_some("not supported for learner"),
             LINEARIZABLE_READ => read.err(),
             // A serializable read only needs memory, so a server that answers can do it.

@@ -139,18 +139,18 @@ impl Exporter {
             Err(Failure::Unreachable(reason) | Failure::Passing(reason, _) | Failure::Refused(reason)) => {
                 if self.is_well && is_due("failure") {
                     self.is_well = false;
-                    tracing::warn!(%address, %reason, "the collector of traces takes no spans");
+                    tracing::warn!(%address, %reason, "failed to export spans to the trace collector");
                 }
             }
             Ok(partial) => {
                 if !std::mem::replace(&mut self.is_well, true) {
-                    tracing::info!(%address, "the collector of traces takes spans again");
+                    tracing::info!(%address, "the trace collector is accepting spans again");
                 }
                 if let Some((rejected, reason)) = partial.as_ref()
                     && is_due("partial success")
                 {
                     let reason = settings.without_secrets(reason);
-                    tracing::warn!(%address, rejected, %reason, "the collector of traces objects to some spans");
+                    tracing::warn!(%address, rejected, %reason, "the trace collector reported a problem with some spans");
                 }
             }
         }

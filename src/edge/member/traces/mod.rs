@@ -72,7 +72,7 @@ pub fn start(config: &Traces) -> std::io::Result<()> {
     }
     let (settings, ignored) = Settings::new(config, &|name| std::env::var(name).ok());
     for what in ignored {
-        tracing::warn!(%what, "ignored a setting of traces that can't be read");
+        tracing::warn!(%what, "ignored an invalid tracing setting");
     }
     let mut exporter = Exporter::new(settings);
     Builder::new().name("etchd-traces".into()).spawn(move || {
@@ -114,7 +114,7 @@ pub fn finish() {
     if let Some((stop, is_done)) = stop {
         drop(stop);
         if is_done.recv_timeout(Duration::from_secs(STOP_SECONDS)) == Err(RecvTimeoutError::Timeout) {
-            tracing::warn!("the last spans are not sent, because the collector of traces does not take them");
+            tracing::warn!("dropped the remaining spans because the trace collector is not accepting them");
         }
     }
 }

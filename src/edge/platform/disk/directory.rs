@@ -92,24 +92,24 @@ impl fmt::Display for DiskError {
         match self {
             DiskError::ForeignData(path) => write!(
                 formatter,
-                "data directory {path:?} holds data of etcd, which etchd does not read directly; it was left \
-                 unchanged. `etchd import {} --data-dir NEW` makes a directory of etchd out of it",
+                "data directory {path:?} contains etcd data, which etchd does not read directly; it was left \
+                 unchanged. Convert it with `etchd import {} --data-dir NEW`",
                 path.display()
             ),
             DiskError::UnfinishedImport(path) => write!(
                 formatter,
-                "an import into {path:?} has not ended, so its data is not there. Run `etchd import` again, which goes on with \
-                 it, or remove {UNFINISHED_IMPORT} there to begin with an empty cluster"
+                "an import into {path:?} did not finish, so the data is incomplete. Run `etchd import` again to resume \
+                 it, or remove {UNFINISHED_IMPORT} from that directory to start an empty cluster"
             ),
             DiskError::TwoStates(path) => write!(
                 formatter,
-                "data directory {path:?} has different data of etchd in member/etchd and in etchd; it was left unchanged. \
-                 Move the one away that you do not want to go on with"
+                "data directory {path:?} has conflicting etchd data in member/etchd and in etchd; it was left \
+                 unchanged. Move the copy that you do not want elsewhere"
             ),
             DiskError::OutdatedLog(path) => write!(
                 formatter,
-                "--wal-dir {path:?} has the log of earlier data, whose writes must not be applied to the imported data; \
-                 both were left unchanged"
+                "--wal-dir {path:?} contains a WAL from earlier data, whose writes must not be applied to the imported \
+                 data; both were left unchanged"
             ),
             DiskError::Locked { path, holder } => write!(
                 formatter,
@@ -187,7 +187,7 @@ impl DataDirectory {
         if let Some(imported) = data.imported_log() {
             let moved = imported_log::carry_out(&imported, &data.log);
             moved.map_err(|error| DiskError::Failed {
-                action: "move to --wal-dir the log in",
+                action: "move the WAL to --wal-dir from",
                 path: imported.path,
                 error,
             })?;
@@ -201,13 +201,17 @@ impl DataDirectory {
         }
         if home != *data_dir {
             let tidied = remove_leftovers(data_dir);
-            tidied.map_err(|error| DiskError::Failed { action: "tidy up", path: data_dir.clone(), error })?;
+            tidied.map_err(|error| DiskError::Failed {
+                action: "clean up",
+                path: data_dir.clone(),
+                error,
+            })?;
             let link = data_dir.join(OWN);
             if !is_there(&link)
                 && let Err(error) = make_link(&link).and_then(|()| sync_directory(data_dir))
             {
                 data.warnings.push(format!(
-                    "cannot make the link {link:?}, without which earlier releases do not start with this data: {error}"
+                    "cannot create the symlink {link:?}, which earlier releases need to start with this data: {error}"
                 ));
             }
         }
@@ -408,7 +412,7 @@ fn make_private_directory(path: &Path, warnings: &mut Vec<String>) -> Result<(),
             return Ok(());
         }
         Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-        Err(error) => return Err(failed("look at", error)),
+        Err(error) => return Err(failed("stat", error)),
     }
     DirBuilder::new()
         .recursive(true)
@@ -463,8 +467,8 @@ pub fn advice_on(error: &io::Error) -> &'static str {
     match error.raw_os_error() {
         Some(libc::ENOSPC | libc::EDQUOT) => "Free space on that file system, then start again",
         Some(libc::EACCES | libc::EPERM) => "Give the server's user access to it",
-        Some(libc::EROFS) => "Mount the file system writable",
-        Some(libc::EMFILE | libc::ENFILE) => "Raise the limit of open files",
+        Some(libc::EROFS) => "Mount the file system read-write",
+        Some(libc::EMFILE | libc::ENFILE) => "Raise the open file limit",
         _ => "",
     }
 }

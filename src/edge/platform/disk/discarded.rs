@@ -43,7 +43,7 @@ impl Discarded {
         if folder.exists() {
             thread::spawn(move || {
                 if let Err(error) = remove_content(&folder) {
-                    tracing::warn!(folder = %folder.display(), %error, "what is not needed any more can't be removed");
+                    tracing::warn!(folder = %folder.display(), %error, "failed to remove obsolete files");
                 }
                 // This fails if more folders were added meanwhile. Another call removes those.
                 drop(fs::remove_dir(&folder));

@@ -97,7 +97,7 @@ pub fn keep_etcd_out(data_dir: &Path) {
         tracing::warn!(
             file = %note_in(data_dir).display(),
             %error,
-            "cannot leave the file that keeps an etcd from starting with this directory"
+            "cannot write the marker file that prevents etcd from starting with this directory"
         );
     }
 }

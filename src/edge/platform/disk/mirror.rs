@@ -57,7 +57,7 @@ impl Mirror {
     /// The log has entries that were never mirrored, or the files can't be read or written.
     pub fn open(data_dir: &Path, identity: Identity, last: LogIndex) -> Result<Mirror, DiskError> {
         let path = data_dir.join("member").join("wal").join(NAME.to_string());
-        let failed = |error| DiskError::Failed { action: "mirror the log in", path: path.clone(), error };
+        let failed = |error| DiskError::Failed { action: "mirror the WAL to", path: path.clone(), error };
         let log = match fs::read(&path) {
             Ok(bytes) => {
                 let segment = Segment { name: NAME, bytes: Bytes::from(bytes) };
@@ -73,7 +73,8 @@ impl Mirror {
             (log.member, log.cluster) == (MemberId(identity.member_id), identity.cluster_id)
         });
         if mirrored < last || !is_same {
-            let text = "entries of the log are missing there; only a new data directory can have a mirror";
+            let text =
+                "the mirror is missing WAL entries; mirroring can only be enabled on a new data directory";
             return Err(failed(io::Error::other(text)));
         }
         let (file, writer) = match log {
@@ -175,7 +176,7 @@ mod tests {
         assert_eq!(entries, [entry(1, 1), entry(1, 2), entry(2, 3)]);
 
         let refused = open(4).expect_err("entry 4 was not mirrored").to_string();
-        assert!(refused.contains("are missing"), "{refused}");
+        assert!(refused.contains("is missing WAL entries"), "{refused}");
         let other = Identity { member_id: 9, ..IDENTITY };
         Mirror::open(&scratch.0, other, LogIndex(3)).expect_err("is of another member");
     }

@@ -99,7 +99,7 @@ impl Relocation {
     /// # Errors
     /// The data has left its former place, and a later step has failed. The next start goes on.
     pub fn carry_out(self) -> Result<Relocated, DiskError> {
-        self.carry_out_in_steps(&mut |step| tracing::debug!(step, "moving the data below member"))
+        self.carry_out_in_steps(&mut |step| tracing::debug!(step, "moving the data to member/etchd"))
     }
 
     fn carry_out_in_steps(self, on_step: OnStep<'_>) -> Result<Relocated, DiskError> {
@@ -116,7 +116,7 @@ impl Relocation {
             sync_directory(&self.member)?;
             sync_directory(&self.data_dir)
         };
-        finish().map_err(|error| failed("make the link", &self.from, error))?;
+        finish().map_err(|error| failed("create the symlink", &self.from, error))?;
         if is_there(&self.data_dir.join(COPIED)) {
             // A process that waits for the lock of the original must not get it, because it would go on with
             // the copy.
@@ -144,8 +144,8 @@ impl Relocation {
         tracing::warn!(
             data = %self.from.display(),
             outdated = %aside.display(),
-            what_to_do = "remove the outdated folder when this member is healthy",
-            "an earlier release has gone on with other data than that below member, and this start goes on from there"
+            what_to_do = "remove the outdated directory once this member is healthy",
+            "an earlier release ran with data that differs from member/etchd; continuing with that release's data"
         );
         Ok(())
     }
@@ -170,7 +170,7 @@ impl Relocation {
         // An operator who put the data on a separate disk may have left `member` on a small or temporary one.
         for folder in [self.from.clone(), self.from.join("log"), self.from.join("data")] {
             if folder.is_symlink() || device(&folder).is_ok_and(|device| device != own_device) {
-                return Err(io::Error::other(format!("{} is a link or a mount point", folder.display())));
+                return Err(io::Error::other(format!("{} is a symlink or a mount point", folder.display())));
             }
         }
         write_notes(&self.data_dir)?;
@@ -203,7 +203,7 @@ impl Relocation {
         let free = system::available_bytes(File::open(&self.member)?.as_fd())?;
         if free < needed {
             return Err(io::Error::other(format!(
-                "{} is on another file system, which has {} MiB free, and a copy needs {}",
+                "{} is on another file system, which has {} MiB free, but a copy needs {} MiB",
                 self.member.display(),
                 free >> 20,
                 needed.div_ceil(1 << 20)
@@ -212,7 +212,10 @@ impl Relocation {
         let unfinished = self.member.join(UNFINISHED);
         copy(&self.from, &unfinished, on_step)?;
         if !are_equal(&self.from, &unfinished)? {
-            return Err(io::Error::other(format!("the copy in {} differs", unfinished.display())));
+            return Err(io::Error::other(format!(
+                "the copy in {} differs from the original",
+                unfinished.display()
+            )));
         }
         on_step("the copy is compared");
         fs::rename(&unfinished, &self.to)?;
@@ -298,7 +301,7 @@ fn copy(from: &Path, to: &Path, on_step: OnStep<'_>) -> io::Result<()> {
         return sync_directory(to);
     }
     if !kind.is_file() {
-        return Err(io::Error::other(format!("{} is no plain file", from.display())));
+        return Err(io::Error::other(format!("{} is not a regular file", from.display())));
     }
     let (source, mut part) = (File::open(from)?, Vec::new());
     let mut target = OpenOptions::new().write(true).create_new(true).mode(0o600).open(to)?;

@@ -69,7 +69,7 @@ impl LogFiles {
 
     /// Returns the numbers and sizes of all segments, in the order of their numbers.
     pub fn segments(&self) -> Result<Vec<(u64, u64)>, DiskError> {
-        let failed = |error| self.failed("list the log's directory", error);
+        let failed = |error| self.failed("list the WAL directory", error);
         let mut segments = Vec::new();
         for entry in fs::read_dir(&self.path).map_err(failed)? {
             let entry = entry.map_err(failed)?;
@@ -98,7 +98,7 @@ impl LogFiles {
             system::prefer_huge_pages(content.spare_capacity_mut());
             file.read_to_end(&mut content).map(|_| content)
         };
-        read().map_err(|error| DiskError::Failed { action: "read log segment", path: path.clone(), error })
+        read().map_err(|error| DiskError::Failed { action: "read WAL segment", path: path.clone(), error })
     }
 
     /// Reads the first `bytes` bytes of a segment, or all of it if it is shorter.
@@ -108,14 +108,14 @@ impl LogFiles {
         let read = File::open(&path).and_then(|file| file.take(bytes as u64).read_to_end(&mut head));
         match read {
             Ok(_) => Ok(head),
-            Err(error) => Err(DiskError::Failed { action: "read log segment", path, error }),
+            Err(error) => Err(DiskError::Failed { action: "read WAL segment", path, error }),
         }
     }
 
     /// Makes a segment of `bytes` zeros. When this returns, the segment is durable and has its name.
     pub fn create_segment(&self, number: u64, bytes: u64) -> Result<(), DiskError> {
         self.make_segment(number, bytes, Pace::AtOnce).map_err(|error| DiskError::Failed {
-            action: "create log segment",
+            action: "create WAL segment",
             path: self.segment_path(number),
             error: error.into(),
         })
@@ -129,7 +129,7 @@ impl LogFiles {
             file.write_all_at(bytes, offset)?;
             self.sync(&file)
         };
-        write().map_err(|error| DiskError::Failed { action: "write log segment", path: path.clone(), error })
+        write().map_err(|error| DiskError::Failed { action: "write WAL segment", path: path.clone(), error })
     }
 
     /// Makes all segments durable in the state in which they are read from here on. Data that a failed write
@@ -143,7 +143,7 @@ impl LogFiles {
                 system::forget_cached(file.as_fd())
             };
             settle().map_err(|error| DiskError::Failed {
-                action: "sync log segment",
+                action: "sync WAL segment",
                 path: path.clone(),
                 error,
             })?;
@@ -186,7 +186,7 @@ impl LogFiles {
     /// Does the work of `recycle_segment` for a start, which needs another type of error.
     pub fn reuse_segment(&self, old: u64, number: u64) -> Result<(), DiskError> {
         self.recycle_segment(old, number).map_err(|error| DiskError::Failed {
-            action: "use log segment",
+            action: "use WAL segment",
             path: self.segment_path(old),
             error: error.into(),
         })
@@ -277,7 +277,7 @@ impl LogFiles {
 
     /// Removes segments that did not get their final names because of a crash.
     pub(super) fn remove_unfinished(&self) -> Result<(), DiskError> {
-        let failed = |error| self.failed("tidy up the log's directory", error);
+        let failed = |error| self.failed("clean up the WAL directory", error);
         for entry in fs::read_dir(&self.path).map_err(failed)? {
             let path = entry.map_err(failed)?.path();
             let is_unfinished = path.extension().is_some_and(|extension| extension == "tmp")
@@ -311,7 +311,7 @@ pub(super) fn keep_room_for_writes(file: &File) -> io::Result<()> {
     if system::file_system_kind(file.as_fd())? == BTRFS
         && let Err(error) = system::write_in_place(file.as_fd())
     {
-        tracing::warn!(%error, "btrfs copies the log on each write: a full disk will stop this server");
+        tracing::warn!(%error, "cannot disable btrfs copy-on-write for the WAL: a full disk will stop this server");
     }
     Ok(())
 }

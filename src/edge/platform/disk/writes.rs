@@ -111,7 +111,7 @@ impl LogWrites {
     /// progress at the same time.
     pub(crate) fn new(data: DataDirectory, nudger: Waker, depth: usize) -> Result<LogWrites, SetupError> {
         let files = FileThreads::start(&data, &nudger)
-            .map_err(|error| SetupError::of_step("start the threads for file work", error))?;
+            .map_err(|error| SetupError::of_step("start the file I/O threads", error))?;
         Ok(LogWrites {
             data,
             files,
@@ -334,8 +334,8 @@ impl LogWrites {
             let refused = |error: &io::Error| error.raw_os_error() == Some(libc::EOPNOTSUPP);
             if result.as_ref().is_err_and(refused) {
                 tracing::warn!(
-                    "the file system of the log refuses RWF_DSYNC: each write is followed by an fdatasync, which \
-                     is slower; put --wal-dir on ext4 or xfs"
+                    "the WAL's file system rejects RWF_DSYNC: each write is followed by an fdatasync, which is slower; \
+                     put --wal-dir on ext4 or xfs"
                 );
                 self.flush.tried(false);
                 write.state = WriteState::Waiting;
@@ -392,7 +392,7 @@ impl LogWrites {
                 WriteState::Done(result) if !self.failed => result,
                 WriteState::Done(Err(error)) => Err(error),
                 WriteState::Done(Ok(())) | WriteState::Waiting | WriteState::UnderWay(..) => {
-                    Err(io::Error::other("an earlier log write has failed"))
+                    Err(io::Error::other("an earlier WAL write failed"))
                 }
             };
             let token = write.token;

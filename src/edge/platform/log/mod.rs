@@ -100,7 +100,7 @@ impl LogConfig {
 pub fn set_up(config: &LogConfig) -> Result<(), String> {
     let outputs = Outputs::open(&config.outputs, config.rotation)?;
     if tracing::dispatcher::has_been_set() {
-        tracing::debug!("the log was set up before");
+        tracing::debug!("logging is already initialized");
         return Ok(());
     }
     begin(config, outputs.queued()?);
@@ -150,7 +150,7 @@ pub fn set_level(level: LogLevel) {
     if let Some(handle) = FILTER.get()
         && handle.reload(filter(level)).is_err()
     {
-        tracing::warn!("the level of the log can't be changed");
+        tracing::warn!("failed to change the log level");
     }
 }
 

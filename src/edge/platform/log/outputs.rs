@@ -143,7 +143,7 @@ impl Outputs {
                 }
             };
             let thread = thread::Builder::new().name("log".to_owned()).spawn(write);
-            thread.map_err(|error| format!("the thread for the log can't be started: {}", reason(&error)))?;
+            thread.map_err(|error| format!("cannot start the logging thread: {}", reason(&error)))?;
             queues.push(queue);
         }
         Ok(Queues(QUEUES.get_or_init(|| queues)))
@@ -151,7 +151,7 @@ impl Outputs {
 }
 
 fn tell_lost(lines: u64) {
-    tracing::warn!(lines, "lines of the log are lost: they came faster than they could be written");
+    tracing::warn!(lines, "dropped log lines because they arrived faster than they could be written");
 }
 
 /// The queues of the server's log, one for each output.

@@ -97,7 +97,7 @@ impl Progress {
             tracing::info!(percent, %per_second, seconds_left, %done, %total, "{what}");
             return;
         }
-        let figures = format!("{percent:>3} %, {per_second} a second, {seconds_left} s left ");
+        let figures = format!("{percent:>3} %, {per_second}/s, {seconds_left} s left ");
         // A line that the terminal has to break can't be written over.
         let width = (COLUMNS - 1).saturating_sub(what.len() + " [] ".len() + figures.len());
         let bar = "#".repeat(width * percent as usize / 100);
@@ -145,7 +145,7 @@ impl Progress {
 
 fn tell_systemd(what: &str) {
     if let Err(error) = systemd::notify_starting(what) {
-        tracing::debug!(%error, "systemd can't be told that the start goes on");
+        tracing::debug!(%error, "failed to notify systemd of startup progress");
     }
 }
 

@@ -39,7 +39,7 @@ impl Rotation {
         let value: Value = serde_json::from_str(json)
             .map_err(|error| format!("improperly formatted log rotation config: {error}"))?;
         let field = |name: &str| value.get(name).filter(|value| !value.is_null());
-        let wrong = |name: &str| format!("invalid log rotation config: {name} is of another type");
+        let wrong = |name: &str| format!("invalid log rotation config: {name} has the wrong type");
         let number = |name: &str| match field(name) {
             None => Ok(0),
             Some(number) => number.as_u64().ok_or_else(|| wrong(name)),

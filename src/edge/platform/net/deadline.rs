@@ -85,7 +85,7 @@ pub fn is_over(error: &io::Error) -> bool {
 
 /// The error of [`finish_call`] if the time is over. After this error alone, the wait for the answer can be
 /// continued.
-pub const NO_ANSWER: &str = "no answer in time";
+pub const NO_ANSWER: &str = "timed out waiting for a response";
 
 /// Sends a call that `client` has begun, and waits for its answer. An error means that the connection cannot
 /// be used any more.

@@ -78,7 +78,7 @@ impl Dialler {
         match self.orders.take().map_or_else(|| self.start(), Ok) {
             Ok(orders) => self.orders.insert(orders).send(Order::Dial(token, url.to_owned())),
             Err(error) => {
-                tracing::error!(%error, "no thread can be started to connect to other members: raise the limits of processes and of open files");
+                tracing::error!(%error, "cannot start a thread to connect to peers: raise the process and open file limits");
                 self.tell.send((token, Err(failure("dial", &error)))).expect("this has the receiver");
                 self.nudger.wake();
             }

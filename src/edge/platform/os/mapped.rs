@@ -26,9 +26,10 @@ use etchd_store::files::FileName;
 pub const EXIT_DISK_FAILED: i32 = 74;
 
 /// What an operator can do about a damaged file.
-pub const DAMAGED_ADVICE: &str = "keep a copy of the directory, and check the disk. If the cluster has other members, replace this \
-                                  one: `etcdctl member remove`, clear its directory, `etcdctl member add`. If it is alone, restore \
-                                  a backup, or save what can be read with `etchd inspect DIR --export FILE`";
+pub const DAMAGED_ADVICE: &str = "keep a copy of the data directory, and check the disk. If the cluster has other \
+                                  members, replace this member: run `etcdctl member remove`, clear its data directory, \
+                                  and run `etcdctl member add`. Otherwise, restore a backup, or export the readable \
+                                  data with `etchd inspect DIR --export FILE`";
 
 /// The most bytes that one request for reading ahead is sure to cover. The kernel cuts a longer one to the
 /// disk's setting.
@@ -74,7 +75,7 @@ impl Mapped {
         if COUNT.fetch_add(1, Ordering::Relaxed) + 1 == *COUNT_MAX {
             tracing::warn!(
                 what_to_do = "raise the sysctl vm.max_map_count",
-                "no further files can be mapped: newer values stay in memory"
+                "cannot mmap any more files: newer values stay in memory"
             );
         }
         Box::new(Mapped(name))
@@ -126,7 +127,7 @@ impl Backing for Mapped {
     fn damaged(&self, buffer: &[u8], offset: usize) -> ! {
         let file = file_at(buffer.as_ptr().addr()).unwrap_or_else(|| self.0.to_string());
         fail(&format!(
-            "the checkpoint is damaged at {file}: the record at byte {offset} is damaged; it was not served"
+            "the checkpoint is corrupt at {file}: the record at byte {offset} is corrupt and was not served"
         ))
     }
 }
@@ -163,7 +164,7 @@ fn catch_unreadable_pages() {
     extern "C" fn handle(_: libc::c_int, info: &libc::siginfo_t, _: *mut libc::c_void) {
         // SAFETY: the information about this signal has an address.
         let file = file_at(unsafe { info.si_addr() }.addr()).unwrap_or_else(|| "a mapped file".to_owned());
-        fail(&format!("{file} can't be read: the disk has failed, or the file was cut"));
+        fail(&format!("cannot read {file}: the disk has failed, or the file was truncated"));
     }
     // SAFETY: all zeros are a valid action.
     let mut action: libc::sigaction = unsafe { std::mem::zeroed() };
@@ -189,7 +190,7 @@ fn map_anywhere(file: &File, bytes: usize) -> io::Result<NonNull<u8>> {
 /// Maps the file of a segment. If that fails, no segment is mapped from now on.
 fn map(file: &File, bytes: usize) -> Option<NonNull<u8>> {
     let give_up = |error: &io::Error| {
-        tracing::warn!(%error, "a file of the checkpoint can't be mapped: newer values stay in memory");
+        tracing::warn!(%error, "cannot mmap a checkpoint file: newer values stay in memory");
         turn_off();
     };
     let start = map_anywhere(file, bytes).inspect_err(give_up).ok()?;

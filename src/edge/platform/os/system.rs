@@ -391,7 +391,10 @@ pub(crate) fn may_call(calls: &[libc::c_long]) -> Option<bool> {
 
 /// Returns the error that replaces a call which would kill the process.
 pub(crate) fn call_is_deadly() -> io::Error {
-    io::Error::new(io::ErrorKind::PermissionDenied, "a filter of system calls kills processes that do this")
+    io::Error::new(
+        io::ErrorKind::PermissionDenied,
+        "a seccomp filter kills processes that make this system call",
+    )
 }
 
 /// Restricts the calling thread to these processors.
@@ -515,7 +518,7 @@ pub fn lock_memory() -> io::Result<()> {
     // SAFETY: the kernel writes one rlimit into `limit`.
     check(unsafe { libc::getrlimit(libc::RLIMIT_MEMLOCK, &raw mut limit) })?;
     if limit.rlim_cur != libc::RLIM_INFINITY && !has_capability(CAP_IPC_LOCK) {
-        return Err(io::Error::other(format!("only {} bytes may be locked", limit.rlim_cur)));
+        return Err(io::Error::other(format!("the locked memory limit is only {} bytes", limit.rlim_cur)));
     }
     // SAFETY: the call takes no pointers.
     check(unsafe { libc::mlockall(libc::MCL_CURRENT | libc::MCL_FUTURE | libc::MCL_ONFAULT) }).map(drop)

@@ -100,7 +100,7 @@ fn record(time: Duration, is_wanted: &Weak<()>) -> Result<Vec<u8>, String> {
     if missed > 0 {
         tracing::warn!(
             samples = missed,
-            "the profile lacks some samples, because there were too many at a time"
+            "the profiler dropped some samples because too many arrived at once"
         );
     }
     Ok(format::encode(&stacks, PERIOD, begun_unix, took))

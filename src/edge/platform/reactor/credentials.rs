@@ -80,8 +80,7 @@ impl CredentialJobs {
             Err(error) => {
                 tracing::error!(
                     %error,
-                    "a password can't be checked, because no thread can be started for it: raise the limits of processes \
-                     and of open files"
+                    "cannot start a thread to verify a password: raise the process and open file limits"
                 );
                 asked.asker.tell(CredentialResult::Refused(TOO_MANY_JOBS));
             }
@@ -164,7 +163,7 @@ fn queue(processors: &[usize]) -> io::Result<&'static Queue> {
                 next.work();
             };
             if let Err(error) = start_thread(work) {
-                tracing::warn!(%error, "passwords are checked by fewer threads than there are processors");
+                tracing::warn!(%error, "password verification is using fewer threads than there are CPUs");
                 if started == 0 {
                     // This thread has to take all jobs, and is never idle again after the one that is kept
                     // for it.
@@ -190,6 +189,6 @@ fn start_thread(work: impl FnOnce() + Send + 'static) -> io::Result<()> {
 fn leave_the_loops_alone(processors: &[usize], niceness: i32) {
     let (placed, nicer) = (system::run_thread_on(processors), system::make_thread_nicer(niceness));
     if let Err(error) = placed.and(nicer) {
-        tracing::warn!(%error, "passwords are checked at the cost of other requests: allow sched_setaffinity and sched_setattr");
+        tracing::warn!(%error, "password verification will slow down other requests: allow sched_setaffinity and sched_setattr");
     }
 }

@@ -69,7 +69,7 @@ pub fn choose(
 
 /// Returns the warning of a server that uses epoll because of `error`.
 pub fn falls_back(error: &SetupError) -> String {
-    format!("serving by epoll, which is slower: {error}")
+    format!("falling back to epoll, which is slower: {error}")
 }
 
 #[cfg(test)]
@@ -81,12 +81,12 @@ mod tests {
     fn reasons() -> [(SetupError, &'static str); 6] {
         let error = io::Error::from_raw_os_error;
         [
-            (SetupError::Forbidden("receive by io_uring", error(libc::EPERM)), "kernel.io_uring_disabled"),
+            (SetupError::Forbidden("receive with io_uring", error(libc::EPERM)), "kernel.io_uring_disabled"),
             (SetupError::Absent, "Linux 6.1 or later"),
             (SetupError::Memory(error(libc::ENOMEM)), "ulimit -l"),
             (SetupError::Descriptors(error(libc::EMFILE)), "ulimit -n"),
-            (SetupError::Lacks("the single issuer mode"), "Linux 6.1 or later"),
-            (SetupError::Failed("receive by io_uring", error(libc::EIO)), "receive by io_uring"),
+            (SetupError::Lacks("IORING_SETUP_SINGLE_ISSUER"), "Linux 6.1 or later"),
+            (SetupError::Failed("receive with io_uring", error(libc::EIO)), "receive with io_uring"),
         ]
     }
 

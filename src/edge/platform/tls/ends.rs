@@ -43,12 +43,12 @@ enum Kind {
 impl Kind {
     fn advice(self) -> &'static str {
         match self {
-            Kind::Own => {
-                "put a new certificate and its key in the place of the files; the server notices it by itself"
+            Kind::Own => "replace the certificate and key files; the server reloads them automatically",
+            Kind::Generated => {
+                "remove the certificate and key files, and restart the server to generate new ones"
             }
-            Kind::Generated => "remove the file and its key, and restart the server, which makes new ones",
             Kind::Authorities => {
-                "add the next authority to the file on every member, and then renew the certificates that the old one has signed"
+                "add the new CA certificate to the file on every member, then renew the certificates that the old CA signed"
             }
         }
     }
@@ -101,7 +101,7 @@ impl CertificateEnds {
             }
         };
         if let Err(error) = thread::Builder::new().name("etchd-certs".into()).spawn(look) {
-            tracing::warn!(%error, "no thread can be started that looks when certificates end");
+            tracing::warn!(%error, "cannot start the thread that monitors certificate expiry");
         }
         ends
     }
@@ -141,8 +141,8 @@ impl News {
     fn text(self) -> &'static str {
         match self {
             News::Renewed => "a renewed certificate is in use",
-            News::EndsSoon => "a certificate ends soon",
-            News::HasEnded => "a certificate has ended: connections that need it fail",
+            News::EndsSoon => "a certificate expires soon",
+            News::HasEnded => "a certificate has expired: connections that depend on it will fail",
         }
     }
 }

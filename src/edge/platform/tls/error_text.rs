@@ -22,14 +22,14 @@ impl Failure {
             // The alert does not say which rule of the other side was broken. The list of names is the one
             // that has to change when a cluster grows.
             Error::AlertReceived(AlertDescription::BadCertificate) => Some(format!(
-                "the other member refuses the certificate of this one, and its log says why. If it has \
-                 --peer-cert-allowed-cn (allowed-cn in a file), add the common name {:?} there on all members, and restart \
-                 them one at a time",
+                "the peer rejected this member's certificate; the peer's log says why. If it uses \
+                 --peer-cert-allowed-cn (allowed-cn in a configuration file), add the common name {:?} to that setting \
+                 on all members, and restart them one at a time",
                 own.common_name()
             )),
             Error::InvalidCertificate(CertificateError::NotValidForName) => Some(
-                "this member refuses the certificate of the other one: add its name to --peer-cert-allowed-cn or \
-                 --peer-cert-allowed-hostname here. An earlier warning has the name"
+                "this member rejected the peer's certificate: add the peer's name to --peer-cert-allowed-cn or \
+                 --peer-cert-allowed-hostname on this member. An earlier warning shows the name"
                     .to_owned(),
             ),
             _ => None,
@@ -83,8 +83,8 @@ fn of_certificate(error: &CertificateError) -> String {
             "certificate specifies an incompatible key usage"
         }
         CertificateError::BadSignature => {
-            "signature is wrong or too weak: make certificates with keys of RSA with 2048 bits or more, ECDSA or Ed25519, \
-             and sign them with SHA-256 or better"
+            "signature is invalid or too weak: use RSA keys of at least 2048 bits, ECDSA keys or Ed25519 keys, and \
+             sign certificates with SHA-256 or stronger"
         }
         // This error only comes from names that the operator has required.
         CertificateError::NotValidForName => return "client certificate authentication failed".to_owned(),

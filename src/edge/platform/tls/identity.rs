@@ -17,7 +17,7 @@ use super::files::Files;
 use etchd_state::credentials::pem::{self, Mistake, Wanted};
 
 /// The keys that rustls signs with. etcd also takes RSA of 1024 bits.
-const KEYS: &str = "RSA of 2048 to 8192 bits, ECDSA with P-256, P-384 or P-521, or Ed25519";
+const KEYS: &str = "RSA with 2048 to 8192 bits, ECDSA with P-256, P-384 or P-521, or Ed25519";
 
 /// Gives each handshake the newest certificate and key. A pair that can't be used is logged, and the last
 /// good pair stays in use. This happens for a moment whenever an operator replaces the two files.
@@ -59,7 +59,7 @@ impl Identity {
                 cert_file = %self.paths[0].display(),
                 key_file = %self.paths[1].display(),
                 %error,
-                "failed to create peer certificate; the last one that was good goes on"
+                "failed to create peer certificate; continuing with the last valid certificate"
             ),
             Err(_) => {}
         }
@@ -119,7 +119,7 @@ pub(super) fn pair(
     let key = provider
         .key_provider
         .load_private_key(key)
-        .map_err(|error| format!("tls: failed to parse private key ({error}): it has to be {KEYS}"))?;
+        .map_err(|error| format!("tls: failed to parse private key ({error}): the key must be {KEYS}"))?;
     let public = certificate::public_key(leaf)?;
     if key.public_key().is_some_and(|known| *known != *public) {
         return Err("tls: private key does not match public key".to_owned());

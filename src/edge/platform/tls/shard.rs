@@ -194,7 +194,7 @@ impl Clients {
                     self.events.push_back(Event::Ended(key, false));
                 }
                 if let Some(error) = error {
-                    tracing::debug!(error = %error_text::of(&error), "a client's connection is broken");
+                    tracing::debug!(error = %error_text::of(&error), "a client TLS connection failed");
                     self.events.push_back(Event::Ended(key, true));
                 }
             }

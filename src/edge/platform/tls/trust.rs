@@ -61,10 +61,10 @@ impl<T> Trusting<T> {
             let file = path.display();
             match contents.and_then(|contents| self.add(&mut known, &contents)) {
                 Ok(added) => {
-                    tracing::info!(%file, added, "read the authorities again; removed ones are trusted until a restart")
+                    tracing::info!(%file, added, "reloaded the CA certificates; removed CAs stay trusted until a restart")
                 }
                 Err(error) => {
-                    tracing::warn!(%file, %error, "the authorities can't be read again; the former ones go on")
+                    tracing::warn!(%file, %error, "failed to reload the CA certificates; continuing with the previous ones")
                 }
             }
         }
@@ -91,7 +91,7 @@ impl<T> Trusting<T> {
         let begun = String::from_utf8_lossy(contents).matches("-----BEGIN CERTIFICATE-----").count();
         if all.len() == before && certificates(contents).count() < begun {
             return Err(
-                "a certificate is incomplete, or its BEGIN does not stand at the start of a line".to_owned()
+                "a certificate is incomplete, or its BEGIN marker is not at the start of a line".to_owned()
             );
         }
         Ok(all.len() - before)

@@ -172,10 +172,10 @@ impl Allowed {
             ?allowed,
             repeated = (repeated > 0).then_some(repeated),
             what_to_do = format!(
-                "if it should be let in, add its name to {setting} (in a file: allowed-{kind} under \
+                "to allow this certificate, add its name to {setting} (in a configuration file: allowed-{kind} under \
                  {whose}-transport-security) on all members, and restart them one at a time"
             ),
-            "refused a certificate whose name is not allowed"
+            "rejected a certificate whose name is not allowed"
         );
     }
 }
@@ -289,7 +289,7 @@ pub(super) fn authorities(path: Option<&Path>) -> Result<Vec<u8>, String> {
                 tracing::warn!(
                     file = %path.display(),
                     %cause,
-                    "no authority can be read from this file, so the certificates that it should vouch for are refused"
+                    "cannot read any CA certificate from this file, so certificates that depend on it are rejected"
                 );
             }
             Ok(contents)

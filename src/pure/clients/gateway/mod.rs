@@ -161,7 +161,7 @@ pub fn refusal(path: &str, status: u16) -> (u16, &'static str, String) {
     let (code, text) = match status {
         413 => (Code::ResourceExhausted, "grpc: received message larger than max"),
         429 => (Code::ResourceExhausted, Pressure::CLIENT_TEXT),
-        503 => (Code::Unavailable, "etcdserver: too many requests are under way, try again later"),
+        503 => (Code::Unavailable, "etcdserver: too many requests are in flight, try again later"),
         _ => (Code::InvalidArgument, reason(status)),
     };
     let json = String::from_utf8(self::status(code, text)).expect("JSON is text");

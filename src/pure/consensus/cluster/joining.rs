@@ -27,10 +27,12 @@ pub enum Incompatible {
 impl fmt::Display for Incompatible {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Incompatible::Older(version) => write!(f, "it has members of version {version}"),
-            Incompatible::Newer(version) => write!(f, "it has version {version}, this server is older"),
-            Incompatible::Downgrading => write!(f, "it is being downgraded"),
-            Incompatible::Unknown => write!(f, "no member has told its version"),
+            Incompatible::Older(version) => write!(f, "the cluster has members running version {version}"),
+            Incompatible::Newer(version) => {
+                write!(f, "the cluster has version {version}, and this server is older")
+            }
+            Incompatible::Downgrading => write!(f, "the cluster is being downgraded"),
+            Incompatible::Unknown => write!(f, "no member reported its version"),
         }
     }
 }
@@ -39,13 +41,13 @@ impl Incompatible {
     /// What the operator can do.
     pub fn advice(&self) -> &'static str {
         match self {
-            Incompatible::Older(_) => "upgrade all its members to etcd 3.5 or newer first",
-            Incompatible::Newer(_) => "start a server of that version, or a newer one",
+            Incompatible::Older(_) => "upgrade all members to etcd 3.5 or newer first",
+            Incompatible::Newer(_) => "start a server of that version or newer",
             Incompatible::Downgrading => {
-                "wait until that is over, or end it with `etcdctl downgrade cancel`; then start this member again"
+                "wait for the downgrade to finish, or cancel it with `etcdctl downgrade cancel`; then restart this member"
             }
             Incompatible::Unknown => {
-                "look whether its members run and can be reached from here, then start this member again"
+                "check that the other members are running and reachable from this host, then restart this member"
             }
         }
     }

@@ -80,7 +80,7 @@ impl SnapshotSender {
             self.finish(core, *to, Some(*took));
         } else {
             let text = String::from_utf8_lossy(&reply.body[..reply.body.len().min(REASON_BYTES_MAX)]);
-            self.fail(core, *to, format!("the member answered {}: {}", reply.status, text.trim()));
+            self.fail(core, *to, format!("the peer responded with {}: {}", reply.status, text.trim()));
         }
         Next::Close
     }

@@ -410,7 +410,7 @@ fn a_snapshot_that_can_not_be_kept_is_refused_before_its_end() {
     network.keep(1);
     network.run(Duration::from_secs(10));
     assert!(network.was_told(0, &Effect::Snapshot(SnapshotEvent::Sent { to: id(1), is_done: false })));
-    let reason = "the member answered 500: no space left on device".to_owned();
+    let reason = "the peer responded with 500: no space left on device".to_owned();
     assert!(news(&mut network, 0).contains(&News::SnapshotFailed { member: id(1), reason }));
 }
 

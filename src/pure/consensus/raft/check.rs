@@ -55,10 +55,10 @@ pub(super) fn check_envelope(
     if message.to != own || !known_sender || message.from == MemberId::NONE {
         return Err(MessageRefused::Misaddressed);
     }
-    possible(forwarded == (message.term == Term(0)), "a term where none belongs, or none where one does")?;
+    possible(forwarded == (message.term == Term(0)), "an unexpected or missing term")?;
     let numbers =
         [message.term.0, message.log_term.0, message.index.0, message.commit.0, message.reject_hint.0];
-    possible(numbers.into_iter().all(|number| number < NUMBER_MAX), "a number beyond all terms and indexes")
+    possible(numbers.into_iter().all(|number| number < NUMBER_MAX), "a term or index out of range")
 }
 
 /// Checks a message with a valid envelope against this member's state.
@@ -76,7 +76,7 @@ pub(super) fn check_content(message: &Message, own: Own<'_>) -> Result<(), Messa
             check_member(message, own)?;
             let counts = own.leads && message.term == own.term;
             let held = message.index.max(message.reject_hint);
-            possible(!counts || held <= own.last, "an answer beyond the leader's log")
+            possible(!counts || held <= own.last, "a response beyond the end of the leader's log")
         }
         MessageKind::HeartbeatResponse | MessageKind::VoteResponse | MessageKind::PreVoteResponse => {
             check_member(message, own)
@@ -96,7 +96,7 @@ fn check_member(message: &Message, own: Own<'_>) -> Result<(), MessageRefused> {
 }
 
 fn check_proposals(message: &Message) -> Result<(), MessageRefused> {
-    possible(!message.entries.is_empty(), "a proposal of nothing")?;
+    possible(!message.entries.is_empty(), "an empty proposal")?;
     let known = message.entries.iter().all(|entry| match entry.kind {
         EntryKind::Normal => !entry.payload.is_empty(),
         EntryKind::ConfChange => ConfChange::decode(&entry.payload).is_some(),
@@ -106,7 +106,7 @@ fn check_proposals(message: &Message) -> Result<(), MessageRefused> {
 }
 
 fn one_leader(message: &Message, own: Own<'_>) -> Result<(), MessageRefused> {
-    possible(!own.leads || message.term != own.term, "a second leader of the term")
+    possible(!own.leads || message.term != own.term, "a second leader in the same term")
 }
 
 fn check_append(message: &Message, own: Own<'_>) -> Result<(), MessageRefused> {
@@ -136,12 +136,21 @@ fn check_heartbeat(message: &Message, own: Own<'_>) -> Result<(), MessageRefused
 
 fn check_snapshot(message: &Message, own: Own<'_>) -> Result<(), MessageRefused> {
     one_leader(message, own)?;
-    let meta = message.snapshot.as_ref().ok_or(MessageRefused::Impossible("a snapshot without one"))?;
+    let meta = message
+        .snapshot
+        .as_ref()
+        .ok_or(MessageRefused::Impossible("a snapshot message without a snapshot"))?;
     let is_term = Term(0) < meta.term && meta.term <= message.term;
-    possible(is_term && LogIndex(0) < meta.index && meta.index.0 < NUMBER_MAX, "a snapshot of nothing")?;
+    possible(
+        is_term && LogIndex(0) < meta.index && meta.index.0 < NUMBER_MAX,
+        "a snapshot with an invalid term or index",
+    )?;
     let ConfState { voters, learners } = &meta.conf_state;
     possible(!voters.is_empty(), "a cluster without voters")?;
     let mut ids: Vec<MemberId> = voters.iter().chain(learners).copied().collect();
     ids.sort_unstable();
-    possible(ids[0] != MemberId::NONE && ids.windows(2).all(|pair| pair[0] < pair[1]), "a member twice")
+    possible(
+        ids[0] != MemberId::NONE && ids.windows(2).all(|pair| pair[0] < pair[1]),
+        "a duplicate or zero member ID",
+    )
 }

@@ -105,10 +105,14 @@ impl fmt::Display for Corrupt {
         if durable_to <= lsn {
             return write!(
                 f,
-                "{damage}: no power cut leaves that behind, and the write may have been acknowledged"
+                "{damage}: a power failure cannot cause this, and the write may have been acknowledged"
             );
         }
-        write!(f, "{damage}: it was durable up to position {}, but reads only up to {}", durable_to.0, lsn.0)
+        write!(
+            f,
+            "{damage}: the WAL was durable up to position {}, but is readable only up to {}",
+            durable_to.0, lsn.0
+        )
     }
 }
 
@@ -133,12 +137,12 @@ pub enum Damage {
 impl fmt::Display for Damage {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            Damage::SegmentHeader => "the first block can't be read",
+            Damage::SegmentHeader => "invalid segment header",
             Damage::ForeignSegment => "the file belongs to another data directory",
-            Damage::MissingSegment => "the file that follows is missing",
-            Damage::BatchHeader => "no entries can be read there",
-            Damage::Frame => "a check sum is wrong",
-            Damage::Content => "what is there does not fit to what is before it",
+            Damage::MissingSegment => "the next segment is missing",
+            Damage::BatchHeader => "invalid batch header",
+            Damage::Frame => "checksum mismatch",
+            Damage::Content => "the contents are inconsistent with the preceding records",
         })
     }
 }
@@ -163,9 +167,10 @@ impl End {
     pub fn warning(&self) -> Option<String> {
         let End::Torn { segment, offset } = self else { return None };
         Some(format!(
-            "the log ends with a write that is not whole, in {segment:016x}.log at byte {offset}, and it is left out. A power \
-             cut in the middle of a write leaves that behind, and then nobody was told that it was done. If the power did not \
-             fail, the disk has damaged it, and the last change before the stop may be lost"
+            "the WAL ends with a torn write in {segment:016x}.log at byte {offset}, which is discarded. This is \
+             expected after a power failure during a write, in which case the write was never acknowledged. If there \
+             was no power failure, the disk corrupted the write, and the last change before the server stopped may be \
+             lost"
         ))
     }
 }

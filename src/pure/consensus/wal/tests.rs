@@ -650,7 +650,8 @@ fn damage_to_the_last_write_is_told_from_a_torn_one() {
         match at_end(&images, &|image| image[at + byte] ^= 0x10) {
             Err(Refused::Corrupt(corrupt)) => {
                 assert!(
-                    corrupt.segment == segment && corrupt.to_string().contains("no power cut"),
+                    corrupt.segment == segment
+                        && corrupt.to_string().contains("a power failure cannot cause this"),
                     "{corrupt}"
                 );
             }

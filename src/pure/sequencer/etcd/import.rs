@@ -92,11 +92,11 @@ impl fmt::Display for Error {
             }
             Error::Removed => write!(f, "the member has been permanently removed from the cluster"),
             Error::OldCluster(version) | Error::NewCluster(version) => {
-                write!(f, "its cluster has other members, and version {version}")
+                write!(f, "its cluster has other members and runs version {version}")
             }
-            Error::NoMember => write!(f, "a snapshot does not say whose it is"),
-            Error::RevisionBump => write!(f, "the revision cannot be raised by so much"),
-            Error::Record(error) => write!(f, "the database is damaged: {error}"),
+            Error::NoMember => write!(f, "a snapshot does not identify its member"),
+            Error::RevisionBump => write!(f, "the revision bump is too large"),
+            Error::Record(error) => write!(f, "the database is corrupt: {error}"),
         }
     }
 }

@@ -123,23 +123,23 @@ impl From<entries::Error> for Error {
 impl fmt::Display for Error {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Error::Database(error) => write!(f, "the database is damaged: {error}"),
-            Error::Log(error) => write!(f, "the log is damaged: {error}"),
+            Error::Database(error) => write!(f, "the database is corrupt: {error}"),
+            Error::Log(error) => write!(f, "the WAL is corrupt: {error}"),
             Error::Entry(error) => write!(f, "{error}"),
             Error::Behind { database, snapshot } => write!(
                 f,
-                "the database has entries up to {} only, and the log begins after {}: a part is missing",
+                "the database has entries only up to {}, but the WAL begins after {}: entries are missing",
                 database.0, snapshot.0
             ),
             Error::LogEnds { database, log } => write!(
                 f,
-                "the log ends with entry {}, and the database has entries up to {}: a part of the log is missing",
+                "the WAL ends at entry {}, but the database has entries up to {}: part of the WAL is missing",
                 log.0, database.0
             ),
             Error::NoChecksum => {
-                write!(f, "the snapshot has no checksum at its end: it is cut short, or a copied db")
+                write!(f, "the snapshot has no checksum at its end: it is truncated, or is a copied db file")
             }
-            Error::Checksum => write!(f, "the snapshot is damaged: its checksum is another"),
+            Error::Checksum => write!(f, "the snapshot is corrupt: checksum mismatch"),
         }
     }
 }

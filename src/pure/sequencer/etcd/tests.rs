@@ -173,7 +173,7 @@ fn a_log_may_end_anywhere_in_its_last_file() {
     let segments = [segment(0, &case.log[..end - 5]), segment(1, &case.log)];
     let error = Log::read(&segments).unwrap_err().to_string();
     assert!(error.starts_with("0000000000000000-0000000000000000.wal: the record at byte "), "{error}");
-    assert!(error.ends_with(" is cut short"), "{error}");
+    assert!(error.ends_with(" is truncated"), "{error}");
 }
 
 #[test]
@@ -200,7 +200,7 @@ fn a_damaged_log_is_refused() {
     let missing = Log::read(&[segment(0, &case.log), segment(2, &case.log)]).unwrap_err();
     assert_eq!(
         missing.to_string(),
-        "0000000000000002-0000000000000000.wal does not follow the log file before it"
+        "0000000000000002-0000000000000000.wal does not follow the previous WAL file"
     );
 }
 
@@ -273,12 +273,12 @@ fn requests_that_etchd_does_not_know_are_told_by_name() {
     );
     assert_eq!(
         normal(&format!("{header} e24406 0a0175 120170")).unwrap_err(),
-        "log entry 7 sets a password in the form of etcd 3.4: start etcd once more, which puts it into the database"
+        "log entry 7 sets a password in the etcd 3.4 format: start etcd once more, so that it applies the entry to its database"
     );
     assert!(normal(&format!("{header} e2440a 0a0175 120170 1a020801")).is_ok(), "it needs none");
     assert_eq!(
         normal(&format!("{header} ba5100")).unwrap_err(),
-        "log entry 7 holds a request that etchd does not support (field 1303 of InternalRaftRequest)"
+        "log entry 7 contains a request that etchd does not support (field 1303 of InternalRaftRequest)"
     );
     assert_eq!(normal("ff").unwrap_err(), "log entry 7 cannot be decoded");
     assert!(decode(EntryKind::ConfChangeV2, b"").is_err());

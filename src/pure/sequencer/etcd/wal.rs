@@ -138,13 +138,13 @@ pub enum RecordError {
 impl fmt::Display for Error {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Error::Empty => write!(f, "there are no log files"),
-            Error::Sequence(name) => write!(f, "{name} does not follow the log file before it"),
+            Error::Empty => write!(f, "there are no WAL files"),
+            Error::Sequence(name) => write!(f, "{name} does not follow the previous WAL file"),
             Error::Record { segment, offset, error } => {
                 write!(f, "{segment}: the record at byte {offset} {error}")
             }
-            Error::Nameless => write!(f, "nothing in the log says which member wrote it"),
-            Error::Gap(index) => write!(f, "the log has no entry {}", index.0 + 1),
+            Error::Nameless => write!(f, "the WAL does not identify the member that wrote it"),
+            Error::Gap(index) => write!(f, "the WAL has no entry {}", index.0 + 1),
         }
     }
 }
@@ -152,11 +152,11 @@ impl fmt::Display for Error {
 impl fmt::Display for RecordError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            RecordError::CutShort => write!(f, "is cut short"),
+            RecordError::CutShort => write!(f, "is truncated"),
             RecordError::Undecodable => write!(f, "cannot be decoded"),
             RecordError::Checksum => write!(f, "has a wrong checksum"),
-            RecordError::Kind(kind) => write!(f, "is of the unknown type {kind}"),
-            RecordError::Identity => write!(f, "is of another member or cluster"),
+            RecordError::Kind(kind) => write!(f, "has unknown type {kind}"),
+            RecordError::Identity => write!(f, "belongs to another member or cluster"),
         }
     }
 }

@@ -272,8 +272,8 @@ fn apply_former(core: &mut Core, entry: &Entry, work: &mut Work) -> Outcome {
         Ok(Content::Nothing) => Outcome::Nothing,
         Ok(Content::Members(_)) => unreachable!("changes of members have a kind of their own"),
         Err(error) => panic!(
-            "{error}: it was written by a newer version or the log is damaged; start the version that wrote it, or \
-             replace this member. If it is alone, restore a backup"
+            "{error}: it was written by a newer version, or the WAL is corrupt; start the version that wrote it, or \
+             replace this member. In a single-member cluster, restore a backup"
         ),
     }
 }

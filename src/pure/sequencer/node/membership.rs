@@ -261,8 +261,7 @@ impl Membership {
         });
         let Some(change) = change.filter(|_| result != Err(MembershipError::Unreadable)) else {
             panic!(
-                "log entry {} changes the members in a way that this version does not know; start the version that \
-                 wrote it",
+                "log entry {} contains a membership change that this version does not support; start the version that wrote it",
                 entry.index.0
             )
         };

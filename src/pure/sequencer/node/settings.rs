@@ -153,7 +153,7 @@ impl SettingsChange {
         let keys = AccessLogSettings::KEYS.iter().position(|word| word == access_log_keys);
         if keys.is_none() && !access_log_keys.is_empty() {
             return Err(refused(format!(
-                "the access log has `prefix` or `whole` keys, not {access_log_keys:?}"
+                "the access log's key mode must be `prefix` or `whole`, not {access_log_keys:?}"
             )));
         }
         let limit = |number: i64| (number != 0).then(|| u64::try_from(number).ok());
@@ -170,7 +170,7 @@ impl SettingsChange {
             }
             (0, 1..) => Some(AutoCompaction::Revisions(compaction_revisions)),
             _ => {
-                let text = "history is kept either for a time or for a number of revisions";
+                let text = "auto-compaction retention must be either a duration or a number of revisions";
                 return Err(refused(text.to_owned()));
             }
         };

@@ -174,12 +174,12 @@ pub const NOT_PRIMARY_LESSOR: Status = Status::new(Code::Unknown, "not a primary
 /// prove to be root.
 pub const NOT_LOCAL: Status = Status::new(
     Code::PermissionDenied,
-    "etchd: while authentication is off, this can only be done from the machine of the member",
+    "etchd: while authentication is off, this request is only allowed from the member's own host",
 );
 /// An answer would take the last memory of the process. etcd is killed in that case.
 pub const NO_MEMORY_FOR_ANSWER: Status = Status::new(
     Code::ResourceExhausted,
-    "etchd: the answer does not fit into the memory of this member; ask for fewer keys, or raise its limit of memory",
+    "etchd: the response does not fit into this member's memory; request fewer keys, or raise the member's memory limit",
 );
 /// Ends a watch stream after a cancellation that etcd would not have made. Clients reconnect after this code.
 pub const WATCH_STREAM_ENDED: Status =
@@ -193,7 +193,8 @@ pub const SNAPSHOT_TOO_SLOW: Status = Status::new(
 /// the words about space.
 pub const NO_MEMORY_FOR_REQUEST: Status = Status::new(
     Code::ResourceExhausted,
-    "etchd: database space exceeded: the request does not fit into the memory of this member; name fewer keys, or raise its limit of memory",
+    "etchd: database space exceeded: the request does not fit into this member's memory; use fewer keys per request, \
+     or raise the member's memory limit",
 );
 /// The client cancelled the call before the answer.
 pub const CONTEXT_CANCELED: Status = Status::new(Code::Canceled, "context canceled");

@@ -55,13 +55,13 @@ impl fmt::Display for Error {
             Reason::Password => {
                 write!(
                     f,
-                    "sets a password in the form of etcd 3.4: start etcd once more, which puts it into the database"
+                    "sets a password in the etcd 3.4 format: start etcd once more, so that it applies the entry to its database"
                 )
             }
             Reason::Unsupported(field) => {
                 write!(
                     f,
-                    "holds a request that etchd does not support (field {field} of InternalRaftRequest)"
+                    "contains a request that etchd does not support (field {field} of InternalRaftRequest)"
                 )
             }
         }

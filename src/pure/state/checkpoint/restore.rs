@@ -44,17 +44,17 @@ impl fmt::Display for DamageKind {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         use SegmentDamage::{Header, Order, Record};
         match self {
-            DamageKind::Format(FormatError::Damaged) => write!(f, "its content is damaged"),
+            DamageKind::Format(FormatError::Damaged) => write!(f, "its contents are corrupt"),
             DamageKind::Format(FormatError::OtherVersion(version))
             | DamageKind::Records(Header(HeaderError::OtherVersion(version))) => {
                 write!(f, "it has format {version}, which this version does not read")
             }
             DamageKind::Size { expected, found } => write!(f, "it has {found} bytes instead of {expected}"),
-            DamageKind::Records(Header(HeaderError::Damaged)) => write!(f, "its first page is damaged"),
+            DamageKind::Records(Header(HeaderError::Damaged)) => write!(f, "its first page is corrupt"),
             DamageKind::Records(Header(HeaderError::OtherFile(number))) => {
-                write!(f, "it holds what belongs to {}", FileName::Records(*number))
+                write!(f, "it has the contents of {}", FileName::Records(*number))
             }
-            DamageKind::Records(Record { offset }) => write!(f, "the record at byte {offset} is damaged"),
+            DamageKind::Records(Record { offset }) => write!(f, "the record at byte {offset} is corrupt"),
             DamageKind::Records(Order { offset }) => write!(f, "the record at byte {offset} is out of order"),
         }
     }

@@ -66,7 +66,7 @@ pub enum CredentialResult {
 /// The error if more than [`etchd_stdx::limits::credentials::JOBS_WAITING_MAX`] jobs wait. etcd has no such
 /// limit.
 pub const TOO_MANY_JOBS: Status =
-    Status::new(Code::ResourceExhausted, "etcdserver: too many passwords wait to be checked");
+    Status::new(Code::ResourceExhausted, "etcdserver: too many password checks are pending");
 
 impl CredentialJob {
     /// Does the job, which can take 50 ms or more. `random` comes from the kernel and is used for this job

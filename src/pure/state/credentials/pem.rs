@@ -46,38 +46,38 @@ impl fmt::Display for Mistake {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Mistake::Empty => "the file is empty",
-            Mistake::Utf16 => "the file is text in UTF-16: save it as ASCII",
+            Mistake::Utf16 => "the file is UTF-16 text: save it as ASCII",
             Mistake::ByteOrderMark => "the file begins with a byte order mark: save it as ASCII, without one",
-            Mistake::Indented => "the lines of the file are indented: remove the blanks before them",
+            Mistake::Indented => "the lines of the file are indented: remove the leading whitespace",
             Mistake::CertificateInDer => {
-                "the file is a certificate in DER, not in PEM: convert it by openssl x509 -inform der -in FILE -out NEW"
+                "the file is a certificate in DER format, not PEM: convert it with openssl x509 -inform der -in FILE -out NEW"
             }
             Mistake::KeyInDer => {
-                "the file is a key in DER, not in PEM: convert it by openssl pkey -inform der -in FILE -out NEW"
+                "the file is a key in DER format, not PEM: convert it with openssl pkey -inform der -in FILE -out NEW"
             }
             Mistake::Pkcs12 => {
-                "the file is a PKCS#12 bundle: take certificate and key out of it by openssl pkcs12 -nodes -in FILE -out NEW"
+                "the file is a PKCS#12 bundle: extract the certificate and key with openssl pkcs12 -nodes -in FILE -out NEW"
             }
             Mistake::Pkcs7 => {
-                "the file is a PKCS#7 bundle: take the certificates out of it by openssl pkcs7 -print_certs -in FILE -out NEW"
+                "the file is a PKCS#7 bundle: extract the certificates with openssl pkcs7 -print_certs -in FILE -out NEW"
             }
-            Mistake::JavaKeyStore => "the file is a Java key store: export certificate and key from it as PEM",
-            Mistake::OpenSsh => "the file is a key for SSH: make one for TLS, or convert it by ssh-keygen -p -m PEM -f FILE",
+            Mistake::JavaKeyStore => "the file is a Java keystore: export the certificate and key as PEM",
+            Mistake::OpenSsh => "the file is an SSH key: generate a TLS key, or convert it with ssh-keygen -p -m PEM -f FILE",
             Mistake::Passphrase => {
-                "the private key is encrypted with a passphrase, which a server can't ask for: write the key without one by \
+                "the private key is encrypted with a passphrase, which the server cannot prompt for: decrypt it with \
                  openssl pkey -in FILE -out NEW"
             }
             Mistake::PrivateKey => "the file is a private key",
             Mistake::PublicKey => "the file is a public key",
             Mistake::Certificate => "the file is a certificate",
             Mistake::Request => {
-                "the file is a request for a certificate: give the certificate that the authority has made from it"
+                "the file is a certificate signing request (CSR): use the certificate that the CA issued for it"
             }
             Mistake::Trusted => {
-                "the file is a certificate in a form of OpenSSL's own: convert it by openssl x509 -in FILE -out NEW"
+                "the file is in OpenSSL's trusted certificate format: convert it with openssl x509 -in FILE -out NEW"
             }
-            Mistake::OtherPem => "the file is PEM, but of something else",
-            Mistake::Damaged => "the file is damaged or cut short",
+            Mistake::OtherPem => "the file contains a different type of PEM block",
+            Mistake::Damaged => "the file is corrupt or truncated",
             Mistake::NoPem => "the file has no line that begins with -----BEGIN",
         })
     }

@@ -93,7 +93,7 @@ impl ClientTotals {
     /// Returns a status that names the limit.
     pub fn admit_request(&self, limits: &ClientLimits, now: Monotonic) -> Result<(), Status> {
         if let Some(most) = limits.bytes.filter(|most| self.held(Held::Bytes) > *most) {
-            return Err(refusal("the member keeps too many bytes for this client", "bytes", most));
+            return Err(refusal("the member is buffering too many bytes for this client", "bytes", most));
         }
         let Some(rate) = limits.requests_per_second else { return Ok(()) };
         let pay = |paid_until: u64| {

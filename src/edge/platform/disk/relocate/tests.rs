@@ -131,7 +131,7 @@ fn data_on_a_disk_of_its_own_stays_there() {
             .and_then(|()| symlink(&disk, data_dir.join(linked)))
             .expect("links");
         let Ok(Some(Relocated::Stays(why))) = start(&data_dir) else { panic!("{linked} was moved") };
-        assert!(why.ends_with("is a link or a mount point"), "{why}");
+        assert!(why.ends_with("is a symlink or a mount point"), "{why}");
         assert_eq!(served_from(&own_folder(&data_dir)), whole());
         assert!(!is_there(&data_dir.join("member/etchd")));
     }

@@ -73,7 +73,7 @@ impl LogThread {
         let thread = Builder::new()
             .name("etchd-log".into())
             .spawn(work)
-            .map_err(|error| SetupError::of_step("start the log's thread", error))?;
+            .map_err(|error| SetupError::of_step("start the WAL thread", error))?;
         Ok(LogThread { writes, requests, results, thread: Some(thread) })
     }
 

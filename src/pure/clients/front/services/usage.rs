@@ -21,7 +21,7 @@ pub(crate) fn top(request: &mut Request<'_>) -> HandlerResult {
     let TopRequest { window } = decode(request.message)?;
     let mut admitted = request.admit(Wanted::Nothing)?;
     let (window, _) =
-        *Window::ALL.get(window as usize).ok_or_else(|| invalid("the window has to be 0, 1 or 2"))?;
+        *Window::ALL.get(window as usize).ok_or_else(|| invalid("the window must be 0, 1 or 2"))?;
     admitted.context.scheduler.work.charge(REPORT_UNITS);
     let (config, view) = (&admitted.context.config, admitted.view);
     let own = view.members.iter().find(|member| member.id == config.member_id);

@@ -37,7 +37,7 @@ pub struct Refusal {
 pub type ConnectionError = &'static str;
 
 /// The error for an answer that is longer than the client accepts.
-pub const TOO_LONG: ConnectionError = "the server's answer is too long";
+pub const TOO_LONG: ConnectionError = "the server's response is too large";
 
 /// One connection to a server.
 pub struct Client {
@@ -187,7 +187,7 @@ impl Client {
         is_streaming: bool,
     ) -> Result<(), ConnectionError> {
         if self.is_leaving {
-            return Err("the server takes no more on this connection");
+            return Err("the server accepts no more requests on this connection");
         }
         self.stream += if self.stream == 0 { 1 } else { 2 };
         let mut block = Vec::new();
@@ -204,7 +204,7 @@ impl Client {
             encoder::field(&mut block, name.as_bytes(), value.as_bytes());
         }
         if block.len() > FRAME_BYTES_MAX {
-            return Err("the call's metadata is too long");
+            return Err("the request metadata is too large");
         }
         frame::write_headers(&mut self.output, self.stream, &block, false);
         self.unsent = [&message::prefix(false, message.len())[..], message].concat().into();
@@ -271,7 +271,7 @@ impl Client {
         while let Some((head, tail)) = rest.split_first_chunk::<HEAD_BYTES>() {
             let head = FrameHead::parse(head);
             if head.length as usize > FRAME_BYTES_MAX {
-                return Err("the server sends a frame that is too long");
+                return Err("the server sent a frame that is too large");
             }
             let Some((payload, after)) = tail.split_at_checked(head.length as usize) else { break };
             let last = self.handle(head, payload)?;
@@ -288,7 +288,7 @@ impl Client {
     }
 
     fn handle(&mut self, head: FrameHead, payload: &[u8]) -> Result<Option<Answer>, ConnectionError> {
-        const MALFORMED: ConnectionError = "the server sends a malformed frame";
+        const MALFORMED: ConnectionError = "the server sent a malformed frame";
         if self.reading.block.is_some() != (head.kind == kind::CONTINUATION) {
             return Err(MALFORMED);
         }
@@ -316,8 +316,8 @@ impl Client {
             kind::GOAWAY if number(payload).is_some_and(|last| last & 0x7fff_ffff >= self.stream) => {
                 self.is_leaving = true;
             }
-            kind::GOAWAY => return Err("the server closes the connection"),
-            kind::RST_STREAM if is_ours => return Err("the server gives the call up"),
+            kind::GOAWAY => return Err("the server is closing the connection"),
+            kind::RST_STREAM if is_ours => return Err("the server reset the stream"),
             kind::DATA => {
                 self.make_room(0, head.length);
                 // This bit means priority in HEADERS, but nothing in DATA.
@@ -330,14 +330,14 @@ impl Client {
                         match whole.map_err(|_| TOO_LONG)? {
                             None => break,
                             Some(message) if message.flag != 0 => {
-                                return Err("the server's answer is compressed");
+                                return Err("the server's response is compressed");
                             }
                             Some(message) if self.is_streaming => self.answers.push_back(Ok(message.bytes)),
                             Some(message) => self.reading.message = Some(message.bytes),
                         }
                     }
                     if head.has(flag::END_STREAM) {
-                        return Err("the server's answer ends without a status");
+                        return Err("the server's response ended without a status");
                     }
                 }
             }
@@ -362,8 +362,8 @@ impl Client {
     }
 
     fn handle_block(&mut self, head: FrameHead, payload: &[u8]) -> Result<Option<Answer>, ConnectionError> {
-        const MALFORMED: ConnectionError = "the server sends malformed headers";
-        const TOO_LONG: ConnectionError = "the server sends headers that are too long";
+        const MALFORMED: ConnectionError = "the server sent malformed headers";
+        const TOO_LONG: ConnectionError = "the server sent headers that are too large";
         let (block, ends) = match self.reading.block.take() {
             Some((block, ends)) => ([&block, payload].concat(), ends),
             None => {
@@ -393,7 +393,7 @@ impl Client {
         self.details = fields.details;
         let Some(status) = fields.status else {
             return Err(if fields.http_status == b"200" {
-                "the server's answer ends without a status"
+                "the server's response ended without a status"
             } else {
                 "the server does not speak gRPC"
             });
@@ -401,8 +401,8 @@ impl Client {
         let code = std::str::from_utf8(&status).ok().and_then(|digits| digits.parse().ok());
         Ok(Some(match (code, message) {
             (Some(0), Some(message)) => Ok(message),
-            (Some(0), None) if self.is_streaming => return Err("the server has ended the stream"),
-            (Some(0), None) => return Err("the server's answer has no message"),
+            (Some(0), None) if self.is_streaming => return Err("the server closed the stream"),
+            (Some(0), None) => return Err("the server's response has no message"),
             (code, _) => Err(Refusal { code: code.ok_or(MALFORMED)?, text: plain(&fields.text) }),
         }))
     }

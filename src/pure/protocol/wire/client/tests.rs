@@ -117,16 +117,16 @@ fn servers_that_break_the_rules() {
     let ends = flag::END_HEADERS | flag::END_STREAM;
     let ok = block(&[(":status", "200"), ("grpc-status", "0")]);
     let frames = [
-        (raw(kind::HEADERS, ends, 1, &ok), "the server's answer has no message"),
+        (raw(kind::HEADERS, ends, 1, &ok), "the server's response has no message"),
         (raw(kind::HEADERS, ends, 1, &block(&[(":status", "404")])), "the server does not speak gRPC"),
-        (raw(kind::HEADERS, ends, 1, b"\xff"), "the server sends malformed headers"),
-        (raw(kind::HEADERS, ends | flag::PADDED, 1, &[200]), "the server sends malformed headers"),
-        (data(1, true, b""), "the server's answer ends without a status"),
-        (data(1, false, &prefix(false, ANSWER_BYTES_MAX + 1)), "the server's answer is too long"),
-        (raw(kind::CONTINUATION, 0, 1, &ok), "the server sends a malformed frame"),
-        (raw(kind::PING, 0, 0, b"1"), "the server sends a malformed frame"),
-        (raw(kind::RST_STREAM, 0, 1, &[0; 4]), "the server gives the call up"),
-        (b"HTTP/1.1 400 Bad Request\r\n".to_vec(), "the server sends a frame that is too long"),
+        (raw(kind::HEADERS, ends, 1, b"\xff"), "the server sent malformed headers"),
+        (raw(kind::HEADERS, ends | flag::PADDED, 1, &[200]), "the server sent malformed headers"),
+        (data(1, true, b""), "the server's response ended without a status"),
+        (data(1, false, &prefix(false, ANSWER_BYTES_MAX + 1)), "the server's response is too large"),
+        (raw(kind::CONTINUATION, 0, 1, &ok), "the server sent a malformed frame"),
+        (raw(kind::PING, 0, 0, b"1"), "the server sent a malformed frame"),
+        (raw(kind::RST_STREAM, 0, 1, &[0; 4]), "the server reset the stream"),
+        (b"HTTP/1.1 400 Bad Request\r\n".to_vec(), "the server sent a frame that is too large"),
     ];
     for (frame, expected) in frames {
         assert_eq!(after_call(&[&frame]), Err(expected));
@@ -188,5 +188,5 @@ fn the_answers_of_a_stream_come_before_the_error_that_follows_them() {
     let reset = raw(kind::RST_STREAM, 0, 1, &[0; 4]);
     assert_eq!(client.receive(&[data(1, false, &messages), reset].concat()), Ok(Some(Ok(b"a"[..].into()))));
     assert_eq!(client.receive(&[]), Ok(Some(Ok(b"b"[..].into()))));
-    assert_eq!(client.receive(&[]), Err("the server gives the call up"));
+    assert_eq!(client.receive(&[]), Err("the server reset the stream"));
 }

@@ -21,7 +21,7 @@ pub struct Pressure {
 impl Pressure {
     /// The text for a request that is refused because of [`Bound::ClientBytes`].
     pub const CLIENT_TEXT: &str =
-        "etchd: the member keeps too many bytes for this client (--client-max-bytes)";
+        "etchd: the member is buffering too many bytes for this client (--client-max-bytes)";
 
     /// The bound that refuses an unfinished request which has just grown to `own` bytes, while all unfinished
     /// requests of its connection hold `unfinished`. The client's limit is none for a single request, so the

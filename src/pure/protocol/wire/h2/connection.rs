@@ -311,7 +311,7 @@ impl<T: Default> Connection<T> {
         }
         loop {
             if self.output.len() > OUTPUT_BYTES_MAX {
-                self.close_for(Bound::Output, "answers are not taken");
+                self.close_for(Bound::Output, "client is not reading responses");
             }
             if self.phase == Phase::Closed {
                 *input = &[];
@@ -348,11 +348,11 @@ impl<T: Default> Connection<T> {
         }
         if self.is_in_handshake() && self.handshake_until <= now {
             self.bounds.note(Bound::Handshake);
-            self.close(Code::SettingsTimeout, "no SETTINGS, or no acknowledgement of ours, in time");
+            self.close(Code::SettingsTimeout, "timed out waiting for SETTINGS or a SETTINGS ack");
             return;
         }
         if self.unfinished_until().is_some_and(|until| until <= now) {
-            self.close_for(Bound::SlowFrame, "a frame or header block is not finished in time");
+            self.close_for(Bound::SlowFrame, "timed out waiting for the rest of a frame or header block");
             return;
         }
         match self.keepalive_ping_at {
@@ -438,7 +438,7 @@ impl<T: Default> Connection<T> {
     pub fn charge_reset(&mut self) -> bool {
         let admitted = self.resets.take(self.received_at);
         if !admitted {
-            self.close_for(Bound::Resets, "too many requests that came to nothing");
+            self.close_for(Bound::Resets, "too many aborted requests");
         }
         admitted
     }

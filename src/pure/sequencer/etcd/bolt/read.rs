@@ -59,9 +59,9 @@ impl fmt::Display for Error {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Error::NotBolt => write!(f, "not a bbolt database"),
-            Error::NoMeta => write!(f, "both meta pages are damaged"),
+            Error::NoMeta => write!(f, "both meta pages are corrupt"),
             Error::CutShort { expected, found } => {
-                write!(f, "cut short: its pages take {expected} bytes, and there are {found}")
+                write!(f, "truncated: its pages need {expected} bytes, but the file has {found}")
             }
             Error::Page { page, error } => write!(f, "page {page} {error}"),
         }
@@ -72,14 +72,14 @@ impl fmt::Display for PageError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             PageError::Outside => write!(f, "is outside of the file"),
-            PageError::Number(number) => write!(f, "says that it is page {number}"),
+            PageError::Number(number) => write!(f, "is marked as page {number}"),
             PageError::Kind(flags) => write!(f, "is neither leaf nor branch (flags {flags:#x})"),
             PageError::Empty => write!(f, "is empty"),
-            PageError::Count(count) => write!(f, "has no room for its {count} elements"),
-            PageError::TooDeep => write!(f, "is below too many branches"),
-            PageError::Element(number) => write!(f, "has data of element {number} in a wrong place"),
+            PageError::Count(count) => write!(f, "is too small for its {count} elements"),
+            PageError::TooDeep => write!(f, "is too deep in the tree"),
+            PageError::Element(number) => write!(f, "has an invalid data offset in element {number}"),
             PageError::Order(number) => write!(f, "has element {number} out of order"),
-            PageError::Bucket(number) => write!(f, "has an unexpected element {number}: a bucket, or none"),
+            PageError::Bucket(number) => write!(f, "has an unexpected bucket flag on element {number}"),
         }
     }
 }

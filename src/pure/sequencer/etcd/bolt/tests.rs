@@ -149,7 +149,7 @@ fn etcds_own_meta_page_is_understood() {
     }
     assert_eq!(
         Database::open(&file).unwrap().buckets().unwrap_err().to_string(),
-        "page 4 says that it is page 0"
+        "page 4 is marked as page 0"
     );
     file.truncate(4 * 4096);
     assert_eq!(read(&file).unwrap_err(), Error::CutShort { expected: 5 * 4096, found: 4 * 4096 });
@@ -182,13 +182,13 @@ fn damage_is_found_where_it_is() {
     // Page 2 is the first leaf. The last two pages are the branch above the leaves and the bucket of buckets.
     let (leaf, branch) = (2 * 4096, file.len() - 2 * 4096);
     let cases: [(usize, u8, &str); 8] = [
-        (leaf, 9, "page 2 says that it is page 9"),
+        (leaf, 9, "page 2 is marked as page 9"),
         (leaf + 8, 3, "page 2 is neither leaf nor branch (flags 0x3)"),
         (leaf + 10, 0, "page 2 is empty"),
-        (leaf + 11, 9, "page 2 has no room for its 2338 elements"),
+        (leaf + 11, 9, "page 2 is too small for its 2338 elements"),
         (leaf + 12, 200, "page 2 is outside of the file"),
-        (leaf + 16 + 4, 7, "page 2 has data of element 0 in a wrong place"),
-        (leaf + 32, 1, "page 2 has an unexpected element 1: a bucket, or none"),
+        (leaf + 16 + 4, 7, "page 2 has an invalid data offset in element 0"),
+        (leaf + 32, 1, "page 2 has an unexpected bucket flag on element 1"),
         (branch + 16 + 8, 3, "page 3 has element 0 out of order"),
     ];
     for (at, byte, text) in cases {

@@ -57,9 +57,9 @@ impl fmt::Display for Error {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Error::Bolt(error) => write!(f, "{error}"),
-            Error::NoBucket(name) => write!(f, "there is no bucket \"{name}\": not a database of etcd"),
+            Error::NoBucket(name) => write!(f, "there is no bucket \"{name}\": not an etcd database"),
             Error::Pair { bucket, key } => {
-                write!(f, "bucket \"{bucket}\": the value of \"{}\" cannot be understood", key.escape_ascii())
+                write!(f, "bucket \"{bucket}\": cannot decode the value of \"{}\"", key.escape_ascii())
             }
         }
     }

@@ -122,7 +122,7 @@ fn records_that_etcd_wrote_are_read() {
     assert_eq!(RevisionKey::new(5, 1, true).as_bytes(), key);
 
     let wrong_revision = Record::decode(&bytes("00000000000000075f0000000000000000"), &put).unwrap_err();
-    let text = r#"bucket "key": the value of "\x00\x00\x00\x00\x00\x00\x00\x07_\x00\x00\x00\x00\x00\x00\x00\x00" cannot be understood"#;
+    let text = r#"bucket "key": cannot decode the value of "\x00\x00\x00\x00\x00\x00\x00\x07_\x00\x00\x00\x00\x00\x00\x00\x00""#;
     assert_eq!(wrong_revision.to_string(), text);
     for key in [
         "",

@@ -116,7 +116,7 @@ fn a_flipped_bit_anywhere_in_a_record_is_found_when_it_is_read() {
                 std::panic::catch_unwind(std::panic::AssertUnwindSafe(read)).expect_err("it is damaged");
             assert_eq!(
                 said.downcast_ref::<String>().map(String::as_str),
-                Some("the record at byte 4096 is damaged")
+                Some("the record at byte 4096 is corrupt")
             );
         }
     }

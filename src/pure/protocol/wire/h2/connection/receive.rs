@@ -237,7 +237,7 @@ impl<T: Default> Connection<T> {
                 }
                 self.charge_cheap(now)?;
             }
-            kind::PUSH_PROMISE => return Err(Fault::protocol("PUSH_PROMISE of a client")),
+            kind::PUSH_PROMISE => return Err(Fault::protocol("PUSH_PROMISE from a client")),
             // Section 4.1: frames of unknown types have to be ignored.
             _ => self.charge_cheap(now)?,
         }
@@ -701,7 +701,7 @@ impl<T: Default> Connection<T> {
     fn count_reply(&mut self) -> Result<(), Fault> {
         self.control_replies += 1;
         if self.control_replies > CONTROL_REPLIES_MAX {
-            return Err(Fault::Bound(Bound::ControlReplies, "replies are not taken"));
+            return Err(Fault::Bound(Bound::ControlReplies, "client is not reading control frames"));
         }
         Ok(())
     }
@@ -722,7 +722,7 @@ impl<T: Default> Connection<T> {
         };
         // A fault of a stream costs as much as a reset by the client, because both make us drop work.
         if !self.resets.take(now) {
-            self.close_for(Bound::Resets, "too many faults");
+            self.close_for(Bound::Resets, "too many stream errors");
             return None;
         }
         self.counters.resets_sent += 1;
