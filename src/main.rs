@@ -28,7 +28,7 @@ pub(crate) fn main() {
         }
         _ if is_etcdctl => keys::etcdctl::without_command(words),
         Some((command, rest)) => run("etchd", command, &rest).unwrap_or_else(|problem| {
-            complain(&format!("etchd {0}: {problem}; etchd {0} --help tells more", command.name));
+            complain(&format!("etchd {0}: {problem}; see etchd {0} --help", command.name));
             2
         }),
         None if words.first().is_some_and(|word| word == manual::COMPLETE) => manual::complete(&words[1..]),

@@ -158,9 +158,9 @@ fn first_mistakes_get_short_answers() {
         ("--data-dri x", 2, "did you mean --data-dir?"),
         ("--quota-backend-bytes lots", 2, "512MiB"),
         ("get a --count-only", 2, "etcdctl get"),
-        ("del a b", 2, "it takes one key"),
-        ("watch a -- echo", 2, "it takes one key"),
-        ("put a", 2, "there is no value"),
+        ("del a b", 2, "expected one key"),
+        ("watch a -- echo", 2, "expected one key"),
+        ("put a", 2, "no value given"),
         ("inspect /proc/self/exe", 1, "no good snapshot"),
     ] {
         let (exit, text) = shown(etchd(line));
@@ -265,7 +265,7 @@ fn a_watch_prints_changes_and_says_why_it_ends() {
     watch.wait_line(r"t\x07o");
     server.connect().unary(path::COMPACT, &compaction(4)).unwrap();
     let late = complaint(&mut client(port, "watch a/1 --rev=2"));
-    assert!(late.ends_with("has been compacted; the oldest that is left is --rev=4\n"), "{late}");
+    assert!(late.ends_with("has been compacted; the oldest available revision is --rev=4\n"), "{late}");
     server.stop();
     assert_eq!(watch.wait_exit().code(), Some(1));
     let text = watch.log();

@@ -1,7 +1,7 @@
 //! The table of the commands, by which their arguments are read and their help pages are made.
 
 use etchd_stdx::text::wrapped;
-use etchd_tool::command::Row::{Text, Word};
+use etchd_tool::command::Row::{Repeatable, Text, Word};
 use etchd_tool::command::{
     CACERT, CERT, Command, DIAL_TIMEOUT, INSECURE_TRANSPORT, KEY, PASSWORD, REMOTE, Row, SKIP_VERIFY,
     TIMEOUT, USER,
@@ -23,66 +23,74 @@ impl From<String> for Failure {
     }
 }
 
-const FROM: Row = Word("--from", "PLACE", "The folder, or s3://BUCKET/PATH.");
+const FROM: Row = Word("--from", "STORAGE", "Backup storage: a directory or s3://BUCKET/PATH.");
 const S3_ENDPOINT: Row = Word(
     "--s3-endpoint",
     "URL",
-    "The storage, if it is not Amazon's. The variables AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY and AWS_REGION have the rest.",
+    "Endpoint of an S3-compatible service other than Amazon S3. Credentials and the region come from \
+     AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY and AWS_REGION.",
 );
 const INSTANCE_ROLE: Row = Word(
     "--instance-role",
     "",
-    "Without these keys, get some as the instance, the container or the pod. This may ask the metadata address.",
+    "If no access keys are set in the environment, use the role of the instance, container or pod. This may \
+     query the metadata service.",
 );
-const IDENTITY: Row = Word(
-    "--identity",
-    "FILE",
-    "The secret key of an encrypted backup, as age-keygen writes it. It may be given several times.",
-);
-const CHAIN: Row = Word("--chain", "NAME", "Look only at this chain, as list names it.");
-const REVISION: Row = Word("--revision", "NUMBER", "The state after this revision.");
+const IDENTITY: Row =
+    Repeatable("--identity", "FILE", "Private key for an encrypted backup, as written by age-keygen.");
+const CHAIN: Row = Word("--chain", "NAME", "Use only this chain. etchd-backup list shows the chain names.");
+const REVISION: Row = Word("--revision", "NUMBER", "Restore the state as of this revision.");
 const TIME: Row = Word(
     "--time",
     "TIME",
-    "The state at this time, such as 14:03, \"2026-05-04 14:03:20 UTC\" or \"10m ago\". Without a zone it is local.",
+    "Restore the state at this point in time, such as 14:03, \"2026-05-04 14:03:20 UTC\" or \"10m ago\". The \
+     default time zone is local.",
 );
-const NAMESPACE: Row = Word(
+const NAMESPACE: Row = Repeatable(
     "--namespace",
     "NAME",
-    "Instead of a prefix: this namespace of Kubernetes and the objects in it. It may be given several times.",
+    "Select this Kubernetes namespace and its objects, instead of a prefix.",
 );
 const ETCD_PREFIX: Row = Word(
     "--etcd-prefix",
     "PREFIX",
-    "That flag of kube-apiserver, for --namespace. The default is /registry.",
+    "The kube-apiserver --etcd-prefix value, used by --namespace. The default is /registry.",
 );
-const EXCLUDE: Row =
-    Word("--exclude", "PREFIX", "Leave out the keys that begin with this. It may be given several times.");
+const EXCLUDE: Row = Repeatable("--exclude", "PREFIX", "Exclude keys with this prefix.");
 const ENDPOINTS: Row =
-    Word("--endpoints", "HOST:PORT,...", "Members of the cluster. The default is 127.0.0.1:2379.");
+    Word("--endpoints", "HOST:PORT,...", "Cluster members to connect to. The default is 127.0.0.1:2379.");
 
 pub(crate) const COMMANDS: &[Command] = &[
     Command {
         name: "run",
-        arguments: "--to PLACE",
-        summary: "Keep a backup current, until it is stopped.",
+        arguments: "--to STORAGE",
+        summary: "Back up a cluster continuously until stopped.",
+        examples: &[
+            "--to /backups",
+            "--to s3://bucket/etcd --keep 7d\n--endpoints node1:2379,node2:2379,node3:2379",
+        ],
         rows: &[
-            Word("--to", "PLACE", "A folder, or s3://BUCKET/PATH."),
+            Word("--to", "STORAGE", "Backup storage: a directory or s3://BUCKET/PATH."),
             S3_ENDPOINT,
             INSTANCE_ROLE,
             Word(
                 "--keep",
                 "TIME",
-                "Remove what is not needed for this last span, such as 7d. The default keeps all.",
+                "Retention period, such as 7d. Objects needed only to restore older states are deleted. By \
+                 default nothing is deleted.",
             ),
-            Word("--recipient", "KEY", "Encrypt to this public key of age. It may be given several times."),
-            Word("--interval", "TIME", "How often changes are stored. The default is 1s."),
+            Repeatable("--recipient", "KEY", "Encrypt the backup to this age public key."),
+            Word("--interval", "TIME", "Interval between writes to backup storage. The default is 1s."),
             Word(
                 "--base-interval",
                 "TIME",
-                "The longest time between two snapshots. The default is 24h, or --keep if that is less.",
+                "Maximum interval between base snapshots. The default is 24h, or --keep if that is shorter.",
             ),
-            Word("--listen-metrics-urls", "URL,...", "Serve /metrics here, such as http://127.0.0.1:2382."),
+            Word(
+                "--listen-metrics-urls",
+                "URL,...",
+                "URLs that serve /metrics, such as http://127.0.0.1:2382.",
+            ),
             REMOTE,
             ENDPOINTS,
             USER,
@@ -98,53 +106,55 @@ pub(crate) const COMMANDS: &[Command] = &[
     },
     Command {
         name: "list",
-        arguments: "--from PLACE",
-        summary: "Show the revisions and times that can be restored, and all holes.",
+        arguments: "--from STORAGE",
+        summary: "List the restorable revisions and times, and any gaps.",
+        examples: &["--from /backups"],
         rows: &[
-            Text("It reads only the names of the objects, and needs no key."),
+            Text("This command reads only object names, so it needs no decryption key."),
             FROM,
             S3_ENDPOINT,
             INSTANCE_ROLE,
-            Word("--write-out", "table|json", "The form of the output, also as -w."),
+            Word("--write-out", "table|json", "Output format (also -w)."),
         ],
     },
     Command {
         name: "log",
-        arguments: "--from PLACE",
+        arguments: "--from STORAGE",
         summary: "Show which keys have changed, and when.",
+        examples: &["--from /backups --prefix /app/ --since 14:00"],
         rows: &[
             FROM,
             S3_ENDPOINT,
             INSTANCE_ROLE,
             IDENTITY,
             CHAIN,
-            Word(
-                "--prefix",
-                "PREFIX",
-                "Show only the keys that begin with this. It may be given several times.",
-            ),
+            Repeatable("--prefix", "PREFIX", "Show only keys with this prefix."),
             NAMESPACE,
             ETCD_PREFIX,
             EXCLUDE,
             Word(
                 "--since",
                 "TIME",
-                "Begin at this time, such as 14:00 or \"1h ago\". Without a zone it is local.",
+                "Show changes since this time, such as 14:00 or \"1h ago\". The default time zone is local.",
             ),
-            Word("--until", "TIME", "End at this time."),
+            Word("--until", "TIME", "Show changes up to this time."),
             Word(
                 "--write-out",
                 "table|json",
-                "The form of the output, also as -w. JSON has one object a line.",
+                "Output format (also -w). JSON output has one object per line.",
             ),
         ],
     },
     Command {
         name: "restore",
-        arguments: "--from PLACE FILE",
-        summary: "Make a snapshot of the newest state, or of a revision or a time.",
+        arguments: "--from STORAGE FILE",
+        summary: "Write a snapshot of the latest state, a revision or a point in time.",
+        examples: &["--from /backups latest.db", "--from /backups --time 14:03 restored.db"],
         rows: &[
-            Text("etchd import and etcdutl snapshot restore take FILE. It must not exist yet."),
+            Text(
+                "FILE must not exist yet. To complete a point-in-time recovery, pass it to etchd import or \
+                 etcdutl snapshot restore.",
+            ),
             FROM,
             S3_ENDPOINT,
             INSTANCE_ROLE,
@@ -156,12 +166,16 @@ pub(crate) const COMMANDS: &[Command] = &[
     },
     Command {
         name: "undo",
-        arguments: "--from PLACE --prefix PREFIX --time TIME",
-        summary: "Put deleted keys back into a running cluster.",
+        arguments: "--from STORAGE --prefix PREFIX --time TIME",
+        summary: "Restore deleted keys to a running cluster.",
+        examples: &[
+            "--from /backups --prefix /app/ --time 14:03",
+            "--from /backups --namespace shop --revision 9569",
+        ],
         rows: &[
             Text(
-                "It shows its plan, and asks before it writes. A key that changes meanwhile is left alone. It deletes nothing, and the \
-                 keys get new revisions.",
+                "Shows a plan and asks for confirmation before writing. Keys that change in the meantime are \
+                 skipped. Nothing is deleted, and restored keys get new revisions.",
             ),
             FROM,
             S3_ENDPOINT,
@@ -173,32 +187,38 @@ pub(crate) const COMMANDS: &[Command] = &[
             Word(
                 "--until",
                 "TIME",
-                "Undo only what has happened up to this time. A key that has changed later is left alone.",
+                "Undo only changes made up to this time. Keys that changed later are skipped.",
             ),
-            Word("--until-revision", "NUMBER", "The same, up to and including this revision."),
             Word(
+                "--until-revision",
+                "NUMBER",
+                "Undo only changes up to and including this revision. Keys that changed later are skipped.",
+            ),
+            Repeatable(
                 "--prefix",
                 "PREFIX",
-                "The keys that begin with this. With \"\" these are all keys. It may be given several times.",
+                "Restore keys with this prefix. An empty prefix (\"\") matches every key.",
             ),
             NAMESPACE,
             ETCD_PREFIX,
             EXCLUDE,
-            Word("--overwrite", "", "Also give changed keys their former values."),
+            Word("--overwrite", "", "Also revert modified keys to their earlier values."),
             Word(
                 "--yes",
                 "",
-                "Do not ask, also as -y. Without a terminal and without this, only the plan is shown.",
+                "Skip the confirmation prompt (also -y). Outside a terminal, only the plan is shown without \
+                 this flag.",
             ),
             Word(
                 "--previewed-at",
                 "NUMBER",
-                "Leave alone what has changed since this revision of the cluster. A preview prints a command with it.",
+                "Skip keys that changed after this cluster revision. A preview prints a command that \
+                 includes this flag.",
             ),
             Word(
                 "--other-cluster",
                 "",
-                "Let --yes write into a cluster that has another id or another history than the backup.",
+                "Allow --yes to write to a cluster whose ID or history differs from the backup's.",
             ),
             REMOTE,
             ENDPOINTS,
@@ -210,16 +230,18 @@ pub(crate) const COMMANDS: &[Command] = &[
             SKIP_VERIFY,
             INSECURE_TRANSPORT,
             DIAL_TIMEOUT,
-            TIMEOUT,
+            Word("--command-timeout", "TIME", "How long to wait for each server. The default is 30s."),
         ],
     },
     Command {
         name: "verify",
-        arguments: "--from PLACE",
-        summary: "Prove that the backup can be restored, without a cluster.",
+        arguments: "--from STORAGE",
+        summary: "Verify that the backup can be restored. No cluster is needed.",
+        examples: &["--from s3://bucket/etcd --identity backup-key.txt"],
         rows: &[
             Text(
-                "It reads every object, and compares the newest snapshot of each chain with what the changes before it give.",
+                "Reads every object, and compares each chain's latest base snapshot with the result of \
+                 replaying the changes before it.",
             ),
             FROM,
             S3_ENDPOINT,
@@ -235,7 +257,29 @@ pub(crate) fn overview() -> String {
     let rows: String =
         COMMANDS.iter().map(|Command { name, summary, .. }| format!("  {name:<9} {summary}\n")).collect();
     let page = format!(
-        "Usage: {PROGRAM} COMMAND [flags] backs up etchd or etcd continuously.\n\n{rows}\n{PROGRAM} COMMAND --help tells more.\n"
+        "Usage: {PROGRAM} COMMAND [flags] backs up etchd or etcd continuously.\n\n{rows}\nRun {PROGRAM} \
+         COMMAND --help for flags and examples.\n"
     );
     wrapped(&page, 12)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use etchd_tool::command_line::CommandLine;
+    use std::ffi::OsString;
+
+    #[test]
+    fn every_command_has_examples_that_parse_and_fit_a_terminal() {
+        for command in COMMANDS {
+            assert!(!command.examples.is_empty(), "{}", command.name);
+            for example in command.examples {
+                let arguments: Vec<OsString> = example.split_whitespace().map(OsString::from).collect();
+                let line = CommandLine::parse(command, &arguments).expect(example).expect(example);
+                assert_eq!(line.words().len(), usize::from(command.name == "restore"), "{example}");
+            }
+            let page = command.help(PROGRAM);
+            assert!(page.lines().all(|line| line.len() <= 80), "{page}");
+        }
+    }
 }

@@ -62,10 +62,9 @@ impl CommandLine {
     /// The flags that take one value, and were given different ones.
     pub fn overridden(&self, command: &Command) -> impl Iterator<Item = &'static str> {
         command.rows.iter().filter_map(|row| {
-            let Row::Word(word, _, meaning) = row else { return None };
+            let Row::Word(word, ..) = row else { return None };
             let flag = word.strip_prefix("--")?;
-            let adds_up = meaning.ends_with("It may be given several times.");
-            (!adds_up && self.values(flag).any(|value| Some(value) != self.value(flag))).then_some(*word)
+            self.values(flag).any(|value| Some(value) != self.value(flag)).then_some(*word)
         })
     }
 
@@ -131,7 +130,7 @@ impl CommandLine {
         choices.iter().find(|(_, word)| *word == given).map(|(choice, _)| *choice).ok_or_else(|| {
             let mut words: Vec<&str> = choices.iter().map(|(_, word)| *word).collect();
             words.sort_unstable();
-            format!("invalid value {given:?} for --{flag}: one of {}", words.join(", "))
+            format!("invalid value {given:?} for --{flag}: expected one of {}", words.join(", "))
         })
     }
 }
@@ -164,10 +163,7 @@ fn name_and_value(flag: &[u8]) -> (String, Option<&OsStr>) {
 
 /// The name of a flag in the table, and what stands for its value there.
 fn find_flag(command: &Command, name: &str) -> Option<(&'static str, &'static str)> {
-    command.rows.iter().find_map(|row| match row {
-        Row::Word(word, value, _) => Some((word.strip_prefix("--").filter(|word| *word == name)?, *value)),
-        Row::Text(_) => None,
-    })
+    command.rows.iter().filter_map(Row::flag).find(|(flag, _)| *flag == name)
 }
 
 /// True if a value that should name a file looks like a key instead, so that no message may repeat it.
@@ -198,17 +194,14 @@ fn without_value(flag: &str) -> String {
 /// Says on the standard error that only the last value of a flag or a setting counts. It shows none, as they
 /// may be passwords.
 pub fn warn_of_repetition(name: &str) {
-    drop(writeln!(std::io::stderr(), "warning: {name} is given more than once; only the last one counts"));
+    drop(writeln!(std::io::stderr(), "warning: {name} is given more than once; only the last value is used"));
 }
 
 /// The error for a flag that the program does not have. It leaves out the value, which may be a password.
 fn unknown(command: &Command, argument: &OsStr, name: &str) -> String {
     let argument = argument.to_string_lossy();
     let flag = argument.split('=').next().unwrap_or_default();
-    let known = command.rows.iter().filter_map(|row| match row {
-        Row::Word(word, ..) => word.strip_prefix("--"),
-        Row::Text(_) => None,
-    });
+    let known = command.rows.iter().filter_map(Row::flag).map(|(flag, _)| flag);
     let hint = match nearest(name, known) {
         Some(known) => format!(" (did you mean --{known}?)"),
         None if !command.is_of_etcdctl() => String::new(),
@@ -232,7 +225,7 @@ pub fn is_true(flag: &str, value: &str) -> Result<bool, String> {
     match value {
         "1" | "t" | "T" | "true" | "True" | "TRUE" => Ok(true),
         "" | "0" | "f" | "F" | "false" | "False" | "FALSE" => Ok(false),
-        other => Err(format!("invalid value {other:?} for --{flag}: true or false")),
+        other => Err(format!("invalid value {other:?} for --{flag}: expected true or false")),
     }
 }
 

@@ -59,7 +59,7 @@ fn setting_in(
 
 /// The error for the variable of a flag that only etcdctl has.
 pub fn not_followed(flag: &str) -> String {
-    format!("{} is set, which this program does not follow: unset it, or use etcdctl", variable_of(flag))
+    format!("{} is set, but this command does not support it: unset it, or use etcdctl", variable_of(flag))
 }
 
 /// Makes sure that the variables of these flags are not set.
@@ -79,10 +79,10 @@ fn endpoints_of(list: &str) -> Result<Vec<String>, String> {
     let pieces = list.split(',').map(|piece| piece.trim().trim_matches('"'));
     let endpoints: Vec<String> = pieces.filter(|piece| !piece.is_empty()).map(str::to_owned).collect();
     if endpoints.is_empty() {
-        return Err("--endpoints names no server".to_owned());
+        return Err("--endpoints contains no server address".to_owned());
     }
     if endpoints.iter().any(|it| it.contains('@') && !it.starts_with("unix:") && !it.starts_with("unixs:")) {
-        return Err("--endpoints takes no user or password; they belong in --user".to_owned());
+        return Err("--endpoints must not contain a user or password; use --user instead".to_owned());
     }
     Ok(endpoints)
 }
@@ -207,9 +207,8 @@ impl Servers {
         let uses_tls = self.endpoints.iter().any(|given| self.access.encrypts(given));
         let is_given = self.endpoints.iter().any(|given| given == endpoint);
         if uses_tls && !is_given && !self.access.encrypts(endpoint) {
-            return Err(
-                "no credentials are sent without TLS, unless this address is in --endpoints".to_owned()
-            );
+            return Err("credentials are not sent without TLS unless this address is listed in --endpoints"
+                .to_owned());
         }
         Ok(())
     }
@@ -238,7 +237,7 @@ impl Servers {
                 let mut others = self.endpoints.iter().filter(|other| *other != endpoint);
                 let voter = others.find_map(|other| self.open(&self.access, other).ok());
                 let voter = voter.ok_or_else(|| {
-                    format!("{why}: add a voter to --endpoints, at which the user can log in")
+                    format!("{why}: add a voter to --endpoints so that the user can log in")
                 })?;
                 self.connect_with_token(endpoint, voter.token().map(str::to_owned))
             }
@@ -293,7 +292,7 @@ impl fmt::Display for CallError {
             CallError::Failed(why) | CallError::Refused(Refusal { text: why, .. }) => {
                 formatter.write_str(&visible(why))
             }
-            CallError::Unimplemented => formatter.write_str("the server does not know this call"),
+            CallError::Unimplemented => formatter.write_str("the server does not implement this RPC"),
         }
     }
 }
@@ -317,7 +316,7 @@ pub fn call<A: Message + Default>(
 pub fn decode<A: Message + Default>(answer: Result<Answer, String>) -> Result<A, CallError> {
     match answer.map_err(CallError::Failed)? {
         Ok(answer) => A::decode(&answer[..])
-            .map_err(|error| CallError::Failed(format!("the answer can't be read: {error}"))),
+            .map_err(|error| CallError::Failed(format!("cannot decode the response: {error}"))),
         Err(refusal) if refusal.code == Code::Unimplemented as u32 => Err(CallError::Unimplemented),
         Err(refusal) => Err(CallError::Refused(refusal)),
     }
@@ -357,36 +356,37 @@ fn advice(mismatch: &Mismatch, why: &str, endpoint: &str, security: &tls::Client
     let plain = if scheme.starts_with("unix") { "unix" } else { "http" };
     match (mismatch, &security.authorities) {
         (Mismatch::ServerIsPlain, _) => {
-            format!("the server does not answer with TLS: try --endpoints {plain}://{address}")
+            format!("the server is not using TLS: try --endpoints {plain}://{address}")
         }
         (Mismatch::ServerIsEncrypted, authorities) => {
             let more = if authorities.is_none() && !security.trusts_all { " --cacert FILE" } else { "" };
             format!("the server seems to expect TLS: try --endpoints {plain}s://{address}{more}")
         }
         (Mismatch::UnknownAuthority, None) => {
-            "the server's certificate is signed by an unknown authority: name its file with --cacert"
+            "the server's certificate is signed by an unknown authority: pass the CA certificate with \
+             --cacert"
                 .to_owned()
         }
         (Mismatch::UnknownAuthority, Some(file)) => {
             let cause = tls::read_again(file).and_then(|bytes| Mistake::find(&bytes, Wanted::Certificate));
             let cause = cause.map(|cause| format!(": {cause}")).unwrap_or_default();
-            format!("no authority in --cacert {} has signed the server's certificate{cause}", file.display())
+            format!("no CA in --cacert {} signed the server's certificate{cause}", file.display())
         }
         (Mismatch::OtherHosts(hosts), _) if hosts.is_empty() => {
-            "the server's certificate names no host: it needs that of --endpoints as a subjectAltName"
+            "the server's certificate lists no hosts: it needs the --endpoints host as a subjectAltName"
                 .to_owned()
         }
         (Mismatch::OtherHosts(hosts), _) => {
             format!(
-                "the server's certificate is only for {}: use such a host in --endpoints",
+                "the server's certificate is valid only for {}: use a matching host in --endpoints",
                 hosts.join(", ")
             )
         }
         (Mismatch::ClientRefused, _) if security.identity[0].as_os_str().is_empty() => {
-            "the server wants a certificate of its client: add --cert and --key".to_owned()
+            "the server requires a client certificate: add --cert and --key".to_owned()
         }
         (Mismatch::ClientRefused, _) => format!(
-            "the server does not accept --cert {} ({why}); its log says why",
+            "the server rejected --cert {} ({why}); see the server log for the reason",
             security.identity[0].display()
         ),
     }
@@ -403,7 +403,7 @@ fn ask_password() -> Result<String, String> {
     } else {
         TermRead::read_line(&mut input)
     };
-    line.map_err(|error| format!("the password can't be read: {error}"))?
+    line.map_err(|error| format!("cannot read the password: {error}"))?
         .ok_or_else(|| "no password was given".to_owned())
 }
 
@@ -415,7 +415,7 @@ mod tests {
     fn parse(line: &str) -> Result<(Vec<String>, Access), String> {
         let variable = |name: &str| (name == "ETCDCTL_ENDPOINTS").then(|| "a:1, b:2".to_owned());
         let rows = &[Row::Word("--endpoints", "LIST", ""), USER, CERT, KEY, TIMEOUT];
-        let command = Command { name: "", arguments: "", summary: "", rows };
+        let command = Command { name: "", arguments: "", summary: "", examples: &[], rows };
         let words: Vec<_> = line.split(' ').map(Into::into).collect();
         read(&CommandLine::parse(&command, &words)?.unwrap(), Duration::from_secs(9), &variable)
     }
@@ -427,10 +427,10 @@ mod tests {
         assert_eq!(access.login, Some(Login { user: "root".into(), password: "x".into() }));
         assert_eq!(parse("--endpoints c:3").unwrap().0, ["c:3"]);
         assert_eq!(parse("--endpoints \"c:3\",d:4,").unwrap().0, ["c:3", "d:4"]);
-        assert_eq!(parse("--endpoints ,").unwrap_err(), "--endpoints names no server");
+        assert_eq!(parse("--endpoints ,").unwrap_err(), "--endpoints contains no server address");
         assert_eq!(
             parse("--command-timeout 5").unwrap_err(),
-            "--command-timeout: \"5\" is no span such as 500ms, 90m or 7d"
+            "--command-timeout: \"5\" is not a duration such as 500ms, 90m or 7d"
         );
     }
 

@@ -23,8 +23,8 @@ const UNITS: [(i128, &[&str]); 10] = [
     (31_557_600 * SECOND, &["y", "yr", "yrs", "year", "years"]),
 ];
 
-const NO_SPAN: &str = "is no span such as 500ms, 90m or 7d";
-const AMBIGUOUS: &str = "has an M, which may mean minutes or months; write min or months";
+const NO_SPAN: &str = "is not a duration such as 500ms, 90m or 7d";
+const AMBIGUOUS: &str = "uses the unit M, which could mean minutes or months; write min or months";
 
 /// Reads a span such as `1h30m`, `7D` or `1.5 days`. It may be zero, and is cut to 100,000 days.
 ///
@@ -56,7 +56,7 @@ pub fn parse(text: &str) -> Result<Duration, &'static str> {
 /// A text that names the flag, and is safe in a terminal.
 pub fn above_zero(flag: &str, text: &str) -> Result<Duration, String> {
     parse(text)
-        .and_then(|span| if span.is_zero() { Err("has to be above zero") } else { Ok(span) })
+        .and_then(|span| if span.is_zero() { Err("must be greater than zero") } else { Ok(span) })
         .map_err(|why| format!("--{flag}: {text:?} {why}"))
 }
 
@@ -100,6 +100,6 @@ mod tests {
             assert_eq!(parse(text), Err(NO_SPAN), "{text}");
         }
         assert_eq!(parse("18446744073709551615y"), parse("100000d"));
-        assert_eq!(above_zero("keep", "0s"), Err("--keep: \"0s\" has to be above zero".to_owned()));
+        assert_eq!(above_zero("keep", "0s"), Err("--keep: \"0s\" must be greater than zero".to_owned()));
     }
 }

@@ -9,9 +9,10 @@ use etchd_tool::command_line::CommandLine;
 use etchd_tool::output::{complain, print};
 
 const ABOUT: &str = concat!(
-    "This is the small client of etchd ",
+    "This is the minimal client built into etchd ",
     env!("CARGO_PKG_VERSION"),
-    ". It has get, put, del, watch and\nendpoint health, each with --help. For more, use the etcdctl of etcd."
+    ". It supports get, put, del,\nwatch and endpoint health, each with --help. For more, use etcd's own \
+     etcdctl."
 );
 
 /// Answers arguments that name no command of the small client, and returns the exit code.

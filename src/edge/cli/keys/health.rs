@@ -24,7 +24,7 @@ use etchd_tool::remote::{CallError, Servers, call, setting};
 /// What is wrong with the arguments.
 pub fn health(line: &CommandLine) -> Result<i32, String> {
     if line.words() != ["health"] {
-        return Err("there is only endpoint health; use etcdctl for status and hashkv".to_owned());
+        return Err("only endpoint health is supported; use etcdctl for status and hashkv".to_owned());
     }
     let client = Client::of(line)?;
     let servers = &client.servers;

@@ -57,8 +57,8 @@ pub fn put(line: &CommandLine) -> Result<i32, String> {
         [key, value] => (key, value.as_bytes().to_vec()),
         // This comes before the question for a password, which would take the first line of the value.
         [key] => (key, read_value()?),
-        [] => return Err("it takes a key and a value".to_owned()),
-        _ => return Err("it takes one key and one value: put quotes around a value with spaces".to_owned()),
+        [] => return Err("expected a key and a value".to_owned()),
+        _ => return Err("expected one key and one value: quote a value that contains spaces".to_owned()),
     };
     let request =
         PutRequest { key: key.as_bytes().to_vec().into(), value: value.into(), ..PutRequest::default() };
@@ -82,14 +82,14 @@ pub fn del(line: &CommandLine) -> Result<i32, String> {
 /// pipe may have failed.
 fn read_value() -> Result<Vec<u8>, String> {
     if stdin().is_terminal() {
-        eprintln!("Type the value, and end it with Ctrl-D.");
+        eprintln!("Type the value, then press Ctrl-D.");
     }
     let mut value = Vec::new();
     match stdin().take(VALUE_BYTES_MAX as u64 + 1).read_to_end(&mut value) {
-        Ok(0) => Err("there is no value, neither after the key nor in the standard input".to_owned()),
+        Ok(0) => Err("no value given: pass it after the key or on standard input".to_owned()),
         Ok(1..=VALUE_BYTES_MAX) => Ok(value),
         Ok(_) => Err(format!("the value is longer than {} MiB", VALUE_BYTES_MAX >> 20)),
-        Err(error) => Err(format!("the value can't be read: {error}")),
+        Err(error) => Err(format!("cannot read the value: {error}")),
     }
 }
 
@@ -97,14 +97,18 @@ fn read_value() -> Result<Vec<u8>, String> {
 fn range(line: &CommandLine) -> Result<(Vec<u8>, Vec<u8>), String> {
     let key = match line.words()[..] {
         [key] => key.as_bytes().to_vec(),
-        [] => return Err("it takes a key; \"\" --prefix stands for all keys".to_owned()),
-        _ => return Err("it takes one key, or a prefix with --prefix; use etcdctl for more".to_owned()),
+        [] => return Err("expected a key; use \"\" --prefix to match all keys".to_owned()),
+        _ => {
+            return Err(
+                "expected one key, or a prefix with --prefix; use etcdctl for anything else".to_owned()
+            );
+        }
     };
     if line.is_set("prefix")? {
         return Ok(range_of_prefix(key));
     }
     if key.is_empty() {
-        return Err("the key is empty; with --prefix it stands for all keys".to_owned());
+        return Err("the key is empty; add --prefix to match all keys".to_owned());
     }
     Ok((key, Vec::new()))
 }
@@ -113,7 +117,7 @@ fn range(line: &CommandLine) -> Result<(Vec<u8>, Vec<u8>), String> {
 fn number(line: &CommandLine, flag: &str) -> Result<i64, String> {
     let text = line.text(flag)?.unwrap_or("0");
     let number = text.parse().ok().filter(|number| *number >= 0);
-    number.ok_or_else(|| format!("invalid value {text:?} for --{flag}: a whole number from 0 on"))
+    number.ok_or_else(|| format!("invalid value {text:?} for --{flag}: expected a non-negative integer"))
 }
 
 /// Keys and values as lines for the standard output.

@@ -42,7 +42,7 @@ pub(super) fn ask<A: Message + Default>(
     let client = Client::of(line)?;
     let request = encode(request);
     if request.len() > bytes_max(line, "max-request-bytes")?.unwrap_or(usize::MAX) {
-        return Err("the request is longer than ETCDCTL_MAX_REQUEST_BYTES allows".to_owned());
+        return Err("the request exceeds ETCDCTL_MAX_REQUEST_BYTES".to_owned());
     }
     Ok(client.ask(rpc, &request, show))
 }
@@ -51,7 +51,7 @@ pub(super) fn ask<A: Message + Default>(
 fn bytes_max(line: &CommandLine, name: &str) -> Result<Option<usize>, String> {
     match setting(line, name)?.as_str() {
         "" | "0" => Ok(None),
-        text => text.parse().map(Some).map_err(|_| format!("{} is no number", variable_of(name))),
+        text => text.parse().map(Some).map_err(|_| format!("{} is not a number", variable_of(name))),
     }
 }
 
@@ -68,8 +68,10 @@ impl Client {
     /// They are wrong, or ask for what only etcdctl does.
     pub(super) fn of(line: &CommandLine) -> Result<Client, String> {
         if !matches!(setting(line, "write-out")?.as_str(), "" | "simple") {
-            return Err("--write-out and ETCDCTL_WRITE_OUT can only be simple; use etcdctl for other forms"
-                .to_owned());
+            return Err(
+                "--write-out and ETCDCTL_WRITE_OUT support only simple; use etcdctl for other formats"
+                    .to_owned(),
+            );
         }
         if is_true("hex", &setting(line, "hex")?) != Ok(false) {
             return Err(not_followed("hex"));
@@ -83,7 +85,7 @@ impl Client {
         let mut lists: Vec<_> = line.values("endpoints").collect();
         // A script's variable that is not set must not lead to the server of this machine.
         if lists == [""] {
-            return Err("--endpoints names no server".to_owned());
+            return Err("--endpoints contains no server address".to_owned());
         }
         lists.reverse();
         let mut joined = CommandLine(line.0.clone());
@@ -136,7 +138,7 @@ impl Client {
             sleep(Duration::from_millis(CONNECT_PAUSE_MILLISECONDS));
         }
         let code = report(&failures);
-        complain("Start a server with etchd, or name one that runs with --endpoints HOST:PORT.");
+        complain("Start a server with etchd, or specify a running one with --endpoints HOST:PORT.");
         code
     }
 }
@@ -147,7 +149,7 @@ fn report(failures: &[(String, String)]) -> i32 {
         complain(&visible(format!("etchd: {endpoint}: {why}")));
     }
     if failures.iter().any(|(_, why)| why.contains(&*USER_EMPTY.message)) {
-        complain("Authentication is on: log in with --user NAME.");
+        complain("Authentication is enabled: log in with --user NAME.");
     }
     1
 }

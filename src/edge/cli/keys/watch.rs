@@ -43,13 +43,13 @@ fn follow(connection: &mut Connection, request: &[u8], start: Revision) -> Resul
     loop {
         let answer: WatchResponse = decode(message).map_err(|why| match next {
             None => Failure::OfServer(why.to_string()),
-            Some(next) => {
-                Failure::Final(format!("the watch has ended: {why}; --rev={next} goes on without a gap"))
-            }
+            Some(next) => Failure::Final(format!(
+                "the watch has ended: {why}; use --rev={next} to resume without missing events"
+            )),
         })?;
         if answer.compact_revision != 0 {
             let (text, oldest) = (COMPACTED.message, answer.compact_revision);
-            return Err(Failure::Final(format!("{text}; the oldest that is left is --rev={oldest}")));
+            return Err(Failure::Final(format!("{text}; the oldest available revision is --rev={oldest}")));
         }
         if answer.canceled {
             return Err(Failure::Final(format!(
@@ -60,7 +60,7 @@ fn follow(connection: &mut Connection, request: &[u8], start: Revision) -> Resul
         if answer.created {
             next = Some(if start > 0 { start } else { answer.header.revision.saturating_add(1) });
             if stdout().is_terminal() {
-                complain("Watching for changes. Ctrl-C ends this.");
+                complain("Watching for changes. Press Ctrl-C to stop.");
             }
         }
         next = answer.events.last().map(|event| event.kv.mod_revision.saturating_add(1)).or(next);

@@ -170,10 +170,7 @@ mod tests {
     fn each_description_is_a_part_of_its_line() {
         let lines = complete(&["--"]).to_string();
         assert_eq!(lines.lines().count(), lines.matches('\t').count() + 1);
-        assert!(
-            lines.contains("\n--data-dir\tDirectory of the data; '${name}.etcd' when not set.\n"),
-            "{lines}"
-        );
+        assert!(lines.contains("\n--data-dir\tData directory. Defaults to '${name}.etcd'.\n"), "{lines}");
         assert!(lines.ends_with("\n:4\n"), "{lines}");
     }
 

@@ -41,7 +41,7 @@ pub fn complete(words: &[OsString]) -> i32 {
 /// What is wrong with the arguments.
 pub fn print_help(line: &CommandLine) -> Result<i32, String> {
     let Some(word) = line.texts()?.first().copied() else { return Ok(print(&commands::overview())) };
-    let unknown = || format!("there is no command {word:?} ({})", hints::for_word(word, None));
+    let unknown = || format!("unknown command {word:?} ({})", hints::for_word(word, None));
     Ok(print(&commands::help(commands::find(word).ok_or_else(unknown)?, "etchd")))
 }
 
@@ -51,7 +51,7 @@ pub fn print_help(line: &CommandLine) -> Result<i32, String> {
 /// What is wrong with the arguments.
 pub fn print_script(line: &CommandLine) -> Result<i32, String> {
     let (_, script) =
-        SCRIPTS.iter().find(|(shell, _)| line.words() == [*shell]).ok_or("it takes bash, zsh or fish")?;
+        SCRIPTS.iter().find(|(shell, _)| line.words() == [*shell]).ok_or("expected bash, zsh or fish")?;
     Ok(print(script))
 }
 
@@ -63,7 +63,7 @@ pub fn print_page(line: &CommandLine) -> Result<i32, String> {
     if line.words().is_empty() {
         Ok(print(&page::page(&date())))
     } else {
-        Err("it takes no argument".to_owned())
+        Err("expected no arguments".to_owned())
     }
 }
 

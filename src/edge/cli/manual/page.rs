@@ -5,8 +5,9 @@ use roff::{Inline, Roff, bold, italic, roman};
 use super::words::{self, Value, Word};
 use etchd_member::config::commands::{COMMANDS, calls};
 use etchd_member::config::flags::{Class, FLAGS, Flag, Group};
+use etchd_member::config::options::EXAMPLES;
 use etchd_member::server::EXIT_LOG_FAILED;
-use etchd_tool::command::{Row, sign};
+use etchd_tool::command::{Row, example_lines, sign};
 
 /// The page in the form of `man`, with this date.
 pub(super) fn page(date: &str) -> String {
@@ -20,13 +21,15 @@ pub(super) fn page(date: &str) -> String {
     }
     page.section("DESCRIPTION");
     page.text(
-        "etchd is a key-value store for the data that a cluster depends on. It speaks the APIs of etcd, and takes its \
-         flags, variables and configuration files, so that etcdctl and all other clients of etcd work with it.",
+        "etchd is a key-value store for the data that a cluster depends on. It implements etcd's APIs and \
+         accepts etcd's flags, environment variables and configuration files, so etcdctl and all other etcd \
+         clients work with it.",
     );
-    page.section("FLAGS OF THE SERVER");
+    page.section("SERVER FLAGS");
     page.text(
-        "Each flag is also an environment variable: --data-dir is ETCD_DATA_DIR. With --config-file, all other flags and \
-         all variables are ignored.",
+        "Flags can also be set as environment variables, such as ETCD_DATA_DIR for --data-dir. With \
+         --config-file, settings from other flags and from the environment are ignored, except --shadow and \
+         --keep-cluster-version.",
     );
     for group in Group::ALL {
         page.0.control("SS", [group.title()]);
@@ -34,7 +37,8 @@ pub(super) fn page(date: &str) -> String {
             page.word(&format!("--{}", flag.name), &Value::of(flag), meaning(flag));
         }
     }
-    for command in COMMANDS.iter().filter(|command| !command.rows.is_empty()) {
+    page.examples("etchd", EXAMPLES);
+    for command in COMMANDS {
         page.section(&format!("ETCHD {}", command.name.to_uppercase()));
         page.text(command.summary);
         let mut words = words::of(command).into_iter();
@@ -44,27 +48,35 @@ pub(super) fn page(date: &str) -> String {
                     page.0.control("PP", []);
                     page.text(text);
                 }
-                Row::Word(..) => {
+                Row::Word(..) | Row::Repeatable(..) => {
                     let Word { name, value, help } = words.next().expect("there is one for each");
                     page.word(&name, &value, vec![roman(help)]);
                 }
             }
         }
+        page.examples(&format!("etchd {}", command.name), command.examples);
     }
     page.section("EXIT STATUS");
     for (code, meaning) in [
-        (0, "The program has done what it was asked for."),
-        (1, "The server can't start or can't go on, or another program has failed. The last lines say why."),
-        (2, "The arguments are wrong."),
-        (EXIT_LOG_FAILED, "The disk has failed while the log was written."),
+        (0, "Success."),
+        (
+            1,
+            "The server could not start or continue, or a subcommand failed. The last lines of output give \
+             the reason.",
+        ),
+        (2, "Invalid arguments."),
+        (EXIT_LOG_FAILED, "A disk error occurred while writing the WAL."),
     ] {
         page.item([roman(code.to_string())], [roman(meaning)]);
     }
     page.0.control("PP", []);
-    page.text("A server that is stopped by a signal ends by that signal.");
+    page.text("When a signal stops the server, the exit status reports that signal.");
     page.section("FILES");
-    page.item([roman("/etc/default/etchd")], [roman("Variables for the service of systemd, one a line.")]);
-    page.item([roman("/var/lib/etchd/data")], [roman("The data of that service.")]);
+    page.item(
+        [roman("/etc/default/etchd")],
+        [roman("Environment variables for the systemd service, one per line.")],
+    );
+    page.item([roman("/var/lib/etchd/data")], [roman("Data directory of the systemd service.")]);
     page.section("SEE ALSO");
     page.text("etcdctl(1), systemctl(1)");
     page.0.render()
@@ -79,6 +91,16 @@ impl Page {
 
     fn text(&mut self, text: &str) {
         self.0.text([roman(text)]);
+    }
+
+    /// A subsection in no-fill mode, so that `man` does not wrap or hyphenate the commands.
+    fn examples(&mut self, prefix: &str, examples: &[&str]) {
+        self.0.control("SS", ["Examples"]);
+        self.0.control("nf", []);
+        for line in example_lines(prefix, examples).lines() {
+            self.text(line);
+        }
+        self.0.control("fi", []);
     }
 
     /// A paragraph with a heading.
@@ -104,7 +126,7 @@ fn meaning(flag: &Flag) -> Vec<Inline> {
     text.push(roman(match flag.class {
         Class::Works | Class::Legacy | Class::Alias(_) => "",
         Class::Ignored => " It has no effect in etchd.",
-        Class::Gone(_) => " It is gone from etcd.",
+        Class::Gone(_) => " It has been removed from etcd.",
     }));
     text
 }
@@ -122,6 +144,9 @@ mod tests {
             assert!(page.contains(&format!("\n.TP\n\\fB\\-\\-{name}\\fR")), "{}", flag.name);
         }
         assert!(page.contains(r"\fBlog\-level\fR=\fIdebug|info|warn|error|fatal\fR"), "{page}");
-        assert!(page.contains(r"Directory of the data; \*(Aq${name}.etcd\*(Aq when not set."), "{page}");
+        assert!(page.contains(r"Data directory. Defaults to \*(Aq${name}.etcd\*(Aq."), "{page}");
+        for command in COMMANDS {
+            assert!(page.contains(&format!("\n.nf\n  etchd {}", command.name)), "{}", command.name);
+        }
     }
 }

@@ -100,9 +100,11 @@ pub(super) fn of_server() -> Vec<Word> {
 pub(super) fn of(command: &Command) -> Vec<Word> {
     let word = |row: &Row| match *row {
         Row::Text(_) => None,
-        Row::Word(name, value, help) => {
-            Some(Word { name: name.to_owned(), value: Value::named(value), help: meaning(name, help) })
-        }
+        Row::Word(name, value, help) | Row::Repeatable(name, value, help) => Some(Word {
+            name: name.to_owned(),
+            value: Value::named(value),
+            help: meaning(name, help) + row.help_suffix(),
+        }),
     };
     command.rows.iter().filter_map(word).collect()
 }

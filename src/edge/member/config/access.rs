@@ -31,8 +31,8 @@ pub(super) fn concurrent_streams_max(options: &Options, notices: &mut Vec<Notice
     // The default stands for any number.
     if wanted != u32::MAX && wanted > STREAMS_ADVERTISED_MAX {
         notices.push(Notice::Adjusted(format!(
-            "--max-concurrent-streams is {wanted}, but one connection gets at most {STREAMS_ADVERTISED_MAX} streams at a time; \
-             clients let further requests wait"
+            "--max-concurrent-streams is {wanted}, but each connection is limited to \
+             {STREAMS_ADVERTISED_MAX} concurrent streams; clients queue additional requests"
         )));
     }
     wanted

@@ -102,7 +102,7 @@ impl Addresses {
             let how = spoken(url.scheme);
             if how == tls::Security::Tls && security.peers.is_none() {
                 return Err(ConfigError(format!(
-                    "{} wants TLS: --peer-cert-file and --peer-key-file must both be present",
+                    "{} requires TLS: --peer-cert-file and --peer-key-file must both be present",
                     url.as_str()
                 )));
             }

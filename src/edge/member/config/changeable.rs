@@ -53,7 +53,7 @@ pub(crate) fn log_change(SettingsChanged { before, after, by }: &SettingsChanged
         changed = only(&new, &old),
         before = only(&old, &new),
         settings = new.join(" "),
-        "settings were changed while the server runs"
+        "settings were changed at runtime"
     );
     etchd_platform::log::set_level(after.log_level);
 }

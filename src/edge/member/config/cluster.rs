@@ -110,7 +110,7 @@ fn first_members(
     };
     let own = Bootstrap::alone(name, advertised, token, joins);
     let discovery = source.map(|source| Discovery { source, own });
-    (Err(ConfigError("the members are not found yet".to_owned())), discovery)
+    (Err(ConfigError("the members have not been discovered yet".to_owned())), discovery)
 }
 
 /// The identity of a new cluster, by etcd's rules for `--initial-cluster`.
@@ -124,7 +124,7 @@ fn bootstrap(
     let mut text = options.text("initial-cluster");
     let names_nobody = !options.is_set("initial-cluster") && !options.is_from_file();
     if names_nobody && !options.text("discovery-srv-name").is_empty() {
-        return Err(ConfigError("--discovery-srv-name is of no use without --discovery-srv".to_owned()));
+        return Err(ConfigError("--discovery-srv-name requires --discovery-srv".to_owned()));
     }
     if name != NAME_DEFAULT && text == INITIAL_CLUSTER_DEFAULT {
         // Only `--name` was given, so the initial cluster follows it.

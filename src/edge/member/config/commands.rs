@@ -5,29 +5,29 @@ use std::fmt::Write as _;
 
 use super::flags;
 use etchd_stdx::text::wrapped;
-use etchd_tool::command::Row::{Text, Word};
+use etchd_tool::command::Row::{Repeatable, Text, Word};
 use etchd_tool::command::{
     CACERT, CERT, Command, DIAL_TIMEOUT, INSECURE_TRANSPORT, KEY, PASSWORD, REMOTE, Row, SEE_ETCDCTL,
     SKIP_VERIFY, TIMEOUT, USER, filled,
 };
 
-const WRITE_OUT: Row =
-    Word("--write-out", "table|json", "The form of the output, also as -w. JSON is printed once.");
+const WRITE_OUT: Row = Word("--write-out", "table|json", "Output format (also -w). JSON is printed once.");
 
 // The rows that the programs share which etcdctl has, too.
-const PREFIX: Row = Word("--prefix", "", "Take all keys that begin with KEY. With \"\" these are all keys.");
-const ANY_ENDPOINT: Row = Word(
+const PREFIX: Row =
+    Word("--prefix", "", "Match all keys that start with KEY. An empty KEY (\"\") matches every key.");
+const ANY_ENDPOINT: Row = Repeatable(
     "--endpoints",
     "HOST:PORT,...",
-    "The servers; the first that answers is enough. The default is 127.0.0.1:2379. It may be given several times.",
+    "Servers to try until one responds. The default is 127.0.0.1:2379.",
 );
-const EACH_ENDPOINT: Row = Word(
+const EACH_ENDPOINT: Row = Repeatable(
     "--endpoints",
     "HOST:PORT,...",
-    "The servers; each is asked by itself. The default is 127.0.0.1:2379. It may be given several times.",
+    "Servers to contact, each individually. The default is 127.0.0.1:2379.",
 );
-const ANY_USER: Row = Word("--user", "NAME[:PASSWORD]", "The user, if authentication is on.");
-const SIMPLE: Row = Word("--write-out", "simple", "The only form of the output, also as -w.");
+const ANY_USER: Row = Word("--user", "NAME[:PASSWORD]", "User to log in as, if authentication is enabled.");
+const SIMPLE: Row = Word("--write-out", "simple", "Output format (also -w). Only simple is supported.");
 
 /// All programs, in the order of the help page.
 pub const COMMANDS: &[Command] = &[
@@ -35,20 +35,22 @@ pub const COMMANDS: &[Command] = &[
         name: "get",
         arguments: "KEY",
         summary: "Print a key and its value.",
+        examples: &["/app/config", "/app/ --prefix --keys-only --endpoints node1:2379"],
         rows: &[
             Text(
-                "The exit code is 0 if a server has answered, also if there is no such key, and 1 if none has. An answer needs a \
-                 majority of the cluster, so etchd get health is a health check.",
+                "Exits with 0 if a server responds, even if the key does not exist, and with 1 otherwise. \
+                 The read requires a quorum, so etchd get health works as a health check.",
             ),
             PREFIX,
-            Word("--rev", "REVISION", "Read what was there at this revision."),
-            Word("--limit", "NUMBER", "Print at most so many keys."),
+            Word("--rev", "REVISION", "Read the data as of this revision."),
+            Word("--limit", "NUMBER", "Maximum number of keys to print."),
             Word("--keys-only", "", "Print empty lines instead of the values."),
-            Word("--print-value-only", "", "Leave out the keys."),
+            Word("--print-value-only", "", "Print only the values."),
             Word(
                 "--consistency",
                 "l|s",
-                "With s (serializable) a member answers by itself, and may be behind. The default is l (linearizable).",
+                "Read consistency: l (linearizable, the default) or s (serializable). A member serves \
+                 serializable reads locally, so they may be stale.",
             ),
             REMOTE,
             ANY_ENDPOINT,
@@ -68,10 +70,12 @@ pub const COMMANDS: &[Command] = &[
     Command {
         name: "put",
         arguments: "KEY [VALUE]",
-        summary: "Give a key a value.",
+        summary: "Set the value of a key.",
+        examples: &["/app/log-level debug --endpoints node1:2379"],
         rows: &[
             Text(
-                "Without VALUE, the value is all of the standard input. Write -- before a key or a value that begins with a dash.",
+                "If VALUE is omitted, all of standard input is used. Put -- before a key or value that \
+                 starts with a dash.",
             ),
             REMOTE,
             ANY_ENDPOINT,
@@ -92,6 +96,7 @@ pub const COMMANDS: &[Command] = &[
         name: "del",
         arguments: "KEY",
         summary: "Delete a key, and print how many keys were deleted.",
+        examples: &["/app/cache/ --prefix --endpoints node1:2379"],
         rows: &[
             PREFIX,
             REMOTE,
@@ -112,18 +117,16 @@ pub const COMMANDS: &[Command] = &[
     Command {
         name: "watch",
         arguments: "KEY",
-        summary: "Print each change of a key, until Ctrl-C is pressed.",
+        summary: "Print changes to a key until interrupted with Ctrl-C.",
+        examples: &["/app/ --prefix --rev 9569"],
         rows: &[
             Text(
-                "A change has three lines: PUT or DELETE, the key, and the value. If the server stops, falls silent or loses its \
-                 leader, the watch ends with exit code 1, and names the revision at which another one can go on.",
+                "Each event is printed as three lines: PUT or DELETE, the key, and the value. If the server \
+                 stops, becomes unresponsive or loses its leader, the command exits with 1 and prints the \
+                 revision to resume from.",
             ),
             PREFIX,
-            Word(
-                "--rev",
-                "REVISION",
-                "Begin with the changes from this revision on. The first revision is 1.",
-            ),
+            Word("--rev", "REVISION", "Start watching at this revision. The first revision is 1."),
             REMOTE,
             ANY_ENDPOINT,
             ANY_USER,
@@ -142,15 +145,17 @@ pub const COMMANDS: &[Command] = &[
     Command {
         name: "endpoint",
         arguments: "health",
-        summary: "Say whether servers are healthy: endpoint health.",
+        summary: "Check whether servers are healthy (endpoint health).",
+        examples: &["health --cluster --endpoints node1:2379"],
         rows: &[
             Word(
                 "health",
                 "",
-                "The exit code is 0 if each server reaches a majority and there is no alarm, and otherwise 1.",
+                "Exits with 0 if every server can reach a quorum and no alarm is active, and with 1 \
+                 otherwise.",
             ),
             REMOTE,
-            Word("--cluster", "", "Ask all members of the cluster that --endpoints belongs to."),
+            Word("--cluster", "", "Check all members of the cluster that --endpoints belongs to."),
             EACH_ENDPOINT,
             ANY_USER,
             PASSWORD,
@@ -168,34 +173,33 @@ pub const COMMANDS: &[Command] = &[
     Command {
         name: "migrate",
         arguments: "",
-        summary: "Say how to go on from a cluster of etcd to one of etchd.",
+        summary: "Show the next step in migrating an etcd cluster to etchd.",
+        examples: &["--endpoints node1:2379", "--back --endpoints node1:2379"],
         rows: &[
             Text(
-                "It says where the migration stands, what is in the way, and which commands come next. It changes nothing. The \
-                 exit code is 0 if the next step is safe or none is left, 3 if it is too early, and 1 if something is in the way.",
+                "Reports the migration status, any blockers, and the commands to run next, without changing \
+                 anything. Exits with 0 if the next step is safe or the migration is complete, 3 if you need \
+                 to wait, and 1 if the migration is blocked.",
             ),
-            Word("--back", "", "Lead from etchd back to etcd."),
-            Word(
-                "--after",
-                "TIME",
-                "For how long the data of the shadow has to be equal. The default is 24h.",
-            ),
+            Word("--back", "", "Show the steps for a rollback from etchd to etcd."),
+            Word("--after", "TIME", "How long the shadow's data must match the voters'. The default is 24h."),
             Word(
                 "--allow-older-etcd",
                 "",
-                "Go on although a release of etcd applies some requests differently, so that members can get different data.",
+                "Proceed even if a member runs an etcd release that applies some requests differently, which \
+                 can make the members' data diverge.",
             ),
             Word(
                 "--voters",
                 "NUMBER",
-                "With --back, how many voters the cluster should have. The default is an odd number.",
+                "Expected number of voters, for --back. By default an odd number is expected.",
             ),
-            Word("--write-out", "table|json", "The form of the output, also as -w."),
+            Word("--write-out", "table|json", "Output format (also -w)."),
             REMOTE,
             Word(
                 "--endpoints",
                 "HOST:PORT,...",
-                "Some members; the others are found. The default is 127.0.0.1:2379.",
+                "One or more members; the rest are discovered. The default is 127.0.0.1:2379.",
             ),
             USER,
             PASSWORD,
@@ -211,29 +215,43 @@ pub const COMMANDS: &[Command] = &[
     Command {
         name: "import",
         arguments: "SOURCE --data-dir DIR",
-        summary: "Make a data directory out of one of etcd, or out of a snapshot.",
+        summary: "Create a data directory from etcd's data directory or a snapshot.",
+        examples: &[
+            "/var/lib/etcd --data-dir /var/lib/etchd/data",
+            "backup.db --data-dir /var/lib/etchd/data\n--bump-revision 1000000000 --mark-compacted",
+        ],
         rows: &[
             Text(
-                "SOURCE is the data directory of an etcd (3.4 to 3.7) that does not run, or a snapshot that etcdctl has \
-                 saved; it is only read.",
+                "SOURCE is the data directory of a stopped etcd member (3.4 to 3.7), or a snapshot saved by \
+                 etcdctl. It is never modified.",
             ),
             Word(
                 "--data-dir",
                 "DIR",
-                "The new data directory. It must not exist, or be empty, or have what an import of SOURCE has left that \
-                 was killed: then this one goes on with it.",
+                "Data directory to create. If it exists, it must be empty or hold an interrupted import of \
+                 the same SOURCE, which is then resumed.",
             ),
-            Word("--force-new-cluster", "", "Go on with this member alone, though its cluster has others."),
+            Word(
+                "--force-new-cluster",
+                "",
+                "Import as a single-member cluster, even if the source cluster has other members.",
+            ),
             Word(
                 "--wal-dir",
                 "DIR",
-                "Where the new log goes, for a server with --wal-dir. It must have no log yet.",
+                "Directory for the new WAL, if the server will run with --wal-dir. It must not already \
+                 contain a WAL.",
             ),
-            Word("--source-wal-dir", "DIR", "Where SOURCE has its log, if etcd was started with --wal-dir."),
-            Word("--skip-hash-check", "", "Take a database without a checksum, copied from member/snap/db."),
+            Word("--source-wal-dir", "DIR", "WAL directory of SOURCE, if etcd ran with --wal-dir."),
+            Word(
+                "--skip-hash-check",
+                "",
+                "Accept a database that has no checksum because it was copied from member/snap/db.",
+            ),
             Text(
-                "These found a new cluster, as with `etcdutl snapshot restore`. From a snapshot there is always a new one. \
-                 If it has several members, import the same snapshot for each of them, then start them all.",
+                "The following flags bootstrap a new cluster, as with `etcdutl snapshot restore`. Importing \
+                 a snapshot always creates a new cluster. For a multi-member cluster, import the same \
+                 snapshot for each member, then start them all.",
             ),
             Word("--name", "NAME", ""),
             Word("--initial-cluster", "NAME=URL,...", ""),
@@ -242,82 +260,98 @@ pub const COMMANDS: &[Command] = &[
             Word(
                 "--bump-revision",
                 "NUMBER",
-                "How much to raise the revision by, so that clients see none again that they have seen before. It needs \
-                 --mark-compacted.",
+                "Increase the revision by this amount, so that clients never see a revision number reused. \
+                 Requires --mark-compacted.",
             ),
             Word(
                 "--mark-compacted",
                 "",
-                "Cancel watches that began before the restore, as after a compaction. It needs --bump-revision.",
+                "Cancel watches that started before the restore, as a compaction would. Requires \
+                 --bump-revision.",
             ),
         ],
     },
     Command {
         name: "inspect",
         arguments: "DIR",
-        summary: "Show what is in a data directory, and whether a start would take it.",
+        summary: "Summarize a data directory and check that a server can use it.",
+        examples: &["/var/lib/etchd/data", "/var/lib/etchd/data --export saved.db"],
         rows: &[
             Text(
-                "It only reads, and also while a server runs with the directory, whose newest writes may then be missing. \
-                 It exits with 3 if the server leaves too little memory for that. \
-                 If DIR is a file, it says whether that is a good snapshot.",
+                "This command is read-only. It also works while a server is using the directory, but may \
+                 then miss the latest writes, and exits with 3 if the server leaves it too little memory. If \
+                 DIR is a file, the command checks whether it is a valid snapshot.",
             ),
-            Word("--wal-dir", "DIR", "Where the log is, if it is not in the data directory."),
+            Word("--wal-dir", "DIR", "WAL directory, if the WAL is outside the data directory."),
             Word(
                 "--export",
                 "FILE",
-                "Save what can be read as a snapshot, and list what is lost. The directory may be damaged, and is only read. \
-                 No server may run with it. FILE must not exist. etchd import and etcdutl snapshot restore take it.",
+                "Save all readable data as a snapshot, and list what is lost. The directory may be corrupt \
+                 and is not modified, but its server must be stopped. FILE must not exist. Restore it with \
+                 etchd import or etcdutl snapshot restore.",
             ),
         ],
     },
     Command {
         name: "recover",
         arguments: "DIR [DIR ...]",
-        summary: "Make a new cluster of what is left after most members of one are lost for good.",
+        summary: "Create a new cluster from the survivors of permanent quorum loss.",
+        examples: &["/var/lib/etchd/data /var/lib/etchd/from-node2"],
         rows: &[
             Text(
-                "It looks at the data directories of the members that are left, finds the one with the newest data, and says \
-                 what may be lost. The directories may be copies from other machines. Their servers have to be stopped.",
+                "Examines the surviving members' data directories, selects the one with the latest data, and \
+                 reports what may be lost. The directories can be copies from other machines. Stop their \
+                 servers first.",
             ),
-            Word(
+            Repeatable(
                 "--wal-dir",
                 "DIR",
-                "Where the directory before it has its log, if its server was started with --wal-dir. It may be given several times.",
+                "WAL directory for the preceding data directory, if its server ran with --wal-dir.",
             ),
-            Word("--yes", "", "Do not ask. Without it, and without a terminal, nothing is changed."),
+            Word(
+                "--yes",
+                "",
+                "Skip the confirmation prompt. Outside a terminal, nothing is changed without this flag.",
+            ),
         ],
     },
     Command {
         name: "set",
         arguments: "[SETTING=VALUE ...]",
-        summary: "Change settings of running servers, and show all that can be changed.",
+        summary: "Show or change the runtime settings of running servers.",
+        examples: &["log-level=debug quota-backend-bytes=8GiB"],
         rows: &[
             Text(
-                "Values are those of the server's flags. They last until the server restarts, which begins with its flags \
-                 again. While authentication is off, a server accepts changes only from its own machine.",
+                "Settings take the same values as the corresponding server flags. Changes last until the \
+                 server restarts and reverts to its flags. While authentication is disabled, a server \
+                 accepts changes only from its own machine.",
             ),
-            Word("log-level", "debug|info|warn|error|fatal", "The least important lines that are logged."),
+            Word("log-level", "debug|info|warn|error|fatal", "Minimum log level."),
             Word(
                 "quota-backend-bytes",
                 "NUMBER",
-                "The most bytes that the data may take; a negative number means no limit.",
+                "Storage quota, in bytes or with a unit. A negative value disables the quota.",
             ),
             Word(
                 "warning-apply-duration",
                 "TIME",
-                "Entries of the log that take longer to be applied are logged.",
+                "Log a warning when applying a Raft entry takes longer than this.",
             ),
-            Word("warning-unary-request-duration", "TIME", "Requests that take longer are logged."),
+            Word(
+                "warning-unary-request-duration",
+                "TIME",
+                "Log a warning when a unary request takes longer than this.",
+            ),
             Word(
                 "auto-compaction-mode",
                 "periodic|revision",
-                "How the history is counted; give auto-compaction-retention, too.",
+                "Whether retention is measured in time or in revisions. Set auto-compaction-retention along \
+                 with it.",
             ),
             Word(
                 "auto-compaction-retention",
                 "HISTORY",
-                "The history that is kept: 8h, or a number of revisions; 0 keeps all of it.",
+                "History to keep: a duration such as 8h, or a number of revisions. 0 keeps all history.",
             ),
             Word("client-max-requests-per-second", "NUMBER", ""),
             Word("client-max-watches", "NUMBER", ""),
@@ -329,7 +363,7 @@ pub const COMMANDS: &[Command] = &[
             Word(
                 "--endpoints",
                 "HOST:PORT,...",
-                "The servers; each is asked by itself. The default is 127.0.0.1:2379.",
+                "Servers to contact, each individually. The default is 127.0.0.1:2379.",
             ),
             USER,
             PASSWORD,
@@ -345,27 +379,28 @@ pub const COMMANDS: &[Command] = &[
     Command {
         name: "top",
         arguments: "",
-        summary: "Show the load of running servers, and the clients and prefixes that cause it.",
+        summary: "Show server load and the clients and key prefixes that cause it.",
+        examples: &["--sort requests", "--once --window minute --sort bytes -w json"],
         rows: &[
             Text(
-                "In a terminal the view is live, and its last line names the keys. READ MS and WRITE MS are the median and the \
-                 99th percentile. While authentication is off, a server answers only its own machine, and clients \
-                 with a certificate.",
+                "In a terminal, the display updates live and its last line lists the keyboard shortcuts. \
+                 READ MS and WRITE MS show median and 99th percentile latency. While authentication is \
+                 disabled, a server responds only to local clients and clients with a certificate.",
             ),
-            Word("--sort", "cpu|requests|bytes|watches|events", "What comes first. The default is cpu."),
+            Word("--sort", "cpu|requests|bytes|watches|events", "Column to sort by. The default is cpu."),
             Word(
                 "--window",
                 "now|minute|hour",
-                "The time that is shown. The default is now, which is the last three seconds.",
+                "Time window to show. The default is now, the last three seconds.",
             ),
             Word("--cluster", "", "Show all members of the cluster that --endpoints belongs to."),
-            Word("--once", "", "Print the figures once, as without a terminal."),
+            Word("--once", "", "Print the statistics once and exit, as when there is no terminal."),
             WRITE_OUT,
             REMOTE,
             Word(
                 "--endpoints",
                 "HOST:PORT,...",
-                "The servers whose figures are added up. The default is 127.0.0.1:2379.",
+                "Servers whose statistics are summed. The default is 127.0.0.1:2379.",
             ),
             USER,
             PASSWORD,
@@ -381,24 +416,25 @@ pub const COMMANDS: &[Command] = &[
     Command {
         name: "size",
         arguments: "[PREFIX]",
-        summary: "Show how many keys and bytes lie under each prefix of a running server.",
+        summary: "Show key counts and sizes by prefix on a running server.",
+        examples: &["/registry/ --depth 1"],
         rows: &[
             Text(
-                "BYTES and VERSIONS include the history, and a compaction frees what is not CURRENT. While authentication is \
-                 off, a server answers only its own machine, and clients \
-                 with a certificate.",
+                "BYTES and VERSIONS include history; compaction frees everything not counted in CURRENT. \
+                 While authentication is disabled, a server responds only to local clients and clients with \
+                 a certificate.",
             ),
             Word(
                 "--depth",
                 "1|2|3|4",
-                "The levels below PREFIX that are shown. Each ends with a slash. The default is 2.",
+                "Number of slash-delimited levels to show below PREFIX. The default is 2.",
             ),
             WRITE_OUT,
             REMOTE,
             Word(
                 "--endpoints",
                 "HOST:PORT,...",
-                "The servers; the first that answers is enough. The default is 127.0.0.1:2379.",
+                "Servers to try until one responds. The default is 127.0.0.1:2379.",
             ),
             USER,
             PASSWORD,
@@ -408,28 +444,37 @@ pub const COMMANDS: &[Command] = &[
             SKIP_VERIFY,
             INSECURE_TRANSPORT,
             DIAL_TIMEOUT,
-            Word("--command-timeout", "TIME", "How long to wait for the answer. The default is 5m."),
+            Word("--command-timeout", "TIME", "How long to wait for the response. The default is 5m."),
         ],
     },
     Command {
         name: "completion",
         arguments: "bash|zsh|fish",
-        summary: "Print a script that completes the arguments of etchd in a shell.",
+        summary: "Print a shell completion script.",
+        examples: &["fish > ~/.config/fish/completions/etchd.fish"],
         rows: &[
             Text(
-                "The packages have these scripts where shells look for them. Otherwise, load one when the shell starts:",
+                "The etchd packages install these scripts where shells find them. If you did not install a \
+                 package, load the script at shell startup:",
             ),
             Word("bash", "", "In ~/.bashrc: source <(etchd completion bash)"),
             Word("zsh", "", "In ~/.zshrc, after compinit: source <(etchd completion zsh)"),
             Word("fish", "", "In ~/.config/fish/config.fish: etchd completion fish | source"),
         ],
     },
-    Command { name: "man", arguments: "", summary: "Print the manual page: etchd man | man -l -", rows: &[] },
-    Command { name: "version", arguments: "", summary: "Show the version.", rows: &[] },
+    Command {
+        name: "man",
+        arguments: "",
+        summary: "Print the man page. To read it, run etchd man | man -l -",
+        examples: &["| man -l -"],
+        rows: &[],
+    },
+    Command { name: "version", arguments: "", summary: "Show the version.", examples: &[""], rows: &[] },
     Command {
         name: "help",
         arguments: "[COMMAND]",
-        summary: "List the commands, or explain one.",
+        summary: "List the subcommands, or show the help for one.",
+        examples: &["import"],
         rows: &[],
     },
 ];
@@ -438,7 +483,8 @@ pub const COMMANDS: &[Command] = &[
 const INSTEAD_OF_A_START: [(&str, &str); 3] = [
     (
         "--check [flags]",
-        "Say what a start with these flags would do: settings, files, addresses, disk. Starts and changes nothing.",
+        "Check the settings, files, addresses and disk, and report what the server would do at startup, \
+         without starting it or changing anything.",
     ),
     ("--version", "Show the version."),
     ("-h | --help", "Show this help with all flags."),
@@ -472,6 +518,8 @@ pub fn overview() -> String {
     for Command { name, summary, .. } in COMMANDS {
         writeln!(page, "  {name:<11} {summary}").expect("a String takes everything");
     }
+    page.push_str("\nRun etchd help COMMAND for flags and examples.\n");
+    page.push_str("For continuous backup and point-in-time recovery, see etchd-backup help.\n");
     wrapped(&page, 14)
 }
 
@@ -483,8 +531,8 @@ pub fn usage() -> String {
     }
     page.push('\n');
     page.push_str(&filled(
-        "The other programs have help pages of their own, such as etchd import --help. Every flag of the server is also an \
-         environment variable: --data-dir is ETCD_DATA_DIR.",
+        "Each subcommand has its own help, such as etchd import --help. Server flags can also be set as \
+         environment variables, such as ETCD_DATA_DIR for --data-dir.",
         2,
     ));
     page
@@ -575,7 +623,7 @@ mod tests {
             assert_eq!(line_of(line).expect_err(line), text);
         }
         let refused = line_of("top --once=often").unwrap().is_set("once");
-        assert_eq!(refused, Err("invalid value \"often\" for --once: true or false".into()));
+        assert_eq!(refused, Err("invalid value \"often\" for --once: expected true or false".into()));
     }
 
     #[test]
@@ -600,10 +648,42 @@ mod tests {
     }
 
     #[test]
+    fn every_command_has_examples_that_parse() {
+        for command in COMMANDS {
+            assert!(!command.examples.is_empty(), "{}", command.name);
+            for example in command.examples {
+                // The shell handles pipes and redirections.
+                let arguments = example.split(['|', '>']).next().unwrap();
+                line_of(&format!("{} {arguments}", command.name)).expect(example);
+            }
+        }
+    }
+
+    #[test]
+    fn the_server_accepts_its_examples() {
+        for example in crate::config::options::EXAMPLES {
+            let arguments: Vec<String> = example.split_whitespace().map(str::to_owned).collect();
+            crate::config::arguments::from_arguments(&arguments).expect(example);
+        }
+    }
+
+    #[test]
+    fn help_ends_with_examples_that_can_be_pasted() {
+        for (program, name, end) in [
+            ("etchd", "version", "\nExamples:\n\n  etchd version\n"),
+            ("etchd", "import", "/data \\\n    --bump-revision 1000000000 --mark-compacted\n"),
+            ("etcdctl", "watch", "\nExamples:\n\n  etcdctl watch /app/ --prefix --rev 9569\n"),
+        ] {
+            let page = help(find(name).unwrap(), program);
+            assert!(page.ends_with(end), "{page}");
+        }
+    }
+
+    #[test]
     fn help_pages() {
         let page = help(find("import").unwrap(), "etchd");
         assert!(
-            page.starts_with("Usage:\n\n  etchd import SOURCE --data-dir DIR\n    Make a data directory"),
+            page.starts_with("Usage:\n\n  etchd import SOURCE --data-dir DIR\n    Create a data directory"),
             "{page}"
         );
         assert!(
@@ -619,6 +699,6 @@ mod tests {
             assert!(line.len() <= 80 && line.trim_end() == line, "{line:?}");
         }
         assert!(overview().lines().count() < 24, "{}", overview());
-        assert!(usage().contains("\n  etchd inspect DIR\n    Show what is in a data directory"));
+        assert!(usage().contains("\n  etchd inspect DIR\n    Summarize a data directory"));
     }
 }

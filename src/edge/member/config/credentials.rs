@@ -69,7 +69,7 @@ fn signed_tokens(text: &str, notices: &mut Vec<Notice>) -> Result<Option<SignedT
         let pair = part.split_once('=').filter(|(_, value)| !value.contains('='));
         let (name, value) = pair.ok_or_else(|| invalid(format!("{part:?} is not name=value")))?;
         if pairs.iter().any(|(other, _)| *other == name) {
-            return Err(invalid(format!("{name} is there twice")));
+            return Err(invalid(format!("{name} is specified twice")));
         }
         pairs.push((name, value));
     }

@@ -124,9 +124,7 @@ pub(crate) fn read(bytes: &[u8]) -> Result<Contents, String> {
     }
     if !unknown.is_empty() {
         let names = unknown.join(", ");
-        contents
-            .warnings
-            .push(format!("names without a meaning in the configuration file are ignored: {names}"));
+        contents.warnings.push(format!("ignoring unknown settings in the configuration file: {names}"));
     }
     if document.is_followed {
         contents.warnings.push("only the first document of the configuration file is read".to_owned());
@@ -195,7 +193,7 @@ fn section(
                 settings.push((flag, text));
             }
         } else if GO_NAMES.contains(&deeper.as_str()) {
-            return Err(format!("{written} can't be set in a configuration file of etchd: remove it"));
+            return Err(format!("etchd does not support {written} in a configuration file: remove it"));
         } else if !written.starts_with("x-") {
             unknown.push(if place.is_empty() { written.to_owned() } else { format!("{place}.{written}") });
         }
@@ -420,7 +418,7 @@ mod tests {
             assert_eq!(found, expected.map(|(name, text)| (name, text.to_owned())), "{text}");
         }
         for refused in ["ClientTLSInfo: {CRLFile: x}", "HostWhitelist: {a: {}}"] {
-            assert!(read(refused).is_err_and(|error| error.contains("can't be set")), "{refused}");
+            assert!(read(refused).is_err_and(|error| error.contains("etchd does not support")), "{refused}");
         }
     }
 

@@ -33,11 +33,12 @@ fn current_flags() -> impl Iterator<Item = &'static Flag> {
 
 /// What to do about a flag that the server does not have. `name` has no dashes before it.
 pub fn for_flag(name: &str) -> Option<String> {
-    let has_it = |row: &Row| matches!(row, Row::Word(word, ..) if word.strip_prefix("--") == Some(name));
+    let has_it = |row: &Row| row.flag().is_some_and(|(flag, _)| flag == name);
     if let Some(command) = COMMANDS.iter().find(|command| command.rows.iter().any(has_it)) {
         let command = command.name;
         return Some(format!(
-            "--{name} belongs to a command, as in: etchd {command} --{name} ...; etcdctl has more commands and flags"
+            "--{name} belongs to a subcommand, as in: etchd {command} --{name} ...; etcdctl has more \
+             commands and flags"
         ));
     }
     nearest(name, current_flags().map(|flag| flag.name)).map(|name| format!("did you mean --{name}?"))
@@ -61,12 +62,12 @@ pub fn for_word(word: &str, before: Option<&str>) -> String {
         return format!("--{name} takes a value only after an equals sign: --{name}=true or --{name}=false");
     }
     if commands::find(word).is_some() {
-        return format!("a command comes before its flags: etchd {word} ...");
+        return format!("put the subcommand before its flags: etchd {word} ...");
     }
     if OF_ETCDCTL.contains(&word) {
         return format!(
-            "run etcdctl {word}, which comes with etcd and works with etchd; of its commands, etchd has only get, put, del, \
-             watch and endpoint health"
+            "run etcdctl {word}, which ships with etcd and works with etchd; etchd's built-in client has \
+             only get, put, del, watch and endpoint health"
         );
     }
     if flags::find(word).is_some() {
@@ -74,9 +75,8 @@ pub fn for_word(word: &str, before: Option<&str>) -> String {
     }
     match nearest(word, COMMANDS.iter().map(|command| command.name)) {
         Some(name) => format!("did you mean etchd {name}?"),
-        None => {
-            "etchd without a command starts a server; etchd --help lists the commands and flags".to_owned()
-        }
+        None => "etchd without a subcommand starts a server; etchd --help lists the subcommands and flags"
+            .to_owned(),
     }
 }
 
@@ -91,16 +91,16 @@ mod tests {
             ("delete", None, "did you mean etchd del?"),
             ("member", None, "run etcdctl member,"),
             ("data-dir", None, "did you mean --data-dir?"),
-            ("top", Some("x"), "a command comes before its flags"),
+            ("top", Some("x"), "put the subcommand before its flags"),
             ("false", Some("--pre-vote"), "--pre-vote takes a value only after an equals sign"),
-            ("start", None, "etchd without a command starts a server"),
-            ("", None, "etchd without a command starts a server"),
+            ("start", None, "etchd without a subcommand starts a server"),
+            ("", None, "etchd without a subcommand starts a server"),
         ] {
             assert!(for_word(word, before).starts_with(expected), "{word}: {}", for_word(word, before));
         }
         assert_eq!(for_flag("data-dri").unwrap(), "did you mean --data-dir?");
         assert_eq!(for_flag("listen-client-url").unwrap(), "did you mean --listen-client-urls?");
-        assert!(for_flag("endpoints").unwrap().starts_with("--endpoints belongs to a command"));
+        assert!(for_flag("endpoints").unwrap().starts_with("--endpoints belongs to a subcommand"));
         assert_eq!(for_flag("bogus"), None);
         assert_eq!(for_variable("ETCD_DATADIR").unwrap(), "did you mean ETCD_DATA_DIR?");
         assert_eq!((for_variable("ETCD_PORT"), for_variable("ETCD_WAL_DIR")), (None, None));

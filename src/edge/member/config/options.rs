@@ -19,6 +19,7 @@ use etchd_consensus::cluster::urls::{self, Url};
 use etchd_platform::log::{self, ROUTINE};
 use etchd_platform::net::reason;
 use etchd_stdx::text::{visible, wrapped};
+use etchd_tool::command::examples_section;
 use etchd_tool::command_line::is_key_itself;
 
 /// A value that was parsed.
@@ -159,10 +160,11 @@ impl Notice {
                 tracing::warn!(?flags, "these flags have no effect in etchd and are ignored");
             }
             Notice::Shadowed(loser, winner) => {
-                tracing::warn!(ignored = %loser, used = %winner, "a flag is set in two spellings");
+                tracing::warn!(ignored = %loser, used = %winner, "both a flag and its deprecated alias are \
+                                                                  set");
             }
             Notice::NothingToDefragment => tracing::info!(
-                reason = "what is dead is given back while the server runs",
+                reason = "unused space is reclaimed while the server runs",
                 "Skipping defragmentation"
             ),
             Notice::File(path) => tracing::info!(
@@ -312,8 +314,8 @@ pub fn parse_into(
     let refused = |text: String| Err(OptionsError::Refused(vec![text], Vec::new()));
     if let Some(program @ ("gateway" | "grpc-proxy")) = arguments.first().map(String::as_str) {
         return refused(format!(
-            "'etcd {program}' is not a server but another program of etcd, which etchd does not have: run the program `etcd \
-             {program}` of an etcd release, whose endpoints may be etchd"
+            "'etcd {program}' is not a server but a separate etcd tool, which etchd does not include: run \
+             `etcd {program}` from an etcd release and point its endpoints at etchd"
         ));
     }
     if let Some(positional) = rest.first() {
@@ -395,7 +397,7 @@ fn take_beside_file<'a>(
                 errors.push(format!("invalid value for {}: {error}", flag.variable()))
             }
             _ => notices.push(Notice::Adjusted(format!(
-                "--{} has no effect beside a configuration file: set it in that file",
+                "--{} has no effect when a configuration file is used: set it in that file",
                 flag.name
             ))),
         }
@@ -412,7 +414,7 @@ fn without_quotes(flag: &str, path: String, files: &Files<'_>, notices: &mut Vec
     if (files.exists)(&path) {
         return path;
     }
-    notices.push(Notice::Adjusted(format!("--{flag}: {path} is in quotes; {inner} is used without them")));
+    notices.push(Notice::Adjusted(format!("--{flag}: {path} is in quotes; using {inner} instead")));
     inner.to_owned()
 }
 
@@ -651,7 +653,7 @@ fn fault_of_ignored(flag: &Flag, value: &Value) -> Option<String> {
 /// The text for a value of a flag that etcd has removed.
 fn refusal(flag: &Flag) -> String {
     let default = if flag.default.is_empty() { "''" } else { flag.default };
-    format!("--{} is gone from etcd 3.7: remove it or set its default, {default}", flag.name)
+    format!("--{} no longer exists in etcd 3.7: remove it or set it to its default, {default}", flag.name)
 }
 
 /// Parses a value according to the flag's type. An error has etcd's text, and then says what is expected.
@@ -664,7 +666,7 @@ fn read(flag: &Flag, text: &str) -> Result<Value, ValueError> {
 /// etcd, the start fails only if the file is needed.
 fn without_key<'a>(flag: &Flag, text: &'a str) -> &'a str {
     let names_key = flag.name.ends_with("key-file") || flag.name == "discovery-key";
-    if names_key && is_key_itself(text.as_ref()) { "(a key instead of the name of its file)" } else { text }
+    if names_key && is_key_itself(text.as_ref()) { "(key contents instead of a file name)" } else { text }
 }
 
 fn read_as_kind(flag: &Flag, text: &str) -> Result<Value, ValueError> {
@@ -718,7 +720,15 @@ fn read_gates(text: &str) -> Result<Vec<bool>, ValueError> {
     Ok(GATES.iter().map(state).collect())
 }
 
-/// All flags with their defaults, ordered by heading, as `--help` prints them.
+/// Example server arguments for the help and the man page. A newline marks a continuation line.
+pub const EXAMPLES: &[&str] = &[
+    "--data-dir /var/lib/etchd/data --auto-compaction-retention 8h",
+    "--name node1 --data-dir /var/lib/etchd/data\n\
+     --listen-client-urls http://10.0.0.1:2379\n\
+     --advertise-client-urls http://10.0.0.1:2379",
+];
+
+/// All flags with their defaults, ordered by heading, and the examples, as `--help` prints them.
 pub fn help() -> String {
     let mut page = String::new();
     for group in Group::ALL {
@@ -728,11 +738,11 @@ pub fn help() -> String {
             page.push_str(match flag.class {
                 Class::Works | Class::Legacy | Class::Alias(_) => "\n",
                 Class::Ignored => " (ignored)\n",
-                Class::Gone(_) => " (gone from etcd)\n",
+                Class::Gone(_) => " (removed from etcd)\n",
             });
         }
     }
-    wrapped(&page, 4)
+    format!("{}{}", wrapped(&page, 4), examples_section("etchd", EXAMPLES))
 }
 
 #[cfg(test)]
@@ -1000,8 +1010,8 @@ mod tests {
         assert_eq!(
             refused(&[], &[("ETCD_GRPC_KEEPALIVE_MIN_TIME", "5"), ("ETCD_HEARTBEAT_INTERVAL", "zz")]),
             "invalid value \"5\" for ETCD_GRPC_KEEPALIVE_MIN_TIME: parse error (expected a duration with a unit (ns, us, ms, s, \
-             m or h), such as 500ms or 1h30m); invalid value \"zz\" for ETCD_HEARTBEAT_INTERVAL: parse error (expected a whole \
-             number from 0 on, of up to 64 bits, without a unit)"
+             m or h), such as 500ms or 1h30m); invalid value \"zz\" for ETCD_HEARTBEAT_INTERVAL: parse error (expected a \
+             non-negative integer of up to 64 bits, without a unit)"
         );
     }
 
@@ -1038,7 +1048,7 @@ mod tests {
         }
         assert_eq!(
             refused(&["--enable-v2"], &[]),
-            "--enable-v2 is gone from etcd 3.7: remove it or set its default, false"
+            "--enable-v2 no longer exists in etcd 3.7: remove it or set it to its default, false"
         );
         assert_eq!(
             refused(&["--discovery-fallback", "proxy"], &[]),

@@ -91,7 +91,7 @@ impl Security {
         })?;
         if !missing.is_empty() {
             notices.push(Notice::Adjusted(format!(
-                "--cipher-suites: these are no longer safe and not offered: {}",
+                "--cipher-suites: these suites are insecure and will not be offered: {}",
                 missing.join(", ")
             )));
         }

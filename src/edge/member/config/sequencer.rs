@@ -261,10 +261,12 @@ fn learner_age_max(options: &Options, found: &mut Findings) -> Option<Duration> 
     const LEAST: Duration = Duration::from_millis(100);
     let limit = options.positive("learner-max-age").unwrap_or(Duration::MAX);
     if limit < LEAST || options.nanoseconds("learner-max-age") < 0 {
-        found.refuse("--learner-max-age has to be 0, or at least 100ms");
+        found.refuse("--learner-max-age must be 0 or at least 100ms");
     }
     if options.bool("learner-serves") && options.bool("shadow") {
-        found.refuse("--shadow and --learner-serves exclude each other, because a shadow passes no write on");
+        found.refuse(
+            "--shadow and --learner-serves are mutually exclusive, because a shadow does not forward writes",
+        );
     }
     options.bool("learner-serves").then_some(limit)
 }
@@ -276,11 +278,14 @@ fn shadow(options: &Options, found: &mut Findings) -> Option<(Duration, Duration
     }
     if options.text("initial-cluster-state") != "existing" {
         found.refuse(
-            "--shadow needs --initial-cluster-state=existing; etchd migrate prints the commands for a shadow",
+            "--shadow requires --initial-cluster-state=existing; etchd migrate prints the commands to set up \
+             a shadow",
         );
     }
     for flag in ["auto-promote", "force-new-cluster"].into_iter().filter(|flag| options.bool(flag)) {
-        found.refuse(format!("--shadow and --{flag} exclude each other, because a shadow has no vote"));
+        found.refuse(format!(
+            "--shadow and --{flag} are mutually exclusive, because a shadow cannot be a voter"
+        ));
     }
     // With half of the time, a compaction is compared within that time.
     let delay = options.positive("compact-hash-check-time")?.max(Duration::from_millis(2)) / 2;

@@ -30,8 +30,8 @@ impl Storage {
     pub(super) fn new(options: &Options, notices: &mut Vec<Notice>) -> Storage {
         if let bytes @ 1..LIMIT_BYTES_MIN = options.uint("memory-bytes") {
             notices.push(Notice::Adjusted(format!(
-                "--memory-bytes is {bytes} bytes, and no server can run in less than {} MiB: it sets no limit, but \
-                 all values move to files. Give it a unit, as in 4096MiB",
+                "--memory-bytes is {bytes} bytes, but the server needs at least {} MiB: the limit is not \
+                 enforced, and all values are moved to disk. Add a unit, as in 4096MiB",
                 LIMIT_BYTES_MIN >> 20
             )));
         }

@@ -84,11 +84,11 @@ fn refused_combinations() {
     let table = [
         (
             "--shadow",
-            "--shadow needs --initial-cluster-state=existing; etchd migrate prints the commands for a shadow",
+            "--shadow requires --initial-cluster-state=existing; etchd migrate prints the commands to set up a shadow",
         ),
         (
             "--shadow --initial-cluster-state existing --auto-promote",
-            "--shadow and --auto-promote exclude each other, because a shadow has no vote",
+            "--shadow and --auto-promote are mutually exclusive, because a shadow cannot be a voter",
         ),
         (
             "--listen-client-urls http://127.0.0.1:1",
@@ -283,7 +283,7 @@ fn members_that_are_to_be_found() {
     assert_eq!((cluster.members.len(), cluster.own().name.as_str(), cluster.joins), (2, "a", true));
     let others = own.with_members("0=http://m:2380", HOST.resolve).expect_err("it is not among them");
     assert_eq!(others.0, "couldn't find local name \"a\" in the initial cluster configuration");
-    assert!(bootstrap_error("--discovery-srv-name x").contains("without --discovery-srv"));
+    assert!(bootstrap_error("--discovery-srv-name x").contains("requires --discovery-srv"));
     assert!(config("--discovery-srv x.test --initial-cluster=").cluster.discovery.is_some());
 }
 
@@ -484,6 +484,6 @@ fn times_until_another_member_counts_as_dead() {
 
 #[test]
 fn a_memory_limit_that_lacks_its_unit_is_warned_of() {
-    let is_warned = |line| format!("{:?}", convert(line).expect("it starts").1).contains("Give it a unit");
+    let is_warned = |line| format!("{:?}", convert(line).expect("it starts").1).contains("Add a unit");
     assert!(is_warned("--memory-bytes 4096") && !is_warned("--memory-bytes 4096MiB"));
 }

@@ -93,9 +93,9 @@ fn default_shards(host: &Host<'_>, chosen_bytes: u64) -> (usize, &'static str) {
         _ => host.memory_bytes.min(chosen_bytes),
     };
     let bounds = [
-        (host.cores, "one for each core"),
-        (DEFAULT_SHARDS_MAX, "the most without --shards"),
-        (saturate(limit / MEMORY_BYTES_PER_SHARD).max(1), "one for each 32 MiB of the memory limit"),
+        (host.cores, "one per core"),
+        (DEFAULT_SHARDS_MAX, "the maximum without --shards"),
+        (saturate(limit / MEMORY_BYTES_PER_SHARD).max(1), "one per 32 MiB of the memory limit"),
     ];
     bounds.into_iter().min_by_key(|(shards, _)| *shards).expect("there are three")
 }
