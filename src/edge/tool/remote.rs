@@ -71,13 +71,17 @@ pub fn refuse_variables(flags: &[&str]) -> Result<(), String> {
     flags.iter().find(is_set).map_or(Ok(()), |flag| Err(not_followed(flag)))
 }
 
-/// Reads a list of endpoints. Files of variables often leave quotes around it.
+/// Splits a comma-separated endpoint list. Environment files often leave quotes around it.
+pub fn split_endpoints(list: &str) -> impl Iterator<Item = &str> {
+    list.split(',').map(|piece| piece.trim().trim_matches('"')).filter(|piece| !piece.is_empty())
+}
+
+/// Reads a list of endpoints.
 fn endpoints_of(list: &str) -> Result<Vec<String>, String> {
     if list.is_empty() {
         return Ok(vec!["127.0.0.1:2379".to_owned()]);
     }
-    let pieces = list.split(',').map(|piece| piece.trim().trim_matches('"'));
-    let endpoints: Vec<String> = pieces.filter(|piece| !piece.is_empty()).map(str::to_owned).collect();
+    let endpoints: Vec<String> = split_endpoints(list).map(str::to_owned).collect();
     if endpoints.is_empty() {
         return Err("--endpoints contains no server address".to_owned());
     }

@@ -13,7 +13,9 @@ use etchd_stdx::limits::keys::{ANSWER_BYTES_MAX, CONNECT_PAUSE_MILLISECONDS};
 use etchd_stdx::text::visible;
 use etchd_tool::command_line::{CommandLine, is_true};
 use etchd_tool::output::complain;
-use etchd_tool::remote::{Attempt, CallError, Servers, call, not_followed, setting, variable_of};
+use etchd_tool::remote::{
+    Attempt, CallError, Servers, call, not_followed, setting, split_endpoints, variable_of,
+};
 
 /// Attempts while all servers refuse the connection, because the command before may just have started one.
 const CONNECT_ROUNDS_MAX: usize = 20;
@@ -59,6 +61,8 @@ fn bytes_max(line: &CommandLine, name: &str) -> Result<Option<usize>, String> {
 pub(super) struct Client {
     pub servers: Servers,
     answer_bytes_max: usize,
+    /// The value of the last `--endpoints` flag, if the flag was repeated.
+    last_endpoints: Option<String>,
 }
 
 impl Client {
@@ -92,7 +96,20 @@ impl Client {
         if lists.len() > 1 {
             joined.0.push((Some("endpoints"), lists.join(",".as_ref())));
         }
-        Ok(Client { servers: Servers::of(&joined, TIMEOUT)?, answer_bytes_max })
+        let last_endpoints = line.text("endpoints")?.filter(|_| lists.len() > 1).map(str::to_owned);
+        Ok(Client { servers: Servers::of(&joined, TIMEOUT)?, answer_bytes_max, last_endpoints })
+    }
+
+    /// Warns about a write to an endpoint that only an earlier `--endpoints` flag lists. A script written for
+    /// 0.4 may expect the last flag to override that endpoint.
+    fn warn_of_fallback(&self, endpoint: &str) {
+        let Some(last) = &self.last_endpoints else { return };
+        if !split_endpoints(last).any(|listed| listed == endpoint) {
+            complain(&visible(format!(
+                "warning: sending the write to {endpoint}, from an earlier --endpoints flag; repeated flags \
+                 are combined, so pass --endpoints only once to prevent this fallback"
+            )));
+        }
     }
 
     /// Makes one call, and shows its answer. Returns the exit code.
@@ -101,27 +118,35 @@ impl Client {
             Rpc::Range | Rpc::MemberList => Failure::OfServer(why),
             _ => Failure::Final(format!("{why}; the change may or may not have been made")),
         };
-        self.with_any(|connection| match call(connection, rpc, request) {
-            Ok(answer) => Ok(show(answer)),
-            Err(error) if error.is_of_learner() => Err(Failure::OfServer(error.to_string())),
-            Err(CallError::Failed(why)) => Err(unanswered(why)),
-            Err(CallError::Refused(refusal)) if refusal.code == Code::Unavailable as u32 => {
-                Err(unanswered(refusal.text))
+        self.with_any(|endpoint, connection| {
+            if matches!(rpc, Rpc::Put | Rpc::DeleteRange) {
+                self.warn_of_fallback(endpoint);
             }
-            Err(error) => Err(Failure::Final(error.to_string())),
+            match call(connection, rpc, request) {
+                Ok(answer) => Ok(show(answer)),
+                Err(error) if error.is_of_learner() => Err(Failure::OfServer(error.to_string())),
+                Err(CallError::Failed(why)) => Err(unanswered(why)),
+                Err(CallError::Refused(refusal)) if refusal.code == Code::Unavailable as u32 => {
+                    Err(unanswered(refusal.text))
+                }
+                Err(error) => Err(Failure::Final(error.to_string())),
+            }
         })
     }
 
     /// Tries the work with one server after the other. Returns its exit code, or says what has failed and
     /// returns 1.
-    pub(super) fn with_any(&self, mut work: impl FnMut(&mut Connection) -> Result<i32, Failure>) -> i32 {
+    pub(super) fn with_any(
+        &self,
+        mut work: impl FnMut(&str, &mut Connection) -> Result<i32, Failure>,
+    ) -> i32 {
         let mut failures = Vec::new();
         for _ in 0..CONNECT_ROUNDS_MAX {
             failures.clear();
             for Attempt { endpoint, connection } in self.servers.attempts() {
                 let done = connection.map_err(Failure::OfServer).and_then(|mut connection| {
                     connection.accept_answers_of(self.answer_bytes_max);
-                    work(&mut connection)
+                    work(&endpoint, &mut connection)
                 });
                 match done {
                     Ok(code) => return code,
