@@ -275,12 +275,10 @@ fn logs() {
     let disk = Disk { directory: &directory, direct: true, flag: true };
     let cached = Disk { direct: false, ..disk };
     let synced = Disk { flag: false, ..disk };
-    let plain = Features { registered_buffers: false, ..Features::ALL };
     compare(
         "log: durable writes of 4 KiB, one at a time, all threads",
         &[
-            ("ring: O_DIRECT + RWF_DSYNC, registered buffer", &|| log_cost(ring_all, disk)),
-            ("ring: the same without registration", &|| log_cost(ring(plain), disk)),
+            ("ring: O_DIRECT + RWF_DSYNC", &|| log_cost(ring_all, disk)),
             ("ring: page cache + RWF_DSYNC", &|| log_cost(ring_all, cached)),
             ("ring: O_DIRECT, then fdatasync", &|| log_cost(ring_all, synced)),
             ("epoll: O_DIRECT + RWF_DSYNC in a thread", &|| log_cost(epoll, disk)),
