@@ -89,7 +89,7 @@ pub fn compare(
     }
     if whole < ROUNDS_MIN {
         return Err(format!(
-            "interrupted after {whole} of the {ROUNDS_MIN} rounds that a comparison needs at least"
+            "interrupted after {whole} of the {ROUNDS_MIN} rounds that a comparison requires"
         ));
     }
     measured.iter_mut().for_each(|rounds| rounds.truncate(whole as usize));

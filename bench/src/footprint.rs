@@ -49,8 +49,9 @@ pub fn check(scenario: &Scenario, target: &Target) -> Result<(), String> {
     for prefix in [KUBERNETES].iter().chain(&risky) {
         if let Some(key) = control.find_key(prefix, |key| !is_of_a_scenario(key))? {
             return Err(format!(
-                "the scenario writes under {}, and {} has keys of others under {KUBERNETES}, such as {}. A Kubernetes \
-                 that uses them could no longer list its objects. Choose a `prefix` below {OWN_PREFIX}, or give --{ALLOWANCE}",
+                "the scenario writes under {}, and {} holds foreign keys under {KUBERNETES}, such as \
+                 {}. A Kubernetes cluster that uses them would no longer be able to list its objects. \
+                 Choose a `prefix` under {OWN_PREFIX}, or pass --{ALLOWANCE}",
                 printable(first),
                 endpoint.authority,
                 key.escape_ascii(),
@@ -81,7 +82,8 @@ pub fn spare_history(scenario: &mut Scenario, target: &Target) -> Result<Option<
     };
     scenario.compact.clear();
     Ok(Some(format!(
-        "the compactions are left out, because {} has keys of others, such as {}. --{ALLOWANCE} compacts their history, too",
+        "skipping compactions, because {} holds foreign keys, such as {}. Pass --{ALLOWANCE} to \
+         compact their history too",
         endpoint.authority,
         key.escape_ascii()
     )))
@@ -91,9 +93,7 @@ pub fn spare_history(scenario: &mut Scenario, target: &Target) -> Result<Option<
 pub fn removal(scenario: &Scenario) -> Option<String> {
     let has_own = written(scenario).any(|prefix| prefix.starts_with(OWN_PREFIX));
     has_own.then(|| {
-        format!(
-            "The keys of the scenario stay in the store. To remove them: etcdctl del --prefix {OWN_PREFIX}"
-        )
+        format!("The scenario's keys remain in the store. To remove them: etcdctl del --prefix {OWN_PREFIX}")
     })
 }
 

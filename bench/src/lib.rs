@@ -1,29 +1,28 @@
-//! `etchd-bench`, the benchmark tool for servers that speak etcd's API, and what the benches of etchd's own
-//! parts share.
+//! `etchd-bench`, a benchmark tool for etcd-compatible servers, and shared code for etchd's microbenchmarks.
 //!
-//! The way of a run, from the command line to the result:
+//! The modules, in order from the command line to the report:
 //!
-//! | module | job |
+//! | module | responsibility |
 //! |---|---|
-//! | `cli` | the command line |
-//! | `scenario` | the text file that says what is measured |
-//! | `control` | what one careful client does before and after: log in, ask for versions, read keys |
-//! | `footprint` | where a scenario must not write, and how its keys are removed |
-//! | `run` | the order of a run, and the report that is made of what the threads have recorded |
-//! | `load` | decides what a thread sends when, and records the answers, without sockets and clocks |
-//! | `threads` | sockets, timers and threads, which move the bytes of `load` |
-//! | `wire` | gRPC over HTTP/2 with many calls at once, and JSON over HTTP/1.1 for the gateway |
-//! | `checks` | whether acknowledged writes are there at the end, and whether reads were right |
-//! | `timeline` | commands that run while requests are sent |
-//! | `cost`, `metrics`, `disk` | what the servers' processes need, what they count, and how fast the disk is by itself |
-//! | `search`, `compare` | many runs: the highest rate that keeps a promise, and servers side by side |
-//! | `suite` | starts servers itself, and measures a fixed set of figures of each |
-//! | `stub` | a server whose answers take a known time, with which the tool checks itself |
-//! | `system` | system calls that the standard library does not have |
-//! | `benchmark` | the subcommands of etcd's own `benchmark` |
-//! | `report` | the one type of the result, and what is made of it |
+//! | `cli` | command-line parsing |
+//! | `scenario` | the TOML file that defines a workload |
+//! | `control` | the client for setup and verification: authenticates, queries versions and reads keys |
+//! | `footprint` | protects foreign keys from a scenario, and says how to remove the scenario's own keys |
+//! | `run` | sequences a run, and builds the report from the threads' records |
+//! | `load` | schedules each thread's requests and records the responses, without sockets or clocks |
+//! | `threads` | the sockets, timers and threads that perform I/O for `load` |
+//! | `wire` | multiplexed gRPC over HTTP/2, and JSON over HTTP/1.1 for the gateway |
+//! | `checks` | verifies that acknowledged writes survived and that reads were correct |
+//! | `timeline` | runs fault injection commands during the load |
+//! | `cost`, `metrics`, `disk` | server resource usage, server metrics and raw disk latency |
+//! | `search`, `compare` | repeated runs that find the highest rate within a latency target, or compare servers |
+//! | `suite` | starts servers and runs a fixed set of benchmarks against each |
+//! | `stub` | a server with a known response time, for checking the tool's accuracy |
+//! | `system` | system calls that the standard library lacks |
+//! | `benchmark` | the subcommands compatible with etcd's `benchmark` |
+//! | `report` | the result type and its output formats |
 //!
-//! `in_process` belongs to the benches of etchd's own parts.
+//! `in_process` supports the microbenchmarks.
 
 pub mod benchmark;
 pub mod checks;

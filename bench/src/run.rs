@@ -189,13 +189,13 @@ fn run_until(
     }
     if let Err(why) = checked {
         let why = printable(&why);
-        report
-            .warnings
-            .push(format!("writes and missing events are not checked, because of this at the end: {why}"));
+        report.warnings.push(format!(
+            "writes and missing events were not checked, because the final verification failed: {why}"
+        ));
     } else if !are_ends_checked {
-        report
-            .warnings
-            .push("the last events are not checked, because requests had no answer at the end".to_owned());
+        report.warnings.push(
+            "the last events were not checked, because requests were still in flight at the end".to_owned(),
+        );
     }
     Ok(report)
 }
@@ -265,7 +265,7 @@ impl Run<'_> {
         let (loads, _) = collect(done, &Keyspace::new());
         let failed = loads.iter().flat_map(|record| &record.errors).next();
         failed.map_or(Ok(()), |(why, count)| {
-            Err(format!("the keys {}* can't be filled: {count} requests failed, with `{why}`", keys.prefix))
+            Err(format!("cannot preload the keys {}*: {count} requests failed with `{why}`", keys.prefix))
         })
     }
 
@@ -316,7 +316,7 @@ impl Run<'_> {
             drop((ticks, orders));
             let done = done?;
             let (window, at_begin, memory, ran) =
-                beside.join().expect("the timeline's thread panicked").ok_or("the run has not begun")?;
+                beside.join().expect("the timeline's thread panicked").ok_or("the run did not start")?;
             Ok((done, Story { window, used: at_end.since(&at_begin), memory, ran, commands }))
         })
     }
@@ -347,7 +347,7 @@ impl Run<'_> {
 
     /// Connects to the first server that answers. After a fault some may be gone, or frozen.
     fn control(&self) -> Result<Control, String> {
-        let mut last = "no endpoint is given".to_owned();
+        let mut last = "no endpoint was specified".to_owned();
         let open = |endpoint| {
             let mut control = Control::open(endpoint, &self.target.access)?;
             // The kernel accepts connections for a frozen server, and a read of keys would wait a minute for
@@ -513,7 +513,7 @@ fn interruption(seconds: f64, planned: Duration, left_out: usize) -> String {
 fn warnings(report: &Report) -> Vec<String> {
     let mut warnings = report.failures();
     if !report.is_correct() {
-        warnings.push("the server has broken a promise of etcd's API, which the lines above tell".to_owned());
+        warnings.push("the server violated an etcd API guarantee; see the correctness results".to_owned());
     }
     for failed in report.disturbances.iter().filter(|one| one.result != "exit status: 0") {
         warnings.push(format!("the command at {:.1} s did not succeed: {}", failed.began, failed.result));
@@ -521,8 +521,8 @@ fn warnings(report: &Report) -> Vec<String> {
     let busiest = report.environment.threads_busy.iter().copied().fold(0.0, f64::max);
     if busiest > BUSY_MAX {
         warnings.push(format!(
-            "a thread of the tool was busy for {:.0} % of the time, so the tool may have been the limit: try more \
-             --threads, or another machine",
+            "a load generator thread was busy for {:.0} % of the time, so the tool may have been the \
+             bottleneck: try more --threads, or another machine",
             busiest * 100.0
         ));
     }
@@ -530,7 +530,7 @@ fn warnings(report: &Report) -> Vec<String> {
         let late = load.own_delay.at(0.5);
         if matches!(load.r#loop, Loop::Open(_)) && late > OWN_DELAY_MAX {
             warnings.push(format!(
-                "half of the requests of `{}` were made at least {:.0} ms late, so the tool's machine was a limit",
+                "half of the `{}` requests were created at least {:.0} ms late, so the tool's machine was a bottleneck",
                 load.name,
                 (late / 1e3).floor()
             ));
@@ -622,7 +622,7 @@ mod tests {
         });
         let report = run(&Scenario::parse(text).expect("it is right"), text, &target, &news).expect("it ran");
         assert!(report.requests[0].latency.count() > 0);
-        assert!(report.warnings.iter().any(|warning| warning.contains("are not checked")), "{report:?}");
+        assert!(report.warnings.iter().any(|warning| warning.contains("were not checked")), "{report:?}");
         assert!(report.is_correct(), "a server that can't be asked is not blamed");
     }
 

@@ -44,7 +44,9 @@ impl FromStr for Promise {
                 below_us: below.as_secs_f64() * 1e6,
             })
         };
-        read().ok_or_else(|| format!("`{text}` is no promise, such as `put p99 < 10ms`"))
+        read().ok_or_else(|| {
+            format!("invalid latency target `{text}`: expected a value such as `put p99 < 10ms`")
+        })
     }
 }
 
@@ -78,7 +80,7 @@ pub fn search(
     let rate =
         scenario.rate_mut(&promise.load).ok_or_else(|| format!("no load is called `{}`", promise.load))?;
     let begin =
-        rate.ok_or_else(|| format!("`{}` needs a `rate` with which the search begins", promise.load))?;
+        rate.ok_or_else(|| format!("`{}` needs a `rate` for the search to start from", promise.load))?;
     let mut measure = |rate: f64| -> Result<Step, String> {
         *scenario.rate_mut(&promise.load).expect("it was there") = Some(rate);
         let report = run(&scenario, text, target, news)?;
@@ -106,8 +108,8 @@ fn judge(report: &Report, promise: &Promise, rate: f64) -> Result<Step, String> 
     let busy = report.environment.threads_busy.iter().copied().fold(0.0, f64::max);
     if !is_kept && busy > crate::run::BUSY_MAX {
         return Err(format!(
-            "at {rate:.0} a second the tool itself was the limit: its threads were busy for {:.0} % of the time. Try more \
-             --threads, or another machine",
+            "at {rate:.0} requests per second the tool itself was the bottleneck: its threads were \
+             busy for {:.0} % of the time. Try more --threads, or another machine",
             busy * 100.0
         ));
     }

@@ -57,7 +57,7 @@ impl Driver {
     /// # Errors
     /// Says why none of them can be used.
     pub fn control(&self) -> Result<Control, String> {
-        let mut last = "no endpoint is given".to_owned();
+        let mut last = "no endpoint was specified".to_owned();
         let mut endpoints = self.target.endpoints.iter();
         endpoints
             .find_map(|one| Control::open(one, &self.target.access).map_err(|why| last = why).ok())
@@ -133,7 +133,7 @@ impl Driver {
         if is_shown {
             eprintln!("\r{} / {}", load.total, load.total);
         }
-        let begin = begins.recv().map_err(|_| "the run has not begun")?;
+        let begin = begins.recv().map_err(|_| "the run did not start")?;
         Ok(done.iter().map(|done| done.end).max().unwrap_or(begin).saturating_sub(begin))
     }
 }

@@ -128,7 +128,7 @@ impl Kind for Watching {
             _ => {}
         });
         if is_canceled {
-            self.fail(format!("the server has canceled a watch: {reason}"));
+            self.fail(format!("the server canceled a watch: {reason}"));
         }
     }
 

@@ -58,10 +58,10 @@ fn judge_key(prefix: &str, seen: &[Seen], verdict: &mut Verdict) {
             let (key, what) = (one.key, if one.is_write { "a put" } else { "a read" });
             verdict.example(|| match is_stale {
                 true => format!(
-                    "{what} of {prefix}{key:08} got revision {}, but {newest} was known before it began",
+                    "{what} of {prefix}{key:08} returned revision {}, but {newest} had been observed before it started",
                     one.revision
                 ),
-                false => format!("reads of {prefix}{key:08} got two values at revision {}", one.revision),
+                false => format!("reads of {prefix}{key:08} returned two values at revision {}", one.revision),
             });
         }
     }

@@ -53,7 +53,7 @@ impl Log {
             verdict.lost += missing.min(written.count).max(1);
             verdict.example(|| {
                 format!(
-                    "{} has version {} and revision {}, but acknowledged puts make that {expected} and {}",
+                    "{} has version {} and revision {}, but the acknowledged puts imply {expected} and {}",
                     name(),
                     found.version,
                     found.revision,
@@ -65,7 +65,7 @@ impl Log {
             values.write(written.stamp, self.value_bytes, &mut expected);
             if expected != found.value {
                 verdict.altered += 1;
-                verdict.example(|| format!("{} has another value than the one that was written", name()));
+                verdict.example(|| format!("{} has a different value from the one that was written", name()));
             }
         }
     }
@@ -75,7 +75,7 @@ impl Log {
         for (key, written) in self.written.drain() {
             verdict.writes += written.count;
             verdict.lost += written.count;
-            verdict.example(|| format!("{}{key:08} is not there, but was put", self.prefix));
+            verdict.example(|| format!("{}{key:08} was written but is missing", self.prefix));
         }
     }
 }

@@ -14,7 +14,8 @@ use crate::report::{html, names};
 /// The options.
 pub fn command() -> Command {
     Command::new("compare")
-        .about("Runs a scenario against two or more servers in turn, and says where they differ")
+        .about("Compare two or more servers by running a scenario against each in turn")
+        .after_help("Example:\n  etchd-bench compare mixed.toml --server a=host1:2379 --server b=host2:2379")
         .args(scenario_options())
         .arg(
             Arg::new("server")
@@ -22,7 +23,7 @@ pub fn command() -> Command {
                 .value_name("NAME=HOST:PORT,...")
                 .required(true)
                 .action(ArgAction::Append)
-                .help("A server or a cluster. The others are compared with the first one"),
+                .help("Server or cluster to measure; repeat for each. The first is the baseline"),
         )
         .arg(
             Arg::new("rounds")
@@ -30,21 +31,21 @@ pub fn command() -> Command {
                 .value_name("N")
                 .default_value("5")
                 .value_parser(value_parser!(u32).range(i64::from(ROUNDS_MIN)..=1_000))
-                .help("Runs of each server"),
+                .help("Number of runs per server"),
         )
         .arg(
             Arg::new("json")
                 .long("json")
                 .value_name("FILE")
                 .value_parser(value_parser!(PathBuf))
-                .help("Write the comparison to this file"),
+                .help("Write the comparison as JSON"),
         )
         .arg(
             Arg::new("html")
                 .long("html")
                 .value_name("FILE")
                 .value_parser(value_parser!(PathBuf))
-                .help("Write the comparison as a page for browsers"),
+                .help("Write the comparison as an HTML report"),
         )
         .args(target_options().into_iter().filter(|option| option.get_id() != "endpoints"))
 }
@@ -57,15 +58,15 @@ pub fn main(arguments: &ArgMatches) -> Result<(), String> {
     let (mut scenario, text) = read_scenario(arguments)?;
     let mut contenders = Vec::new();
     for server in arguments.get_many::<String>("server").into_iter().flatten() {
-        let (name, endpoints) = server
-            .split_once('=')
-            .ok_or_else(|| format!("`{server}` is no server, such as `etcd=127.0.0.1:2379`"))?;
+        let (name, endpoints) = server.split_once('=').ok_or_else(|| {
+            format!("invalid server `{server}`: expected a value such as `etcd=127.0.0.1:2379`")
+        })?;
         let target = target_of(endpoints.split(','), arguments)?;
         contenders.push(Contender { name: name.to_owned(), target });
     }
     names::check("servers", contenders.iter().map(|one| one.name.as_str()))?;
     if contenders.len() < 2 {
-        return Err("a comparison needs two `--server` or more".to_owned());
+        return Err("a comparison needs at least two `--server` options".to_owned());
     }
     files::check(arguments, &["json", "html"])?;
     admit(&mut scenario, contenders.iter().map(|one| &one.target), arguments)?;
@@ -97,7 +98,7 @@ pub fn main(arguments: &ArgMatches) -> Result<(), String> {
             println!("{quantity} {first:>10} {own:>10} {:>6.2}  {bounds:<15} {}", line.ratio, line.verdict());
         }
     }
-    eprintln!("Values are medians of the rounds. A ratio is the geometric mean of the rounds' ratios.");
+    eprintln!("Values are medians across rounds. Ratios are geometric means of the per-round ratios.");
     let json = serde_json::to_string_pretty(&lines).expect("lines have only texts as keys") + "\n";
     for (option, text) in
         [("json", json), ("html", html::comparison(&scenario.title(), first, &servers, &lines))]

@@ -17,7 +17,7 @@ pub fn check(arguments: &ArgMatches, options: &[&str]) -> Result<(), String> {
     let scenario = scenario.and_then(identity);
     options.iter().try_for_each(|option| match arguments.get_one::<PathBuf>(option) {
         Some(file) if scenario.is_some() && identity(file) == scenario => {
-            Err(format!("--{option} {}: this is the scenario, which would be overwritten", file.display()))
+            Err(format!("--{option} {}: this would overwrite the scenario file", file.display()))
         }
         Some(file) => try_file(file).map_err(|error| format!("--{option} {}: {error}", file.display())),
         None => Ok(()),
@@ -52,7 +52,7 @@ mod tests {
             let words = ["run".into(), named("s.toml"), "--html".into(), named(html)];
             check(&crate::cli::run::command().get_matches_from(words), &["html"])
         };
-        assert!(checked("./s.toml").is_err_and(|why| why.contains("this is the scenario")));
+        assert!(checked("./s.toml").is_err_and(|why| why.contains("would overwrite the scenario")));
         assert_eq!(checked("s.html"), Ok(()));
     }
 

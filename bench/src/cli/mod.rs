@@ -20,7 +20,7 @@ use clap::{ArgMatches, Command};
 
 /// The last words of a subcommand that has given only a part of its result. Scripts must not take that for a
 /// success.
-const INTERRUPTED: &str = "interrupted, so the result is not whole";
+const INTERRUPTED: &str = "interrupted; the results are incomplete";
 
 /// A subcommand: its options, and what it does with their values.
 type Subcommand = (Command, fn(&ArgMatches) -> Result<(), String>);
@@ -40,7 +40,7 @@ pub fn main() -> ExitCode {
     ];
     let program = Command::new("etchd-bench")
         .version(env!("CARGO_PKG_VERSION"))
-        .about("Measures servers that speak etcd's API")
+        .about("Benchmark any server that implements the etcd v3 API")
         .subcommand_required(true)
         .arg_required_else_help(true)
         .after_help(benchmark::HELP)

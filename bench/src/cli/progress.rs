@@ -13,7 +13,7 @@ const PATIENCE: Duration = Duration::from_secs(3);
 /// How often that is looked at.
 const LOOK: Duration = Duration::from_millis(100);
 /// The step that follows the load.
-const LAST_ANSWERS: &str = "waiting for the last answers and commands";
+const LAST_ANSWERS: &str = "waiting for outstanding responses and commands";
 
 /// How much is shown.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -46,7 +46,7 @@ fn show(heard: &Receiver<News>, shown: Shown) {
         if !is_interrupted && crate::system::is_interrupted() {
             is_interrupted = true;
             progress.since = progress.since.min(began.elapsed());
-            eprintln!("interrupted: the result so far follows, and another Ctrl-C ends at once");
+            eprintln!("interrupted: partial results follow; press Ctrl-C again to exit immediately");
         }
         let line = match heard.recv_timeout(LOOK) {
             Ok(news) => {
@@ -146,7 +146,7 @@ mod tests {
         progress.hear(News::Checking, at(20));
         lines.extend((20..=26).filter_map(|second| progress.remind(at(second))));
         let expected = [
-            "still waiting for the last answers and commands after 3 s",
+            "still waiting for outstanding responses and commands after 3 s",
             "still reading back what was written after 3 s",
             "still reading back what was written after 6 s",
         ];

@@ -16,11 +16,12 @@ use crate::{disk, footprint};
 /// The options.
 pub fn command() -> Command {
     Command::new("run")
-        .about("Runs a scenario and prints what clients felt")
+        .about("Run a scenario and report client latency and throughput")
+        .after_help("Example:\n  etchd-bench run mixed.toml --endpoints 127.0.0.1:2379 --html result.html")
         .args(scenario_options())
         .args(target_options())
         .args(output_options())
-        .arg(Arg::new("quiet").long("quiet").action(ArgAction::SetTrue).help("Print no progress"))
+        .arg(Arg::new("quiet").long("quiet").action(ArgAction::SetTrue).help("Do not print progress"))
 }
 
 /// The options that say what is written beside the table.
@@ -29,10 +30,10 @@ fn output_options() -> [Arg; 4] {
         Arg::new(name).long(name).value_name(kind).value_parser(value_parser!(PathBuf)).help(help)
     };
     [
-        path("html", "FILE", "Write the result as a page for browsers"),
-        path("json", "FILE", "Write the whole result to this file"),
-        path("hdr", "FILE", "Write a histogram log, which HdrHistogram's tools read"),
-        path("disk", "FOLDER", "Measure the disk's own sync time in this folder, before and after the run"),
+        path("html", "FILE", "Write the results as an HTML report"),
+        path("json", "FILE", "Write the full results as JSON"),
+        path("hdr", "FILE", "Write an HdrHistogram log"),
+        path("disk", "FOLDER", "Measure raw fsync latency in this directory, before and after the run"),
     ]
 }
 
@@ -43,16 +44,16 @@ pub fn scenario_options() -> [Arg; 3] {
             .value_name("SCENARIO.toml")
             .required(true)
             .value_parser(value_parser!(PathBuf))
-            .help("File that says what is measured"),
+            .help("Scenario file that defines the workload"),
         Arg::new("size")
             .long("size")
             .value_name("N")
             .value_parser(value_parser!(u32).range(1..=1_000_000))
-            .help("Run the scenario for a system of this size, such as N nodes of Kubernetes"),
-        Arg::new(footprint::ALLOWANCE)
-            .long(footprint::ALLOWANCE)
-            .action(ArgAction::SetTrue)
-            .help("Write under /registry/, and compact, even if keys of others are there. That damages a Kubernetes"),
+            .help("Scale the scenario to this size, such as N Kubernetes nodes"),
+        Arg::new(footprint::ALLOWANCE).long(footprint::ALLOWANCE).action(ArgAction::SetTrue).help(
+            "Write under /registry/ and compact even if the store holds other data. This breaks a \
+             Kubernetes cluster that uses the store",
+        ),
     ]
 }
 
@@ -104,21 +105,24 @@ pub fn target_options() -> [Arg; 8] {
             .long("endpoints")
             .value_name("URL,...")
             .default_value("127.0.0.1:2379")
-            .help("Servers, such as 127.0.0.1:2379 or https://example.com:2379"),
+            .help("Server endpoints, such as 127.0.0.1:2379 or https://example.com:2379"),
         Arg::new("threads")
             .long("threads")
             .value_name("N")
             .value_parser(value_parser!(u32).range(1..=1024))
-            .help("Threads of the load generator; half of the processors by default"),
-        file("cacert", "Authorities that may have signed the servers' certificates; the system's by default"),
-        file("cert", "Certificate that is shown to the servers"),
-        file("key", "Private key of the certificate"),
+            .help("Number of load generator threads; defaults to half the CPUs"),
+        file("cacert", "CA bundle for verifying server certificates; defaults to the system's CAs"),
+        file("cert", "Client certificate for mTLS"),
+        file("key", "Private key of the client certificate"),
         Arg::new("insecure-skip-tls-verify")
             .long("insecure-skip-tls-verify")
             .action(ArgAction::SetTrue)
-            .help("Trust every server"),
-        Arg::new("user").long("user").value_name("NAME[:PASSWORD]").help("User who logs in"),
-        Arg::new("password").long("password").value_name("PASSWORD").help("Password, if --user has none"),
+            .help("Skip server certificate verification"),
+        Arg::new("user").long("user").value_name("NAME[:PASSWORD]").help("User to authenticate as"),
+        Arg::new("password")
+            .long("password")
+            .value_name("PASSWORD")
+            .help("Password, if not included in --user"),
     ]
 }
 
@@ -201,10 +205,10 @@ pub fn main(arguments: &ArgMatches) -> Result<(), String> {
     save("json", Report::to_json)?;
     save("hdr", hdrlog::log)?;
     if !report.is_correct() {
-        return Err("the server has broken a promise of etcd's API".to_owned());
+        return Err("the server violated an etcd API guarantee".to_owned());
     }
     if report.has_only_failures() {
-        return Err("every request has failed".to_owned());
+        return Err("every request failed".to_owned());
     }
     if report.interrupted { Err(super::INTERRUPTED.to_owned()) } else { Ok(()) }
 }

@@ -11,7 +11,8 @@ use crate::system;
 /// The options.
 pub fn command() -> Command {
     Command::new("search")
-        .about("Finds the highest rate at which a server keeps a promise")
+        .about("Find the highest request rate at which a server meets a latency target")
+        .after_help("Example:\n  etchd-bench search mixed.toml --promise 'put p99 < 10ms'")
         .args(scenario_options())
         .arg(
             Arg::new("promise")
@@ -19,7 +20,7 @@ pub fn command() -> Command {
                 .value_name("LOAD pNN < TIME")
                 .required(true)
                 .value_parser(value_parser!(Promise))
-                .help("What has to hold, such as 'put p99 < 10ms'. The search begins with the load's rate"),
+                .help("Latency target, such as 'put p99 < 10ms'. The search starts at that load's rate"),
         )
         .args(target_options())
 }

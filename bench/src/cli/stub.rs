@@ -14,14 +14,15 @@ const DELAY_MAX: Duration = Duration::from_secs(3_600);
 /// The options.
 pub fn command() -> Command {
     Command::new("stub")
-        .about("Serves answers that take a known time, to measure a benchmark tool itself")
+        .about("Run a stub server with a fixed response time, to calibrate a benchmark tool")
+        .after_help("Example:\n  etchd-bench stub --delay 5ms")
         .arg(
             Arg::new("delay")
                 .long("delay")
                 .value_name("TIME")
                 .default_value("0")
                 .value_parser(value_parser!(Span))
-                .help("The time of each answer, such as 5ms"),
+                .help("Response time, such as 5ms"),
         )
 }
 
@@ -32,7 +33,7 @@ pub fn command() -> Command {
 pub fn main(arguments: &ArgMatches) -> Result<(), String> {
     let Span(delay) = *arguments.get_one("delay").expect("it has a default");
     if delay > DELAY_MAX {
-        return Err("--delay can be an hour at most".to_owned());
+        return Err("--delay must not exceed one hour".to_owned());
     }
     let server = listen(Stub::new(delay.as_nanos() as Nanos, &[], None));
     println!("{}", server.endpoint);

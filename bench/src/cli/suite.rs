@@ -28,32 +28,43 @@ pub fn command() -> Command {
     };
     let file = |name, help| option(name, "FILE", help).value_parser(value_parser!(PathBuf));
     Command::new("suite")
-        .about("Starts servers, and measures a fixed set of figures of each in turn")
-        .arg(Arg::new("rows").value_name("ROW").action(ArgAction::Append).help(
-            "Names of rows, or their first words, such as `put-new`. `all` adds those that are left out by default",
-        ))
+        .about("Start servers and run a fixed set of benchmarks against each in turn")
+        .after_help("Example:\n  etchd-bench suite --server etcd=./etcd --server etchd=./etchd put-new")
+        .arg(
+            Arg::new("rows").value_name("ROW").action(ArgAction::Append).help(
+                "Row names or their leading words, such as `put-new`. `all` includes the optional rows",
+            ),
+        )
         .args([
-            option("server", "NAME=COMMAND", "A program that takes etcd's flags. The shell gets the command as it is")
-                .action(ArgAction::Append)
-                .required_unless_present("list"),
-            Arg::new("list").long("list").action(ArgAction::SetTrue).help("Print the rows, and measure nothing"),
-            option("rounds", "N", "Turns of each server. Bounds and verdicts need at least 3")
+            option(
+                "server",
+                "NAME=COMMAND",
+                "Server command that accepts etcd's flags. It is passed to the shell unchanged",
+            )
+            .action(ArgAction::Append)
+            .required_unless_present("list"),
+            Arg::new("list").long("list").action(ArgAction::SetTrue).help("List the rows and exit"),
+            option("rounds", "N", "Number of runs per server. Confidence intervals need at least 3")
                 .default_value("3")
                 .value_parser(value_parser!(u32).range(1..=100)),
-            option("keys", "N", "Keys of the large store. The other sizes follow from it")
+            option("keys", "N", "Number of keys in the large store. Other sizes scale with it")
                 .default_value("500000")
                 .value_parser(value_parser!(u64).range(1_000..=20_000_000)),
-            option("time", "TIME", "Length of a load whose size does not matter")
+            option("time", "TIME", "Base duration of time-limited loads")
                 .default_value("1s")
                 .value_parser(load_time),
-            option("folder", "FOLDER", "Where the servers' data are meanwhile. It should be on a real disk")
-                .default_value(".")
-                .value_parser(value_parser!(PathBuf)),
-            file("benchmark", "etcd's own `benchmark`, without which the rows `go-put` have no values"),
-            file("json", "Write the values of all rounds"),
-            file("markdown", "Write the result as a page, with the method and the machine"),
-            file("svg", "Draw the main gains"),
-            file("headlines", "Replace the table of the main rows in this Markdown file"),
+            option(
+                "folder",
+                "FOLDER",
+                "Directory for the servers' temporary data. It should be on a real disk",
+            )
+            .default_value(".")
+            .value_parser(value_parser!(PathBuf)),
+            file("benchmark", "Path to etcd's `benchmark` binary, required for the `go-put` rows"),
+            file("json", "Write the values of all rounds as JSON"),
+            file("markdown", "Write a Markdown report, including the method and the hardware"),
+            file("svg", "Write a bar chart of the headline rows"),
+            file("headlines", "Replace the table of headline rows in this Markdown file"),
         ])
         .args(target_options().into_iter().filter(|option| option.get_id() == "threads"))
 }
@@ -61,7 +72,7 @@ pub fn command() -> Command {
 fn load_time(text: &str) -> Result<Duration, String> {
     let Span(time) = text.parse()?;
     let allowed = Duration::from_millis(50)..=Duration::from_secs(600);
-    allowed.contains(&time).then_some(time).ok_or_else(|| "it has to be from 50ms to 10m".to_owned())
+    allowed.contains(&time).then_some(time).ok_or_else(|| "must be between 50ms and 10m".to_owned())
 }
 
 fn program(text: &str) -> Result<Program, String> {
@@ -70,7 +81,10 @@ fn program(text: &str) -> Result<Program, String> {
         Some((name, command)) if is_name(name) && !command.trim().is_empty() => {
             Ok(Program { name: name.to_owned(), command: command.trim().to_owned() })
         }
-        _ => Err(format!("`{}` is no server, such as `two='etchd --shards 2'`", printable(text))),
+        _ => Err(format!(
+            "invalid server `{}`: expected a value such as `two='etchd --shards 2'`",
+            printable(text)
+        )),
     }
 }
 
@@ -159,7 +173,7 @@ pub fn main(arguments: &ArgMatches) -> Result<(), String> {
     }
     let machine = Machine::look(&settings.folder)?;
     if machine.busy > BUSY_MAX {
-        eprintln!("warning: other programs use {:.0} % of the processors", machine.busy * 100.0);
+        eprintln!("warning: other processes are using {:.0} % of the CPUs", machine.busy * 100.0);
     }
     system::note_interrupts();
     let name = |server: usize| &programs[server].name;
@@ -190,7 +204,7 @@ pub fn main(arguments: &ArgMatches) -> Result<(), String> {
     match results.figures.iter().filter(|figure| figure.error.is_some()).count() {
         _ if interrupted => Err(super::INTERRUPTED.to_owned()),
         0 => Ok(()),
-        count => Err(format!("{count} of {} rows have failed", results.figures.len())),
+        count => Err(format!("{count} of {} rows failed", results.figures.len())),
     }
 }
 

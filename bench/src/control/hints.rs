@@ -5,8 +5,8 @@ use rustls::{AlertDescription, CertificateError, Error};
 /// The hint for a connection that has ended before the server said anything that could be understood.
 pub fn for_early_end(is_secure: bool) -> &'static str {
     match is_secure {
-        true => "If this port does not speak TLS, write http:// instead of https://",
-        false => "If this port speaks TLS, write https:// before the endpoint",
+        true => "If this port does not use TLS, replace https:// with http://",
+        false => "If this port uses TLS, prefix the endpoint with https://",
     }
 }
 
@@ -17,13 +17,13 @@ pub fn for_error(error: &Error) -> Option<&'static str> {
     Some(match error {
         Error::InvalidMessage(_) => for_early_end(true),
         Error::InvalidCertificate(UnknownIssuer | BadSignature) => {
-            "--cacert has to name the authority that has signed the server's certificate"
+            "Set --cacert to the CA that signed the server's certificate"
         }
         Error::InvalidCertificate(NotValidForName | NotValidForNameContext { .. }) => {
-            "The endpoint has to have one of the names in the server's certificate"
+            "The endpoint must match one of the names in the server's certificate"
         }
         Error::AlertReceived(BadCertificate | CertificateRequired | DecryptError | UnknownCA) => {
-            "--cert and --key have to name a certificate that the server trusts"
+            "Set --cert and --key to a client certificate that the server trusts"
         }
         _ => return None,
     })

@@ -92,10 +92,12 @@ impl std::str::FromStr for Endpoint {
         };
         let authority = rest.trim_end_matches('/');
         if authority.contains("://") {
-            return Err(format!("{text}: only `http://`, `https://` and `HOST:PORT` are known"));
+            return Err(format!("{text}: only `http://`, `https://` and `HOST:PORT` are supported"));
         }
         let mut addresses = authority.to_socket_addrs().map_err(|error| format!("{text}: {error}"))?;
-        let address = addresses.next().ok_or_else(|| format!("{text}: the name has no address"))?;
+        let address = addresses
+            .next()
+            .ok_or_else(|| format!("{text}: the host name does not resolve to an address"))?;
         Ok(Endpoint { authority: authority.to_owned(), address, is_secure, source: None })
     }
 }
@@ -120,7 +122,7 @@ enum Secure {
 fn gateway_config(settings: &ClientSettings) -> Result<ClientConfig, Box<dyn std::error::Error>> {
     let authorities = match &settings.authorities {
         Some(authorities) if !settings.trusts_all => authorities,
-        _ => return Err("it needs --cacert, and does not take --insecure-skip-tls-verify".into()),
+        _ => return Err("--cacert is required, and --insecure-skip-tls-verify is not supported".into()),
     };
     let mut roots = RootCertStore::empty();
     roots.add_parsable_certificates(CertificateDer::pem_file_iter(authorities)?.flatten());
@@ -244,7 +246,7 @@ impl Control {
         match control.try_call(AUTHENTICATE, &login::ask_token(&user.user, &user.password))? {
             Ok(answer) => {
                 let token = login::read_token(&answer)
-                    .map_err(|_| format!("{}: the login's answer is malformed", endpoint.authority))?;
+                    .map_err(|_| format!("{}: malformed authentication response", endpoint.authority))?;
                 Control::dial(endpoint, access, Some(token))
             }
             // The server accepts everybody.
@@ -322,7 +324,7 @@ impl Control {
     fn failure(&self, error: &std::io::Error) -> String {
         let of_tls = error.get_ref().and_then(|inner| inner.downcast_ref());
         match (error.kind(), of_tls.map(hints::for_error)) {
-            (ErrorKind::WouldBlock, _) => format!("{}: the server gives no answer", self.authority),
+            (ErrorKind::WouldBlock, _) => format!("{}: the server did not respond", self.authority),
             (_, Some(Some(hint))) => format!("{}: {error}. {hint}", self.authority),
             (_, Some(None)) => format!("{}: {error}", self.authority),
             (ErrorKind::UnexpectedEof, None) => self.loss(CLOSED),
@@ -407,7 +409,7 @@ impl Control {
         self.connection.send_on_last(rest);
         match self.receive(creates.len())?.end {
             None => Ok(()),
-            Some(_) => Err(format!("{}: the server has ended a watch", self.authority)),
+            Some(_) => Err(format!("{}: the server closed a watch", self.authority)),
         }
     }
 
@@ -592,7 +594,7 @@ mod tests {
         let address = listener.local_addr().expect("it has one").to_string();
         let endpoint = address.parse().expect("an address");
         let mut control = Control::open(&endpoint, &Access::default()).expect("it connects");
-        assert_eq!(control.version(), Err(format!("{address}: the server gives no answer")));
+        assert_eq!(control.version(), Err(format!("{address}: the server did not respond")));
     }
 
     #[test]
@@ -601,9 +603,9 @@ mod tests {
         let plain = listen(Stub::new(0, &[], None));
         let secure = listen_secure(Stub::new(0, &[], None), certificates.server_config());
         for (scheme, server, authority, hint) in [
-            ("https", &plain, "ca.pem", "write http:// instead"),
-            ("http", &secure, "ca.pem", "write https:// before"),
-            ("https", &secure, "root.pem", "--cacert has to name"),
+            ("https", &plain, "ca.pem", "replace https:// with http://"),
+            ("http", &secure, "ca.pem", "prefix the endpoint with https://"),
+            ("https", &secure, "root.pem", "Set --cacert to the CA"),
         ] {
             let endpoints = [format!("{scheme}://{}", server.endpoint).parse().expect("an address")];
             let authorities = Some(certificates.file(authority));

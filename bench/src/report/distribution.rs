@@ -102,8 +102,9 @@ impl TryFrom<Written> for Distribution {
     type Error = String;
 
     fn try_from(written: Written) -> Result<Distribution, String> {
-        let bytes = STANDARD.decode(written.histogram).map_err(|error| format!("a histogram: {error}"))?;
+        let bytes =
+            STANDARD.decode(written.histogram).map_err(|error| format!("invalid histogram: {error}"))?;
         let times = Deserializer::new().deserialize(&mut &bytes[..]);
-        times.map(Distribution).map_err(|error| format!("a histogram: {error}"))
+        times.map(Distribution).map_err(|error| format!("invalid histogram: {error}"))
     }
 }

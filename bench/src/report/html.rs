@@ -29,8 +29,8 @@ struct Part<'a> {
 impl<'a> From<&'a Requests> for Part<'a> {
     fn from(load: &'a Requests) -> Part<'a> {
         let how = match load.r#loop {
-            Loop::Open(rate) => format!("open loop, {} due a second", number(rate)),
-            Loop::Closed(count) => format!("closed loop, {count} at once"),
+            Loop::Open(rate) => format!("open loop, {} per second", number(rate)),
+            Loop::Closed(count) => format!("closed loop, {count} in flight"),
         };
         let (per_second, times, series) = (load.per_second, &load.latency, &load.series);
         Part { name: &load.name, how, per_second, times, series, arrivals: &load.arrivals }
@@ -39,7 +39,7 @@ impl<'a> From<&'a Requests> for Part<'a> {
 
 impl<'a> From<&'a Watches> for Part<'a> {
     fn from(watch: &'a Watches) -> Part<'a> {
-        let how = format!("delay of events at {} watchers", number(watch.watchers.into()));
+        let how = format!("event delay, {} watchers", number(watch.watchers.into()));
         let (per_second, times, series) = (watch.per_second, &watch.delay, &watch.series);
         Part { name: &watch.name, how, per_second, times, series, arrivals: &watch.arrivals }
     }
@@ -82,8 +82,8 @@ pub fn comparison(title: &str, first: &str, servers: &[String], lines: &[compare
     });
     let table = table(&["", &escape(first), "own", "ratio", "95 % between", ""], rows);
     let section = format!(
-        "<section>{table}<p class=\"note\">The servers took turns. Values are medians of the rounds, and a ratio is the mean of \
-         the rounds' ratios to the first server.</p></section>"
+        "<section>{table}<p class=\"note\">The servers ran in turn. Values are medians across rounds. \
+         Ratios are geometric means of the per-round ratios to the first server.</p></section>"
     );
     page(if title.is_empty() { "Comparison" } else { title }, &servers.join("; "), &[section])
 }
@@ -146,9 +146,10 @@ fn summary(parts: &[Part<'_>]) -> String {
     });
     let names = ["", "a second", "p50", "p90", "p99", "p99.9", "max"];
     format!(
-        "<section><h2>Latency</h2>{}<p class=\"note\">Times count from the moment at which a request was due, so they include \
-         every wait. In a closed loop, a request is due when the one before it is answered, and a server that stalls gets \
-         fewer requests: its percentiles look better than they are.</p></section>",
+        "<section><h2>Latency</h2>{}<p class=\"note\">Latency is measured from each request's \
+         scheduled time, so it includes all queueing. In a closed loop, a request is scheduled when \
+         the previous response arrives. A stalled server then receives fewer requests, so its \
+         percentiles look better than they are.</p></section>",
         table(&names, rows)
     )
 }
@@ -194,8 +195,12 @@ fn over_time(report: &Report, parts: &[Part<'_>]) -> String {
         let rate = |at| part.arrivals.get(at).copied().unwrap_or(0) as f64 / (end(at) - begin(at)).max(1e-9);
         let hints: Vec<_> = (0..intervals)
             .map(|at| {
-                let span =
-                    format!("{} to {} s: {} a second", number(begin(at)), number(end(at)), number(rate(at)));
+                let span = format!(
+                    "{} to {} s: {} per second",
+                    number(begin(at)),
+                    number(end(at)),
+                    number(rate(at))
+                );
                 let more = found(at).map(|times| {
                     format!(
                         "\np50 {}\np99 {}\nmax {}",
@@ -212,7 +217,8 @@ fn over_time(report: &Report, parts: &[Part<'_>]) -> String {
         let name = escape(part.name);
         write!(
             html,
-            "<figure><figcaption>{name} <small>{}</small></figcaption>{}{}<p class=\"key\">answers a second</p>{}</figure>",
+            "<figure><figcaption>{name} <small>{}</small></figcaption>{}{}<p class=\"key\">responses \
+             per second</p>{}</figure>",
             part.how,
             key(&["p50", "p99", "max"]),
             draw(&format!("{}: latency over time", part.name), &x, &y, &lines, &hints, &marks),
@@ -224,13 +230,12 @@ fn over_time(report: &Report, parts: &[Part<'_>]) -> String {
         let mebibytes = report.memory.iter().map(|bytes| *bytes as f64 / 1_048_576.0);
         let y = Axis::numbers(mebibytes.clone().fold(0.0, f64::max), "");
         let line = mebibytes.enumerate().map(|(at, value)| Some((end(at), value))).collect();
-        let chart = draw("Memory of the servers over time", &x, &y, &[line], &[], &marks);
-        html += &format!(
-            "<figure><figcaption>Memory of the servers <small>MiB</small></figcaption>{chart}</figure>"
-        );
+        let chart = draw("Server memory over time", &x, &y, &[line], &[], &marks);
+        html += &format!("<figure><figcaption>Server memory <small>MiB</small></figcaption>{chart}</figure>");
     }
-    html + "</div><p class=\"note\">A time stands where its request was due, and an answer counts where it came. A dashed upright \
-            line marks a command. Point at a chart for the figures of an interval.</p>"
+    html + "</div><p class=\"note\">Latencies are plotted at the request's scheduled time, and responses are \
+     counted on arrival. A dashed vertical line marks a command. Hover over a chart to see an \
+     interval's values.</p>"
 }
 
 /// What clients felt before, during and after each command on the timeline.
@@ -291,7 +296,7 @@ fn faults(report: &Report) -> String {
         }
     };
     for load in &report.requests {
-        add(&load.name, load.unanswered, "requests were never answered".to_owned());
+        add(&load.name, load.unanswered, "requests received no response".to_owned());
         load.errors.iter().for_each(|(text, count)| add(&load.name, *count, escape(text)));
     }
     for watch in &report.watches {
@@ -299,16 +304,17 @@ fn faults(report: &Report) -> String {
         add(
             &watch.name,
             watch.unread,
-            "events were not read by the end, and count with the time up to it".to_owned(),
+            "events were still unread at the end; their delay is measured up to then".to_owned(),
         );
-        add(&watch.name, missing, "events never came".to_owned());
-        add(&watch.name, repeated, "events came again".to_owned());
-        add(&watch.name, disordered, "events came in the wrong order".to_owned());
+        add(&watch.name, missing, "events were missing".to_owned());
+        add(&watch.name, repeated, "events were duplicated".to_owned());
+        add(&watch.name, disordered, "events arrived out of order".to_owned());
         watch.errors.iter().for_each(|(text, count)| add(&watch.name, *count, escape(text)));
     }
-    let watched = if report.watches.is_empty() { "" } else { ", and every event came once and in order" };
+    let watched =
+        if report.watches.is_empty() { "" } else { ", and every event arrived exactly once and in order" };
     let found = if rows.is_empty() {
-        format!("<p>Every request was answered without an error{watched}.</p>")
+        format!("<p>Every request succeeded{watched}.</p>")
     } else {
         table(&["", "how many", "what"], rows.into_iter()).replacen("<table>", "<table class=\"texts\">", 1)
     };
@@ -328,9 +334,10 @@ fn lateness(report: &Report) -> String {
     });
     let busy = report.environment.threads_busy.iter().map(|busy| format!("{:.0} %", busy * 100.0));
     format!(
-        "<section><h2>The tool itself</h2>{}<p class=\"note\">These times are part of the latencies above. If they are not \
-         small beside them, the tool or its machine was measured, too. Only a request that was made in time and left late has \
-         waited for the server. The tool's threads were busy for {} of the time.</p></section>",
+        "<section><h2>Load generator overhead</h2>{}<p class=\"note\">These delays are included in \
+         the latencies above. If they are a significant share, the results also reflect the tool or \
+         its machine. Only a request that was created on time but sent late was waiting for the \
+         server. The tool's threads were busy for {} of the time.</p></section>",
         table(&["", "p50", "p90", "p99", "p99.9", "max"], rows),
         busy.collect::<Vec<_>>().join(", ")
     )
@@ -359,12 +366,12 @@ fn what_was_run(report: &Report) -> String {
     if let Some(cost) = &report.cost {
         let mebibytes = number(cost.memory_bytes as f64 / 1_048_576.0);
         let mut text = format!(
-            "{} processes, {} CPU a request, {mebibytes} MiB of memory",
+            "{} processes, {} CPU per request, {mebibytes} MiB of memory",
             cost.processes,
             time(cost.cpu_us_per_request)
         );
         if let Some(bytes) = cost.written_bytes_per_request {
-            write!(text, ", {} bytes written a request", number(bytes)).expect("a string takes all");
+            write!(text, ", {} bytes written per request", number(bytes)).expect("a string takes all");
         }
         if let Some(syncs) = cost.syncs {
             write!(text, ", {} syncs", number(syncs as f64)).expect("a string takes all");
@@ -374,9 +381,9 @@ fn what_was_run(report: &Report) -> String {
     rows.push((
         "Disk",
         match &report.disk {
-            None => "not measured: --disk FOLDER does it".to_owned(),
+            None => "not measured; use --disk FOLDER".to_owned(),
             Some(disk) => format!(
-                "{}: a durable write of 4 KiB took {} at p50 and {} at p99",
+                "{}: a durable 4 KiB write took {} at p50 and {} at p99",
                 escape(&disk.folder),
                 time(disk.syncs.at(0.5)),
                 time(disk.syncs.at(0.99))
@@ -385,7 +392,7 @@ fn what_was_run(report: &Report) -> String {
     ));
     let rows = rows.into_iter().map(|(name, value)| format!("<dt>{name}</dt><dd>{value}</dd>"));
     format!(
-        "<section><h2>What was run</h2><dl>{}</dl><details><summary>Scenario</summary><pre>{}</pre></details></section>",
+        "<section><h2>Setup</h2><dl>{}</dl><details><summary>Scenario</summary><pre>{}</pre></details></section>",
         rows.collect::<String>(),
         escape(&report.scenario)
     )
@@ -410,17 +417,17 @@ mod tests {
         for text in [
             "2023-11-14 22:13 UTC",
             "<td>99.0 ms</td>",
-            "events never came",
-            "events were not read",
+            "events were missing",
+            "events were still unread",
             "at p50 and",
-            "requests were never",
+            "requests received no response",
             "(etchd, as etcd ",
-            "Memory of the servers",
+            "Server memory",
         ] {
             assert!(page.contains(text), "{text}: {page}");
         }
         // The second interval has half a second, and nothing in it.
-        assert!(page.contains("<title>1 to 1.5 s: 0 a second</title>"), "{page}");
+        assert!(page.contains("<title>1 to 1.5 s: 0 per second</title>"), "{page}");
         for element in ["section", "table", "figure", "svg", "div", "p", "pre", "dl"] {
             let (begins, ends) = (format!("<{element}"), format!("</{element}>"));
             let begins = page

@@ -230,7 +230,7 @@ impl Report {
         let failures = |load: &Requests| {
             let failed: u64 = load.errors.values().sum();
             let kinds =
-                [(failed, "failed, and count in no latency"), (load.unanswered, "were never answered")];
+                [(failed, "failed (excluded from latencies)"), (load.unanswered, "were never answered")];
             kinds.map(|(part, what)| {
                 let [shown, all] =
                     [part, failed + load.latency.count()].map(|count| table::number(count as f64));
@@ -258,7 +258,10 @@ impl Report {
     pub fn from_json(text: &str) -> Result<Report, String> {
         let report: Report = serde_json::from_str(text).map_err(|error| error.to_string())?;
         if report.format > FORMAT {
-            return Err(format!("the report has format {}, and this program knows {FORMAT}", report.format));
+            return Err(format!(
+                "the report has format {}, but this version supports format {FORMAT}",
+                report.format
+            ));
         }
         Ok(report)
     }

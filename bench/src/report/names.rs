@@ -15,10 +15,10 @@ pub fn check<'a>(kind: &str, names: impl IntoIterator<Item = &'a str>) -> Result
             return Err(format!("one of the {kind} has an empty name"));
         }
         if name.contains(char::is_control) {
-            return Err(format!("the name `{}` has a control character", printable(name)));
+            return Err(format!("the name `{}` contains a control character", printable(name)));
         }
         if !known.insert(name.trim()) {
-            return Err(format!("two {kind} are called `{name}`: give each a name of its own"));
+            return Err(format!("two {kind} are called `{name}`: give each a unique name"));
         }
     }
     Ok(())

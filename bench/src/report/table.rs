@@ -33,9 +33,7 @@ pub fn table(report: &Report) -> String {
         lines.push(row(&name, &number(watch.per_second), times(&watch.delay)));
         if watch.unread > 0 {
             let unread = number(watch.unread as f64);
-            lines.push(format!(
-                "  {unread} events were not read by the end, and count with the time up to it"
-            ));
+            lines.push(format!("  {unread} events were not read by the end, and are timed up to then"));
         }
         let Faults { missing, repeated, disordered } = watch.faults;
         if watch.faults != Faults::default() {

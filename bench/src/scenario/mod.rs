@@ -314,7 +314,7 @@ impl Scenario {
     /// # Errors
     /// The scenario has no size, or can't be run with this one.
     pub fn resize(&mut self, size: u32) -> Result<(), String> {
-        let own = self.size.replace(size).ok_or("it has no `size`, so it can't be run for another one")?;
+        let own = self.size.replace(size).ok_or("the scenario has no `size`, so it cannot be scaled")?;
         let factor = f64::from(size) / f64::from(own);
         for keys in self.keys.values_mut() {
             keys.count = (keys.count as f64 * factor).round().max(1.0) as u64;
@@ -356,23 +356,23 @@ impl Scenario {
     /// Checks what the types can't express.
     fn check(&self) -> Result<(), String> {
         if self.duration.0.is_zero() || self.duration.0 > DURATION_MAX {
-            return Err("`duration` has to be more than 0 and at most a year".into());
+            return Err("`duration` must be greater than 0 and at most one year".into());
         }
         if self.warmup >= self.duration {
-            return Err("`warmup` has to be shorter than `duration`, which includes it".into());
+            return Err("`warmup` must be shorter than `duration`, which includes it".into());
         }
         if self.size == Some(0) {
-            return Err("`size` has to be at least 1".into());
+            return Err("`size` must be at least 1".into());
         }
         if self.connections == 0 {
-            return Err("`connections` has to be at least 1".into());
+            return Err("`connections` must be at least 1".into());
         }
         for (name, keys) in &self.keys {
             if keys.count == 0 || keys.prefix.is_empty() {
                 return Err(format!("[keys.{name}] needs a `prefix` and a `count` of at least 1"));
             }
             if self.keys.iter().any(|(other, more)| other < name && more.prefix == keys.prefix) {
-                return Err(format!("[keys.{name}] has the same `prefix` as other keys"));
+                return Err(format!("[keys.{name}] has the same `prefix` as another key set"));
             }
         }
         let loads = (self.put.iter().map(|load| ("put", load.common())))
@@ -391,8 +391,8 @@ impl Scenario {
             self.keys_of(kind, common.keys)?;
             if common.pace.is_none() {
                 return Err(format!(
-                    "[[{kind}]] needs either `rate`, for requests that are due {:e} to {:e} times a second, or \
-                     `concurrency`, for 1 or more requests under way at once",
+                    "[[{kind}]] needs either `rate` ({:e} to {:e} requests per second) or \
+                     `concurrency` (1 or more requests in flight)",
                     RATES.start(),
                     RATES.end()
                 ));
@@ -402,17 +402,17 @@ impl Scenario {
             return Err("the scenario has no requests: add [[put]], [[get]] or [[range]]".into());
         }
         names.extend(self.watch.iter().map(|watch| watch.name.as_deref().unwrap_or("watch")));
-        crate::report::names::check("loads or groups of watchers", names)?;
+        crate::report::names::check("loads or watcher groups", names)?;
         self.check_loads()?;
         self.check_faults()?;
         for watch in &self.watch {
             let keys = self.keys_of("watch", &watch.keys)?;
             if watch.watchers == 0 {
-                return Err("`watchers` of [[watch]] has to be at least 1".into());
+                return Err("`watchers` of [[watch]] must be at least 1".into());
             }
             if keys.value_size.0 < crate::load::STAMP_BYTES {
                 return Err(format!(
-                    "[keys.{}] is watched, so `value_size` has to be at least {}: values tell when they were due",
+                    "[keys.{}] is watched, so `value_size` must be at least {}: each value carries its scheduled time",
                     watch.keys,
                     crate::load::STAMP_BYTES
                 ));
@@ -423,25 +423,25 @@ impl Scenario {
 
     fn check_loads(&self) -> Result<(), String> {
         if self.gateway && self.range.iter().any(|range| range.stream) {
-            return Err("the gateway has no RangeStream, so [[range]] can't have `stream`".into());
+            return Err("the gateway has no RangeStream, so [[range]] can't use `stream`".into());
         }
         if self.gateway && !self.lock.is_empty() {
             return Err(
-                "[[lock]] can't use the gateway: a client that waits would block others on its connection"
+                "[[lock]] can't use the gateway: a waiting client would block others on its connection"
                     .into(),
             );
         }
         for range in self.range.iter().filter(|range| range.stream) {
             if range.pages || range.limit > 0 {
                 return Err(
-                    "[[range]] with `stream` reads all keys, so it has neither `pages` nor `limit`".into()
+                    "[[range]] with `stream` reads all keys, so it can't use `pages` or `limit`".into()
                 );
             }
         }
         for txn in &self.txn {
             if !(1..=TXN_OPERATIONS_MAX).contains(&(txn.gets.saturating_add(txn.puts))) {
                 return Err(format!(
-                    "[[txn]] needs 1 to {TXN_OPERATIONS_MAX} `gets` and `puts`, as etcd allows"
+                    "[[txn]] needs 1 to {TXN_OPERATIONS_MAX} `gets` and `puts` (etcd's limit)"
                 ));
             }
             if u64::from(txn.puts) > self.keys[&txn.keys].count {
@@ -450,14 +450,14 @@ impl Scenario {
         }
         let ttls = self.lease.iter().map(|load| load.ttl).chain(self.lock.iter().map(|load| load.ttl));
         if ttls.into_iter().any(|ttl| ttl.0 < Duration::from_secs(1)) {
-            return Err("`ttl` has to be at least 1 second, which is the unit of leases".into());
+            return Err("`ttl` must be at least 1 second, because lease TTLs are whole seconds".into());
         }
         if self
             .lease
             .iter()
             .any(|load| load.keys_per_lease == 0 || load.keys_per_lease > 1 && load.keep_alive)
         {
-            return Err("`keys_per_lease` has to be at least 1, and with `keep_alive` it has to be 1".into());
+            return Err("`keys_per_lease` must be at least 1, and exactly 1 with `keep_alive`".into());
         }
         if self.gateway && !(self.churn.is_empty() && self.compact.is_empty()) {
             return Err("[[churn]] and [[compact]] can't use the gateway".into());
@@ -470,11 +470,11 @@ impl Scenario {
                 .chain(self.update.iter().map(|load| &load.keys))
                 .chain(self.lock.iter().map(|load| &load.keys));
             if written.into_iter().any(|keys| self.keys[keys].prefix == self.keys[own].prefix) {
-                return Err(format!("the keys `{own}` of [[{kind}]] are put by another load, too"));
+                return Err(format!("the key set `{own}` of [[{kind}]] is also written by another load"));
             }
         }
         if self.watch.iter().any(|watch| watch.slow == Some(Size(0))) {
-            return Err("[[watch]] with `slow` has to receive at least 1 byte a second".into());
+            return Err("`slow` in [[watch]] must be at least 1 byte per second".into());
         }
         Ok(())
     }
@@ -483,7 +483,7 @@ impl Scenario {
         for fault in &self.fault {
             if fault.at < self.warmup || fault.at >= self.duration {
                 return Err(
-                    "[[fault]] has to be `at` a time after `warmup` and before the end of `duration`".into(),
+                    "`at` in [[fault]] must be after `warmup` and before the end of `duration`".into()
                 );
             }
         }
@@ -493,7 +493,10 @@ impl Scenario {
     fn keys_of(&self, kind: &str, name: &str) -> Result<&Keys, String> {
         self.keys.get(name).ok_or_else(|| {
             let known: Vec<String> = self.keys.keys().map(|name| format!("`{name}`")).collect();
-            format!("[[{kind}]] is about the keys `{name}`, but only {} are there", known.join(", "))
+            format!(
+                "[[{kind}]] refers to the unknown key set `{name}`; defined key sets: {}",
+                known.join(", ")
+            )
         })
     }
 }
@@ -571,10 +574,10 @@ mod tests {
         assert!(refusal(&format!("{lease}name = 'watch'\n{watch}")).contains("are called `watch`"));
         assert!(refusal("[[txn]]\nkeys = 'a'\nrate = 1\nputs = 11\n").contains("more `puts`"));
         assert!(refusal("[[txn]]\nkeys = 'a'\nrate = 1\nputs = 0\n").contains("1 to 128"));
-        assert!(refusal("[[put]]\nkeys = 'b'\nrate = 1\n").contains("the keys `b`, but only `a`"));
+        assert!(refusal("[[put]]\nkeys = 'b'\nrate = 1\n").contains("key set `b`; defined key sets: `a`"));
         assert!(refusal("[[put]]\nkeys = 'a'\n").contains("either `rate`"));
-        assert!(refusal("[[put]]\nkeys = 'a'\nrate = 1e-300\n").contains("1e-6 to 1e8 times"));
-        assert!(Scenario::parse("duration = 0\n[keys]").is_err_and(|why| why.contains("more than 0")));
+        assert!(refusal("[[put]]\nkeys = 'a'\nrate = 1e-300\n").contains("1e-6 to 1e8 requests"));
+        assert!(Scenario::parse("duration = 0\n[keys]").is_err_and(|why| why.contains("greater than 0")));
         assert!(refusal("[[put]]\nkeys = 'a'\nrate = 1\nconcurrency = 1\n").contains("either `rate`"));
         assert!(
             refusal("value_size = 3\n[[put]]\nkeys = 'a'\nrate = 1\n[[watch]]\nkeys = 'a'\nwatchers = 1\n")

@@ -54,10 +54,9 @@ impl std::str::FromStr for Span {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Span, String> {
-        read_seconds(text)
-            .and_then(|seconds| Duration::try_from_secs_f64(seconds).ok())
-            .map(Span)
-            .ok_or_else(|| format!("`{text}` is no time, such as `500ms`, `10s` or `2m`"))
+        read_seconds(text).and_then(|seconds| Duration::try_from_secs_f64(seconds).ok()).map(Span).ok_or_else(
+            || format!("invalid duration `{text}`: expected a value such as `500ms`, `10s` or `2m`"),
+        )
     }
 }
 
@@ -67,8 +66,8 @@ impl std::str::FromStr for Size {
     fn from_str(text: &str) -> Result<Size, String> {
         match read(text, &SIZES) {
             Some(bytes @ ..=SIZE_MAX) => Ok(Size(bytes as usize)),
-            Some(_) => Err(format!("`{text}` is too large: a size can be 1GiB at most")),
-            None => Err(format!("`{text}` is no size, such as `256` or `4KiB`")),
+            Some(_) => Err(format!("`{text}` is too large: the maximum size is 1GiB")),
+            None => Err(format!("invalid size `{text}`: expected a value such as `256` or `4KiB`")),
         }
     }
 }
@@ -133,7 +132,8 @@ mod tests {
             assert_eq!(text.parse(), Ok(Size(bytes)));
         }
         assert_eq!("1GiB".parse(), Ok(Size(1 << 30)));
-        for (text, why) in [("100GiB", "is too large"), ("2000MB", "is too large"), ("1 ton", "is no size")] {
+        for (text, why) in [("100GiB", "is too large"), ("2000MB", "is too large"), ("1 ton", "invalid size")]
+        {
             assert!(text.parse::<Size>().is_err_and(|said| said.contains(why)), "{text}");
         }
         for text in ["", "s", "5 days", "-1s", "1.2.3s", "1m30", "1e3s"] {

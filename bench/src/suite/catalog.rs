@@ -122,60 +122,60 @@ const fn secure(security: Security) -> Layout {
 /// All that the suite can measure.
 pub const GROUPS: &[Group] = &[
     Group {
-        title: "Ordinary rates",
+        title: "Fixed request rates",
         measurements: measurements! {
             at_leader!(rates::get), EachRound {
-                "open-get-p50", Microseconds, "get at 1,000 a second, one member, p50";
-                "open-get-p99", Microseconds, "get at 1,000 a second, one member, p99";
+                "open-get-p50", Microseconds, "get latency p50, 1 member, 1,000/s";
+                "open-get-p99", Microseconds, "get latency p99, 1 member, 1,000/s";
             } => rates::get;
             at_leader!(rates::put), EachRound {
-                "open-put-p50", Microseconds, "put at 1,000 a second, one member, p50";
-                "open-put-p99", Microseconds, "put at 1,000 a second, one member, p99";
+                "open-put-p50", Microseconds, "put latency p50, 1 member, 1,000/s";
+                "open-put-p99", Microseconds, "put latency p99, 1 member, 1,000/s";
             } => rates::put;
-            rates::put_cpu, EachRound { "open-put-cpu", Microseconds, "CPU of a put at 1,000 a second, one member"; }
+            rates::put_cpu, EachRound { "open-put-cpu", Microseconds, "CPU per put, 1 member, 1,000/s"; }
             at_leader!(rates::busy_put), EachRound {
-                "busy-put-p50", Microseconds, "put at 10,000 a second, one member, p50";
-                "busy-put-p99", Microseconds, "put at 10,000 a second, one member, p99";
+                "busy-put-p50", Microseconds, "put latency p50, 1 member, 10,000/s";
+                "busy-put-p99", Microseconds, "put latency p99, 1 member, 10,000/s";
             } => rates::busy_put;
             at_leader!(rates::large_put), EachRound {
-                "large-put-p50", Microseconds, "put of 5 KB at 1,000 a second, one member, p50";
-                "large-put-p99", Microseconds, "put of 5 KB at 1,000 a second, one member, p99";
+                "large-put-p50", Microseconds, "5 KB put latency p50, 1 member, 1,000/s";
+                "large-put-p99", Microseconds, "5 KB put latency p99, 1 member, 1,000/s";
             } => rates::large_put;
-            rates::large_put_cpu, EachRound { "large-put-cpu", Microseconds, "CPU of a put of 5 KB, 1,024 under way"; }
+            rates::large_put_cpu, EachRound { "large-put-cpu", Microseconds, "CPU per 5 KB put, 1,024 in flight"; }
         },
         ..ONE_KEY
     },
     Group {
-        title: "Ordinary rates",
+        title: "Fixed request rates",
         layout: THREE,
         measurements: measurements! {
             at_leader!(rates::get), EachRound {
-                "cluster-open-get-p50", Microseconds, "get at 1,000 a second, three members, p50";
-                "cluster-open-get-p99", Microseconds, "get at 1,000 a second, three members, p99";
+                "cluster-open-get-p50", Microseconds, "get latency p50, 3 members, 1,000/s";
+                "cluster-open-get-p99", Microseconds, "get latency p99, 3 members, 1,000/s";
             } => rates::get;
             rates::follower_get, Asked {
-                "follower-get-p50", Microseconds, "get at a follower, 1,000 a second at random moments, p50";
-                "follower-get-p99", Microseconds, "get at a follower, 1,000 a second at random moments, p99";
-                "follower-get-tail", Multiple, "that p99 over that p50";
+                "follower-get-p50", Microseconds, "follower get latency p50, 1,000/s with random arrivals";
+                "follower-get-p99", Microseconds, "follower get latency p99, 1,000/s with random arrivals";
+                "follower-get-tail", Multiple, "follower get latency, p99 divided by p50";
             }
             at_leader!(rates::put), EachRound {
-                "cluster-open-put-p50", Microseconds, "put at 1,000 a second, three members, p50";
-                "cluster-open-put-p99", Microseconds, "put at 1,000 a second, three members, p99";
+                "cluster-open-put-p50", Microseconds, "put latency p50, 3 members, 1,000/s, `etchd-bench`";
+                "cluster-open-put-p99", Microseconds, "put latency p99, 3 members, 1,000/s, `etchd-bench`";
             } => rates::put;
             at_leader!(rates::busy_put), EachRound {
-                "cluster-busy-put-p50", Microseconds, "put at 10,000 a second, three members, p50";
-                "cluster-busy-put-p99", Microseconds, "put at 10,000 a second, three members, p99";
+                "cluster-busy-put-p50", Microseconds, "put latency p50, 3 members, 10,000/s";
+                "cluster-busy-put-p99", Microseconds, "put latency p99, 3 members, 10,000/s";
             } => rates::busy_put;
         },
         ..ONE_KEY
     },
     Group {
-        title: "Beside compactions",
+        title: "During compactions",
         measurements: measurements! {
             rates::beside_compactions, Once {
-                "compactions-p99", Microseconds, "put of 5 KB at 1,000 a second beside compactions, p99";
-                "compactions-p999", Microseconds, "put of 5 KB at 1,000 a second beside compactions, p99.9";
-                "compactions-max", Microseconds, "the slowest of these puts";
+                "compactions-p99", Microseconds, "5 KB put latency p99 with compactions, 1,000/s";
+                "compactions-p999", Microseconds, "5 KB put latency p99.9 with compactions, 1,000/s";
+                "compactions-max", Microseconds, "maximum 5 KB put latency with compactions, 1,000/s";
             } => rates::long_put;
         },
         ..ONE_KEY
@@ -185,12 +185,12 @@ pub const GROUPS: &[Group] = &[
         layout: Layout { is_far: true, ..THREE },
         measurements: measurements! {
             rates::round_trips, Once {
-                "trips-put-leader", RoundTrips, "put at the leader, 130 a second, p50";
-                "trips-put-follower", RoundTrips, "put at a follower";
-                "trips-get-leader", RoundTrips, "get at the leader";
-                "trips-get-follower", RoundTrips, "get at a follower";
-                "trips-keepalive-leader", RoundTrips, "keepalive at the leader";
-                "trips-keepalive-follower", RoundTrips, "keepalive at a follower";
+                "trips-put-leader", RoundTrips, "leader put p50, 3 members, 20 ms RTT, 130/s";
+                "trips-put-follower", RoundTrips, "follower put p50";
+                "trips-get-leader", RoundTrips, "leader get p50";
+                "trips-get-follower", RoundTrips, "follower get p50";
+                "trips-keepalive-leader", RoundTrips, "lease keepalive p50 at the leader, 3 members, 20 ms RTT, 130/s, `etchd-bench`";
+                "trips-keepalive-follower", RoundTrips, "lease keepalive p50 at a follower";
             }
         },
         ..ONE_KEY
@@ -198,29 +198,29 @@ pub const GROUPS: &[Group] = &[
     Group {
         title: "One key",
         measurements: measurements! {
-            loads::idle, Once { "idle-cpu", Microseconds, "CPU in a second without requests"; }
-            clients::lone_get, Asked { "lone-get-p50", Microseconds, "a lone client's get, p50"; }
+            loads::idle, Once { "idle-cpu", Microseconds, "idle CPU time per second"; }
+            clients::lone_get, Asked { "lone-get-p50", Microseconds, "get latency p50, single client"; }
             loads::get, EachRound {
-                "get-hot-cpu", Microseconds, "CPU of a get of one key";
-                "get-hot-rate", PerSecond, "gets of one key";
+                "get-hot-cpu", Microseconds, "CPU per get, one key";
+                "get-hot-rate", PerSecond, "get throughput, one key";
             }
             clients::lone_put, EachRound {
-                "lone-put-p50", Microseconds, "a lone client's put, p50";
-                "lone-put-p99", Microseconds, "a lone client's put, p99";
+                "lone-put-p50", Microseconds, "put latency p50, single client";
+                "lone-put-p99", Microseconds, "put latency p99, single client";
             }
             clients::above_disk, Asked {
-                "above-disk", Microseconds, "a lone client's put above a durable write of 4 KiB, p50";
+                "above-disk", Microseconds, "put latency minus a durable 4 KiB write, p50, single client";
             }
             clients::second_above_disk, Asked {
-                "second-above-disk", Microseconds, "the same for the second client of a server";
+                "second-above-disk", Microseconds, "put latency minus a durable 4 KiB write, p50, the server's second client";
             }
             loads::put_hot, EachRound {
-                "put-hot-cpu", Microseconds, "CPU of a put of one key";
-                "put-hot-rate", PerSecond, "puts of one key, 1,024 under way";
+                "put-hot-cpu", Microseconds, "CPU per put, one key";
+                "put-hot-rate", PerSecond, "put throughput, one key, 1,024 in flight";
             }
             loads::go_put, EachRound {
-                "go-put-cpu", Microseconds, "CPU of a put of etcd's `benchmark`, 1,000 clients";
-                "go-put-rate", PerSecond, "puts of etcd's `benchmark`, 1,000 clients";
+                "go-put-cpu", Microseconds, "CPU per put, 1 member, 1,000 in flight, etcd's Go client (`benchmark`)";
+                "go-put-rate", PerSecond, "put throughput, 1 member, 1,000 in flight, etcd's Go client (`benchmark`)";
             }
         },
         ..ONE_KEY
@@ -230,29 +230,29 @@ pub const GROUPS: &[Group] = &[
         keys: |keys| keys,
         measurements: measurements! {
             store::size, Once {
-                "memory-filled", Bytes, "memory a key, after {keys} keys were put";
-                "files", Bytes, "files a key";
+                "memory-filled", Bytes, "memory per key after writing {keys} keys";
+                "files", Bytes, "disk space per key";
             }
             store::start, EachRound {
-                "start-time", Microseconds, "start after kill -9 with {keys} keys";
-                "memory-started", Bytes, "memory a key, after that start";
+                "start-time", Microseconds, "startup time after kill -9, {keys} keys";
+                "memory-started", Bytes, "memory per key after restart";
             }
             loads::get, EachRound {
-                "get-random-cpu", Microseconds, "CPU of a get, random key of {keys}";
-                "get-random-rate", PerSecond, "gets of random keys";
+                "get-random-cpu", Microseconds, "CPU per random get, {keys} keys";
+                "get-random-rate", PerSecond, "random get throughput";
             }
             loads::put_random, EachRound {
-                "put-random-cpu", Microseconds, "CPU of a put, random key of {keys}, 1,024 under way";
-                "put-random-rate", PerSecond, "puts of random keys";
+                "put-random-cpu", Microseconds, "CPU per random put, {keys} keys, 1,024 in flight";
+                "put-random-rate", PerSecond, "random put throughput";
             }
-            loads::written, Once { "written", Bytes, "written for 1,000 puts of random keys, over half as many puts as keys"; }
+            loads::written, Once { "written", Bytes, "bytes written per 1,000 random puts, over half as many puts as keys"; }
             loads::put_new, EachRound {
-                "put-new-cpu", Microseconds, "CPU of a put of a new key";
-                "put-new-rate", PerSecond, "puts of new keys";
+                "put-new-cpu", Microseconds, "CPU per put, new keys";
+                "put-new-rate", PerSecond, "put throughput, new keys";
             }
             store::defragmented, Asked {
-                "defragmented-memory", Bytes, "memory a key, after a compaction and a defragmentation";
-                "defragmented-files", Bytes, "files a key, after these";
+                "defragmented-memory", Bytes, "memory per key after compaction and defragmentation";
+                "defragmented-files", Bytes, "disk space per key after compaction and defragmentation";
             }
         },
         ..ONE_KEY
@@ -261,39 +261,39 @@ pub const GROUPS: &[Group] = &[
         title: "Transactions",
         measurements: measurements! {
             loads::txn_new, EachRound {
-                "txn-new-cpu", Microseconds, "CPU of a new key in transactions of 100, values of 80 B";
+                "txn-new-cpu", Microseconds, "CPU per new key, 100 per transaction, 80 B values";
             }
         },
         ..ONE_KEY
     },
     Group {
-        title: "Lists, and a lone client beside other work",
+        title: "Lists and background load",
         keys: |keys| keys * 3 / 5,
         measurements: measurements! {
-            loads::list, EachRound { "list-cpu", Microseconds, "CPU of a listed key, {keys} at once"; }
-            loads::count, EachRound { "count-cpu", Microseconds, "CPU of a count of {keys} keys"; }
-            loads::page, EachRound { "page-newest-cpu", Microseconds, "CPU of a page of 500 with its count"; }
+            loads::list, EachRound { "list-cpu", Microseconds, "CPU per key when listing {keys} keys"; }
+            loads::count, EachRound { "count-cpu", Microseconds, "CPU to count {keys} keys"; }
+            loads::page, EachRound { "page-newest-cpu", Microseconds, "CPU per 500-key page with count"; }
             loads::old_page, EachRound {
-                "page-older-cpu", Microseconds, "CPU of such a page at an older revision, 1,000 keys created since";
+                "page-older-cpu", Microseconds, "CPU per 500-key page at an older revision, 1,000 keys created since";
             }
             beside::get_beside_lists, Asked {
-                "beside-lists-get", Multiple, "get p99 beside 16 clients that list a tenth of the keys";
+                "beside-lists-get", Multiple, "get p99 while 16 clients list a tenth of the keys";
             }
             beside::put_beside_lists, EachRound {
-                "beside-lists-put", Multiple, "put p99 beside 16 clients that list a tenth of the keys";
+                "beside-lists-put", Multiple, "put p99 while 16 clients list a tenth of the keys";
             }
             beside::nice_lists, Asked {
-                "beside-nice-lists-get", Multiple, "get p99 beside such clients at nice 19, which leaves the server's part";
-                "beside-nice-lists-put", Multiple, "put p99 beside such clients at nice 19";
+                "beside-nice-lists-get", Multiple, "get p99 with the listing clients at nice 19, to isolate the server's share";
+                "beside-nice-lists-put", Multiple, "put p99 with the listing clients at nice 19";
             }
-            beside::snapshot, EachRound { "beside-snapshot", Multiple, "put p99 while a snapshot is sent"; }
+            beside::snapshot, EachRound { "beside-snapshot", Multiple, "put p99 during a snapshot transfer"; }
             beside::other_snapshot, Asked {
-                "beside-other-snapshot", Multiple, "put p99 while another server on the machine sends such a snapshot";
+                "beside-other-snapshot", Multiple, "put p99 while another server on the machine sends an equally large snapshot";
             }
             beside::compaction, Asked {
                 "beside-compaction", Multiple, "put p99 during a compaction of {keys} versions";
             }
-            beside::checkpoint, Asked { "beside-checkpoint", Multiple, "put p99 during a checkpoint of etchd"; }
+            beside::checkpoint, Asked { "beside-checkpoint", Multiple, "put p99 during an etchd checkpoint"; }
         },
         ..ONE_KEY
     },
@@ -301,18 +301,18 @@ pub const GROUPS: &[Group] = &[
         title: "Watchers",
         measurements: measurements! {
             loads::watch, EachRound {
-                "watch-cpu", Microseconds, "CPU of an event, 1,000 watchers of a key that is put 100 times a second";
-                "watch-p99", Microseconds, "delay of these events, p99";
+                "watch-cpu", Microseconds, "CPU per event, 1,000 watchers on one key, 100 puts/s";
+                "watch-p99", Microseconds, "event delay p99, same load";
             }
-            loads::slow_watch, Asked { "slow-watch-cpu", Microseconds, "CPU of an event if they read 1 MiB a second"; }
+            loads::slow_watch, Asked { "slow-watch-cpu", Microseconds, "CPU per event, watchers reading at 1 MiB/s"; }
             beside::stalled_watchers, EachRound {
-                "beside-stalled-watchers", Multiple, "put p50 beside 1,000 watchers of the key that read nothing";
+                "beside-stalled-watchers", Multiple, "put p50 with 1,000 stalled watchers on the key";
             }
             beside::stalled_connections, Asked {
-                "beside-stalled-connections", Multiple, "put p50 beside 1,000 such watchers with a connection each";
+                "beside-stalled-connections", Multiple, "put p50 with 1,000 stalled watchers on separate connections";
             }
             beside::other_watchers, Asked {
-                "beside-other-watchers", Multiple, "CPU of a put beside watchers of other keys, twice as many as --keys";
+                "beside-other-watchers", Multiple, "CPU per put with watchers on other keys, twice as many as --keys";
             }
         },
         ..ONE_KEY
@@ -321,9 +321,9 @@ pub const GROUPS: &[Group] = &[
         title: "Watchers",
         measurements: measurements! {
             fan_out::event, Asked {
-                "fan-out-get", Microseconds, "the slowest get beside an event for 5,000 connections";
-                "fan-out-last", Microseconds, "time from the put until the last of them has its event";
-                "fan-out-cpu", Microseconds, "CPU of that event for each connection";
+                "fan-out-get", Microseconds, "maximum get latency during event fan-out to 5,000 connections";
+                "fan-out-last", Microseconds, "time from put to delivery on the last connection";
+                "fan-out-cpu", Microseconds, "fan-out CPU per connection";
             }
         },
         ..ONE_KEY
@@ -332,14 +332,14 @@ pub const GROUPS: &[Group] = &[
         title: "Greedy clients",
         measurements: measurements! {
             greedy::writers, Asked {
-                "greedy-writers", Multiple, "puts of two writers at nice 19 with 1,024 under way each, for a put of one with 256";
+                "greedy-writers", Multiple, "throughput of each of two writers (nice 19, 1,024 in flight) relative to one with 256";
             }
             greedy::neighbours, Asked {
-                "greedy-get", Multiple, "get p99 beside a lister of 2,000 B for each of --keys, a writer and a churn of watches, all at nice 19";
-                "greedy-keepalive", Multiple, "keepalive p99 beside them";
-                "greedy-put", Multiple, "put p99 beside them";
-                "greedy-list-rate", PerSecond, "keys of 4,000 B that the lister gets meanwhile";
-                "greedy-put-rate", PerSecond, "puts that the writer gets meanwhile";
+                "greedy-get", Multiple, "get p99 with greedy clients at nice 19: a lister (2,000 B times --keys), a writer and watch churn";
+                "greedy-keepalive", Multiple, "keepalive p99 with the greedy clients";
+                "greedy-put", Multiple, "put p99 with the greedy clients";
+                "greedy-list-rate", PerSecond, "greedy lister's throughput in keys, 4,000 B values";
+                "greedy-put-rate", PerSecond, "greedy writer's put throughput";
             }
         },
         ..ONE_KEY
@@ -349,16 +349,18 @@ pub const GROUPS: &[Group] = &[
         layout: THREE,
         measurements: measurements! {
             loads::get, EachRound {
-                "cluster-get-cpu", Microseconds, "CPU of a linearizable get, over three members";
-                "cluster-get-rate", PerSecond, "gets, three members";
+                "cluster-get-cpu", Microseconds, "CPU per linearizable get, total for 3 members";
+                "cluster-get-rate", PerSecond, "get throughput, 3 members";
             }
             loads::put_hot, EachRound {
-                "cluster-put-cpu", Microseconds, "CPU of a put, over three members";
-                "cluster-put-rate", PerSecond, "puts, three members, 1,024 under way";
+                "cluster-put-cpu", Microseconds, "CPU per put, total for 3 members";
+                "cluster-put-rate", PerSecond, "put throughput, 3 members, 1,024 in flight, `etchd-bench`";
             }
-            store::failover, EachRound { "failover", Microseconds, "time without writes after kill -9 of the leader"; }
+            store::failover, EachRound {
+                "failover", Microseconds, "failover after leader kill -9, 3 members, one put every 2 ms, `etchd-bench`";
+            }
             store::silent_failover, EachRound {
-                "silent-failover", Microseconds, "time without writes after the leader falls silent";
+                "silent-failover", Microseconds, "failover after leader freeze, 3 members, one put every 2 ms, `etchd-bench`";
             }
         },
         ..ONE_KEY
@@ -367,8 +369,8 @@ pub const GROUPS: &[Group] = &[
         title: "A new member",
         measurements: measurements! {
             store::join, Asked {
-                "join-cpu", Microseconds, "CPU of a lone member and a new one that gets 200 MB, until it serves";
-                "join-whole-cpu", Microseconds, "the same until both are at rest";
+                "join-cpu", Microseconds, "CPU of both members until a second member has received 200 MB and serves reads";
+                "join-whole-cpu", Microseconds, "CPU of both members until they are idle again";
             }
         },
         ..ONE_KEY
@@ -378,8 +380,8 @@ pub const GROUPS: &[Group] = &[
         layout: secure(Security::Tls),
         measurements: measurements! {
             loads::put_hot, EachRound {
-                "tls-put-cpu", Microseconds, "CPU of a put over TLS";
-                "tls-put-rate", PerSecond, "puts over TLS";
+                "tls-put-cpu", Microseconds, "CPU per put, TLS";
+                "tls-put-rate", PerSecond, "put throughput, TLS";
             }
         },
         ..ONE_KEY
@@ -389,8 +391,8 @@ pub const GROUPS: &[Group] = &[
         layout: secure(Security::Token),
         measurements: measurements! {
             loads::put_hot, EachRound {
-                "token-put-cpu", Microseconds, "CPU of a put over TLS with a token";
-                "token-put-rate", PerSecond, "puts over TLS with a token";
+                "token-put-cpu", Microseconds, "CPU per put, TLS and auth token";
+                "token-put-rate", PerSecond, "put throughput, TLS and auth token";
             }
         },
         ..ONE_KEY
@@ -400,9 +402,9 @@ pub const GROUPS: &[Group] = &[
         layout: secure(Security::Mutual(Keys::P256)),
         measurements: measurements! {
             clients::crowd, EachRound {
-                "crowd-p256-cpu", Microseconds, "CPU for 1,000 clients that connect at once with P-256 certificates";
-                "crowd-p256-time", Microseconds, "time until all of them are served";
-                "crowd-p256-p99", Microseconds, "p99 of 200 puts a second beside them";
+                "crowd-p256-cpu", Microseconds, "CPU for 1,000 clients connecting simultaneously, mTLS with P-256";
+                "crowd-p256-time", Microseconds, "time to serve all 1,000 clients";
+                "crowd-p256-p99", Microseconds, "put p99 at 200/s while the clients connect";
             }
         },
         ..ONE_KEY
@@ -412,9 +414,9 @@ pub const GROUPS: &[Group] = &[
         layout: secure(Security::Mutual(Keys::Rsa)),
         measurements: measurements! {
             clients::crowd, Asked {
-                "crowd-rsa-cpu", Microseconds, "CPU for 1,000 clients that connect at once with RSA 2048 certificates";
-                "crowd-rsa-time", Microseconds, "time until all of them are served";
-                "crowd-rsa-p99", Microseconds, "p99 of 200 puts a second beside them";
+                "crowd-rsa-cpu", Microseconds, "CPU for 1,000 clients connecting simultaneously, mTLS with RSA 2048";
+                "crowd-rsa-time", Microseconds, "time to serve all 1,000 clients";
+                "crowd-rsa-p99", Microseconds, "put p99 at 200/s while the clients connect";
             }
         },
         ..ONE_KEY
@@ -424,8 +426,8 @@ pub const GROUPS: &[Group] = &[
         layout: Layout { security: Security::Mutual(Keys::P256), ..THREE },
         measurements: measurements! {
             rates::huge_put, Asked {
-                "huge-put-cpu", Microseconds, "CPU of a put of 30 KB, over three members with TLS for clients and members";
-                "huge-put-rate", PerSecond, "such puts, 64 under way";
+                "huge-put-cpu", Microseconds, "CPU per 30 KB put, total for 3 members, client and peer mTLS";
+                "huge-put-rate", PerSecond, "30 KB put throughput, 64 in flight";
             }
         },
         ..ONE_KEY
@@ -436,32 +438,36 @@ pub const GROUPS: &[Group] = &[
         memory_bytes: Some(cold::memory_bytes),
         measurements: measurements! {
             cold::lone_get, Asked {
-                "cold-get-p50", Microseconds, "a lone client's get of a random key of {keys} with 4 KiB each, p50";
-                "cold-get-disk-p50", Microseconds, "a read of 4 KiB from the disk between these gets, p50";
-                "cold-get-hot-p50", Microseconds, "a get of a key in memory between these gets, p50";
+                "cold-get-p50", Microseconds, "random get p50, single client, {keys} keys with 4 KiB values";
+                "cold-get-disk-p50", Microseconds, "4 KiB disk read p50, interleaved with those gets";
+                "cold-get-hot-p50", Microseconds, "cached get p50, interleaved with those gets";
             }
             cold::get, Asked {
-                "cold-get-rate", PerSecond, "gets of random keys, 64 under way";
-                "cold-get-cpu", Microseconds, "CPU of such a get";
+                "cold-get-rate", PerSecond, "random get throughput, 64 in flight";
+                "cold-get-cpu", Microseconds, "CPU per random get";
             }
             cold::list, Asked {
-                "cold-list-time", Microseconds, "a list of 4.8 % of the keys, which lie far apart, in 48 requests";
-                "cold-list-loud-time", Microseconds, "such a list beside a lone client's puts";
-                "cold-list-quiet-put", Microseconds, "a lone client's put, p99";
-                "cold-list-put", Microseconds, "the same beside such a list";
-                "cold-list-quiet-get", Microseconds, "a lone client's get of one key, p99";
-                "cold-list-get", Microseconds, "the same beside such a list";
+                "cold-list-time", Microseconds, "time to list 4.8 % of the keys, widely scattered, in 48 requests";
+                "cold-list-loud-time", Microseconds, "list time while a single client writes";
+                "cold-list-quiet-put", Microseconds, "put p99, single client";
+                "cold-list-put", Microseconds, "put p99 during the list";
+                "cold-list-quiet-get", Microseconds, "get p99, single client, one key";
+                "cold-list-get", Microseconds, "get p99 during the list";
             }
-            cold::faults, AskedOnce { "cold-faults", Count, "major faults of etchd's cores for a million keys that the rows above read"; }
-            cold::start, Asked { "cold-start", Microseconds, "start after kill -9"; }
-            cold::join, AskedOnce { "cold-join", Microseconds, "a new member under the same limit, until it serves all keys"; }
+            cold::faults, AskedOnce {
+                "cold-faults", Count, "major page faults in etchd's serving threads per million keys read above";
+            }
+            cold::start, Asked { "cold-start", Microseconds, "startup time after kill -9"; }
+            cold::join, AskedOnce {
+                "cold-join", Microseconds, "time until a new member with the same memory limit serves all keys";
+            }
             cold::put, Asked {
-                "steady-put-cpu", Microseconds, "CPU of a put of a random key of {keys} with 4 KiB each, 1,024 under way";
-                "steady-put-written", Bytes, "written for such a put";
-                "steady-compaction", Microseconds, "a compaction after 50,000 of them";
+                "steady-put-cpu", Microseconds, "CPU per random put, {keys} keys with 4 KiB values, 1,024 in flight";
+                "steady-put-written", Bytes, "bytes written per random put";
+                "steady-compaction", Microseconds, "compaction time after 50,000 random puts";
             }
             cold::limit, AskedOnce {
-                "cold-limit", Bytes, "limit of memory: an eighth of the values, doubled each time that the server was killed";
+                "cold-limit", Bytes, "memory limit: an eighth of the data, doubled after each OOM kill";
             }
         },
         ..ONE_KEY

@@ -28,7 +28,7 @@ impl Certificates {
     /// Says which file can't be written.
     pub fn new(parent: &Path, keys: Keys) -> Result<Certificates, String> {
         let certificates = Certificates(Folder::new(parent)?);
-        for (name, text) in files(keys).map_err(|error| format!("a certificate: {error}"))? {
+        for (name, text) in files(keys).map_err(|error| format!("cannot create a certificate: {error}"))? {
             let file = certificates.file(&name);
             std::fs::write(&file, text).map_err(|error| format!("{}: {error}", file.display()))?;
         }

@@ -32,7 +32,7 @@ impl ControlGroup {
             MADE.fetch_add(1, Ordering::Relaxed)
         ));
         fs::create_dir(&folder)
-            .map_err(|error| format!("no control group can be made in {}: {error}", parent.display()))?;
+            .map_err(|error| format!("cannot create a cgroup in {}: {error}", parent.display()))?;
         let mut group = ControlGroup { folder, bytes };
         group.limit(bytes).map(|()| group)
     }

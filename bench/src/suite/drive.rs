@@ -139,10 +139,10 @@ pub fn send(
     let revision = || Control::open(&target.endpoints[0], &target.access)?.with_patience()?.revision();
     let first = revision()?;
     let (answered, seconds, before) = exchange(target, pids, requests, shape, until)?;
-    let used = at_rest(pids).since(&before).ok_or("the server is gone")?;
+    let used = at_rest(pids).since(&before).ok_or("the server is no longer running")?;
     let made = revision()? - first;
     if requests.are_writes && made != answered.cast_signed() {
-        return Err(format!("{answered} writes have made {made} revisions"));
+        return Err(format!("{answered} writes created {made} revisions"));
     }
     Ok(Spent { requests: answered as f64, seconds, used })
 }
@@ -243,7 +243,7 @@ fn run(
         begun,
     };
     let done = threads::run(workers.collect(), Clock::new(), &orders, &channel().0)?;
-    let begin = begins.recv().map_err(|_| "the load has not begun")?;
+    let begin = begins.recv().map_err(|_| "the load did not start")?;
     let seconds = (done.iter().map(|done| done.end).max().unwrap_or(begin) - begin) as f64 / 1e9;
     let (mut answered, mut all) = (0, Record::default());
     for mut record in
@@ -262,9 +262,9 @@ fn run(
         all.add(&record);
     }
     if let wrong @ 1.. = common.wrong.load(Ordering::Relaxed) {
-        return Err(format!("{wrong} of {answered} answers are wrong"));
+        return Err(format!("{wrong} of {answered} responses were incorrect"));
     }
-    let before = common.before.get().ok_or("the time was too short for a single request")?;
+    let before = common.before.get().ok_or("the duration was too short for a single request")?;
     Ok(Sent { answered, seconds, before: before.clone(), record: all })
 }
 
@@ -280,7 +280,7 @@ pub fn call(control: &mut Control, requests: &Requests, number: u64) -> Result<f
     let took = began.elapsed().as_secs_f64() * 1e6;
     match answer {
         Ok(answer) if (requests.is_right)(number, &answer) => Ok(took),
-        Ok(_) => Err("an answer is wrong".to_owned()),
+        Ok(_) => Err("a response was incorrect".to_owned()),
         Err(why) if requests.may_time_out && why.ends_with(TIMED_OUT) => Ok(took),
         Err(why) => Err(why),
     }
@@ -325,11 +325,14 @@ mod tests {
         assert_eq!(send(&fill, count), Ok(13.0));
         assert_eq!(send(&puts(Which::From(1_250), VALUE_BYTES), 7), Ok(7.0));
         assert_eq!(send(&gets(Which::Random { keys: 1_257, seed: 1 }), 101), Ok(101.0));
-        assert_eq!(send(&gets(Which::From(1_255)), 5), Err("3 of 5 answers are wrong".to_owned()));
+        assert_eq!(send(&gets(Which::From(1_255)), 5), Err("3 of 5 responses were incorrect".to_owned()));
         assert_eq!(send(&lists(List::Page, 1_257, 0), 9), Ok(9.0));
         assert_eq!(send(&lists(List::Last(1_000), 1_257, 0), 1), Ok(1.0));
-        assert_eq!(send(&lists(List::Last(1_000), 1_256, 0), 1), Err("1 of 1 answers are wrong".to_owned()));
+        assert_eq!(
+            send(&lists(List::Last(1_000), 1_256, 0), 1),
+            Err("1 of 1 responses were incorrect".to_owned())
+        );
         let claims_writes = Requests { are_writes: true, ..gets(Which::Hot) };
-        assert_eq!(send(&claims_writes, 4), Err("4 writes have made 0 revisions".to_owned()));
+        assert_eq!(send(&claims_writes, 4), Err("4 writes created 0 revisions".to_owned()));
     }
 }

@@ -40,7 +40,7 @@ pub fn with_floor<T>(
     threads: u32,
     measure: impl FnOnce(&Target) -> Result<T, String>,
 ) -> Result<T, String> {
-    let failed = |error: io::Error| format!("the floor: {error}");
+    let failed = |error: io::Error| format!("floor server: {error}");
     let listener = TcpListener::bind("127.0.0.1:0").map_err(failed)?;
     let (address, is_over) = (listener.local_addr().map_err(failed)?, AtomicBool::new(false));
     let target = Target { endpoints: vec![address.to_string().parse()?], access: Access::default(), threads };

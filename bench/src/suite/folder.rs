@@ -18,7 +18,7 @@ impl Folder {
         let name = format!("etchd-bench-{}-{}", std::process::id(), MADE.fetch_add(1, Ordering::Relaxed));
         let made = std::path::absolute(parent.join(name))
             .and_then(|path| DirBuilder::new().mode(0o700).create(&path).map(|()| Folder(path)));
-        made.map_err(|error| format!("no folder can be made in {}: {error}", parent.display()))
+        made.map_err(|error| format!("cannot create a directory in {}: {error}", parent.display()))
     }
 
     /// Where it is.
@@ -45,7 +45,7 @@ impl Folder {
 impl Drop for Folder {
     fn drop(&mut self) {
         if let Err(error) = std::fs::remove_dir_all(&self.0) {
-            eprintln!("etchd-bench: {} can't be removed: {error}", self.0.display());
+            eprintln!("etchd-bench: cannot remove {}: {error}", self.0.display());
         }
     }
 }

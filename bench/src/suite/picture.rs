@@ -24,7 +24,7 @@ pub fn picture(results: &Results) -> String {
     };
     let longest =
         figures.iter().flat_map(|one| gains(one)).fold(1.0, |most, (_, gain)| gain.quotient.max(most));
-    let title = escape(&format!("How many times better than {}", servers[0].name));
+    let title = escape(&format!("Gain over {} (higher is better)", servers[0].name));
     let mut body = format!("<text class=\"title\" x=\"{MARGIN}\" y=\"28\">{title}</text>\n");
     let mut y = 38.0;
     for figure in figures {

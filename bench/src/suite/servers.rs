@@ -73,7 +73,7 @@ impl Program {
         if !said.status.success() {
             let why = String::from_utf8_lossy(&said.stderr);
             let why = printable(why.lines().next().unwrap_or_default());
-            return Err(format!("`{} --version` ends with {}: {why}", self.command, said.status));
+            return Err(format!("`{} --version` exited with {}: {why}", self.command, said.status));
         }
         Ok(String::from_utf8_lossy(&said.stdout).lines().take(3).collect::<Vec<_>>().join(", "))
     }
@@ -131,7 +131,7 @@ impl Member {
         let output = String::from_utf8_lossy(&output);
         let lines: Vec<String> = output.lines().map(|line| format!("\n  {}", printable(line))).collect();
         Err(format!(
-            "the server has ended with {status}{}",
+            "the server exited with {status}{}",
             lines[lines.len().saturating_sub(SHOWN_LINES)..].concat()
         ))
     }
@@ -281,7 +281,7 @@ impl Cluster {
                 .stderr(output)
                 .spawn()
         });
-        member.child = Some(child.map_err(|error| format!("the server can't be started: {error}"))?);
+        member.child = Some(child.map_err(|error| format!("cannot start the server: {error}"))?);
         Ok(())
     }
 
@@ -512,7 +512,7 @@ mod tests {
         let command = "sh -c 'shift 9; echo \"$#: ${1%/*/*}\"; exit 3' sh".to_owned();
         let started = Cluster::start(&Program { name: "x".into(), command }, Layout::ALONE, &parent, None);
         let said = format!("1: {}", parent.display());
-        let expected = format!("the server has ended with exit status: 3\n  {}", printable(&said));
+        let expected = format!("the server exited with exit status: 3\n  {}", printable(&said));
         assert_eq!(started.err(), Some(expected));
         assert_eq!(std::fs::read_dir(&parent).expect("it is there").count(), 0);
     }
@@ -521,6 +521,6 @@ mod tests {
     fn a_program_that_is_not_there_is_named() {
         let why =
             Program { name: "x".into(), command: "/no/server".into() }.version().expect_err("no program");
-        assert!(why.starts_with("`/no/server --version` ends with exit status: 127"), "{why}");
+        assert!(why.starts_with("`/no/server --version` exited with exit status: 127"), "{why}");
     }
 }

@@ -38,7 +38,7 @@ const SLEEP_MAX: Duration = Duration::from_millis(100);
 /// Events of watchers may still come when none has come for this time.
 const QUIET: Nanos = 200_000_000;
 /// What a thread says that would have begun, but for another one.
-const OTHER_FAILED: &str = "another thread has failed";
+const OTHER_FAILED: &str = "another thread failed";
 /// How often a thread looks whether its connections are closed. Those that still connect are left alone then.
 const CLOSE_LOOKS: u32 = 250;
 /// Output buffers up to this size are kept.
@@ -327,13 +327,13 @@ fn drive(
             })?;
             monoio::spawn(serve(shared.clone(), link, endpoint, socket));
         }
-        let alarm = Alarm::new().map_err(|error| format!("a timer: {error}"))?;
+        let alarm = Alarm::new().map_err(|error| format!("timer error: {error}"))?;
         shared.worker(Worker::create_watchers);
         shared.flush();
         let late = clock.now() + orders.grace.as_nanos() as Nanos;
         while !shared.worker(|worker| worker.is_ready()) {
             if clock.now() > late {
-                return Err("the server does not create all watchers in time".to_owned());
+                return Err("timed out waiting for the server to create all watchers".to_owned());
             }
             alarm.sleep(LOOK).await;
         }

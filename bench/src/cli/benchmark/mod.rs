@@ -42,40 +42,46 @@ fn mvcc_command() -> Command {
 }
 
 fn mvcc(_: &ArgMatches) -> Result<(), String> {
-    Err("`mvcc put` measures etcd's storage inside of etcd's own `benchmark`, without a server, so this tool does not \
-         have it. `put` measures the puts of a server"
+    Err("`mvcc put` is not supported, because it measures etcd's storage engine in-process, without a \
+     server. Use `put` to measure puts against a server"
         .to_owned())
 }
 
 /// What the program's help says of these subcommands.
 pub const HELP: &str = "\
-Like etcd's benchmark, with its flags and its report:
-  put, range, txn-put, txn-mixed, stm, lease-keepalive, watch, watch-get, watch-latency";
+Commands with the same flags and output as etcd's benchmark tool:
+  put, range, txn-put, txn-mixed, stm, lease-keepalive, watch, watch-get, watch-latency
+
+Example:
+  etchd-bench run mixed.toml --endpoints 127.0.0.1:2379";
 
 /// Flags of all subcommands, which may stand before their names, too.
 fn common() -> [Arg; 15] {
     let file =
         |name, help| text(name, "", help).value_parser(value_parser!(PathBuf)).hide_default_value(true);
     let all = [
-        text("endpoints", "127.0.0.1:2379", "Servers, with commas between them"),
-        count("conns", "1", "Connections"),
-        count("clients", "1", "Clients, each with one request under way"),
-        switch("precise", "Print all digits of each number"),
-        switch("sample", "Print a line for each second"),
-        file("cert", "Certificate that is shown to the servers"),
-        file("key", "Private key of the certificate"),
-        file("cacert", "Authorities that may have signed the servers' certificates"),
-        switch("insecure-skip-tls-verify", "Trust every server"),
-        Arg::new("user").long("user").value_name("NAME:PASSWORD").help("User who logs in"),
-        Arg::new("password").long("password").value_name("PASSWORD").help("Password, if --user has none"),
-        text("dial-timeout", "0s", "Is accepted; the time for a connection is 5 s"),
-        text("auto-sync-interval", "0s", "Is accepted; the endpoints stay as they are"),
-        switch("report-perfdash", "Write the result for perfdash into $ARTIFACTS or ./_artifacts"),
+        text("endpoints", "127.0.0.1:2379", "Comma-separated server endpoints"),
+        count("conns", "1", "Number of connections"),
+        count("clients", "1", "Number of clients, each with one request in flight"),
+        switch("precise", "Print numbers with full precision"),
+        switch("sample", "Print per-second statistics"),
+        file("cert", "Client certificate for mTLS"),
+        file("key", "Private key of the client certificate"),
+        file("cacert", "CA bundle for verifying server certificates"),
+        switch("insecure-skip-tls-verify", "Skip server certificate verification"),
+        Arg::new("user").long("user").value_name("NAME:PASSWORD").help("User to authenticate as"),
+        Arg::new("password")
+            .long("password")
+            .value_name("PASSWORD")
+            .help("Password, if not included in --user"),
+        text("dial-timeout", "0s", "Ignored; the connection timeout is always 5 s"),
+        text("auto-sync-interval", "0s", "Ignored; the endpoint list is never updated"),
+        switch("report-perfdash", "Write a perfdash report to $ARTIFACTS or ./_artifacts"),
         Arg::new("threads")
             .long("threads")
             .value_name("N")
             .value_parser(value_parser!(u32).range(1..=1024))
-            .help("Threads of the load generator; half of the processors by default"),
+            .help("Number of load generator threads; defaults to half the CPUs"),
     ];
     all.map(|argument| argument.global(true))
 }
@@ -133,7 +139,7 @@ pub fn is_meant(arguments: &[String]) -> bool {
 pub fn main() -> Result<(), String> {
     let subcommands = subcommands();
     let program = Command::new("etchd-bench")
-        .about("Measures servers as etcd's benchmark does")
+        .about("Run the workloads of etcd's benchmark tool")
         .subcommand_required(true)
         .args(common())
         .subcommands(subcommands.iter().map(|(command, _)| command.clone()));
@@ -167,7 +173,7 @@ fn driver(arguments: &ArgMatches) -> Result<Driver, String> {
 fn load(arguments: &ArgMatches, rate: Option<&str>, total: u32) -> Result<Load, String> {
     let [connections, clients] = ["conns", "clients"].map(|name| number(arguments, name));
     if connections == 0 || clients == 0 {
-        return Err("--conns and --clients have to be at least 1".to_owned());
+        return Err("--conns and --clients must be at least 1".to_owned());
     }
     let rate = rate.map_or(0, |name| number(arguments, name));
     Ok(Load { connections, clients, rate, total: total.into() })
@@ -211,7 +217,9 @@ fn report(
 
 fn print(text: &str) -> Result<(), String> {
     let mut out = io::stdout().lock();
-    out.write_all(text.as_bytes()).and_then(|()| out.flush()).map_err(|error| format!("the output: {error}"))
+    out.write_all(text.as_bytes())
+        .and_then(|()| out.flush())
+        .map_err(|error| format!("cannot write the output: {error}"))
 }
 
 #[cfg(test)]

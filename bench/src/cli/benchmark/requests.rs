@@ -31,14 +31,14 @@ fn total(what: &'static str) -> Arg {
 }
 
 fn rate() -> Arg {
-    count("rate", "0", "Highest number of requests in a second; 0 for no limit")
+    count("rate", "0", "Maximum requests per second; 0 for no limit")
 }
 
 fn sizes() -> [Arg; 3] {
     [
-        count("key-size", "8", "Bytes of each key"),
-        count("val-size", "8", "Bytes of each value"),
-        count("key-space-size", "1", "Number of different keys"),
+        count("key-size", "8", "Key size in bytes"),
+        count("val-size", "8", "Value size in bytes"),
+        count("key-space-size", "1", "Number of distinct keys"),
     ]
 }
 
@@ -63,15 +63,19 @@ fn writes(arguments: &ArgMatches) -> Result<Writes, String> {
 }
 
 pub fn put_command() -> Command {
-    Command::new("put").about("Puts keys").args(sizes()).args([
-        rate(),
-        total("Number of puts"),
-        switch("sequential-keys", "Put one key after the other"),
-        text("compact-interval", "0s", "Time between two compactions, such as 5m")
-            .value_parser(value_parser!(crate::scenario::Span)),
-        count("compact-index-delta", "1000", "Revisions that a compaction keeps"),
-        switch("check-hashkv", "Print the hash of the keys at the end"),
-    ])
+    Command::new("put")
+        .about("Benchmark puts")
+        .after_help("Example:\n  etchd-bench put --conns 10 --clients 100 --total 100000 --val-size 256")
+        .args(sizes())
+        .args([
+            rate(),
+            total("Number of puts"),
+            switch("sequential-keys", "Write keys in sequential order"),
+            text("compact-interval", "0s", "Interval between compactions, such as 5m")
+                .value_parser(value_parser!(crate::scenario::Span)),
+            count("compact-index-delta", "1000", "Number of revisions that each compaction retains"),
+            switch("check-hashkv", "Print the hash of the keys at the end"),
+        ])
 }
 
 pub fn put(arguments: &ArgMatches) -> Result<(), String> {
@@ -130,19 +134,22 @@ fn hash(driver: &Driver) -> Result<String, String> {
 }
 
 pub fn range_command() -> Command {
-    Command::new("range").about("Reads keys").args([
-        Arg::new("first").value_name("KEY").help("Key, or the first one of a range"),
-        Arg::new("last").value_name("END").help("Key after the last one of the range"),
-        rate(),
-        total("Number of reads"),
-        consistency(),
-        count("limit", "0", "Highest number of keys in an answer; 0 for all"),
-        switch("count-only", "Ask for nothing but the number of keys"),
-        switch("keys-only", "Ask for no values"),
-        switch("stream", "Read with RangeStream, which etcd has since 3.7"),
-        switch("paginate", "Read pages of 10,000 keys"),
-        switch("prefix", "Read all keys that begin with KEY"),
-    ])
+    Command::new("range")
+        .about("Benchmark range reads")
+        .after_help("Example:\n  etchd-bench range /app/ --prefix --limit 100 --total 10000")
+        .args([
+            Arg::new("first").value_name("KEY").help("Key to read, or the start of the range"),
+            Arg::new("last").value_name("END").help("End of the range (exclusive)"),
+            rate(),
+            total("Number of reads"),
+            consistency(),
+            count("limit", "0", "Maximum keys per response; 0 for no limit"),
+            switch("count-only", "Return only the key count"),
+            switch("keys-only", "Return keys without values"),
+            switch("stream", "Use RangeStream (etcd 3.7 or later)"),
+            switch("paginate", "Read pages of 10,000 keys"),
+            switch("prefix", "Read all keys that begin with KEY"),
+        ])
 }
 
 pub fn range(arguments: &ArgMatches) -> Result<(), String> {
@@ -185,11 +192,11 @@ pub fn range(arguments: &ArgMatches) -> Result<(), String> {
 }
 
 pub fn txn_put_command() -> Command {
-    Command::new("txn-put").about("Puts keys with transactions").args(sizes()).args([
-        count("txn-ops", "1", "Puts of each transaction"),
-        rate(),
-        total("Number of transactions"),
-    ])
+    Command::new("txn-put")
+        .about("Benchmark write transactions")
+        .after_help("Example:\n  etchd-bench txn-put --txn-ops 10 --key-space-size 1000")
+        .args(sizes())
+        .args([count("txn-ops", "1", "Puts per transaction"), rate(), total("Number of transactions")])
 }
 
 pub fn txn_put(arguments: &ArgMatches) -> Result<(), String> {
@@ -219,19 +226,19 @@ pub fn txn_put(arguments: &ArgMatches) -> Result<(), String> {
 }
 
 pub fn txn_mixed_command() -> Command {
-    Command::new("txn-mixed").about("Reads and puts keys with transactions").args(sizes()).args([
-        Arg::new("ignored").num_args(0..).hide(true),
-        rate(),
-        total("Number of transactions"),
-        text(
-            "end-key",
-            "",
-            "Is accepted, and changes nothing in the original, either: each read asks for all keys",
-        ),
-        count("limit", "1000", "Highest number of keys that a read gets"),
-        consistency(),
-        text("rw-ratio", "1", "Reads for each put").value_parser(value_parser!(f64)),
-    ])
+    Command::new("txn-mixed")
+        .about("Benchmark a mix of read and write transactions")
+        .after_help("Example:\n  etchd-bench txn-mixed --rw-ratio 4 --total 10000")
+        .args(sizes())
+        .args([
+            Arg::new("ignored").num_args(0..).hide(true),
+            rate(),
+            total("Number of transactions"),
+            text("end-key", "", "Ignored, as in etcd's benchmark: every read covers all keys"),
+            count("limit", "1000", "Maximum keys per read"),
+            consistency(),
+            text("rw-ratio", "1", "Ratio of reads to puts").value_parser(value_parser!(f64)),
+        ])
 }
 
 pub fn txn_mixed(arguments: &ArgMatches) -> Result<(), String> {
@@ -269,26 +276,29 @@ pub fn txn_mixed(arguments: &ArgMatches) -> Result<(), String> {
 }
 
 pub fn stm_command() -> Command {
-    Command::new("stm").about("Runs software transactional memory").args([
-        text(
-            "isolation",
-            "r",
-            "`c` for read committed, `r` for repeatable reads, `s` for serializable, `ss` for snapshots",
-        )
-        .value_parser(["c", "r", "s", "ss"]),
-        count("keys", "1", "Number of different keys"),
-        total("Number of transactions that succeed"),
-        count("keys-per-txn", "1", "Keys of each transaction"),
-        count("txn-wr-percent", "50", "Percentage of these keys that are overwritten"),
-        text(
-            "stm-locker",
-            "stm",
-            "Lock around each transaction: `stm` for none, `lock-client` or `lock-rpc`",
-        )
-        .value_parser(["stm", "lock-client", "lock-rpc"]),
-        count("val-size", "8", "Bytes of each value"),
-        rate(),
-    ])
+    Command::new("stm")
+        .about("Benchmark software transactional memory (STM)")
+        .after_help("Example:\n  etchd-bench stm --keys 100 --keys-per-txn 2")
+        .args([
+            text(
+                "isolation",
+                "r",
+                "`c` for read committed, `r` for repeatable reads, `s` for serializable, `ss` for snapshots",
+            )
+            .value_parser(["c", "r", "s", "ss"]),
+            count("keys", "1", "Number of distinct keys"),
+            total("Number of successful transactions"),
+            count("keys-per-txn", "1", "Keys per transaction"),
+            count("txn-wr-percent", "50", "Percentage of each transaction's keys to overwrite"),
+            text(
+                "stm-locker",
+                "stm",
+                "Lock around each transaction: `stm` for none, `lock-client` or `lock-rpc`",
+            )
+            .value_parser(["stm", "lock-client", "lock-rpc"]),
+            count("val-size", "8", "Value size in bytes"),
+            rate(),
+        ])
 }
 
 pub fn stm(arguments: &ArgMatches) -> Result<(), String> {
@@ -338,7 +348,10 @@ pub fn stm(arguments: &ArgMatches) -> Result<(), String> {
 }
 
 pub fn lease_keepalive_command() -> Command {
-    Command::new("lease-keepalive").about("Keeps leases alive").arg(total("Number of requests"))
+    Command::new("lease-keepalive")
+        .about("Benchmark lease keepalives")
+        .after_help("Example:\n  etchd-bench lease-keepalive --clients 10 --total 10000")
+        .arg(total("Number of requests"))
 }
 
 pub fn lease_keepalive(arguments: &ArgMatches) -> Result<(), String> {

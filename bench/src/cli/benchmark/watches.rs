@@ -22,16 +22,19 @@ use crate::load::kinds::{path, revision};
 const LOOK: Duration = Duration::from_millis(1);
 
 pub fn watch_command() -> Command {
-    Command::new("watch").about("Creates watchers, and puts the keys that they watch").args([
-        count("streams", "10", "Number of streams"),
-        count("watch-per-stream", "100", "Watchers of each stream"),
-        count("watched-key-total", "1", "Number of keys that are watched"),
-        count("put-rate", "0", "Highest number of puts in a second; 0 for no limit"),
-        count("put-total", "1000", "Number of puts"),
-        count("key-size", "32", "Bytes of each key"),
-        count("key-space-size", "1", "Number of different keys"),
-        switch("sequential-keys", "Watch one key after the other, and not random ones"),
-    ])
+    Command::new("watch")
+        .about("Benchmark watcher creation and event delivery")
+        .after_help("Example:\n  etchd-bench watch --streams 10 --watch-per-stream 100")
+        .args([
+            count("streams", "10", "Number of streams"),
+            count("watch-per-stream", "100", "Watchers per stream"),
+            count("watched-key-total", "1", "Number of watched keys"),
+            count("put-rate", "0", "Maximum puts per second; 0 for no limit"),
+            count("put-total", "1000", "Number of puts"),
+            count("key-size", "32", "Key size in bytes"),
+            count("key-space-size", "1", "Number of distinct keys"),
+            switch("sequential-keys", "Watch sequential keys instead of random keys"),
+        ])
 }
 
 /// Watchers that run beside other work.
@@ -68,7 +71,7 @@ impl Watchers {
                 return Err(why);
             }
             if self.run.is_finished() {
-                return Err("the streams have ended before the server had created all watchers".to_owned());
+                return Err("the streams closed before the server had created all watchers".to_owned());
             }
             std::thread::sleep(LOOK);
         }
@@ -83,7 +86,7 @@ impl Watchers {
             }
             std::thread::sleep(LOOK);
         }
-        self.run.join().map_err(|_| "the thread of the watchers panicked")??;
+        self.run.join().map_err(|_| "the watcher thread panicked")??;
         Ok((self.progress, take(&self.creations)))
     }
 }
@@ -96,7 +99,7 @@ pub fn watch(arguments: &ArgMatches) -> Result<(), String> {
         return Err("expected positive --key-space-size, got (0)".to_owned());
     }
     if streams == 0 || each == 0 || watched == 0 {
-        return Err("--streams, --watch-per-stream and --watched-key-total have to be at least 1".to_owned());
+        return Err("--streams, --watch-per-stream and --watched-key-total must be at least 1".to_owned());
     }
     let load = load(arguments, Some("put-rate"), puts)?;
     let (driver, all) = (driver(arguments)?, Shared::default());
@@ -129,7 +132,7 @@ pub fn watch(arguments: &ArgMatches) -> Result<(), String> {
         Box::new(Simple::new(write, vec![Own::new(&all)]))
     })?;
     if let Some((why, count)) = take(&all).errors.into_iter().next() {
-        return Err(format!("{count} puts have failed: {why}"));
+        return Err(format!("{count} puts failed: {why}"));
     }
     let (progress, creations) = watchers.finish()?;
     let text = report(arguments, &driver, "watch-make", creations, created - begin)?;
@@ -143,11 +146,14 @@ pub fn watch(arguments: &ArgMatches) -> Result<(), String> {
 }
 
 pub fn watch_get_command() -> Command {
-    Command::new("watch-get").about("Reads a key while watchers catch up with old events").args([
-        count("watchers", "10000", "Number of watchers"),
-        count("streams", "1", "Number of streams"),
-        count("events", "8", "Events for each watcher"),
-    ])
+    Command::new("watch-get")
+        .about("Benchmark reads while watchers catch up on old events")
+        .after_help("Example:\n  etchd-bench watch-get --watchers 1000 --events 10")
+        .args([
+            count("watchers", "10000", "Number of watchers"),
+            count("streams", "1", "Number of streams"),
+            count("events", "8", "Events per watcher"),
+        ])
 }
 
 pub fn watch_get(arguments: &ArgMatches) -> Result<(), String> {
@@ -155,7 +161,7 @@ pub fn watch_get(arguments: &ArgMatches) -> Result<(), String> {
     let [count, streams, events] =
         ["watchers", "streams", "events"].map(|name| number(arguments, name) as usize);
     if count == 0 || streams == 0 || events == 0 {
-        return Err("--watchers, --streams and --events have to be at least 1".to_owned());
+        return Err("--watchers, --streams and --events must be at least 1".to_owned());
     }
     let (load, driver) = (load(arguments, None, 0)?, driver(arguments)?);
     let (mut control, mut first) = (driver.control()?, 0);
@@ -188,7 +194,7 @@ pub fn watch_get(arguments: &ArgMatches) -> Result<(), String> {
         });
         let result = watchers.finish();
         is_over.store(true, Ordering::SeqCst);
-        reader.join().map_err(|_| "the reader's thread panicked")?;
+        reader.join().map_err(|_| "the reader thread panicked")?;
         result
     });
     result?;
@@ -197,22 +203,25 @@ pub fn watch_get(arguments: &ArgMatches) -> Result<(), String> {
 }
 
 pub fn watch_latency_command() -> Command {
-    Command::new("watch-latency").about("Measures the time from a put to its events").args([
-        count("streams", "10", "Number of streams"),
-        count("watchers-per-stream", "10", "Watchers of each stream"),
-        switch("prevkv", "Ask for the previous value, too"),
-        count("put-total", "1000", "Number of puts"),
-        count("put-rate", "100", "Highest number of puts in a second"),
-        count("key-size", "32", "Bytes of the key"),
-        count("val-size", "32", "Bytes of each value"),
-    ])
+    Command::new("watch-latency")
+        .about("Benchmark the latency from a put to its watch events")
+        .after_help("Example:\n  etchd-bench watch-latency --streams 10 --watchers-per-stream 10")
+        .args([
+            count("streams", "10", "Number of streams"),
+            count("watchers-per-stream", "10", "Watchers per stream"),
+            switch("prevkv", "Include the previous value in events"),
+            count("put-total", "1000", "Number of puts"),
+            count("put-rate", "100", "Maximum puts per second"),
+            count("key-size", "32", "Key size in bytes"),
+            count("val-size", "32", "Value size in bytes"),
+        ])
 }
 
 pub fn watch_latency(arguments: &ArgMatches) -> Result<(), String> {
     let [streams, each, puts, rate] = ["streams", "watchers-per-stream", "put-total", "put-rate"]
         .map(|name| number(arguments, name) as usize);
     if streams == 0 || each == 0 {
-        return Err("--streams and --watchers-per-stream have to be at least 1".to_owned());
+        return Err("--streams and --watchers-per-stream must be at least 1".to_owned());
     }
     let (load, driver) = (load(arguments, None, 0)?, driver(arguments)?);
     let mut random = Prng::new(driver.epoch());

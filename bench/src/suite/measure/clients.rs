@@ -61,7 +61,7 @@ pub fn lone_get(subject: &mut Subject<'_>) -> Values {
 /// What a put takes beyond a durable write. The two alternate, so that both find the disk in the same state.
 pub fn above_disk(subject: &mut Subject<'_>) -> Values {
     let requests = puts(Which::Hot, VALUE_BYTES);
-    let failed = |error| format!("a direct write beside the data: {error}");
+    let failed = |error| format!("direct I/O write to the data disk: {error}");
     let mut file = DirectFile::new(subject.cluster.folder.path()).map_err(failed)?;
     let mut control = warm(subject, &requests)?;
     let pairs = repeat(subject.settings.time / 2, || {
@@ -103,7 +103,8 @@ pub fn crowd(subject: &mut Subject<'_>) -> Values {
             let served = threads.into_iter().map(|thread| thread.join().expect("a client's thread panicked"));
             served.collect::<Result<Vec<_>, _>>()
         })?;
-        let spent = (began.elapsed(), Sample::of(&pids).since(&before).ok_or("the server is gone")?);
+        let spent =
+            (began.elapsed(), Sample::of(&pids).since(&before).ok_or("the server is no longer running")?);
         drop(served);
         Ok(spent)
     })?;

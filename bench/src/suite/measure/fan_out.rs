@@ -41,7 +41,7 @@ impl Audience {
         for some in self.watchers.chunks(POLLED_TOGETHER) {
             while system::readable(some.iter().map(Control::as_raw_fd), Duration::ZERO).contains(&false) {
                 if began.elapsed() > PATIENCE {
-                    return Err("a watcher gets no event".to_owned());
+                    return Err("a watcher received no event".to_owned());
                 }
                 std::thread::sleep(PAUSE);
             }
@@ -56,7 +56,7 @@ impl Audience {
             let message = watcher.watched()?;
             let pair = bytes_field(bytes_field(&message, 11), 2);
             if int_field(pair, 3) != revision {
-                return Err("a watcher has a wrong event".to_owned());
+                return Err("a watcher received an incorrect event".to_owned());
             }
         }
         Ok(())
@@ -105,7 +105,8 @@ pub fn event(subject: &mut Subject<'_>) -> Values {
         let before = drive::at_rest(&pids);
         audience.put()?;
         audience.check()?;
-        cpu_seconds += drive::at_rest(&pids).since(&before).ok_or("the server is gone")?.cpu_seconds;
+        cpu_seconds +=
+            drive::at_rest(&pids).since(&before).ok_or("the server is no longer running")?.cpu_seconds;
         let (event, get) = audience.put_beside(&mut reader)?;
         audience.check()?;
         last.push(event);

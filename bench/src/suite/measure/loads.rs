@@ -40,7 +40,7 @@ pub fn idle(subject: &mut Subject<'_>) -> Values {
     let pids = subject.cluster.pids();
     let (before, began) = (drive::at_rest(&pids), Instant::now());
     std::thread::sleep(subject.settings.time);
-    let used = Sample::of(&pids).since(&before).ok_or("the server is gone")?;
+    let used = Sample::of(&pids).since(&before).ok_or("the server is no longer running")?;
     Ok(vec![used.cpu_seconds * 1e6 / began.elapsed().as_secs_f64()])
 }
 
@@ -61,13 +61,13 @@ pub fn go_put(subject: &mut Subject<'_>) -> Values {
     let before = drive::at_rest(&pids);
     let said = Command::new(program).args(flags.split(' ')).stdin(Stdio::null()).output();
     let said = said.map_err(|error| format!("{}: {error}", program.display()))?;
-    let used = drive::at_rest(&pids).since(&before).ok_or("the server is gone")?;
+    let used = drive::at_rest(&pids).since(&before).ok_or("the server is no longer running")?;
     let made = subject.cluster.control(0)?.revision()? - first;
     let text = String::from_utf8_lossy(&said.stdout);
     let rate = text.lines().find_map(|line| line.trim().strip_prefix("Requests/sec:")?.trim().parse().ok());
     match rate {
         Some(rate) if made == count.cast_signed() => Ok(vec![used.cpu_seconds * 1e6 / count as f64, rate]),
-        _ => Err(format!("`benchmark` has made {made} of {count} puts, and ended with {}", said.status)),
+        _ => Err(format!("`benchmark` completed {made} of {count} puts and exited with {}", said.status)),
     }
 }
 
@@ -161,9 +161,9 @@ fn watch_with(subject: &mut Subject<'_>, setting: &str) -> Values {
         return Err(printable(why));
     }
     if watch.faults != Faults::default() || !report.verdict.is_clean() {
-        return Err("events or writes are missing, repeated or in the wrong order".to_owned());
+        return Err("events or writes are missing, duplicated or out of order".to_owned());
     }
-    let cost = report.cost.as_ref().ok_or("the server's process can't be found")?;
+    let cost = report.cost.as_ref().ok_or("cannot find the server process")?;
     let cpu_us = cost.cpu_us_per_request * report.requests[0].latency.count() as f64;
     Ok(vec![cpu_us / (watch.delay.count() - watch.unread) as f64, watch.delay.at(0.99)])
 }

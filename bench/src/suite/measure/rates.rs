@@ -72,7 +72,7 @@ pub fn put_cpu(subject: &mut Subject<'_>) -> Values {
     let (target, pids) = (subject.leader()?, subject.cluster.pids());
     let before = drive::at_rest(&pids);
     let times = at_rate(&target, &puts(Which::Hot, VALUE_BYTES), ORDINARY, subject.settings.time)?;
-    let used = drive::at_rest(&pids).since(&before).ok_or("the server is gone")?;
+    let used = drive::at_rest(&pids).since(&before).ok_or("the server is no longer running")?;
     Ok(vec![used.cpu_seconds * 1e6 / times.count() as f64])
 }
 

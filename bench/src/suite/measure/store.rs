@@ -47,7 +47,7 @@ pub fn start(subject: &mut Subject<'_>) -> Values {
     let took = subject.cluster.restart(0)?;
     let memory = memory_per_key(subject);
     drive::call(&mut subject.cluster.control(0)?, &lists(List::Count, subject.keys, 0), 0)
-        .map_err(|why| format!("counting the keys after the start: {why}"))?;
+        .map_err(|why| format!("counting the keys after startup: {why}"))?;
     Ok(vec![took.as_secs_f64() * 1e6, memory])
 }
 
