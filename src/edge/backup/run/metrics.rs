@@ -65,8 +65,10 @@ fn answer(mut stream: DeadlineStream, status: &Mutex<Status>) -> io::Result<()> 
     stream.write_all(format!("HTTP/1.1 {code}\r\n{fields}\r\n\r\n{body}").as_bytes())
 }
 
-fn text(Status { safe_until, revision, holes, errors }: Status) -> String {
-    let metrics = [
+/// The name, type, value and description of each metric.
+fn metrics(status: Status) -> [(&'static str, &'static str, f64, &'static str); 4] {
+    let Status { safe_until, revision, holes, errors } = status;
+    [
         (
             "safe_until_timestamp_seconds",
             "gauge",
@@ -86,11 +88,28 @@ fn text(Status { safe_until, revision, holes, errors }: Status) -> String {
             errors as f64,
             "Total number of failed requests to the cluster and the backup storage.",
         ),
-    ];
+    ]
+}
+
+fn text(status: Status) -> String {
     let lines = |(name, kind, value, help)| {
         format!(
             "# HELP etchd_backup_{name} {help}\n# TYPE etchd_backup_{name} {kind}\netchd_backup_{name} {value}\n"
         )
     };
-    metrics.into_iter().map(lines).collect()
+    metrics(status).into_iter().map(lines).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use etchd_stdx::generated_docs::{assert_current, cell};
+
+    #[test]
+    fn the_metric_reference_is_current() {
+        let rows = metrics(Status::default())
+            .map(|(name, kind, _, help)| format!("| `etchd_backup_{name}` | {kind} | {} |\n", cell(help)));
+        let table = format!("| metric | type | description |\n|---|---|---|\n{}", rows.concat());
+        assert_current("metrics.md", "backup", &table);
+    }
 }

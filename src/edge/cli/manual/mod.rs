@@ -9,6 +9,8 @@
 
 mod complete;
 mod page;
+#[cfg(test)]
+mod reference;
 mod words;
 
 use std::ffi::OsString;
