@@ -202,7 +202,7 @@ def check_revisions(place, writer, offered, seed):
         unknown = [ttl for lease, ttl in leases.items() if ttl != writer.ttls[lease]]
         assert set(unknown) <= {UNKNOWN_TTL}, f"revision {revision} has the TTLs {unknown}"
         if unknown:
-            check_says(said, f"the TTL of {len(unknown)} of these leases is not known")
+            check_says(said, f"the TTL of {len(unknown)} of these leases is unknown")
         return len(leases), len(unknown)
 
     with ThreadPoolExecutor(2) as pool:
@@ -435,7 +435,7 @@ def errors(options, folder):
         place.identity = ["--identity", key]
         spoil(os.path.join(place.folder, name(path)))
         # Of a missing object, only the beginning of the name is known.
-        cause = f"{name(path).rsplit('-', 2)[0]}-* is missing" if spoil is os.remove else f"{name(path)} is damaged"
+        cause = f"{name(path).rsplit('-', 2)[0]}-* is missing" if spoil is os.remove else f"{name(path)} is corrupt"
         check_refusal(place, truth, ("--revision", revision), cause, nearest)
         check_says(place.ask("verify", code=1), cause, "the backup is not whole")
 
@@ -472,7 +472,7 @@ def keep(options, folder):
         assert seconds(span["first"]) <= ended - span_seconds, f"less than {span_seconds} s before {ended}: {listed}"
         for revision in (span["first"]["revision"], last):
             check_same(f"revision {revision}", place.restore("--revision", revision)[0], client.state(revision))
-    check_says(place.ask("verify"), "the same from two bases")
+    check_says(place.ask("verify"), "identical from two base snapshots")
     return f"revisions {span['first']['revision']} to {last} are left"
 
 

@@ -118,7 +118,7 @@ def undo(options, folder):
 
         words = ("--prefix", "/app/", "--revision", str(good), "--endpoints", urls[0])
         said = place.ask("undo", *words)
-        check_says(said, f"put back {shown}", "leave /app/ended (its lease has ended)", "leave /app/changed (it has changed")
+        check_says(said, f"put back {shown}", "leave /app/ended (its lease has expired or was revoked)", "leave /app/changed (it has changed")
         check_says(said, "keys to write: 302.", "Nothing was written")
         assert is_text(said) and "/app/same" not in said, said
         assert answer_prompt(place, words, b"")[0] == 0
@@ -158,12 +158,12 @@ def selection(options, folder):
             running.await_safe()
         words, before = ("undo", "--revision", good, "--endpoints", urls[0]), client.state()
         check_says(place.ask(*words, "--yes", "--prefix=/a/", "--prefix=/x/", code=1), "no key that begins with /x/")
-        check_says(place.ask(*words, "--prefix=", "--until-revision", good - 1, code=2), "before it begins")
+        check_says(place.ask(*words, "--prefix=", "--until-revision", good - 1, code=2), "before its start")
         words += tuple(f"--prefix={prefix}" for prefix in ("/b/", "/a/", "/a/1", "/large/", "later"))
         words += ("--exclude=/a/not/", "--exclude=/b/not", "--exclude=/typo", "--overwrite")
         said = place.ask(*words, "--until", until_time)
         check_says(said, f"--until-revision={end}", "--exclude /typo matches no key", "keys to write: 32.")
-        check_says(said, "leave later (it was changed or deleted after the span)", "leave /a/z (")
+        check_says(said, "leave later (it was changed or deleted after the range to undo)", "leave /a/z (")
         assert client.state() == before
         paste(place, said)
         assert written(client, before) == {b"/a/1", b"/b/1", *large}
@@ -198,7 +198,7 @@ def previews(options, folder):
         client.call("KV/Compact", rpc.CompactionRequest(revision=client.put(unseen, b"newer")))
         check_says(place.ask(*words, "--yes", code=1), "nothing was written", "For a new preview")
         place.environment["XDG_STATE_HOME"] = os.devnull
-        check_says(place.ask(*words), "can't be remembered")
+        check_says(place.ask(*words), "can't be saved")
     return "only what a preview has shown was written"
 
 
@@ -217,7 +217,7 @@ def strangers(options, folder):
 
     words = ("undo", "--prefix=/app/", "--revision", good, "--yes")
     with single(options, folder, "--initial-cluster-token=other") as (client, urls, _):
-        check_refusal(f"the backup is of the cluster {own:x}", *chain)
+        check_refusal(f"the backup is from cluster {own:x}", *chain)
         check_says(place.ask(*words, "--endpoints", urls[0], "--other-cluster"), "keys written: 1 of 1")
     with single(options, folder) as (client, urls, _):
         assert client.header().cluster_id == own
@@ -225,9 +225,9 @@ def strangers(options, folder):
         client.put(b"outside", b"twin")
         client.put(b"/app/1", b"twin")
         last = delete(client, b"/app/")
-        check_refusal("/app/1 was not the same at revision 3")
+        check_refusal("/app/1 differs at revision 3")
         client.call("KV/Compact", rpc.CompactionRequest(revision=last))
-        check_refusal("outside was not the same at revision 3")
+        check_refusal("outside differs at revision 3")
         check_says(place.ask(*words, "--endpoints", urls[0], *chain), "keys written: 1 of 1")
     return "neither cluster got a key without a flag"
 

@@ -220,7 +220,7 @@ def lost_volume(user):
     assert evict() == 429, "the budget lets a drain take the quorum"
     user.talk_to(0)
     user.follow("Replace a member", "etchd-1")
-    user.follow("Let a member in", "etchd-1")
+    user.follow("Add a member", "etchd-1")
     user.check_members(3)
 
 
@@ -230,9 +230,9 @@ def lost_quorum(user):
     survivor = user.get("pod etchd-0")
     probe = survivor["spec"]["containers"][0]["livenessProbe"]["httpGet"]
     assert fetch(survivor, probe["port"], probe["path"]), "the survivor would be restarted"
-    user.follow("Continue with a survivor", "etchd-0")
+    user.follow("Recover from quorum loss", "etchd-0")
     for pod in ("etchd-1", "etchd-2"):
-        user.follow("Let a member in", pod)
+        user.follow("Add a member", pod)
     user.check_members(3)
 
 
@@ -247,7 +247,7 @@ def five_members_and_back(user):
     scale, tell_chart = blocks("Change the number of members")
     user.run(f"MEMBERS=5\n{scale}")
     for pod in ("etchd-3", "etchd-4"):
-        user.follow("Let a member in", pod)
+        user.follow("Add a member", pod)
     user.run(f"MEMBERS=5\n{tell_chart}")
     user.check_members(5)
     for pod in ("etchd-4", "etchd-3"):

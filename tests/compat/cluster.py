@@ -178,7 +178,7 @@ def names(server):
         new.start("existing", cluster.members)
         assert new.process.wait(PATIENCE) == 1
 
-    flag, refusal = "--peer-cert-allowed-cn", "refused a certificate whose name is not allowed"
+    flag, refusal = "--peer-cert-allowed-cn", "rejected a certificate whose name is not allowed"
     with Cluster(server, flags=[f"{flag}=root"], secure=True) as cluster:
         old, new = cluster.members[0], Member(cluster, server, "new")
         certificate, key = cluster.authority.issue("newcomer", EVERYTHING)
@@ -194,7 +194,7 @@ def names(server):
         # Now it is the new member that does not allow the old one.
         fails(*own, f"{flag}=newcomer")
         assert logged(new, refusal, "root", flag, "['newcomer']")
-        assert logged(new, "discovery failed", "this member refuses the certificate of the other one")
+        assert logged(new, "discovery failed", "this member rejected the peer's certificate")
         cluster.until("the alert", lambda: logged(old, "rejected connection on peer endpoint", flag, '"root"'))
 
         old.kill()
@@ -669,7 +669,7 @@ def probes(server, megabytes=120):
         with repeated(probe):
             cluster.until("its return", lambda: revision(late) >= due > 0)
         print(f"{len(times)} probes, {len(failed)} failed, the longest took {max(times) * 1e3:.0f} ms", flush=True)
-        assert "took the state of another member" in late.log(), "it got the log"
+        assert "installed a snapshot from a peer" in late.log(), "it got the log"
         assert f"quota-backend-bytes={3 << 30}" in subprocess.check_output(settings, text=True)
         refused = [failure for failure in failed if isinstance(getattr(failure[1], "reason", None), ConnectionRefusedError)]
         # A few requests may arrive exactly when the old server closes its connections, or when the new one takes over.

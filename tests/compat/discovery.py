@@ -112,7 +112,7 @@ class ByRecords(Cluster):
         urls = sorted((member["name"], *member["peerURLs"]) for member in found)
         expected = [(m.name, f"{self.scheme}://{m.name}.{DOMAIN}:{m.peer.rpartition(':')[2]}") for m in self.members]
         assert urls == expected, f"{urls} instead of {expected}"
-        assert not any("the data is that of a member with another name" in member.log() for member in self.members)
+        assert not any("the data belongs to a member with a different name" in member.log() for member in self.members)
         self.ctl("put", "key", "value")
         self.check_equal()
 

@@ -74,10 +74,10 @@ def in_place(server, version, keys, folder):
     shutil.copytree(kept, member)
     shutil.copytree(os.path.join(back, "etchd"), os.path.join(member, "etchd"))
     done = subprocess.run([server, "--data-dir", data], capture_output=True, text=True, timeout=60, check=False)
-    if done.returncode == 0 or "put there later" not in done.stderr:
+    if done.returncode == 0 or "added or modified later" not in done.stderr:
         raise RuntimeError(f"two states were taken for one: {done.stderr}")
     verdict = subprocess.run([server, "inspect", data], capture_output=True, text=True, timeout=60, check=False).stdout
-    if "put there later" not in verdict:
+    if "added or modified later" not in verdict:
         raise RuntimeError(f"inspect does not say what a start does: {verdict}")
     # Now `member` is a copy of etcd's own, as after a restore by a runbook.
     shutil.rmtree(os.path.join(member, "etchd"))
@@ -220,7 +220,7 @@ def killed(server, keys, folder):
         client("put", "later", "x")
         revision = client.revision()
         expected = history(member.endpoint, revision)
-    if "beginning again" not in ours.start_and_kill():
+    if "importing from scratch" not in ours.start_and_kill():
         raise RuntimeError("an import went on with another state of its source")
     ours.kept, rounds = 0, 0
     while not ours.is_done():
@@ -244,7 +244,7 @@ def import_of(server, version, keys, folder):
         expected = what_it_says(client, revision)
         snapshot = os.path.join(folder, f"{version}.db")
         client("snapshot", "save", snapshot)
-        refused(server, source, "--data-dir", new, says="an etcd runs with it")
+        refused(server, source, "--data-dir", new, says="in use by a running etcd")
         puts = threading.Thread(target=quietly, args=(put_until, client, done))
         puts.start()
         while client.revision() < revision + 20:
@@ -265,7 +265,7 @@ def import_of(server, version, keys, folder):
             raise RuntimeError(f"etcd {version} was at revision {acknowledged} and is {ids(client)} at {client.revision()} now")
         client("put", "after", "x")
     refused(server, source, "--data-dir", new, says="is not empty")
-    refused(server, source, "--data-dir", os.path.join(source, "new"), says="is inside of")
+    refused(server, source, "--data-dir", os.path.join(source, "new"), says="is inside ")
 
     # The member itself has to have the same data after a restart.
     with servers.Server(etcd, data=source) as member, servers.Server(server, data=new) as ours:
@@ -365,7 +365,7 @@ def main():
         log_elsewhere(options.server, options.keys, folder)
         log_in_member(options.server, options.keys, folder)
         killed(options.server, options.keys, folder)
-        refused(options.server, folder, "--data-dir", os.path.join(folder, "x"), says="there is no data of etcd")
+        refused(options.server, folder, "--data-dir", os.path.join(folder, "x"), says="no etcd data found")
         junk = os.path.join(folder, "junk")
         with open(junk, "wb") as file:
             file.write(b"x" * 10_000)

@@ -88,7 +88,7 @@ def alarms(binary):
             cluster.await_leader()
         await_line(member, "still active")
         told = [message for message, _ in lines(member) if "alarm" in message]
-        assert told == ["alarm raised", "alarm disarmed", "alarm raised", "an alarm from before this start is still active"], told
+        assert told == ["alarm raised", "alarm disarmed", "alarm raised", "an alarm raised before this member started is still active"], told
 
 
 def hint(binary):
@@ -143,14 +143,14 @@ def certificates(binary):
         files = [f"--peer-cert-file={certificate}", f"--peer-key-file={key}", f"--peer-trusted-ca-file={authority.certificate}"]
         with Cluster(binary, flags=files) as cluster:
             member = cluster.members[0]
-            (warning,) = await_line(member, "a certificate ends soon")
+            (warning,) = await_line(member, "a certificate expires soon")
             assert (warning["level"], warning["flag"], warning["days-left"]) == ("warn", flag, 5), warning
             assert 5.4 < shown() < 5.6
             for new, old in zip(authority.issue("next", EVERYTHING, days=(-1, 300)), (certificate, key)):
                 shutil.copy(new, old)
             await_line(member, "a renewed certificate is in use")
             assert 299.9 < shown() < 300.1
-            assert len(await_line(member, "a certificate ends soon")) == 1
+            assert len(await_line(member, "a certificate expires soon")) == 1
 
 
 def refusals(binary):
@@ -166,7 +166,7 @@ def refusals(binary):
         for member, before in zip(cluster.members, sizes):
             told = lines(member)[before:]
             assert len(told) < 60, f"{member.name} has logged {len(told)} lines in 10 s:\n{told[-20:]}"
-        assert any("certificate has ended" in message for message, _ in lines(late))
+        assert any("a certificate has expired" in message for message, _ in lines(late))
 
 
 CASES = {case.__name__: case for case in (members, alarms, hint, certificates, refusals)}

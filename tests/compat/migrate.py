@@ -191,7 +191,7 @@ def difference(server, etcd):
         shadow.command = [server, *shadow.command[1:], "--shadow", "--feature-gates=InitialCorruptCheck=true", *QUICK]
         shadow.again()
         cluster.until("the difference", lambda: comparisons(shadow)["different"])
-        assert "the data of the shadow differs" in shadow.log()
+        assert "the shadow's data differs" in shadow.log()
         compact(cluster)
         cluster.until("that of a compaction", lambda: comparisons(shadow)["different"] > 1)
         # The data is equal again once the wrong value is gone.
@@ -203,7 +203,7 @@ def difference(server, etcd):
         code, said = migrate(server, cluster, "--after=0s", "--write-out=json")
         said = json.loads(said)
         assert code == 1 and said["shadow"]["different"] > 1 and not said["next"] and "Do not migrate" in said["obstacles"][0], said
-        assert "has found a difference before this start" in shadow.log()
+        assert "found a data mismatch before this restart" in shadow.log()
         check_calm(cluster, term)
         shadow.kill()
         # The flag is refused for the data of a voter, before anything is changed.
@@ -211,7 +211,7 @@ def difference(server, etcd):
         voter.kill()
         voter.command = [server, *voter.command[1:8], "--initial-cluster-state=existing", "--shadow"]
         voter.again()
-        assert voter.process.wait(PATIENCE) == 1 and "the data of a voter" in voter.log() and not os.path.exists(f"{voter.data}/imported")
+        assert voter.process.wait(PATIENCE) == 1 and "belongs to a voting etcd member" in voter.log() and not os.path.exists(f"{voter.data}/imported")
         return "found, remembered, and no alarm"
 
 
@@ -226,7 +226,7 @@ def older_rules(server, etcd):
             cluster.ctl(*words.split())
         cluster.until("equal data", lambda: comparisons(shadow)["equal"])
         code, said = migrate(server, cluster, "--after=0s", "--user=root:secret")
-        assert code == 1 and "checks no permission in a nested transaction" in " ".join(said.split()), said
+        assert code == 1 and "skips permission checks in a nested transaction" in " ".join(said.split()), said
         token = post(cluster.members[0], "auth/authenticate", {"name": "app", "password": "secret"})["token"]
         nested = {"success": [{"request_txn": {"success": [{"request_put": {"key": base64.b64encode(b"nested").decode()}}]}}]}
         assert post(cluster.members[0], "kv/txn", nested, token).get("succeeded")

@@ -166,7 +166,7 @@ def imports(server, cluster):
 def joins(server, cluster, name, by_snapshot):
     member = cluster.join(server, name, FLAGS)
     cluster.check(server)
-    assert ("took the state of another member" in member.log()) == by_snapshot, member.log()
+    assert ("installed a snapshot from a peer" in member.log()) == by_snapshot, member.log()
     cluster.leave(member)
 
 
@@ -181,7 +181,7 @@ def refuses_wrong_list(server, cluster):
     checked = subprocess.run([*member.command, "--check"], capture_output=True, text=True, timeout=PATIENCE, check=False)
     assert checked.returncode == 1 and "too many learner members" in checked.stdout, checked.stdout
     # With that flag, only the other members can tell that the list is wrong.
-    for flags, reason in (([], "too many learner members"), (["--max-learners=9"], "they differ about the vote")):
+    for flags, reason in (([], "too many learner members"), (["--max-learners=9"], "the lists disagree on the voting status")):
         member.command += flags
         member.again()
         assert member.process.wait(PATIENCE) == 1 and reason in member.log(), member.log()
@@ -204,7 +204,7 @@ def story(server, releases):
         yield "join by the log"
         _, minor, patch = map(int, cluster.members[0].status()["version"].split("."))
         obstacles = " ".join(json.loads(migrate(server, cluster, "--user=operator:secret", "-w", "json")[1])["obstacles"])
-        assert "has left it behind" in obstacles and ("--allow-older-etcd" in obstacles) == (patch < FITTING[minor]), obstacles
+        assert "left over from a removed member" in obstacles and ("--allow-older-etcd" in obstacles) == (patch < FITTING[minor]), obstacles
         cluster.ctl("alarm", "disarm")
         cluster.fill()
         joins(server, cluster, "by-snapshot", by_snapshot=True)

@@ -37,14 +37,14 @@ def main():
                 secure = f"https://127.0.0.1:{port}"
                 plain = stack.enter_context(servers.Server(program, *flags, f"--tls-max-version={version}", urls=[secure])).endpoint
                 for endpoint, given, expected in [
-                    (secure, [], "name its file with --cacert"),
-                    (secure, [f"--cacert={other.certificate}"], f"no authority in --cacert {other.certificate}"),
+                    (secure, [], "pass the CA certificate with --cacert"),
+                    (secure, [f"--cacert={other.certificate}"], f"no CA in --cacert {other.certificate}"),
                     (secure, [f"--cacert={folder}/none"], "--cacert: open"),
                     (secure, [trust], "add --cert and --key"),
-                    (secure, [trust, *foreign], "does not accept --cert"),
-                    (secure, [trust, *unnamed], "does not accept --cert"),
+                    (secure, [trust, *foreign], "rejected --cert"),
+                    (secure, [trust, *unnamed], "rejected --cert"),
                     (secure, [trust, own[0], foreign[1]], "--cert and --key: "),
-                    (f"https://localhost:{port}", [trust, *own], "only for 127.0.0.1: use such a host in --endpoints"),
+                    (f"https://localhost:{port}", [trust, *own], "only for 127.0.0.1: use a matching host in --endpoints"),
                     (f"127.0.0.1:{port}", [], f"try --endpoints {secure} --cacert FILE"),
                     (f"https://{plain}", [], f"try --endpoints http://{plain}"),
                     (plain, [trust], f"try --endpoints http://{plain}"),

@@ -150,14 +150,14 @@ DAMAGES = {
     "a flipped bit in the log": (change("log", LATE_VALUE, flip), "put right", set()),
     "a record that is overwritten": (change("records", EARLY_VALUE, scribble), 'the key "early150" at revision', {"early150"}),
     "a state that is overwritten": (change("state", b"zoe", scribble), "all users and roles", set()),
-    "a manifest that is overwritten": (change("checkpoint", None, scribble), "the manifest", set()),
-    "an entry that is overwritten": (change("log", LATE_VALUE, scribble), "the entry ", {"late020"}),
+    "a manifest that is overwritten": (change("checkpoint", None, scribble), "the checkpoint manifest", set()),
+    "an entry that is overwritten": (change("log", LATE_VALUE, scribble), "WAL entry ", {"late020"}),
     "records that are cut": (change("records", EARLY_VALUE, cut), "changes from revision", EARLY_KEYS | {"leased"}),
-    "a log that is cut": (change("log", LATE_VALUE, cut), "ends too early", {f"late{number:03}" for number in range(20, LATE)}),
+    "a log that is cut": (change("log", LATE_VALUE, cut), "is missing or truncated", {f"late{number:03}" for number in range(20, LATE)}),
     "missing records": (missing("records"), "is missing", EARLY_KEYS | {"leased", "large"}),
     "a missing state": (missing("state"), "all users and roles", set()),
-    "a missing manifest": (missing("checkpoint"), "the manifest", set()),
-    "a missing log": (missing("log"), "ends too early", LATE_KEYS),
+    "a missing manifest": (missing("checkpoint"), "the checkpoint manifest", set()),
+    "a missing log": (missing("log"), "is missing or truncated", LATE_KEYS),
 }
 
 
@@ -180,17 +180,17 @@ def damage(server):
             if "leased" not in gone:
                 assert leases == 1 and users == ([] if "users" in says else ["zoe"]), f"{name}: {users}, {leases} leases:\n{text}"
             again, text = run(server, "inspect", f"--export={file}", data)
-            assert again == 1 and "is never overwritten" in text, text
+            assert again == 1 and "will not be overwritten" in text, text
             if name != "nothing":
                 verdict = run(server, "inspect", data)[1]
                 assert "a start would refuse" in verdict and "etcdctl member remove" in verdict and "--export" in verdict, f"{name}: {verdict}"
             os.remove(file)
             shutil.rmtree(data)
         code, text = run(server, "inspect", whole, "--export", f"{whole}/etchd/saved.db")
-        assert code == 1 and "inside of the data" in text, text
+        assert code == 1 and "inside the data or WAL directory" in text, text
         with servers.Server(server, data=whole):
             code, text = run(server, "inspect", whole, "--export", file)
-            assert code == 1 and "a server runs with" in text and not os.path.exists(file), text
+            assert code == 1 and "a running server is using" in text and not os.path.exists(file), text
     print(f"{len(DAMAGES)} kinds of damage: everything else was saved")
 
 
@@ -217,7 +217,7 @@ def quorum(server):
             written = list(writers.written)
             first, second, lost = three.members
             code, text = run(server, "recover", first.data, second.data, "--yes")
-            assert code == 1 and "a server runs with" in text, text
+            assert code == 1 and "a running server is using" in text, text
             for member in (first, second):
                 member.kill()
             copied = f"{three.folder}/copied"
@@ -225,12 +225,12 @@ def quorum(server):
             shutil.copytree(second.data, copied)
             before = digest(first.data), digest(copied)
             code, alone = run(server, "recover", first.data)
-            assert code == 1 and "may have had newer writes" in alone and "there is no terminal" in alone, alone
+            assert code == 1 and "may have had newer acknowledged writes" in alone and "there is no terminal" in alone, alone
             code, text = answer("n\n", server, "recover", first.data, copied)
             assert code == 1 and "nothing was changed" in text, text
             assert (digest(first.data), digest(copied)) == before, "nobody has agreed"
             code, text = answer("y\n", server, "recover", first.data, copied)
-            assert code == 0 and "every write that a client was told of" in text, text
+            assert code == 0 and "every acknowledged write" in text, text
             print(text)
             chosen = re.search("The newest data is in (.*), at revision", text)[1]
             survivor = first if chosen == first.data else second
@@ -250,7 +250,7 @@ def quorum(server):
             three.join(server, name)
         three.check_equal()
         code, text = run(server, "recover", chosen)
-        assert code == 1 and "a server runs with" in text, text
+        assert code == 1 and "a running server is using" in text, text
     print(f"{len(written)} acknowledged writes are there after a lost quorum")
 
 
@@ -350,9 +350,9 @@ def logs(server):
         code, text = run(server, "recover", copied, "--yes")
         assert code == 1 and "add --wal-dir" in text, text
         code, text = run(server, "inspect", copied)
-        assert code == 1 and "give the --wal-dir" in text, text
+        assert code == 1 and "specify the previous --wal-dir" in text, text
         code, text = run(server, "recover", first, f"--wal-dir={first}.wal", copied, f"--wal-dir={first}.wal", "--yes")
-        assert code == 1 and "the log of the same member" in text, text
+        assert code == 1 and "the WAL of the same member" in text, text
         code, text = run(server, "recover", copied, f"--wal-dir={copied}.wal", "--yes")
         assert code == 0 and digest(f"{second}.wal") == before, text
         survivor = three.members[1]

@@ -87,10 +87,10 @@ def health(options, folder):
         ask(link, f"{plain} --user root:word put key {'x' * 60000}", code=1)
         compare(1, f"{plain} --user root:word")
         for line in ("top", "member list", "endpoint status", "endpoint health -w json"):
-            check_says(ask(link, f"{plain} {line}", code=1), "the etcdctl of etcd")
+            check_says(ask(link, f"{plain} {line}", code=1), "etcd's own etcdctl")
     for line, code in (("", 0), ("version", 0), ("--name=a", 1)):
         # A server would stop at this variable, before it listens anywhere.
-        check_says(ask(link, line, code, ETCD_SHARDS="wrong"), "small client")
+        check_says(ask(link, line, code, ETCD_SHARDS="wrong"), "minimal client")
     return "the output and the exit codes are those of etcdctl"
 
 
@@ -171,7 +171,7 @@ def credentials(options, folder):
             cluster.ctl(*step.split(), endpoints=[first])
         for words in ("top --cluster -w json", "migrate -w json", "endpoint health --cluster"):
             line = f"{words} --user root:word --insecure-skip-tls-verify --endpoints {secure}"
-            check_says(ask(options.server, line, 1), "no credentials are sent without TLS")
+            check_says(ask(options.server, line, 1), "credentials are not sent without TLS")
             ask(options.server, f"{line},{second.client}")
     return "they leave TLS only for an address that was named"
 

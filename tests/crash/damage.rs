@@ -124,14 +124,14 @@ fn a_flipped_bit_is_found_before_it_is_served() {
         let before = images();
         let (code, log) = refused(&mut on(&damaged, port));
         assert_eq!(code, Some(1), "{log}");
-        assert!(log.contains("the log is damaged at"), "{log}");
+        assert!(log.contains("the WAL is corrupt at"), "{log}");
         if let Some((segment, offset)) = place {
             let named = log.split(&format!("{}, offset ", logs[segment].display())).nth(1);
             let named = named.and_then(|rest| rest.split(' ').next()).and_then(|text| text.parse().ok());
             assert!(named.is_some_and(|named| offset.contains(&named)), "{offset:?}: {log}");
         }
         let (code, verdict) = inspected(&damaged);
-        assert!(code == Some(1) && verdict.contains("the log is damaged at"), "{verdict}");
+        assert!(code == Some(1) && verdict.contains("the WAL is corrupt at"), "{verdict}");
         assert!(images() == before && segments(&damaged).len() == logs.len(), "nothing was changed");
     };
     let (code, verdict) = inspected(&whole);

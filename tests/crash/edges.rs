@@ -14,7 +14,7 @@ use super::system::{
     FileSystem, NOBODY, Scratch, as_nobody, contain, free_port, harden, is_root, refuse_io_uring,
 };
 
-const FALLS_BACK: &str = "serving by epoll, which is slower: ";
+const FALLS_BACK: &str = "falling back to epoll, which is slower: ";
 
 /// Starts the server, puts a key, restarts and reads it. Returns the log of the first start.
 fn serves(command: &dyn Fn() -> Command, port: u16) -> String {
@@ -32,7 +32,7 @@ fn serves(command: &dyn Fn() -> Command, port: u16) -> String {
 /// The one log line that names the implementation of I/O: its name, the fast paths in use, and those that are
 /// not.
 fn announced(log: &str) -> (String, Vec<String>, Vec<String>) {
-    let mut lines = log.lines().filter(|line| line.contains("fast paths of the kernel"));
+    let mut lines = log.lines().filter(|line| line.contains("kernel fast paths"));
     let line: serde_json::Value = serde_json::from_str(lines.next().expect("is told")).expect("JSON");
     assert!(lines.next().is_none(), "told once: {log}");
     let names = |field: &str| {
@@ -60,7 +60,7 @@ fn without_io_uring_epoll_serves_and_says_why() {
         (libc::EPERM, "Operation not permitted", "seccomp profile that allows io_uring_setup"),
         (libc::ENOSYS, "has no io_uring (ENOSYS)", "run on Linux 6.1 or later"),
         (libc::ENOMEM, "Cannot allocate memory", "ulimit -l 8192"),
-        (libc::EINVAL, "lacks the single issuer mode", "run on Linux 6.1 or later"),
+        (libc::EINVAL, "lacks IORING_SETUP_SINGLE_ISSUER", "run on Linux 6.1 or later"),
     ] {
         let (scratch, port) = (Scratch::new("refused"), free_port());
         let data = scratch.0.join("data");
@@ -144,7 +144,7 @@ fn without_locked_memory_it_serves() {
         let (kind, in_use, _) = announced(&log);
         println!("{locked_bytes} bytes of locked memory: {kind}, {in_use:?}");
         if log.contains(FALLS_BACK) {
-            assert!(log.contains("raise the limit of locked memory") && kind == "epoll", "{log}");
+            assert!(log.contains("raise the locked memory limit") && kind == "epoll", "{log}");
         } else {
             assert_eq!(kind, "io_uring");
         }

@@ -161,7 +161,7 @@ fn first_mistakes_get_short_answers() {
         ("del a b", 2, "expected one key"),
         ("watch a -- echo", 2, "expected one key"),
         ("put a", 2, "no value given"),
-        ("inspect /proc/self/exe", 1, "no good snapshot"),
+        ("inspect /proc/self/exe", 1, "not a valid snapshot"),
     ] {
         let (exit, text) = shown(etchd(line));
         assert!(exit == Some(code) && text.contains(part), "{line}: {exit:?}\n{text}");
@@ -234,7 +234,7 @@ fn a_health_check_fails_unless_a_server_answers() {
     let (first, patience) = (silent.local_addr().unwrap(), "--command-timeout 200ms");
     assert!(
         complaint(&mut etchd(&format!("get health --endpoints {first} {patience}")))
-            .contains("no answer in time")
+            .contains("timed out waiting for a response")
     );
     // This one greets its client with the settings of HTTP/2, so that it gets the request.
     let polite = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
@@ -323,5 +323,5 @@ fn a_stream_outlives_idle_times_but_not_a_silent_server() {
     assert!(connection.next_message(QUIET).unwrap().unwrap().ends_with(b"late"));
     writer.join().unwrap();
     server.signal(libc::SIGSTOP);
-    assert_eq!(connection.next_message(QUIET), Err("the server has fallen silent".to_owned()));
+    assert_eq!(connection.next_message(QUIET), Err("the server stopped responding".to_owned()));
 }

@@ -93,7 +93,7 @@ fn values_of_three_times_the_memory_are_served_compacted_and_kept() {
         let taken = client.unary(path::PUT, &put(&key(nth), &value(nth)));
         assert!(taken.is_ok(), "{nth}: {taken:?}\n{}", server.log());
     }
-    assert_eq!(server.log().matches("older values are read from the disk").count(), 1, "{}", server.log());
+    assert_eq!(server.log().matches("older values are now read from disk").count(), 1, "{}", server.log());
 
     // The defragmentation has to copy nearly all values.
     let mut newest = 0;
@@ -182,7 +182,7 @@ fn put_long_keys(client: &mut Client, round: usize) -> bool {
 
 #[test]
 fn a_follower_that_stopped_for_lack_of_memory_survives_restarts() {
-    const STOPPED: &str = "no space in memory for the next entry";
+    const STOPPED: &str = "no space in memory for the next Raft entry";
     let Some(group) = Group::with_limit("follower", 64 << 20) else { return };
     let (scratch, ports) = (Scratch::new("limited-follower"), [(); 3].map(|()| free_port()));
     let peers = [(); 3].map(|()| format!("http://127.0.0.1:{}", free_port()));

@@ -55,13 +55,13 @@ fn ends_at(name: &str, damage: impl FnOnce(&File, u64)) -> String {
 #[test]
 fn a_changed_byte_is_never_served() {
     let log = ends_at("mapped-byte", |file, at| file.write_all_at(b"w", at).expect("it writes"));
-    assert!(log.contains("the record at byte 204129 is damaged"), "{log}");
+    assert!(log.contains("the record at byte 204129 is corrupt"), "{log}");
 }
 
 #[test]
 fn a_page_that_can_not_be_read_is_named() {
     let log = ends_at("mapped-page", |file, at| file.set_len(at).expect("it cuts"));
-    assert!(log.contains("can't be read"), "{log}");
+    assert!(log.contains("the disk has failed, or the file was truncated"), "{log}");
 }
 
 #[test]

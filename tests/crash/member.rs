@@ -38,14 +38,14 @@ fn the_folder_member_is_the_data() {
     serve(&data, "monday");
     unmove(&data);
     let (found, log) = serve(&data, "tuesday");
-    assert!(found == "monday" && log.contains("change backups"), "{found}: {log}");
+    assert!(found == "monday" && log.contains("update backups"), "{found}: {log}");
     assert!(Command::new("cp").arg("-a").arg(&member).arg(&copy).status().expect("there is a cp").success());
     let (found, log) = serve(&data, "wednesday");
-    assert!(found == "tuesday" && !log.contains("change backups"), "{found}: {log}");
+    assert!(found == "tuesday" && !log.contains("update backups"), "{found}: {log}");
 
-    assert!(!log.contains("there is no folder"), "{log}");
+    assert!(!log.contains("is missing, but"), "{log}");
     fs::remove_dir_all(member.join("snap")).expect("deletes it");
-    assert!(serve(&data, "wednesday").1.contains("there is no folder member/snap"));
+    assert!(serve(&data, "wednesday").1.contains("member/snap is missing"));
 
     fs::remove_dir_all(&member).expect("deletes it");
     assert_eq!(serve(&data, "anew").0, "");
@@ -60,7 +60,7 @@ fn the_folder_member_is_the_data() {
     unmove(&copy);
     fs::remove_dir_all(copy.join("member")).expect("deletes it");
     let (found, log) = serve(&copy, "saturday");
-    assert!(found == "friday" && log.contains("there is no folder member"), "{found}: {log}");
+    assert!(found == "friday" && log.contains("the member directory is missing"), "{found}: {log}");
 }
 
 /// Units and charts spell out the place where etcd has its log anyway.
@@ -94,7 +94,7 @@ fn data_is_copied_to_another_file_system_if_that_has_room() {
     let (found, log) = serve(&data, "tuesday");
     assert!(
         found == "monday"
-            && log.contains("the data stays in the folder etchd")
+            && log.contains("the data stays in the etchd subdirectory")
             && log.contains("a copy needs"),
         "{log}"
     );

@@ -154,7 +154,8 @@ fn flags_without_effect_stop_nobody() {
     let server = Server::start_with(&mut command, port);
     let log = server.log();
     // In a container there is another warning, about io_uring.
-    let is_warning = |line: &&str| line.contains("\"level\":\"warn\"") && !line.contains("serving by epoll");
+    let is_warning =
+        |line: &&str| line.contains("\"level\":\"warn\"") && !line.contains("falling back to epoll");
     let warnings: Vec<&str> = log.lines().filter(is_warning).collect();
     let [unknown, without] = warnings[..] else { panic!("{log}") };
     assert!(unknown.contains("unrecognized environment variable"), "{unknown}");

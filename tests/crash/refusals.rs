@@ -32,7 +32,7 @@ fn damaged_data_of_etcd_is_refused_unchanged() {
     let before = tree(&data);
     let (code, log) = refused(&mut on(&data, free_port()));
     assert_eq!(code, Some(1), "{log}");
-    assert!(log.contains("there are no log files") && log.contains("Nothing was changed"), "{log}");
+    assert!(log.contains("there are no WAL files") && log.contains("Nothing was changed"), "{log}");
     assert_eq!(tree(&data), before, "nothing was made");
     assert_eq!(fs::read(data.join("member/snap/db")).expect("reads"), b"bolt");
 }
@@ -51,7 +51,7 @@ fn a_newer_format_is_refused() {
     fs::write(&segment, &image).expect("writes the segment");
     let (code, log) = refused(&mut on(&data, port));
     assert_eq!(code, Some(1), "{log}");
-    assert!(log.contains("was written in format 2 of a newer etchd"), "{log}");
+    assert!(log.contains("was written in format 2 by a newer etchd"), "{log}");
     assert!(log.contains(&segment.display().to_string()), "{log}");
     assert!(fs::read(&segment).expect("reads the segment") == image, "nothing was changed");
 }
@@ -72,7 +72,8 @@ fn what_is_in_use_is_refused() {
     assert_eq!(code, Some(1), "{log}");
     assert!(log.contains(&format!("listen tcp 127.0.0.1:{port}: bind: address already in use")), "{log}");
     assert!(
-        log.contains("stop the process that listens there") && log.contains("--listen-client-urls"),
+        log.contains("stop the process that is listening on that address")
+            && log.contains("--listen-client-urls"),
         "{log}"
     );
 
@@ -91,7 +92,7 @@ fn a_successor_that_shares_the_port_waits_for_the_directory() {
     let mut command = on(&scratch.0.join("data"), port);
     let first = Server::start_with(command.arg("--socket-reuse-port"), port);
     let second = Server::spawn(&mut command, first.endpoint.clone());
-    second.wait_line("waiting until the server that has the data directory ends");
+    second.wait_line("waiting for the server that is using the data directory to exit");
     first.stop();
     second.wait_ready();
     second.connect();

@@ -160,9 +160,10 @@ fn clients_beyond_the_limit_of_open_files_are_told_of() {
         let mut client = TcpStream::connect(("127.0.0.1", port)).expect("the kernel takes it");
         assert_eq!(client.read(&mut [0; 1]).unwrap_or(0), 0, "it is not served");
     }
-    let warning = server.wait_line("further clients are turned away");
+    let warning = server.wait_line("rejecting new client connections");
     assert!(warning.contains("\"connections-max\":2") && warning.contains("ulimit -n"), "{warning}");
-    let warnings = server.log().lines().filter(|line| line.contains("turned away")).count();
+    let warnings =
+        server.log().lines().filter(|line| line.contains("rejecting new client connections")).count();
     assert!(warnings < 20, "not once for each:\n{}", server.log());
     drop(served);
     server.stop();
@@ -187,10 +188,10 @@ fn epoll_without_descriptors_is_refused_with_advice_that_fits() {
 fn a_refused_call_of_io_uring_is_like_io_uring_refused() {
     const ALLOW: &str = "seccomp profile that allows io_uring_setup, io_uring_enter and io_uring_register";
     for (call, number, reason, fix) in [
-        (libc::SYS_io_uring_enter, libc::EPERM, "failed to receive by io_uring", ALLOW),
+        (libc::SYS_io_uring_enter, libc::EPERM, "failed to receive with io_uring", ALLOW),
         (libc::SYS_io_uring_enter, libc::EACCES, "io_uring is forbidden for this process", ALLOW),
         (libc::SYS_io_uring_enter, libc::ENOSYS, "has no io_uring (ENOSYS)", "Linux 6.1 or later"),
-        (libc::SYS_io_uring_enter, libc::EIO, "failed to receive by io_uring", "--io"),
+        (libc::SYS_io_uring_enter, libc::EIO, "failed to receive with io_uring", "--io"),
         (libc::SYS_io_uring_register, libc::EPERM, "failed to register receive buffers", ALLOW),
         (libc::SYS_io_uring_register, libc::ENOSYS, "has no io_uring (ENOSYS)", "Linux 6.1 or later"),
     ] {
@@ -214,7 +215,7 @@ fn a_refused_call_of_io_uring_is_like_io_uring_refused() {
         let log = server.log();
         let warnings: Vec<&str> = log.lines().filter(|line| line.contains("\"level\":\"warn\"")).collect();
         let [warning] = warnings[..] else { panic!("one warning: {log}") };
-        assert!(warning.contains("serving by epoll, which is slower: "), "{warning}");
+        assert!(warning.contains("falling back to epoll, which is slower: "), "{warning}");
         assert!(warning.contains(reason) && warning.contains(fix), "{warning}");
         server.stop();
     }
@@ -278,5 +279,5 @@ fn a_new_member_waits_for_the_answers_of_a_distant_one() {
     command.args(["--name=b", "--initial-cluster-state=existing", "--initial-advertise-peer-urls", own]);
     let (_, log) = refused(command.arg(format!("--initial-cluster=a={other},b={own}")));
     // Only the answer to its third question tells it this.
-    assert!(log.contains("it is being downgraded"), "{log}");
+    assert!(log.contains("the cluster is being downgraded"), "{log}");
 }

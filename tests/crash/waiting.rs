@@ -85,7 +85,7 @@ fn systemd_is_told_that_the_start_goes_on() {
     discovering.args(["--discovery-token=x", "--discovery-endpoints", &service]);
     for (mut command, waits) in [
         (first_of_three(&scratch.0.join("data"), port), "waiting for a quorum"),
-        (discovering, "looking for the other members"),
+        (discovering, "discovering the other members"),
     ] {
         let server = Server::spawn(command.env("NOTIFY_SOCKET", &socket), Endpoint::Tcp(port));
         // The member has to send more than one message, because each one extends the time limit only once.
@@ -154,7 +154,7 @@ fn lines_that_scripts_wait_for() {
 /// warning.
 #[test]
 fn data_of_another_member_causes_a_warning() {
-    const WARNING: &str = "the data is that of a member with another name or other peer URLs";
+    const WARNING: &str = "the data belongs to a member with a different name or different peer URLs";
     let (scratch, port) = (Scratch::new("identity"), free_port());
     let urls = [0; 2].map(|_| format!("http://127.0.0.1:{}", free_port()));
     let start = |url: &String, name: &str| {

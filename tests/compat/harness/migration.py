@@ -97,5 +97,5 @@ class Operator:
             counts.append(self.follow(words, settled))
             running = {os.path.basename(os.readlink(f"/proc/{member.process.pid}/exe")) for member in self.cluster.members}
             assert running == {os.path.basename(os.path.realpath(f"{self.cluster.folder}/bin/{program}"))}, running
-        assert self.shadow.process.wait(PATIENCE) == 0 and "the data equals that of" in self.shadow.log()
+        assert self.shadow.process.wait(PATIENCE) == 0 and "the data matches" in self.shadow.log()
         return f"{counts[0]} steps there and {counts[1]} back"

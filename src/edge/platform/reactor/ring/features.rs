@@ -83,7 +83,7 @@ impl Features {
         match received {
             Ok(multishot) => features.multishot_receive = multishot,
             Err(error) if error.raw_os_error() == Some(libc::EINVAL) => {}
-            Err(error) => return Err(SetupError::of_uring("receive by io_uring", error)),
+            Err(error) => return Err(SetupError::of_uring("receive with io_uring", error)),
         }
         Ok(features)
     }

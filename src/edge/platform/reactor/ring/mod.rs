@@ -94,7 +94,7 @@ impl Ring {
             .map_err(|error| SetupError::of_uring("register receive buffers with io_uring", error))?;
         let messages = wanted.messages && queue.has_messages();
         let wake = LoopWake::new(messages.then(|| queue.descriptor()))
-            .map_err(|error| SetupError::of_step("make an eventfd", error))?;
+            .map_err(|error| SetupError::of_step("create an eventfd", error))?;
         let log = match options.data {
             None => None,
             Some(data) => Some(LogWriter::new(data, &queue, wake.nudger())?),

@@ -76,10 +76,10 @@ impl Queue {
         };
         let ring = ring.map_err(setup_error)?;
         if !ring.params().is_feature_nodrop() {
-            return Err(SetupError::Lacks("the promise to drop no completions"));
+            return Err(SetupError::Lacks("IORING_FEAT_NODROP"));
         }
         if !ring.params().is_feature_ext_arg() {
-            return Err(SetupError::Lacks("waits with a timeout"));
+            return Err(SetupError::Lacks("IORING_FEAT_EXT_ARG"));
         }
         Ok(Queue {
             ring,
@@ -299,8 +299,8 @@ impl Plain {
 /// Explains a failure of io_uring_setup.
 fn setup_error(error: io::Error) -> SetupError {
     match error.raw_os_error() {
-        Some(libc::EINVAL) => SetupError::Lacks("the single issuer mode"),
-        _ => SetupError::of_uring("set up the queues of io_uring", error),
+        Some(libc::EINVAL) => SetupError::Lacks("IORING_SETUP_SINGLE_ISSUER"),
+        _ => SetupError::of_uring("set up the io_uring queues", error),
     }
 }
 
@@ -326,7 +326,7 @@ mod tests {
             (libc::ENOMEM, "ulimit -l"),
             (libc::EMFILE, "ulimit -n"),
             (libc::EINVAL, "Linux 6.1"),
-            (libc::EIO, "set up the queues"),
+            (libc::EIO, "set up the io_uring queues"),
         ] {
             let text = setup_error(io::Error::from_raw_os_error(number)).to_string();
             assert!(text.contains(advice), "{text}");
