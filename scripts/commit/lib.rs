@@ -1,4 +1,4 @@
-//! A macro for the commit that a program is built from.
+//! A macro that expands to the commit a binary is built from.
 
 use std::fs;
 use std::path::{Path, PathBuf};

@@ -1,29 +1,29 @@
-//! What all other crates build on: tools that the standard library lacks, the bounds, and the number types.
+//! The base of all other crates: standard library extensions, limits and numeric types.
 //!
-//! Owns: generic containers, the seeded random generator, and the ways in which threads share data.
-//! Always true: the code is deterministic, and uses no clock and no entropy.
-//! Not here: any behaviour of etcd.
+//! Owns: generic containers, the seeded PRNG, and the primitives for sharing data between threads.
+//! Always true: the code is deterministic, and uses neither a clock nor entropy.
+//! Not here: any etcd behaviour.
 //!
-//! | module | what it does | what is elsewhere |
+//! | module | purpose | out of scope |
 //! |---|---|---|
-//! | `limits.rs` | has the bounds of queues and requests, each with its unit, its reason, and what happens beyond it | numbers that only tune one file |
-//! | `slab.rs`, `cow.rs`, `turns.rs`, `histogram.rs` | containers: values by key, a copy-on-write map, queues that take turns, a histogram | |
-//! | `append.rs`, `pool.rs` | memory: buffers that are read while they grow, and a pool for small values | where the pages come from |
-//! | `orphans.rs` | counts the buffers that only readers keep alive | which reader does |
-//! | `fetch.rs` | the parts of buffers that lie in mapped files, and the wait for them | the files, and the threads that read them |
-//! | `crc.rs`, `flipped.rs`, `varint.rs`, `prefetch.rs` | checksums of short inputs, the search for a flipped bit, short varints, and hints for the processor's cache | |
-//! | `time.rs`, `work.rs`, `prng.rs` | types for time and for slices of work, and a seeded random generator | the clock |
-//! | `workers.rs`, `sync.rs` | work that is spread over threads, and atomics that the model checker can replace | |
-//! | `simulated_disk.rs`, `skip.rs` | for tests: a disk that loses power, the report that a test can't run, and verdicts on durations | |
-//! | `text.rs` | text for terminals: lines of 80 columns, and escapes for control characters | |
-//! | `types.rs` | the number types: revision, term, log index, lease id | |
-//! | `mesh/` | the mailboxes, the published view, and the epochs that say when old memory can go | what is sent |
+//! | `limits.rs` | queue and request limits, each with its unit, rationale, and behaviour when exceeded | tuning constants local to one file |
+//! | `slab.rs`, `cow.rs`, `turns.rs`, `histogram.rs` | containers: a slab, a copy-on-write map, round-robin queues and a histogram | |
+//! | `append.rs`, `pool.rs` | append-only buffers with concurrent readers, and a pool for small values | page allocation |
+//! | `orphans.rs` | counts the buffers that only readers keep alive | identifying those readers |
+//! | `fetch.rs` | buffer ranges backed by mapped files, and waiting for them | the files and the fetch threads |
+//! | `crc.rs`, `flipped.rs`, `varint.rs`, `prefetch.rs` | checksums of short inputs, locating a bit flip, short varints, and CPU prefetch hints | |
+//! | `time.rs`, `work.rs`, `prng.rs` | types for time and work budgets, and a seeded PRNG | the clock |
+//! | `workers.rs`, `sync.rs` | parallel work, and atomics that the model checker can replace | |
+//! | `simulated_disk.rs`, `skip.rs` | test support: a disk that loses power, skip reporting, and timing assertions | |
+//! | `text.rs` | terminal text: wrapping at 80 columns, and escaping control characters | |
+//! | `types.rs` | numeric types: revision, term, log index and lease ID | |
+//! | `mesh/` | mailboxes, view publication, and epoch-based reclamation | message contents |
 //!
-//! # Where is it?
+//! # Where to find things
 //!
-//! | question | place |
+//! | topic | code |
 //! |---|---|
-//! | How large may something be? | `limits.rs` |
+//! | Size limits | `limits.rs` |
 
 pub mod append;
 pub mod cow;

@@ -1,26 +1,26 @@
-//! The simulated world, and the checkers that judge a run in it. Only tests use this crate.
+//! The deterministic simulator and its checkers. Only tests use this crate.
 //!
-//! Owns: the disk, the network, the clock and the clients of a run, the record of what was seen, the model,
-//! the checkers and the injected bugs.
-//! Takes: a seed. Gives: violations, and the hash of the run's trace.
-//! Always true: the same seed gives the same run, bit for bit. The member under test runs the same event loop
-//! as the released server.
-//! Not here: anything that is shipped.
+//! Owns: the simulated disk, network, clock and clients, the observed history, the model, the checkers and
+//! the injected bugs.
+//! Takes: a seed. Gives: violations, and a hash of the run's trace.
+//! Always true: the same seed reproduces the same run, bit for bit. The member under test runs the same event
+//! loop as the released server.
+//! Not here: any shipped code.
 //!
-//! | module | what it does | what is elsewhere |
+//! | module | purpose | out of scope |
 //! |---|---|---|
-//! | `model.rs`, `history.rs` | the model that answers are compared with, and the record of what a run has seen | |
-//! | `injected_bug.rs` | the bugs that are injected, each with the checker that has to find it | |
-//! | `world/` | one run of the simulator: its time, network, machines and clients | who is right |
-//! | `backups/` | runs of `etchd-backup` beside models of clusters and of a place, with their checker | |
-//! | `checkers/` | the promises that each run is judged by; `histories` shows that each checker can pass and fail | how a run came about |
+//! | `model.rs`, `history.rs` | the reference model for responses, and a run's observed history | |
+//! | `injected_bug.rs` | the injected bugs, each with the checker that must catch it | |
+//! | `world/` | one simulation: time, network, machines and clients | checking correctness |
+//! | `backups/` | simulates `etchd-backup` against models of clusters and backup storage, with its own checker | |
+//! | `checkers/` | the properties checked in every run; `histories` shows that each checker can both pass and fail | generating runs |
 //!
-//! # Where is it?
+//! # Where to find things
 //!
-//! | question | place |
+//! | topic | code |
 //! |---|---|
-//! | Which faults does the simulator cause? | `world/plan.rs`; `world/outages.rs` has silent machines and narrow links, `world/conditions.rs` what lasts for a whole run, `world/flags.rs` the flags, and `world/errands.rs` the calls of operators |
-//! | Which promises does it check in each run? | `checkers/`, one file for each kind |
+//! | Injected faults | `world/plan.rs`; `world/outages.rs` has unreachable hosts and low-bandwidth links, `world/conditions.rs` run-wide conditions, `world/flags.rs` flags, and `world/errands.rs` operator actions |
+//! | Properties checked in each run | `checkers/`, one file per kind |
 
 pub mod backups;
 pub mod checkers;

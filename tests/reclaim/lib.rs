@@ -1,4 +1,4 @@
-//! The sources of etchd that share memory between threads. The names of their crates stand for this one.
+//! The etchd sources that share memory between threads. Their crate names are aliases for this crate.
 #![allow(dead_code, unused_imports, reason = "etchd uses what is not used here")]
 
 extern crate self as etchd_stdx;

@@ -1,7 +1,7 @@
-//! Finds what the product exports and never uses.
+//! Finds unused exports in the product.
 //!
-//! The compiler takes every export of a library for used. Here all crates are modules of one program, so it
-//! reports what neither `etchd` nor `etchd-backup` reaches. The names of the crates stand for this one.
+//! The compiler treats every library export as used. Here all crates are modules of one binary, so it reports
+//! whatever neither `etchd` nor `etchd-backup` reaches. The crate names are aliases for this crate.
 #![allow(unreachable_pub, reason = "the crates themselves report those")]
 #![allow(unused_imports, reason = "the crates themselves report those, and may export names for tests")]
 

@@ -1,21 +1,20 @@
-//! The program `etchd-backup`, which keeps a backup of etchd or etcd current, and restores any revision of
-//! it.
+//! `etchd-backup`, which continuously backs up etchd or etcd and restores any backed-up revision.
 //!
-//! Owns: its commands, its threads, and the way of objects to a place and back.
-//! Always true: it is an ordinary client. Nothing is restored from an object whose checksum is wrong, and
-//! keys reach a terminal only as text.
-//! Not here: the decisions (`pure/backup/`).
+//! Owns: its subcommands, its threads, and object transfers to and from backup storage.
+//! Always true: it is an ordinary client. An object with a bad checksum is never restored, and keys reach a
+//! terminal only as printable text.
+//! Not here: the backup logic (`pure/backup/`).
 //!
-//! | module | what it does | what is elsewhere |
+//! | module | purpose | out of scope |
 //! |---|---|---|
-//! | `commands.rs`, `times.rs` | the arguments, and times as people write them | |
-//! | `selection.rs`, `kubernetes.rs` | which keys are asked for, and which object of Kubernetes a key holds | |
-//! | `place/` | folders and S3 | what is stored |
-//! | `envelope.rs` | the checksum, the compression and the encryption around each object | its contents |
-//! | `run/` | `etchd-backup run`: its threads, its calls of the cluster, its log and its metrics | when something is done |
-//! | `reading.rs` | says which state a revision or time has, or why there is none | how it is chosen |
-//! | `source.rs` | the contents of objects | |
-//! | `list.rs`, `history.rs`, `restore.rs`, `undo/`, `verify.rs` | the other commands; `history.rs` is `etchd-backup log` | |
+//! | `commands.rs`, `times.rs` | arguments, and human-readable times | |
+//! | `selection.rs`, `kubernetes.rs` | key selection, and identifying the Kubernetes object in a key | |
+//! | `place/` | backup storage: directories and S3 | what is stored |
+//! | `envelope.rs` | each object's checksum, compression and encryption | its contents |
+//! | `run/` | `etchd-backup run`: threads, cluster RPCs, logging and metrics | scheduling |
+//! | `reading.rs` | reports the state at a revision or time, or why there is none | how it is chosen |
+//! | `source.rs` | object contents | |
+//! | `list.rs`, `history.rs`, `restore.rs`, `undo/`, `verify.rs` | the other subcommands; `history.rs` is `etchd-backup log` | |
 #![deny(unsafe_code)]
 
 pub(crate) mod commands;

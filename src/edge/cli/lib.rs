@@ -1,28 +1,28 @@
-//! The programs of `etchd` for operators, other than the server and `import`.
+//! The operator subcommands of `etchd`, except for the server and `import`.
 //!
-//! Owns: their arguments and what they print.
-//! Always true: they change a running member only through its API, and a data directory only while no server
-//! has it.
-//! Not here: the server (`member`), and how arguments are read and servers are reached (`tool`).
+//! Owns: their arguments and output.
+//! Always true: they modify a running member only through its API, and a data directory only while no server
+//! is using it.
+//! Not here: the server (`member`), and argument parsing and server connections (`tool`).
 //!
-//! | module | what it does | what is elsewhere |
+//! | module | purpose | out of scope |
 //! |---|---|---|
-//! | `keys/` | `etchd get`, `put`, `del`, `watch` and `endpoint health`, also under the name `etcdctl` | all else that etcdctl can do |
-//! | `top/` | `etchd top` and `etchd size` | how the figures are counted |
-//! | `migrate/` | `etchd migrate`, which leads from etcd to etchd and back | how a shadow compares its data |
-//! | `set.rs` | `etchd set`, which changes settings of a running server | what a change does |
-//! | `manual/` | `etchd help`, `etchd completion` and `etchd man`: what they tell about the arguments | what the arguments mean |
+//! | `keys/` | `etchd get`, `put`, `del`, `watch` and `endpoint health`, also when invoked as `etcdctl` | the rest of etcdctl |
+//! | `top/` | `etchd top` and `etchd size` | usage accounting |
+//! | `migrate/` | `etchd migrate`, which guides migration from etcd and rollback | how a shadow compares data |
+//! | `set.rs` | `etchd set`, which changes a running server's settings | their effects |
+//! | `manual/` | `etchd help`, `etchd completion` and `etchd man`, which document the arguments | argument semantics |
 //! | `inspect.rs` | `etchd inspect` | formats |
-//! | `rescue/` | reads the data of members that do not run: `etchd inspect --export` saves it, and `etchd recover` founds a new cluster with it | formats |
+//! | `rescue/` | reads stopped members' data: `etchd inspect --export` saves it, and `etchd recover` bootstraps a new cluster from it | formats |
 //!
-//! # Where is it?
+//! # Where to find things
 //!
-//! | question | place |
+//! | topic | code |
 //! |---|---|
-//! | What do `etchd top` and `etchd size` print? | `top/`; `pure/clients/front/services/usage.rs` answers them |
-//! | What can be read of damaged data? | `rescue/salvage.rs` puts it together; each format has a module `salvage` |
-//! | How is a cluster made of what is left after a lost quorum? | `rescue/recover.rs`; `pure/consensus/cluster/survivors.rs` finds the newest data |
-//! | Which step does `etchd migrate` advise next, and why? | `migrate/advice.rs` |
+//! | Output of `etchd top` and `etchd size` | `top/`; `pure/clients/front/services/usage.rs` is the server side |
+//! | Salvaging corrupt data | `rescue/salvage.rs` assembles it; each format has a `salvage` module |
+//! | Rebuilding a cluster after quorum loss | `rescue/recover.rs`; `pure/consensus/cluster/survivors.rs` finds the most recent data |
+//! | The next step that `etchd migrate` recommends, and why | `migrate/advice.rs` |
 
 pub mod inspect;
 pub mod keys;

@@ -1,61 +1,61 @@
-//! Sockets, files, TLS, the server's log, and the other services of the operating system.
+//! Sockets, files, TLS, logging and other operating system services.
 //!
-//! Owns: file descriptors, buffers that are lent to the kernel, helper threads, and the clock.
-//! Always true: nothing that is replicated is decided here. An error of the log's disk is final.
-//! Not here: the loops that use all this (`member`).
+//! Owns: file descriptors, buffers lent to the kernel, helper threads, and the clock.
+//! Always true: no decision about replicated state is made here. A WAL disk error is fatal.
+//! Not here: the event loops that use these services (`member`).
 //!
-//! | module | what it does | what is elsewhere |
+//! | module | purpose | out of scope |
 //! |---|---|---|
-//! | `io.rs` | the trait `Io` between a loop and the outside, which the kernel and the simulator implement | how it is done |
-//! | `tls/` | certificates, handshakes on separate threads, and encrypted connections | what is said in them |
-//! | `net/` | listeners and their addresses, DNS lookups, and connections to other members | HTTP |
-//! | `disk/` | the data directory and its lock, the files of log and checkpoints, and how writes become durable | what the files mean |
-//! | `log/` | the form of the server's log, the places where it is written, each with a queue and a thread, and the display of progress | what is logged |
-//! | `profile/` | CPU profiles of the process: `sampler` looks at its threads, `format` writes what they did | HTTP |
-//! | `grpc_client.rs` | blocking calls to another gRPC server, for programs and starts that wait for the answer | what is asked |
-//! | `reactor/host.rs` | what both implementations of `Io` for a real machine share | how they work |
-//! | `reactor/pick.rs` | chooses between io_uring and epoll | how the kernel is tried |
-//! | `reactor/ring/` | `Io` with io_uring | protocols |
-//! | `reactor/epoll/` | `Io` with epoll and a thread that writes the log | protocols |
-//! | `reactor/fetches.rs` | threads that wait for the pages of mapped files | who waits for them |
-//! | `reactor/credentials.rs` | threads that hash and compare passwords | users |
-//! | `reactor/wake.rs` | how a loop sleeps and is woken | what there is to do |
-//! | `os/background.rs` | the thread to which loops leave what would make a turn long | work on files |
-//! | `os/buffer.rs` | aligned memory that is lent to the kernel | |
-//! | `os/heap.rs` | the program's allocator, which keeps freed blocks for the next requests | the memory of the store |
-//! | `os/mapped.rs` | maps the files of segments, and ends the process if one is damaged | which segments are mapped |
-//! | `os/memory.rs` | how much memory the process has, and how much it may have | what follows from that |
-//! | `os/huge_pages.rs` | the memory of records, entries and the index, in huge pages once the store is large, except for segments of updates | what lies in it |
-//! | `os/system.rs` | system calls that the standard library lacks | what they are for |
-//! | `os/clock/` | the only code that reads time and random numbers | |
-//! | `os/signals.rs`, `os/systemd.rs` | signals of the process; messages to systemd, and the sockets that it holds | what a stop does |
+//! | `io.rs` | the `Io` trait between an event loop and the kernel or simulator | implementations |
+//! | `tls/` | certificates, handshake threads, and encrypted connections | application protocols |
+//! | `net/` | listeners and their addresses, DNS lookups, and peer connections | HTTP |
+//! | `disk/` | the data directory and its lock, WAL and checkpoint files, and write durability | file formats |
+//! | `log/` | log formatting, log outputs (each with a queue and a thread), and progress display | log messages |
+//! | `profile/` | CPU profiling: `sampler` samples the threads, and `format` writes the profile | HTTP |
+//! | `grpc_client.rs` | a blocking gRPC client for subcommands and startup | the requests |
+//! | `reactor/host.rs` | code shared by the two real `Io` backends | backend internals |
+//! | `reactor/pick.rs` | chooses between io_uring and epoll | probing the kernel |
+//! | `reactor/ring/` | the io_uring `Io` backend | protocols |
+//! | `reactor/epoll/` | the epoll `Io` backend, with a WAL writer thread | protocols |
+//! | `reactor/fetches.rs` | threads that page in mapped files | the waiting calls |
+//! | `reactor/credentials.rs` | threads that hash and verify passwords | users |
+//! | `reactor/wake.rs` | event loop sleep and wakeup | the pending work |
+//! | `os/background.rs` | the thread for work that would stall an event loop | file I/O |
+//! | `os/buffer.rs` | aligned memory lent to the kernel | |
+//! | `os/heap.rs` | the global allocator, which caches freed blocks for later requests | the store's memory |
+//! | `os/mapped.rs` | maps revision files, and terminates the process if one is corrupt | eviction policy |
+//! | `os/memory.rs` | the process's memory use and limit | memory policy |
+//! | `os/huge_pages.rs` | memory for records, entries and the index: huge pages once the store is large, except for segments of updates | its contents |
+//! | `os/system.rs` | system calls missing from the standard library | their uses |
+//! | `os/clock/` | the only source of time and randomness | |
+//! | `os/signals.rs`, `os/systemd.rs` | signals, systemd notifications, and sockets that systemd holds across restarts | shutdown |
 //!
-//! # Where is it?
+//! # Where to find things
 //!
-//! | question | place |
+//! | topic | code |
 //! |---|---|
-//! | Is io_uring used, or epoll? | `reactor/pick.rs` |
-//! | How does etchd listen, also at socket files, and what happens when there are too many connections? | `net/mod.rs`, `net/accept.rs` |
-//! | Which certificates of clients are accepted, and where are revoked ones refused? | `tls/server.rs`; `tls/verifier.rs` checks chains and names |
-//! | Which certificates of other members are accepted, and from which addresses? | `tls/members.rs`, `tls/address.rs` |
-//! | Which certificate does the server show? | `tls/identity.rs` |
-//! | How is the common name of a certificate read? | `tls/certificate.rs` |
-//! | When is a renewed certificate read? | `tls/files.rs` |
-//! | When does the log warn that a certificate ends? | `tls/ends.rs` |
-//! | How does a log write become durable? | `disk/flush.rs` |
-//! | How do writes of other files leave the disk to the log, and which of them bypass the page cache? | `disk/aside.rs`; `pure/store/mvcc/segments.rs`, `is_short_lived`, chooses the segments |
-//! | When does the store lie in huge pages? | `os/huge_pages.rs` |
-//! | What happens when a write or a sync of the log fails? | `disk/writes.rs` decides that it has failed, and `edge/member/server/program.rs` ends the process |
-//! | What is in the data directory? | `disk/layout.rs`, `disk/directory.rs`; `disk/relocate.rs` moves the data of earlier releases below `member` |
-//! | What keeps two servers from using one data directory? | `disk/lock.rs` |
-//! | How are the files of the log made and opened, and when is O_DIRECT used? | `disk/segments.rs` |
-//! | Which form do log lines have? | `log/mod.rs` |
-//! | Which file does a name in `--log-outputs` stand for? | `log/sink.rs` |
-//! | Where do log lines go, and what happens if a write fails, as on a full disk? | `log/outputs.rs` |
-//! | When is a log file rotated? | `log/rotation.rs` |
-//! | What happens to log lines if an output is slow or stands still? | `log/queue.rs` |
-//! | What do signals do, and what does systemd hear? | `os/signals.rs`, `os/systemd.rs` |
-//! | How long may a handshake take, and how many bytes? | `tls/shard.rs` |
+//! | Choosing io_uring or epoll | `reactor/pick.rs` |
+//! | Listeners, Unix sockets, and handling too many connections | `net/mod.rs`, `net/accept.rs` |
+//! | Client certificate verification and revocation | `tls/server.rs`; `tls/verifier.rs` checks chains and names |
+//! | Peer certificate and source address verification | `tls/members.rs`, `tls/address.rs` |
+//! | The certificate that the server presents | `tls/identity.rs` |
+//! | Parsing a certificate's common name | `tls/certificate.rs` |
+//! | Reloading renewed certificates | `tls/files.rs` |
+//! | Certificate expiry warnings | `tls/ends.rs` |
+//! | Making WAL writes durable (fsync) | `disk/flush.rs` |
+//! | Prioritizing the WAL over other file writes, and which of those bypass the page cache | `disk/aside.rs`; `is_short_lived` in `pure/store/mvcc/segments.rs` chooses the segments |
+//! | When the store uses huge pages | `os/huge_pages.rs` |
+//! | WAL write and fsync failures | `disk/writes.rs` detects them, and `edge/member/server/program.rs` terminates the process |
+//! | Data directory layout | `disk/layout.rs`, `disk/directory.rs`; `disk/relocate.rs` moves data from earlier releases under `member` |
+//! | Locking the data directory against a second server | `disk/lock.rs` |
+//! | Creating and opening WAL files, and when O_DIRECT is used | `disk/segments.rs` |
+//! | Log line format | `log/mod.rs` |
+//! | Resolving `--log-outputs` names to files | `log/sink.rs` |
+//! | Log outputs and their write failures, such as on a full disk | `log/outputs.rs` |
+//! | Log rotation | `log/rotation.rs` |
+//! | Slow or blocked log outputs | `log/queue.rs` |
+//! | Signal handling and systemd notifications | `os/signals.rs`, `os/systemd.rs` |
+//! | Handshake time and size limits | `tls/shard.rs` |
 
 pub mod disk;
 pub mod grpc_client;

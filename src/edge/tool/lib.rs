@@ -1,17 +1,18 @@
-//! What the commands of `etchd` and of `etchd-backup` are made of.
+//! Shared building blocks for the `etchd` and `etchd-backup` subcommands.
 //!
-//! Owns: how they read their arguments, reach servers, and print.
-//! Always true: a variable of etcdctl that says where a request goes is followed or refused. If an endpoint
-//! uses TLS, credentials go without it only to addresses that the user has named.
-//! Not here: the commands and their tables (`cli`, `member`, `backup`), and the flags of the server.
+//! Owns: argument parsing, server connections and output.
+//! Always true: an etcdctl environment variable that determines where a request goes is either honoured or
+//! rejected. If an endpoint uses TLS, credentials are sent in plaintext only to addresses that the user
+//! specified.
+//! Not here: the subcommands and their tables (`cli`, `member`, `backup`), and server flags.
 //!
-//! | module | what it does | what is elsewhere |
+//! | module | purpose | out of scope |
 //! |---|---|---|
-//! | `command.rs` | the form of a table of commands, the rows that they share, and help pages | the tables |
-//! | `command_line.rs`, `spans.rs` | read arguments, and spans of time | what they mean |
-//! | `remote.rs` | etcdctl's flags and variables, the choice of a server, and calls | the connection |
-//! | `messages.rs` | the fields of etcd's answers that are read | requests |
-//! | `output.rs`, `units.rs` | printing, words for a shell, and short forms of numbers | |
+//! | `command.rs` | the command table structure, shared rows, and help pages | the tables |
+//! | `command_line.rs`, `spans.rs` | parse arguments and durations | their meaning |
+//! | `remote.rs` | etcdctl's flags and environment variables, endpoint selection, and RPCs | the connection |
+//! | `messages.rs` | the etcd response fields that subcommands read | requests |
+//! | `output.rs`, `units.rs` | printing, shell quoting, and compact number formats | |
 #![deny(unsafe_code)]
 
 pub mod command;

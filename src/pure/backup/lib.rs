@@ -1,32 +1,32 @@
-//! The decisions of `etchd-backup`: what a run stores, what can be restored, and the state at a revision.
+//! The logic of `etchd-backup`: what to store, what can be restored, and the state at a revision.
 //!
-//! Owns: the format of a backup, which `schema/backup.md` describes.
-//! Always true: a chain has one unbroken history of one cluster, and no object ends inside a revision.
-//! Not here: connections, places, compression and encryption (`edge/backup/`).
+//! Owns: the backup format, specified in `schema/backup.md`.
+//! Always true: a chain holds one contiguous history of one cluster, and no revision is split across objects.
+//! Not here: connections, backup storage, compression and encryption (`edge/backup/`).
 //!
-//! | module | what it does | what is elsewhere |
+//! | module | purpose | out of scope |
 //! |---|---|---|
-//! | `names.rs` | the names of chains and objects | |
-//! | `changes.rs` | the contents of an object of changes | |
-//! | `run/` | the state machine of `etchd-backup run` | its threads |
-//! | `clock.rs` | the steady clock of a run, and what a time means after the clock of the machine was set | |
-//! | `catalogue.rs` | what the names in a place say: spans, gaps, and the objects that a restore needs | whether an object can be read |
+//! | `names.rs` | chain and object names | |
+//! | `changes.rs` | the contents of a change object | |
+//! | `run/` | the `etchd-backup run` state machine | its threads |
+//! | `clock.rs` | the backup process's monotonic clock, and interpreting times after a system clock step | |
+//! | `catalogue.rs` | derives restorable ranges, gaps, and the objects that a restore needs from object names | whether an object is readable |
 //! | `table.rs` | the keys at one revision, and a snapshot of them | |
-//! | `ttls.rs` | which TTL a restored lease gets | when a run asks for it |
-//! | `replay.rs` | the state that the objects of one chain give | how objects are fetched |
-//! | `lineage.rs` | whether two chains share a history | what each command does about it |
-//! | `choice.rs` | which chain gives the state at a point, or why none may be chosen | the texts for the user |
-//! | `retention.rs` | what has expired, and which last states stay | |
+//! | `ttls.rs` | the TTLs of restored leases | when they are queried |
+//! | `replay.rs` | rebuilds the state from one chain's objects | fetching objects |
+//! | `lineage.rs` | whether two chains share a history | how each subcommand reacts |
+//! | `choice.rs` | selects the chain for a restore point, or explains why none qualifies | user-facing messages |
+//! | `retention.rs` | what has expired, and which final states are kept | |
 //!
-//! # Where is it?
+//! # Where to find things
 //!
-//! | question | place |
+//! | topic | code |
 //! |---|---|
-//! | When does a new chain begin? | `run/chain.rs`, `run/recent.rs` |
-//! | When is a base taken, and why is it not stored at once? | `run/bases.rs` |
-//! | Which time does a revision get? | `run/chain.rs` |
-//! | How does a run notice that the place has lost an object? | `run/inventory.rs` |
-//! | When does a watch ask for fragments? | `run/watching.rs` |
+//! | When a new chain starts | `run/chain.rs`, `run/recent.rs` |
+//! | When a base snapshot is taken, and why its upload is deferred | `run/bases.rs` |
+//! | Assigning timestamps to revisions | `run/chain.rs` |
+//! | Detecting objects lost from backup storage | `run/inventory.rs` |
+//! | When a watch requests fragments | `run/watching.rs` |
 #![deny(unsafe_code)]
 
 pub mod catalogue;

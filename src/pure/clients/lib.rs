@@ -1,71 +1,71 @@
-//! What a shard does for its clients: their requests, their watches and the JSON gateway.
+//! A shard's client-facing logic: requests, watches and the JSON gateway.
 //!
-//! Owns: the calls and the watchers of a shard, and the order in which clients are served.
-//! Always true: a shard reads only published views, and changes data only through the sequencer.
-//! Not here: frames (`protocol`), and the log (`sequencer`).
+//! Owns: a shard's calls and watchers, and the order in which clients are served.
+//! Always true: a shard reads only published views, and modifies data only through the sequencer.
+//! Not here: framing (`protocol`), and the WAL (`sequencer`).
 //!
-//! | module | what it does | what is elsewhere |
+//! | module | purpose | out of scope |
 //! |---|---|---|
-//! | `watch/` | the watchers of a shard and the queues of their events | connections |
-//! | `gateway/` | the JSON gateway: paths, and JSON to protobuf and back | connections |
-//! | `front/` | the clients of one shard: `connections`, the `calls` that wait or read for long, the `services` and `locks` with all RPCs, whose work `schedule` orders and `record` counts | the log, other shards |
+//! | `watch/` | a shard's watchers and their event queues | connections |
+//! | `gateway/` | the JSON gateway: routing, and conversion between JSON and protobuf | connections |
+//! | `front/` | a shard's clients: `connections`, waiting or long-running `calls`, RPC handlers in `services` and `locks`, scheduling in `schedule`, and accounting in `record` | the WAL, other shards |
 //!
-//! # Where is it?
+//! # Where to find things
 //!
-//! | question | place |
+//! | topic | code |
 //! |---|---|
-//! | Which RPCs does a learner refuse? | the column `served_by` in `pure/state/api/rpcs.rs`; `front/events.rs`, `check`, refuses them |
-//! | Which requests run, and which wait, while no leader is known? | `front/run.rs`, `begin` |
-//! | What does an RPC do, and how is it answered? | `front/services/`, one file for each service; `front/locks/` has Lock and Election |
-//! | Which user makes a request, and what may that user do? | `front/identity.rs` (token or certificate), `pure/state/auth/rules.rs` (permissions), `pure/state/auth/grants.rs` (keys of all roles together) |
-//! | How is an answer sent, and what is in its header? | `front/request.rs`, `Responder` |
-//! | Which long read gets the next slice? | `front/calls/mod.rs`, `next_to_read`; `front/reads.rs` runs the slice |
-//! | Who waits for a previous version that is only on the disk? | `watch/unread.rs` |
-//! | When is an answer given up for lack of memory? | `front/headroom.rs` |
-//! | When is a login refused? | `front/services/auth.rs` |
-//! | Which checks does a request pass before it runs, when authentication is on? | `front/admission.rs`; a write is checked when it is applied, by `pure/state/apply/mod.rs`, `check_caller` |
-//! | What do Status, Alarm, Hash, Snapshot and MoveLeader answer? | `front/services/maintenance.rs` |
-//! | How large are the chunks of a RangeStream? | `front/calls/range_stream.rs` |
-//! | When does a read have to ask the leader? | `front/run.rs`; `front/services/freshness.rs` has what a read can demand |
-//! | When does a serializable read of a future revision wait? | `front/calls/early_reads.rs` |
-//! | When does a request wait behind other requests of its connection? | `front/connections/long_answers.rs` |
-//! | Where is a request counted, logged or traced? | `front/record/mod.rs` |
-//! | How is a slow request noticed? | `front/record/counters.rs`; `edge/member/shard/reports.rs` logs it |
-//! | Whose request is handled next, and how much of a turn does a client get? | `front/schedule/mod.rs` |
-//! | Who counts as one client, and how many writes may it have under way? | `front/schedule/shares.rs` |
-//! | When does a greedy client pause, and for how long? | `front/schedule/pace.rs`; `pure/state/usage/crowding.rs` says when the machine is crowded |
-//! | Which requests go first when a client has no share left? | the column `class` in `pure/state/api/rpcs.rs`; `front/schedule/mod.rs`, `may_go_first`, reads it |
-//! | What becomes of a write that waits for a leader when its client gives up? | `front/abandoned.rs` |
-//! | Which requests overtake waiting calls while no leader is known? | `front/overtaking.rs` |
-//! | How are requests counted for clients and prefixes, and which of them are sampled? | `front/record/meter.rs`; `pure/state/usage/board.rs` keeps the last hour |
-//! | What is in a line of the access log? | `front/record/access_log.rs`; `pure/sequencer/node/stages.rs` has the times of the log |
-//! | What happens to a client that does not read its answers? | `front/connections/connection.rs`, `is_stalled`; `front/pinned/mod.rs` bounds the compacted data that it keeps alive |
-//! | Which hosts and web pages (CORS) may send requests over HTTP, and which paths are redirected? | `front/http_policy.rs` |
-//! | How does a web page talk to the gateway over WebSocket? | `gateway/socket.rs` begins it, `pure/protocol/session/socket.rs` has the messages, `gateway/socket_text.rs` finds the requests in them |
-//! | Which silent connections are closed when descriptors run low? | `front/connections/registry.rs`, `poll_silent` |
-//! | Which path of the gateway is which RPC, and what do its header fields mean? | `gateway/head.rs`; the paths are in `pure/state/api/rpcs.rs` |
-//! | Which status of HTTP does an error of the gateway get? | `gateway/mod.rs` |
-//! | How does JSON become a request, and an answer JSON? | `gateway/read.rs`, `gateway/write.rs` |
-//! | How long does a stop wait for clients? | `front/drain.rs` |
-//! | Which watchers have a key in their range? | `watch/index.rs` |
-//! | Which events does a watcher get, with filters and `prev_kv`, and how does a slow one catch up? | `watch/flow.rs` |
-//! | When is a new watch refused, and which id does it get? | `watch/hub.rs`, `create` |
-//! | When do watches, other streams and waiting requests end with `no leader`? | `front/leaderless.rs` |
-//! | When does a watch end with the permission of its user? | `front/permitted.rs` |
-//! | When does a compaction end a watch? | `watch/flow.rs`; `watch/hub.rs` refuses new ones |
-//! | How are events encoded, and when are they cut into fragments? | `watch/event.rs`; `watch/flow.rs`, `queue`, decides on fragments |
-//! | When does a watcher get its periodic progress notification? | `watch/hub.rs` |
-//! | Which notifications follow a request for progress, for the consistent reads of Kubernetes? | `watch/eager.rs` |
-//! | In which order do thousands of connections get an event? | `front/fan_out.rs` |
-//! | When is a request for progress answered, so that the answer overtakes no event? | `watch/registry.rs`, `try_progress` |
-//! | Which id does a lease get if the client names none? | `front/services/lease.rs` |
-//! | How does a stream of keepalives keep its order, and slow a client down that does not read? | `front/services/lease.rs` |
-//! | What wakes a client that waits for a lock? | `front/locks/steps.rs` |
-//! | Which client gets a lock next? | `front/locks/contender.rs`; `front/locks/waiting_lines.rs` finds the key ahead of a waiter |
-//! | How does an observer of an election hear of leaders? | `front/locks/election.rs`; `pure/state/apply/marks.rs` has the revisions that it skips |
-//! | What becomes of the lock or the candidacy of a client that goes away? | `front/locks/withdrawal.rs` has the rule; `front/context.rs`, `withdraw`, follows it |
-//! | Which connection sends next? | `front/connections/output.rs` |
-//! | How many requests may a shard have at the sequencer? | `front/sequencer.rs` |
+//! | RPCs that a learner rejects | the `served_by` column in `pure/state/api/rpcs.rs`; `check` in `front/events.rs` enforces it |
+//! | Which requests run or wait while there is no leader | `begin` in `front/run.rs` |
+//! | RPC handlers | `front/services/`, one file per service; `front/locks/` has Lock and Election |
+//! | Authentication and authorization (RBAC) | `front/identity.rs` (token or certificate), `pure/state/auth/rules.rs` (permissions), `pure/state/auth/grants.rs` (merged key ranges of all roles) |
+//! | Sending a response and filling in its header | `Responder` in `front/request.rs` |
+//! | Scheduling long reads | `next_to_read` in `front/calls/mod.rs`; `front/reads.rs` runs the slice |
+//! | Waiting for a previous version that is only on disk | `watch/unread.rs` |
+//! | Aborting a response under memory pressure | `front/headroom.rs` |
+//! | Rejected logins | `front/services/auth.rs` |
+//! | Request admission when authentication is enabled | `front/admission.rs`; `check_caller` in `pure/state/apply/mod.rs` checks writes at apply time |
+//! | Status, Alarm, Hash, Snapshot and MoveLeader | `front/services/maintenance.rs` |
+//! | RangeStream chunk size | `front/calls/range_stream.rs` |
+//! | When a read must contact the leader | `front/run.rs`; `front/services/freshness.rs` has the freshness that a read can require |
+//! | When a serializable read of a future revision waits | `front/calls/early_reads.rs` |
+//! | When a request queues behind others on its connection | `front/connections/long_answers.rs` |
+//! | Request counting, logging and tracing | `front/record/mod.rs` |
+//! | Detecting a slow request | `front/record/counters.rs`; `edge/member/shard/reports.rs` logs it |
+//! | Request scheduling, and each client's share of a loop iteration | `front/schedule/mod.rs` |
+//! | Client identity, and its limit on in-flight writes | `front/schedule/shares.rs` |
+//! | Throttling greedy clients | `front/schedule/pace.rs`; `pure/state/usage/crowding.rs` detects CPU contention |
+//! | Priority requests from a client that has used up its share | the `class` column in `pure/state/api/rpcs.rs`; `may_go_first` in `front/schedule/mod.rs` reads it |
+//! | Cancelling a write that is waiting for a leader | `front/abandoned.rs` |
+//! | Requests that bypass waiting calls while there is no leader | `front/overtaking.rs` |
+//! | Usage accounting and sampling per client and prefix | `front/record/meter.rs`; `pure/state/usage/board.rs` keeps the last hour |
+//! | Access log fields | `front/record/access_log.rs`; `pure/sequencer/node/stages.rs` has the WAL and commit timings |
+//! | Clients that do not read their responses | `is_stalled` in `front/connections/connection.rs`; `front/pinned/mod.rs` limits the compacted data that they pin |
+//! | Allowed HTTP hosts, CORS origins and redirects | `front/http_policy.rs` |
+//! | The gateway over WebSocket | `gateway/socket.rs` upgrades the connection, `pure/protocol/session/socket.rs` handles messages, and `gateway/socket_text.rs` extracts the requests |
+//! | Closing idle connections when file descriptors run low | `poll_silent` in `front/connections/registry.rs` |
+//! | Gateway routes and headers | `gateway/head.rs`; the paths are in `pure/state/api/rpcs.rs` |
+//! | HTTP status codes for gateway errors | `gateway/mod.rs` |
+//! | Decoding JSON requests and encoding JSON responses | `gateway/read.rs`, `gateway/write.rs` |
+//! | How long shutdown waits for clients | `front/drain.rs` |
+//! | Finding the watchers whose range contains a key | `watch/index.rs` |
+//! | Event delivery with filters and `prev_kv`, and catch-up for slow watchers | `watch/flow.rs` |
+//! | Rejecting new watches, and assigning watch IDs | `create` in `watch/hub.rs` |
+//! | Failing watches, other streams and waiting requests with `no leader` | `front/leaderless.rs` |
+//! | Cancelling a watch when its user loses permission | `front/permitted.rs` |
+//! | Cancelling a watch after a compaction | `watch/flow.rs`; `watch/hub.rs` rejects new watches |
+//! | Event encoding and fragmentation | `watch/event.rs`; `queue` in `watch/flow.rs` decides when to fragment |
+//! | Periodic progress notifications | `watch/hub.rs` |
+//! | Extra notifications after a progress request, for Kubernetes consistent reads | `watch/eager.rs` |
+//! | Fan-out order across thousands of connections | `front/fan_out.rs` |
+//! | Ordering a progress response after pending events | `try_progress` in `watch/registry.rs` |
+//! | Generating a lease ID when the client gives none | `front/services/lease.rs` |
+//! | Ordering and backpressure on keepalive streams | `front/services/lease.rs` |
+//! | Waking a lock waiter | `front/locks/steps.rs` |
+//! | Which client acquires a lock next | `front/locks/contender.rs`; `front/locks/waiting_lines.rs` finds the key ahead of a waiter |
+//! | Notifying an election observer of leaders | `front/locks/election.rs`; `pure/state/apply/marks.rs` has the revisions that it skips |
+//! | Cleaning up a departed client's lock or candidacy | `front/locks/withdrawal.rs` defines the rule; `withdraw` in `front/context.rs` applies it |
+//! | Which connection sends next | `front/connections/output.rs` |
+//! | A shard's limit on in-flight sequencer requests | `front/sequencer.rs` |
 #![deny(unsafe_code)]
 
 pub mod front;

@@ -1,43 +1,43 @@
-//! How members agree on one order of entries.
+//! Consensus: how members agree on the order of entries.
 //!
-//! Owns: Raft's state, the format of the log, the members, and the protocol between them.
-//! Always true: a message leaves only when the disk has what it speaks for.
+//! Owns: the Raft state, the WAL format, membership, and the peer protocol.
+//! Always true: a message is sent only after the state it depends on is durable.
 //! Not here: what an entry means (`state`), and when it is proposed (`sequencer`).
 //!
-//! | module | what it does | what is elsewhere |
+//! | module | purpose | out of scope |
 //! |---|---|---|
-//! | `peer_wire/` | the bytes of messages between members | connections |
-//! | `peers/` | etcd's peer protocol without sockets: which member connects to which, and what goes on which connection | what a message does, what a snapshot contains |
-//! | `cluster/` | the members: their ids, how they change, and how the first ones are found by DNS or a discovery service | Raft's progress |
-//! | `raft/` | terms, votes, the leader, and the order of entries; the algorithm is the crate `raft` | what an entry means |
-//! | `wal/` | the format of the write-ahead log, its batches, and recovery | files |
+//! | `peer_wire/` | peer message encoding | connections |
+//! | `peers/` | etcd's peer protocol, sans I/O: which member dials which, and what each connection carries | message handling, snapshot contents |
+//! | `cluster/` | member IDs, membership changes, and bootstrap through DNS or a discovery service | Raft progress |
+//! | `raft/` | terms, votes, leadership and entry order, on top of the `raft` crate | what an entry means |
+//! | `wal/` | the write-ahead log's format, batching and recovery | files |
 //!
-//! # Where is it?
+//! # Where to find things
 //!
-//! | question | place |
+//! | topic | code |
 //! |---|---|
-//! | When does the leader confirm a ReadIndex? | `raft/reads.rs` |
-//! | What is written to the log, and which old segments are reused or removed? | `wal/writer.rs` |
-//! | What is cut off from the log after a crash, and what counts as damage? | `wal/recovery.rs` |
-//! | When is a new member refused because its id or its URL exists, or because there are too many learners? | `cluster/change.rs`, when the entry is applied |
-//! | How are the ids of members and of the cluster computed? | `cluster/mod.rs` |
-//! | Which settings does the crate `raft` get, such as pre-vote? | `raft/elections.rs` |
-//! | When does a member stand for election, and when is a leader's disk stuck? | `raft/elections.rs` |
-//! | When may the only voter elect itself, and whom does it ignore? | `raft/sole_voter.rs` |
-//! | When does a member forward a write to the leader, and how many may be under way? | `raft/proposals.rs` |
-//! | Which messages go to another member, on which connection? | `peers/sending.rs` |
-//! | When is a connection to another member opened, and when is an attempt given up? | `peers/receiving.rs` asks for streams, `peers/members.rs` picks the URL, and `peers/connections.rs` has the deadlines; `edge/platform/net/dial.rs` connects, and `testing/world/dials.rs` does so in the simulator |
-//! | Which connections do keepalives and other questions to a member share? | `peers/asking.rs`; `peers/serving.rs` keeps the answers in order |
-//! | How much does the leader send a slow member, and when does it try a failed snapshot again? | `raft/flow.rs` |
-//! | When does the log warn of another member's clock? | `peers/probes.rs` |
-//! | What follows when a connection to another member ends, and when is that member gone? | `peers/mod.rs`, `end`; `peers/members.rs`, `take_gone` |
-//! | Which requests of other members are refused? | `peers/gate.rs` |
-//! | Which entries are kept for members that lag? | `raft/progress.rs`, `may_forget`; `pure/sequencer/node/storage/memory.rs` says how much memory they get |
-//! | When does a member get a snapshot instead of entries? | `raft/log.rs` tells the crate `raft` that the entries are gone |
-//! | What does `/version` say? | `cluster/mod.rs`, `versions` |
-//! | Which messages of other members are refused before Raft sees them? | `raft/check.rs` |
-//! | Which bytes and checksums does the log have? | `wal/format.rs` |
-//! | How is a message of Raft encoded? | `peer_wire/message.rs`; `peer_wire/stream.rs` has the two kinds of streams |
+//! | ReadIndex confirmation on the leader | `raft/reads.rs` |
+//! | WAL contents, and recycling or deleting old segments | `wal/writer.rs` |
+//! | Truncating a torn WAL tail after a crash, and detecting corruption | `wal/recovery.rs` |
+//! | Rejecting a new member for a duplicate ID or URL, or too many learners | `cluster/change.rs`, at apply time |
+//! | Computing member and cluster IDs | `cluster/mod.rs` |
+//! | Configuration of the `raft` crate, such as pre-vote | `raft/elections.rs` |
+//! | Starting elections, and detecting a stalled disk on the leader | `raft/elections.rs` |
+//! | When a sole voter may elect itself, and which peers it ignores | `raft/sole_voter.rs` |
+//! | Forwarding writes to the leader, and their in-flight limit | `raft/proposals.rs` |
+//! | Routing peer messages to connections | `peers/sending.rs` |
+//! | Dialing peers, and connect timeouts | `peers/receiving.rs` requests streams, `peers/members.rs` picks the URL, and `peers/connections.rs` has the deadlines; `edge/platform/net/dial.rs` connects, or `testing/world/dials.rs` in the simulator |
+//! | Connection sharing for keepalives and other peer requests | `peers/asking.rs`; `peers/serving.rs` keeps responses in order |
+//! | Flow control for slow members, and snapshot retries | `raft/flow.rs` |
+//! | Peer clock drift warnings | `peers/probes.rs` |
+//! | Handling a closed peer connection, and detecting a dead member | `end` in `peers/mod.rs`; `take_gone` in `peers/members.rs` |
+//! | Rejected peer requests | `peers/gate.rs` |
+//! | Retaining entries for lagging members | `may_forget` in `raft/progress.rs`; `pure/sequencer/node/storage/memory.rs` sets their memory budget |
+//! | Sending a snapshot instead of entries | `raft/log.rs` tells the `raft` crate that the entries are gone |
+//! | The `/version` response | `versions` in `cluster/mod.rs` |
+//! | Validating peer messages before Raft sees them | `raft/check.rs` |
+//! | WAL byte layout and checksums | `wal/format.rs` |
+//! | Raft message encoding | `peer_wire/message.rs`; `peer_wire/stream.rs` has the two stream types |
 #![deny(unsafe_code)]
 
 pub mod cluster;

@@ -1,46 +1,46 @@
 //! The replicated state, the requests that change it, and its checkpoints.
 //!
-//! Owns: etcd's API as types, users, leases, and the applying of entries.
+//! Owns: the etcd API types, users, leases, and applying entries.
 //! Always true: every member has the same state after the same entry.
-//! Not here: the order of entries (`consensus`), and connections (`clients`).
+//! Not here: entry ordering (`consensus`), and connections (`clients`).
 //!
-//! | module | what it does | what is elsewhere |
+//! | module | purpose | out of scope |
 //! |---|---|---|
-//! | `api/` | the table of RPCs, their messages, the checks of requests, the statuses, and the payloads of log entries | connections, storage |
-//! | `auth/` | users, roles, and the rules that every request and every entry has to pass | how users prove who they are |
-//! | `credentials/` | passwords (bcrypt), simple tokens and JWT | what a user may do |
-//! | `lease/` | the leases and their keys, which are replicated, and their deadlines, which only the leader keeps | the key space |
-//! | `checkpoint/` | how the state is written to disk and read back | when a checkpoint is due |
+//! | `api/` | the RPC table, messages, request validation, statuses, and log entry payloads | connections, storage |
+//! | `auth/` | RBAC: users, roles, and the authorization rules for every request and entry | authentication |
+//! | `credentials/` | passwords (bcrypt), simple tokens and JWT | authorization |
+//! | `lease/` | leases and their keys (replicated), and their deadlines (leader only) | the key space |
+//! | `checkpoint/` | writes the state to disk and loads it | checkpoint triggers |
 //! | `apply/` | the only code that changes replicated state | clients, disks |
-//! | `shadow.rs` | the verdict of a shadow, as a message and as a file | how it is found (`sequencer`) |
-//! | `usage/` | the heaviest clients and prefixes, the sizes of prefixes, and what each client has open | who is served next |
+//! | `shadow.rs` | a shadow's verdict, as a message and as a file | the comparison (`sequencer`) |
+//! | `usage/` | the heaviest clients and prefixes, prefix sizes, and each client's open resources | scheduling |
 //!
-//! # Where is it?
+//! # Where to find things
 //!
-//! | question | place |
+//! | topic | code |
 //! |---|---|
-//! | Which RPCs are there, and which permission does each need? | `api/rpcs.rs` |
-//! | When does a transaction change a key twice? | `api/validate/overlap.rs` |
-//! | Which fields of a request are refused, such as an empty key or too many operations, and in which order? | `api/validate.rs` |
-//! | When is a request too large? | `api/log_payload.rs`, `check_size`, for `--max-request-bytes`; `pure/protocol/session/rpc.rs` refuses longer messages before they are read |
-//! | Which error text belongs to which refusal? | `api/status.rs`; `apply/statuses.rs` for entries that fail |
-//! | Which changes of users and roles are refused, such as those of `root`, and when can authentication be turned on? | `auth/change.rs` |
-//! | How are passwords hashed and compared? | `credentials/password.rs` |
-//! | Which login is next, and how many run at a time? | `credentials/queue.rs`; `edge/platform/reactor/credentials.rs` has the threads |
-//! | How long is a token valid? | `credentials/simple.rs`, `credentials/jwt.rs` |
-//! | Which requests does an alarm refuse? | `apply/alarms.rs` |
-//! | How many bytes does a request count for the quota? | `api/cost.rs` |
-//! | When is a client over one of its limits? | `usage/client.rs`; `pure/clients/front/connections/watch_holding.rs` counts its watches |
-//! | How are the sizes of prefixes found? | `usage/size.rs` |
-//! | What does a put, a delete or another entry of the log change, and when does it fail? | `apply/mod.rs` |
-//! | How does a transaction compare, and what do its operations see? | `apply/txn.rs` |
-//! | How much memory does an operation take? | `apply/need.rs` |
-//! | When is a compaction refused? | `apply/mod.rs`, `compact` |
-//! | When does a lease end, and how fast are many expired leases revoked? | `lease/deadlines.rs` |
-//! | How are the keys of a revoked lease deleted, and which grants are refused? | `apply/mod.rs`, `RevokeRun` and `grant` |
-//! | How is an entry encoded, and how are the ids of requests made? | `api/log_payload.rs` |
-//! | Which format do the files of a checkpoint have, and how are they read? | `checkpoint/format.rs`, `checkpoint/restore.rs`; `schema/disk/` describes them |
-//! | How is a request decoded, and a response encoded? | `api/codec.rs`, `api/responses.rs` |
+//! | RPCs and their required permissions | `api/rpcs.rs` |
+//! | Detecting a transaction that modifies a key twice | `api/validate/overlap.rs` |
+//! | Request validation and its order, such as for an empty key or too many operations | `api/validate.rs` |
+//! | Request size limits | `check_size` in `api/log_payload.rs` for `--max-request-bytes`; `pure/protocol/session/rpc.rs` rejects larger messages before reading them |
+//! | Error messages for rejected requests | `api/status.rs`; `apply/statuses.rs` for failed entries |
+//! | Validating user and role changes, such as to `root`, and enabling authentication | `auth/change.rs` |
+//! | Password hashing and verification | `credentials/password.rs` |
+//! | Login queueing and concurrency | `credentials/queue.rs`; `edge/platform/reactor/credentials.rs` has the threads |
+//! | Token lifetime | `credentials/simple.rs`, `credentials/jwt.rs` |
+//! | Requests that an alarm blocks | `apply/alarms.rs` |
+//! | A request's cost against the quota | `api/cost.rs` |
+//! | Whether a client exceeds its limits | `usage/client.rs`; `pure/clients/front/connections/watch_holding.rs` counts its watches |
+//! | Computing prefix sizes | `usage/size.rs` |
+//! | Effects and failures of puts, deletes and other log entries | `apply/mod.rs` |
+//! | Transaction comparisons, and what a transaction's operations see | `apply/txn.rs` |
+//! | An operation's memory needs | `apply/need.rs` |
+//! | Rejected compactions | `compact` in `apply/mod.rs` |
+//! | Lease expiry, and the revocation rate limit | `lease/deadlines.rs` |
+//! | Deleting a revoked lease's keys, and rejecting grants | `RevokeRun` and `grant` in `apply/mod.rs` |
+//! | Entry encoding and request IDs | `api/log_payload.rs` |
+//! | Checkpoint file formats and loading | `checkpoint/format.rs`, `checkpoint/restore.rs`; `schema/disk/` specifies the formats |
+//! | Decoding requests and encoding responses | `api/codec.rs`, `api/responses.rs` |
 #![deny(unsafe_code)]
 
 pub mod api;

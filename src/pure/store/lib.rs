@@ -1,29 +1,29 @@
-//! The key space, and the layout of its records in memory and in files.
+//! The key space, and the layout of its records in memory and on disk.
 //!
 //! Owns: all versions of all keys.
 //! Always true: there is one writer, and readers on any thread see only published revisions.
-//! Not here: leases and permissions (`state`), and reading and writing files (`platform`).
+//! Not here: leases and permissions (`state`), and file I/O (`platform`).
 //!
-//! | module | what it does | what is elsewhere |
+//! | module | purpose | out of scope |
 //! |---|---|---|
-//! | `mvcc/` | the key space: all versions of all keys, ranges, cleaning after compactions, and its hash; `index` has the keys in order | deadlines of leases, permissions |
-//! | `revfile/` | the layout of record segments, which is the same in memory and on disk | what a record contains |
-//! | `files.rs` | the names of these files, and the jobs that are done to files | how a job is carried out |
+//! | `mvcc/` | the key space: key versions, ranges, cleaning after compaction, and hashing; `index` is the ordered key index | lease deadlines, permissions |
+//! | `revfile/` | the segment layout, which is identical in memory and in revision files | record contents |
+//! | `files.rs` | file names, and file I/O jobs | executing the jobs |
 //!
-//! # Where is it?
+//! # Where to find things
 //!
-//! | question | place |
+//! | topic | code |
 //! |---|---|
-//! | Which keys does a range return, in which order? | `mvcc/range.rs` |
-//! | How are keys found and counted, also at older revisions? | `mvcc/index/look.rs`; `mvcc/index/mod.rs` explains the tree |
-//! | When does the revision rise, and which version and create revision does a key get? | `mvcc/store.rs` |
-//! | Which revisions can still be read after a compaction? | `mvcc/view.rs`, `resolve` |
-//! | How much memory do the keys take, and what would a change add? | `mvcc/footprint.rs` |
-//! | What may the cleaner remove after a compaction? | `mvcc/clean.rs`; `edge/member/shard/sequencer.rs` collects what readers need |
-//! | When is a record in a mapped file read and checked? | `mvcc/records.rs`, `RecordRef`; `mvcc/cursor.rs` for walks in the order of revisions |
-//! | How is the hash of the data computed? | `mvcc/hash.rs` |
-//! | How does a start make the key space from the records? | `mvcc/load.rs` has the steps; `edge/platform/disk/loading.rs` has the threads |
-//! | What counts as the size of the data, in Status, in the metrics and for the quota? | `mvcc/segments.rs`, `bytes` |
+//! | Range results and their order | `mvcc/range.rs` |
+//! | Key lookup and counting, including at past revisions | `mvcc/index/look.rs`; `mvcc/index/mod.rs` explains the tree |
+//! | Incrementing the revision, and assigning a key's version and create revision | `mvcc/store.rs` |
+//! | Revisions that remain readable after a compaction | `resolve` in `mvcc/view.rs` |
+//! | Memory used by keys, and how much a write would add | `mvcc/footprint.rs` |
+//! | What the cleaner may remove after a compaction | `mvcc/clean.rs`; `edge/member/shard/sequencer.rs` collects what readers need |
+//! | Reading and verifying records in mapped files | `RecordRef` in `mvcc/records.rs`; `mvcc/cursor.rs` for scans in revision order |
+//! | Computing the data hash | `mvcc/hash.rs` |
+//! | Rebuilding the key space from records at startup | `mvcc/load.rs` has the steps; `edge/platform/disk/loading.rs` has the threads |
+//! | The database size used by Status, metrics and the quota | `bytes` in `mvcc/segments.rs` |
 #![deny(unsafe_code)]
 
 pub mod files;
