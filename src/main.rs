@@ -1,5 +1,4 @@
-//! The program `etchd`. It chooses the server or one of the other programs; `README.md` is the map of their
-//! crates.
+//! The `etchd` binary. It dispatches to the server or a subcommand; `README.md` maps their crates.
 
 use std::ffi::OsString;
 use std::path::Path;

@@ -14,7 +14,7 @@
 //! | `crc.rs`, `flipped.rs`, `varint.rs`, `prefetch.rs` | checksums of short inputs, locating a bit flip, short varints, and CPU prefetch hints | |
 //! | `time.rs`, `work.rs`, `prng.rs` | types for time and work budgets, and a seeded PRNG | the clock |
 //! | `workers.rs`, `sync.rs` | parallel work, and atomics that the model checker can replace | |
-//! | `simulated_disk.rs`, `skip.rs` | test support: a disk that loses power, skip reporting, and timing assertions | |
+//! | `simulated_disk.rs`, `skip.rs`, `generated_docs.rs` | test support: a disk that loses power, skip reporting, timing assertions, and the check of generated manual pages | |
 //! | `text.rs` | terminal text: wrapping at 80 columns, and escaping control characters | |
 //! | `types.rs` | numeric types: revision, term, log index and lease ID | |
 //! | `mesh/` | mailboxes, view publication, and epoch-based reclamation | message contents |

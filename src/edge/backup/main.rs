@@ -1,4 +1,4 @@
-//! The program `etchd-backup`.
+//! The `etchd-backup` binary.
 
 pub(crate) fn main() {
     let arguments: Vec<_> = std::env::args_os().skip(1).collect();
