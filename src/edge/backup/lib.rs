@@ -8,7 +8,7 @@
 //! | module | purpose | out of scope |
 //! |---|---|---|
 //! | `commands.rs`, `times.rs` | arguments, and human-readable times | |
-//! | `selection.rs`, `kubernetes.rs` | key selection, and identifying the Kubernetes object in a key | |
+//! | `selection.rs`, `kubernetes.rs` | key selection, and identifying the Kubernetes object stored under a key | |
 //! | `place/` | backup storage: directories and S3 | what is stored |
 //! | `envelope.rs` | each object's checksum, compression and encryption | its contents |
 //! | `run/` | `etchd-backup run`: threads, cluster RPCs, logging and metrics | scheduling |
