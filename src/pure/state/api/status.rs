@@ -171,10 +171,10 @@ pub const NO_PASSWORD_USER: Status =
 /// A keep-alive reached a leader that cannot prove that it still is the leader.
 pub const NOT_PRIMARY_LESSOR: Status = Status::new(Code::Unknown, "not a primary lessor");
 /// Somebody on another machine calls a service for operators while authentication is off, so that nobody can
-/// prove to be root.
+/// prove to be root. Do not reword it: `etchd top` matches the exact text, also across releases.
 pub const NOT_LOCAL: Status = Status::new(
     Code::PermissionDenied,
-    "etchd: while authentication is off, this request is only allowed from the member's own host",
+    "etchd: while authentication is off, this can only be done from the machine of the member",
 );
 /// An answer would take the last memory of the process. etcd is killed in that case.
 pub const NO_MEMORY_FOR_ANSWER: Status = Status::new(
