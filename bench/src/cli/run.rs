@@ -117,7 +117,7 @@ pub fn target_options() -> [Arg; 8] {
         Arg::new("insecure-skip-tls-verify")
             .long("insecure-skip-tls-verify")
             .action(ArgAction::SetTrue)
-            .help("Skip server certificate verification"),
+            .help("Do not verify the servers' certificates"),
         Arg::new("user").long("user").value_name("NAME[:PASSWORD]").help("User to authenticate as"),
         Arg::new("password")
             .long("password")

@@ -97,7 +97,7 @@ fn without_folder(command: &str) -> &str {
 fn list(keys: u64) {
     for group in GROUPS {
         for measurement in group.measurements {
-            let note = if measurement.when.is_asked() { " (only if asked for)" } else { "" };
+            let note = if measurement.when.is_asked() { " (optional)" } else { "" };
             for row in measurement.rows {
                 println!(
                     "{:<26} {}{note}",

@@ -484,7 +484,7 @@ async fn receive(shared: &Shared, link: usize, mut reader: Reader) -> String {
         let (bytes, unread) = match result {
             Ok(([], _)) => return "the server closed the connection".to_owned(),
             Ok(received) => received,
-            Err(error) => return format!("the connection is lost: {error}"),
+            Err(error) => return format!("connection lost: {error}"),
         };
         let now = shared.clock.now();
         let result = shared.worker(|worker| worker.handle_bytes(link, bytes, unread, now));

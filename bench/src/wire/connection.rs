@@ -336,7 +336,7 @@ impl<T: Copy> Connection<T> {
             bytes = rest;
         }
         if (self.is_leaving || self.next_stream > STREAM_LAST) && self.streams.is_empty() {
-            return Err("the connection takes no more calls");
+            return Err("the connection accepts no more requests");
         }
         Ok(())
     }
@@ -347,7 +347,7 @@ impl<T: Copy> Connection<T> {
         payload: &[u8],
         receiver: &mut impl Receiver<T>,
     ) -> Result<(), ConnectionError> {
-        const MALFORMED: ConnectionError = "the server sends a malformed frame";
+        const MALFORMED: ConnectionError = "the server sent a malformed frame";
         if self.block.is_some() != (head.kind == kind::CONTINUATION) {
             return Err(MALFORMED);
         }
@@ -380,7 +380,7 @@ impl<T: Copy> Connection<T> {
                 let code = number(payload)?;
                 self.end(
                     head.stream,
-                    Err((UNAVAILABLE, format!("the server has reset the call ({code})"))),
+                    Err((UNAVAILABLE, format!("the server reset the stream ({code})"))),
                     receiver,
                 );
             }
@@ -389,7 +389,11 @@ impl<T: Copy> Connection<T> {
                 let last = number(payload)? & 0x7fff_ffff;
                 let refused: Vec<u32> = self.streams.keys().copied().filter(|id| *id > last).collect();
                 for id in refused {
-                    self.end(id, Err((UNAVAILABLE, "the server closes the connection".to_owned())), receiver);
+                    self.end(
+                        id,
+                        Err((UNAVAILABLE, "the server is closing the connection".to_owned())),
+                        receiver,
+                    );
                 }
             }
             _ => {}
@@ -427,7 +431,7 @@ impl<T: Copy> Connection<T> {
         }
         // This bit means priority in HEADERS, but nothing in DATA.
         let plain = FrameHead { flags: head.flags & !flag::PRIORITY, ..head };
-        let data = frame::without_padding(plain, payload).map_err(|_| "the server sends malformed data")?;
+        let data = frame::without_padding(plain, payload).map_err(|_| "the server sent malformed data")?;
         let mut partial = std::mem::take(&mut stream.partial);
         if partial.is_empty() {
             let rest = messages(data, &mut stream.call, receiver)?;
@@ -457,7 +461,11 @@ impl<T: Copy> Connection<T> {
             }
         }
         if head.has(flag::END_STREAM) {
-            self.end(head.stream, Err((2, "the server's answer ends without a status".to_owned())), receiver);
+            self.end(
+                head.stream,
+                Err((2, "the server's response ended without a status".to_owned())),
+                receiver,
+            );
         }
         Ok(())
     }
@@ -468,7 +476,7 @@ impl<T: Copy> Connection<T> {
         payload: &[u8],
         receiver: &mut impl Receiver<T>,
     ) -> Result<(), ConnectionError> {
-        const MALFORMED: ConnectionError = "the server sends malformed headers";
+        const MALFORMED: ConnectionError = "the server sent malformed headers";
         let mut trailers = Trailers::default();
         let (stream, ends) = match self.block.take() {
             None => {
@@ -498,7 +506,7 @@ impl<T: Copy> Connection<T> {
                 Some(0) => Ok(()),
                 Some(code) => Err((code, plain(&trailers.text))),
                 None if trailers.is_http_ok => {
-                    Err((2, "the server's answer ends without a status".to_owned()))
+                    Err((2, "the server's response ended without a status".to_owned()))
                 }
                 None => Err((2, "the server does not speak gRPC".to_owned())),
             };
@@ -544,7 +552,7 @@ fn messages<'a, T>(
     while let Some(length) = message_bytes(bytes) {
         let Some((message, rest)) = bytes.split_at_checked(length) else { break };
         if message[0] != 0 {
-            return Err("the server compresses an answer, which was not asked for");
+            return Err("the server sent an unexpected compressed response");
         }
         receiver.message(call, &message[PREFIX_BYTES..]);
         bytes = rest;

@@ -13,7 +13,7 @@ use super::{ConnectionError, Receiver, Refusal, UNAVAILABLE, json};
 
 /// gRPC's code for an error without a better one.
 const UNKNOWN: u32 = 2;
-const MALFORMED: ConnectionError = "the server does not answer in HTTP/1.1";
+const MALFORMED: ConnectionError = "the server's response is not valid HTTP/1.1";
 
 /// The header fields that all requests have.
 pub struct Head(String);
@@ -125,7 +125,7 @@ impl<T: Copy> Gateway<T> {
     /// again.
     pub fn receive(&mut self, bytes: &[u8], receiver: &mut impl Receiver<T>) -> Result<(), ConnectionError> {
         self.input.extend_from_slice(bytes);
-        let current = self.current.as_mut().ok_or("the server answers without a request")?;
+        let current = self.current.as_mut().ok_or("the server sent an unsolicited response")?;
         if current.response.is_none() {
             current.response = take_response(&mut self.input).map_err(|_| MALFORMED)?;
         }
@@ -149,7 +149,7 @@ impl<T: Copy> Gateway<T> {
         if let Some(Current { call, refusal, .. }) = self.current.take_if(|_| is_whole) {
             receiver.end(call, refusal.map_or(Ok(()), Err));
             if !is_kept {
-                return Err("the server closes the connection");
+                return Err("the server is closing the connection");
             }
             self.start_waiting();
         }
@@ -168,7 +168,7 @@ impl<T> Current<T> {
         }
         let error = if json["error"].is_object() { &json["error"] } else { &json };
         let code = error["code"].as_u64().and_then(|code| u32::try_from(code).ok()).unwrap_or(UNKNOWN);
-        let other = || format!("the answer with HTTP status {status} is not the JSON of etcd's gateway");
+        let other = || format!("the response with HTTP status {status} is not etcd gateway JSON");
         self.refusal =
             Some(Refusal { code, text: error["message"].as_str().map_or_else(other, str::to_owned) });
     }
@@ -240,7 +240,7 @@ mod tests {
         assert_eq!((heard.messages.len(), heard.ends), (0, vec![(2, Err((3, "no".to_owned())))]));
         gateway.call(path::RANGE, &get, 3);
         let heard = answer(&mut gateway, &response(200, r#"{"kvs":[{"value":5}]}"#));
-        assert!(matches!(&heard.ends[..], [(3, Err((UNKNOWN, why)))] if why.contains("not the JSON")));
+        assert!(matches!(&heard.ends[..], [(3, Err((UNKNOWN, why)))] if why.contains("gateway JSON")));
     }
 
     #[test]

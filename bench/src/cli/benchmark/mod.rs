@@ -68,7 +68,7 @@ fn common() -> [Arg; 15] {
         file("cert", "Client certificate for mTLS"),
         file("key", "Private key of the client certificate"),
         file("cacert", "CA bundle for verifying server certificates"),
-        switch("insecure-skip-tls-verify", "Skip server certificate verification"),
+        switch("insecure-skip-tls-verify", "Do not verify the servers' certificates"),
         Arg::new("user").long("user").value_name("NAME:PASSWORD").help("User to authenticate as"),
         Arg::new("password")
             .long("password")

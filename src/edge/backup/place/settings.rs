@@ -71,7 +71,7 @@ impl Settings {
         };
         let description = match prefix.as_ref() {
             "" => format!("the bucket {name} at {storage}"),
-            path => format!("the path {path:?} of the bucket {name} at {storage}"),
+            path => format!("the path {path:?} in the bucket {name} at {storage}"),
         };
         let timeout = variable("AWS_TIMEOUT").map(|text| spans::parse(&text)).transpose();
         let timeout = timeout.map_err(|_| "AWS_TIMEOUT must be a duration such as 30s")?;

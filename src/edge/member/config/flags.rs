@@ -353,7 +353,13 @@ pub const FLAGS: &[Flag] = &[
         "0",
         "Operations per commit in bbolt, etcd's storage engine.",
     ),
-    works(Member, "max-txn-ops", Uint, "128", "Maximum number of operations in a transaction."),
+    works(
+        Member,
+        "max-txn-ops",
+        Uint,
+        "128",
+        "Reject transactions that contain more than this many operations.",
+    ),
     works(
         Member,
         "max-request-bytes",
@@ -467,7 +473,7 @@ pub const FLAGS: &[Flag] = &[
         "strict-reconfig-check",
         Bool,
         "true",
-        "Reject membership changes that would cause quorum loss.",
+        "Allow a membership change only if the cluster keeps its quorum afterwards.",
     ),
     works(
         Clustering,
@@ -855,7 +861,13 @@ pub const FLAGS: &[Flag] = &[
         "10m",
         "Interval between progress notifications for watches that request them.",
     ),
-    ignored(Features, "downgrade-check-time", Duration, "5s", "Interval between downgrade status checks."),
+    ignored(
+        Features,
+        "downgrade-check-time",
+        Duration,
+        "5s",
+        "How often to check whether a cluster downgrade has finished.",
+    ),
     works(
         Features,
         "warning-apply-duration",

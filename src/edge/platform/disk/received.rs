@@ -80,7 +80,7 @@ impl ReceivedFiles {
         if expected_bytes > 0 && memory.limit <= self.outgrown.load(Ordering::Relaxed) {
             return Err(io::Error::new(
                 io::ErrorKind::OutOfMemory,
-                "the last state did not fit into the memory",
+                "the previous snapshot did not fit in memory",
             ));
         }
         DirBuilder::new().mode(0o700).create(&self.folder)?;

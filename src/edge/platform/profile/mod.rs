@@ -74,7 +74,7 @@ impl Recording {
         match self.result.try_recv() {
             Ok(result) => Some(result),
             Err(TryRecvError::Empty) => None,
-            Err(TryRecvError::Disconnected) => Some(Err("the profiler has failed".to_owned())),
+            Err(TryRecvError::Disconnected) => Some(Err("the profiler failed".to_owned())),
         }
     }
 }

@@ -45,9 +45,9 @@ impl fmt::Display for Error {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Error::Malformed => f.write_str("malformed message"),
-            Error::Value => f.write_str("a message with a value that has no meaning here"),
-            Error::Gap => f.write_str("appended entries do not follow each other"),
-            Error::Frame(kind) => write!(f, "unknown type of frame {kind}"),
+            Error::Value => f.write_str("a message contains an invalid value"),
+            Error::Gap => f.write_str("appended entries are not consecutive"),
+            Error::Frame(kind) => write!(f, "unknown frame type {kind}"),
             Error::TooLarge => f.write_str("message is too large"),
         }
     }

@@ -56,7 +56,7 @@ impl Process {
             // One descriptor was open only for the counting.
             u64::try_from(descriptors.saturating_sub(1)).unwrap_or(u64::MAX),
         )
-        .ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, "/proc has an unknown form"))
+        .ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, "unexpected /proc format"))
     }
 
     /// The metrics while the server starts: no leader is known, and nothing has been counted yet.
