@@ -37,7 +37,7 @@ fn scaled(unit: Unit, rounds: &[f64]) -> (f64, f64, &'static str) {
         (Unit::Count, _) => (1.0, "times"),
         (Unit::PerSecond, _) => (1.0, "/s"),
         (Unit::Multiple, _) => (1.0, "x"),
-        (Unit::RoundTrips, _) => (1.0, "trips"),
+        (Unit::RoundTrips, _) => (1.0, "RTT"),
     };
     (with_digits(value / size, 2, f64::round), size, name)
 }

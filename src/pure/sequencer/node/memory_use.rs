@@ -96,6 +96,6 @@ impl MemoryUse {
     /// Says that something does not fit, with both figures.
     pub fn shortage(self, what: &str) -> String {
         let (needed, limit) = (self.needed().div_ceil(1 << 20), self.limit >> 20);
-        format!("{what} needs about {needed} MiB of memory, and this process may have {limit} MiB")
+        format!("{what} needs about {needed} MiB of memory, but the memory limit is {limit} MiB")
     }
 }

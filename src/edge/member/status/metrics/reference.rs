@@ -36,7 +36,7 @@ fn all_families() -> BTreeMap<String, MetricFamily> {
     let (board, mut period) = (Board::default(), Period::default());
     period.clients.add(b"client", &[1; 5]);
     period.prefixes.add(b"/prefix/", &[1; 5]);
-    board.add(0, Duration::ZERO, period, &[], Monotonic(0));
+    board.add(0, Duration::from_secs(1), period, &[], Monotonic(0));
     families.0.extend(usage::collect(&board, true, Monotonic(0)).0);
     families.0.into_iter().map(|family| (family.name().to_owned(), family)).collect()
 }

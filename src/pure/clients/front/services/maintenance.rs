@@ -35,16 +35,17 @@ pub(crate) fn status(request: &mut Request<'_>) -> HandlerResult {
     let alarms = view.shown_alarms(config.member_id, kind::NONE);
     let full_disk = view.full_disk.map(|disk| {
         let disk = match disk {
-            Disk::Log => "the log",
-            Disk::Data => "the data",
+            Disk::Log => "the WAL",
+            Disk::Data => "the data directory",
         };
-        format!("no space on the disk of {disk}: at least {} MiB have to be free", ROOM_AGAIN_BYTES >> 20)
+        // Released versions of `etchd top` match the first words of this error and the next.
+        format!(
+            "no space on the disk that holds {disk}: at least {} MiB must be free",
+            ROOM_AGAIN_BYTES >> 20
+        )
     });
     let full_memory = view.full_memory.map(|memory| {
-        format!(
-            "no space in memory: the data has come close to the {} MiB that the process may have",
-            memory.limit >> 20
-        )
+        format!("no space in memory: the data is approaching the memory limit of {} MiB", memory.limit >> 20)
     });
     let response = StatusResponse {
         header: admitted.newest_header(),
