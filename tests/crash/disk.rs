@@ -113,7 +113,7 @@ fn told_of(client: &mut Client, port: u16) -> [bool; 4] {
     let is_unhealthy = ask(port, "/health").contains(r#"{"health":"false","reason":"ALARM NOSPACE"}"#);
     let is_told = errors.iter().any(|error| {
         error.starts_with(b"no space on the disk that holds the ")
-            && error.ends_with(b": at least 40 MiB have to be free")
+            && error.ends_with(b": at least 40 MiB must be free")
     });
     [is_told, full.count() == 1, is_listed, is_unhealthy]
 }
