@@ -206,6 +206,7 @@ impl AppendBuf {
     }
 
     /// The number of bytes that have been written so far.
+    #[inline]
     pub fn len(&self) -> usize {
         self.len.load(Ordering::Acquire)
     }

@@ -37,6 +37,7 @@ impl Histogram {
     }
 
     /// Counts a value. A value that equals a bound belongs to the bucket that ends there.
+    #[inline]
     pub fn observe(&mut self, value: f64) {
         self.observe_many(value, 1);
     }
@@ -51,6 +52,7 @@ impl Histogram {
     }
 
     /// Counts a duration, in seconds.
+    #[inline]
     pub fn observe_duration(&mut self, duration: Duration) {
         self.observe(duration.as_secs_f64());
     }

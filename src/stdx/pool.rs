@@ -277,6 +277,7 @@ impl Drop for Pool {
     }
 }
 
+#[inline]
 fn lock(shared: &Shared, size: usize) -> MutexGuard<'_, Size> {
     shared.sizes[size / STEP - 1].lock().unwrap_or_else(PoisonError::into_inner)
 }

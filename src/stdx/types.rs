@@ -17,6 +17,7 @@ pub struct Term(pub u64);
 
 impl LogIndex {
     /// The index after this one.
+    #[inline]
     pub fn next(self) -> LogIndex {
         LogIndex(self.0.checked_add(1).expect("the log ends before 2^64"))
     }

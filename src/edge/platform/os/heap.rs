@@ -84,6 +84,16 @@ fn is_for_nodes(layout: Layout) -> bool {
     layout.align() == NODES_ALIGNMENT && layout.size() >= NODES_BYTES_MIN
 }
 
+/// Allocates a block that no list has. It is not inlined, so that the fast path saves no registers.
+///
+/// # Safety
+/// The layout is not empty.
+#[inline(never)]
+unsafe fn alloc_new(layout: Layout) -> *mut u8 {
+    // SAFETY: the caller promises that.
+    if is_for_nodes(layout) { map(layout) } else { unsafe { System.alloc(outer(layout)) } }
+}
+
 #[cold]
 fn map(layout: Layout) -> *mut u8 {
     huge_pages::map(layout.size()).map_or(null_mut(), NonNull::as_ptr)
@@ -121,15 +131,25 @@ impl Lists {
     unsafe fn keep(&self, class: usize, block: *mut u8) {
         let Some(room) = self.room.get().checked_sub(bytes_of(class)) else {
             // SAFETY: the caller promises that.
-            unsafe { System.dealloc(block, layout_of(class)) };
-            if self.is_kept.get() {
-                self.evict();
-            }
-            return;
+            return unsafe { self.overflow(class, block) };
         };
         self.room.set(room);
         // SAFETY: the smallest block has room for an address, and all are aligned for one.
         unsafe { block.cast::<*mut u8>().write(self.first[class].replace(block)) };
+    }
+
+    /// Frees a block for which the lists have no space. It is not inlined, so that the fast path saves no
+    /// registers.
+    ///
+    /// # Safety
+    /// As for [`Lists::keep`].
+    #[inline(never)]
+    unsafe fn overflow(&self, class: usize, block: *mut u8) {
+        // SAFETY: the caller promises that.
+        unsafe { System.dealloc(block, layout_of(class)) };
+        if self.is_kept.get() {
+            self.evict();
+        }
     }
 
     /// Makes room. The classes take turns, so that those which are not needed any more are empty in the end.
@@ -156,12 +176,9 @@ impl Lists {
 unsafe impl GlobalAlloc for Heap {
     #[inline]
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
-        if is_for_nodes(layout) {
-            return map(layout);
-        }
         let kept = class_of(layout).and_then(|class| LISTS.with(|lists| lists.take(class)));
         // SAFETY: the caller promises that the layout is not empty.
-        kept.unwrap_or_else(|| unsafe { System.alloc(outer(layout)) })
+        kept.unwrap_or_else(|| unsafe { alloc_new(layout) })
     }
 
     #[inline]

@@ -316,6 +316,7 @@ impl Clients {
     }
 
     /// When [`Clients::turn`] has to be called, unless something else happens before.
+    #[inline]
     pub fn next_timeout(&self) -> Option<Monotonic> {
         let handshake =
             self.handshakes.front().map(|(since, _)| *since + Duration::from_secs(HANDSHAKE_SECONDS));
@@ -471,6 +472,7 @@ impl Clients {
     }
 
     /// The next event.
+    #[inline]
     pub fn poll(&mut self) -> Option<Event> {
         self.events.pop_front()
     }

@@ -203,6 +203,7 @@ impl Peers {
     }
 
     /// Returns the next change to report.
+    #[inline]
     pub fn poll_news(&mut self) -> Option<News> {
         self.core.members.news.pop_front()
     }

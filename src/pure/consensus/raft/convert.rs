@@ -50,6 +50,7 @@ pub(super) fn snapshot_back(snapshot: &eraftpb::Snapshot) -> SnapshotMeta {
     }
 }
 
+#[inline]
 pub(super) fn entry(entry: Entry) -> eraftpb::Entry {
     eraftpb::Entry {
         term: entry.term.0,

@@ -48,6 +48,7 @@ impl Log {
         }
     }
 
+    #[inline]
     pub(super) fn last(&self) -> (Term, LogIndex) {
         self.entries.back().map_or(self.before, |entry| (entry.term, entry.index))
     }

@@ -95,6 +95,7 @@ impl Receiver {
     }
 
     /// The next job, if none is being carried out.
+    #[inline]
     pub fn poll_job(&mut self) -> Option<ReceiveJob> {
         if self.is_waiting {
             return None;

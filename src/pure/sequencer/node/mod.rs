@@ -624,6 +624,7 @@ impl Node {
     }
 
     /// The next effect. Effects have to be carried out in this order.
+    #[inline]
     pub fn poll_effect(&mut self) -> Option<Effect> {
         #[cfg(any(test, feature = "testing"))]
         self.core.message_log.note_effect(self.core.effects.front());
@@ -698,6 +699,7 @@ impl Node {
     }
 
     /// True if a slice of cleaning would find work despite `oldest_pinned` (see [`Node::clean`]).
+    #[inline]
     pub fn wants_cleaning(&self, oldest_pinned: Option<Revision>) -> bool {
         let is_wanted = self.hashes.is_taking() || self.storage.wants_cleaning(&self.core, oldest_pinned);
         is_wanted && !self.core.applier.is_busy() && self.cleaning_wait.is_over()

@@ -68,6 +68,7 @@ impl LeaseTable {
     }
 
     /// The lease with this id.
+    #[inline]
     pub fn get(&self, id: LeaseId) -> Option<&Arc<Lease>> {
         self.leases.get(&id)
     }

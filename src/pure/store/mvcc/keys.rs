@@ -82,6 +82,7 @@ impl Keys {
         EntryRef::alloc(key, version, &self.pool)
     }
 
+    #[inline]
     pub(crate) fn hash(&self, key: &[u8]) -> KeyHash {
         let mut hasher = self.state.build_hasher();
         hasher.write(key);
@@ -109,6 +110,7 @@ impl Keys {
     }
 
     /// The entry that a hash probably belongs to. The key is not compared.
+    #[inline]
     pub(crate) fn guess(&self, hash: KeyHash) -> Option<EntryRef> {
         let kept = hash.kept();
         self.tables[hash.table()].find(spread(kept), |item| item.hash == kept).map(|item| item.entry)

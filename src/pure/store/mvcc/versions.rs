@@ -360,6 +360,7 @@ impl<'a> Entry<'a> {
     }
 
     /// The newest version, which may be a tombstone or not published yet. Only for the writer.
+    #[inline]
     pub(crate) fn newest(self) -> Version {
         self.newest_slot().read()
     }

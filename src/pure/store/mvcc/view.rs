@@ -150,6 +150,7 @@ impl KvView {
     }
 
     /// The record at an address that came from this view, or from another one while this one was held.
+    #[inline]
     pub fn record(&self, addr: Addr) -> RecordRef {
         segments::record_at(&self.directory, addr)
     }

@@ -88,6 +88,7 @@ impl Calls {
         self.all.get_mut(key)
     }
 
+    #[inline]
     pub(crate) fn remove(&mut self, key: Key) -> Option<Call> {
         self.all.remove(key)
     }

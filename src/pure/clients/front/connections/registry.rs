@@ -80,6 +80,7 @@ impl Connections {
         self.live_plenty = most - most.div_ceil(SPARE_DESCRIPTORS_DIVISOR);
     }
 
+    #[inline]
     pub(crate) fn get_mut(&mut self, key: Key) -> Option<&mut Connection> {
         let slot = self.slots.get_mut(key.slot())?.as_deref_mut();
         slot.filter(|connection| connection.key == key)

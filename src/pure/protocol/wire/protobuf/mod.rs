@@ -256,6 +256,7 @@ pub fn packed_varints(bytes: &[u8], mut each: impl FnMut(u64)) -> Result<(), Dec
 }
 
 /// Checks that a field of type `string` is valid UTF-8, and gives its text.
+#[inline]
 pub fn text(bytes: &[u8]) -> Result<&str, DecodeError> {
     std::str::from_utf8(bytes).map_err(|_| DecodeError::InvalidUtf8)
 }
