@@ -61,7 +61,6 @@ impl Features {
             deferred_task_work: queue.defers_task_work(),
             multishot_receive: false,
             buffer_rings: false,
-            ..Features::ALL
         };
         let mut pool = match ReceivePool::register(&queue, 1, 1) {
             Ok(pool) => pool,
