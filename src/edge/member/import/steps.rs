@@ -60,9 +60,10 @@ pub struct Filled {
 impl fmt::Display for Filled {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Identity { cluster_id, member_id } = self.identity;
+        // Scripts take the ids and the revision from this line.
         write!(
             formatter,
-            "now member {member_id:x} of cluster {cluster_id:x}: data up to revision {}, leases {}",
+            "member {member_id:x} of cluster {cluster_id:x} now: all up to revision {}, leases {}",
             self.revision, self.leases
         )?;
         match self.entries {

@@ -69,7 +69,7 @@ fn a_server_finds_what_was_imported() {
     let scratch = Scratch::new("import");
     let request = request(&scratch, &[]);
     let report = carry_out(&request).unwrap_or_else(|failure| panic!("{}", failure.what));
-    let end = "cluster 1c45a069f3a1d796: data up to revision 32, leases 0, and 4 WAL entries to apply at the first \
+    let end = "cluster 1c45a069f3a1d796 now: all up to revision 32, leases 0, and 4 WAL entries to apply at the first \
                startup";
     assert!(report.ends_with(end), "{report}");
     let mode = fs::metadata(&request.data_dir).expect("it is there").permissions().mode();
