@@ -145,7 +145,7 @@ pub const COMMANDS: &[Command] = &[
     Command {
         name: "endpoint",
         arguments: "health",
-        summary: "Check whether servers are healthy (endpoint health).",
+        summary: "Check server health with 'endpoint health'.",
         examples: &["health --cluster --endpoints node1:2379"],
         rows: &[
             Word(

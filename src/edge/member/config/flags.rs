@@ -774,14 +774,14 @@ pub const FLAGS: &[Flag] = &[
         "metrics",
         Text,
         "basic",
-        "Level of detail in /metrics: 'basic', or 'extensive' to add request latencies.",
+        "Level of detail in /metrics: 'basic', or 'extensive' to add grpc_server_handling_seconds.",
     ),
     works(
         Monitoring,
         "listen-metrics-urls",
         Urls,
         "",
-        "Comma-separated additional URLs that serve /metrics and /health.",
+        "Comma-separated additional URLs that serve /metrics, /health, /livez and /readyz.",
     ),
     works(
         Monitoring,
@@ -818,7 +818,7 @@ pub const FLAGS: &[Flag] = &[
         "log-outputs",
         Text,
         "default",
-        "Comma-separated log destinations: 'stderr' (the default), 'stdout' or file paths.",
+        "Comma-separated log destinations: 'stderr' (the default), 'stdout', 'systemd/journal' or file paths.",
     ),
     works(Logging, "log-level", Text, "info", "Minimum log level: debug, info, warn, error, panic or fatal."),
     works(Logging, "log-format", Text, "json", "Log format: 'json' or 'console'."),
@@ -978,7 +978,8 @@ pub const FLAGS: &[Flag] = &[
         Size,
         "0",
         "Memory limit, in bytes or with a unit, such as 4GiB. 0 uses the cgroup limit or the machine's \
-         memory. Older values that do not fit in memory are read from disk.",
+         memory. Older values that do not fit in memory are read from disk. A value below 32MiB only \
+         moves values to disk, and is not enforced.",
     ),
     works(Etchd, "pin", Bool, "false", "Pin each shard thread to a CPU core."),
     works(
@@ -1100,7 +1101,7 @@ pub const FLAGS: &[Flag] = &[
         "discovery-fallback",
         OneOf(&["exit", "proxy"]),
         "exit",
-        "Action to take when v2 discovery fails.",
+        "Action to take when v2 discovery fails. As in etcd, 'proxy' is rejected.",
     ),
     gone("proxy", OneOf(&["off", "readonly", "on"]), "off", "Mode of the v2 proxy."),
     ignored(
@@ -1138,7 +1139,7 @@ pub const FLAGS: &[Flag] = &[
         "debug",
         Bool,
         "false",
-        "Log at debug level unless --log-level is set (etcd 3.4). Use --log-level=debug instead.",
+        "Still logs at debug level unless --log-level is set (etcd 3.4). Use --log-level=debug instead.",
     ),
     alias!("log-output", "log-outputs", Text, "default"),
     ignored(Deprecated, "log-package-levels", Text, "", "Per-package log levels (etcd 3.4)."),

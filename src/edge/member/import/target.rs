@@ -193,7 +193,7 @@ impl Target {
         let written = steps::resume(import, data, is_same).map_err(step_failed(origin.path))?;
         if let Some(bytes) = written {
             let (revision, mib) = (import.manifest().marks.revision, bytes >> 20);
-            tracing::info!(revision, mib, "resuming the interrupted import");
+            tracing::info!(revision, mib, "continuing the import from the data already written");
             return Ok(bytes);
         }
         if is_same {

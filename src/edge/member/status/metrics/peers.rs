@@ -74,25 +74,25 @@ fn snapshots(families: &mut Families, now: &Sources, verb: &str, label: &str, of
     let peers = || now.peers.iter().map(|peer| (format!("{:x}", peer.id), of(&peer.counts)));
     families.add(
         &name("inflights_total"),
-        "Snapshot transfers in flight.",
+        &format!("Snapshot {verb}s in flight."),
         MetricType::GAUGE,
         peers().map(|(id, transfers)| gauge(&[(label, &id)], number(transfers.under_way))),
     );
     families.add(
         &name("success"),
-        "Completed snapshot transfers.",
+        &format!("Completed snapshot {verb}s."),
         MetricType::COUNTER,
         peers().map(|(id, transfers)| counter(&[(label, &id)], transfers.done)),
     );
     families.add(
         &name("failures"),
-        "Failed snapshot transfers.",
+        &format!("Failed snapshot {verb}s."),
         MetricType::COUNTER,
         peers().map(|(id, transfers)| counter(&[(label, &id)], transfers.failed)),
     );
     families.add(
         &name("total_duration_seconds"),
-        "Duration of completed snapshot transfers.",
+        &format!("Duration of completed snapshot {verb}s."),
         MetricType::HISTOGRAM,
         peers().map(|(id, transfers)| histogram(&[(label, &id)], &transfers.seconds)),
     );

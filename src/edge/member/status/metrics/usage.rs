@@ -43,7 +43,9 @@ pub(super) fn collect(board: &Board, has_names: bool, now: Monotonic) -> Familie
                 let labels = [(label, name.as_str()), ("rank", rank.as_str())];
                 gauge(&labels[usize::from(!has_names)..], weight(row))
             });
-            let help = format!("{what} over the last minute, for the top {NAMES_IN_METRICS} by {label}.");
+            let help = format!(
+                "{what} over the last minute, by {label}. Only the top {NAMES_IN_METRICS} are exported."
+            );
             families.add(&format!("etchd_{label}_{name}"), &help, MetricType::GAUGE, series);
         }
     }
