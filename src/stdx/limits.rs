@@ -558,12 +558,16 @@ pub mod files {
     /// Jobs that wait or are being done. More of them would be a bug, because the loop starts one job of each
     /// kind at a time.
     pub const JOBS_MAX: usize = 8;
-    /// Bytes that are written to a file at a time. After each write the disk is left to the log for as long
-    /// as the write took.
+    /// Bytes that a throttled job writes at a time. It then pauses for as long as the write took.
     pub const WRITE_BYTES: usize = 256 << 10;
-    /// Bytes up to which such a write grows while the log's own writes are about as large.
+    /// Bytes that an unthrottled job writes at a time. This saturates a disk with 10 ms and 100 MB/s.
     pub const WRITE_BYTES_MAX: usize = 1 << 20;
-    /// Milliseconds of the longest such pause.
+    /// Files that are synced together. Each stays open until then.
+    pub const BATCH_FILES_MAX: usize = 16;
+    /// Bytes after which no more files join such a batch. Puts that wait for a checkpoint resume after each.
+    /// It is just below the largest segment, so that an import does not hold two of those for one batch.
+    pub const BATCH_BYTES: usize = 7 << 20;
+    /// Milliseconds of the longest pause of a throttled job.
     pub const PAUSE_MILLISECONDS_MAX: u64 = 20;
     /// Bytes that are reserved on the disk for the log's next segment and for one checkpoint of a few
     /// changes. When the disk has less room, requests that add data are refused with `etcdserver: mvcc:

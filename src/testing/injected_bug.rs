@@ -69,11 +69,12 @@ pub enum InjectedBug {
     M63,
     M64,
     M65,
+    M66,
 }
 
 impl InjectedBug {
     /// All injected bugs, in the order of their numbers.
-    pub const ALL: [InjectedBug; 65] = [
+    pub const ALL: [InjectedBug; 66] = [
         InjectedBug::M1,
         InjectedBug::M2,
         InjectedBug::M3,
@@ -139,6 +140,7 @@ impl InjectedBug {
         InjectedBug::M63,
         InjectedBug::M64,
         InjectedBug::M65,
+        InjectedBug::M66,
     ];
 
     /// The name by which a run selects this bug, such as `M1`.
@@ -253,6 +255,7 @@ impl InjectedBug {
             InjectedBug::M63 => ("M63", "C31", "the header of a catch-up response covers an unsent event"),
             InjectedBug::M64 => ("M64", "C31", "the stream of a denied watch stays open"),
             InjectedBug::M65 => ("M65", "C32", "a stalled client may keep any compacted data alive"),
+            InjectedBug::M66 => ("M66", "C8", "only the last file of a checkpoint's batch is synced"),
             InjectedBug::M33 => {
                 ("M33", "C9", "a checkpoint is written although the log lacks its last entries")
             }

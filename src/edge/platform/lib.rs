@@ -43,7 +43,7 @@
 //! | Reloading renewed certificates | `tls/files.rs` |
 //! | Certificate expiry warnings | `tls/ends.rs` |
 //! | Making WAL writes durable (fsync) | `disk/flush.rs` |
-//! | Prioritizing the WAL over other file writes, and which of those bypass the page cache | `disk/aside.rs`; `is_short_lived` in `pure/store/mvcc/segments.rs` chooses the segments |
+//! | Prioritizing the WAL over other file writes, and which of those bypass the page cache | `disk/bulk.rs` and `disk/throttle.rs`, with the policy in `pure/store/pacing.rs`; `is_short_lived` in `pure/store/mvcc/segments.rs` chooses the segments |
 //! | When the store uses huge pages | `os/huge_pages.rs` |
 //! | WAL write and fsync failures | `disk/writes.rs` detects them, and `edge/member/server/program.rs` terminates the process |
 //! | Data directory layout | `disk/layout.rs`, `disk/directory.rs`; `disk/relocate.rs` moves data from earlier releases under `member` |

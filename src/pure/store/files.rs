@@ -11,6 +11,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use etchd_stdx::append::AppendBuf;
+use etchd_stdx::limits::files::{BATCH_BYTES, BATCH_FILES_MAX};
 
 /// Name of the file that reserves space on the disk.
 pub const RESERVE: &str = "reserve";
@@ -73,9 +74,8 @@ pub type Encode = Box<dyn FnOnce() -> Vec<u8> + Send>;
 pub enum Content {
     /// The memory of a segment, as it is now.
     Image(Arc<AppendBuf>),
-    /// The memory of a segment that will probably not outlive the next compaction. Its file is not worth a
-    /// place in the page cache.
-    ShortLived(Arc<AppendBuf>),
+    /// The memory of a segment whose file is unlikely to be read, and so bypasses the page cache.
+    Uncached(Arc<AppendBuf>),
     /// Bytes that are made only when the file is written.
     Encoded(Encode),
 }
@@ -84,16 +84,34 @@ impl Content {
     /// Passes the bytes to `write`.
     pub fn with_bytes<T>(self, write: impl FnOnce(&[u8]) -> T) -> T {
         match self {
-            Content::Image(image) | Content::ShortLived(image) => write(image.bytes()),
+            Content::Image(image) | Content::Uncached(image) => write(image.bytes()),
             Content::Encoded(encode) => write(&encode()),
         }
     }
 }
 
+/// Files that are synced together.
+pub type Batch = Vec<(FileName, Content)>;
+
+/// Takes the next batch from `files`. It is empty only if no file is left.
+pub fn next_batch(files: impl Iterator<Item = (FileName, Content)>) -> Batch {
+    let (mut batch, mut bytes) = (Vec::new(), 0);
+    for (name, content) in files.take(BATCH_FILES_MAX) {
+        if let Content::Image(image) | Content::Uncached(image) = &content {
+            bytes += image.len();
+        }
+        batch.push((name, content));
+        if bytes >= BATCH_BYTES {
+            break;
+        }
+    }
+    batch
+}
+
 impl fmt::Debug for Content {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Content::Image(image) | Content::ShortLived(image) => write!(formatter, "{} bytes", image.len()),
+            Content::Image(image) | Content::Uncached(image) => write!(formatter, "{} bytes", image.len()),
             Content::Encoded(_) => formatter.write_str("bytes to be made"),
         }
     }
@@ -138,6 +156,8 @@ pub enum FileJob {
         /// Bytes that have to stay free for a checkpoint if that is on the same disk. Otherwise there is no
         /// space.
         leaves: u64,
+        /// The job is no longer throttled once the WAL has grown by this many bytes.
+        urgent_after: u64,
     },
     /// Removes a segment of the log.
     RemoveLogSegment {
@@ -151,13 +171,13 @@ pub enum FileJob {
     },
     /// Removes the file that reserves space.
     FreeReserve,
-    /// Makes a file and writes it, and replaces any file that had the name before. When the job is done, the
-    /// content is durable, but the name may not be.
+    /// Writes files, replacing any with the same names. When the job is done, their contents are durable, but
+    /// their names may not be. If it fails, none of them may be used.
     Write {
-        /// The file's name.
-        name: FileName,
-        /// The file's content.
-        content: Content,
+        /// The names and contents.
+        files: Batch,
+        /// True if the job must not be throttled.
+        is_urgent: bool,
     },
     /// Reads a file from the disk and checks that it holds what was written. A missing file is no error,
     /// because it is not needed any more.
@@ -191,13 +211,24 @@ pub enum FileJob {
     Remove {
         /// The file's name.
         name: FileName,
-        /// Unless this is true, a pause follows, in which the log has the disk for itself.
+        /// True if the job must not be throttled.
         is_urgent: bool,
     },
     /// Carries out a step in storing the state that another member sends.
     Receive(ReceiveJob),
     /// Replaces the verdict of a shadow by this text. After a crash the file has either text, whole.
     WriteVerdict(String),
+}
+
+impl FileJob {
+    /// The bytes by which the WAL may grow before this job must run at full speed.
+    pub fn urgent_after(&self) -> u64 {
+        match self {
+            FileJob::MakeLogSegment { urgent_after, .. } => *urgent_after,
+            FileJob::Write { is_urgent: true, .. } | FileJob::Remove { is_urgent: true, .. } => 0,
+            _ => u64::MAX,
+        }
+    }
 }
 
 /// A step in storing the state of another member. The state has a folder of its own, which is ignored until

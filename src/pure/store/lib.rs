@@ -9,6 +9,7 @@
 //! | `mvcc/` | the key space: key versions, ranges, cleaning after compaction, and hashing; `index` is the ordered key index | lease deadlines, permissions |
 //! | `revfile/` | the segment layout, which is identical in memory and in revision files | record contents |
 //! | `files.rs` | file names, and file I/O jobs | executing the jobs |
+//! | `pacing.rs` | how fast those jobs may use the disk | measuring and sleeping |
 //!
 //! # Where to find things
 //!
@@ -28,4 +29,5 @@
 
 pub mod files;
 pub mod mvcc;
+pub mod pacing;
 pub mod revfile;

@@ -324,7 +324,7 @@ impl World {
         if machine.life != process.life {
             return;
         }
-        let FileJob::Write { name, content } = job else {
+        let FileJob::Write { files, .. } = job else {
             if let FileJob::Map { name, image } = &job {
                 self.map(process.member, *name, image);
             }
@@ -340,33 +340,39 @@ impl World {
             };
             return self.file_done(process, token, done);
         };
-        let (is_manifest, name) = (matches!(name, FileName::Unfinished(_)), name.to_string());
-        let written = content.with_bytes(|bytes| {
-            if is_manifest {
-                let applied = Manifest::decode(bytes).expect("it was just encoded").applied.1.0;
-                let written =
-                    WrittenCheckpoint { machine: process.member, applied, logged: machine.on_disk.1 };
-                self.truth.checkpoints.push(written);
-            }
-            machine.write_file(&name, bytes)
-        });
-        let most = 5 * self.plan.disk_delay;
-        let delay = self.delay(MILLI / 50, most);
-        self.after(delay, Event::FileSync { process, token, name, written });
+        let manifest =
+            files.iter().map(|(name, _)| *name).find(|name| matches!(name, FileName::Unfinished(_)));
+        let mut unsynced = match machine.write_batch("", files) {
+            Ok(paths) => paths,
+            Err(error) => return self.file_done(process, token, Err(error)),
+        };
+        if let Some(name) = manifest {
+            let bytes = machine.disk.read(&name.to_string()).expect("it was just written");
+            let applied = Manifest::decode(bytes).expect("it was just encoded").applied.1.0;
+            let written = WrittenCheckpoint { machine: process.member, applied, logged: machine.on_disk.1 };
+            self.truth.checkpoints.push(written);
+        }
+        if self.injected_bug == Some(InjectedBug::M66) {
+            unsynced.drain(..unsynced.len() - 1);
+        }
+        self.sync_later(process, token, unsynced);
     }
 
-    /// Syncs the bytes that a file job has written.
-    pub(super) fn file_sync(
-        &mut self,
-        process: Process,
-        token: JobToken,
-        name: &str,
-        written: Result<(), DiskError>,
-    ) {
+    fn sync_later(&mut self, process: Process, token: JobToken, unsynced: Vec<String>) {
+        let most = 5 * self.plan.disk_delay;
+        let delay = self.delay(MILLI / 50, most);
+        self.after(delay, Event::FileSync { process, token, unsynced });
+    }
+
+    /// Syncs the next file of a batch. The power may fail between any two of them.
+    pub(super) fn file_sync(&mut self, process: Process, token: JobToken, mut unsynced: Vec<String>) {
         let machine = &mut self.machines[process.member];
-        if machine.life == process.life {
-            let synced = written.and_then(|()| machine.disk.sync(name));
-            self.file_done(process, token, synced);
+        if machine.life != process.life {
+            return;
+        }
+        match machine.disk.sync(&unsynced.remove(0)) {
+            Ok(()) if !unsynced.is_empty() => self.sync_later(process, token, unsynced),
+            synced => self.file_done(process, token, synced),
         }
     }
 

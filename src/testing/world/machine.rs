@@ -21,7 +21,7 @@ use etchd_stdx::fetch::cold::Cache;
 use etchd_stdx::simulated_disk::{DiskError, SimDisk};
 use etchd_stdx::slab::Slab;
 use etchd_stdx::time::Monotonic;
-use etchd_store::files::{FileJob, RESERVE};
+use etchd_store::files::{Batch, FileJob, RESERVE};
 
 /// One life of a member's process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -256,6 +256,17 @@ impl Machine {
             written if written == bytes.len() => Ok(()),
             _ => Err(DiskError::Io),
         }
+    }
+
+    /// Writes files to a folder without syncing them, and returns their paths.
+    pub(super) fn write_batch(&mut self, folder: &str, files: Batch) -> Result<Vec<String>, DiskError> {
+        let mut paths = Vec::new();
+        for (name, content) in files {
+            let path = format!("{folder}{name}");
+            content.with_bytes(|bytes| self.write_file(&path, bytes))?;
+            paths.push(path);
+        }
+        Ok(paths)
     }
 
     /// Reuses a log segment in the same steps as the server.

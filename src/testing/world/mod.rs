@@ -165,7 +165,7 @@ enum Event {
     /// A file job is carried out.
     FileJob { process: Process, token: JobToken, job: FileJob },
     /// The bytes that a file job has written are synced.
-    FileSync { process: Process, token: JobToken, name: String, written: Result<(), DiskError> },
+    FileSync { process: Process, token: JobToken, unsynced: Vec<String> },
     /// The result of hashing or comparing a password arrives at a core.
     CredentialDone { process: Process, core: usize, token: u64, result: CredentialResult },
     /// Records were read from their files for a core.
@@ -621,9 +621,7 @@ impl World {
             Event::LogTake { process } => self.log_take(process),
             Event::LogDone { process } => self.log_done(process),
             Event::FileJob { process, token, job } => self.file_job(process, token, job),
-            Event::FileSync { process, token, name, written } => {
-                self.file_sync(process, token, &name, written);
-            }
+            Event::FileSync { process, token, unsynced } => self.file_sync(process, token, unsynced),
             Event::CredentialDone { process, core, token, result } => {
                 self.tell(process, core, Completion::CredentialDone { token, result });
             }

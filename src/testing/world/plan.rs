@@ -674,6 +674,10 @@ impl Plan {
                 self.checkpoint_log_bytes = 32 << 10;
                 self.expect_fault(Fault::Kill);
             }
+            Some(InjectedBug::M66) => {
+                self.checkpoint_log_bytes = 32 << 10;
+                self.expect_fault(Fault::PowerCut);
+            }
             Some(InjectedBug::M9) => self.compact_every = 20,
             Some(InjectedBug::M13) => self.expect_fault(Fault::Jump),
             Some(InjectedBug::M15) => {

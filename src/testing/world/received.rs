@@ -18,7 +18,7 @@ use etchd_member::recovery::{DataStore, Loaded};
 use etchd_sequencer::etcd::received::{self, InstallMark, Replace};
 use etchd_sequencer::etcd::source::Source;
 use etchd_stdx::simulated_disk::DiskError;
-use etchd_store::files::{FileName, ReceiveJob};
+use etchd_store::files::{Batch, FileName, ReceiveJob};
 
 /// The folder of the member's own data, which a snapshot may replace.
 pub(super) const OWN: &str = "";
@@ -191,10 +191,9 @@ impl Replace for Files<'_> {
 }
 
 impl ImportStore for Store<'_> {
-    fn write(&self, name: FileName, content: &[u8]) -> Result<(), DiskError> {
-        let path = self.path_of(name);
-        self.step(|machine| machine.write_file(&path, content))?;
-        self.step(|machine| machine.disk.sync(&path))
+    fn write(&self, files: Batch) -> Result<(), DiskError> {
+        let paths = self.step(|machine| machine.write_batch(self.folder, files))?;
+        paths.iter().try_for_each(|path| self.step(|machine| machine.disk.sync(path)))
     }
 
     fn rename(&self, source: FileName, target: FileName) -> Result<(), DiskError> {

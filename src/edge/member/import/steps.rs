@@ -10,7 +10,7 @@ use etchd_sequencer::etcd::import::{self, Import, Imported};
 use etchd_state::checkpoint::{Manifest, check_segment};
 use etchd_stdx::append::Appender;
 use etchd_stdx::types::Revision;
-use etchd_store::files::FileName;
+use etchd_store::files::{Batch, Content, FileName, next_batch};
 use etchd_store::mvcc::{CheckedImage, SealedSegment};
 
 /// The manifest of the only checkpoint that an import makes.
@@ -19,9 +19,9 @@ const MANIFEST: FileName = FileName::Manifest(1);
 /// A data directory that is being filled. The calls follow each other, and the work of each is done when it
 /// returns.
 pub trait ImportStore: DataStore {
-    /// Makes a file with this content, and replaces any file that had the name before. The content is durable
-    /// afterwards, the name is not.
-    fn write(&self, name: FileName, content: &[u8]) -> Result<(), Self::Error>;
+    /// Writes files, replacing any with the same names. Their contents are durable afterwards, their names are
+    /// not.
+    fn write(&self, files: Batch) -> Result<(), Self::Error>;
 
     /// Renames a file.
     fn rename(&self, source: FileName, target: FileName) -> Result<(), Self::Error>;
@@ -139,16 +139,25 @@ pub fn write_segments<S: ImportStore>(
     segments: impl IntoIterator<Item = (SealedSegment, Manifest)>,
     step_bytes: usize,
 ) -> Result<(), S::Error> {
-    let mut unnamed_bytes = 0;
-    for (segment, manifest) in segments {
-        store.write(FileName::Records(segment.file), segment.image.bytes())?;
-        unnamed_bytes += segment.image.len();
+    let (mut segments, mut unnamed_bytes) = (segments.into_iter().fuse(), 0);
+    loop {
+        let mut last = None;
+        let batch = next_batch(segments.by_ref().map(|(segment, manifest)| {
+            unnamed_bytes += segment.image.len();
+            last = Some(manifest);
+            (FileName::Records(segment.file), Content::Image(segment.image))
+        }));
+        let Some(manifest) = last else { return Ok(()) };
+        store.write(batch)?;
         if unnamed_bytes >= step_bytes {
             write_manifest(store, &manifest)?;
             unnamed_bytes = 0;
         }
     }
-    Ok(())
+}
+
+fn single(name: FileName, bytes: Vec<u8>) -> Batch {
+    vec![(name, Content::Encoded(Box::new(|| bytes)))]
 }
 
 /// Reads what was written, for the start that follows [`finish`]. All segments have to be there. `hash_seed`
@@ -177,7 +186,7 @@ pub fn finish<S: ImportStore>(
 ) -> Result<Filled, S::Error> {
     let identity = manifest.identity;
     recovery::create_after(config, store, salt, identity, *hard_state, manifest.applied, entries)?;
-    store.write(FileName::State(MANIFEST.number()), &replicated.encode())?;
+    store.write(single(FileName::State(MANIFEST.number()), replicated.encode()))?;
     write_manifest(store, manifest)?;
     let (revision, leases) = (manifest.marks.revision, replicated.leases.len());
     Ok(Filled { identity, revision, leases, entries: entries.len() })
@@ -186,7 +195,7 @@ pub fn finish<S: ImportStore>(
 /// Replaces the former manifest. Everything that the new one names is durable.
 pub(super) fn write_manifest<S: ImportStore>(store: &S, manifest: &Manifest) -> Result<(), S::Error> {
     let unfinished = FileName::Unfinished(MANIFEST.number());
-    store.write(unfinished, &manifest.encode())?;
+    store.write(single(unfinished, manifest.encode()))?;
     store.sync_names()?;
     store.rename(unfinished, MANIFEST)?;
     store.sync_names()

@@ -23,8 +23,8 @@ use super::{Failure, failed, refused};
 use crate::recovery::Loaded;
 use etchd_consensus::wal;
 use etchd_platform::disk::{
-    DataDirectory, DiskError, DiskOptions, IMPORTED, OWN, REPLACED, Syncs, UNFINISHED_IMPORT, is_own_link,
-    is_there, sync_directory, sync_parent,
+    DataDirectory, DiskError, DiskOptions, IMPORTED, OWN, REPLACED, Syncs, Throttle, UNFINISHED_IMPORT,
+    is_own_link, is_there, sync_directory, sync_parent,
 };
 use etchd_platform::log::progress::{Progress, Unit};
 use etchd_platform::os::clock::Clock;
@@ -33,7 +33,7 @@ use etchd_platform::os::system;
 use etchd_sequencer::etcd::import::Import;
 use etchd_sequencer::node::memory_to_hold;
 use etchd_stdx::limits::import::{ROOM_BYTES, STEP_BYTES};
-use etchd_store::files::FileName;
+use etchd_store::files::{Batch, FileName};
 
 /// Segments that wait to be written. While there are more, reading waits.
 const SEGMENTS_AHEAD: usize = 2;
@@ -280,8 +280,9 @@ fn step_failed(path: &Path) -> impl FnOnce(StepError<DiskError>) -> Failure {
 }
 
 impl ImportStore for DataDirectory {
-    fn write(&self, name: FileName, content: &[u8]) -> Result<(), DiskError> {
-        self.files().write_at_once(name, content).map_err(self.file_failed("write", name))
+    fn write(&self, files: Batch) -> Result<(), DiskError> {
+        let failed = self.file_failed("write", files[0].0);
+        self.files().write(files, &Throttle::default()).map(drop).map_err(failed)
     }
 
     fn rename(&self, source: FileName, target: FileName) -> Result<(), DiskError> {

@@ -642,7 +642,7 @@ mod tests {
     fn no_room_is_told_apart_and_leaves_nothing() {
         let scratch = Scratch::new("room");
         let data = DataDirectory::open(&scratch.options()).expect("opens");
-        let result = data.log().prepare_segment(1, 8 << 40, Default::default());
+        let result = data.log().make_segment(1, 8 << 40, &Default::default());
         assert!(matches!(result, Err(FileError::NoSpace)), "{result:?}");
         let error = data.log().create_segment(1, 8 << 40).expect_err("8 TiB").to_string();
         assert!(error.contains("Free space on that file system"), "{error}");

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::fs::{self, File, OpenOptions};
-use std::io::{self, Read, Write};
+use std::io::{self, Read};
 use std::os::fd::AsFd;
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
@@ -10,8 +10,9 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use super::aside::{Aside, PageCache, PartSize, give_way};
+use super::bulk::{BulkFile, PageCache, sync_together};
 use super::directory::{ignore_failed_cleanup, no_space, sync_directory};
+use super::throttle::{Throttle, at_pace};
 use super::{DiskError, Syncs, load_workers};
 use crate::io::FileError;
 use crate::os::clock::Clock;
@@ -20,9 +21,9 @@ use crate::os::{mapped, system};
 use etchd_state::checkpoint::{DamageKind, Restore, Scan, check_file};
 use etchd_stdx::append::{AppendBuf, Appender};
 use etchd_stdx::limits::files::{READ_BYTES, WRITE_BYTES};
-use etchd_stdx::limits::import::SYNC_BYTES;
-use etchd_store::files::{FileName, RESERVE};
+use etchd_store::files::{Batch, Content, FileName, RESERVE};
 use etchd_store::mvcc::ScannedSegment;
+use etchd_store::pacing::Pace;
 
 /// The directory of checkpoints. Clones are cheap and refer to the same files.
 #[derive(Clone, Debug)]
@@ -168,52 +169,34 @@ impl DataFiles {
         }
     }
 
-    /// Makes a file with this content. The content is durable afterwards, the name is not. Adds the duration
-    /// of each write and of the last sync to `writes`, without the pauses between them.
-    pub(super) fn write(
-        &self,
-        name: FileName,
-        bytes: &[u8],
-        cache: PageCache,
-        part_size: PartSize,
-        writes: &mut Vec<Duration>,
-    ) -> Result<(), FileError> {
-        let path = self.path_of(name);
-        let mut write = || {
-            let begun = Clock.now();
-            let file = self.create(name)?;
-            let mut aside = Aside::new(&file, &path, cache, self.syncs);
-            let created = Clock.now().since(begun);
-            for (part, at) in bytes.chunks(part_size.bytes()).zip((0..).step_by(part_size.bytes())) {
-                writes.push(aside.write(part, at)?);
+    /// Writes files. Their contents are durable afterwards, their names are not. Returns how long each chunk
+    /// and the final sync took, without the pauses.
+    ///
+    /// # Errors
+    /// A write or a sync failed. All files of the batch are removed then.
+    pub fn write(&self, batch: Batch, throttle: &Throttle) -> Result<Vec<Duration>, FileError> {
+        let paths: Vec<PathBuf> = batch.iter().map(|(name, _)| self.path_of(*name)).collect();
+        let write = || {
+            let (mut files, mut times) = (Vec::new(), Vec::new());
+            for (path, (_, content)) in paths.iter().zip(batch) {
+                let is_cached = !matches!(content, Content::Uncached(_));
+                let cache = if is_cached { PageCache::Fill } else { PageCache::Bypass };
+                let mut file = BulkFile::create(path, cache, self.syncs)?;
+                times.extend(content.with_bytes(|bytes| file.append(bytes, throttle))?);
+                files.push(file.finish());
             }
             let begun = Clock.now();
-            if self.syncs == Syncs::On {
-                file.sync_all()?;
-            }
-            writes.push(created + Clock.now().since(begun));
-            Ok(())
+            sync_together(&files)?;
+            times.push(Clock.now().since(begun));
+            Ok(times)
         };
         let written = write();
         if written.is_err() {
             // Only the first error is reported. A file that can't be removed now is removed at the next
             // start.
-            ignore_failed_cleanup(fs::remove_file(&path));
+            paths.iter().for_each(|path| ignore_failed_cleanup(fs::remove_file(path)));
         }
         written.map_err(no_space)
-    }
-
-    /// Writes a file without pauses, because the caller waits for it. It syncs
-    /// part by part; a single sync at the end would block other users of the disk for a long time.
-    pub fn write_at_once(&self, name: FileName, bytes: &[u8]) -> io::Result<()> {
-        let mut file = self.create(name)?;
-        for part in bytes.chunks(SYNC_BYTES) {
-            file.write_all(part)?;
-            if self.syncs == Syncs::On {
-                file.sync_data()?;
-            }
-        }
-        if self.syncs == Syncs::On { file.sync_all() } else { Ok(()) }
     }
 
     /// Fails if `folder` is on the file system of these files, and that has less than `bytes` bytes free.
@@ -224,11 +207,6 @@ impl DataFiles {
                 || system::available_bytes(own.as_fd())? >= bytes)
         };
         if has_room().map_err(no_space)? { Ok(()) } else { Err(FileError::NoSpace) }
-    }
-
-    fn create(&self, name: FileName) -> io::Result<File> {
-        let mut options = OpenOptions::new();
-        options.write(true).create(true).truncate(true).mode(0o600).open(self.path_of(name))
     }
 
     /// Reads a file from the disk instead of the cache, and checks that it holds what was written.
@@ -243,7 +221,8 @@ impl DataFiles {
                 let part = WRITE_BYTES.min(bytes - at);
                 let mut fill =
                     || appender.append_with(|room| (&file).read_exact(&mut room[..part]).map(|()| part));
-                give_way(self.syncs, &mut fill)?;
+                // Nothing waits for the scrubber, so it is always throttled.
+                at_pace(Pace::THROTTLED, &mut fill)?;
             }
             Ok(Arc::clone(appender.buffer()))
         };
@@ -317,10 +296,10 @@ impl DataFiles {
         }
     }
 
-    /// Removes a file, if it exists, and pauses. A file system that discards the freed blocks at once keeps
-    /// the disk busy for milliseconds, and a compaction leaves hundreds of files to remove.
-    pub(super) fn remove_and_give_way(&self, name: FileName) -> Result<(), FileError> {
-        give_way(self.syncs, || self.remove(name)).map(drop)
+    /// Removes a file, if it exists. A file system that discards the freed blocks at once keeps the disk busy
+    /// for milliseconds, and a compaction leaves hundreds of files to remove.
+    pub(super) fn remove_throttled(&self, name: FileName, throttle: &Throttle) -> Result<(), FileError> {
+        throttle.step(|_| Ok(self.remove(name)?)).map(drop).map_err(no_space)
     }
 }
 
@@ -340,21 +319,41 @@ fn scan_file(mut file: &File, bytes: usize, buffer: &mut Vec<u8>, scan: &mut Sca
 mod tests {
     use super::*;
     use crate::disk::Scratch;
+    use etchd_stdx::limits::files::WRITE_BYTES_MAX;
+
+    fn image(bytes: usize) -> Arc<AppendBuf> {
+        let mut image = Appender::new(bytes, STORE_PAGES);
+        image.append(&[&(0..bytes).map(|at| (at % 251) as u8).collect::<Vec<_>>()]);
+        Arc::clone(image.buffer())
+    }
 
     #[test]
-    fn a_file_that_bypasses_the_page_cache_is_whole() {
-        let (scratch, name) = (Scratch::new("bypass"), FileName::Records(1));
+    fn files_of_any_length_are_whole_with_and_without_the_page_cache() {
+        let scratch = Scratch::new("batch");
         let files = DataFiles::new(scratch.0.clone(), Syncs::On);
-        let bytes: Vec<u8> = (0..2 * WRITE_BYTES + 9_000).map(|at| (at % 251) as u8).collect();
-        let mut image = Appender::new(bytes.len(), STORE_PAGES);
-        image.append(&[&bytes]);
-        // O_DIRECT refuses memory that is not aligned, which then has to go through the cache.
-        for skipped in [0, 1] {
-            let content = &image.buffer().bytes()[skipped..];
-            assert!(
-                files.write(name, content, PageCache::Bypass, PartSize::default(), &mut Vec::new()).is_ok()
-            );
-            assert!(files.read(name).expect("it was written") == content, "{skipped} bytes skipped");
+        for bytes in [1, 4_096, WRITE_BYTES_MAX + 9_000, 2 * WRITE_BYTES_MAX + 300_001] {
+            let image = image(bytes);
+            let contents = [Content::Image, Content::Uncached].map(|content| content(Arc::clone(&image)));
+            let batch = (1..).map(FileName::Records).zip(contents).collect();
+            assert!(files.write(batch, &Throttle::default()).is_ok());
+            // O_DIRECT rejects unaligned memory, which then has to go through the cache.
+            let path = files.path_of(FileName::Records(3));
+            let mut unaligned = BulkFile::create(&path, PageCache::Bypass, Syncs::On).expect("creates");
+            unaligned.append(&image.bytes()[1..], &Throttle::default()).expect("writes");
+            for (number, skipped) in [(1, 0), (2, 0), (3, 1)] {
+                let found = files.read(FileName::Records(number)).expect("it was written");
+                assert!(found == image.bytes()[skipped..], "file {number} of {bytes} bytes");
+            }
         }
+    }
+
+    #[test]
+    fn a_failed_batch_leaves_no_unsynced_file() {
+        let scratch = Scratch::new("batch");
+        let files = DataFiles::new(scratch.0.clone(), Syncs::On);
+        fs::create_dir(files.path_of(FileName::Records(2))).expect("blocks the name");
+        let batch = [1, 2].map(|number| (FileName::Records(number), Content::Image(image(9))));
+        assert!(files.write(batch.into(), &Throttle::default()).is_err());
+        assert!(!files.path_of(FileName::Records(1)).exists());
     }
 }

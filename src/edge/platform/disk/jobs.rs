@@ -12,13 +12,13 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::thread::{Builder, JoinHandle};
 use std::time::Duration;
 
-use super::aside::{PageCache, PartSize};
 use super::directory::no_space;
+use super::throttle::{Pacer, Throttle};
 use super::{DataDirectory, DataFiles, LogFiles, ReceivedFiles, VerdictFile};
 use crate::io::{FileError, Waker};
 use crate::os::clock::Clock;
 use etchd_stdx::limits::files::{JOBS_MAX, THREADS};
-use etchd_store::files::{Content, FileJob, JobToken};
+use etchd_store::files::{FileJob, JobToken};
 
 /// A job's token, its result, and the durations of its durable writes to a checkpoint.
 type JobDone = (JobToken, Result<(), FileError>, Vec<Duration>);
@@ -26,10 +26,11 @@ type JobDone = (JobToken, Result<(), FileError>, Vec<Duration>);
 /// The handle of the threads.
 pub(crate) struct FileThreads {
     /// `None` once the threads were told to end.
-    jobs: Option<SyncSender<(JobToken, FileJob, PartSize)>>,
+    jobs: Option<SyncSender<(JobToken, FileJob, Throttle)>>,
     /// `None` once the threads were told to end, so that no thread waits for space in this queue.
     results: Option<Receiver<JobDone>>,
     threads: Vec<JoinHandle<()>>,
+    pub(super) pacer: Pacer,
 }
 
 impl FileThreads {
@@ -48,9 +49,9 @@ impl FileThreads {
             let work = move || {
                 // The thread that holds the lock waits for the next job, and the others wait for the lock.
                 let next = || asked.lock().unwrap_or_else(PoisonError::into_inner).recv();
-                while let Ok((token, job, part_size)) = next() {
+                while let Ok((token, job, throttle)) = next() {
                     let mut writes = Vec::new();
-                    let result = carry_out(job, part_size, &log, &files, &received, &verdict, &mut writes);
+                    let result = carry_out(job, &throttle, &log, &files, &received, &verdict, &mut writes);
                     if answer.send((token, result, writes)).is_err() {
                         return;
                     }
@@ -59,14 +60,14 @@ impl FileThreads {
             };
             threads.push(Builder::new().name("etchd-files".into()).spawn(work)?);
         }
-        Ok(FileThreads { jobs: Some(jobs), results: Some(results), threads })
+        Ok(FileThreads { jobs: Some(jobs), results: Some(results), threads, pacer: Pacer::default() })
     }
 
     /// Queues a job.
-    pub(super) fn ask(&self, token: JobToken, job: FileJob, part_size: PartSize) {
+    pub(super) fn ask(&self, token: JobToken, job: FileJob) {
+        let throttle = self.pacer.throttle(job.urgent_after());
         let jobs = self.jobs.as_ref().expect("told to end in drop only");
-        jobs.try_send((token, job, part_size))
-            .expect("the loop has few jobs at a time, and the threads live");
+        jobs.try_send((token, job, throttle)).expect("the loop has few jobs at a time, and the threads live");
     }
 
     /// Returns a result, if there is one.
@@ -79,6 +80,7 @@ impl Drop for FileThreads {
     fn drop(&mut self) {
         self.jobs = None;
         self.results = None;
+        self.pacer.cancel();
         for thread in self.threads.drain(..) {
             let ended = thread.join();
             if !std::thread::panicking() {
@@ -90,7 +92,7 @@ impl Drop for FileThreads {
 
 fn carry_out(
     job: FileJob,
-    part_size: PartSize,
+    throttle: &Throttle,
     log: &LogFiles,
     files: &DataFiles,
     received: &ReceivedFiles,
@@ -98,9 +100,9 @@ fn carry_out(
     writes: &mut Vec<Duration>,
 ) -> Result<(), FileError> {
     match job {
-        FileJob::MakeLogSegment { number, bytes, recycled: None, leaves } => {
+        FileJob::MakeLogSegment { number, bytes, recycled: None, leaves, .. } => {
             files.check_room_beside(log.path(), bytes + leaves)?;
-            log.prepare_segment(number, bytes, part_size)
+            log.make_segment(number, bytes, throttle)
         }
         FileJob::MakeLogSegment { number, recycled: Some(old), .. } => log.recycle_segment(old, number),
         FileJob::RemoveLogSegment { number } => log.remove_segment(number),
@@ -108,11 +110,7 @@ fn carry_out(
         FileJob::FreeReserve => files.free_reserve(),
         FileJob::Check { name } => files.check(name),
         FileJob::Find { names } => files.find(names),
-        FileJob::Write { name, content } => {
-            let cache =
-                if matches!(content, Content::ShortLived(_)) { PageCache::Bypass } else { PageCache::Fill };
-            content.with_bytes(|bytes| files.write(name, bytes, cache, part_size, writes))
-        }
+        FileJob::Write { files: batch, .. } => files.write(batch, throttle).map(|times| *writes = times),
         FileJob::Map { name, image } => files.map(name, &image),
         FileJob::Rename { source, target } => files.rename(source, target),
         FileJob::SyncNames => {
@@ -121,8 +119,7 @@ fn carry_out(
             writes.push(Clock.now().since(begun));
             synced
         }
-        FileJob::Remove { name, is_urgent: true } => files.remove(name),
-        FileJob::Remove { name, is_urgent: false } => files.remove_and_give_way(name),
+        FileJob::Remove { name, .. } => files.remove_throttled(name, throttle),
         FileJob::Receive(job) => received.carry_out(job),
         FileJob::WriteVerdict(text) => verdict.write(&text).map_err(no_space),
     }

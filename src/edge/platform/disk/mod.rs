@@ -10,7 +10,7 @@
 //! Not here: what a segment holds, and how a write is carried out (`platform::reactor::ring`,
 //! `platform::reactor::epoll`).
 
-mod aside;
+mod bulk;
 mod directory;
 mod discarded;
 mod files;
@@ -28,6 +28,7 @@ mod relocate;
 #[cfg(any(test, feature = "testing"))]
 mod scratch;
 mod segments;
+mod throttle;
 mod verdict;
 mod writes;
 
@@ -51,5 +52,6 @@ pub use relocate::{Relocated, Relocation, bytes_below, outlives_member, outlives
 pub use scratch::Scratch;
 pub use segments::LogFiles;
 pub(crate) use segments::SegmentFile;
+pub use throttle::Throttle;
 pub use verdict::VerdictFile;
 pub(crate) use writes::{Left, LogWrites};

@@ -7,22 +7,14 @@ use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use super::aside::{Aside, PageCache, PartSize, refuses_direct};
+use super::bulk::{BulkFile, PageCache, refuses_direct, sync_together};
 use super::directory::{DiskError, Syncs, ignore_failed_cleanup, no_space};
+use super::throttle::Throttle;
 use crate::io::FileError;
 use crate::os::buffer::AlignedBuffer;
 use crate::os::system;
-use etchd_stdx::limits::files::WRITE_BYTES;
+use etchd_stdx::limits::files::WRITE_BYTES_MAX;
 use etchd_stdx::limits::log::BLOCK_BYTES;
-
-/// How quickly a segment is filled with zeros.
-#[derive(Clone, Copy)]
-enum Pace {
-    /// Somebody waits for it.
-    AtOnce,
-    /// The running log gets its time on the disk.
-    Aside(PartSize),
-}
 
 /// The log's directory, with the names and files of the segments. Clones are cheap and refer to the same
 /// files.
@@ -114,7 +106,7 @@ impl LogFiles {
 
     /// Makes a segment of `bytes` zeros. When this returns, the segment is durable and has its name.
     pub fn create_segment(&self, number: u64, bytes: u64) -> Result<(), DiskError> {
-        self.make_segment(number, bytes, Pace::AtOnce).map_err(|error| DiskError::Failed {
+        self.make_segment(number, bytes, &Throttle::default()).map_err(|error| DiskError::Failed {
             action: "create WAL segment",
             path: self.segment_path(number),
             error: error.into(),
@@ -152,19 +144,10 @@ impl LogFiles {
     }
 
     /// Makes a segment like [`LogFiles::create_segment`], but leaves time for the writes of the running log.
-    pub(super) fn prepare_segment(
-        &self,
-        number: u64,
-        bytes: u64,
-        part_size: PartSize,
-    ) -> Result<(), FileError> {
-        self.make_segment(number, bytes, Pace::Aside(part_size))
-    }
-
-    fn make_segment(&self, number: u64, bytes: u64, pace: Pace) -> Result<(), FileError> {
+    pub(super) fn make_segment(&self, number: u64, bytes: u64, throttle: &Throttle) -> Result<(), FileError> {
         let path = self.segment_path(number);
         let unfinished = path.with_extension("tmp");
-        let result = self.fill_and_name(&unfinished, &path, bytes, pace);
+        let result = self.fill_and_name(&unfinished, &path, bytes, throttle);
         if result.is_err() {
             // Only the first error is reported. A file that can't be removed now is removed at the next
             // start.
@@ -197,39 +180,38 @@ impl LogFiles {
         fs::remove_file(self.segment_path(number)).map_err(no_space)
     }
 
-    fn fill_and_name(&self, unfinished: &Path, path: &Path, bytes: u64, pace: Pace) -> io::Result<()> {
+    fn fill_and_name(
+        &self,
+        unfinished: &Path,
+        path: &Path,
+        bytes: u64,
+        throttle: &Throttle,
+    ) -> io::Result<()> {
         if path.exists() {
             return Err(io::ErrorKind::AlreadyExists.into());
         }
-        let file = OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(unfinished)?;
+        let cache =
+            if self.refuses_direct || self.syncs == Syncs::Off { PageCache::Fill } else { PageCache::Bypass };
+        let mut segment = BulkFile::create(unfinished, cache, self.syncs)?;
+        let file = segment.file();
         // The free space is checked first, because an attempt that fails would take the last free bytes from
         // everybody.
         if system::available_bytes(file.as_fd())? < bytes {
             return Err(io::Error::from_raw_os_error(libc::ENOSPC));
         }
-        keep_room_for_writes(&file)?;
+        keep_room_for_writes(file)?;
         match system::preallocate(file.as_fd(), bytes) {
             // Some file systems can't preallocate. The zeros below reserve the space as well.
             Err(error) if error.raw_os_error() == Some(libc::EOPNOTSUPP) => {}
             other => other?,
         }
-        let cache = if self.refuses_direct { PageCache::Fill } else { PageCache::Bypass };
-        let (mut aside, part_bytes) = match pace {
-            Pace::AtOnce => (None, WRITE_BYTES),
-            Pace::Aside(size) => (Some(Aside::new(&file, unfinished, cache, self.syncs)), size.bytes()),
-        };
-        let mut zeros = AlignedBuffer::new(part_bytes);
+        let mut zeros = AlignedBuffer::new(WRITE_BYTES_MAX);
         zeros.room().fill(0);
-        for offset in (0..bytes).step_by(part_bytes) {
-            let part = &zeros.room()[..(bytes - offset).min(part_bytes as u64) as usize];
-            match &mut aside {
-                Some(aside) => _ = aside.write(part, offset)?,
-                None => file.write_all_at(part, offset)?,
-            }
+        while segment.len() < bytes {
+            let length = (bytes - segment.len()).min(WRITE_BYTES_MAX as u64);
+            segment.append(&zeros.room()[..length as usize], throttle)?;
         }
-        if self.syncs == Syncs::On {
-            file.sync_all()?;
-        }
+        sync_together(&[segment])?;
         fs::rename(unfinished, path)?;
         self.sync(&File::open(&self.path)?)
     }

@@ -20,7 +20,6 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::aside::PartSize;
 use super::flush::Flush;
 use super::inline_writes::InlineWrites;
 use super::{DataDirectory, Durability, FileThreads, SegmentFile, Syncs};
@@ -54,7 +53,6 @@ pub(crate) struct Submission<'a> {
 pub(crate) struct LogWrites {
     data: DataDirectory,
     files: FileThreads,
-    part_size: PartSize,
     /// Open segments, oldest first.
     segments: VecDeque<(u64, SegmentFile)>,
     /// Writes whose completion was not returned yet, in order.
@@ -115,7 +113,6 @@ impl LogWrites {
         Ok(LogWrites {
             data,
             files,
-            part_size: PartSize::default(),
             segments: VecDeque::new(),
             writes: VecDeque::new(),
             first: 0,
@@ -169,7 +166,6 @@ impl LogWrites {
     pub(crate) fn push(&mut self, token: u64, segment: u64, offset: u64, buffer: AlignedBuffer) {
         assert!(offset.is_multiple_of(BLOCK_BYTES as u64) && buffer.len().is_multiple_of(BLOCK_BYTES));
         assert!(!buffer.is_empty(), "a write has bytes");
-        self.part_size.note_log_write(buffer.len());
         let state = match self.data.mirror(&buffer).and_then(|()| self.open(segment)) {
             Ok(()) => WriteState::Waiting,
             Err(error) => WriteState::Done(Err(error)),
@@ -241,10 +237,11 @@ impl LogWrites {
         let durability = self.inline_durability().expect("just looked at");
         let begun = Clock.now();
         let write = self.start(0, durability, false);
-        let number = write.number;
+        let (number, bytes) = (write.number, write.buffer.len());
         let result = pass(durability.write(write.file, write.buffer, write.offset));
         self.blocked = Clock.now().since(begun);
         self.inline_writes.took(self.blocked);
+        self.files.pacer.note_wal_write(bytes, self.blocked, begun + self.blocked);
         self.completed(number, result);
     }
 
@@ -342,6 +339,9 @@ impl LogWrites {
             let time = Clock.now().since(since);
             self.flush.took(durability, time);
             self.inline_writes.took(time);
+            if durability != Durability::None {
+                self.files.pacer.note_wal_write(write.buffer.len(), time, since + time);
+            }
         }
         write.state = WriteState::Done(result);
     }
@@ -359,7 +359,7 @@ impl LogWrites {
 
     /// Passes a job to the threads for work on files.
     pub(crate) fn file_job(&mut self, token: JobToken, job: FileJob) {
-        self.files.ask(token, job, self.part_size);
+        self.files.ask(token, job);
     }
 
     /// Collects the results of those threads.

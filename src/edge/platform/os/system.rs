@@ -290,6 +290,24 @@ pub(crate) fn preallocate(file: BorrowedFd<'_>, bytes: u64) -> io::Result<()> {
     uninterrupted(|| unsafe { libc::fallocate(file.as_raw_fd(), 0, 0, bytes) }).map(drop)
 }
 
+/// Whether [`write_back`] waits for the disk.
+#[derive(Clone, Copy)]
+pub(crate) enum Writeback {
+    Start,
+    Wait,
+}
+
+/// Writes a file's dirty pages, but no metadata, and flushes no disk cache. So it makes nothing durable.
+pub(crate) fn write_back(file: BorrowedFd<'_>, mode: Writeback) -> io::Result<()> {
+    let waits = match mode {
+        Writeback::Start => 0,
+        Writeback::Wait => libc::SYNC_FILE_RANGE_WAIT_BEFORE | libc::SYNC_FILE_RANGE_WAIT_AFTER,
+    };
+    let flags = libc::SYNC_FILE_RANGE_WRITE | waits;
+    // SAFETY: the call takes no pointers.
+    uninterrupted(|| unsafe { libc::sync_file_range(file.as_raw_fd(), 0, 0, flags) }).map(drop)
+}
+
 /// Removes a file from the kernel's cache, so that the next read comes from the disk.
 pub(crate) fn forget_cached(file: BorrowedFd<'_>) -> io::Result<()> {
     // SAFETY: the call takes no pointers.

@@ -1012,7 +1012,7 @@ fn a_write_to_no_segment_fails<K: Kind>() {
 }
 
 fn make_segment<K: Kind>(world: &mut World<K>, number: u64, bytes: u64) {
-    let job = FileJob::MakeLogSegment { number, bytes, recycled: None, leaves: 0 };
+    let job = FileJob::MakeLogSegment { number, bytes, recycled: None, leaves: 0, urgent_after: 0 };
     world.io.file_job(JobToken::LogSegment(number), job);
 }
 

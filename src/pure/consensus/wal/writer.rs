@@ -474,12 +474,14 @@ impl Writer {
     /// `etcdserver: no space`. No entry that was taken is lost: those that do not fit wait.
     pub fn room(&self) -> u64 {
         match self.next {
-            Next::Failed(_) => {
-                let rest = self.segment.bytes - self.segment.offset;
-                rest.saturating_sub(self.entries.cost_bytes).saturating_sub(ROOM_RESERVE_BYTES)
-            }
+            Next::Failed(_) => self.segment_bytes_left().saturating_sub(ROOM_RESERVE_BYTES),
             Next::NotNeeded | Next::Wanted(_) | Next::Asked(_) | Next::Ready(_) => u64::MAX,
         }
+    }
+
+    /// Returns the bytes of the current segment that the pending entries are sure to leave.
+    pub fn segment_bytes_left(&self) -> u64 {
+        (self.segment.bytes - self.segment.offset).saturating_sub(self.entries.cost_bytes)
     }
 
     /// Returns true if the waiting entries cost at most `bytes_max`, counted by [`Writer::cost_of`], and have

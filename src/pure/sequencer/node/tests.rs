@@ -224,8 +224,10 @@ impl Desk {
         loop {
             self.turn();
             for (token, job) in std::mem::take(&mut self.jobs) {
+                if let FileJob::Write { files, .. } = &job {
+                    self.files.extend(files.iter().map(|(name, _)| Job::Written(*name)));
+                }
                 self.files.extend(match job {
-                    FileJob::Write { name, .. } => Some(Job::Written(name)),
                     FileJob::Remove { name, .. } => Some(Job::Removed(name)),
                     FileJob::Check { name } => Some(Job::Checked(name)),
                     FileJob::WriteVerdict(text) => Verdict::parse(&text).map(Job::Verdict),
@@ -955,7 +957,9 @@ fn files_do_not_pile_up_under_load() {
         }
         let (token, job) = desk.jobs.remove(0);
         match job {
-            FileJob::Write { name: FileName::State(_), .. } => written += 1,
+            FileJob::Write { files, .. } => {
+                written += files.iter().filter(|(name, _)| matches!(name, FileName::State(_))).count();
+            }
             FileJob::Remove { name: FileName::State(_), .. } => removed += 1,
             _ => {}
         }

@@ -29,12 +29,14 @@ impl Disk {
 
     fn carry_out(&mut self, job: FileJob) {
         match job {
-            FileJob::Write { name, content } => {
-                assert!(
-                    !matches!(name, FileName::Manifest(_)),
-                    "a manifest gets its name when all is durable"
-                );
-                content.with_bytes(|bytes| self.0.insert(name, bytes.to_vec()));
+            FileJob::Write { files, .. } => {
+                for (name, content) in files {
+                    assert!(
+                        !matches!(name, FileName::Manifest(_)),
+                        "a manifest gets its name when all is durable"
+                    );
+                    content.with_bytes(|bytes| self.0.insert(name, bytes.to_vec()));
+                }
             }
             FileJob::Rename { source, target } => {
                 let content = self.0.remove(&source).expect("was written before");
@@ -417,7 +419,8 @@ fn an_unfinished_checkpoint_changes_nothing() {
         let (mut store, mut checkpointer) = (restored.store, restored.checkpointer);
         assert_eq!(seen(&store.view()), before);
         let mut prng = Prng::new(6);
-        (0..20).for_each(|_| change(&mut store, &mut prng));
+        // These are several batches of files.
+        (0..150).for_each(|_| change(&mut store, &mut prng));
         checkpointer.begin(snapshot(&mut store, Replicated::default(), 2));
         let mut done = Done::Step;
         for _ in 0..steps {

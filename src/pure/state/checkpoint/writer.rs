@@ -6,7 +6,7 @@ use std::sync::Arc;
 use super::format::{Manifest, Replicated, SegmentEntry};
 use etchd_consensus::wal::{Identity, RecoveryStart};
 use etchd_stdx::types::{LogIndex, Term};
-use etchd_store::files::{Content, FileJob, FileName, NoSpace};
+use etchd_store::files::{Content, FileJob, FileName, NoSpace, next_batch};
 use etchd_store::mvcc::{Cut, Original, SealedSegment};
 use etchd_store::revfile::{self, HEADER_BYTES};
 
@@ -69,6 +69,8 @@ pub struct Checkpointer {
 
 #[derive(Debug)]
 struct Running {
+    /// The files that no job has yet, and the jobs that follow them.
+    queued: VecDeque<(FileName, Content)>,
     steps: VecDeque<FileJob>,
     files: BTreeSet<FileName>,
     written: Vec<FileName>,
@@ -146,10 +148,10 @@ impl Checkpointer {
         let (state, unfinished) = (FileName::State(self.number), FileName::Unfinished(self.number));
         let Snapshot { identity, applied, kv, replicated, log } = snapshot;
         let mut files = BTreeSet::from([state, FileName::Manifest(self.number)]);
-        let (mut steps, mut written, mut segments) = (VecDeque::new(), Vec::new(), Vec::new());
+        let (mut queued, mut written, mut segments) = (VecDeque::new(), Vec::new(), Vec::new());
         let mut write = |name, content| {
             written.push(name);
-            steps.push_back(FileJob::Write { name, content });
+            queued.push_back((name, content));
         };
         let (step, put_off) = self.plan_step(&kv.segments);
         let numbers = |segments: &[&SealedSegment]| segments.iter().map(|segment| segment.file).collect();
@@ -181,19 +183,28 @@ impl Checkpointer {
         let put_off = put_off.first().map(|segment| segment.image.len() as u64);
         let manifest = Manifest { identity, applied, marks: kv.marks, segments, log };
         write(unfinished, Content::Encoded(Box::new(move || manifest.encode())));
-        steps.push_back(FileJob::SyncNames);
-        steps.push_back(FileJob::Rename { source: unfinished, target: FileName::Manifest(self.number) });
-        steps.push_back(FileJob::SyncNames);
-        self.running = Some(Running { steps, files, written, complete: 0, step, put_off, log });
+        let rename = FileJob::Rename { source: unfinished, target: FileName::Manifest(self.number) };
+        let steps = VecDeque::from([FileJob::SyncNames, rename, FileJob::SyncNames]);
+        self.running = Some(Running { queued, steps, files, written, complete: 0, step, put_off, log });
     }
 
-    /// The next job, or `None` if one is under way or none is left. `is_urgent` is passed on in
-    /// [`FileJob::Remove`].
+    /// True from [`Checkpointer::begin`] until the checkpoint is durable or has failed.
+    pub fn is_writing(&self) -> bool {
+        self.running.is_some()
+    }
+
+    /// The next job, or `None` if one is under way or none is left. `is_urgent` is passed on in the job.
     pub fn poll_job(&mut self, is_urgent: bool) -> Option<FileJob> {
         if self.is_waiting {
             return None;
         }
+        // On a full disk, a failure has to show exactly how many files fit.
+        let files_max = if self.is_stepping() { 1 } else { usize::MAX };
         let job = match &mut self.running {
+            Some(Running { queued, .. }) if !queued.is_empty() => {
+                let files = next_batch(std::iter::from_fn(|| queued.pop_front()).take(files_max));
+                Some(FileJob::Write { files, is_urgent })
+            }
             Some(running) => running.steps.pop_front(),
             None => self.unnamed.pop_front().map(|name| FileJob::Remove { name, is_urgent }),
         };
@@ -207,7 +218,7 @@ impl Checkpointer {
         let Some(running) = self.running.take_if(|running| result.is_err() || running.steps.is_empty())
         else {
             if let Some(running) = &mut self.running {
-                running.complete = running.written.len().min(running.complete + 1);
+                running.complete = running.written.len() - running.queued.len();
             }
             return Done::Step;
         };
@@ -242,5 +253,5 @@ fn content(segment: &SealedSegment) -> Content {
             move || [&revfile::header(file)[..HEADER_BYTES], &image.bytes()[HEADER_BYTES..]].concat();
         return Content::Encoded(Box::new(encode));
     }
-    if segment.is_short_lived { Content::ShortLived(image) } else { Content::Image(image) }
+    if segment.is_short_lived { Content::Uncached(image) } else { Content::Image(image) }
 }

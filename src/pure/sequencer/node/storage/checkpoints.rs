@@ -146,8 +146,9 @@ impl Checkpoints {
         self.retry_at.or(self.pause_at)
     }
 
-    /// Begins a checkpoint if one is due, and continues the current one.
-    pub(super) fn turn(&mut self, core: &mut Core, log: &mut Log, is_disk_full: bool) {
+    /// Begins a checkpoint if one is due, and continues the current one. `delays_writes` is true if
+    /// writes wait for the memory that it frees.
+    pub(super) fn turn(&mut self, core: &mut Core, log: &mut Log, is_disk_full: bool, delays_writes: bool) {
         let bytes = core.applier.store().bytes().total;
         let has_many = bytes >= self.records_bytes + core.config.checkpoint_log_bytes / PART_IN_PAUSE;
         let pause_at = if has_many { log.resting_since().map(|since| since + PAUSE) } else { None };
@@ -171,8 +172,14 @@ impl Checkpoints {
         if let Some(taken) = self.taken.take_if(|_| is_logged) {
             self.writer.begin(Snapshot { log: log.writer.start_after(taken.applied.1), ..taken });
         }
-        // Pauses between removals must not delay a client, let the log grow, or keep the disk full.
-        let is_urgent = is_needed || is_disk_full || !self.served.is_empty();
+        let is_behind = if self.writer.is_writing() {
+            // It has to end before the next one is due, or the WAL would grow without bound.
+            log.writer.bytes_since(self.begun_at) >= core.config.checkpoint_log_bytes / 2
+        } else {
+            // Removals delay the next checkpoint, and the response to a defragmentation.
+            is_needed || !self.served.is_empty()
+        };
+        let is_urgent = is_behind || is_disk_full || delays_writes;
         if let Some(job) = self.writer.poll_job(is_urgent) {
             core.start_job(JobToken::Checkpoint, job);
         }

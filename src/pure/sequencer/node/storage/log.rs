@@ -68,9 +68,11 @@ impl Log {
         while let Some(need) = self.writer.poll_segment() {
             let NeedSegment { number, bytes, recycled } = need;
             let leaves = if recycled.is_none() { owed(core, self) } else { 0 };
+            // Puts stop if the current segment fills up before this one is ready.
+            let urgent_after = self.writer.segment_bytes_left() / 2;
             core.start_job(
                 JobToken::LogSegment(number),
-                FileJob::MakeLogSegment { number, bytes, recycled, leaves },
+                FileJob::MakeLogSegment { number, bytes, recycled, leaves, urgent_after },
             );
         }
         if self.idle_since.is_none() && self.writer.needs_idle_batch() {

@@ -424,7 +424,8 @@ impl Storage {
     /// wait for it.
     pub(super) fn turn_checkpoints(&mut self, core: &mut Core) {
         let is_disk_full = self.is_disk_full();
-        self.checkpoints.turn(core, &mut self.log, is_disk_full);
+        let delays_writes = self.memory.rules().entry == Write::Delayed || !self.quota.waiting.is_empty();
+        self.checkpoints.turn(core, &mut self.log, is_disk_full, delays_writes);
     }
 
     /// Does what is due at the end of a turn.

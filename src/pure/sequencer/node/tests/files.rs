@@ -115,7 +115,7 @@ fn writes_that_run_ahead_go_on_with_each_file_of_a_checkpoint() {
     desk.turn();
     assert!(desk.in_flight.is_none(), "it waits before the memory is crowded");
     let (token, job) = desk.jobs.remove(0);
-    assert!(matches!(job, FileJob::Write { name: FileName::Records(_), .. }));
+    assert!(matches!(job, FileJob::Write { is_urgent: true, .. }));
     desk.node.handle_file_done(token, Ok(()), desk.now);
     desk.measure(LIMIT);
     desk.turn();

@@ -1,0 +1,134 @@
+//! Writes large files in chunks, so that a WAL write never queues behind more than one chunk of each.
+
+use std::fs::{File, OpenOptions};
+use std::io;
+use std::os::fd::AsFd;
+use std::os::unix::fs::{FileExt, OpenOptionsExt};
+use std::path::Path;
+use std::time::Duration;
+
+use super::Syncs;
+use super::throttle::Throttle;
+use crate::os::system::{self, Writeback};
+use etchd_stdx::limits::files::WRITE_BYTES;
+use etchd_stdx::limits::log::BLOCK_BYTES;
+
+/// Magic numbers of ext4, XFS, btrfs and F2FS. On others, such as overlayfs and ZFS, `sync_file_range` may
+/// succeed without writing anything, and the final fsync would then write the whole file in one burst.
+const HAS_RANGE_WRITEBACK: [i64; 4] = [0xEF53, 0x5846_5342, 0x9123_683E, 0xF2F5_2010];
+
+/// A tail of up to this size is not worth a round trip to the disk of its own.
+const TAIL_BYTES_MAX: usize = WRITE_BYTES / 4;
+
+/// What the write of a file does with the kernel's page cache.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum PageCache {
+    /// The content is copied there, so that a start need not read it from the disk.
+    Fill,
+    /// The content goes to the disk with O_DIRECT if the file system allows that.
+    Bypass,
+}
+
+/// A new file. Nothing in it is durable before [`sync_together`].
+///
+/// After any error the file must be abandoned: the kernel reports a writeback error only once, so a later
+/// fsync could succeed although data was lost.
+#[derive(Debug)]
+pub(super) struct BulkFile {
+    file: File,
+    /// A second descriptor of `file`, with O_DIRECT, as long as that works.
+    direct: Option<File>,
+    has_range_writeback: bool,
+    syncs: Syncs,
+    len: u64,
+    /// Bytes in the page cache whose writeback has not been awaited.
+    dirty_bytes: usize,
+}
+
+impl BulkFile {
+    /// Creates an empty file, replacing any file at `path`.
+    pub(super) fn create(path: &Path, cache: PageCache, syncs: Syncs) -> io::Result<BulkFile> {
+        let file = OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(path)?;
+        let open_direct = || OpenOptions::new().write(true).custom_flags(libc::O_DIRECT).open(path).ok();
+        let direct = (cache == PageCache::Bypass).then(open_direct).flatten();
+        let has_range_writeback = HAS_RANGE_WRITEBACK.contains(&system::file_system_kind(file.as_fd())?);
+        Ok(BulkFile { file, direct, has_range_writeback, syncs, len: 0, dirty_bytes: 0 })
+    }
+
+    pub(super) fn file(&self) -> &File {
+        &self.file
+    }
+
+    /// The bytes that were appended.
+    pub(super) fn len(&self) -> u64 {
+        self.len
+    }
+
+    /// Appends bytes, and returns how long each chunk took without its pause.
+    pub(super) fn append(&mut self, mut bytes: &[u8], throttle: &Throttle) -> io::Result<Vec<Duration>> {
+        let mut times = Vec::new();
+        while !bytes.is_empty() {
+            times.push(throttle.step(|chunk_bytes| {
+                let is_last = bytes.len() <= chunk_bytes + TAIL_BYTES_MAX;
+                let chunk;
+                (chunk, bytes) = bytes.split_at(if is_last { bytes.len() } else { chunk_bytes });
+                self.write_chunk(chunk)
+            })?);
+        }
+        Ok(times)
+    }
+
+    /// Closes the O_DIRECT descriptor, which a complete file does not need.
+    pub(super) fn finish(self) -> BulkFile {
+        BulkFile { direct: None, ..self }
+    }
+
+    fn write_chunk(&mut self, mut chunk: &[u8]) -> io::Result<()> {
+        if let Some(direct) = &self.direct {
+            // O_DIRECT takes only whole blocks.
+            let (blocks, rest) = chunk.split_at(chunk.len() - chunk.len() % BLOCK_BYTES);
+            match direct.write_all_at(blocks, self.len) {
+                Err(error) if refuses_direct(&error) => self.direct = None,
+                Err(error) => return Err(error),
+                Ok(()) => (chunk, self.len) = (rest, self.len + blocks.len() as u64),
+            }
+        }
+        self.file.write_all_at(chunk, self.len)?;
+        self.len += chunk.len() as u64;
+        self.dirty_bytes += chunk.len();
+        if self.dirty_bytes > TAIL_BYTES_MAX && self.syncs == Syncs::On {
+            self.dirty_bytes = 0;
+            if !self.write_back(Writeback::Wait)? {
+                self.file.sync_data()?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Sends dirty pages to the disk without a journal commit. Returns false if that is not supported.
+    fn write_back(&self, mode: Writeback) -> io::Result<bool> {
+        if !self.has_range_writeback {
+            return Ok(false);
+        }
+        match system::write_back(self.file.as_fd(), mode) {
+            // A sandbox has rejected the call.
+            Err(error) if matches!(error.raw_os_error(), Some(libc::ENOSYS | libc::EPERM)) => Ok(false),
+            written => written.map(|()| true),
+        }
+    }
+}
+
+/// Makes the contents of the files durable, but not their names. All data is written before the first fsync,
+/// so that one journal commit covers all files.
+pub(super) fn sync_together(files: &[BulkFile]) -> io::Result<()> {
+    let files = || files.iter().filter(|file| file.syncs == Syncs::On);
+    for mode in [Writeback::Start, Writeback::Wait] {
+        files().filter(|file| file.dirty_bytes > 0).try_for_each(|file| file.write_back(mode).map(drop))?;
+    }
+    files().try_for_each(|file| file.file.sync_all())
+}
+
+/// Returns true if an error says that the file system does not allow O_DIRECT, or not with our alignment.
+pub(super) fn refuses_direct(error: &io::Error) -> bool {
+    matches!(error.raw_os_error(), Some(libc::EINVAL | libc::EOPNOTSUPP))
+}

@@ -1,0 +1,74 @@
+//! Applies the pacing policy (`store::pacing`) to the jobs of the file I/O threads.
+
+use std::io;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::thread::sleep;
+use std::time::Duration;
+
+use crate::os::clock::Clock;
+use etchd_stdx::time::Monotonic;
+use etchd_store::pacing::{Pace, Pacing};
+
+#[derive(Default)]
+struct Shared {
+    pacing: Mutex<Pacing>,
+    is_cancelled: AtomicBool,
+}
+
+/// The event loop's side: it observes the WAL.
+#[derive(Default)]
+pub(super) struct Pacer {
+    pacing: Pacing,
+    shared: Arc<Shared>,
+}
+
+impl Pacer {
+    pub(super) fn note_wal_write(&mut self, bytes: usize, took: Duration, now: Monotonic) {
+        self.pacing.note_wal_write(bytes, took, now);
+        // The loop must not wait for a preempted thread. The next write publishes this one, too.
+        if let Ok(mut published) = self.shared.pacing.try_lock() {
+            *published = self.pacing;
+        }
+    }
+
+    /// The throttle for a job that becomes urgent after so many more bytes of WAL.
+    pub(super) fn throttle(&self, urgent_after: u64) -> Throttle {
+        let urgent_at = self.pacing.wal_bytes().saturating_add(urgent_after);
+        Throttle { shared: Arc::clone(&self.shared), urgent_at }
+    }
+
+    /// Fails all further steps, so that a long job does not delay a shutdown.
+    pub(super) fn cancel(&self) {
+        self.shared.is_cancelled.store(true, Ordering::Relaxed);
+    }
+}
+
+/// A job's side. The default never pauses, which is for work while no WAL is open.
+#[derive(Default)]
+pub struct Throttle {
+    shared: Arc<Shared>,
+    urgent_at: u64,
+}
+
+impl Throttle {
+    /// Runs one step of I/O, which is given its size in bytes, and pauses if the WAL needs that. Returns how
+    /// long the step took.
+    pub(super) fn step(&self, step: impl FnOnce(usize) -> io::Result<()>) -> io::Result<Duration> {
+        if self.shared.is_cancelled.load(Ordering::Relaxed) {
+            return Err(io::Error::from_raw_os_error(libc::ECANCELED));
+        }
+        let pacing = *self.shared.pacing.lock().unwrap_or_else(PoisonError::into_inner);
+        let pace = pacing.pace(self.urgent_at, Clock.now());
+        at_pace(pace, || step(pace.chunk_bytes))
+    }
+}
+
+/// Runs one step of I/O and its pause. Returns how long the step took.
+pub(super) fn at_pace(pace: Pace, step: impl FnOnce() -> io::Result<()>) -> io::Result<Duration> {
+    let begun = Clock.now();
+    step()?;
+    let took = Clock.now().since(begun);
+    sleep(pace.pause(took));
+    Ok(took)
+}

@@ -1,0 +1,140 @@
+//! Decides how fast background work may use the disk, from the latency of WAL writes.
+//!
+//! There is no absolute latency threshold, so the same policy fits a local SSD and a network disk.
+
+use std::time::Duration;
+
+use etchd_stdx::limits::files::{PAUSE_MILLISECONDS_MAX, WRITE_BYTES, WRITE_BYTES_MAX};
+use etchd_stdx::time::Monotonic;
+
+/// A WAL write is slow if it takes more than this many times the baseline.
+const SLOW_FACTOR: u32 = 2;
+/// How long a slow WAL write throttles background work. Probing for spare bandwidth therefore delays about
+/// one WAL write per period.
+const THROTTLE_PERIOD: Duration = Duration::from_secs(1);
+/// The baseline falls by this fraction of its distance to a faster write, and rises by this fraction of
+/// itself after a slower one. So it follows the fast writes, which had the disk to themselves.
+const BASELINE_FALL: u32 = 8;
+const BASELINE_RISE: u32 = 128;
+
+/// What is known about recent WAL writes.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Pacing {
+    baseline: Option<Duration>,
+    throttled_until: Monotonic,
+    /// A moving average of the size of about four writes.
+    write_bytes: usize,
+    wal_bytes: u64,
+}
+
+/// How to perform the next step of background work.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Pace {
+    /// A power of two from [`WRITE_BYTES`] to [`WRITE_BYTES_MAX`].
+    pub chunk_bytes: usize,
+    is_throttled: bool,
+}
+
+impl Pace {
+    /// Large chunks without pauses.
+    pub const FULL: Pace = Pace { chunk_bytes: WRITE_BYTES_MAX, is_throttled: false };
+    /// Small chunks, with the disk left idle for half of the time.
+    pub const THROTTLED: Pace = Pace { chunk_bytes: WRITE_BYTES, is_throttled: true };
+
+    /// The pause after a step that `took` this long.
+    pub fn pause(self, took: Duration) -> Duration {
+        if self.is_throttled {
+            took.min(Duration::from_millis(PAUSE_MILLISECONDS_MAX))
+        } else {
+            Duration::ZERO
+        }
+    }
+}
+
+impl Pacing {
+    /// Records a WAL write that has just become durable.
+    pub fn note_wal_write(&mut self, bytes: usize, took: Duration, now: Monotonic) {
+        self.wal_bytes += bytes as u64;
+        self.write_bytes = (3 * self.write_bytes + bytes.min(WRITE_BYTES_MAX)) / 4;
+        let baseline = self.baseline.unwrap_or(took);
+        if took > baseline * SLOW_FACTOR {
+            self.throttled_until = now + THROTTLE_PERIOD;
+        }
+        self.baseline = Some(match baseline.checked_sub(took) {
+            Some(distance) => baseline - distance / BASELINE_FALL,
+            None => took.min(baseline + baseline / BASELINE_RISE + Duration::from_nanos(1)),
+        });
+    }
+
+    /// The total size of the recorded WAL writes.
+    pub fn wal_bytes(&self) -> u64 {
+        self.wal_bytes
+    }
+
+    /// The pace of a job that becomes urgent when [`Pacing::wal_bytes`] reaches `urgent_at`.
+    pub fn pace(&self, urgent_at: u64, now: Monotonic) -> Pace {
+        if now >= self.throttled_until || self.wal_bytes >= urgent_at {
+            return Pace::FULL;
+        }
+        // Small chunks protect small WAL writes. Next to large ones they only cost CPU time and IOPS.
+        Pace { chunk_bytes: self.write_bytes.next_power_of_two().max(WRITE_BYTES), ..Pace::THROTTLED }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const NEVER: u64 = u64::MAX;
+
+    #[derive(Default)]
+    struct Wal(Pacing, Monotonic);
+
+    impl Wal {
+        fn write(&mut self, times: u32, bytes: usize, microseconds: u64) -> Pace {
+            for _ in 0..times {
+                self.1 = self.1 + Duration::from_micros(microseconds);
+                self.0.note_wal_write(bytes, Duration::from_micros(microseconds), self.1);
+            }
+            self.0.pace(NEVER, self.1)
+        }
+    }
+
+    #[test]
+    fn only_a_slowdown_throttles_on_fast_and_slow_disks() {
+        for usual in [100, 2_000, 20_000] {
+            let mut wal = Wal::default();
+            assert_eq!(wal.write(100, 4_096, usual), Pace::FULL);
+            assert_eq!(wal.write(1, 4_096, 3 * usual), Pace::THROTTLED);
+            assert_eq!(wal.0.pace(NEVER, wal.1 + THROTTLE_PERIOD), Pace::FULL, "the WAL is idle");
+        }
+    }
+
+    #[test]
+    fn the_baseline_follows_a_slower_disk_but_not_interference() {
+        let mut wal = Wal::default();
+        for _ in 0..2_000 {
+            wal.write(1, 4_096, 2_000);
+            assert_eq!(wal.write(1, 4_096, 6_000), Pace::THROTTLED);
+        }
+        assert_eq!(wal.write(500, 4_096, 6_000), Pace::FULL);
+    }
+
+    #[test]
+    fn an_urgent_job_is_not_throttled() {
+        let mut wal = Wal::default();
+        wal.write(1, 4_096, 100);
+        wal.write(1, 4_096, 900);
+        assert_eq!([8_192, 8_193].map(|at| wal.0.pace(at, wal.1)), [Pace::FULL, Pace::THROTTLED]);
+    }
+
+    #[test]
+    fn throttled_chunks_are_large_only_while_wal_writes_are() {
+        let mut wal = Wal::default();
+        wal.write(1, 0, 100);
+        assert_eq!(wal.write(1, 4 << 20, 900).chunk_bytes, WRITE_BYTES, "one large value changes nothing");
+        assert_eq!(wal.write(100, WRITE_BYTES, 100).chunk_bytes, WRITE_BYTES);
+        assert_eq!(wal.write(100, 4 << 20, 100).chunk_bytes, WRITE_BYTES_MAX);
+        assert_eq!(wal.write(5, 4_096, 100).chunk_bytes, WRITE_BYTES);
+    }
+}
