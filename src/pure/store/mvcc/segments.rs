@@ -373,6 +373,13 @@ impl Log {
         unwritten.map(|(_, segment)| segment.buffer.len() as u64).sum()
     }
 
+    /// The bytes of the segments that cleaning has rewritten, and that have no file yet.
+    pub(crate) fn rewritten_bytes(&self, has_file: impl Fn(u64) -> bool) -> u64 {
+        let is_copy = |segment: &Segment| !self.dead[segment.number as usize].origin.originals.is_empty();
+        let copies = self.table.iter().filter(|(_, segment)| is_copy(segment) && !has_file(segment.file));
+        copies.map(|(_, segment)| segment.buffer.len() as u64).sum()
+    }
+
     /// Assigns a new file to the segment with this file, if the segment still exists.
     pub(crate) fn replace_file(&mut self, file: u64) {
         self.keep_originals(|original| original != file);

@@ -338,6 +338,11 @@ impl Store {
         self.log.unwritten_bytes(has_file)
     }
 
+    /// The bytes of the segments that cleaning has rewritten, and that have no file yet.
+    pub fn rewritten_bytes(&self, has_file: impl Fn(u64) -> bool) -> u64 {
+        self.log.rewritten_bytes(has_file)
+    }
+
     /// The number of the file and the content of each segment, oldest first.
     pub fn segments(&self) -> impl Iterator<Item = (u64, &Arc<AppendBuf>)> {
         self.log.table.iter().map(|(_, segment)| (segment.file, &segment.buffer))

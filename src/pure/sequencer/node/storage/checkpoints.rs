@@ -124,6 +124,16 @@ impl Checkpoints {
         undurable.map(|(_, image)| image.len() as u64).sum()
     }
 
+    /// The part of [`Checkpoints::undurable_bytes`] that the cleaner has rewritten.
+    pub(super) fn rewritten_bytes(&self, core: &Core) -> u64 {
+        core.applier.store().rewritten_bytes(|file| self.files().contains(&FileName::Records(file)))
+    }
+
+    /// True if a checkpoint has begun and is not durable yet.
+    pub(super) fn is_writing(&self) -> bool {
+        self.taken.is_some() || self.writer.is_writing()
+    }
+
     /// About the bytes of memory in which a start would hold the log: now, and once the last checkpoint that
     /// has begun is durable.
     pub(super) fn replayed_bytes(&self, core: &Core, log: &Log) -> (u64, u64) {

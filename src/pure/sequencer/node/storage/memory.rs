@@ -18,7 +18,9 @@ use std::time::Duration;
 use self::budget::{AdmissionMode, Budget, Previous, Usage, WriteKind};
 pub(super) use self::state::{Cleaning, Write};
 use self::state::{Rules, State};
-use self::thresholds::{CHECKPOINT_TRIGGER_SHARE, NEW_VERSIONS_FACTOR, REMEASURE_AFTER, RESPONSE_MIN};
+use self::thresholds::{
+    CHECKPOINT_TRIGGER_SHARE, CLEANER_BACKLOG_SHARE, NEW_VERSIONS_FACTOR, REMEASURE_AFTER, RESPONSE_MIN,
+};
 use super::checkpoints::Checkpoints;
 use super::log::Log;
 use crate::node::core::Core;
@@ -147,6 +149,8 @@ pub(crate) struct Memory {
     auth_size: Option<AuthSize>,
     blocked: Option<Blocked>,
     marks: Marks,
+    /// True while the cleaner waits for a checkpoint of the segments that it has rewritten.
+    is_cleaner_ahead: bool,
     /// True if something else has happened that calls for a measurement.
     pub(super) is_outdated: bool,
 }
@@ -165,6 +169,10 @@ pub(super) struct Circumstances<'a> {
 impl Memory {
     pub(super) fn rules(&self) -> Rules {
         self.state.rules()
+    }
+
+    pub(super) fn pauses_cleaner(&self) -> bool {
+        self.is_cleaner_ahead || self.rules().cleaning == Cleaning::Paused
     }
 
     /// What the last measurement has left, if there was one.
@@ -266,6 +274,17 @@ impl Memory {
         let (since_durable, since_begun) = checkpoints.replayed_bytes(core, log);
         let lags = is_crowded || is_ahead || since_durable > backlog_max || self.is_blocking() && may_move;
         if is_crowded || is_ahead || since_begun > trigger || self.is_blocking() && undurable > 0 {
+            checkpoints.want();
+        }
+        // Once records are evicted, puts may depend on the next checkpoint, so it has to be short.
+        let evicts = has_too_many || in_memory < usage.records;
+        let checkpoint_max = if evicts { core.config.checkpoint_log_bytes } else { u64::MAX };
+        // On a full disk, only further cleaning can make room for a checkpoint.
+        self.is_cleaner_ahead = is_cleaning
+            && may_move
+            && !checkpoints.lacks_room()
+            && checkpoints.rewritten_bytes(core) > CLEANER_BACKLOG_SHARE.of(backlog_max).min(checkpoint_max);
+        if self.is_cleaner_ahead && !checkpoints.is_writing() {
             checkpoints.want();
         }
 

@@ -82,7 +82,7 @@ pub(super) struct Storage {
 enum MayWrite {
     /// Yes, with so many bytes of memory reserved.
     Yes(u64),
-    /// Not yet. The decision is repeated when the cleaner has freed all dead bytes.
+    /// Not yet. The decision is repeated when the cleaner has freed enough, or all that it can.
     AfterCleaning,
     /// Not yet. The decision is repeated when there may be room in memory.
     AfterOthers,
@@ -562,7 +562,7 @@ impl Storage {
 
     /// True if a compaction has left something that may be cleaned despite `oldest_pinned`.
     pub(super) fn wants_cleaning(&self, core: &Core, oldest_pinned: Option<Revision>) -> bool {
-        self.memory.rules().cleaning != Cleaning::Paused
+        !self.memory.pauses_cleaner()
             && self.cleaner.wants(core.applier.store().compact_revision(), oldest_pinned)
     }
 
@@ -580,11 +580,15 @@ impl Storage {
             self.report_cleaned(core, hashes);
         }
         self.memory.is_outdated |= !self.cleaner.is_in_pass();
-        if self.cleaner.take_room_made() {
+        // A whole pass can take longer than a request's timeout.
+        let has_freed_all = self.cleaner.take_room_made();
+        if has_freed_all || self.quota.has_room_for_waiting(core) {
             for (ticket, proposal) in self.quota.take_fitting(core) {
                 // The bytes of these requests were already counted.
                 self.propose(core, ticket, Proposal { cost: 0, ..proposal });
             }
+        }
+        if has_freed_all {
             self.quota.judge_cleaning(core);
         }
         for (ticket, reply) in done {

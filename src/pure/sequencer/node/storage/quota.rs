@@ -1,7 +1,7 @@
 //! The quota (`--quota-backend-bytes`). Each member applies its own quota before a request is in the log.
 //!
-//! A request that does not fit waits while the cleaner frees all dead bytes, and is then checked again. Only
-//! if it still does not fit is the NOSPACE alarm raised, for all members. Clients that are refused get their
+//! A request that does not fit waits until the cleaner has freed enough. Only if it still does not fit once
+//! all dead bytes are freed is the NOSPACE alarm raised, for all members. Clients that are refused get their
 //! answers when the alarm was raised.
 //!
 //! A member without a vote raises no alarm. It is often on trial in a cluster that must not depend on it.
@@ -87,8 +87,13 @@ impl Quota {
         }
     }
 
-    /// Returns the requests that fit now, when only those dead bytes are left that readers need. The others
-    /// have to be refused.
+    /// True if requests wait, and all of them fit now.
+    pub(super) fn has_room_for_waiting(&self, core: &Core) -> bool {
+        !self.waiting.is_empty()
+            && Quota::has_room(core, self.waiting.iter().map(|(_, proposal)| proposal.cost).sum())
+    }
+
+    /// Returns the requests that fit now. The others have to be refused.
     pub(super) fn take_fitting(&mut self, core: &Core) -> Vec<(Ticket, Proposal)> {
         let (mut added, mut fitting) = (0, Vec::new());
         for (ticket, proposal) in std::mem::take(&mut self.waiting) {

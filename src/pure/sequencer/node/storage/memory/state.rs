@@ -8,7 +8,7 @@ pub(super) enum State {
     /// Writes are too far ahead of the checkpoints, or the next entry waits for the room that a checkpoint
     /// makes.
     Holding,
-    /// The cleaner's copies of records are too far ahead of them, too.
+    /// New and rewritten records together have used up the backlog.
     Crowded,
     /// Less than the margin is left.
     Short,
