@@ -17,7 +17,7 @@ use super::client::{
 };
 use super::load::{Expected, Load};
 use super::server::{Server, on, refused};
-use super::system::{FileSystem, free_port};
+use super::system::{FileSystem, free_port, refuse_calls};
 
 /// Room for some segments of the log, but not for two generations of record files.
 const DISK_BYTES: u64 = 112 << 20;
@@ -222,6 +222,34 @@ fn a_failed_log_write_ends_the_process() {
     expected.check(&mut server.connect());
     println!("{} keys after power cuts", expected.len());
     server.stop();
+    disk.unmount();
+}
+
+/// The kernel reports a writeback error only once, so the fsync after it would succeed. A sandbox that lacks
+/// the system call is no error.
+#[test]
+fn a_failed_writeback_ends_the_process_before_the_checkpoint_counts() {
+    let mut disk = match FileSystem::new("writeback", 192 << 20) {
+        Ok(disk) => disk,
+        Err(reason) => return skip(&format!("a file system of its own can't be made here: {reason}")),
+    };
+    for (error, fails) in [(libc::EIO, true), (libc::ENOSYS, false)] {
+        let (data, port, value) = (disk.path.join(error.to_string()), free_port(), vec![b'v'; 200_000]);
+        let mut command = on(&data, port);
+        refuse_calls(&mut command, &[libc::SYS_sync_file_range], error);
+        let mut server = Server::start_with(&mut command, port);
+        let written = revision(&server.connect().unary(path::PUT, &put(&key(0), &value)).expect("puts"));
+        assert_eq!(server.connect().unary(path::DEFRAGMENT, &EmptyRequest).is_err(), fails);
+        if fails {
+            assert_eq!(server.wait_exit().code(), Some(EXIT_LOG_FAILED), "{}", server.log());
+        } else {
+            server.kill();
+        }
+        assert_eq!(data.join("member/etchd/data/0000000000000001.checkpoint").exists(), !fails);
+        let server = Server::start(&data, port);
+        check(&mut server.connect(), &[(0, written)], &value);
+        server.stop();
+    }
     disk.unmount();
 }
 

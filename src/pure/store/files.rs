@@ -235,14 +235,19 @@ impl FileJob {
 /// it has the mark.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ReceiveJob {
-    /// Begins an empty file. Everything that was received before is removed. The job fails for lack of space
-    /// if a database of this many bytes could not be taken.
-    Begin(u64),
-    /// Appends these parts to the file. They are durable only after [`ReceiveJob::Sync`].
+    /// Begins a database, and discards any earlier one.
+    Begin {
+        /// True if a recent one could not be kept. The job fails if memory is still too small for that one.
+        follows_failure: bool,
+    },
+    /// Appends these parts to the database, in memory or in a file.
     Add(Vec<Bytes>),
-    /// Makes the file and its name durable.
-    Sync,
-    /// Marks the file as complete, so that the next start uses it. The text is stored in the mark.
+    /// Makes the state durable, as the database or converted to a checkpoint. The text is that of the future
+    /// mark, with any term and vote.
+    Finish(String),
+    /// Frees the memory and the files of a state that will not be marked.
+    Discard,
+    /// Marks the state as complete, so that the next start uses it. The text is stored in the mark.
     Mark(String),
 }
 

@@ -23,7 +23,7 @@ use etchd_state::usage::ProcessorWaits;
 use etchd_stdx::fetch::Fetch;
 use etchd_stdx::simulated_disk::{DiskError, SECTOR_BYTES};
 use etchd_stdx::time::Monotonic;
-use etchd_store::files::{FileJob, FileName, JobToken, ReceiveJob};
+use etchd_store::files::{FileJob, FileName, JobToken};
 
 /// The longest time that a turn of the event loop takes.
 const TURN_COST: Time = MILLI / 20;
@@ -331,12 +331,9 @@ impl World {
             if let FileJob::WriteVerdict(text) = &job {
                 self.write_verdict(process.member, text);
             }
-            let is_too_large = matches!(job, FileJob::Receive(ReceiveJob::Sync))
-                && self.has_received_too_much(process.member);
-            let done = if is_too_large {
-                Err(DiskError::NoSpace)
-            } else {
-                self.machines[process.member].carry_out(job)
+            let done = match job {
+                FileJob::Receive(job) => self.receive(process.member, job),
+                job => self.machines[process.member].carry_out(job),
             };
             return self.file_done(process, token, done);
         };

@@ -15,6 +15,7 @@ use super::operator::MemberConfig;
 use super::{Death, LogWrite, SECOND};
 use crate::history::Time;
 use etchd_consensus::cluster::Member;
+use etchd_member::recovery::Loaded;
 use etchd_platform::io::Completion;
 use etchd_state::shadow::Verdict;
 use etchd_stdx::fetch::cold::Cache;
@@ -115,6 +116,9 @@ pub(super) struct Machine {
     pub(super) on_disk: (u64, u64),
     /// The damaged places: the file, the offset, and the bytes that were there before.
     pub(super) rotten: Vec<(String, usize, Vec<u8>)>,
+    /// A snapshot that is being received into memory, and the state that was converted from one.
+    pub(super) snapshot_in_memory: Option<Vec<u8>>,
+    pub(super) converted: Option<Loaded>,
     /// The content of the file in which a shadow keeps its verdict.
     pub(super) verdict: Verdict,
     /// The life and the applied index of the view that was last examined.
@@ -175,6 +179,8 @@ impl Machine {
             applied: 0,
             on_disk: (0, 0),
             rotten: Vec::new(),
+            snapshot_in_memory: None,
+            converted: None,
             verdict: Verdict::default(),
             seen_applied: (usize::MAX, 0),
             wall_ahead: 0,
@@ -241,8 +247,7 @@ impl Machine {
             FileJob::Remove { name, .. } => {
                 is_there(self.disk.remove(&name.to_string()), DiskError::NotFound)
             }
-            FileJob::Receive(job) => self.receive(job),
-            FileJob::Write { .. } => unreachable!("it is synced a little later only"),
+            FileJob::Write { .. } | FileJob::Receive(_) => unreachable!("the world carries it out"),
         }
     }
 

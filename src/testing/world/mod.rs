@@ -67,7 +67,7 @@ use etchd_state::credentials::CredentialResult;
 use etchd_stdx::fetch::Fetch;
 use etchd_stdx::limits::request::PROPOSALS_OUTSTANDING_MAX;
 use etchd_stdx::prng::Prng;
-use etchd_stdx::simulated_disk::{DiskError, Faults};
+use etchd_stdx::simulated_disk::Faults;
 use etchd_store::files::{FileJob, JobToken};
 
 /// The core that sequences requests and accepts connections.
@@ -283,6 +283,8 @@ struct Counts {
     changes: u64,
     departures: u64,
     restored: u64,
+    restored_from_memory: u64,
+    restored_in_place: u64,
     half_open: u64,
     stuck: u64,
     dials_refused: u64,
@@ -389,6 +391,8 @@ impl Counts {
             ("ages of learners checked", self.ages),
             ("terms led reluctantly", self.reluctant_terms),
             ("states of other members taken", self.restored),
+            ("snapshots converted in memory", self.restored_from_memory),
+            ("old states deleted for a snapshot", self.restored_in_place),
             ("links half-open", self.half_open),
             ("links stuck", self.stuck),
             ("dials refused", self.dials_refused),

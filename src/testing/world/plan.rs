@@ -657,6 +657,11 @@ impl Plan {
                 self.down_time = 8 * SECOND;
                 self.expect_fault(Fault::Kill);
             }
+            Some(InjectedBug::M67) => {
+                self.log_bytes_kept = 1 << 10;
+                self.down_time = 8 * SECOND;
+                self.expect_fault(Fault::PowerCut);
+            }
             Some(InjectedBug::M17) => self.expect_fault(Fault::WriteError),
             Some(InjectedBug::M16) => {
                 self.rot = true;

@@ -15,6 +15,7 @@ mod disk;
 mod fuse;
 mod history;
 mod room;
+mod snapshot;
 mod traffic;
 
 use std::fs::{self, File};

@@ -6,6 +6,7 @@
 //! Always true: the source is only read. The new directory gets its name only when all of it is durable.
 //! Not here: etcd's formats (`sequencer::etcd`), and what a checkpoint is (`state::checkpoint`).
 
+mod convert;
 mod options;
 mod received;
 mod source;
@@ -14,12 +15,14 @@ mod take_over;
 mod target;
 #[cfg(test)]
 pub(crate) mod tests;
+mod writer;
 
 use std::fmt;
 use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
+pub use self::convert::Converter;
 use self::options::Request;
 pub use self::received::{has_received, prepare_received};
 use self::source::Opened;
@@ -30,7 +33,8 @@ use crate::entrance::while_unready;
 use crate::recovery::data_error;
 use crate::start::{StartError, shell_word};
 use etchd_platform::disk::{
-    Relocated, Relocation, advice_on, keep_etcd_out, lock_for_take_over, outlives_member, outlives_snap,
+    DiskError, Relocated, Relocation, advice_on, keep_etcd_out, lock_for_take_over, outlives_member,
+    outlives_snap,
 };
 use etchd_platform::log;
 use etchd_platform::os::system;
@@ -136,6 +140,11 @@ fn failed(doing: &'static str, path: &Path) -> impl FnOnce(io::Error) -> Failure
     move |error| Failure::new(format!("cannot {doing} {}: {error}", path.display()), advice_on(&error))
 }
 
+fn disk_failed(error: DiskError) -> Failure {
+    Failure::new(error, "")
+}
+
+const RESEND_ADVICE: &str = "Remove that directory: the leader will send the snapshot again.";
 const DAMAGED_ADVICE: &str = "Nothing was changed. Try another member's data directory, or a snapshot.";
 
 fn carry_out(request: &Request) -> Result<String, Failure> {

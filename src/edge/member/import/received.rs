@@ -6,7 +6,7 @@
 //! ```text
 //! etchd/, received-snapshot/                        the snapshot is arriving, or never arrived completely
 //! etchd/, received-snapshot/ready                   it is complete and valid
-//! etchd/, ..., unfinished-import/etchd/             it is being read; after a kill, the next start continues
+//! etchd/, ..., unfinished-import/etchd/             it is being converted, unless `convert.rs` has done that
 //! ..., unfinished-import/former/, etchd/            the new state is in the place of the old one
 //! received-snapshot/ without ready, ..., etchd/     the new state is the member's own
 //! to-be-removed/, etchd/                            the rest is removed while the member serves clients
@@ -14,18 +14,24 @@
 
 use std::fs;
 use std::path::{Path, PathBuf};
+use std::thread::sleep;
+use std::time::Duration;
 
 use super::source::{self, Opened};
 use super::target::{Origin, Target};
-use super::{Failure, failed, refused};
+use super::{Failure, RESEND_ADVICE, disk_failed, failed, refused, steps};
 use crate::config::Config;
 use crate::recovery::Loaded;
 use crate::start::StartError;
-use etchd_platform::disk::{Discarded, ReceivedFiles, home};
+use etchd_platform::disk::{DataDirectory, Discarded, ReceivedFiles, home, sync_directory};
 use etchd_platform::os::system;
 use etchd_sequencer::etcd::import::Import;
 use etchd_sequencer::etcd::received::{InstallMark, Replace, install_received};
 use etchd_sequencer::etcd::source::Source;
+
+/// How often and at what interval free space is polled after the old records were deleted.
+const FREE_POLLS: u32 = 600;
+const FREE_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Imports the state that another member has sent, if there is one.
 ///
@@ -40,7 +46,7 @@ pub(super) fn take_received(config: &Config) -> Result<(), StartError> {
 pub(super) fn refusal(data_dir: &Path) -> Option<Failure> {
     let files = Files::new(data_dir, None);
     let mark = files.mark().transpose()?;
-    if files.target.has_replaced() {
+    if files.target.has_replaced() || files.received.is_converted() {
         return None;
     }
     mark.and_then(|mark| files.import(mark, |_, _| Ok(()))).err()
@@ -67,6 +73,7 @@ pub fn prepare_received(config: &Config) -> Option<Loaded> {
 /// The folders in the data directory that a start has to consider.
 pub(super) struct Files {
     pub(super) received: ReceivedFiles,
+    old: DataDirectory,
     target: Target,
     discarded: Discarded,
 }
@@ -76,6 +83,7 @@ impl Files {
         let home = home(data_dir);
         Files {
             received: ReceivedFiles::new(data_dir),
+            old: DataDirectory::unlocked(data_dir, None),
             target: Target::replacing(&home, wal_dir),
             discarded: Discarded::new(&home),
         }
@@ -83,7 +91,7 @@ impl Files {
 
     /// Imports the state beside the member's own one, as far as the latter can stay unchanged.
     pub(super) fn prepare(&self) -> Result<Option<Loaded>, Failure> {
-        let Some(mark) = self.mark()? else { return Ok(None) };
+        let Some(mark) = self.mark()?.filter(|_| !self.received.is_converted()) else { return Ok(None) };
         self.import(mark, |import, origin| self.target.begin(import, origin))
     }
 
@@ -96,7 +104,7 @@ impl Files {
         let path = self.received.database();
         let Opened::Database(opened) = source::open(&path, None)? else { unreachable!("it is a file") };
         let source = Source::of_database(&opened)
-            .map_err(|error| Failure::new(format!("{}: {error}", path.display()), ADVICE))?;
+            .map_err(|error| Failure::new(format!("{}: {error}", path.display()), RESEND_ADVICE))?;
         let has_checked_members = mark.message.is_some();
         let import = mark.import(source, system::PAGES).map_err(refused(&path))?;
         let state = source::state(&path, import.transaction_id())?;
@@ -106,8 +114,6 @@ impl Files {
         )
     }
 }
-
-const ADVICE: &str = "Remove that directory: the leader will send the snapshot again.";
 
 impl Replace for Files {
     type Error = Failure;
@@ -122,7 +128,7 @@ impl Replace for Files {
         };
         let Some(text) = self.received.mark().map_err(cannot_read)? else { return Ok(None) };
         let unreadable =
-            || Failure::new(format!("{}: cannot parse the marker file", folder.display()), ADVICE);
+            || Failure::new(format!("{}: cannot parse the marker file", folder.display()), RESEND_ADVICE);
         InstallMark::parse(&text).ok_or_else(unreadable).map(Some)
     }
 
@@ -130,8 +136,44 @@ impl Replace for Files {
         Ok(self.target.has_replaced())
     }
 
+    fn sync_mark(&self) -> Result<(), Failure> {
+        sync_directory(self.received.folder()).map_err(failed("sync", self.received.folder()))
+    }
+
+    fn make_room(&self, mark: &InstallMark) -> Result<(), Failure> {
+        let folder = self.received.folder();
+        let missing = || self.received.missing_bytes().map_err(failed("measure", folder));
+        // If even that would not be enough, the old state is kept, and the import reports the lack of space.
+        if self.received.is_converted() || !(1..=self.received.reclaimable_bytes()).contains(&missing()?) {
+            return Ok(());
+        }
+        // A corrupt snapshot must not cost the old state.
+        self.import(mark.clone(), |mut import, origin| {
+            while import.next_segment().map_err(refused(origin.path))?.is_some() {}
+            Ok(())
+        })?;
+        tracing::warn!(
+            "deleting this member's outdated data to make room for the snapshot received from a peer"
+        );
+        steps::remove_records(&self.old).map_err(disk_failed)?;
+        // The files may still be mapped for a moment, and some file systems free blocks in the background.
+        let old = self.old.files().path();
+        for _ in 0..FREE_POLLS {
+            sync_directory(old).map_err(failed("sync", old))?;
+            if missing()? == 0 {
+                break;
+            }
+            sleep(FREE_POLL_INTERVAL);
+        }
+        Ok(())
+    }
+
     fn replace(&self, mark: InstallMark) -> Result<(), Failure> {
-        let report = self.import(mark, |import, origin| self.target.fill(import, origin))?;
+        let report = if self.received.is_converted() {
+            self.target.adopt(self.received.folder(), &mark)?
+        } else {
+            self.import(mark, |import, origin| self.target.fill(import, origin))?
+        };
         tracing::info!("installed a snapshot from a peer: {report}");
         Ok(())
     }

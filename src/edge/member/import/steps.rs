@@ -7,18 +7,22 @@ use std::sync::Arc;
 use crate::recovery::{self, DataStore, Loaded, RecoverError};
 use etchd_consensus::wal::{self, Identity};
 use etchd_sequencer::etcd::import::{self, Import, Imported};
-use etchd_state::checkpoint::{Manifest, check_segment};
-use etchd_stdx::append::Appender;
+use etchd_sequencer::etcd::received::InstallMark;
+use etchd_state::checkpoint::{Damage, Manifest, Replicated, check_segment};
+use etchd_stdx::append::{AppendBuf, Appender};
 use etchd_stdx::types::Revision;
 use etchd_store::files::{Batch, Content, FileName, next_batch};
 use etchd_store::mvcc::{CheckedImage, SealedSegment};
 
 /// The manifest of the only checkpoint that an import makes.
 const MANIFEST: FileName = FileName::Manifest(1);
+const STATE: FileName = FileName::State(1);
 
-/// A data directory that is being filled. The calls follow each other, and the work of each is done when it
-/// returns.
-pub trait ImportStore: DataStore {
+/// The checkpoint files of a directory that is being filled. The work of each call is done when it returns.
+pub trait CheckpointFiles {
+    /// Why a call failed.
+    type Error;
+
     /// Writes files, replacing any with the same names. Their contents are durable afterwards, their names are
     /// not.
     fn write(&self, files: Batch) -> Result<(), Self::Error>;
@@ -28,7 +32,10 @@ pub trait ImportStore: DataStore {
 
     /// Makes the names of files durable.
     fn sync_names(&self) -> Result<(), Self::Error>;
+}
 
+/// A data directory that an import fills or replaces.
+pub trait ImportStore: DataStore {
     /// Removes a file.
     fn remove(&self, name: FileName) -> Result<(), Self::Error>;
 
@@ -43,6 +50,8 @@ pub enum StepError<E> {
     Store(E),
     /// The source is damaged or can't be imported.
     Source(import::Error),
+    /// This file of a converted snapshot is corrupt.
+    Corrupt(FileName),
 }
 
 /// A summary of the filled data directory.
@@ -130,14 +139,15 @@ fn read_written<S: ImportStore>(store: &S) -> Option<(Manifest, CheckedImage)> {
 
 /// Writes the segments as they arrive, each of them with a manifest that includes it. Whenever `step_bytes`
 /// more bytes are written, the last manifest is written, too. An interrupted import can then continue from
-/// there.
+/// there. `content` says how each segment is written.
 ///
 /// # Errors
 /// The store failed.
-pub fn write_segments<S: ImportStore>(
+pub fn write_segments<S: CheckpointFiles>(
     store: &S,
     segments: impl IntoIterator<Item = (SealedSegment, Manifest)>,
     step_bytes: usize,
+    mut content: impl FnMut(Arc<AppendBuf>) -> Content,
 ) -> Result<(), S::Error> {
     let (mut segments, mut unnamed_bytes) = (segments.into_iter().fuse(), 0);
     loop {
@@ -145,7 +155,7 @@ pub fn write_segments<S: ImportStore>(
         let batch = next_batch(segments.by_ref().map(|(segment, manifest)| {
             unnamed_bytes += segment.image.len();
             last = Some(manifest);
-            (FileName::Records(segment.file), Content::Image(segment.image))
+            (FileName::Records(segment.file), content(segment.image))
         }));
         let Some(manifest) = last else { return Ok(()) };
         store.write(batch)?;
@@ -160,7 +170,7 @@ fn single(name: FileName, bytes: Vec<u8>) -> Batch {
     vec![(name, Content::Encoded(Box::new(|| bytes)))]
 }
 
-/// Reads what was written, for the start that follows [`finish`]. All segments have to be there. `hash_seed`
+/// Reads what was written, for the start that follows. All segments have to be there. `hash_seed`
 /// is the key of private hash maps.
 ///
 /// # Errors
@@ -173,12 +183,32 @@ pub fn load<S: ImportStore>(
     Loaded::read(store, (MANIFEST, manifest.encode()), replicated.encode(), hash_seed)
 }
 
-/// Writes the remaining files once all segments are there. After that, a start finds a member in the
-/// directory. `salt` is random.
+/// Like [`load`], from the segments that are still in memory. Their pages have to be `S::PAGES`.
+///
+/// # Errors
+/// A segment is invalid.
+pub fn load_images<S: DataStore>(
+    Imported { manifest, replicated, .. }: &Imported,
+    images: Vec<Arc<AppendBuf>>,
+    hash_seed: u64,
+) -> Result<Loaded, Damage> {
+    Loaded::from_images::<S>(images, (MANIFEST, manifest.encode()), replicated.encode(), hash_seed)
+}
+
+/// Completes the checkpoint once all segments are written.
 ///
 /// # Errors
 /// The store failed.
-pub fn finish<S: ImportStore>(
+pub fn write_checkpoint<S: CheckpointFiles>(store: &S, imported: &Imported) -> Result<(), S::Error> {
+    store.write(single(STATE, imported.replicated.encode()))?;
+    write_manifest(store, &imported.manifest)
+}
+
+/// Creates the WAL. With it and the checkpoint, a start finds a member in the directory. `salt` is random.
+///
+/// # Errors
+/// The store failed.
+pub fn create_log<S: ImportStore>(
     config: wal::Config,
     Imported { manifest, replicated, hard_state, entries }: &Imported,
     store: &S,
@@ -186,14 +216,41 @@ pub fn finish<S: ImportStore>(
 ) -> Result<Filled, S::Error> {
     let identity = manifest.identity;
     recovery::create_after(config, store, salt, identity, *hard_state, manifest.applied, entries)?;
-    store.write(single(FileName::State(MANIFEST.number()), replicated.encode()))?;
-    write_manifest(store, manifest)?;
     let (revision, leases) = (manifest.marks.revision, replicated.leases.len());
     Ok(Filled { identity, revision, leases, entries: entries.len() })
 }
 
+/// Gives a converted snapshot a new WAL with the term and vote of its mark. The checkpoint is the only copy
+/// of the snapshot, so it is only read, and this step can be repeated after a crash.
+///
+/// # Errors
+/// The store failed, or the checkpoint is corrupt.
+pub fn adopt<S: ImportStore>(
+    config: wal::Config,
+    mark: &InstallMark,
+    store: &S,
+    salt: u64,
+) -> Result<Filled, StepError<S::Error>> {
+    let read = |name| store.read(name).map_err(StepError::Store);
+    let manifest = Manifest::decode(&read(MANIFEST)?).map_err(|_| StepError::Corrupt(MANIFEST))?;
+    let replicated = Replicated::decode(&read(STATE)?).map_err(|_| StepError::Corrupt(STATE))?;
+    let hard_state = mark.hard_state(manifest.applied);
+    let imported = Imported { manifest, replicated, hard_state, entries: Vec::new() };
+    remove_log(store).and_then(|()| create_log(config, &imported, store, salt)).map_err(StepError::Store)
+}
+
+/// Frees the space of a state that a marked snapshot replaces. Its manifest stays, so that it can never be
+/// mistaken for an empty member.
+///
+/// # Errors
+/// The store failed.
+pub fn remove_records<S: ImportStore>(store: &S) -> Result<(), S::Error> {
+    let mut records = store.names()?.into_iter().filter(|name| matches!(name, FileName::Records(_)));
+    records.try_for_each(|name| store.remove(name))
+}
+
 /// Replaces the former manifest. Everything that the new one names is durable.
-pub(super) fn write_manifest<S: ImportStore>(store: &S, manifest: &Manifest) -> Result<(), S::Error> {
+pub(super) fn write_manifest<S: CheckpointFiles>(store: &S, manifest: &Manifest) -> Result<(), S::Error> {
     let unfinished = FileName::Unfinished(MANIFEST.number());
     store.write(single(unfinished, manifest.encode()))?;
     store.sync_names()?;

@@ -15,28 +15,24 @@ use std::io;
 use std::os::fd::AsFd;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
-use std::sync::mpsc::sync_channel;
-use std::thread;
 
-use super::steps::{self, ImportStore, StepError};
-use super::{Failure, failed, refused};
+use super::steps::{self, StepError};
+use super::writer::{Writer, copy};
+use super::{Failure, RESEND_ADVICE, disk_failed, failed, refused};
 use crate::recovery::Loaded;
 use etchd_consensus::wal;
 use etchd_platform::disk::{
-    DataDirectory, DiskError, DiskOptions, IMPORTED, OWN, REPLACED, Syncs, Throttle, UNFINISHED_IMPORT,
-    is_own_link, is_there, sync_directory, sync_parent,
+    DataDirectory, DiskError, DiskOptions, IMPORTED, OWN, REPLACED, Syncs, UNFINISHED_IMPORT, is_own_link,
+    is_there, sync_directory, sync_parent,
 };
-use etchd_platform::log::progress::{Progress, Unit};
 use etchd_platform::os::clock::Clock;
 use etchd_platform::os::memory;
 use etchd_platform::os::system;
 use etchd_sequencer::etcd::import::Import;
+use etchd_sequencer::etcd::received::InstallMark;
 use etchd_sequencer::node::memory_to_hold;
 use etchd_stdx::limits::import::{ROOM_BYTES, STEP_BYTES};
-use etchd_store::files::{Batch, FileName};
-
-/// Segments that wait to be written. While there are more, reading waits.
-const SEGMENTS_AHEAD: usize = 2;
+use etchd_store::files::Content;
 
 /// Name of the file that identifies the state of the source.
 const SOURCE: &str = "source";
@@ -142,7 +138,7 @@ impl Target {
         self.copy(&mut import, origin, &data)?;
         let imported = import.finish();
         // Otherwise the start would convert the records since the last step again, while nobody is served.
-        steps::write_manifest(&data, &imported.manifest).map_err(disk_failed)?;
+        steps::write_manifest(&Writer::unthrottled(&data), &imported.manifest).map_err(disk_failed)?;
         let records = imported.manifest.segments.iter().map(|segment| segment.bytes).sum();
         if memory::available() < memory_to_hold(records, imported.manifest.marks.keys) {
             return Ok(None);
@@ -158,12 +154,29 @@ impl Target {
         data: &DataDirectory,
     ) -> Result<String, Failure> {
         self.copy(&mut import, origin, data)?;
-        let filled = steps::finish(wal::Config::standard(), &import.finish(), data, Clock.entropy_u64());
+        let imported = import.finish();
+        let filled = steps::create_log(wal::Config::standard(), &imported, data, Clock.entropy_u64());
         let filled = filled.map_err(disk_failed)?;
+        steps::write_checkpoint(&Writer::unthrottled(data), &imported).map_err(disk_failed)?;
         if origin.has_checked_members {
             data.note_checked_members().map_err(disk_failed)?;
         }
-        self.name()?;
+        self.name(&self.unfinished)?;
+        Ok(format!("{} is {filled}", self.path.display()))
+    }
+
+    /// Completes a snapshot that was converted in `folder` with its WAL, and moves it to its final place.
+    /// Returns a description of what was done.
+    pub(crate) fn adopt(&self, folder: &Path, mark: &InstallMark) -> Result<String, Failure> {
+        let options =
+            DiskOptions { data_dir: folder.to_owned(), wal_dir: self.wal_dir.clone(), syncs: Syncs::On };
+        let data = DataDirectory::open_unfinished(&options).map_err(disk_failed)?;
+        let filled = steps::adopt(wal::Config::standard(), mark, &data, Clock.entropy_u64());
+        let filled = filled.map_err(step_failed(folder))?;
+        data.note_checked_members().map_err(disk_failed)?;
+        let made = DirBuilder::new().recursive(true).mode(0o700).create(&self.unfinished);
+        made.and_then(|()| sync_directory(&self.path)).map_err(failed("create", &self.unfinished))?;
+        self.name(folder)?;
         Ok(format!("{} is {filled}", self.path.display()))
     }
 
@@ -171,7 +184,8 @@ impl Target {
     fn copy(&self, import: &mut Import<'_>, origin: Origin<'_>, data: &DataDirectory) -> Result<(), Failure> {
         let kept = self.resume(import, origin, data)?;
         self.check_room(origin.bytes.saturating_sub(kept) + ROOM_BYTES)?;
-        copy(import, origin, data)
+        // The startup that follows reads these files.
+        copy(import, origin.path, &Writer::unthrottled(data), STEP_BYTES, Content::Image)
     }
 
     /// Continues an earlier import of the same source, or begins again. Returns the bytes that are already
@@ -231,10 +245,10 @@ impl Target {
         is_there(&self.unfinished.join(REPLACED)) && self.path.join(OWN).exists()
     }
 
-    /// Moves the data to its final place. The file that identifies the source stays, because the source may
-    /// be moved only after this.
-    fn name(&self) -> Result<(), Failure> {
-        let (made, name) = (self.unfinished.join(OWN), self.path.join(OWN));
+    /// Moves the data in `folder` to its final place. The file that identifies the source stays, because the
+    /// source may be moved only after this.
+    fn name(&self, folder: &Path) -> Result<(), Failure> {
+        let (made, name) = (folder.join(OWN), self.path.join(OWN));
         let former = self.unfinished.join(REPLACED);
         if self.replaces && name.exists() {
             fs::rename(&name, &former).map_err(failed("move", &name))?;
@@ -267,77 +281,13 @@ pub(super) fn imported_state(path: &Path) -> Option<String> {
     fs::read_to_string(path.join(UNFINISHED_IMPORT).join(SOURCE)).ok()
 }
 
-fn disk_failed(error: DiskError) -> Failure {
-    Failure::new(error, "")
-}
-
 fn step_failed(path: &Path) -> impl FnOnce(StepError<DiskError>) -> Failure {
     let path = path.to_owned();
     move |error| match error {
         StepError::Store(error) => disk_failed(error),
         StepError::Source(error) => refused(&path)(error),
+        StepError::Corrupt(name) => {
+            Failure::new(format!("{}: {name} is corrupt", path.display()), RESEND_ADVICE)
+        }
     }
-}
-
-impl ImportStore for DataDirectory {
-    fn write(&self, files: Batch) -> Result<(), DiskError> {
-        let failed = self.file_failed("write", files[0].0);
-        self.files().write(files, &Throttle::default()).map(drop).map_err(failed)
-    }
-
-    fn rename(&self, source: FileName, target: FileName) -> Result<(), DiskError> {
-        self.files().rename(source, target).map_err(self.file_failed("rename", source))
-    }
-
-    fn sync_names(&self) -> Result<(), DiskError> {
-        let path = self.files().path().to_owned();
-        self.files().sync_names().map_err(|error| DiskError::Failed {
-            action: "sync",
-            path,
-            error: error.into(),
-        })
-    }
-
-    fn remove(&self, name: FileName) -> Result<(), DiskError> {
-        self.files().remove(name).map_err(self.file_failed("remove", name))
-    }
-
-    fn remove_segment(&self, number: u64) -> Result<(), DiskError> {
-        self.log().remove_segment(number).map_err(|error| DiskError::Failed {
-            action: "remove",
-            path: self.log().segment_path(number),
-            error: error.into(),
-        })
-    }
-}
-
-/// Reads all records while another thread writes them, and reports the progress.
-fn copy(import: &mut Import<'_>, origin: Origin<'_>, data: &DataDirectory) -> Result<(), Failure> {
-    let mut progress = Progress::of(Unit::Bytes);
-    let mut note = |import: &Import<'_>| {
-        let (done, total) = import.progress();
-        progress.note("importing", done, total);
-    };
-    note(import);
-    let copied = thread::scope(|scope| {
-        let (full, segments) = sync_channel(SEGMENTS_AHEAD);
-        let writer = scope.spawn(move || steps::write_segments(data, segments, STEP_BYTES));
-        let read = loop {
-            let segment = match import.next_segment() {
-                Ok(Some(segment)) => segment,
-                Ok(None) => break Ok(()),
-                Err(error) => break Err(refused(origin.path)(error)),
-            };
-            if full.send((segment, import.manifest())).is_err() {
-                // The writer has failed, and its result says why.
-                break Ok(());
-            }
-            note(import);
-        };
-        drop(full);
-        let written = writer.join().expect("the writer does not panic");
-        read.and(written.map_err(disk_failed))
-    });
-    progress.end();
-    copied
 }

@@ -2,6 +2,7 @@ use std::fs::{self, File};
 use std::os::fd::AsFd;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::thread;
 use std::time::SystemTime;
 
@@ -11,7 +12,8 @@ use crate::recovery::{self, Found};
 use etchd_consensus::raft::MemberId;
 use etchd_consensus::wal;
 use etchd_platform::disk::{
-    DataDirectory, DiskError, DiskOptions, MEMBER, OWN, Scratch, Syncs, UNFINISHED_IMPORT, has_note,
+    DataDirectory, DiskError, DiskOptions, Incoming, MEMBER, OWN, Scratch, Syncs, Throttle,
+    UNFINISHED_IMPORT, has_note,
 };
 use etchd_protocol::wire::grpc::gzip;
 use etchd_sequencer::etcd::bolt::Database;
@@ -277,6 +279,57 @@ fn data_of_etcd_is_compared_with_the_memory() {
     );
 }
 
+fn receive(files: &received::Files, converter: Option<&Arc<Converter>>, mark: &InstallMark) {
+    let mut incoming = Incoming::new(files.received.clone(), converter.map(|it| it.clone() as _));
+    let before_raft = InstallMark { term: Term(0), vote: MemberId(0), ..mark.clone() };
+    for job in [
+        ReceiveJob::Begin { follows_failure: false },
+        ReceiveJob::Add(vec![long_database(1).into()]),
+        ReceiveJob::Finish(before_raft.to_string()),
+        ReceiveJob::Mark(mark.to_string()),
+    ] {
+        incoming.carry_out(job, &Throttle::default()).expect("there is room");
+    }
+}
+
+#[test]
+fn a_snapshot_in_memory_is_written_once_and_keeps_the_term_and_vote() {
+    for (has_wal_dir, is_killed_between_renames) in
+        [(false, false), (true, false), (false, true), (true, true)]
+    {
+        let scratch = Scratch::new("converted");
+        let (data_dir, wal_dir) = (scratch.0.join("data"), has_wal_dir.then(|| scratch.0.join("wal")));
+        let options = DiskOptions { data_dir: data_dir.clone(), wal_dir: wal_dir.clone(), syncs: Syncs::On };
+        let old = DataDirectory::open(&options).expect("opens");
+        old.log().create_segment(5, 4_096).expect("creates");
+        let (files, converter) = (received::Files::new(&data_dir, wal_dir), Arc::default());
+        let identity = wal::Identity { cluster_id: 7, member_id: 8 };
+        let mark = InstallMark { identity, term: Term(9), vote: MemberId(3), message: None };
+        receive(&files, Some(&converter), &mark);
+        drop(old);
+        assert!(!files.received.database().exists() && received::refusal(&data_dir).is_none());
+        let written = records(files.received.folder());
+        if is_killed_between_renames {
+            files.replace(mark.clone()).unwrap_or_else(|failure| panic!("{}", failure.what));
+            fs::rename(data_dir.join(MEMBER).join(OWN), files.received.folder().join(OWN)).expect("moves");
+        }
+        install_received(&files).unwrap_or_else(|failure| panic!("{}", failure.what));
+        assert_eq!(records(&data_dir), written);
+
+        let (data, config) = (DataDirectory::open(&options).expect("opens"), wal::Config::standard());
+        let (restored, log) = recovery::read(config, &data, 1, &mut |_, _, _| ()).expect("whole");
+        let wal::Outcome::Log(log) = log else { panic!("it has a WAL") };
+        assert_eq!(
+            (log.identity, log.hard_state.term, log.hard_state.vote),
+            (identity, mark.term, mark.vote)
+        );
+        // The restart does not read the files back, so it does not notice this.
+        fs::write(data.files().path().join(&written[0].0), "damaged").expect("is there");
+        let found = recovery::recover(config, &data, converter.take(), 1, &mut |_, _, _| ()).expect("loaded");
+        assert!(matches!(found, Found::Log(log) if log.restored.store.bytes() == restored.store.bytes()));
+    }
+}
+
 /// A start that installs another member's state may be killed at any of these points. The next start then
 /// finishes the work.
 #[test]
@@ -287,13 +340,7 @@ fn a_start_that_was_killed_takes_the_received_state_once() {
     let (files, home) = (received::Files::new(&data_dir, None), data_dir.join(MEMBER));
     let identity = wal::Identity { cluster_id: 7, member_id: 8 };
     let mark = InstallMark { identity, term: Term(9), vote: MemberId(8), message: None };
-    let send = || {
-        let carry_out = |job| files.received.carry_out(job).expect("there is room");
-        carry_out(ReceiveJob::Begin(0));
-        carry_out(ReceiveJob::Add(vec![long_database(1).into()]));
-        carry_out(ReceiveJob::Sync);
-        carry_out(ReceiveJob::Mark(mark.to_string()));
-    };
+    let send = || receive(&files, None, &mark);
     let is_taken = || {
         install_received(&files).unwrap_or_else(|failure| panic!("{}", failure.what));
         // The rest is removed while the member serves clients.

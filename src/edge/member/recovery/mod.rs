@@ -10,6 +10,8 @@ mod directory;
 mod guarded;
 mod payloads;
 
+use std::sync::Arc;
+
 pub use self::append::append_committed;
 pub use self::directory::{
     check_learners, check_memory, check_own_membership, data_error, log_is_gone, missing_log_advice, open,
@@ -27,7 +29,7 @@ use etchd_consensus::wal::{
 };
 use etchd_sequencer::node::MemoryUse;
 use etchd_state::checkpoint::{Damage, DamageKind, Restore, Restored};
-use etchd_stdx::append::PageSource;
+use etchd_stdx::append::{AppendBuf, PageSource};
 use etchd_stdx::types::{LogIndex, Term};
 use etchd_stdx::workers::Workers;
 use etchd_store::files::FileName;
@@ -159,9 +161,28 @@ impl Loaded {
         state: Vec<u8>,
         hash_seed: u64,
     ) -> Result<Loaded, RecoverError<S::Error>> {
-        let restore = begin_restore::<S>(&manifest, &state, hash_seed)?;
+        let restore = begin_restore::<S>(&manifest, &state, hash_seed).map_err(RecoverError::Checkpoint)?;
         let files = restore.files();
         let restored = Box::new(load(store, restore, &files, &mut |_, _, _| ())?);
+        Ok(Loaded { manifest, state, files, restored })
+    }
+
+    /// Like [`Loaded::read`], with the contents of the manifest's segments in `images`.
+    ///
+    /// # Errors
+    /// Returns the damage of a segment.
+    pub fn from_images<S: DataStore>(
+        images: Vec<Arc<AppendBuf>>,
+        manifest: (FileName, Vec<u8>),
+        state: Vec<u8>,
+        hash_seed: u64,
+    ) -> Result<Loaded, Damage> {
+        let mut restore = begin_restore::<S>(&manifest, &state, hash_seed)?;
+        let (files, workers) = (restore.files(), S::workers(restore.bytes()));
+        let scanned =
+            workers.map(images.into_iter().enumerate(), |(nth, image)| restore.scan(nth).finish(image));
+        scanned.into_iter().try_for_each(|segment| restore.add_segment(segment))?;
+        let restored = Box::new(restore.finish(&files, workers));
         Ok(Loaded { manifest, state, files, restored })
     }
 
@@ -215,7 +236,8 @@ fn read_with<S: DataStore>(
         (None, Some(newest)) => {
             let read = |name| store.read(name).map_err(RecoverError::Store);
             let (manifest, state) = ((newest, read(newest)?), read(FileName::State(newest.number()))?);
-            let restore = begin_restore::<S>(&manifest, &state, hash_seed)?;
+            let restore =
+                begin_restore::<S>(&manifest, &state, hash_seed).map_err(RecoverError::Checkpoint)?;
             let start = restore.log();
             let log_bytes =
                 store.segments().map_err(RecoverError::Store)?.iter().map(|(_, bytes)| bytes).sum();
@@ -399,9 +421,9 @@ fn begin_restore<S: DataStore>(
     (name, manifest): &(FileName, Vec<u8>),
     state: &[u8],
     hash_seed: u64,
-) -> Result<Restore, RecoverError<S::Error>> {
-    let mut restore = Restore::new(*name, manifest, hash_seed, S::PAGES).map_err(RecoverError::Checkpoint)?;
-    restore.add_state(state).map_err(RecoverError::Checkpoint)?;
+) -> Result<Restore, Damage> {
+    let mut restore = Restore::new(*name, manifest, hash_seed, S::PAGES)?;
+    restore.add_state(state)?;
     Ok(restore)
 }
 

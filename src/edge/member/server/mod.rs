@@ -74,6 +74,7 @@ struct Process {
     /// What the last run has left, until the next one takes it.
     unsaved: Cell<Option<Box<Unsaved>>>,
     unfinished_withdrawals: front::UnfinishedWithdrawals,
+    converter: Arc<import::Converter>,
 }
 
 /// What a member has only in memory, and must not lose by a restart that no operator has asked for.
@@ -135,6 +136,7 @@ pub fn serve(config: Config) -> Result<Stop, StartError> {
         cpus,
         unsaved: Cell::new(None),
         unfinished_withdrawals: Default::default(),
+        converter: Arc::default(),
     };
     let (mut entrance, mut loaded) = (None, None);
     if import::has_received(&process.config) {
@@ -156,7 +158,7 @@ pub fn serve(config: Config) -> Result<Stop, StartError> {
                 // Other threads read the new state, and can't use what the allocator has kept of the former
                 // one.
                 system::return_freed_memory();
-                loaded = kept.loaded;
+                loaded = process.converter.take().or(kept.loaded);
                 // The snapshot came from a member that has joined since, and that must not be removed.
                 process.config.cluster.force_new_cluster = false;
                 process.unsaved.set(Some(kept.unsaved));
@@ -230,6 +232,7 @@ fn serve_by<I: HostIo>(
     };
     let opened = entrance.insert(opened);
     let mut data = open_data(&config)?;
+    data.set_converter(process.converter.clone());
     let has_none = data.log().segments().map_err(data_error)?.is_empty();
     if has_none {
         if let Some(former) = data.former_log().map_err(data_error)? {

@@ -68,7 +68,9 @@ impl Snapshots {
                 self.begin_incoming(peers, node, connection, message, &data, now)
             }
             SnapshotEvent::Part { connection, bytes } if comes_by(connection) => self.receiver.add(bytes),
-            SnapshotEvent::Ends(connection) if comes_by(connection) => self.receiver.end(),
+            SnapshotEvent::Ends(connection) if comes_by(connection) => {
+                self.receiver.end(&self.mark(node.identity(), HardState::default()));
+            }
             SnapshotEvent::Lost(connection) if comes_by(connection) => {
                 self.incoming = None;
                 self.receiver.give_up();
@@ -85,8 +87,12 @@ impl Snapshots {
     }
 
     /// Notes that Raft has accepted the received snapshot, so that the next start uses it.
-    pub(super) fn restore(&mut self, identity: Identity, HardState { term, vote, .. }: HardState) {
-        self.receiver.mark(&InstallMark { identity, term, vote, message: self.described.take() });
+    pub(super) fn restore(&mut self, identity: Identity, hard_state: HardState) {
+        self.receiver.mark(&self.mark(identity, hard_state));
+    }
+
+    fn mark(&self, identity: Identity, HardState { term, vote, .. }: HardState) -> InstallMark {
+        InstallMark { identity, term, vote, message: self.described.clone() }
     }
 
     /// Continues with snapshots that are sent. Returns true if there is more to do at once.
@@ -131,6 +137,9 @@ impl Snapshots {
             }
             (Ok(_), Some((connection, message))) => {
                 let taken = node.handle_message(message);
+                if !node.is_replaced() {
+                    self.receiver.give_up();
+                }
                 (connection, taken.map_err(|refused| format!("{refused:?}")))
             }
             (Err(error), Some((connection, message))) => {
@@ -175,6 +184,10 @@ impl Snapshots {
     ) {
         if node.is_replaced() {
             return peers.answer_snapshot(now, connection, Err("another snapshot was taken"));
+        }
+        // A conversion can outlast the sender's timeout. Starting over at each retry would never finish.
+        if self.receiver.is_finishing() {
+            return peers.answer_snapshot(now, connection, Err("another snapshot is being saved"));
         }
         self.described =
             message.snapshot.clone().map(|SnapshotMeta { conf_state, index, term }| snap::Snapshot {

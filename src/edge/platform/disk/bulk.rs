@@ -7,10 +7,12 @@ use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::Path;
 use std::time::Duration;
 
+use bytes::Bytes;
+
 use super::Syncs;
 use super::throttle::Throttle;
 use crate::os::system::{self, Writeback};
-use etchd_stdx::limits::files::WRITE_BYTES;
+use etchd_stdx::limits::files::{WRITE_BYTES, WRITE_BYTES_MAX};
 use etchd_stdx::limits::log::BLOCK_BYTES;
 
 /// Magic numbers of ext4, XFS, btrfs and F2FS. On others, such as overlayfs and ZFS, `sync_file_range` may
@@ -76,6 +78,19 @@ impl BulkFile {
             })?);
         }
         Ok(times)
+    }
+
+    /// Appends parts of any size. Small ones are joined, so that each does not wait for the disk.
+    pub(super) fn append_parts(&mut self, parts: &[Bytes], throttle: &Throttle) -> io::Result<()> {
+        let mut joined = Vec::new();
+        for piece in parts.iter().flat_map(|part| part.chunks(TAIL_BYTES_MAX)) {
+            joined.extend_from_slice(piece);
+            if joined.len() >= WRITE_BYTES_MAX {
+                self.append(&joined, throttle)?;
+                joined.clear();
+            }
+        }
+        self.append(&joined, throttle).map(drop)
     }
 
     /// Closes the O_DIRECT descriptor, which a complete file does not need.

@@ -7,9 +7,13 @@ use std::io::{self, Write};
 use std::os::fd::{AsRawFd, RawFd};
 use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::Duration;
 
-use super::layout::{MEMBER, OWN, UNFINISHED_IMPORT, home, is_there, make_link, remove_if_there};
+use super::incoming::{Convert, Incoming};
+use super::layout::{
+    CHECKPOINTS, MEMBER, OWN, UNFINISHED_IMPORT, home, is_there, make_link, remove_if_there,
+};
 use super::lock::{LOCK, take_lock};
 use super::relocate::remove_leftovers;
 use super::segments::{LogFiles, segment_number};
@@ -51,6 +55,7 @@ pub struct DataDirectory {
     log: LogFiles,
     files: DataFiles,
     received: ReceivedFiles,
+    converter: Option<Arc<dyn Convert>>,
     pub(super) verdict: VerdictFile,
     /// The file that says where the log is, once there is one.
     log_note: PathBuf,
@@ -273,8 +278,9 @@ impl DataDirectory {
         DataDirectory {
             locks: Vec::new(),
             log: LogFiles { path, syncs: options.syncs, refuses_direct: false, assumed_kind: None },
-            files: DataFiles::new(own.join("data"), options.syncs),
+            files: DataFiles::new(own.join(CHECKPOINTS), options.syncs),
             received: ReceivedFiles::new(&options.data_dir),
+            converter: None,
             verdict: VerdictFile::new(&options.data_dir),
             log_note: own.join(LOG_NOTE),
             mirror: None,
@@ -348,9 +354,14 @@ impl DataDirectory {
         &self.files
     }
 
-    /// Returns the files of the state that another member sends.
-    pub fn received(&self) -> &ReceivedFiles {
-        &self.received
+    /// Lets snapshots from peers be received into memory, where they fit.
+    pub fn set_converter(&mut self, converter: Arc<dyn Convert>) {
+        self.converter = Some(converter);
+    }
+
+    /// Returns a receiver for snapshots from peers.
+    pub(super) fn incoming(&self) -> Incoming {
+        Incoming::new(self.received.clone(), self.converter.clone())
     }
 
     /// Returns a function that makes an error about a file of a checkpoint.

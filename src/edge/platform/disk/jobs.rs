@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use super::directory::no_space;
 use super::throttle::{Pacer, Throttle};
-use super::{DataDirectory, DataFiles, LogFiles, ReceivedFiles, VerdictFile};
+use super::{DataDirectory, DataFiles, Incoming, LogFiles, VerdictFile};
 use crate::io::{FileError, Waker};
 use crate::os::clock::Clock;
 use etchd_stdx::limits::files::{JOBS_MAX, THREADS};
@@ -41,17 +41,18 @@ impl FileThreads {
         // waits for the loop.
         let (answer, results) = sync_channel(JOBS_MAX + THREADS);
         let asked = Arc::new(Mutex::new(asked));
+        let incoming = Arc::new(Mutex::new(data.incoming()));
         let mut threads = Vec::with_capacity(THREADS);
         for _ in 0..THREADS {
             let (asked, answer, waker) = (Arc::clone(&asked), answer.clone(), waker.clone());
-            let (log, files, received) = (data.log().clone(), data.files().clone(), data.received().clone());
+            let (log, files, incoming) = (data.log().clone(), data.files().clone(), Arc::clone(&incoming));
             let verdict = data.verdict.clone();
             let work = move || {
                 // The thread that holds the lock waits for the next job, and the others wait for the lock.
                 let next = || asked.lock().unwrap_or_else(PoisonError::into_inner).recv();
                 while let Ok((token, job, throttle)) = next() {
                     let mut writes = Vec::new();
-                    let result = carry_out(job, &throttle, &log, &files, &received, &verdict, &mut writes);
+                    let result = carry_out(job, &throttle, &log, &files, &incoming, &verdict, &mut writes);
                     if answer.send((token, result, writes)).is_err() {
                         return;
                     }
@@ -95,7 +96,7 @@ fn carry_out(
     throttle: &Throttle,
     log: &LogFiles,
     files: &DataFiles,
-    received: &ReceivedFiles,
+    incoming: &Mutex<Incoming>,
     verdict: &VerdictFile,
     writes: &mut Vec<Duration>,
 ) -> Result<(), FileError> {
@@ -120,7 +121,9 @@ fn carry_out(
             synced
         }
         FileJob::Remove { name, .. } => files.remove_throttled(name, throttle),
-        FileJob::Receive(job) => received.carry_out(job),
+        FileJob::Receive(job) => {
+            incoming.lock().unwrap_or_else(PoisonError::into_inner).carry_out(job, throttle)
+        }
         FileJob::WriteVerdict(text) => verdict.write(&text).map_err(no_space),
     }
 }

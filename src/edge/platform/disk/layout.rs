@@ -22,6 +22,8 @@ use std::path::{Path, PathBuf};
 pub const MEMBER: &str = "member";
 /// The folder with the lock, the log and the checkpoints.
 pub const OWN: &str = "etchd";
+/// The folder in it with the checkpoints.
+pub(super) const CHECKPOINTS: &str = "data";
 /// The folder that keeps the unchanged data of an etcd.
 pub const IMPORTED: &str = "imported";
 /// A folder that an import creates in the directory that it fills, and that stays there until the import is

@@ -29,3 +29,8 @@ pub fn load_workers(bytes: u64) -> Workers {
     }
     Workers::new(threads, |threads, work| on_threads(threads, &|| load_into_huge_pages(work)))
 }
+
+/// Runs `load`, which builds about so many bytes of records on this thread, with the pages that suit them.
+pub fn while_loading<T>(bytes: u64, load: impl FnOnce() -> T) -> T {
+    if bytes < HUGE_PAGES_FROM_BYTES as u64 { load() } else { load_into_huge_pages(load) }
+}

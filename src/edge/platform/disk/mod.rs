@@ -17,6 +17,7 @@ mod files;
 mod flush;
 mod foreign;
 mod imported_log;
+mod incoming;
 mod inline_writes;
 mod jobs;
 mod layout;
@@ -38,12 +39,13 @@ pub use discarded::Discarded;
 pub use files::DataFiles;
 pub(crate) use flush::Durability;
 pub use foreign::{has_data_of_etcd, has_note, keep_etcd_out, lock_for_take_over};
+pub use incoming::{Convert, Incoming};
 pub(crate) use jobs::FileThreads;
 pub use layout::{
     IMPORTED, MEMBER, OWN, REPLACED, UNFINISHED_IMPORT, has_former_layout, home, is_own_link, is_there,
     own_folder, set_aside,
 };
-pub use loading::load_workers;
+pub use loading::{load_workers, while_loading};
 pub use lock::{is_in_use, share_lock};
 pub use mirror::{Mirror, is_mirrored};
 pub use received::ReceivedFiles;

@@ -45,7 +45,7 @@ impl Pacer {
 }
 
 /// A job's side. The default never pauses, which is for work while no WAL is open.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub struct Throttle {
     shared: Arc<Shared>,
     urgent_at: u64,

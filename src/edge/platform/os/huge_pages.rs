@@ -253,11 +253,12 @@ unsafe fn shorten(start: NonNull<u8>, bytes: usize, used: usize) -> usize {
 }
 
 /// Runs `load`, which loads a part of a large store, so that even its first mappings lie in huge pages.
-pub(crate) fn load_into_huge_pages(load: &dyn Fn()) {
+pub(crate) fn load_into_huge_pages<T>(load: impl FnOnce() -> T) -> T {
     IS_LOADING.set(true);
-    load();
+    let loaded = load();
     IS_LOADING.set(false);
     drop(REGION.take());
+    loaded
 }
 
 #[cfg(test)]

@@ -1,9 +1,9 @@
 //! Replaces this member's state by a database that another member has sent.
 //!
 //! ```text
-//! Begin, Add .., Sync      the database is received and made durable
+//! Begin, Add .., Finish    the database is received and made durable, converted already if memory allows
 //! Mark                     Raft has accepted it: from now on the next start uses it
-//! install_received         at a start: import it, replace the state, and only then remove the mark
+//! install_received         at a start: import it if necessary, replace the state, and only then remove the mark
 //! ```
 //!
 //! Owns: which file job is next, and the order of the steps at a start.
@@ -27,9 +27,8 @@ use etchd_stdx::append::PageSource;
 use etchd_stdx::types::{LogIndex, Term};
 use etchd_store::files::ReceiveJob;
 
-/// Snapshots that a member refuses at their beginning after one did not fit, as long as its disk or its
-/// memory has too little room for that one. They take about half a minute. The next one is received, because
-/// the store may have shrunk.
+/// Snapshots that a member refuses at their beginning after one did not fit in memory, unless the limit has
+/// risen. They take about half a minute. The next one is received, because the store may have shrunk.
 const SNAPSHOTS_REFUSED_UNSEEN_MAX: u32 = 12;
 
 /// The result of a job.
@@ -52,22 +51,16 @@ pub struct Receiver {
     is_waiting: bool,
     /// What the end of that job means; `None` if the job belongs to a database that was given up.
     outcome: Option<JobResult>,
-    /// Bytes of the current database that have come.
-    bytes: u64,
-    /// Bytes that the last database had at least when it could not be kept, and the number of further ones
-    /// that are expected to have as many. They are refused at their beginning if there is still too little
-    /// room.
-    too_large: (u64, u32),
+    /// How many more databases may be refused at their beginning.
+    refusals_left: u32,
 }
 
 impl Receiver {
     /// Starts with a new database and gives up the one before.
     pub fn begin(&mut self) {
-        self.give_up();
-        let (bytes, times) = &mut self.too_large;
-        self.jobs.push_back(ReceiveJob::Begin(if *times > 0 { *bytes } else { 0 }));
-        *times = times.saturating_sub(1);
-        self.bytes = 0;
+        self.forget_jobs();
+        self.jobs.push_back(ReceiveJob::Begin { follows_failure: self.refusals_left > 0 });
+        self.refusals_left = self.refusals_left.saturating_sub(1);
     }
 
     /// Adds the next part of the database.
@@ -78,9 +71,14 @@ impl Receiver {
         }
     }
 
-    /// Ends the database after its last part.
-    pub fn end(&mut self) {
-        self.jobs.push_back(ReceiveJob::Sync);
+    /// Ends the database after its last part. The term and the vote of `mark` are not used.
+    pub fn end(&mut self, mark: &InstallMark) {
+        self.jobs.push_back(ReceiveJob::Finish(mark.to_string()));
+    }
+
+    /// True while a complete database is being made durable.
+    pub fn is_finishing(&self) -> bool {
+        self.outcome == Some(JobResult::Durable)
     }
 
     /// Makes the next start use the database.
@@ -90,6 +88,11 @@ impl Receiver {
 
     /// Gives up the database, because the rest of it does not come or is not needed.
     pub fn give_up(&mut self) {
+        self.forget_jobs();
+        self.jobs.push_back(ReceiveJob::Discard);
+    }
+
+    fn forget_jobs(&mut self) {
         self.jobs.clear();
         self.outcome = None;
     }
@@ -102,15 +105,13 @@ impl Receiver {
         }
         let job = self.jobs.pop_front()?;
         self.is_waiting = true;
-        self.outcome = Some(match &job {
-            ReceiveJob::Begin(_) => JobResult::Kept(0),
-            ReceiveJob::Add(parts) => JobResult::Kept(parts.iter().map(Bytes::len).sum()),
-            ReceiveJob::Sync => JobResult::Durable,
-            ReceiveJob::Mark(_) => JobResult::Marked,
-        });
-        if let Some(JobResult::Kept(bytes)) = self.outcome {
-            self.bytes += bytes as u64;
-        }
+        self.outcome = match &job {
+            ReceiveJob::Begin { .. } => Some(JobResult::Kept(0)),
+            ReceiveJob::Add(parts) => Some(JobResult::Kept(parts.iter().map(Bytes::len).sum())),
+            ReceiveJob::Finish(_) => Some(JobResult::Durable),
+            ReceiveJob::Discard => None,
+            ReceiveJob::Mark(_) => Some(JobResult::Marked),
+        };
         Some(job)
     }
 
@@ -120,9 +121,9 @@ impl Receiver {
         assert!(std::mem::take(&mut self.is_waiting), "a job was given out");
         let outcome = self.outcome.take()?;
         if result.is_err() {
-            self.give_up();
-            if self.bytes > 0 {
-                self.too_large = (self.bytes, SNAPSHOTS_REFUSED_UNSEEN_MAX);
+            self.forget_jobs();
+            if outcome == JobResult::Durable {
+                self.refusals_left = SNAPSHOTS_REFUSED_UNSEEN_MAX;
             }
         }
         Some(result.map(|()| outcome))
@@ -184,6 +185,11 @@ impl InstallMark {
         Some(InstallMark { identity, term: Term(term), vote: MemberId(vote), message })
     }
 
+    /// The hard state with which the member continues after the snapshot's last entry.
+    pub fn hard_state(&self, (term, index): (Term, LogIndex)) -> HardState {
+        HardState { term: self.term.max(term), vote: self.vote, commit: index }
+    }
+
     /// Starts the import that makes the state in a database this member's own.
     ///
     /// # Errors
@@ -195,7 +201,7 @@ impl InstallMark {
             source.applied = source.applied.max((message.metadata.term, message.metadata.index));
         }
         let wal::Identity { cluster_id: cluster, member_id } = self.identity;
-        let hard_state = HardState { term: self.term, vote: self.vote, commit: LogIndex(0) };
+        let hard_state = self.hard_state(source.applied);
         let import_as = ImportAs::Restored(Identity { member: MemberId(member_id), cluster, hard_state });
         Import::new(source, import::Options { import_as, revision_bump: 0, pages })
     }
@@ -212,8 +218,14 @@ pub trait Replace {
     /// True if the new state has replaced the old one, which still exists beside it.
     fn is_replaced(&self) -> Result<bool, Self::Error>;
 
-    /// Imports the database beside the old state, makes it durable and exchanges the two. An earlier start
-    /// may have tried it already.
+    /// Makes the mark durable. The process may have been killed just before it did that.
+    fn sync_mark(&self) -> Result<(), Self::Error>;
+
+    /// Deletes the records of the old state if the import needs their disk space.
+    fn make_room(&self, mark: &InstallMark) -> Result<(), Self::Error>;
+
+    /// Imports the database beside the old state unless it is converted already, gives it a durable WAL, and
+    /// exchanges the two states. An earlier start may have tried it already.
     fn replace(&self, mark: InstallMark) -> Result<(), Self::Error>;
 
     /// Removes the mark durably.
@@ -231,6 +243,8 @@ pub trait Replace {
 pub fn install_received<R: Replace>(files: &R) -> Result<(), R::Error> {
     if let Some(mark) = files.mark()? {
         if !files.is_replaced()? {
+            files.sync_mark()?;
+            files.make_room(&mark)?;
             files.replace(mark)?;
         }
         // The mark has to be removed before the files that tell the two states apart, and before the member
@@ -247,21 +261,32 @@ mod tests {
     use etchd_consensus::cluster::Member;
 
     const PART: Bytes = Bytes::from_static(b"abc");
+    const BEGIN: ReceiveJob = ReceiveJob::Begin { follows_failure: false };
+    const MARK: InstallMark = InstallMark {
+        identity: wal::Identity { cluster_id: 1, member_id: 2 },
+        term: Term(0),
+        vote: MemberId(0),
+        message: None,
+    };
 
     #[test]
     fn parts_that_wait_are_written_together() {
         let mut receiver = Receiver::default();
         receiver.begin();
-        assert_eq!(receiver.poll_job(), Some(ReceiveJob::Begin(0)));
+        assert_eq!(receiver.poll_job(), Some(BEGIN));
         (0..2).for_each(|_| receiver.add(PART));
-        receiver.end();
+        receiver.end(&MARK);
         assert_eq!(receiver.poll_job(), None, "one at a time");
         assert_eq!(receiver.handle_done(Ok::<_, ()>(())), Some(Ok(JobResult::Kept(0))));
         assert_eq!(receiver.poll_job(), Some(ReceiveJob::Add(vec![PART, PART])));
         assert_eq!(receiver.handle_done(Ok::<_, ()>(())), Some(Ok(JobResult::Kept(6))));
-        assert_eq!(receiver.poll_job(), Some(ReceiveJob::Sync));
+        assert_eq!(receiver.poll_job(), Some(ReceiveJob::Finish(MARK.to_string())));
+        assert!(receiver.is_finishing());
         assert_eq!(receiver.handle_done(Ok::<_, ()>(())), Some(Ok(JobResult::Durable)));
         assert_eq!(receiver.poll_job(), None);
+        receiver.give_up();
+        assert_eq!(receiver.poll_job(), Some(ReceiveJob::Discard));
+        assert_eq!(receiver.handle_done(Ok::<_, ()>(())), None);
     }
 
     #[test]
@@ -269,11 +294,11 @@ mod tests {
         let mut receiver = Receiver::default();
         receiver.begin();
         receiver.add(PART);
-        assert_eq!(receiver.poll_job(), Some(ReceiveJob::Begin(0)));
+        assert_eq!(receiver.poll_job(), Some(BEGIN));
         receiver.begin();
         assert_eq!(receiver.poll_job(), None, "the former one's job is not done");
         assert_eq!(receiver.handle_done(Err(())), None);
-        assert_eq!(receiver.poll_job(), Some(ReceiveJob::Begin(0)));
+        assert_eq!(receiver.poll_job(), Some(BEGIN));
         receiver.add(PART);
         assert_eq!(receiver.handle_done(Err("full")), Some(Err("full")));
         assert_eq!(receiver.poll_job(), None);
@@ -284,7 +309,8 @@ mod tests {
         let mut receiver = Receiver::default();
         receiver.begin();
         receiver.add(PART);
-        for result in [Ok(()), Err("full")] {
+        receiver.end(&MARK);
+        for result in [Ok(()), Ok(()), Err("full")] {
             receiver.poll_job();
             receiver.handle_done(result);
         }
@@ -296,8 +322,8 @@ mod tests {
             job
         };
         let mut jobs: Vec<_> = (0..=SNAPSHOTS_REFUSED_UNSEEN_MAX).map(refused).collect();
-        assert_eq!(jobs.pop(), Some(Some(ReceiveJob::Begin(0))), "the store may have shrunk");
-        assert!(jobs.iter().all(|job| *job == Some(ReceiveJob::Begin(3))), "{jobs:?}");
+        assert_eq!(jobs.pop(), Some(Some(BEGIN)), "the store may have shrunk");
+        assert!(jobs.iter().all(|job| *job == Some(ReceiveJob::Begin { follows_failure: true })), "{jobs:?}");
     }
 
     #[test]

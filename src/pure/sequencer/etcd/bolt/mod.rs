@@ -24,7 +24,7 @@ mod tests;
 mod write;
 
 pub use layout::{Layout, Plan};
-pub use read::{Database, Error, PageError, Pair, Pairs, TransactionId};
+pub use read::{Database, Error, PageError, Pair, Pairs, TransactionId, announced_bytes};
 pub use write::Writer;
 
 /// Bytes of the pages that we write. Files with other sizes can be read, too.

@@ -106,6 +106,13 @@ pub struct TransactionId {
     pub checksum: u64,
 }
 
+/// The size of a database according to its first meta page, given its first bytes. It is `None` if they hold
+/// no intact meta page. The file may turn out to be longer.
+pub fn announced_bytes<'a>(first: impl Iterator<Item = &'a u8>) -> Option<u64> {
+    let meta = Meta::at(&first.take(super::PAGE_BYTES).copied().collect::<Vec<u8>>(), 0).ok()?;
+    meta.pages.checked_mul(meta.page_bytes)
+}
+
 impl<'a> Database<'a> {
     /// Opens a file with its newest intact meta page.
     ///

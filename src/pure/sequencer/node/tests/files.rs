@@ -1,7 +1,7 @@
 //! Tests of a member whose data is larger than its memory.
 
 use super::*;
-use etchd_state::api::requests::{Compare, CompareOperand, RequestOp, TxnRequest};
+use etchd_state::api::requests::{CompactionRequest, Compare, CompareOperand, RequestOp, TxnRequest};
 
 /// Its margin is a quarter, and half of the rest is for records that wait for a checkpoint.
 const LIMIT: u64 = 800_000;
@@ -120,6 +120,78 @@ fn writes_that_run_ahead_go_on_with_each_file_of_a_checkpoint() {
     desk.measure(LIMIT);
     desk.turn();
     assert!(desk.in_flight.is_some(), "it does not wait for the manifest");
+}
+
+/// A member with 720 KB of live records in files, each of which also has a dead record.
+fn fragmented_desk() -> Desk {
+    let mut desk = desk_as(wal::Config::standard(), |config| config.clean_units = 8);
+    desk.node.testing().set_record_segment_bytes(100_000);
+    desk.settle();
+    for request in 1..=12 {
+        desk.put_large(request);
+        desk.put(100 + request, "overwritten");
+        desk.settle();
+        desk.move_to_files();
+    }
+    let revision = desk.view().kv.revision();
+    desk.propose(200, Operation::Compaction(CompactionRequest { revision, physical: false }));
+    desk.settle();
+    desk
+}
+
+impl Desk {
+    /// Cleans for as long as the node wants to, while no file job completes.
+    fn clean_ahead_of_disk(&mut self) {
+        self.measure(0);
+        while self.node.wants_cleaning(None) {
+            self.node.clean(None);
+            self.turn();
+            self.fetches.drain(..).for_each(Fetch::carry_out);
+            self.measure(0);
+        }
+        self.turn();
+    }
+}
+
+#[test]
+fn the_cleaner_waits_for_a_checkpoint_before_puts_do() {
+    let mut desk = fragmented_desk();
+    desk.ask(201, Ask::Defragment);
+    for request in 300..340 {
+        desk.clean_ahead_of_disk();
+        assert!(request > 300 || desk.node.storage.cleaner.is_in_pass(), "the cleaner has paused");
+        let put = Operation::Put(PutRequest { key: format!("{request}").into(), ..PutRequest::default() });
+        let proposal = Proposal { cost: 100, ..desk.proposal(put) };
+        desk.ask(request, Ask::Propose(proposal));
+        desk.turn();
+        assert!(desk.in_flight.is_some(), "put {request} does not wait for the checkpoint");
+        for _ in 0..4 {
+            desk.settle();
+            desk.measure(0);
+        }
+    }
+    assert!(matches!(desk.reply(201), Reply::Done));
+}
+
+#[test]
+fn the_cleaner_does_not_wait_for_a_checkpoint_that_has_no_room() {
+    let mut desk = fragmented_desk();
+    desk.ask(201, Ask::Defragment);
+    desk.clean_ahead_of_disk();
+    desk.node.handle_file_done(JobToken::Checkpoint, Err(NoSpace), desk.now);
+    desk.measure(0);
+    assert!(desk.node.wants_cleaning(None));
+}
+
+#[test]
+fn a_put_at_the_quota_does_not_wait_for_the_whole_pass() {
+    let mut desk = fragmented_desk();
+    desk.node.core.config.settings.quota_bytes = Some(desk.view().db_bytes + VALUE_BYTES as u64);
+    desk.put_large(300);
+    desk.turn();
+    assert!(desk.in_flight.is_none(), "it does not fit");
+    desk.clean_ahead_of_disk();
+    assert!(desk.in_flight.is_some() && desk.node.storage.cleaner.is_in_pass());
 }
 
 #[test]

@@ -1,0 +1,78 @@
+//! Converts a snapshot that was received into memory, so that its data is written only once.
+//!
+//! This runs before Raft sees the snapshot, in place of the database's fsync. The member still votes and
+//! answers heartbeats with its old state, and a crash only costs another transfer.
+
+use std::io;
+use std::path::Path;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use super::writer::{Writer, copy};
+use super::{Failure, disk_failed, steps};
+use crate::recovery::{DataStore, Loaded};
+use etchd_platform::disk::{Convert, DataDirectory, DiskOptions, Syncs, Throttle, while_loading};
+use etchd_platform::os::clock::Clock;
+use etchd_platform::os::memory;
+use etchd_sequencer::etcd::received::InstallMark;
+use etchd_sequencer::etcd::source::Source;
+use etchd_store::files::Content;
+
+/// Keeps the converted state in memory until the in-process restart.
+#[derive(Default)]
+pub struct Converter(Mutex<Option<Loaded>>);
+
+impl Converter {
+    /// Takes the state of the last conversion, unless it was discarded or its keys did not fit.
+    pub fn take(&self) -> Option<Loaded> {
+        self.loaded().take()
+    }
+
+    fn loaded(&self) -> MutexGuard<'_, Option<Loaded>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Convert for Converter {
+    fn convert(&self, database: Vec<u8>, mark: &str, folder: &Path, throttle: &Throttle) -> io::Result<()> {
+        let mark = InstallMark::parse(mark).expect("this process has written it");
+        let loaded = convert(database, mark, folder, throttle);
+        *self.loaded() = loaded.map_err(|failure| io::Error::other(failure.what))?;
+        Ok(())
+    }
+
+    fn discard(&self) {
+        self.take();
+    }
+}
+
+fn convert(
+    database: Vec<u8>,
+    mark: InstallMark,
+    folder: &Path,
+    throttle: &Throttle,
+) -> Result<Option<Loaded>, Failure> {
+    let (bytes, mut before) = (database.len() as u64, memory::measure());
+    before.used = before.used.saturating_sub(bytes);
+    let source = Source::of_database(&database).map_err(|error| Failure::new(error, ""))?;
+    let mut import = mark.import(source, DataDirectory::PAGES).map_err(|error| Failure::new(error, ""))?;
+    // A separate WAL directory is still in use.
+    let options = DiskOptions { data_dir: folder.to_owned(), wal_dir: None, syncs: Syncs::On };
+    let data = DataDirectory::open_unfinished(&options).map_err(disk_failed)?;
+    let (writer, mut images) = (Writer { data: &data, throttle: throttle.clone() }, Vec::new());
+    // Nothing can be resumed without the database, so no progress is recorded.
+    while_loading(bytes, || {
+        copy(&mut import, folder, &writer, usize::MAX, |image| {
+            images.push(Arc::clone(&image));
+            Content::Uncached(image)
+        })
+    })?;
+    let imported = import.finish();
+    drop(database);
+    steps::write_checkpoint(&writer, &imported).map_err(disk_failed)?;
+    let records = images.iter().map(|image| image.len() as u64).sum();
+    if before.is_tight_for_start(records, imported.manifest.marks.keys) {
+        return Ok(None);
+    }
+    let loaded = steps::load_images::<DataDirectory>(&imported, images, Clock.entropy_u64());
+    loaded.map(Some).map_err(|damage| Failure::new(format!("{}: {}", damage.file, damage.kind), ""))
+}

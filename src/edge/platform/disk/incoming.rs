@@ -1,0 +1,297 @@
+//! Stores a snapshot while a peer sends it.
+//!
+//! A snapshot that fits stays in memory, and only its converted form is written. Any other goes to a file,
+//! which is converted after Raft has accepted it. Either way, the transfer needs disk space for one copy.
+
+use std::fs::File;
+use std::io;
+use std::mem;
+use std::os::fd::AsFd;
+use std::path::Path;
+use std::sync::Arc;
+
+use bytes::Bytes;
+
+use super::bulk::{BulkFile, PageCache, sync_together};
+use super::directory::{ignore_failed_cleanup, no_space, sync_directory, sync_parent};
+use super::{ReceivedFiles, Syncs, Throttle};
+use crate::io::FileError;
+use crate::os::memory;
+use crate::os::system::{self, MappedFile};
+use etchd_sequencer::etcd::bolt::announced_bytes;
+use etchd_sequencer::etcd::source::Source;
+use etchd_sequencer::node::MemoryUse;
+use etchd_stdx::limits::import::ROOM_BYTES;
+use etchd_stdx::limits::memory::EMPTY_MEMBER_BYTES;
+use etchd_stdx::limits::peers::SNAPSHOT_BYTES_AHEAD;
+use etchd_stdx::limits::shard::{RECEIVE_BUFFER_BYTES, RECEIVE_BUFFERS};
+use etchd_store::files::ReceiveJob;
+
+/// Bytes of memory that a transfer can take. Reading pauses only after the turn that has reached
+/// [`SNAPSHOT_BYTES_AHEAD`], and that turn may fill all receive buffers and copy them.
+const TRANSFER_BYTES: u64 =
+    (2 * RECEIVE_BUFFERS as usize * RECEIVE_BUFFER_BYTES + SNAPSHOT_BYTES_AHEAD) as u64;
+
+/// Turns a database in memory into a checkpoint.
+pub trait Convert: Send + Sync {
+    /// Writes a durable checkpoint below `folder`. `mark` is the text of [`ReceiveJob::Finish`].
+    ///
+    /// # Errors
+    /// The database is corrupt, or a write or sync failed.
+    fn convert(&self, database: Vec<u8>, mark: &str, folder: &Path, throttle: &Throttle) -> io::Result<()>;
+
+    /// Frees the memory that the last conversion has kept.
+    fn discard(&self);
+}
+
+impl std::fmt::Debug for dyn Convert {
+    fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        formatter.write_str("Convert")
+    }
+}
+
+/// Where the received bytes are.
+#[derive(Default)]
+enum Buffer {
+    #[default]
+    Empty,
+    /// Its capacity is the announced size.
+    Memory(Vec<u8>, Arc<dyn Convert>),
+    File(BulkFile),
+}
+
+/// Carries out the [`ReceiveJob`]s of one snapshot at a time.
+pub struct Incoming {
+    files: ReceivedFiles,
+    converter: Option<Arc<dyn Convert>>,
+    buffer: Buffer,
+    /// The memory limit that was too low for the last database, or 0.
+    outgrown: u64,
+}
+
+impl Incoming {
+    /// Without a converter, every snapshot goes to a file.
+    pub fn new(files: ReceivedFiles, converter: Option<Arc<dyn Convert>>) -> Incoming {
+        Incoming { files, converter, buffer: Buffer::Empty, outgrown: 0 }
+    }
+
+    /// Does a job, and returns when it is complete.
+    ///
+    /// # Errors
+    /// The snapshot is corrupt or does not fit, or the disk failed. It is discarded, unless it may be marked.
+    pub fn carry_out(&mut self, job: ReceiveJob, throttle: &Throttle) -> Result<(), FileError> {
+        let done = match job {
+            ReceiveJob::Begin { follows_failure } => self.begin(follows_failure),
+            ReceiveJob::Add(parts) => self.add(&parts, throttle),
+            ReceiveJob::Finish(mark) => self.finish(&mark, throttle),
+            ReceiveJob::Discard => self.discard(),
+            ReceiveJob::Mark(text) => return self.files.set_mark(&text).map_err(no_space),
+        };
+        done.inspect_err(|_| ignore_failed_cleanup(self.discard())).map_err(no_space)
+    }
+
+    fn discard(&mut self) -> io::Result<()> {
+        self.buffer = Buffer::Empty;
+        self.converter.iter().for_each(|converter| converter.discard());
+        self.files.remove()
+    }
+
+    fn begin(&mut self, follows_failure: bool) -> io::Result<()> {
+        self.discard()?;
+        let memory = memory::measure();
+        if memory.hard_limit.saturating_sub(memory.used) < TRANSFER_BYTES {
+            return Err(out_of_memory("no memory is left for the transfer"));
+        }
+        if follows_failure && memory.limit <= self.outgrown {
+            return Err(out_of_memory("the previous snapshot did not fit in memory"));
+        }
+        self.files.create()
+    }
+
+    fn add(&mut self, parts: &[Bytes], throttle: &Throttle) -> io::Result<()> {
+        let bytes: usize = parts.iter().map(Bytes::len).sum();
+        match &mut self.buffer {
+            Buffer::Empty => {
+                self.buffer = self.choose_buffer(announced_bytes(parts.iter().flatten()))?;
+                self.add(parts, throttle)
+            }
+            Buffer::Memory(database, _) if bytes <= database.capacity() - database.len() => {
+                parts.iter().for_each(|part| database.extend_from_slice(part));
+                Ok(())
+            }
+            // The database is longer than it has announced.
+            Buffer::Memory(database, _) => {
+                let received = mem::take(database);
+                self.buffer = self.choose_buffer(None)?;
+                self.add(&[received.into()], throttle)?;
+                self.add(parts, throttle)
+            }
+            Buffer::File(file) => {
+                // This ends a hopeless transfer before it has filled the disk that the WAL needs.
+                require(self.files.available_bytes()? >= bytes as u64 + ROOM_BYTES)?;
+                file.append_parts(parts, throttle)
+            }
+        }
+    }
+
+    fn choose_buffer(&self, announced: Option<u64>) -> io::Result<Buffer> {
+        if let Some(bytes) = announced {
+            let spare = self.files.available_bytes()?.saturating_sub(ROOM_BYTES);
+            require(spare >= bytes)?;
+            let mut database = Vec::new();
+            if let Some(converter) = &self.converter
+                && !memory::measure().is_tight_for_start(bytes, 0)
+                && usize::try_from(bytes).is_ok_and(|bytes| database.try_reserve_exact(bytes).is_ok())
+            {
+                system::prefer_huge_pages(database.spare_capacity_mut());
+                return Ok(Buffer::Memory(database, Arc::clone(converter)));
+            }
+            // The converted copy can take the place of the old state.
+            require((spare - bytes).saturating_add(self.files.reclaimable_bytes()) >= bytes)?;
+        }
+        BulkFile::create(&self.files.database(), PageCache::Fill, Syncs::On).map(Buffer::File)
+    }
+
+    fn finish(&mut self, mark: &str, throttle: &Throttle) -> io::Result<()> {
+        match mem::take(&mut self.buffer) {
+            Buffer::Empty => return Err(io::Error::new(io::ErrorKind::InvalidData, "the snapshot is empty")),
+            Buffer::Memory(database, converter) => {
+                self.check(&database, memory::measure())?;
+                converter.convert(database, mark, self.files.folder(), throttle)?;
+            }
+            Buffer::File(file) => {
+                // Without space for the conversion, the member could not start.
+                require(self.files.missing_bytes()? <= self.files.reclaimable_bytes())?;
+                sync_together(&[file])?;
+                let database = MappedFile::new(File::open(self.files.database())?.as_fd())?;
+                self.check(&database, memory::measure())?;
+            }
+        }
+        sync_directory(self.files.folder())?;
+        sync_parent(self.files.folder())
+    }
+
+    /// Rejects a database that is unreadable, or with which every startup would be OOM-killed. One that would
+    /// only leave the memory short is accepted.
+    fn check(&mut self, database: &[u8], memory: MemoryUse) -> io::Result<()> {
+        let source = Source::of_database(database);
+        let source = source.map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error.to_string()))?;
+        let before = MemoryUse { used: memory.used.min(EMPTY_MEMBER_BYTES), ..memory };
+        let excess = source.excess(database.len() as u64, before);
+        self.outgrown = if excess.is_some() { memory.limit } else { 0 };
+        excess.map_or(Ok(()), |after| Err(out_of_memory(&after.shortage("the state"))))
+    }
+}
+
+fn require(has_room: bool) -> io::Result<()> {
+    if has_room { Ok(()) } else { Err(io::Error::from_raw_os_error(libc::ENOSPC)) }
+}
+
+fn out_of_memory(text: &str) -> io::Error {
+    io::Error::new(io::ErrorKind::OutOfMemory, text)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+    use std::sync::Mutex;
+
+    use super::*;
+    use crate::disk::layout::{RECEIVED, RECEIVED_MARK};
+    use crate::disk::{MEMBER, Scratch};
+    use etchd_sequencer::etcd::samples::long_database;
+
+    impl Convert for Mutex<Vec<u8>> {
+        fn convert(&self, database: Vec<u8>, _: &str, _: &Path, _: &Throttle) -> io::Result<()> {
+            *self.lock().unwrap() = database;
+            Ok(())
+        }
+
+        fn discard(&self) {
+            self.lock().unwrap().clear();
+        }
+    }
+
+    fn incoming(converter: Option<Arc<dyn Convert>>) -> (Scratch, Incoming) {
+        let scratch = Scratch::new("received");
+        fs::create_dir(scratch.0.join(MEMBER)).expect("makes a folder");
+        let files = ReceivedFiles::new(&scratch.0);
+        (scratch, Incoming::new(files, converter))
+    }
+
+    fn receive(incoming: &mut Incoming, database: &[u8]) -> Result<(), FileError> {
+        let add = |bytes: &[u8]| ReceiveJob::Add(bytes.chunks(70).map(Bytes::copy_from_slice).collect());
+        let (head, rest) = database.split_at(700);
+        let (begin, rest) =
+            (ReceiveJob::Begin { follows_failure: false }, ReceiveJob::Add(vec![rest.to_vec().into()]));
+        let jobs = [begin, add(head), rest, ReceiveJob::Finish(String::new())];
+        jobs.into_iter().try_for_each(|job| incoming.carry_out(job, &Throttle::default()))
+    }
+
+    #[test]
+    fn a_state_beyond_the_memory_is_refused() {
+        let ((_scratch, mut incoming), database) = (incoming(None), long_database(1));
+        let mut check = |limit: usize, budget| {
+            incoming
+                .check(&database, MemoryUse::within(limit as u64, 0, budget))
+                .map_err(|error| error.kind())
+        };
+        let refused = Err(io::ErrorKind::OutOfMemory);
+        assert_eq!((check(database.len() / 2, None), check(database.len() * 2, None)), (refused, Ok(())));
+        assert_eq!(
+            (check(100, Some(0)), check(database.len() / 2, Some(0))),
+            (refused, Ok(())),
+            "only the keys have to fit"
+        );
+    }
+
+    #[test]
+    fn after_a_state_beyond_the_memory_the_next_is_refused_unseen_until_the_limit_rises() {
+        let ((_scratch, mut incoming), limit) = (incoming(None), memory::measure().limit);
+        let mut begins = |outgrown, follows_failure| {
+            incoming.outgrown = outgrown;
+            incoming.begin(follows_failure).is_ok()
+        };
+        assert_eq!([begins(limit, true), begins(limit, false), begins(limit - 1, true)], [false, true, true]);
+    }
+
+    #[test]
+    fn a_database_stays_in_memory_unless_it_is_longer_than_announced() {
+        let (converted, mut database) = (Arc::new(Mutex::new(Vec::new())), long_database(1));
+        let (_scratch, mut incoming) = incoming(Some(converted.clone()));
+        receive(&mut incoming, &database).expect("it fits");
+        assert!(*converted.lock().unwrap() == database && !incoming.files.database().exists());
+        database.push(1);
+        receive(&mut incoming, &database).expect("it fits");
+        assert!(converted.lock().unwrap().is_empty(), "the earlier one was discarded");
+        assert!(fs::read(incoming.files.database()).expect("it is there") == database);
+    }
+
+    #[test]
+    fn an_unreadable_database_is_rejected_and_removed() {
+        let (_scratch, mut incoming) = incoming(Some(Arc::new(Mutex::new(Vec::new()))));
+        for database in [&long_database(1)[..20_000], &[7; 20_000]] {
+            assert!(receive(&mut incoming, database).is_err() && !incoming.files.folder().exists());
+        }
+    }
+
+    #[test]
+    fn what_comes_is_kept_and_marked() {
+        let ((scratch, mut incoming), database) = (incoming(None), long_database(1));
+        let received = incoming.files.clone();
+        for _ in 0..2 {
+            receive(&mut incoming, &database).expect("it fits");
+            assert!(fs::read(received.database()).expect("it is there") == database);
+            assert_eq!(received.mark().expect("can be looked for"), None);
+        }
+        incoming.carry_out(ReceiveJob::Mark("mine".to_owned()), &Throttle::default()).expect("marks");
+        assert_eq!(received.mark().expect("is there"), Some("mine".to_owned()));
+        let former = scratch.0.join(RECEIVED);
+        assert!(former.join(RECEIVED_MARK).exists() && received.folder().starts_with(scratch.0.join(MEMBER)));
+        received.unmark().expect("it is there");
+        assert!(!former.is_symlink());
+        assert_eq!(received.mark().expect("can be looked for"), None);
+        received.remove().expect("it is there");
+        assert!(!received.folder().exists());
+    }
+}

@@ -1,0 +1,135 @@
+//! Power cuts while a follower receives and installs a snapshot.
+
+use std::fs::File;
+use std::os::fd::AsFd;
+use std::path::Path;
+use std::process::Command;
+
+use etchd_platform::os::system::available_bytes;
+use etchd_stdx::limits::import::ROOM_BYTES;
+use etchd_stdx::prng::Prng;
+
+use super::super::client::{Endpoint, KeyValue, everything, header, keys, path, put};
+use super::super::server::{Server, on};
+use super::super::system::{FileSystem, free_port};
+use super::disk::{Disk, Medium};
+use super::room::ends_with_us;
+use super::{cuts, format, make_mount_point, run};
+
+const KEYS: u64 = 240;
+const VALUE_BYTES: u64 = 100_000;
+const DATA_BYTES: u64 = KEYS * VALUE_BYTES;
+
+/// All keys, and the term.
+fn state(member: &Server) -> (Vec<KeyValue>, i64) {
+    let range = member.connect().unary(path::RANGE, &everything()).expect("the read succeeds");
+    (keys(&range), header(&range, 4))
+}
+
+fn mount(room: &Path, medium: Medium) -> (Disk, FileSystem) {
+    let disk = Disk::new(room, medium).expect("as before");
+    let files = FileSystem::of(disk.image(), make_mount_point(room, "mounted")).expect("as before");
+    (disk, files)
+}
+
+/// Leaves room for one more copy of the data, but not for two.
+fn fill(mounted: &Path) {
+    let available = available_bytes(File::open(mounted).expect("opens").as_fd()).expect("measures");
+    let bytes = available - ROOM_BYTES - DATA_BYTES * 7 / 4;
+    let made = Command::new("fallocate").arg(format!("-l{bytes}")).arg(mounted.join("filler")).status();
+    assert!(made.expect("runs").success());
+}
+
+/// Records an installation with these flags, and checks that every cut leaves the old state or the new one.
+/// Returns the follower's log, and the bytes that it wrote.
+fn install_and_cut(room: &Path, flags: &[&str], is_disk_tight: bool) -> Result<(String, u64), String> {
+    let (disk, mut files) = mount(room, format(room)?);
+    let folders = [room.join("m0"), room.join("m1"), files.path.join("data")];
+    let peers = [(); 3].map(|()| format!("http://127.0.0.1:{}", free_port()));
+    let cluster = format!("m0={},m1={},m2={}", peers[0], peers[1], peers[2]);
+    let start = |number: usize, flags: &[&str]| {
+        let (peer, port) = (&peers[number], free_port());
+        let mut command = on(&folders[number], port);
+        command.args(["--name", &format!("m{number}"), "--initial-cluster", &cluster]);
+        command.args(["--listen-peer-urls", peer, "--initial-advertise-peer-urls", peer]);
+        command.args(["--snapshot-count=20", "--snapshot-catchup-entries=5", "--election-timeout=3000"]);
+        ends_with_us(command.args(flags));
+        Server::spawn(&mut command, Endpoint::Tcp(port))
+    };
+    let (others, follower) = ([start(0, &[]), start(1, &[])], start(2, &["--avoid-leading"]));
+    others.iter().chain([&follower]).for_each(Server::wait_ready);
+    let mut client = others[0].connect();
+    let mut put_all = |prefix: &str, bytes: u64| {
+        for key in 0..KEYS {
+            let request = put(format!("{prefix}{key}").as_bytes(), &vec![key as u8; bytes as usize]);
+            client.unary(path::PUT, &request).expect("the put succeeds");
+        }
+    };
+    put_all("old", VALUE_BYTES);
+    let old = state(&follower);
+    follower.stop();
+    put_all("new", 10);
+    if is_disk_tight {
+        fill(&files.path);
+    }
+    files.unmount();
+
+    let (disk, mut files) = mount(room, disk.take_away().last().clone());
+    let mut follower = start(2, flags);
+    follower.wait_ready();
+    let (new, served_at, log) = (state(&follower), disk.recorder().now(), follower.log());
+    assert!(log.contains("installed a snapshot"), "{log}");
+    follower.kill();
+    drop(others);
+    files.unmount();
+    let record = disk.take_away();
+
+    let (mut olds, mut news) = (0, 0);
+    for number in cuts(16) {
+        let mut random = Prng::new(number);
+        let moment = if number == 0 { served_at } else { record.moment(&mut random) };
+        let (disk, mut files) = mount(room, record.cut(moment, &mut random).0);
+        let mut alone = start(2, &["--force-new-cluster", "--election-timeout=500"]);
+        alone.wait_ready();
+        let (found, term) = state(&alone);
+        let is_new = found == new.0 && term > new.1;
+        let is_old = found == old.0 && term > old.1 && moment < served_at;
+        assert!(is_new || is_old, "cut at {moment}: {} keys in term {term}\n{}", found.len(), alone.log());
+        (olds, news) = (olds + u32::from(is_old), news + u32::from(is_new));
+        alone.kill();
+        files.unmount();
+        disk.take_away();
+    }
+    println!("{olds} cuts left the old state, and {news} the new one");
+    // Nearly every step of the record is the write of one block.
+    Ok((log, served_at * 4_096))
+}
+
+const DELETES: &str = "deleting this member's outdated data";
+
+#[test]
+fn a_snapshot_that_fits_in_memory_is_written_once() {
+    run("power cuts during a snapshot", |room| {
+        let (log, written) = install_and_cut(room, &[], true)?;
+        assert!(written < 2 * DATA_BYTES && !log.contains(DELETES), "{written} bytes\n{log}");
+        Ok(())
+    });
+}
+
+#[test]
+fn a_larger_snapshot_is_converted_next_to_the_old_state() {
+    run("power cuts during a snapshot", |room| {
+        let (log, written) = install_and_cut(room, &["--memory-bytes=1"], false)?;
+        assert!(written > 2 * DATA_BYTES && !log.contains(DELETES), "{written} bytes\n{log}");
+        Ok(())
+    });
+}
+
+#[test]
+fn on_a_tight_disk_a_larger_snapshot_takes_the_space_of_the_old_state() {
+    run("power cuts during a snapshot", |room| {
+        let (log, _) = install_and_cut(room, &["--memory-bytes=1"], true)?;
+        assert!(log.contains(DELETES), "{log}");
+        Ok(())
+    });
+}
