@@ -1,12 +1,11 @@
 """Control groups that limit the memory of a server, in version 1 or 2."""
 
 import contextlib
-import itertools
 import os
+import secrets
 import time
 
 TOP = "/sys/fs/cgroup"
-NUMBERS = itertools.count()
 
 
 class Group:
@@ -15,7 +14,8 @@ class Group:
     def __init__(self, parent=None):
         self.is_first_version = os.path.isdir(f"{TOP}/memory")
         above = parent.path if parent else f"{TOP}/memory" if self.is_first_version else TOP
-        self.path = f"{above}/etchd-test-{os.getpid()}-{next(NUMBERS)}"
+        # A process ID would not be unique across PID namespaces.
+        self.path = f"{above}/etchd-test-{secrets.token_hex(6)}"
         if not self.is_first_version:
             with open(f"{above}/cgroup.subtree_control", "w", encoding="ascii") as controllers:
                 controllers.write("+memory +cpu")

@@ -98,6 +98,11 @@ def popen(command, **how):
     return subprocess.Popen(command, preexec_fn=die_with_parent, **how)
 
 
+def cpu_seconds(process: subprocess.Popen[bytes]) -> float:
+    # This is the clock that clock_getcpuclockid(3) gives. /proc counts only in steps of 10 ms.
+    return time.clock_gettime(~process.pid << 3 | 2)
+
+
 class Server:
     """One server process with a new data folder, or with an existing one. It also listens at `urls`."""
 
