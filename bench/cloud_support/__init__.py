@@ -1,0 +1,1 @@
+"""The modelled devices, clusters and measurements of bench/cloud."""
