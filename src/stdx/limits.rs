@@ -776,6 +776,8 @@ pub mod peers {
     pub const QUESTION_BYTES_MAX: usize = 64 << 10;
     /// URLs of a member. Further ones are not used.
     pub const URLS_MAX: usize = 16;
+    /// Bytes of an outgoing snapshot in one write. Each write costs a system call here and a wakeup there.
+    pub const SNAPSHOT_PART_BYTES: usize = 128 << 10;
     /// Bytes of an incoming snapshot that are not written to disk yet. While there are more, reading pauses.
     pub const SNAPSHOT_BYTES_AHEAD: usize = 1 << 20;
     /// Seconds for which a snapshot may make no progress, its last sync included. After that it is given up

@@ -13,6 +13,7 @@ use etchd_member::recovery::OnProgress;
 use etchd_platform::disk::sync_parent;
 use etchd_sequencer::etcd::snapshot::{Parts, Snapshot};
 use etchd_sequencer::node::View;
+use etchd_stdx::limits::response::SNAPSHOT_BLOB_BYTES;
 use etchd_stdx::work::Work;
 
 /// The most losses that are listed one by one.
@@ -119,7 +120,7 @@ fn write(view: &View, path: &Path) -> io::Result<u64> {
 }
 
 fn fill(view: &View, file: &mut File, on_progress: OnProgress<'_>) -> io::Result<u64> {
-    let mut parts = Parts::new(Snapshot::new(view));
+    let mut parts = Parts::new(Snapshot::new(view), SNAPSHOT_BLOB_BYTES);
     let (mut sum, mut bytes) = (Context::new(&SHA256), 0);
     loop {
         let part = parts.step(&view.kv, &mut Work::new(u32::MAX), |new, _| sum.update(new));

@@ -18,6 +18,7 @@ use etchd_sequencer::etcd::snapshot::{Parts, Snapshot};
 use etchd_sequencer::etcd::wal::SnapshotMetadata;
 use etchd_sequencer::node::{Event, Node, View};
 use etchd_stdx::fetch::Wait;
+use etchd_stdx::limits::peers::SNAPSHOT_PART_BYTES;
 use etchd_stdx::limits::slice::RANGE_UNITS;
 use etchd_stdx::time::Monotonic;
 use etchd_stdx::types::Revision;
@@ -222,7 +223,7 @@ impl Outgoing {
         Outgoing {
             pinned: snapshot.pinned(),
             head,
-            parts: Parts::new(snapshot),
+            parts: Parts::new(snapshot, SNAPSHOT_PART_BYTES),
             is_wanted: false,
             wait: Wait::default(),
         }

@@ -116,6 +116,7 @@ impl Incoming {
                 self.add(parts, throttle)
             }
             Buffer::Memory(database, _) if bytes <= database.capacity() - database.len() => {
+                system::populate_slice(&mut database.spare_capacity_mut()[..bytes]);
                 parts.iter().for_each(|part| database.extend_from_slice(part));
                 Ok(())
             }
@@ -143,7 +144,6 @@ impl Incoming {
                 && !memory::measure().is_tight_for_start(bytes, 0)
                 && usize::try_from(bytes).is_ok_and(|bytes| database.try_reserve_exact(bytes).is_ok())
             {
-                system::prefer_huge_pages(database.spare_capacity_mut());
                 return Ok(Buffer::Memory(database, Arc::clone(converter)));
             }
             // The converted copy can take the place of the old state.

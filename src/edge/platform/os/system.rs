@@ -124,6 +124,13 @@ pub(crate) fn populate(start: NonNull<u8>, bytes: usize) {
     unsafe { libc::madvise(start.as_ptr().cast(), bytes, libc::MADV_POPULATE_WRITE) };
 }
 
+/// Like [`populate`], for the pages that begin within `memory`.
+pub(crate) fn populate_slice(memory: &mut [std::mem::MaybeUninit<u8>]) {
+    let skipped = memory.as_ptr().align_offset(page_bytes()).min(memory.len());
+    let pages = NonNull::from(&mut memory[skipped..]);
+    populate(pages.cast(), pages.len());
+}
+
 /// Returns the CPU time that the calling thread has used.
 pub(crate) fn thread_cpu_time() -> std::time::Duration {
     let mut time = libc::timespec { tv_sec: 0, tv_nsec: 0 };

@@ -20,7 +20,7 @@ use etchd_consensus::cluster::{ETCD_CLUSTER_VERSION, major_minor};
 use etchd_consensus::raft::{ConfState, MemberId};
 use etchd_state::apply::alarms::kind;
 use etchd_state::lease::LeaseTable;
-use etchd_stdx::limits::response::{BYTES_PER_UNIT, SNAPSHOT_BLOB_BYTES};
+use etchd_stdx::limits::response::BYTES_PER_UNIT;
 use etchd_stdx::types::{LeaseId, Revision};
 use etchd_stdx::work::{Step, Work};
 use etchd_store::mvcc::{KvView, RecordRef, SnapshotWalk};
@@ -97,22 +97,23 @@ impl Snapshot {
     }
 }
 
-/// The file of a snapshot in parts of [`SNAPSHOT_BLOB_BYTES`], which are made slice by slice.
+/// The file of a snapshot in parts, which are made slice by slice.
 pub struct Parts {
     snapshot: Snapshot,
     /// Bytes of the file that follow the last complete part; `None` until the file is measured.
     remaining_bytes: Option<u64>,
     /// The beginning of the next part.
     part: Vec<u8>,
+    part_bytes: usize,
 }
 
 /// Bytes that are read before the work is checked again.
 const BYTES_AT_ONCE: usize = 4096;
 
 impl Parts {
-    /// Starts before the first part.
-    pub fn new(snapshot: Snapshot) -> Parts {
-        Parts { snapshot, remaining_bytes: None, part: Vec::new() }
+    /// Starts before the first part. Each part but the last has `part_bytes` bytes.
+    pub fn new(snapshot: Snapshot, part_bytes: usize) -> Parts {
+        Parts { snapshot, remaining_bytes: None, part: Vec::new(), part_bytes }
     }
 
     /// Measures the file for a slice, unless that was done. Gives the bytes that follow the last complete
@@ -146,8 +147,7 @@ impl Parts {
         mut note: impl FnMut(&[u8], &mut Work),
     ) -> Option<(Vec<u8>, u64)> {
         let remaining = self.measure(view, work)?;
-        let part_bytes =
-            usize::try_from(remaining).map_or(SNAPSHOT_BLOB_BYTES, |left| left.min(SNAPSHOT_BLOB_BYTES));
+        let part_bytes = usize::try_from(remaining).map_or(self.part_bytes, |left| left.min(self.part_bytes));
         if self.part.capacity() == 0 {
             self.part.reserve_exact(part_bytes);
         }

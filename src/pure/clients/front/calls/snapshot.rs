@@ -63,7 +63,7 @@ impl SnapshotRead {
         let snapshot = Snapshot::new(view);
         SnapshotRead {
             _pin: pins.add(Pin { revision: snapshot.pinned(), origin }),
-            parts: Parts::new(snapshot),
+            parts: Parts::new(snapshot, SNAPSHOT_BLOB_BYTES),
             version,
             hash: Context::new(&SHA256),
             most_space: Space::of(view),
