@@ -71,12 +71,13 @@ class Deployment(contextlib.ExitStack):
             member.check_config()
         self.leader = self.cluster.await_leader()
 
-    def await_serving(self, member: Any, with_puts: bool = False) -> None:
+    def await_serving(self, member: Any) -> None:
         def serves() -> bool:
             if member.process.poll() is not None:
                 raise RuntimeError(f"{member.name} exited with status {member.process.returncode}")
-            if with_puts:
-                self.ctl("put", "tick", "x")
+            # Polling with etcdctl would charge the member for many TLS handshakes.
+            if "ready to serve client requests" not in member.log():
+                return False
             read = ("get", "tick", "--consistency=s", "--write-out=json")
             return bool(self.cluster.ctl(*read, endpoints=[member], check=False, timeout="1s"))
 

@@ -206,12 +206,13 @@ def join(server: Server, model: Model, options: Options) -> Iterator[Row]:
         member = deployment.new_member()
         deployment.throttle(model)
         disk = deployment.disks[member]
-        written, busy, cpu_before = disk.device.bytes_written, disk.device.busy_ns, deployment.cpu_seconds()
-        start = time.monotonic()
-        deployment.add_learner(member)
         # In an idle cluster, a new etcd member may never serve.
-        deployment.await_serving(member, with_puts=True)
-        yield Row("time until it serves, s", time.monotonic() - start)
+        with deployment.load("open", rate=2):
+            written, busy, cpu_before = disk.device.bytes_written, disk.device.busy_ns, deployment.cpu_seconds()
+            start = time.monotonic()
+            deployment.add_learner(member)
+            deployment.await_serving(member)
+            yield Row("time until it serves, s", time.monotonic() - start)
         await_quiet(disk)
         yield Row("disk time, s", (disk.device.busy_ns - busy) / 1e9, 2)
         yield Row("written, MB", (disk.device.bytes_written - written) / MB, 0)
