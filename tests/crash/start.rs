@@ -281,3 +281,18 @@ fn a_new_member_waits_for_the_answers_of_a_distant_one() {
     // Only the answer to its third question tells it this.
     assert!(log.contains("the cluster is being downgraded"), "{log}");
 }
+
+/// Installers leave these flags in place. As in etcd, only the first start uses them.
+#[test]
+fn a_restart_does_not_dial_the_initial_cluster() {
+    let (scratch, port) = (Scratch::new("rejoin"), free_port());
+    let data = scratch.0.join("data");
+    Server::start(&data, port).stop();
+    let former_peer = std::net::TcpListener::bind("127.0.0.1:0").expect("binds");
+    let cluster =
+        format!("default=http://localhost:2380,old=http://{}", former_peer.local_addr().expect("bound"));
+    let flags = ["--initial-cluster-state=existing", "--initial-cluster", &cluster];
+    Server::start_with(on(&data, port).args(flags), port).stop();
+    former_peer.set_nonblocking(true).expect("is a socket");
+    assert!(former_peer.accept().is_err(), "it was dialled");
+}

@@ -13,7 +13,6 @@ use super::machine::{Machine, segment_name};
 use super::network::peer_url;
 use super::operations::{Operation, SMALL_QUOTA};
 use super::operator::GUEST;
-use super::operator::MemberConfig;
 use super::plan::Plan;
 use super::received::{self, OWN};
 use super::{Death, MILLI, Options, SECOND, World};
@@ -348,10 +347,8 @@ pub(super) fn start(
     let mut wiring = Wiring { cores: plan.cores, connections_max: u64::MAX, ..Wiring::default() };
     wiring.has_to_stop = Some(Box::new(move || asked.load(Ordering::Relaxed)));
     if plan.has_others() {
-        wiring
-            .links
-            .insert(links(identity, number, &member_config, &plan))
-            .set_stream_bytes_max(plan.flow.stream);
+        let told = if is_new && member_config.joins { &member_config.cluster[..] } else { &[] };
+        wiring.links.insert(links(identity, number, told, &plan)).set_stream_bytes_max(plan.flow.stream);
         wiring.peer_listeners = 1;
         // These turns stand for the time that the start from a received snapshot takes to prepare.
         let mut turns = seeds.below(10);
@@ -417,7 +414,7 @@ pub(super) fn start(
 }
 
 /// To the other members.
-fn links(identity: Identity, number: usize, member_config: &MemberConfig, plan: &Plan) -> Links {
+fn links(identity: Identity, number: usize, told: &[Member], plan: &Plan) -> Links {
     let timeout = Duration::from_nanos(plan.flags_of(number).link_timeout);
     let config = peers::Config {
         member: MemberId(identity.member_id),
@@ -429,9 +426,7 @@ fn links(identity: Identity, number: usize, member_config: &MemberConfig, plan: 
         avoids_leading: plan.flags_of(number).avoids_leading,
     };
     let mut links = Links::new(config, None, tls::Clients::default(), None);
-    if member_config.joins {
-        links.add_told(&member_config.cluster);
-    }
+    links.add_told(told);
     links
 }
 

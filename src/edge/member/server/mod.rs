@@ -388,7 +388,9 @@ fn links(
         None => tls::Clients::default(),
     };
     let mut links = Links::new(peers, secure, accepted, jwt);
-    if let Some(bootstrap) = bootstrap.filter(|bootstrap| bootstrap.joins) {
+    // Only a new member has asked its peers for their IDs. IDs derived from the flags may belong to nobody,
+    // and would be dialled forever.
+    if let Some(bootstrap) = bootstrap.filter(|bootstrap| bootstrap.joins && log.is_new()) {
         links.add_told(&bootstrap.members);
     }
     Ok((links, listeners))
