@@ -37,6 +37,9 @@ const INTERRUPTIONS_MAX: u32 = 100;
 /// Turns in a row without sleep after which a loop makes its writes durable with an `fdatasync` instead
 /// of the flag. By then it has more work than the writes themselves cause.
 const DSYNC_BUSY_TURNS: u32 = 64;
+/// Once a write has taken this long, a busy loop runs for as long between two yields. On a slow disk a write is
+/// always in flight, and each yield can hand a whole time slice to another program.
+const YIELD_INTERVAL: Duration = Duration::from_millis(1);
 
 /// A write that has to be carried out now.
 pub(crate) struct Submission<'a> {
@@ -73,6 +76,7 @@ pub(crate) struct LogWrites {
     was_writing: bool,
     /// Number of turns since the loop last slept. Always 0 if the log has a thread of its own.
     busy_turns: u32,
+    yielded_at: Monotonic,
     failed: bool,
 }
 
@@ -124,6 +128,7 @@ impl LogWrites {
             blocked: Duration::ZERO,
             was_writing: false,
             busy_turns: 0,
+            yielded_at: Monotonic::default(),
             failed: false,
         })
     }
@@ -349,12 +354,17 @@ impl LogWrites {
     /// Yields the processor if a write is in progress. A loop that continues without sleeping calls this,
     /// because the thread that finishes the write may need this processor. The kernel's worker may even be
     /// bound to it (see `flush`), and would wait up to the next tick. Returns true if it yielded.
-    pub(crate) fn give_way(&self) -> bool {
-        let is_writing = !self.writes.is_empty();
-        if is_writing {
-            std::thread::yield_now();
+    pub(crate) fn give_way(&mut self) -> bool {
+        let Some(write) = self.writes.front() else { return false };
+        let now = Clock.now();
+        let is_slow =
+            matches!(write.state, WriteState::UnderWay(_, Some(since)) if now >= since + YIELD_INTERVAL);
+        if is_slow && now < self.yielded_at + YIELD_INTERVAL {
+            return false;
         }
-        is_writing
+        std::thread::yield_now();
+        self.yielded_at = Clock.now();
+        true
     }
 
     /// Passes a job to the threads for work on files.
