@@ -532,11 +532,11 @@ impl<T: Default> Connection<T> {
     }
 
     /// Returns bytes of received data to the connection's window, because they need no memory any more.
-    /// With a negative number they are taken back. A WINDOW_UPDATE is sent once half of the window has to
-    /// be returned.
+    /// With a negative number they are taken back. A WINDOW_UPDATE is sent once an eighth of the window has
+    /// to be returned, so that a distant client can keep most of the window in flight.
     pub fn credit(&mut self, bytes: i64) {
         self.credit += bytes;
-        if self.credit >= i64::from(CONNECTION_WINDOW_BYTES / 2) {
+        if self.credit >= i64::from(CONNECTION_WINDOW_BYTES / 8) {
             self.receive_window += self.credit;
             frame::write_window_update(&mut self.output, 0, self.credit as u32);
             self.credit = 0;

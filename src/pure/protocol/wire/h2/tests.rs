@@ -267,7 +267,7 @@ fn too_many_headers_end_only_their_request() {
 }
 
 #[test]
-fn receive_windows_are_kept_and_refilled_by_halves() {
+fn receive_windows_are_kept_and_refilled_in_batches() {
     let mut server = Server::greeted(&[]);
     server.feed(&headers(1, false, &GET));
     let chunk = vec![0; FRAME_BYTES_MAX];
@@ -282,7 +282,7 @@ fn receive_windows_are_kept_and_refilled_by_halves() {
         of.map(|f| u32::from_be_bytes(f.payload[..].try_into().unwrap()) as usize).sum()
     };
     assert_eq!((sum(0), sum(1)), (total, total));
-    assert_eq!(updates.len(), 8 + total / (STREAM_WINDOW_BYTES as usize / 2));
+    assert_eq!(updates.len(), 32 + total / (STREAM_WINDOW_BYTES as usize / 2));
     assert_eq!(server.verdict(), "");
 }
 
