@@ -76,15 +76,17 @@
 //!
 //! 1. The leader builds an etcd-format database from a view, slice by slice, and sends it
 //!    (`edge/member/shard/snapshots.rs`, `pure/consensus/peers/snapshots.rs`).
-//! 2. The member writes it to `member/received-snapshot` while continuing to serve (`etcd/received.rs` issues
-//!    the jobs, and `edge/platform/disk/received.rs` executes them).
+//! 2. The member receives it while continuing to serve (`etcd/received.rs` issues the jobs, and
+//!    `edge/platform/disk/incoming.rs` executes them). If it fits in memory, it is converted to a checkpoint
+//!    in `member/received-snapshot` (`edge/member/import/convert.rs`). Otherwise it is stored there as it is.
 //! 3. Once the snapshot is complete and durable, Raft receives the message. If Raft accepts it, the node
 //!    freezes its state (`node/install.rs`). Readers still see the old state, keepalives are forwarded, and
 //!    other requests wait.
 //! 4. A marker with the member's term and vote is written to the directory. From now on, the next startup
 //!    uses the new state, even after a crash.
-//! 5. A thread imports the database next to the old data (`edge/member/import/received.rs`). If both states
-//!    fit, reads are served from the old state until the new one is in memory.
+//! 5. A thread imports a stored database next to the old data (`edge/member/import/received.rs`). If both
+//!    states fit, reads are served from the old state until the new one is in memory. If the disk is too
+//!    small for that, the next step deletes the old records and then imports.
 //! 6. Clients are disconnected and the event loop exits. The listeners stay open, so new clients wait. The
 //!    in-process restart replaces the old data, removes the marker, and resumes serving (`install_received`
 //!    in `etcd/received.rs`, `edge/member/server/mod.rs`). If it still has to load the new state,
