@@ -817,6 +817,11 @@ pub mod import {
     /// Bytes of free disk space that an import in place needs in addition to the size of the database, for
     /// the log's first segments.
     pub const ROOM_BYTES: u64 = 64 << 20;
+    /// Bytes of free disk space that a snapshot from a peer needs in addition to its size. The new WAL takes
+    /// half of them before the old state is deleted.
+    pub const SNAPSHOT_ROOM_BYTES: u64 = 4 * super::log::SEGMENT_BYTES_FIRST;
+    /// Bytes of memory in the segments that an import has converted but not written yet.
+    pub const WORKING_BYTES: u64 = 40 << 20;
 }
 
 /// The margin below the limit of the process's memory. When less is left, requests that add data are refused

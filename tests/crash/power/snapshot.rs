@@ -6,17 +6,18 @@ use std::path::Path;
 use std::process::Command;
 
 use etchd_platform::os::system::available_bytes;
-use etchd_stdx::limits::import::ROOM_BYTES;
+use etchd_stdx::limits::import::{ROOM_BYTES, SNAPSHOT_ROOM_BYTES};
+use etchd_stdx::limits::log::{SEGMENT_BYTES, SEGMENT_BYTES_FIRST};
 use etchd_stdx::prng::Prng;
 
-use super::super::client::{Endpoint, KeyValue, everything, header, keys, path, put};
+use super::super::client::{Endpoint, KeyValue, compaction, everything, header, keys, path, put, revision};
 use super::super::server::{Server, on};
 use super::super::system::{FileSystem, free_port};
 use super::disk::{Disk, Medium};
 use super::room::ends_with_us;
 use super::{cuts, format, make_mount_point, run};
 
-const KEYS: u64 = 240;
+const KEYS: u64 = 300;
 const VALUE_BYTES: u64 = 100_000;
 const DATA_BYTES: u64 = KEYS * VALUE_BYTES;
 
@@ -32,17 +33,16 @@ fn mount(room: &Path, medium: Medium) -> (Disk, FileSystem) {
     (disk, files)
 }
 
-/// Leaves room for one more copy of the data, but not for two.
-fn fill(mounted: &Path) {
+fn fill(mounted: &Path, free_bytes: u64) {
     let available = available_bytes(File::open(mounted).expect("opens").as_fd()).expect("measures");
-    let bytes = available - ROOM_BYTES - DATA_BYTES * 7 / 4;
+    let bytes = available - free_bytes;
     let made = Command::new("fallocate").arg(format!("-l{bytes}")).arg(mounted.join("filler")).status();
     assert!(made.expect("runs").success());
 }
 
-/// Records an installation with these flags, and checks that every cut leaves the old state or the new one.
-/// Returns the follower's log, and the bytes that it wrote.
-fn install_and_cut(room: &Path, flags: &[&str], is_disk_tight: bool) -> Result<(String, u64), String> {
+/// Records an installation with these flags and so much free disk space, and checks that every cut leaves the
+/// old state or the new one. Returns the follower's log, and the bytes that it wrote.
+fn install_and_cut(room: &Path, flags: &[&str], free_bytes: u64) -> Result<(String, u64), String> {
     let (disk, mut files) = mount(room, format(room)?);
     let folders = [room.join("m0"), room.join("m1"), files.path.join("data")];
     let peers = [(); 3].map(|()| format!("http://127.0.0.1:{}", free_port()));
@@ -59,19 +59,21 @@ fn install_and_cut(room: &Path, flags: &[&str], is_disk_tight: bool) -> Result<(
     let (others, follower) = ([start(0, &[]), start(1, &[])], start(2, &["--avoid-leading"]));
     others.iter().chain([&follower]).for_each(Server::wait_ready);
     let mut client = others[0].connect();
-    let mut put_all = |prefix: &str, bytes: u64| {
-        for key in 0..KEYS {
-            let request = put(format!("{prefix}{key}").as_bytes(), &vec![key as u8; bytes as usize]);
-            client.unary(path::PUT, &request).expect("the put succeeds");
-        }
+    let mut put_to = |key: u64| {
+        let request = put(key.to_string().as_bytes(), &vec![key as u8; VALUE_BYTES as usize]);
+        revision(&client.unary(path::PUT, &request).expect("the put succeeds"))
     };
-    put_all("old", VALUE_BYTES);
+    (0..KEYS).for_each(|key| _ = put_to(key));
     let old = state(&follower);
     follower.stop();
-    put_all("new", 10);
-    if is_disk_tight {
-        fill(&files.path);
-    }
+    // These entries span several WAL segments, but add only one key to the snapshot.
+    let newest = (0..3 * SEGMENT_BYTES / VALUE_BYTES).fold(0, |_, _| put_to(KEYS));
+    client.unary(path::COMPACT, &compaction(newest)).expect("the compaction succeeds");
+    // After a restart, the others are in a later term and have only the newest entries.
+    drop(others);
+    let others = [start(0, &[]), start(1, &[])];
+    others.iter().for_each(Server::wait_ready);
+    fill(&files.path, free_bytes + SEGMENT_BYTES_FIRST);
     files.unmount();
 
     let (disk, mut files) = mount(room, disk.take_away().last().clone());
@@ -105,12 +107,13 @@ fn install_and_cut(room: &Path, flags: &[&str], is_disk_tight: bool) -> Result<(
     Ok((log, served_at * 4_096))
 }
 
+const ONE_COPY: u64 = SNAPSHOT_ROOM_BYTES + DATA_BYTES + (2 << 20);
 const DELETES: &str = "deleting this member's outdated data";
 
 #[test]
 fn a_snapshot_that_fits_in_memory_is_written_once() {
     run("power cuts during a snapshot", |room| {
-        let (log, written) = install_and_cut(room, &[], true)?;
+        let (log, written) = install_and_cut(room, &[], ONE_COPY)?;
         assert!(written < 2 * DATA_BYTES && !log.contains(DELETES), "{written} bytes\n{log}");
         Ok(())
     });
@@ -119,7 +122,7 @@ fn a_snapshot_that_fits_in_memory_is_written_once() {
 #[test]
 fn a_larger_snapshot_is_converted_next_to_the_old_state() {
     run("power cuts during a snapshot", |room| {
-        let (log, written) = install_and_cut(room, &["--memory-bytes=1"], false)?;
+        let (log, written) = install_and_cut(room, &["--memory-bytes=1"], 2 * (ROOM_BYTES + DATA_BYTES))?;
         assert!(written > 2 * DATA_BYTES && !log.contains(DELETES), "{written} bytes\n{log}");
         Ok(())
     });
@@ -128,8 +131,17 @@ fn a_larger_snapshot_is_converted_next_to_the_old_state() {
 #[test]
 fn on_a_tight_disk_a_larger_snapshot_takes_the_space_of_the_old_state() {
     run("power cuts during a snapshot", |room| {
-        let (log, _) = install_and_cut(room, &["--memory-bytes=1"], true)?;
+        let (log, _) = install_and_cut(room, &["--memory-bytes=1"], ROOM_BYTES + DATA_BYTES * 3 / 2)?;
         assert!(log.contains(DELETES), "{log}");
+        Ok(())
+    });
+}
+
+#[test]
+fn on_a_tighter_disk_a_larger_snapshot_is_freed_while_it_is_converted() {
+    run("power cuts during a snapshot", |room| {
+        let (log, written) = install_and_cut(room, &["--memory-bytes=1"], ONE_COPY)?;
+        assert!(written > 2 * DATA_BYTES && !log.contains(DELETES), "{written} bytes\n{log}");
         Ok(())
     });
 }

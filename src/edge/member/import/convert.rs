@@ -1,4 +1,4 @@
-//! Converts a snapshot that was received into memory, so that its data is written only once.
+//! Converts a received snapshot whose database is not kept on disk (decision 0033).
 //!
 //! This runs before Raft sees the snapshot, in place of the database's fsync. The member still votes and
 //! answers heartbeats with its old state, and a crash only costs another transfer.
@@ -8,11 +8,11 @@ use std::path::Path;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use super::writer::{Writer, copy};
-use super::{Failure, disk_failed, steps};
+use super::{Failure, disk_failed, failed, steps};
 use crate::recovery::{DataStore, Loaded};
-use etchd_platform::disk::{Convert, DataDirectory, DiskOptions, Syncs, Throttle, while_loading};
+use etchd_platform::disk::{Convert, DataDirectory, DiskOptions, Syncs, Throttle, Transient, while_loading};
 use etchd_platform::os::clock::Clock;
-use etchd_platform::os::memory;
+use etchd_platform::os::{memory, system};
 use etchd_sequencer::etcd::received::InstallMark;
 use etchd_sequencer::etcd::source::Source;
 use etchd_store::files::Content;
@@ -22,7 +22,7 @@ use etchd_store::files::Content;
 pub struct Converter(Mutex<Option<Loaded>>);
 
 impl Converter {
-    /// Takes the state of the last conversion, unless it was discarded or its keys did not fit.
+    /// Takes the state of the last conversion, unless it was discarded or did not fit in memory.
     pub fn take(&self) -> Option<Loaded> {
         self.loaded().take()
     }
@@ -33,7 +33,7 @@ impl Converter {
 }
 
 impl Convert for Converter {
-    fn convert(&self, database: Vec<u8>, mark: &str, folder: &Path, throttle: &Throttle) -> io::Result<()> {
+    fn convert(&self, database: Transient, mark: &str, folder: &Path, throttle: &Throttle) -> io::Result<()> {
         let mark = InstallMark::parse(mark).expect("this process has written it");
         let loaded = convert(database, mark, folder, throttle);
         *self.loaded() = loaded.map_err(|failure| io::Error::other(failure.what))?;
@@ -46,31 +46,37 @@ impl Convert for Converter {
 }
 
 fn convert(
-    database: Vec<u8>,
+    database: Transient,
     mark: InstallMark,
     folder: &Path,
     throttle: &Throttle,
 ) -> Result<Option<Loaded>, Failure> {
-    let (bytes, mut before) = (database.len() as u64, memory::measure());
+    let (bytes, mut before) = (database.bytes().len() as u64, memory::measure());
     before.used = before.used.saturating_sub(bytes);
-    let source = Source::of_database(&database).map_err(|error| Failure::new(error, ""))?;
-    let mut import = mark.import(source, DataDirectory::PAGES).map_err(|error| Failure::new(error, ""))?;
+    let keeps_images = matches!(database, Transient::Memory(_)) && !before.is_tight_for_start(bytes, 0);
+    let pages = if keeps_images { DataDirectory::PAGES } else { system::PAGES };
+    let source = Source::of_database(database.bytes()).map_err(|error| Failure::new(error, ""))?;
+    let mut import = mark.import(source, pages).map_err(|error| Failure::new(error, ""))?;
     // A separate WAL directory is still in use.
     let options = DiskOptions { data_dir: folder.to_owned(), wal_dir: None, syncs: Syncs::On };
     let data = DataDirectory::open_unfinished(&options).map_err(disk_failed)?;
     let (writer, mut images) = (Writer { data: &data, throttle: throttle.clone() }, Vec::new());
+    let content = |image| {
+        if !keeps_images {
+            // The restart reads these files.
+            return Content::Image(image);
+        }
+        images.push(Arc::clone(&image));
+        Content::Uncached(image)
+    };
+    let release = |ranges: &_| database.release(ranges).map_err(failed("free disk space in", folder));
     // Nothing can be resumed without the database, so no progress is recorded.
-    while_loading(bytes, || {
-        copy(&mut import, folder, &writer, usize::MAX, |image| {
-            images.push(Arc::clone(&image));
-            Content::Uncached(image)
-        })
-    })?;
+    while_loading(bytes, || copy(&mut import, folder, &writer, usize::MAX, content, release))?;
     let imported = import.finish();
     drop(database);
     steps::write_checkpoint(&writer, &imported).map_err(disk_failed)?;
     let records = images.iter().map(|image| image.len() as u64).sum();
-    if before.is_tight_for_start(records, imported.manifest.marks.keys) {
+    if !keeps_images || before.is_tight_for_start(records, imported.manifest.marks.keys) {
         return Ok(None);
     }
     let loaded = steps::load_images::<DataDirectory>(&imported, images, Clock.entropy_u64());

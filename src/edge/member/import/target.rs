@@ -185,7 +185,7 @@ impl Target {
         let kept = self.resume(import, origin, data)?;
         self.check_room(origin.bytes.saturating_sub(kept) + ROOM_BYTES)?;
         // The startup that follows reads these files.
-        copy(import, origin.path, &Writer::unthrottled(data), STEP_BYTES, Content::Image)
+        copy(import, origin.path, &Writer::unthrottled(data), STEP_BYTES, Content::Image, |_| Ok(()))
     }
 
     /// Continues an earlier import of the same source, or begins again. Returns the bytes that are already

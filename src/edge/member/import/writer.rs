@@ -1,5 +1,6 @@
 //! Writes the files of an import to a real data directory.
 
+use std::ops::Range;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::mpsc::sync_channel;
@@ -63,13 +64,15 @@ impl ImportStore for DataDirectory {
 }
 
 /// Reads all records of `source` while another thread writes them, and reports the progress. `content` says
-/// how each segment is written. For `step_bytes`, see [`steps::write_segments`].
+/// how each segment is written, and `release` gets [`Import::consumed`] before that. For `step_bytes`, see
+/// [`steps::write_segments`].
 pub(super) fn copy(
     import: &mut Import<'_>,
     source: &Path,
     writer: &Writer<'_>,
     step_bytes: usize,
     content: impl FnMut(Arc<AppendBuf>) -> Content + Send,
+    release: impl Fn(&[Range<u64>]) -> Result<(), Failure>,
 ) -> Result<(), Failure> {
     let mut progress = Progress::of(Unit::Bytes);
     let mut note = |import: &Import<'_>| {
@@ -86,6 +89,9 @@ pub(super) fn copy(
                 Ok(None) => break Ok(()),
                 Err(error) => break Err(refused(source)(error)),
             };
+            if let Err(failure) = release(import.consumed()) {
+                break Err(failure);
+            }
             if full.send((segment, import.manifest())).is_err() {
                 // The writer has failed, and its result says why.
                 break Ok(());

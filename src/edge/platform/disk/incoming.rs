@@ -1,11 +1,12 @@
 //! Stores a snapshot while a peer sends it.
 //!
-//! A snapshot that fits stays in memory, and only its converted form is written. Any other goes to a file,
-//! which is converted after Raft has accepted it. Either way, the transfer needs disk space for one copy.
+//! A snapshot that fits stays in memory, and only its converted form is written. Any other goes to a file.
+//! Either way, it needs free disk space for one copy (decision 0033).
 
-use std::fs::File;
+use std::fs::{self, File};
 use std::io;
 use std::mem;
+use std::ops::Range;
 use std::os::fd::AsFd;
 use std::path::Path;
 use std::sync::Arc;
@@ -21,7 +22,7 @@ use crate::os::system::{self, MappedFile};
 use etchd_sequencer::etcd::bolt::announced_bytes;
 use etchd_sequencer::etcd::source::Source;
 use etchd_sequencer::node::MemoryUse;
-use etchd_stdx::limits::import::ROOM_BYTES;
+use etchd_stdx::limits::import::{SNAPSHOT_ROOM_BYTES, WORKING_BYTES};
 use etchd_stdx::limits::memory::EMPTY_MEMBER_BYTES;
 use etchd_stdx::limits::peers::SNAPSHOT_BYTES_AHEAD;
 use etchd_stdx::limits::shard::{RECEIVE_BUFFER_BYTES, RECEIVE_BUFFERS};
@@ -32,13 +33,40 @@ use etchd_store::files::ReceiveJob;
 const TRANSFER_BYTES: u64 =
     (2 * RECEIVE_BUFFERS as usize * RECEIVE_BUFFER_BYTES + SNAPSHOT_BYTES_AHEAD) as u64;
 
-/// Turns a database in memory into a checkpoint.
+/// A database that exists only until it is converted.
+pub enum Transient {
+    /// It fits in memory.
+    Memory(Vec<u8>),
+    /// It is in an unlinked file, whose disk space the converted state needs.
+    File(MappedFile, File),
+}
+
+impl Transient {
+    /// The whole database.
+    pub fn bytes(&self) -> &[u8] {
+        match self {
+            Transient::Memory(bytes) => bytes,
+            Transient::File(bytes, _) => bytes,
+        }
+    }
+
+    /// Frees the disk space of byte ranges that are never read again.
+    ///
+    /// # Errors
+    /// The file system cannot punch holes, or the disk failed.
+    pub fn release(&self, ranges: &[Range<u64>]) -> io::Result<()> {
+        let Transient::File(_, file) = self else { return Ok(()) };
+        ranges.iter().try_for_each(|range| system::punch_hole(file.as_fd(), range))
+    }
+}
+
+/// Turns a database into a checkpoint.
 pub trait Convert: Send + Sync {
     /// Writes a durable checkpoint below `folder`. `mark` is the text of [`ReceiveJob::Finish`].
     ///
     /// # Errors
     /// The database is corrupt, or a write or sync failed.
-    fn convert(&self, database: Vec<u8>, mark: &str, folder: &Path, throttle: &Throttle) -> io::Result<()>;
+    fn convert(&self, database: Transient, mark: &str, folder: &Path, throttle: &Throttle) -> io::Result<()>;
 
     /// Frees the memory that the last conversion has kept.
     fn discard(&self);
@@ -56,7 +84,7 @@ enum Buffer {
     #[default]
     Empty,
     /// Its capacity is the announced size.
-    Memory(Vec<u8>, Arc<dyn Convert>),
+    Memory(Vec<u8>),
     File(BulkFile),
 }
 
@@ -115,13 +143,13 @@ impl Incoming {
                 self.buffer = self.choose_buffer(announced_bytes(parts.iter().flatten()))?;
                 self.add(parts, throttle)
             }
-            Buffer::Memory(database, _) if bytes <= database.capacity() - database.len() => {
+            Buffer::Memory(database) if bytes <= database.capacity() - database.len() => {
                 system::populate_slice(&mut database.spare_capacity_mut()[..bytes]);
                 parts.iter().for_each(|part| database.extend_from_slice(part));
                 Ok(())
             }
             // The database is longer than it has announced.
-            Buffer::Memory(database, _) => {
+            Buffer::Memory(database) => {
                 let received = mem::take(database);
                 self.buffer = self.choose_buffer(None)?;
                 self.add(&[received.into()], throttle)?;
@@ -129,7 +157,7 @@ impl Incoming {
             }
             Buffer::File(file) => {
                 // This ends a hopeless transfer before it has filled the disk that the WAL needs.
-                require(self.files.available_bytes()? >= bytes as u64 + ROOM_BYTES)?;
+                self.files.require_room(bytes as u64 + SNAPSHOT_ROOM_BYTES)?;
                 file.append_parts(parts, throttle)
             }
         }
@@ -137,38 +165,49 @@ impl Incoming {
 
     fn choose_buffer(&self, announced: Option<u64>) -> io::Result<Buffer> {
         if let Some(bytes) = announced {
-            let spare = self.files.available_bytes()?.saturating_sub(ROOM_BYTES);
-            require(spare >= bytes)?;
+            self.files.require_room(bytes.saturating_add(SNAPSHOT_ROOM_BYTES))?;
             let mut database = Vec::new();
-            if let Some(converter) = &self.converter
-                && !memory::measure().is_tight_for_start(bytes, 0)
+            if memory::measure().can_spare(bytes.saturating_add(WORKING_BYTES))
+                && self.converter.is_some()
                 && usize::try_from(bytes).is_ok_and(|bytes| database.try_reserve_exact(bytes).is_ok())
             {
-                return Ok(Buffer::Memory(database, Arc::clone(converter)));
+                return Ok(Buffer::Memory(database));
             }
-            // The converted copy can take the place of the old state.
-            require((spare - bytes).saturating_add(self.files.reclaimable_bytes()) >= bytes)?;
         }
         BulkFile::create(&self.files.database(), PageCache::Fill, Syncs::On).map(Buffer::File)
     }
 
     fn finish(&mut self, mark: &str, throttle: &Throttle) -> io::Result<()> {
-        match mem::take(&mut self.buffer) {
+        let transient = match mem::take(&mut self.buffer) {
             Buffer::Empty => return Err(io::Error::new(io::ErrorKind::InvalidData, "the snapshot is empty")),
-            Buffer::Memory(database, converter) => {
+            Buffer::Memory(database) => {
                 self.check(&database, memory::measure())?;
-                converter.convert(database, mark, self.files.folder(), throttle)?;
+                Some(Transient::Memory(database))
             }
-            Buffer::File(file) => {
-                // Without space for the conversion, the member could not start.
-                require(self.files.missing_bytes()? <= self.files.reclaimable_bytes())?;
-                sync_together(&[file])?;
-                let database = MappedFile::new(File::open(self.files.database())?.as_fd())?;
-                self.check(&database, memory::measure())?;
-            }
+            Buffer::File(file) => self.finish_file(file)?,
+        };
+        if let Some(database) = transient {
+            let converter = self.converter.as_ref().ok_or(io::ErrorKind::StorageFull)?;
+            converter.convert(database, mark, self.files.folder(), throttle)?;
+            // Without space for its WAL, the member could not start.
+            self.files.require_room(SNAPSHOT_ROOM_BYTES / 2)?;
         }
         sync_directory(self.files.folder())?;
         sync_parent(self.files.folder())
+    }
+
+    /// Makes the file durable. Returns the database if the disk could never hold it next to its conversion.
+    fn finish_file(&mut self, file: BulkFile) -> io::Result<Option<Transient>> {
+        sync_together(&[file])?;
+        let file = File::options().read(true).write(true).open(self.files.database())?;
+        let database = MappedFile::new(file.as_fd())?;
+        self.check(&database, memory::measure())?;
+        if self.files.missing_bytes()? <= self.files.reclaimable_bytes() {
+            return Ok(None);
+        }
+        // No startup may ever find a database with holes.
+        fs::remove_file(self.files.database())?;
+        Ok(Some(Transient::File(database, file)))
     }
 
     /// Rejects a database that is unreadable, or with which every startup would be OOM-killed. One that would
@@ -183,17 +222,12 @@ impl Incoming {
     }
 }
 
-fn require(has_room: bool) -> io::Result<()> {
-    if has_room { Ok(()) } else { Err(io::Error::from_raw_os_error(libc::ENOSPC)) }
-}
-
 fn out_of_memory(text: &str) -> io::Error {
     io::Error::new(io::ErrorKind::OutOfMemory, text)
 }
 
 #[cfg(test)]
 mod tests {
-    use std::fs;
     use std::sync::Mutex;
 
     use super::*;
@@ -202,8 +236,8 @@ mod tests {
     use etchd_sequencer::etcd::samples::long_database;
 
     impl Convert for Mutex<Vec<u8>> {
-        fn convert(&self, database: Vec<u8>, _: &str, _: &Path, _: &Throttle) -> io::Result<()> {
-            *self.lock().unwrap() = database;
+        fn convert(&self, database: Transient, _: &str, _: &Path, _: &Throttle) -> io::Result<()> {
+            *self.lock().unwrap() = database.bytes().to_vec();
             Ok(())
         }
 

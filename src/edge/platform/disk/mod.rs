@@ -39,7 +39,7 @@ pub use discarded::Discarded;
 pub use files::DataFiles;
 pub(crate) use flush::Durability;
 pub use foreign::{has_data_of_etcd, has_note, keep_etcd_out, lock_for_take_over};
-pub use incoming::{Convert, Incoming};
+pub use incoming::{Convert, Incoming, Transient};
 pub(crate) use jobs::FileThreads;
 pub use layout::{
     IMPORTED, MEMBER, OWN, REPLACED, UNFINISHED_IMPORT, has_former_layout, home, is_own_link, is_there,

@@ -49,7 +49,19 @@ impl ReceivedFiles {
         DirBuilder::new().mode(0o700).create(&self.folder)
     }
 
-    pub(super) fn available_bytes(&self) -> io::Result<u64> {
+    /// Fails with both figures unless so many bytes are free.
+    pub(super) fn require_room(&self, bytes: u64) -> io::Result<()> {
+        let available = self.available_bytes()?;
+        if available >= bytes {
+            return Ok(());
+        }
+        let (folder, needed, available) = (self.folder.display(), bytes.div_ceil(1 << 20), available >> 20);
+        let text =
+            format!("No space left on device: {folder} needs {needed} MiB, but {available} MiB is free");
+        Err(io::Error::new(io::ErrorKind::StorageFull, text))
+    }
+
+    fn available_bytes(&self) -> io::Result<u64> {
         system::available_bytes(File::open(&self.folder)?.as_fd())
     }
 

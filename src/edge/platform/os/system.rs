@@ -297,6 +297,14 @@ pub(crate) fn preallocate(file: BorrowedFd<'_>, bytes: u64) -> io::Result<()> {
     uninterrupted(|| unsafe { libc::fallocate(file.as_raw_fd(), 0, 0, bytes) }).map(drop)
 }
 
+/// Frees the disk space of a byte range of a file, which then reads as zeros.
+pub(crate) fn punch_hole(file: BorrowedFd<'_>, range: &std::ops::Range<u64>) -> io::Result<()> {
+    let (offset, bytes) = (range.start.cast_signed(), (range.end - range.start).cast_signed());
+    let mode = libc::FALLOC_FL_PUNCH_HOLE | libc::FALLOC_FL_KEEP_SIZE;
+    // SAFETY: the call takes no pointers.
+    uninterrupted(|| unsafe { libc::fallocate(file.as_raw_fd(), mode, offset, bytes) }).map(drop)
+}
+
 /// Whether [`write_back`] waits for the disk.
 #[derive(Clone, Copy)]
 pub(crate) enum Writeback {

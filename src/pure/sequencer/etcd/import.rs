@@ -7,6 +7,7 @@
 //! Not here: files on either side, and the application of the log's entries, which the first start does.
 
 use std::fmt;
+use std::ops::Range;
 use std::sync::Arc;
 
 use super::bolt::{Pairs, TransactionId};
@@ -126,6 +127,8 @@ pub struct Import<'a> {
     bump: Option<Revision>,
     /// A pair that did not fit into the last segment.
     next: Option<Pair<'a>>,
+    /// See [`Import::consumed`].
+    consumed: Vec<Range<u64>>,
     applied: (Term, LogIndex),
     entries: Vec<Entry>,
     identity: Identity,
@@ -232,6 +235,7 @@ impl<'a> Import<'a> {
             compact_revision: compactions.into_iter().flatten().max().unwrap_or(-1),
             bump: (options.revision_bump > 0).then_some(options.revision_bump),
             next: None,
+            consumed: Vec::new(),
             applied,
             entries,
             identity,
@@ -274,6 +278,7 @@ impl<'a> Import<'a> {
     /// # Errors
     /// A record is damaged, or the revision cannot be raised.
     pub fn next_segment(&mut self) -> Result<Option<SealedSegment>, Error> {
+        self.consumed.clear();
         while let Some(pair) = self.next_pair()? {
             let record = foreign(&pair.record, pair.message);
             if self.log.is_full(&record) {
@@ -294,12 +299,24 @@ impl<'a> Import<'a> {
         Ok(segment)
     }
 
+    /// The byte ranges of the database that the last [`Import::next_segment`] has finished with. This import
+    /// never reads them again.
+    pub fn consumed(&self) -> &[Range<u64>] {
+        &self.consumed
+    }
+
     /// The next record of the source. After the last one comes the mark of a raised revision.
     fn next_pair(&mut self) -> Result<Option<Pair<'a>>, Error> {
         if self.next.is_some() {
             return Ok(self.next.take());
         }
+        let before = self.records.leaf();
         if let Some((key, message)) = self.records.next().map_err(schema::Error::Bolt)? {
+            let finished = before.filter(|leaf| self.records.leaf().as_ref() != Some(leaf));
+            match (finished, self.consumed.last_mut()) {
+                (Some(leaf), Some(last)) if last.end == leaf.start => last.end = leaf.end,
+                (leaf, _) => self.consumed.extend(leaf),
+            }
             return Ok(Some(Pair { record: Record::decode(key, message)?, key, message }));
         }
         let Some(bump) = self.bump.take() else { return Ok(None) };

@@ -69,7 +69,12 @@ impl MemoryUse {
     /// records.
     pub fn is_tight_for_start(self, bytes: u64, keys: u64) -> bool {
         let most = (bytes / 2).saturating_mul(5).saturating_add(keys.saturating_mul(KEY_BYTES));
-        most.saturating_add(self.used) > self.budget.unwrap_or(self.limit) / 4 * 3
+        !self.can_spare(most)
+    }
+
+    /// True if so many more bytes would leave a quarter of the budget free.
+    pub fn can_spare(self, bytes: u64) -> bool {
+        bytes.saturating_add(self.used) <= self.budget.unwrap_or(self.limit) / 4 * 3
     }
 
     /// If a start has to leave a checkpoint of so many bytes and keys in its files, returns the bytes to read

@@ -1,6 +1,7 @@
 //! Reads the pairs of a bbolt file in order.
 
 use std::fmt;
+use std::ops::Range;
 
 use super::{
     BRANCH, BUCKET, BUCKET_HEADER_BYTES, ELEMENT_BYTES, LEAF, MAGIC, META, META_BYTES, PAGE_HEADER_BYTES,
@@ -410,6 +411,14 @@ pub type Pair<'a> = (&'a [u8], &'a [u8]);
 pub struct Pairs<'a>(Elements<'a>);
 
 impl<'a> Pairs<'a> {
+    /// The byte range in the file of the leaf that holds the last pair. It is `None` if the bucket has no
+    /// other page, because such a leaf may lie inside its parent's page.
+    pub fn leaf(&self) -> Option<Range<u64>> {
+        let [_, .., Frame { page, .. }] = self.0.open[..] else { return None };
+        let start = page.id * self.0.database.page_bytes;
+        page.is_leaf.then(|| start..start + page.bytes.len() as u64)
+    }
+
     /// The next pair; `None` at the end.
     ///
     /// # Errors
