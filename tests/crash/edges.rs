@@ -14,7 +14,7 @@ use super::system::{
     FileSystem, NOBODY, Scratch, as_nobody, contain, free_port, harden, is_root, refuse_io_uring,
 };
 
-const FALLS_BACK: &str = "falling back to epoll, which is slower: ";
+const FALLS_BACK: &str = "falling back to epoll, which has similar latency and uses up to 20% more CPU: ";
 
 /// Starts the server, puts a key, restarts and reads it. Returns the log of the first start.
 fn serves(command: &dyn Fn() -> Command, port: u16) -> String {

@@ -215,7 +215,11 @@ fn a_refused_call_of_io_uring_is_like_io_uring_refused() {
         let log = server.log();
         let warnings: Vec<&str> = log.lines().filter(|line| line.contains("\"level\":\"warn\"")).collect();
         let [warning] = warnings[..] else { panic!("one warning: {log}") };
-        assert!(warning.contains("falling back to epoll, which is slower: "), "{warning}");
+        assert!(
+            warning
+                .contains("falling back to epoll, which has similar latency and uses up to 20% more CPU: "),
+            "{warning}"
+        );
         assert!(warning.contains(reason) && warning.contains(fix), "{warning}");
         server.stop();
     }

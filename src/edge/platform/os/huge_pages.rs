@@ -275,7 +275,7 @@ mod tests {
         let page = system::page_bytes();
         let sizes = [1, page, page + 1, 0, 3 * page, REGION_BYTES - page, 5, 7, REGION_BYTES + 1];
         let buffers = RefCell::new(Vec::new());
-        load_into_huge_pages(&|| {
+        load_into_huge_pages(|| {
             *buffers.borrow_mut() = sizes.map(|bytes| Appender::new(bytes, STORE_PAGES)).into()
         });
         assert!(REGION.take().is_none(), "the rest is unmapped");
@@ -356,7 +356,7 @@ mod tests {
 
     #[test]
     fn a_short_lived_buffer_lies_in_no_region() {
-        load_into_huge_pages(&|| {
+        load_into_huge_pages(|| {
             let mut appender = Appender::short_lived(200_001, STORE_PAGES);
             assert!(REGION.take().is_none());
             appender.append(&[&[7; 200_001]]);

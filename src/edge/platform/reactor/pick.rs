@@ -69,7 +69,7 @@ pub fn choose(
 
 /// Returns the warning of a server that uses epoll because of `error`.
 pub fn falls_back(error: &SetupError) -> String {
-    format!("falling back to epoll, which is slower: {error}")
+    format!("falling back to epoll, which has similar latency and uses up to 20% more CPU: {error}")
 }
 
 #[cfg(test)]

@@ -338,7 +338,7 @@ fn storage(families: &mut Families, now: &Sources) {
     );
     families.histogram(
         "etcd_disk_backend_commit_duration_seconds",
-        "Latency of durable checkpoint writes.",
+        "Latency of checkpoint writes and fsyncs.",
         &now.disk.commit_seconds,
     );
     families.add(
