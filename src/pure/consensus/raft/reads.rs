@@ -85,15 +85,15 @@ impl Raft {
         let from = self.config.id;
         let message = Message { kind: MessageKind::ReadIndex, to, from, entries, ..Message::default() };
         if self.leads() {
-            self.reads.early.push(message);
-            self.settle();
+            // If the queue is full, this is like a lost message.
+            _ = self.handle_read(message);
         } else {
             self.news.push_back(Effect::Send { message, after: None });
         }
         Ok(())
     }
 
-    /// Handles a read that another member forwarded.
+    /// Handles a leader's own read, or one that another member forwarded.
     pub(super) fn handle_read(&mut self, message: Message) -> Result<(), MessageRefused> {
         if !self.leads() {
             return self.forward(message);
