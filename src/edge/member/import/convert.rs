@@ -34,7 +34,7 @@ impl Converter {
 
 impl Convert for Converter {
     fn convert(&self, database: Transient, mark: &str, folder: &Path, throttle: &Throttle) -> io::Result<()> {
-        let mark = InstallMark::parse(mark).expect("this process has written it");
+        let mark = InstallMark::parse(mark).ok_or_else(|| io::Error::other("its member list is invalid"))?;
         let loaded = convert(database, mark, folder, throttle);
         *self.loaded() = loaded.map_err(|failure| io::Error::other(failure.what))?;
         Ok(())

@@ -23,8 +23,8 @@ pub trait CheckpointFiles {
     /// Why a call failed.
     type Error;
 
-    /// Writes files, replacing any with the same names. Their contents are durable afterwards, their names are
-    /// not.
+    /// Writes files, replacing any with the same names. Their contents are durable afterwards, their names
+    /// are not.
     fn write(&self, files: Batch) -> Result<(), Self::Error>;
 
     /// Renames a file.

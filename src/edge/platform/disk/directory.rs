@@ -354,7 +354,7 @@ impl DataDirectory {
         &self.files
     }
 
-    /// Lets snapshots from peers be received into memory, where they fit.
+    /// Lets snapshots from peers be converted without keeping their database on disk.
     pub fn set_converter(&mut self, converter: Arc<dyn Convert>) {
         self.converter = Some(converter);
     }

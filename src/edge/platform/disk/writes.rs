@@ -37,8 +37,8 @@ const INTERRUPTIONS_MAX: u32 = 100;
 /// Turns in a row without sleep after which a loop makes its writes durable with an `fdatasync` instead
 /// of the flag. By then it has more work than the writes themselves cause.
 const DSYNC_BUSY_TURNS: u32 = 64;
-/// Once a write has taken this long, a busy loop runs for as long between two yields. On a slow disk a write is
-/// always in flight, and each yield can hand a whole time slice to another program.
+/// Once a write has taken this long, a busy loop runs for as long between two yields. On a slow disk a write
+/// is always in flight, and each yield can hand a whole time slice to another program.
 const YIELD_INTERVAL: Duration = Duration::from_millis(1);
 
 /// A write that has to be carried out now.

@@ -3,7 +3,7 @@
 //! ```text
 //! Begin, Add .., Finish    the database is received and made durable, converted already if memory allows
 //! Mark                     Raft has accepted it: from now on the next start uses it
-//! install_received         at a start: import it if necessary, replace the state, and only then remove the mark
+//! install_received         at a start: import it if necessary, replace the state, and then remove the mark
 //! ```
 //!
 //! Owns: which file job is next, and the order of the steps at a start.

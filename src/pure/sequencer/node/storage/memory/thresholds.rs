@@ -68,8 +68,8 @@ pub(super) const IN_FLIGHT_SHARE: Fraction = Fraction(1, 4);
 pub(super) const BACKLOG_SHARE: Fraction = Fraction(1, 2);
 /// Of the maximum backlog. A larger backlog triggers a checkpoint.
 pub(super) const CHECKPOINT_TRIGGER_SHARE: Fraction = Fraction(1, 2);
-/// Of the maximum backlog, for rewritten segments. With [`CHECKPOINT_TRIGGER_SHARE`] it stays below the whole,
-/// so the cleaner waits before puts do.
+/// Of the maximum backlog, for rewritten segments. With [`CHECKPOINT_TRIGGER_SHARE`] it stays below the
+/// whole, so the cleaner waits before puts do.
 pub(super) const CLEANER_BACKLOG_SHARE: Fraction = Fraction(1, 4);
 /// Of the obtainable memory above the margin, for records.
 pub(super) const RECORDS_SHARE: Fraction = Fraction(1, 2);
