@@ -420,6 +420,7 @@ fn an_unfinished_checkpoint_changes_nothing() {
         assert_eq!(seen(&store.view()), before);
         let mut prng = Prng::new(6);
         // These are several batches of files.
+        store.set_segment_bytes(200);
         (0..600).for_each(|_| change(&mut store, &mut prng));
         checkpointer.begin(snapshot(&mut store, Replicated::default(), 2));
         let mut done = Done::Step;
