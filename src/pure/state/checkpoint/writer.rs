@@ -193,7 +193,7 @@ impl Checkpointer {
         self.running.is_some()
     }
 
-    /// The next job, or `None` if one is under way or none is left. `is_urgent` is passed on in the job.
+    /// The next job, or `None` if one is in flight or none is left. `is_urgent` is passed on in the job.
     pub fn poll_job(&mut self, is_urgent: bool) -> Option<FileJob> {
         if self.is_waiting {
             return None;
