@@ -215,8 +215,7 @@ fn a_failed_log_write_ends_the_process() {
         assert!(server.log().contains("a write to the data directory failed"), "{}", server.log());
         let (reports, newest) = load.join();
         expected.add(reports, newest);
-        disk.unmount();
-        disk.mount().expect("it can be mounted again");
+        disk.restore_power().expect("it can be mounted again");
     }
     let server = Server::start(&data, port);
     expected.check(&mut server.connect());

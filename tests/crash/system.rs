@@ -412,6 +412,18 @@ impl FileSystem {
         Ok(())
     }
 
+    /// Mounts what [`FileSystem::cut_power`] has left on the device.
+    ///
+    /// A mount namespace that another process has created meanwhile keeps the failed file system alive, and
+    /// mounting the same image would return it. A copy gets a loop device of its own.
+    pub(crate) fn restore_power(&mut self) -> Result<(), String> {
+        self.unmount();
+        let copy = self.image.with_extension("copy");
+        run(Command::new("cp").arg("--sparse=always").arg(&self.image).arg(&copy))?;
+        fs::rename(copy, &self.image).map_err(|error| error.to_string())?;
+        self.mount()
+    }
+
     /// Unmounts the file system.
     pub(crate) fn unmount(&mut self) {
         self.mounted = false;
