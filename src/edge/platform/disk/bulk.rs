@@ -10,14 +10,11 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::Syncs;
+use super::file_systems::HAS_RANGE_WRITEBACK;
 use super::throttle::Throttle;
 use crate::os::system::{self, Writeback};
 use etchd_stdx::limits::files::{WRITE_BYTES, WRITE_BYTES_MAX};
 use etchd_stdx::limits::log::BLOCK_BYTES;
-
-/// Magic numbers of ext4, XFS, btrfs and F2FS. On others, such as overlayfs and ZFS, `sync_file_range` may
-/// succeed without writing anything, and the final fsync would then write the whole file in one burst.
-const HAS_RANGE_WRITEBACK: [i64; 4] = [0xEF53, 0x5846_5342, 0x9123_683E, 0xF2F5_2010];
 
 /// A tail of up to this size is not worth a round trip to the disk of its own.
 const TAIL_BYTES_MAX: usize = WRITE_BYTES / 4;

@@ -13,6 +13,7 @@
 mod bulk;
 mod directory;
 mod discarded;
+mod file_systems;
 mod files;
 mod flush;
 mod foreign;

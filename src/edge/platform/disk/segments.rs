@@ -9,6 +9,7 @@ use std::sync::Arc;
 
 use super::bulk::{BulkFile, PageCache, refuses_direct, sync_together};
 use super::directory::{DiskError, Syncs, ignore_failed_cleanup, no_space};
+use super::file_systems::{BTRFS, HONOURS_DSYNC};
 use super::throttle::Throttle;
 use crate::io::FileError;
 use crate::os::buffer::AlignedBuffer;
@@ -38,15 +39,6 @@ pub(crate) struct SegmentFile {
     /// True if a write with the flag `RWF_DSYNC` is durable as soon as it has ended.
     pub(crate) keeps_flag: bool,
 }
-
-/// The kernel's `BTRFS_SUPER_MAGIC`, which `fstatfs` gives for btrfs.
-const BTRFS: i64 = 0x9123_683E;
-
-/// Magic numbers of the file systems that are known to make a write with `RWF_DSYNC` durable: ext2 to ext4,
-/// XFS, btrfs, F2FS, ZFS, tmpfs, and overlayfs, which passes the flag on. FUSE, virtiofs and 9p accept the
-/// flag and ignore it for direct writes, so the data may still be in a cache of the server behind them. On
-/// all file systems that are not listed, an `fdatasync` follows each write.
-const KEEP_FLAG: [i64; 7] = [0xEF53, 0x5846_5342, BTRFS, 0xF2F5_2010, 0x2FC1_2FC1, 0x0102_1994, 0x794C_7630];
 
 impl LogFiles {
     /// Returns the log's directory.
@@ -222,7 +214,7 @@ impl LogFiles {
         let open = |flags| OpenOptions::new().read(true).write(true).custom_flags(flags).open(&path);
         let opened = |file: File, direct| {
             let kind = self.assumed_kind.map_or_else(|| system::file_system_kind(file.as_fd()), Ok)?;
-            Ok(SegmentFile { file: Arc::new(file), direct, keeps_flag: KEEP_FLAG.contains(&kind) })
+            Ok(SegmentFile { file: Arc::new(file), direct, keeps_flag: HONOURS_DSYNC.contains(&kind) })
         };
         let buffered = || opened(open(0)?, false);
         if self.syncs == Syncs::Off {
