@@ -116,6 +116,21 @@ fn a_signal_ends_a_start_as_process_1() {
     }
 }
 
+#[test]
+fn an_interrupted_command_fails_as_process_1() {
+    for words in ["put a b", "endpoint health", "migrate"] {
+        let silent = std::net::TcpListener::bind("127.0.0.1:0").expect("binds");
+        let mut command = super::server::bare_program();
+        command.args(words.split(' ')).arg(format!("--endpoints={}", silent.local_addr().expect("is bound")));
+        let Some(mut child) = spawn_as_process_1(command) else {
+            return skip("a PID namespace needs root");
+        };
+        let _connection = silent.accept().expect("the command connects");
+        super::system::signal(&child, libc::SIGTERM);
+        assert_eq!(child.wait().expect("it exits").code(), Some(128 + libc::SIGTERM), "{words}");
+    }
+}
+
 /// Starts a program as process 1 of a PID namespace of its own. Returns `None` if that is not allowed.
 fn spawn_as_process_1(mut command: Command) -> Option<Child> {
     let spawn = move || {

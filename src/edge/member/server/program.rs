@@ -159,6 +159,7 @@ fn start(
     mut notices: Vec<Notice>,
     serve: impl FnOnce(Config) -> Result<Stop, StartError>,
 ) -> Exit {
+    signals::exit_as_server();
     let config = match configure(options, &mut notices) {
         Ok(config) => config,
         Err(exit) => return exit,

@@ -45,6 +45,8 @@ static EVENT: OnceLock<OwnedFd> = OnceLock::new();
 static RECEIVED: AtomicI32 = AtomicI32::new(0);
 /// True if the next signal asks the server to stop, instead of ending the process at once.
 static IS_AWAITED: AtomicBool = AtomicBool::new(false);
+/// True if a signal is a normal way to end this process, rather than an interruption.
+static IS_SERVER: AtomicBool = AtomicBool::new(false);
 
 /// The handling of signals for a server that is ready, of which there is one at a time. When this value is
 /// dropped, signals end the process at once again.
@@ -145,7 +147,7 @@ extern "C" fn handle(signal: libc::c_int) {
         return EVENT.get().into_iter().for_each(tell);
     }
     if std::process::id() == 1 {
-        let code = if is_first { 0 } else { 128 + signal };
+        let code = if is_first && IS_SERVER.load(Ordering::SeqCst) { 0 } else { 128 + signal };
         // SAFETY: _exit takes no pointers, and runs no code of this process.
         unsafe { libc::_exit(code) };
     }
@@ -156,7 +158,8 @@ extern "C" fn handle(signal: libc::c_int) {
 }
 
 /// Lets SIGTERM and SIGINT end the process at once, even if it is process 1, until a server calls
-/// [`Signals::install`]. This has to be called first in a process.
+/// [`Signals::install`]. This has to be called first in a process. Process 1 exits with 128 plus the
+/// signal's number, so that an interrupted command does not look successful.
 pub fn end_at_once() {
     for signal in [libc::SIGTERM, libc::SIGINT] {
         // A shell starts background jobs with SIGINT ignored. As with etcd, it stays ignored until the server
@@ -166,6 +169,11 @@ pub fn end_at_once() {
             debug_assert!(result.is_ok());
         }
     }
+}
+
+/// Makes process 1 exit with 0 at the first signal, as etcd's server does.
+pub fn exit_as_server() {
+    IS_SERVER.store(true, Ordering::SeqCst);
 }
 
 /// Ignores SIGPIPE and SIGXFSZ, because a closed connection and a limit on the size of files are reported as
