@@ -26,7 +26,7 @@ fn serve(data: &Path, next: &str) -> (String, String) {
 
 /// Gives a directory the layout of earlier releases.
 fn unmove(data: &Path) {
-    fs::remove_file(data.join("etchd")).expect("is a link");
+    assert_eq!(fs::read_dir(data).expect("lists").count(), 1, "nothing is created next to member");
     fs::rename(data.join("member/etchd"), data.join("etchd")).expect("moves the data");
 }
 

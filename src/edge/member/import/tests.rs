@@ -84,7 +84,7 @@ fn a_server_finds_what_was_imported() {
     // The process was killed after the data had got its name.
     fs::create_dir(request.data_dir.join(UNFINISHED_IMPORT)).expect("makes a folder");
     drop(open(&request.data_dir).expect("opens"));
-    assert_eq!(names(&request.data_dir), ["etchd", "member"]);
+    assert_eq!(names(&request.data_dir), ["member"]);
     assert!(has_note(&request.data_dir), "no etcd starts there");
     assert!(request.data_dir.join("member/etchd/log").is_dir(), "member can be moved to another directory");
     let text = failure(&request);
@@ -105,7 +105,7 @@ fn names(path: &Path) -> Vec<String> {
 
 /// Returns the files of records in a data directory, finished or not, and when they were written.
 fn records(data: &Path) -> Vec<(PathBuf, SystemTime)> {
-    let files = fs::read_dir(data.join("etchd/data")).expect("lists");
+    let files = fs::read_dir(etchd_platform::disk::own_folder(data).join("data")).expect("lists");
     let files = files.map(|file| file.expect("lists").path());
     let mut records: Vec<_> = files
         .filter(|path| path.extension().is_some_and(|extension| extension == "records"))
@@ -186,7 +186,7 @@ fn a_failed_import_leaves_nothing() {
     let error = open(&request.data_dir).expect_err("half an import is none").to_string();
     assert!(error.contains("did not finish"), "{error}");
     assert!(carry_out(&request).is_ok(), "another one takes its place");
-    assert_eq!(names(&request.data_dir), ["etchd", "member"]);
+    assert_eq!(names(&request.data_dir), ["member"]);
 }
 
 /// etcd's data may be beside etchd's in the state that was imported, if the process was killed before it was
@@ -348,7 +348,7 @@ fn a_start_that_was_killed_takes_the_received_state_once() {
             thread::yield_now();
         }
         assert_eq!(names(&home), ["etchd"]);
-        assert_eq!(names(&data_dir), ["etchd", "member"]);
+        assert_eq!(names(&data_dir), ["member"]);
         let data = open(&data_dir).expect("opens");
         let found =
             recovery::recover(wal::Config::standard(), &data, None, 1, &mut |_, _, _| ()).expect("whole");
@@ -372,7 +372,7 @@ fn a_start_that_was_killed_takes_the_received_state_once() {
         send();
         let loaded = files.prepare().unwrap_or_else(|failure| panic!("{}", failure.what));
         install_received(&files).unwrap_or_else(|failure| panic!("{}", failure.what));
-        let path = data_dir.join("etchd/data");
+        let path = data_dir.join("member/etchd/data");
         fs::write(path.join(&records(&data_dir)[0].0), "damaged").expect("is there");
         if has_changed {
             fs::write(path.join(FileName::State(9).to_string()), "").expect("makes a file");
@@ -434,7 +434,10 @@ fn the_log_reaches_its_own_directory_with_the_import_or_with_the_first_start() {
             first(DataDirectory::open(&options).expect("opens"))
         };
         let checked = first(DataDirectory::unlocked(data_dir, Some(&wal_dir)));
-        assert!(is_given || start(&data_dir.join("etchd/log")) == checked, "it is not moved onto itself");
+        assert!(
+            is_given || start(&data_dir.join("member/etchd/log")) == checked,
+            "it is not moved onto itself"
+        );
         assert!(checked.is_some() && start(&wal_dir) == checked);
         assert!(first(DataDirectory::unlocked(data_dir, None)).is_none(), "no outdated log stays");
     }

@@ -11,11 +11,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::incoming::{Convert, Incoming};
-use super::layout::{
-    CHECKPOINTS, MEMBER, OWN, UNFINISHED_IMPORT, home, is_there, make_link, remove_if_there,
-};
+use super::layout::{CHECKPOINTS, MEMBER, OWN, UNFINISHED_IMPORT, home, is_there, remove_if_there};
 use super::lock::{LOCK, take_lock};
-use super::relocate::remove_leftovers;
+use super::relocate::{name_link, remove_leftovers};
 use super::segments::{LogFiles, segment_number};
 use super::{DataFiles, Mirror, ReceivedFiles, VerdictFile, has_data_of_etcd, imported_log};
 use crate::io::FileError;
@@ -205,20 +203,12 @@ impl DataDirectory {
             }
         }
         if home != *data_dir {
-            let tidied = remove_leftovers(data_dir);
+            let tidied = name_link(data_dir).and_then(|()| remove_leftovers(data_dir));
             tidied.map_err(|error| DiskError::Failed {
                 action: "clean up",
                 path: data_dir.clone(),
                 error,
             })?;
-            let link = data_dir.join(OWN);
-            if !is_there(&link)
-                && let Err(error) = make_link(&link).and_then(|()| sync_directory(data_dir))
-            {
-                data.warnings.push(format!(
-                    "cannot create the symlink {link:?}, which earlier releases need to start with this data: {error}"
-                ));
-            }
         }
         Ok(data)
     }
@@ -251,6 +241,12 @@ impl DataDirectory {
         (!is_there(&self.log_note)).then_some(inner)
     }
 
+    /// True if an import has written the data, and no server has run with it.
+    pub(super) fn is_fresh_import(&self) -> bool {
+        // 0.1 served a directory without a note of its log, but it did not note its members either.
+        self.has_checked_members() && self.unserved_log().is_some()
+    }
+
     /// That log, if a start would move it to `--wal-dir`.
     fn imported_log(&self) -> Option<LogFiles> {
         self.unserved_log().filter(|inner| imported_log::is_due(inner, &self.log))
@@ -261,8 +257,7 @@ impl DataDirectory {
     /// # Errors
     /// [`DiskError::OutdatedLog`].
     pub fn refuse_outdated_log(&self) -> Result<(), DiskError> {
-        // 0.1 served a directory without a note of its log, but it did not note its members either.
-        if self.has_checked_members()
+        if self.is_fresh_import()
             && let Some(inner) = self.unserved_log()
             && imported_log::are_two(&inner, &self.log)
             && !imported_log::is_due(&inner, &self.log)
@@ -512,7 +507,7 @@ mod tests {
         let data = DataDirectory::open(&options).expect("opens");
         assert!(data.warnings().is_empty());
         for (path, mode) in
-            [("", 0o700), ("member", 0o700), ("member/etchd/log", 0o700), ("etchd/LOCK", 0o600)]
+            [("", 0o700), ("member", 0o700), ("member/etchd/log", 0o700), ("member/etchd/LOCK", 0o600)]
         {
             assert_eq!(mode_of(&options.data_dir.join(path)), mode, "{path}");
         }
@@ -537,7 +532,7 @@ mod tests {
         let scratch = Scratch::new("full");
         let options = scratch.options();
         drop(DataDirectory::open(&options).expect("opens"));
-        let lock = options.data_dir.join("etchd/LOCK");
+        let lock = options.data_dir.join("member/etchd/LOCK");
         fs::remove_file(&lock).expect("is there");
         // Each write to this file fails because there is no space.
         std::os::unix::fs::symlink("/dev/full", &lock).expect("makes a link");

@@ -318,6 +318,7 @@ mod tests {
             assert!(fs::read(received.database()).expect("it is there") == database);
             assert_eq!(received.mark().expect("can be looked for"), None);
         }
+        crate::disk::layout::make_link(&scratch.0.join(crate::disk::OWN)).expect("links");
         incoming.carry_out(ReceiveJob::Mark("mine".to_owned()), &Throttle::default()).expect("marks");
         assert_eq!(received.mark().expect("is there"), Some("mine".to_owned()));
         let former = scratch.0.join(RECEIVED);

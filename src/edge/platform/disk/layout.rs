@@ -5,7 +5,7 @@
 //! member/received-snapshot/     these three exist while the state of another member is installed
 //! member/unfinished-import/
 //! member/to-be-removed/
-//! etchd -> member/etchd         a link for earlier releases, which look there
+//! etchd -> member/etchd         a symlink for releases up to 0.3; new directories have none
 //! imported/member/              the data of the etcd that was taken over
 //! ```
 //!

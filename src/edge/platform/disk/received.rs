@@ -7,7 +7,9 @@ use std::os::unix::fs::{DirBuilderExt, MetadataExt, symlink};
 use std::path::{Path, PathBuf};
 
 use super::directory::{read_note, sync_directory, sync_parent, write_note};
-use super::layout::{CHECKPOINTS, MEMBER, OWN, RECEIVED, RECEIVED_MARK as MARK, UNFINISHED_IMPORT, home};
+use super::layout::{
+    CHECKPOINTS, MEMBER, OWN, RECEIVED, RECEIVED_MARK as MARK, UNFINISHED_IMPORT, home, is_own_link,
+};
 use crate::os::system;
 use etchd_stdx::limits::import::ROOM_BYTES;
 use etchd_store::files::FileName;
@@ -92,9 +94,11 @@ impl ReceivedFiles {
     }
 
     pub(super) fn set_mark(&self, text: &str) -> io::Result<()> {
-        // From here on the member's former state does not count, so an earlier release has to find the new
-        // one, too. If no link can be made, there is none to the member's own data either.
-        if self.former != self.folder && symlink(Path::new(MEMBER).join(RECEIVED), &self.former).is_ok() {
+        // From here on the old state does not count, so a release that follows the symlink to it has to find
+        // the new one, too.
+        if is_own_link(&self.former.with_file_name(OWN))
+            && symlink(Path::new(MEMBER).join(RECEIVED), &self.former).is_ok()
+        {
             sync_parent(&self.former)?;
         }
         write_note(&self.folder.join(MARK), text)

@@ -8,6 +8,8 @@
 //! etchd.link        => etchd
 //! ```
 //!
+//! Freshly imported data gets no symlink, because it would dangle once `member` is deleted.
+//!
 //! If `member` is on another file system, these steps take the place of the fourth:
 //!
 //! ```text
@@ -27,7 +29,6 @@ use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use super::DiskError;
 use super::directory::sync_directory;
 use super::foreign::{has_earlier_note, has_note, write_notes};
 use super::layout::{
@@ -35,6 +36,7 @@ use super::layout::{
     set_aside,
 };
 use super::lock::{LOCK, take_lock};
+use super::{DataDirectory, DiskError};
 use crate::os::system;
 use etchd_stdx::limits::files::ROOM_AGAIN_BYTES;
 use etchd_stdx::limits::import::SYNC_BYTES;
@@ -111,7 +113,7 @@ impl Relocation {
         }
         on_step("the data has left its former place");
         let mut finish = || {
-            fs::rename(self.data_dir.join(NEW_LINK), &self.from)?;
+            name_link(&self.data_dir)?;
             on_step("the link has its name");
             sync_directory(&self.member)?;
             sync_directory(&self.data_dir)
@@ -187,8 +189,10 @@ impl Relocation {
             on_step("the data of etcd is outside");
         }
         remove_leftovers(&self.data_dir)?;
-        make_link(&self.data_dir.join(NEW_LINK))?;
-        on_step("the link is made");
+        if !DataDirectory::unlocked(&self.data_dir, None).is_fresh_import() {
+            make_link(&self.data_dir.join(NEW_LINK))?;
+            on_step("the link is made");
+        }
         Ok(())
     }
 
@@ -247,6 +251,12 @@ pub fn outlives_member(data_dir: &Path) -> bool {
 pub fn outlives_snap(data_dir: &Path) -> bool {
     let member = data_dir.join(MEMBER);
     member.join(OWN).exists() && !member.join("snap").exists()
+}
+
+/// Gives the symlink its final name, if a move has created one.
+pub(super) fn name_link(data_dir: &Path) -> io::Result<()> {
+    let link = data_dir.join(NEW_LINK);
+    if link.is_symlink() { fs::rename(link, data_dir.join(OWN)) } else { Ok(()) }
 }
 
 /// Removes what a move or an earlier release has left beside `member`. The caller has the lock, and no

@@ -109,6 +109,15 @@ fn a_copy_survives_a_kill_at_each_step() {
 }
 
 #[test]
+fn freshly_imported_data_gets_no_symlink() {
+    let scratch = Scratch::new("move");
+    unmoved(&scratch.0);
+    DataDirectory::unlocked(&scratch.0, None).note_checked_members().expect("writes");
+    assert_eq!(start(&scratch.0).expect("moves"), Some(Relocated::Moved));
+    assert_eq!(listed(&scratch.0), [IMPORTED, MEMBER]);
+}
+
+#[test]
 fn both_places_have_the_same_lock() {
     let scratch = Scratch::new("move");
     unmoved(&scratch.0);
