@@ -6,12 +6,14 @@ use std::path::PathBuf;
 
 use crate::config::ConfigError;
 use etchd_platform::io::SetupError;
-use etchd_platform::log::FATAL;
+use etchd_platform::log::{FATAL, REFUSAL};
 use etchd_platform::net::reason;
 use etchd_platform::os::signals::Signal;
 use etchd_platform::reactor::pick::Kind;
 use etchd_stdx::limits::shard::RESERVED_DESCRIPTORS;
 
+/// etcd's message for any failed start.
+const FAILED: &str = "discovery failed";
 /// etcd's text for a limit of open files that leaves none for clients.
 const FEW_DESCRIPTORS: &str = "file descriptor limit of etcd process is too low; please set higher";
 
@@ -90,6 +92,8 @@ pub enum StartError {
     },
     /// A reactor of this kind can't be set up.
     SetUp(Kind, SetupError),
+    /// The WAL or the checkpoint is corrupt. The text says where.
+    Corrupt(String),
     /// Any other reason, as a text.
     Other {
         /// What happened, and to which object.
@@ -136,13 +140,17 @@ impl StartError {
                 "follow the advice in the error, or lower --shards, because each shard needs its own queues"
                     .to_owned()
             }
+            StartError::Corrupt(_) => DAMAGED_ADVICE.to_owned(),
             StartError::Other { advice, .. } => advice.clone(),
         }
     }
 
     /// Writes the error to the log, with etcd's message for this error if it has one, and otherwise with its
-    /// message for any failed start.
-    pub fn log(&self) {
+    /// message for any failed start. `has_data` is true if the directory held data before this start.
+    pub fn log(&self, has_data: bool) {
+        if has_data && !matches!(self, StartError::Corrupt(_)) {
+            return tracing::error!(target: REFUSAL, error = %self, what_to_do = %self.advice(), "{FAILED}");
+        }
         if let StartError::FewDescriptors { limit, reserved } = self {
             return tracing::error!(
                 target: FATAL,
@@ -152,12 +160,7 @@ impl StartError {
                 "{FEW_DESCRIPTORS}"
             );
         }
-        tracing::error!(
-            target: FATAL,
-            error = %self,
-            what_to_do = %self.advice(),
-            "discovery failed"
-        );
+        tracing::error!(target: FATAL, error = %self, what_to_do = %self.advice(), "{FAILED}");
     }
 }
 
@@ -181,7 +184,7 @@ impl fmt::Display for StartError {
                 )
             }
             StartError::SetUp(_, error) => error.fmt(formatter),
-            StartError::Other { what, .. } => formatter.write_str(what),
+            StartError::Corrupt(what) | StartError::Other { what, .. } => formatter.write_str(what),
         }
     }
 }
@@ -194,6 +197,7 @@ impl std::error::Error for StartError {
             StartError::SetUp(_, error) => Some(error),
             StartError::AddressInUse { .. }
             | StartError::FewDescriptors { .. }
+            | StartError::Corrupt(_)
             | StartError::Other { .. } => None,
         }
     }

@@ -180,21 +180,15 @@ pub fn recover_error(error: RecoverError<DiskError>, data: &DataDirectory) -> St
     match error {
         RecoverError::Store(error) => data_error(error),
         RecoverError::Refused(refused) => refused_error(&refused, data.log()),
-        RecoverError::Checkpoint(damage) => StartError::Other {
-            what: format!(
-                "the checkpoint is corrupt at {}: {}; nothing was changed",
-                data.files().path_of(damage.file).display(),
-                damage.kind
-            ),
-            advice: DAMAGED_ADVICE.to_owned(),
-        },
-        RecoverError::ManifestMissing(name) => StartError::Other {
-            what: format!(
-                "{} is missing: the WAL continues from that checkpoint; nothing was changed",
-                data.files().path_of(name).display()
-            ),
-            advice: DAMAGED_ADVICE.to_owned(),
-        },
+        RecoverError::Checkpoint(damage) => StartError::Corrupt(format!(
+            "the checkpoint is corrupt at {}: {}; nothing was changed",
+            data.files().path_of(damage.file).display(),
+            damage.kind
+        )),
+        RecoverError::ManifestMissing(name) => StartError::Corrupt(format!(
+            "{} is missing: the WAL continues from that checkpoint; nothing was changed",
+            data.files().path_of(name).display()
+        )),
         RecoverError::LogMissing => StartError::Other {
             what: format!(
                 "{} does not contain the WAL for the checkpoint in {}; nothing was changed",
@@ -297,14 +291,11 @@ fn refused_error(refused: &Refused, files: &LogFiles) -> StartError {
     match refused {
         Refused::Corrupt(corrupt) => {
             let file: PathBuf = files.segment_path(corrupt.segment);
-            StartError::Other {
-                what: format!(
-                    "the WAL is corrupt at {}, offset {} ({corrupt}); nothing was changed",
-                    file.display(),
-                    corrupt.offset
-                ),
-                advice: DAMAGED_ADVICE.to_owned(),
-            }
+            StartError::Corrupt(format!(
+                "the WAL is corrupt at {}, offset {} ({corrupt}); nothing was changed",
+                file.display(),
+                corrupt.offset
+            ))
         }
         Refused::OtherVersion { segment, found, known } => StartError::Other {
             what: format!(

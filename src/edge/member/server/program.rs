@@ -11,7 +11,8 @@ use crate::config::{self, Config, Host, commands};
 use crate::entrance;
 use crate::start::{StartError, Stop};
 use etchd_consensus::cluster::ETCD_VERSION;
-use etchd_platform::log::{self, FATAL};
+use etchd_platform::disk::may_have_data;
+use etchd_platform::log::{self, FATAL, REFUSAL};
 use etchd_platform::os::signals;
 use etchd_platform::os::{system, systemd};
 use etchd_stdx::limits::shard::MAPPED_BLOCK_BYTES_MIN;
@@ -174,6 +175,7 @@ fn start(
         tracing::warn!(%error, "cannot ignore SIGPIPE and SIGUSR1");
     }
     announce::start(&config);
+    let has_data = may_have_data(&config.storage.data_dir);
     match serve(config) {
         Ok(Stop::Finished) => Exit::Code(0),
         Ok(Stop::Signal(signal)) => Exit::Signal(signal),
@@ -182,11 +184,11 @@ fn start(
             Exit::Code(EXIT_LOG_FAILED)
         }
         Ok(Stop::Failed { what, advice }) => {
-            tracing::error!(target: FATAL, error = %what, what_to_do = %advice, "server failed");
+            tracing::error!(target: REFUSAL, error = %what, what_to_do = %advice, "server failed");
             Exit::Code(1)
         }
         Err(error) => {
-            error.log();
+            error.log(has_data);
             Exit::Code(1)
         }
     }

@@ -11,11 +11,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::incoming::{Convert, Incoming};
-use super::layout::{CHECKPOINTS, MEMBER, OWN, UNFINISHED_IMPORT, home, is_there, remove_if_there};
+use super::layout::{
+    CHECKPOINTS, MEMBER, OWN, UNFINISHED_IMPORT, home, is_there, own_folder, remove_if_there,
+};
 use super::lock::{LOCK, take_lock};
 use super::relocate::{name_link, remove_leftovers};
 use super::segments::{LogFiles, segment_number};
-use super::{DataFiles, Mirror, ReceivedFiles, VerdictFile, has_data_of_etcd, imported_log};
+use super::{DataFiles, Mirror, ReceivedFiles, VerdictFile, has_data_of_etcd, has_note, imported_log};
 use crate::io::FileError;
 use etchd_stdx::limits::log::LOCK_RETRY_MILLISECONDS;
 use etchd_store::files::FileName;
@@ -160,6 +162,17 @@ pub fn separate_log(data_dir: &Path, wal_dir: Option<&Path>) -> Option<PathBuf> 
     let is_separate = !absolute(wal_dir).starts_with(absolute(&data_dir.join(MEMBER)))
         || fs::read_dir(wal_dir).is_ok_and(|entries| entries.flatten().any(is_segment));
     is_separate.then(|| wal_dir.to_owned())
+}
+
+/// Returns true if the directory has data of etcd or etchd, or cannot be read. A member that has failed to
+/// join leaves none.
+pub fn may_have_data(data_dir: &Path) -> bool {
+    let data = DataDirectory::unlocked(data_dir, None);
+    has_data_of_etcd(data_dir)
+        || has_note(data_dir) && !own_folder(data_dir).exists()
+        || data.has_checked_members()
+        || !matches!(data.former_log(), Ok(None))
+        || data.log.segments().is_ok_and(|segments| !segments.is_empty())
 }
 
 impl DataDirectory {

@@ -35,7 +35,7 @@ mod verdict;
 mod writes;
 
 pub use directory::{DataDirectory, DiskError, DiskOptions, Syncs};
-pub use directory::{advice_on, separate_log, sync_directory, sync_parent};
+pub use directory::{advice_on, may_have_data, separate_log, sync_directory, sync_parent};
 pub use discarded::Discarded;
 pub use files::DataFiles;
 pub(crate) use flush::Durability;
