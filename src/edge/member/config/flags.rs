@@ -1145,12 +1145,13 @@ pub const FLAGS: &[Flag] = &[
     ignored(Deprecated, "log-package-levels", Text, "", "Per-package log levels (etcd 3.4)."),
     gone("enable-v2", Bool, "false", "Serve the v2 API."),
     gone("experimental-enable-v2v3", Text, "", "Serve the v2 API from v3 data."),
-    ignored(
+    works(
         Deprecated,
         "v2-deprecation",
         SomeOf(&["write-only", "write-only-skip-check", "write-only-drop-data", "gone"]),
         "write-only",
-        "Deprecation stage that determines how v2 data is handled.",
+        "With write-only-drop-data or write-only-skip-check, take over etcd data even if it has v2 keys, \
+         which are dropped.",
     ),
     ignored(
         Deprecated,

@@ -19,6 +19,8 @@ pub struct Storage {
     pub no_fsync: bool,
     /// Whether the log is also written in etcd's format (`--mirror-wal`).
     pub mirror_wal: bool,
+    /// Whether a takeover may drop v2 keys (`--v2-deprecation`).
+    pub drops_v2_keys: bool,
     /// The bytes of memory to stay within (`--memory-bytes`), unless the system's limits say that.
     pub memory_bytes: Option<u64>,
     /// Whether all data stays in memory that is never swapped out (`--memory-mlock`).
@@ -47,6 +49,10 @@ impl Storage {
             data_dir,
             no_fsync: options.bool("unsafe-no-fsync"),
             mirror_wal: options.bool("mirror-wal"),
+            drops_v2_keys: matches!(
+                &*options.text("v2-deprecation"),
+                "write-only-drop-data" | "write-only-skip-check"
+            ),
             memory_bytes: Some(options.uint("memory-bytes")).filter(|bytes| *bytes > 0),
             memory_lock: options.bool("memory-mlock"),
         }

@@ -9,6 +9,7 @@
 mod convert;
 mod options;
 mod received;
+mod rke2;
 mod source;
 pub mod steps;
 mod take_over;
@@ -66,6 +67,7 @@ pub fn prepare_data_dir(config: &Config, is_listening: bool) -> Result<(), Start
             "member/snap is missing, but member/etchd contains data; continuing with that data"
         );
     }
+    rke2::check(data_dir)?;
     let is_imported = take_over::take_over(config)?;
     let Some(relocation) = Relocation::begin(data_dir).map_err(data_error)? else { return Ok(()) };
     let relocated = if relocation.is_long() && !is_listening {
@@ -110,7 +112,8 @@ pub fn run(line: &CommandLine) -> Result<i32, String> {
 /// Returns why a start would refuse the data of an etcd in this directory, the lack of it, or a state that
 /// another member has sent.
 pub fn refusal_in(data_dir: &Path, wal_dir: Option<&Path>, flags: StartFlags) -> Option<String> {
-    take_over::refusal(data_dir, wal_dir, flags)
+    rke2::refusal(data_dir)
+        .or_else(|| take_over::refusal(data_dir, wal_dir, flags))
         .or_else(|| received::refusal(data_dir))
         .map(|failure| failure.what)
 }
@@ -225,6 +228,9 @@ fn begin_import<'a>(request: &Request, opened: &'a Opened) -> Result<Import<'a>,
         eprintln!(
             "{segment} ends in a partial record at byte {offset}: the rest was never acknowledged and is ignored"
         );
+    }
+    if source.has_v2_keys {
+        tracing::warn!("the etcd data has v2 keys, which are not imported");
     }
     let import_as = request.import_as.clone();
     let options = import::Options { import_as, revision_bump: request.revision_bump, pages: system::PAGES };

@@ -76,6 +76,8 @@ pub struct StartFlags {
     pub is_shadow: bool,
     /// True with `--force-new-cluster`.
     pub leaves_others: bool,
+    /// True if `--v2-deprecation` allows dropping v2 keys.
+    pub drops_v2_keys: bool,
     /// The value of `--max-learners`, if it is known.
     pub learners_max: Option<usize>,
 }
@@ -86,6 +88,7 @@ impl StartFlags {
         StartFlags {
             is_shadow: config.sequencer.shadow.is_some(),
             leaves_others: config.cluster.force_new_cluster,
+            drops_v2_keys: config.storage.drops_v2_keys,
             learners_max: Some(config.sequencer.learners_max),
         }
     }
@@ -128,13 +131,17 @@ fn open(data_dir: &Path, wal_dir: Option<&Path>) -> Result<Opened, Failure> {
     source::open(data_dir, if has_log { None } else { wal_dir })
 }
 
+/// Returns `None` for a source that can't be read, which the import itself reports.
+fn read(opened: &Opened) -> Option<Source<'_>> {
+    let Opened::Member(member) = opened else { return None };
+    Source::of_member(&member.files()).ok()
+}
+
 /// Refuses data with which etchd would be killed, or would take no write. An etcd needs less, because it
 /// leaves its data in a file, and it could not start again after the take-over. `before` is the memory
 /// without the data.
 pub(super) fn check_memory(opened: &Opened, before: MemoryUse) -> Result<(), Failure> {
-    // The import reports a source that can't be read.
-    let Opened::Member(member) = opened else { return Ok(()) };
-    let Ok(source) = Source::of_member(&member.files()) else { return Ok(()) };
+    let Some(source) = read(opened) else { return Ok(()) };
     let before = MemoryUse { used: before.used.max(EMPTY_MEMBER_BYTES), ..before };
     let Some(after) = source.shortage(opened.bytes(), before) else { return Ok(()) };
     let advice = format!(
@@ -184,18 +191,24 @@ fn conflict(data_dir: &Path) -> Option<Failure> {
     Some(Failure::new(what, &advice))
 }
 
-fn is_of_voter(opened: &Opened) -> bool {
-    let Opened::Member(member) = opened else { return false };
-    Source::of_member(&member.files()).is_ok_and(|source| {
-        let own = source.member.map(|identity| identity.member.0);
-        source.tables.membership.members.iter().any(|member| Some(member.id) == own && !member.is_learner)
-    })
+fn is_of_voter(source: &Source<'_>) -> bool {
+    let own = source.member.map(|identity| identity.member.0);
+    source.tables.membership.members.iter().any(|member| Some(member.id) == own && !member.is_learner)
 }
 
 /// Refuses data that could be imported, but does not fit this start.
 fn check(opened: &Opened, flags: StartFlags) -> Result<(), Failure> {
     check_memory(opened, memory::measure())?;
-    if flags.is_shadow && is_of_voter(opened) {
+    let Some(source) = read(opened) else { return Ok(()) };
+    if source.has_v2_keys && !flags.drops_v2_keys {
+        return Err(Failure::new(
+            "the etcd data has v2 keys or recent v2 writes, which etchd would drop; \
+             --v2-deprecation=write-only-drop-data allows that",
+            "Nothing was changed, so etcd can start here again. Move these keys and their clients to the v3 \
+             API before you set that flag",
+        ));
+    }
+    if flags.is_shadow && is_of_voter(&source) {
         let advice = "Nothing was changed, so etcd can start here again. A shadow must be a new member: etchd migrate \
                       prints the commands to add one";
         return Err(Failure::new("--shadow is set, but this data belongs to a voting etcd member", advice));

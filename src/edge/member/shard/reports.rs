@@ -1,6 +1,7 @@
 //! Writes the node's reports to the log, with the texts that etcd has for the same events.
 
 use std::path::PathBuf;
+use std::sync::Once;
 use std::time::Duration;
 
 use crate::start::WRONG_LIST_ADVICE;
@@ -222,6 +223,7 @@ pub(super) fn log(report: &Report, own: &Identity, folders: &Folders, compacting
                 );
             }
         }
+        Report::DroppedV2Key => log_dropped_v2_keys(),
         Report::Downgraded(version) => {
             tracing::info!(cluster_version = version, "the cluster has been downgraded");
         }
@@ -395,6 +397,17 @@ pub(super) fn log(report: &Report, own: &Identity, folders: &Folders, compacting
 /// The version without its last number, as etcd logs it.
 fn minor(version: &str) -> &str {
     version.rsplit_once('.').map_or(version, |(minor, _)| minor)
+}
+
+/// Warns once per process, because a v2 client may write all the time.
+pub(super) fn log_dropped_v2_keys() {
+    static WARNING: Once = Once::new();
+    WARNING.call_once(|| {
+        tracing::warn!(
+            what_to_do = "move their clients to the v3 API before you replace another etcd member",
+            "dropping v2 keys replicated from etcd; snapshots that this member sends will lack them"
+        );
+    });
 }
 
 /// Writes a line of the access log. Its times are in microseconds.

@@ -190,6 +190,9 @@ impl Snapshots {
         if self.receiver.is_finishing() {
             return peers.answer_snapshot(now, connection, Err("another snapshot is being saved"));
         }
+        if snap::has_v2_keys(store) {
+            super::reports::log_dropped_v2_keys();
+        }
         self.described =
             message.snapshot.clone().map(|SnapshotMeta { conf_state, index, term }| snap::Snapshot {
                 metadata: SnapshotMetadata { index, term, conf_state: Some(conf_state) },

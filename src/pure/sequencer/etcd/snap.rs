@@ -25,8 +25,8 @@ pub struct Snapshot {
 }
 
 impl Snapshot {
-    /// Decodes a file; `None` if it is damaged.
-    pub fn decode(file: &[u8]) -> Option<Snapshot> {
+    /// Decodes a file, and also returns the JSON of its v2 store; `None` if it is corrupt.
+    pub(super) fn decode(file: &[u8]) -> Option<(Snapshot, &[u8])> {
         let (mut sum, mut data): (u64, &[u8]) = (0, &[]);
         let mut reader = Reader::new(file);
         while let Some(field) = reader.next().ok()? {
@@ -47,7 +47,7 @@ impl Snapshot {
             }
         }
         let membership = if store.is_empty() { None } else { Some(decode_store(store)?) };
-        is_whole.then_some(Snapshot { metadata, membership })
+        is_whole.then_some((Snapshot { metadata, membership }, store))
     }
 
     /// The members at the time of the snapshot. `stored` has them as the database does, and supplies what the
@@ -113,6 +113,12 @@ pub fn encode_store(members: &[Member], removed: &[u64], version: &str) -> Vec<u
         ("1".to_owned(), folder("/1", serde_json::Map::new())),
     ];
     json!({ "Root": folder("/", root.into_iter().collect()) }).to_string().into_bytes()
+}
+
+/// True if the v2 store holds keys of clients. etchd drops them.
+pub fn has_v2_keys(json: &[u8]) -> bool {
+    let store: Json = serde_json::from_slice(json).unwrap_or_default();
+    store["Root"]["Children"]["1"]["Children"].as_object().is_some_and(|keys| !keys.is_empty())
 }
 
 /// Reads the members, the removed members and the version of the cluster from the tree of the v2 store. Each

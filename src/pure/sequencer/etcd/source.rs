@@ -15,7 +15,7 @@ use bytes::Bytes;
 use super::bolt::{Database, Pairs, TransactionId};
 use super::membership::Membership;
 use super::schema::{self, Tables};
-use super::snap::Snapshot;
+use super::snap::{Snapshot, has_v2_keys};
 use super::wal::{self, Log, Segment, SegmentName};
 use etchd_consensus::cluster::change::publish;
 use etchd_consensus::cluster::major_minor;
@@ -60,6 +60,8 @@ pub struct Source<'a> {
     pub members_before: Membership,
     /// The file and the position of an incomplete record at the end of the log. It was never acknowledged.
     pub torn: Option<(SegmentName, u64)>,
+    /// True if the newest Raft snapshot has v2 keys, or the WAL after it sets one.
+    pub has_v2_keys: bool,
 }
 
 /// The identity of a member, and its hard state.
@@ -180,6 +182,7 @@ impl<'a> Source<'a> {
             tail: Vec::new(),
             members_before: Membership::default(),
             torn: None,
+            has_v2_keys: false,
         })
     }
 
@@ -194,8 +197,8 @@ impl<'a> Source<'a> {
             log.snapshots.iter().any(|known| (known.index, known.term) == (metadata.index, metadata.term))
                 && metadata.index <= log.hard_state.commit
         };
-        let snapshot = files.snapshots.iter().filter_map(|file| Snapshot::decode(file));
-        let snapshot = snapshot.into_iter().find(|snapshot| is_valid(&snapshot.metadata));
+        let mut snapshots = files.snapshots.iter().filter_map(|file| Snapshot::decode(file));
+        let (snapshot, store) = snapshots.find(|(snapshot, _)| is_valid(&snapshot.metadata)).unzip();
         let cut = snapshot.as_ref().map_or(LogIndex(0), |snapshot| snapshot.metadata.index);
         if source.applied.1 < cut {
             // The member was stopped after it had received a database and before it replaced its own.
@@ -208,6 +211,7 @@ impl<'a> Source<'a> {
         if log.last_index() < source.applied.1 {
             return Err(Error::LogEnds { database: source.applied.1, log: log.last_index() });
         }
+        source.has_v2_keys = store.is_some_and(has_v2_keys);
         source.resume(&log, snapshot)?;
         source.torn = log.torn;
         source.member =
@@ -233,6 +237,7 @@ impl<'a> Source<'a> {
             let membership = snapshot.map(|old| old.members_or(Membership::default()));
             (membership.unwrap_or_default(), log.entries_after(cut)?)
         };
+        self.has_v2_keys |= entries.iter().any(entries::sets_v2_key);
         let is_new = |entry: &Entry| entry.index > self.applied.1;
         let first_new = entries.iter().position(is_new).unwrap_or(entries.len());
         self.tail = entries[first_new..].to_vec();

@@ -144,7 +144,7 @@ fn a_storage_version_that_a_restore_has_left_does_not_hide_the_members_of_the_lo
     source.tables.storage_version = Some("3.7.0".to_owned());
     source.tables.membership.members[0].client_urls.clear();
     let log = Log::read(&[segment(0, &case.log)]).unwrap();
-    source.resume(&log, Snapshot::decode(&Bytes::from(case.snapshot.clone()))).unwrap();
+    source.resume(&log, Snapshot::decode(&case.snapshot).map(|(snapshot, _)| snapshot)).unwrap();
     assert_eq!(source.tables.membership.members[0].client_urls, ["http://127.0.0.1:2379"]);
 }
 
@@ -574,7 +574,7 @@ fn a_take_over_corrects_the_members_by_the_configuration_of_raft() {
     for case in [case!("3.5.1"), case!("3.7.3")] {
         let wrong = vec![listed(9, false), listed(MEMBER.0, true)];
         let mut source = Source::of_database(&case.database).unwrap();
-        let mut snapshot = Snapshot::decode(&case.snapshot).unwrap();
+        let (mut snapshot, _) = Snapshot::decode(&case.snapshot).unwrap();
         source.tables.membership.members.clone_from(&wrong);
         snapshot.membership.as_mut().unwrap().members = wrong;
         source.resume(&Log::read(&[segment(0, &case.log)]).unwrap(), Some(snapshot)).unwrap();

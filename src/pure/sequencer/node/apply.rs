@@ -269,7 +269,12 @@ fn apply_former(core: &mut Core, entry: &Entry, work: &mut Work) -> Outcome {
             let caller = Caller { name: ROOT, revision: core.applier.auth().revision() };
             apply_at_once(core, caller, operation, work)
         }
-        Ok(Content::Nothing) => Outcome::Nothing,
+        Ok(Content::Nothing) => {
+            if entries::sets_v2_key(entry) {
+                core.report(Report::DroppedV2Key);
+            }
+            Outcome::Nothing
+        }
         Ok(Content::Members(_)) => unreachable!("changes of members have a kind of their own"),
         Err(error) => panic!(
             "{error}: it was written by a newer version, or the WAL is corrupt; start the version that wrote it, or \

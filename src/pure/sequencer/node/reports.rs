@@ -92,6 +92,8 @@ pub enum Report {
     },
     /// All members have the version to which the cluster goes down.
     Downgraded(String),
+    /// A client has set a key through the v2 API of an etcd member.
+    DroppedV2Key,
     /// The data was compared with that of other members.
     DataCompared {
         /// The part of the data that was compared.

@@ -120,13 +120,23 @@ pub fn decode(entry: &Entry) -> Result<Content, Error> {
 /// Decodes a request of the former v2 API, with which releases up to 3.5 publish the attributes of members
 /// and the cluster version. Returns `None` if the payload is no such request.
 fn decode_v2(payload: &[u8]) -> Option<Option<Content>> {
-    let [method, path, value] = match v2_fields(payload) {
-        [b"", ..] => return None,
-        fields @ [b"PUT" | b"POST" | b"DELETE" | b"QGET" | b"SYNC" | b"GET", ..] => fields,
-        // In current requests, the field with this number contains a whole request of the v2 API.
-        [wrapped, ..] => v2_fields(wrapped),
-    };
+    let [method, path, value] = v2_request(payload)?;
     Some(if method == b"PUT" { decode_v2_put(path, value) } else { Some(Content::Nothing) })
+}
+
+/// True if the entry sets a client's key through the v2 API. etchd drops such keys.
+pub fn sets_v2_key(entry: &Entry) -> bool {
+    entry.kind == EntryKind::Normal
+        && matches!(v2_request(&entry.payload), Some([b"PUT" | b"POST", [b'/', b'1', ..], _]))
+}
+
+fn v2_request(payload: &[u8]) -> Option<[&[u8]; 3]> {
+    match v2_fields(payload) {
+        [b"", ..] => None,
+        fields @ [b"PUT" | b"POST" | b"DELETE" | b"QGET" | b"SYNC" | b"GET", ..] => Some(fields),
+        // In current requests, the field with this number contains a whole request of the v2 API.
+        [wrapped, ..] => Some(v2_fields(wrapped)),
+    }
 }
 
 /// The method, the path and the value of a v2 request.
