@@ -177,6 +177,7 @@ fn address_error(failed: ListenError, flags: &'static str) -> StartError {
 fn tls_server(config: &Config) -> Result<Option<Arc<tls::Server>>, StartError> {
     let is_secure = config.addresses.listen_client.iter().any(|listen| listen.spoken != tls::Security::Plain);
     let Some(clients) = config.security.clients.as_ref().filter(|_| is_secure) else { return Ok(None) };
+    tls::check_suites(&clients.settings.suites).map_err(unusable_suites)?;
     generate(clients)?;
     tls::Server::new(&clients.settings).map(|server| Some(Arc::new(server))).map_err(unusable_files)
 }
@@ -184,8 +185,13 @@ fn tls_server(config: &Config) -> Result<Option<Arc<tls::Server>>, StartError> {
 /// Reads the settings for TLS with other members. These files must be valid even if no address uses TLS.
 fn tls_members(config: &Config) -> Result<Option<tls::Members>, StartError> {
     let Some(peers) = &config.security.peers else { return Ok(None) };
+    tls::check_suites(&peers.settings.suites).map_err(unusable_suites)?;
     generate(peers)?;
     tls::Members::new(&peers.settings, peers.generated.is_some()).map(Some).map_err(unusable_files)
+}
+
+fn unusable_suites(what: String) -> StartError {
+    StartError::Other { what, advice: "correct --cipher-suites, or remove it to use the defaults".to_owned() }
 }
 
 fn unusable_files(what: String) -> StartError {

@@ -10,10 +10,11 @@ use std::path::{Path, PathBuf};
 use bytes::Bytes;
 
 use super::{DAMAGED_ADVICE, Failure, failed};
+use crate::start::shell_word;
 use etchd_platform::disk::{has_note, own_folder};
 use etchd_platform::os::system::{self, MappedFile};
 use etchd_sequencer::etcd::bolt::{Database, TransactionId};
-use etchd_sequencer::etcd::source::Files;
+use etchd_sequencer::etcd::source::{Files, check_snapshot};
 use etchd_sequencer::etcd::wal::{Segment, SegmentName, hex16};
 use etchd_stdx::types::LogIndex;
 
@@ -157,11 +158,25 @@ fn cut_of(name: &str) -> Option<u64> {
 /// Returns the log of a data directory, or the one in the `named` directory.
 fn log_of(data_dir: &Path, named: Option<&Path>, oldest: u64) -> Result<Vec<Segment>, Failure> {
     let log = named.map_or_else(|| data_dir.join("member").join("wal"), Path::to_owned);
-    if log.exists() {
-        return segments(&log, oldest);
+    let segments = if log.exists() { segments(&log, oldest)? } else { Vec::new() };
+    if !segments.is_empty() {
+        return Ok(segments);
     }
-    let advice = "If etcd was started with --wal-dir, etchd needs the same flag; for `etchd import`, use --source-wal-dir.";
-    Err(Failure::new(format!("{} is missing: etcd's WAL was expected there", log.display()), advice))
+    let database = database_of(data_dir);
+    let import = format!("etchd import {} --data-dir NEW", shell_word(&database.to_string_lossy()));
+    if check_snapshot(&map(&database)?).is_ok() {
+        let what = format!("{} is a snapshot, which must be restored rather than copied", database.display());
+        return Err(Failure::new(what, &format!("Run `{import}`, and start with that directory.")));
+    }
+    let advice = format!(
+        "Nothing was changed. If etcd was started with --wal-dir, etchd needs the same flag; for `etchd import`, \
+         use --source-wal-dir. If you only have the database, restore it with `{import} --skip-hash-check`."
+    );
+    let what = match log.exists() {
+        true => format!("there are no WAL files in {}", log.display()),
+        false => format!("{} is missing: etcd's WAL was expected there", log.display()),
+    };
+    Err(Failure::new(what, &advice))
 }
 
 /// Returns the files of a log that may have entries after this index.

@@ -514,7 +514,7 @@ impl Links {
             }
         }
         while let Some(news) = self.peers.poll_news() {
-            reports::log_link(&news, &self.identity);
+            reports::log_link(&news, &self.identity, now);
         }
         Ok(has_news)
     }

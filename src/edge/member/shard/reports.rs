@@ -22,7 +22,7 @@ use etchd_stdx::types::Term;
 use etchd_store::mvcc::HistoryHash;
 
 /// Logs an event about the connection to another member.
-pub(super) fn log_link(news: &News, own: &Identity) {
+pub(super) fn log_link(news: &News, own: &Identity, now: Monotonic) {
     let (own, cluster) = (format!("{:x}", own.member_id), format!("{:x}", own.cluster_id));
     match news {
         News::Heard(member) => {
@@ -56,6 +56,15 @@ pub(super) fn log_link(news: &News, own: &Identity) {
             local_member_cluster_id = cluster,
             "request cluster ID mismatch: a member of another cluster tried to connect to this member"
         ),
+        News::Client => {
+            static REPEATS: Repeats = Repeats::new();
+            if REPEATS.count(String::new(), now).is_some() {
+                tracing::warn!(
+                    what_to_do = "point the client at one of --advertise-client-urls",
+                    "rejected a gRPC client at the peer port, where only etcd 3.5 and earlier serve clients"
+                );
+            }
+        }
         News::SnapshotFailed { member, reason } => tracing::warn!(
             remote_peer_id = %format_args!("{:x}", member.0),
             error = reason,

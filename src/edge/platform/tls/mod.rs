@@ -44,5 +44,5 @@ pub use members::{Members, Received, Tunnel};
 pub use server::Server;
 pub use settings::{Settings, Version};
 pub use shard::{Clients, Event, Security};
-pub use suites::missing as missing_suites;
+pub use suites::{check as check_suites, missing as missing_suites};
 pub use threads::{HandshakeThreads, Secure};

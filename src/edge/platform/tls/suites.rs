@@ -91,6 +91,14 @@ pub(super) fn provider(names: &[String]) -> Result<Arc<CryptoProvider>, String> 
     Ok(Arc::new(CryptoProvider { cipher_suites, ..default_provider() }))
 }
 
+/// Checks that these names can be used for HTTP/2.
+///
+/// # Errors
+/// A name is unknown, or a required suite is missing. The text is etcd's.
+pub fn check(names: &[String]) -> Result<(), String> {
+    of(names).map(drop)
+}
+
 /// True if the processor has instructions for AES.
 pub(super) fn aes_is_fast() -> bool {
     #[cfg(target_arch = "x86_64")]

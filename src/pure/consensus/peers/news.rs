@@ -26,6 +26,9 @@ pub enum News {
         /// The id of the other member's cluster.
         cluster: u64,
     },
+    /// A gRPC client has connected to the peer port, where only etcd 3.5 and earlier serve it. This is
+    /// reported for each connection.
+    Client,
     /// A snapshot has not arrived. Further failures for the same reason are not reported until one has.
     SnapshotFailed {
         /// The member that needs the snapshot.

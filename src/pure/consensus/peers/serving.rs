@@ -11,6 +11,7 @@ use super::core::Core;
 use super::effects::{ConnectionId, Effect, PeerRequest};
 use super::gate::{Route, admit};
 use super::http::{Response, refusal};
+use super::news::News;
 use super::questions::Question;
 use super::snapshots::Incoming;
 use crate::peer_wire::{Sink, decode_message};
@@ -147,8 +148,11 @@ impl Serving {
         if !may_follow || self.pending.len() >= PIPELINED_MAX {
             return Ok(Some(Next::Keep));
         }
-        let head = take_request(&mut self.input).map_err(refusal)?;
-        let Some((request, body)) = head else { return Ok(Some(Next::Keep)) };
+        let head = take_request(&mut self.input);
+        if head.is_err() && self.input.starts_with(b"PRI * HTTP/2") {
+            core.members.news.push_back(News::Client);
+        }
+        let Some((request, body)) = head.map_err(refusal)? else { return Ok(Some(Next::Keep)) };
         let keeps_connection = request.keeps_connection();
         match admit(core, &request) {
             // There is no need to wait for the body of a refused request.
