@@ -47,6 +47,7 @@ fn run(name: &str, command: &Command, arguments: &[OsString]) -> Result<i32, Str
         "import" => import::run,
         "inspect" => inspect::run,
         "recover" => rescue::run,
+        "rollback" => rescue::rollback::run,
         "set" => set::run,
         "top" => top::run,
         "size" => top::size::run,

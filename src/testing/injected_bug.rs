@@ -71,11 +71,12 @@ pub enum InjectedBug {
     M65,
     M66,
     M67,
+    M68,
 }
 
 impl InjectedBug {
     /// All injected bugs, in the order of their numbers.
-    pub const ALL: [InjectedBug; 67] = [
+    pub const ALL: [InjectedBug; 68] = [
         InjectedBug::M1,
         InjectedBug::M2,
         InjectedBug::M3,
@@ -143,6 +144,7 @@ impl InjectedBug {
         InjectedBug::M65,
         InjectedBug::M66,
         InjectedBug::M67,
+        InjectedBug::M68,
     ];
 
     /// The name by which a run selects this bug, such as `M1`.
@@ -165,7 +167,7 @@ impl InjectedBug {
         use InjectedBug::*;
         const OF_CLUSTERS: &[InjectedBug] = &[
             M2, M3, M5, M6, M7, M12, M14, M21, M22, M27, M29, M31, M32, M33, M36, M37, M38, M42, M43, M45,
-            M47, M48, M49, M50, M51, M52, M53, M55, M60, M61, M62, M67,
+            M47, M48, M49, M50, M51, M52, M53, M55, M60, M61, M62, M67, M68,
         ];
         OF_CLUSTERS.contains(&self)
     }
@@ -259,6 +261,7 @@ impl InjectedBug {
             InjectedBug::M65 => ("M65", "C32", "a stalled client may keep any compacted data alive"),
             InjectedBug::M66 => ("M66", "C8", "only the last file of a checkpoint's batch is synced"),
             InjectedBug::M67 => ("M67", "C8", "a converted snapshot is marked without a sync"),
+            InjectedBug::M68 => ("M68", "C33", "a rollback to etcd applies uncommitted entries"),
             InjectedBug::M33 => {
                 ("M33", "C9", "a checkpoint is written although the log lacks its last entries")
             }

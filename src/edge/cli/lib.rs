@@ -13,7 +13,7 @@
 //! | `set.rs` | `etchd set`, which changes a running server's settings | their effects |
 //! | `manual/` | `etchd help`, `etchd completion` and `etchd man`, which document the arguments | argument semantics |
 //! | `inspect.rs` | `etchd inspect` | formats |
-//! | `rescue/` | reads stopped members' data: `etchd inspect --export` saves it, and `etchd recover` bootstraps a new cluster from it | formats |
+//! | `rescue/` | reads stopped members' data: `etchd inspect --export` saves it, `etchd rollback` converts it for etcd, and `etchd recover` bootstraps a new cluster from it | formats |
 //!
 //! # Where to find things
 //!

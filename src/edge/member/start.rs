@@ -30,6 +30,10 @@ pub const WRONG_LIST_ADVICE: &str = "replace this member: run `etcdctl member re
     another member, and start this member with an empty data directory. Do not start an earlier release with this \
     data, because that can lose writes";
 
+/// What to do about an interrupted rollback to etcd.
+pub(crate) const ROLLBACK_ADVICE: &str =
+    "finish the rollback; after that, either etcd or etchd can start here";
+
 /// Why a running server has stopped.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Stop {

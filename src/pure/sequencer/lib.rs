@@ -35,7 +35,7 @@
 //! | Rejecting or queueing requests that need too much memory | `node/storage/admission.rs`; `pure/state/apply/need.rs` estimates their needs |
 //! | Contents and order of a snapshot for a client or peer | `etcd/snapshot.rs`; `pure/clients/front/calls/snapshot.rs` and `edge/member/shard/snapshots.rs` send it |
 //! | Validating an etcd snapshot or data directory before import | `etcd/source.rs` |
-//! | Converting etcd data | `etcd/import.rs` |
+//! | Converting etcd data, and converting back | `etcd/import.rs`, `etcd/rollback.rs` |
 //! | Rejecting membership changes that risk quorum loss, and when a learner can be promoted | `node/membership.rs` |
 //! | When a new member starts serving | `node/startup.rs` defines the steps, and `publish_if` in `node/mod.rs` runs them |
 //! | Verifying a suspect member list, and which of etcd's lists is authoritative | `node/list_check.rs`; `etcd/membership.rs` |

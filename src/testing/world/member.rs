@@ -600,7 +600,7 @@ impl World {
     }
 
     /// Records the replicated state after an entry, for checker C6.
-    fn see_state(&mut self, view: &View) {
+    pub(super) fn see_state(&mut self, view: &View) {
         self.truth.states.push(AppliedState {
             applied: view.applied.0,
             revision: view.kv.revision(),

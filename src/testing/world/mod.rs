@@ -34,6 +34,7 @@ mod outages;
 mod plan;
 mod received;
 mod returns;
+mod rollback;
 mod shadow;
 mod stalled_reader;
 mod start;
@@ -285,6 +286,7 @@ struct Counts {
     restored: u64,
     restored_from_memory: u64,
     restored_in_place: u64,
+    rollbacks_with_tail: u64,
     half_open: u64,
     stuck: u64,
     dials_refused: u64,
@@ -393,6 +395,7 @@ impl Counts {
             ("states of other members taken", self.restored),
             ("snapshots converted in memory", self.restored_from_memory),
             ("old states deleted for a snapshot", self.restored_in_place),
+            ("rollbacks with unapplied entries", self.rollbacks_with_tail),
             ("links half-open", self.half_open),
             ("links stuck", self.stuck),
             ("dials refused", self.dials_refused),

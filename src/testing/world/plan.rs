@@ -483,6 +483,11 @@ impl Plan {
         }
     }
 
+    /// The shortest lease TTL in seconds, which follows from the election timeout.
+    pub(super) fn ttl_seconds_min(&self) -> i64 {
+        (self.election * 3 / 2).div_ceil(SECOND) as i64
+    }
+
     /// True if the cluster has several members, or may get more.
     pub(super) fn has_others(&self) -> bool {
         self.members + self.spares > 1
@@ -662,6 +667,7 @@ impl Plan {
                 self.down_time = 8 * SECOND;
                 self.expect_fault(Fault::PowerCut);
             }
+            Some(InjectedBug::M68) => self.expect_fault(Fault::PowerCut),
             Some(InjectedBug::M17) => self.expect_fault(Fault::WriteError),
             Some(InjectedBug::M16) => {
                 self.rot = true;

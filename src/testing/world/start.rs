@@ -270,6 +270,7 @@ pub(super) fn start(
         (wal_config(&world), seeds, world.plan.clone())
     };
     let store = Store { world, member: number, folder: OWN };
+    super::rollback::check(store, config);
     let member_config = world.borrow().machines[number].member_config.clone().expect("it runs a member");
     let first: Vec<u64> = first_members(plan.members).iter().map(|member| member.id).collect();
     let identity = Identity { cluster_id: cluster::cluster_id(&first), member_id: member_config.id };
@@ -316,7 +317,7 @@ pub(super) fn start(
         election_timeout,
         heartbeat: election_timeout / election_ticks,
         can_be_joined: plan.spares > 0 || plan.episodes > 0,
-        ttl_seconds_min: (plan.election * 3 / 2).div_ceil(SECOND) as i64,
+        ttl_seconds_min: plan.ttl_seconds_min(),
         checkpoint_entries: flags.checkpoint_entries,
         checkpoint_log_bytes: plan.checkpoint_log_bytes,
         reserve_bytes: (256 << 10) + plan.segment_bytes,

@@ -72,7 +72,7 @@ class Operator:
         member, flags = self.machines.get(machine, (None, ()))
         env = {**self.env, "FLAGS": " ".join(flags), "DATA_DIR": member.data if member else ""}
         words = shlex.split(line)
-        if words[0] in ("etcd", "etchd") and words[1] != "--check":
+        if words[0] in ("etcd", "etchd") and words[1] not in ("--check", "rollback"):
             settings = [f"{name}={value}" for name, value in env.items() if name != "ETCDCTL_PASSWORD"]
             member.command = ["env", "--chdir", self.cluster.folder, *settings, "sh", "-c", f"exec {line}"]
             return member.again()

@@ -14,6 +14,7 @@
 mod disk;
 mod fuse;
 mod history;
+mod rollback;
 mod room;
 mod snapshot;
 mod traffic;

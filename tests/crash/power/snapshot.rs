@@ -27,7 +27,7 @@ fn state(member: &Server) -> (Vec<KeyValue>, i64) {
     (keys(&range), header(&range, 4))
 }
 
-fn mount(room: &Path, medium: Medium) -> (Disk, FileSystem) {
+pub(super) fn mount(room: &Path, medium: Medium) -> (Disk, FileSystem) {
     let disk = Disk::new(room, medium).expect("as before");
     let files = FileSystem::of(disk.image(), make_mount_point(room, "mounted")).expect("as before");
     (disk, files)

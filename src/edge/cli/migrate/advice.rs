@@ -13,10 +13,15 @@ use etchd_tool::units::span;
 /// An older result says too little about the data of now. A shadow compares at least once an hour.
 const RESULT_AGE_MAX: Duration = Duration::from_secs(2 * 3_600);
 
+const IN_PLACE: &str = "An in-place rollback is simpler: `etchd rollback` converts a stopped member's data, \
+    without a membership change or a restore. Add --in-place to see those steps instead.";
+
 /// What the arguments ask for.
 pub(super) struct Wishes {
     /// True for the way from etchd to etcd.
     pub goes_back: bool,
+    /// True if a rollback converts each member's data instead of replacing the member.
+    pub is_in_place: bool,
     /// True if the operator knows that a release of etcd applies some requests differently.
     pub allows_older_etcd: bool,
     /// For how long the shadow's data has to be equal.
@@ -72,7 +77,7 @@ impl Advice {
         let (mut advice, awaited) =
             if wishes.goes_back { back(facts, wishes, &steps) } else { forth(facts, wishes, &steps) };
         advice.obstacles.extend(obstacles(facts, awaited, advice.stage, wishes.goes_back));
-        advice.warnings = warnings(facts, advice.stage, wishes.goes_back);
+        advice.warnings.extend(warnings(facts, advice.stage, wishes.goes_back));
         // Once voters of both kinds are there, the risk ends sooner if the migration goes on. A single voter
         // is never among others.
         let has_choice = !matches!(advice.stage, Stage::Mixed | Stage::Done)
@@ -182,7 +187,7 @@ fn too_early(verdict: Verdict, trial: Duration, now: u64) -> Option<String> {
 fn back<'a>(facts: &'a Facts, wishes: &Wishes, steps: &Steps<'_>) -> (Advice, Option<&'a Member>) {
     let voters = facts.voters().count();
     // A voter is away between two commands. If the next one were named then, the cluster would shrink.
-    let is_short = voters < wishes.voters.unwrap_or(voters | 1);
+    let is_short = voters < wishes.voters.unwrap_or(if wishes.is_in_place { voters } else { voters | 1 });
     let stage = if facts.voters().all(Member::is_etchd) && !is_short { Stage::Ready } else { Stage::Mixed };
     let refuses_tokens = |voter: &&Member| {
         voter.refusal().is_some_and(|why| why.contains(&*INVALID_AUTH_TOKEN.message))
@@ -208,8 +213,11 @@ fn back<'a>(facts: &'a Facts, wishes: &Wishes, steps: &Steps<'_>) -> (Advice, Op
             Advice { obstacles: vec![missing], ..Advice::at(stage, None, None) }
         }
         (None, ..) => Advice::at(Stage::Done, None, None),
-        (Some(voter), ..) if voters == 1 => Advice::at(stage, None, Some(steps.restore_etcd(voter))),
-        (Some(voter), ..) => Advice::at(stage, None, Some(steps.replace_by_etcd(voter))),
+        (Some(voter), ..) if wishes.is_in_place => Advice::at(stage, None, Some(steps.roll_back(voter))),
+        (Some(voter), ..) => {
+            let step = if voters == 1 { steps.restore_etcd(voter) } else { steps.replace_by_etcd(voter) };
+            Advice { warnings: vec![IN_PLACE.to_owned()], ..Advice::at(stage, None, Some(step)) }
+        }
     };
     (advice, None)
 }

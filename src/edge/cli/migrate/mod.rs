@@ -66,8 +66,13 @@ fn wishes(line: &CommandLine) -> Result<Wishes, String> {
             .filter(|count| *count > 0)
             .ok_or_else(|| format!("--voters: {text:?} is not a positive integer such as 3"))
     };
+    let (goes_back, is_in_place) = (line.is_set("back")?, line.is_set("in-place")?);
+    if is_in_place && !goes_back {
+        return Err("--in-place requires --back".to_owned());
+    }
     Ok(Wishes {
-        goes_back: line.is_set("back")?,
+        goes_back,
+        is_in_place,
         allows_older_etcd: line.is_set("allow-older-etcd")?,
         trial: line.text("after")?.map_or(Ok(TRIAL), time)?,
         voters: line.text("voters")?.map(count).transpose()?,

@@ -104,6 +104,24 @@ impl<'a> Steps<'a> {
         }
     }
 
+    pub(crate) fn roll_back(&self, voter: &Member) -> Step {
+        let version = self.facts.cluster_version();
+        let version = version.map_or("\"$VERSION\"".to_owned(), |(major, minor)| format!("{major}.{minor}"));
+        let convert =
+            format!("etchd rollback --to={version} --data-dir=\"$DATA_DIR\" --wal-dir=\"$WAL_DIR\"");
+        let outage =
+            if self.facts.voters().count() < 3 { " The cluster is unavailable meanwhile." } else { "" };
+        Step {
+            text: format!(
+                "Roll back {}, to {}.{outage} FLAGS holds the member's original etcd flags. DATA_DIR is its \
+                 data directory, and WAL_DIR is its --wal-dir or empty.",
+                self.described(voter),
+                self.fitting_etcd(),
+            ),
+            actions: on(voter, [What::Stop, What::Run(words(&convert)), What::Start(words("etcd $FLAGS"))]),
+        }
+    }
+
     pub(crate) fn replace_by_etcd(&self, voter: &Member) -> Step {
         let (name, urls) = (quoted(&voter.listed.name), peer_urls(voter));
         let mut actions = on(voter, [What::Stop, What::Run(words(MOVE_DATA_AWAY))]);

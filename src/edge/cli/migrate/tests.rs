@@ -123,6 +123,9 @@ fn each_stage_has_its_next_step() {
         ("hhn", "--back", Stage::Mixed, 3, "m2=http://h2:2380,\"$NAME\"=http://h3:2380"),
         ("hhl", "--back", Stage::Mixed, 0, "etcdctl member promote 3"),
         ("h", "--back", Stage::Ready, 0, "=http://h1:2380 && mv -T"),
+        ("hhh", "--back", Stage::Ready, 0, "Add --in-place"),
+        ("hhh", "--back --in-place", Stage::Ready, 0, "m2: # Stop the server. etchd rollback --to=3.5"),
+        ("hh", "--back --in-place", Stage::Ready, 0, "The cluster is unavailable meanwhile."),
         ("eee", "--back", Stage::Done, 0, "All members are etcd."),
     ] {
         let (found, exit, text) = told(&cluster(letters), flags);

@@ -8,13 +8,11 @@ use std::path::Path;
 
 use aws_lc_rs::digest::{Context, SHA256};
 
+use super::database::Database;
 use super::{Contents, Resting, read, with_progress};
 use etchd_member::recovery::OnProgress;
 use etchd_platform::disk::sync_parent;
-use etchd_sequencer::etcd::snapshot::{Parts, Snapshot};
 use etchd_sequencer::node::View;
-use etchd_stdx::limits::response::SNAPSHOT_BLOB_BYTES;
-use etchd_stdx::work::Work;
 
 /// The most losses that are listed one by one.
 const LISTED_MAX: usize = 100;
@@ -120,20 +118,11 @@ fn write(view: &View, path: &Path) -> io::Result<u64> {
 }
 
 fn fill(view: &View, file: &mut File, on_progress: OnProgress<'_>) -> io::Result<u64> {
-    let mut parts = Parts::new(Snapshot::new(view), SNAPSHOT_BLOB_BYTES);
-    let (mut sum, mut bytes) = (Context::new(&SHA256), 0);
-    loop {
-        let part = parts.step(&view.kv, &mut Work::new(u32::MAX), |new, _| sum.update(new));
-        let Some((part, remaining)) = part else { continue };
-        if part.is_empty() {
-            let sum = sum.finish();
-            file.write_all(sum.as_ref())?;
-            return Ok(bytes + sum.as_ref().len() as u64);
-        }
-        bytes += part.len() as u64;
-        file.write_all(&part)?;
-        on_progress("saving the snapshot", bytes, bytes + remaining);
-    }
+    let (mut database, mut sum) = (Database::measure(view), Context::new(&SHA256));
+    database.write(file, |part| sum.update(part), on_progress)?;
+    let sum = sum.finish();
+    file.write_all(sum.as_ref())?;
+    Ok(database.bytes + sum.as_ref().len() as u64)
 }
 
 #[cfg(test)]

@@ -1,14 +1,16 @@
-//! Reads data directories of members that do not run, to save their data or to found a new cluster with it.
+//! Reads data directories of stopped members, to save their data, bootstrap a new cluster, or roll back.
 //!
-//! Owns: the programs `etchd inspect --export` and `etchd recover`, and what they print.
+//! Owns: the programs `etchd inspect --export`, `etchd recover` and `etchd rollback`, and what they print.
 //! Always true: nothing is written to a directory that is only read, and no server can begin to use it
 //! meanwhile. What a start would accept is read by the same code.
 //! Not here: the formats, and what can be read of damaged files (`state::checkpoint`, `store::mvcc`,
 //! `consensus::wal`).
 
 mod ask;
+mod database;
 mod export;
 mod recover;
+pub mod rollback;
 mod salvage;
 
 use std::fs::File;
@@ -20,7 +22,8 @@ use etchd_consensus::raft::EntryKind;
 use etchd_consensus::wal::{self, Identity, Outcome, Refused};
 use etchd_member::recovery::{self, OnProgress, RecoverError, recover_error};
 use etchd_platform::disk::{
-    DataDirectory, DiskError, ReceivedFiles, has_data_of_etcd, own_folder, share_lock, two_states,
+    DataDirectory, DiskError, ReceivedFiles, has_data_of_etcd, is_rolling_back, own_folder, share_lock,
+    two_states,
 };
 use etchd_platform::log::progress::{Progress, Unit};
 use etchd_platform::os::clock::Clock;
@@ -43,6 +46,9 @@ impl Resting {
     /// Opens a directory. `log` is the directory of its log if that is elsewhere.
     fn open(folder: &Path, log: Option<&Path>) -> Result<Resting, String> {
         let shown = folder.display();
+        if is_rolling_back(folder) {
+            return Err(DiskError::UnfinishedRollback(folder.to_owned()).to_string());
+        }
         let own = own_folder(folder);
         if !own.try_exists().map_err(|error| format!("{shown}: {error}"))? {
             return Err(if has_data_of_etcd(folder) {

@@ -182,6 +182,11 @@ pub const COMMANDS: &[Command] = &[
                  to wait, and 1 if the migration is blocked.",
             ),
             Word("--back", "", "Show the steps for a rollback from etchd to etcd."),
+            Word(
+                "--in-place",
+                "",
+                "With --back, convert each member's data instead of replacing the member.",
+            ),
             Word("--after", "TIME", "How long the shadow's data must match the voters'. The default is 24h."),
             Word(
                 "--allow-older-etcd",
@@ -269,6 +274,26 @@ pub const COMMANDS: &[Command] = &[
                 "Cancel watches that started before the restore, as a compaction would. Requires \
                  --bump-revision.",
             ),
+        ],
+    },
+    Command {
+        name: "rollback",
+        arguments: "--to VERSION --data-dir DIR",
+        summary: "Convert a stopped member's data directory to etcd's format.",
+        examples: &["--to 3.6 --data-dir /var/lib/etcd"],
+        rows: &[
+            Text(
+                "etcd then starts with its usual flags and rejoins the cluster as the same member. Roll back \
+                 one member at a time. If that etcd version could not start, or disk space is short, the \
+                 command exits with 1 and changes nothing. If it is interrupted, run it again.",
+            ),
+            Word("--to", "VERSION", "The etcd version that you will start, such as 3.6 or 3.6.4."),
+            Word(
+                "--data-dir",
+                "DIR",
+                "Data directory to convert. etchd's files are kept in member/rolled-back.",
+            ),
+            Word("--wal-dir", "DIR", "WAL directory, if the server runs with --wal-dir."),
         ],
     },
     Command {

@@ -29,10 +29,10 @@ use super::target::{Target, imported_state};
 use super::{Failure, begin_import, failed, import_to, refused};
 use crate::config::Config;
 use crate::entrance::while_unready;
-use crate::start::StartError;
+use crate::start::{ROLLBACK_ADVICE, StartError};
 use etchd_platform::disk::{
-    DiskError, IMPORTED, MEMBER, has_data_of_etcd, has_former_layout, has_note, is_mirrored, own_folder,
-    set_aside, sync_directory, two_states,
+    DiskError, IMPORTED, MEMBER, has_data_of_etcd, has_former_layout, has_note, is_mirrored, is_rolling_back,
+    own_folder, set_aside, sync_directory, two_states,
 };
 use etchd_platform::os::memory;
 use etchd_sequencer::etcd::import::ImportAs;
@@ -63,7 +63,7 @@ pub(super) fn take_over(config: &Config) -> Result<bool, StartError> {
     }
     let kept = keep(&config.storage.data_dir)?;
     tracing::info!(
-        "the original etcd data is kept in {}; to roll back without losing later writes, save a snapshot and restore it with etcdutl",
+        "the original etcd data is kept in {}; to roll back without losing later writes, use `etchd rollback`",
         kept.display()
     );
     Ok(true)
@@ -155,6 +155,9 @@ pub(super) fn check_memory(opened: &Opened, before: MemoryUse) -> Result<(), Fai
 /// imported.
 fn conflict(data_dir: &Path) -> Option<Failure> {
     let (member, own) = (data_dir.join(MEMBER), own_folder(data_dir));
+    if is_rolling_back(data_dir) {
+        return Some(Failure::new(DiskError::UnfinishedRollback(data_dir.to_owned()), ROLLBACK_ADVICE));
+    }
     if has_note(data_dir) && !own.exists() {
         let what = format!(
             "{} marks this as an etchd data directory, but {} is missing",

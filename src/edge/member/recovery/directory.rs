@@ -6,7 +6,7 @@ use std::thread;
 
 use super::{DataStore, Found, Loaded, Log, RecoverError, create};
 use crate::config::Config;
-use crate::start::{DAMAGED_ADVICE, StartError, WRONG_LIST_ADVICE};
+use crate::start::{DAMAGED_ADVICE, ROLLBACK_ADVICE, StartError, WRONG_LIST_ADVICE};
 use bytes::Bytes;
 use etchd_consensus::cluster::change::apply_change;
 use etchd_consensus::raft::{self, ConfChange, EntryKind, StartRefused};
@@ -33,6 +33,7 @@ pub fn data_error(error: DiskError) -> StartError {
         DiskError::Locked { .. } => "stop the process that holds the lock, or choose another --data-dir",
         DiskError::ForeignData(_) => "import it, or choose another --data-dir",
         DiskError::UnfinishedImport(_) => "run the import again, or choose another --data-dir",
+        DiskError::UnfinishedRollback(_) => ROLLBACK_ADVICE,
         DiskError::TwoStates(_) => "move one of the two directories elsewhere",
         DiskError::OutdatedLog(_) => "move the old files out of the --wal-dir, and start again",
         DiskError::Failed { .. } => "",
@@ -41,6 +42,7 @@ pub fn data_error(error: DiskError) -> StartError {
         DiskError::Locked { .. }
         | DiskError::ForeignData(_)
         | DiskError::UnfinishedImport(_)
+        | DiskError::UnfinishedRollback(_)
         | DiskError::OutdatedLog(_)
         | DiskError::TwoStates(_) => StartError::Other { what: error.to_string(), advice: advice.to_owned() },
         DiskError::Failed { action, path, error } => StartError::Data { doing: action, path, error },

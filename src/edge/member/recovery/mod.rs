@@ -213,6 +213,19 @@ pub fn read<S: DataStore>(
     read_with(config, store, None, None, hash_seed, on_progress)
 }
 
+/// Like [`read`], but needs no more memory than a server's startup. It may create unnamed temporary files.
+///
+/// # Errors
+/// As for [`read`].
+pub fn read_within_memory<S: DataStore>(
+    config: wal::Config,
+    store: &S,
+    hash_seed: u64,
+    on_progress: OnProgress<'_>,
+) -> Result<(Restored, Outcome), RecoverError<S::Error>> {
+    read_with(config, store, store.memory(), None, hash_seed, on_progress)
+}
+
 /// If `memory` may be too little for the checkpoint beside the log, the entries that the checkpoint contains
 /// are left out.
 fn read_with<S: DataStore>(

@@ -14,8 +14,9 @@ use super::incoming::{Convert, Incoming};
 use super::layout::{
     CHECKPOINTS, MEMBER, OWN, UNFINISHED_IMPORT, home, is_there, own_folder, remove_if_there,
 };
-use super::lock::{LOCK, take_lock};
+use super::lock::{LOCK, lock_member, take_lock};
 use super::relocate::{name_link, remove_leftovers};
+use super::rollback::{discard_staged, is_rolling_back};
 use super::segments::{LogFiles, segment_number};
 use super::{DataFiles, Mirror, ReceivedFiles, VerdictFile, has_data_of_etcd, has_note, imported_log};
 use crate::io::FileError;
@@ -70,6 +71,8 @@ pub enum DiskError {
     ForeignData(PathBuf),
     /// An import into the directory is not complete.
     UnfinishedImport(PathBuf),
+    /// A rollback to etcd was interrupted after it had retired etchd's data.
+    UnfinishedRollback(PathBuf),
     /// The directory has different data below `member` and beside it. Nothing was changed.
     TwoStates(PathBuf),
     /// This `--wal-dir` has a log from before the import that has made the data. Nothing was changed.
@@ -105,6 +108,10 @@ impl fmt::Display for DiskError {
                 formatter,
                 "an import into {path:?} did not finish, so the data is incomplete. Run `etchd import` again to resume \
                  it, or remove {UNFINISHED_IMPORT} from that directory to start an empty cluster"
+            ),
+            DiskError::UnfinishedRollback(path) => write!(
+                formatter,
+                "a rollback of {path:?} to etcd did not finish. Run `etchd rollback` again with the same flags"
             ),
             DiskError::TwoStates(path) => write!(
                 formatter,
@@ -146,6 +153,7 @@ impl Error for DiskError {
             DiskError::Failed { error, .. } => Some(error),
             DiskError::ForeignData(_)
             | DiskError::UnfinishedImport(_)
+            | DiskError::UnfinishedRollback(_)
             | DiskError::TwoStates(_)
             | DiskError::OutdatedLog(_)
             | DiskError::Locked { .. } => None,
@@ -183,6 +191,11 @@ impl DataDirectory {
     }
 
     fn open_within(options: &DiskOptions, patience: Duration) -> Result<DataDirectory, DiskError> {
+        // Without this lock, a rollback could move the data after these checks, and the member would start empty.
+        let _member = lock_member(&options.data_dir, patience)?;
+        if is_rolling_back(&options.data_dir) {
+            return Err(DiskError::UnfinishedRollback(options.data_dir.clone()));
+        }
         let (data_dir, home) = (&options.data_dir, home(&options.data_dir));
         let mut data = DataDirectory::at(&home, options);
         let is_ours = data.log.segments().is_ok_and(|segments| !segments.is_empty());
@@ -216,7 +229,9 @@ impl DataDirectory {
             }
         }
         if home != *data_dir {
-            let tidied = name_link(data_dir).and_then(|()| remove_leftovers(data_dir));
+            let tidied = name_link(data_dir)
+                .and_then(|()| remove_leftovers(data_dir))
+                .and_then(|()| discard_staged(data_dir, options.wal_dir.as_deref()));
             tidied.map_err(|error| DiskError::Failed {
                 action: "clean up",
                 path: data_dir.clone(),

@@ -14,17 +14,15 @@
 
 use std::fs::{self, DirBuilder, File};
 use std::io::{self, ErrorKind, Read};
-use std::os::fd::AsFd;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use super::directory::{sync_directory, sync_parent, write_note};
-use super::layout::MEMBER;
-use super::lock::{LOCK, retry};
+use super::layout::{MEMBER, UNFINISHED_ROLLBACK};
+use super::lock::{LOCK, lock_member};
 use super::mirror::{MIRROR_NOTE, is_mirrored};
 use super::segments::segment_number;
-use crate::os::system;
 
 /// The text with which each note begins, also in older releases.
 const BELONGS: &str = "The data here belongs to etchd";
@@ -33,23 +31,20 @@ const BELONGS: &str = "The data here belongs to etchd";
 const EARLIER: &str = "The data here belongs to etchd and lies in";
 
 const NOTE: &str = "\
-The data here belongs to etchd. It lies in member/etchd, so copy, replace or delete the folder member as a whole, as with etcd.
-Deleting it deletes the data. This file is no database and no backup: it keeps an etcd from starting with an empty cluster here.
+The data here belongs to etchd. It is in member/etchd, so copy, replace or delete the member directory as a whole, as with etcd.
+This file is neither a database nor a backup. It stops etcd from starting an empty cluster here, so do not delete it.
 
-etchd, beside member, is a link for earlier releases. If it is a folder, the data is still there, and the log of each start says why.
+To switch this member to etcd with all its data, stop the server and run:
 
-To go to etcd with everything that is there:
+    etchd rollback --to ETCD_VERSION --data-dir DIR
 
-- A member of several: `etcdctl member remove ID`, then stop etchd. `etcdctl member add NAME --peer-urls=URL` at another member,
-  and start etcd with an empty data directory and --initial-cluster-state=existing. It gets everything from the others.
-- One that is alone: while etchd runs, `etcdctl snapshot save FILE`; then stop it, and
-  `etcdutl snapshot restore FILE --data-dir NEW`.
+Add --wal-dir if the server uses it. If the command is interrupted, run it again. Then start etcd with its usual flags.
+In a cluster, roll back one member at a time: `etchd migrate --back --in-place` prints the steps.
 
-If etchd has taken this directory over from an etcd, its data is in imported/member as it was then, or in member/imported if member is
-on another file system; a log in a --wal-dir of its own is still there. Only a member that is alone can go back to that, without what
-was written since: stop etchd, move etchd, snap and wal out of member, and move the former snap and wal here; in that --wal-dir,
-move the files *.log away, which are etchd's. An etchd that is started here later takes it over again. A member of
-several has told the others since that it has more, so it must not go back: remove and add it, as above.
+After a takeover, imported/member or member/imported holds etcd's old data, without any later writes. Never start a member of a
+larger cluster from it.
+
+If the data directory has a subdirectory called etchd, rather than a symlink, the data is still there. The startup log says why.
 ";
 
 const MARK: &str = "\
@@ -59,9 +54,10 @@ No data of etcd is in this folder: see snap/db. Releases of etchd that would tak
 /// Returns true if an etcd has left data there. An etcd that was stopped before it had any data leaves empty
 /// folders. Earlier releases of etchd have put their own log into `member/wal` if `--wal-dir` named it.
 pub fn has_data_of_etcd(data_dir: &Path) -> bool {
-    let is_own_log = |name: &str| name == LOCK || segment_number(name).is_some();
+    let is_own_name =
+        |name: &str| [LOCK, UNFINISHED_ROLLBACK].contains(&name) || segment_number(name).is_some();
     let is_own =
-        |entry: &fs::DirEntry| entry.file_name().to_str().is_some_and(is_own_log) || is_note(&entry.path());
+        |entry: &fs::DirEntry| entry.file_name().to_str().is_some_and(is_own_name) || is_note(&entry.path());
     ["snap", "wal"].iter().any(|name| match fs::read_dir(data_dir.join(MEMBER).join(name)) {
         Ok(entries) => entries.flatten().any(|entry| !is_own(&entry)),
         Err(error) => !matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory),
@@ -72,11 +68,7 @@ pub fn has_data_of_etcd(data_dir: &Path) -> bool {
 /// while the result lives. The locks in etchd's own folders can't do that, because a take-over moves them.
 /// Returns `None` without such data, or if the folder can't be locked.
 pub fn lock_for_take_over(data_dir: &Path) -> Option<File> {
-    let member = File::open(data_dir.join(MEMBER)).ok()?;
-    if !has_data_of_etcd(data_dir) {
-        return None;
-    }
-    retry(Duration::MAX, || system::try_lock(member.as_fd())).ok()?.then_some(member)
+    has_data_of_etcd(data_dir).then(|| lock_member(data_dir, Duration::MAX))?.ok()?
 }
 
 /// Returns true if a note says that the data belongs to etchd.
@@ -152,8 +144,11 @@ fn write(data_dir: &Path, member: &Path) -> io::Result<()> {
 
 #[cfg(test)]
 mod tests {
+    use std::os::fd::AsFd;
+
     use super::*;
     use crate::disk::Scratch;
+    use crate::os::system;
 
     fn names(folder: &Path) -> Vec<String> {
         let entries = fs::read_dir(folder).expect("is a folder");

@@ -37,6 +37,10 @@ pub(super) const RECEIVED: &str = "received-snapshot";
 pub(super) const RECEIVED_MARK: &str = "ready";
 /// The folder for folders that are not needed any more.
 pub(super) const DISCARDED: &str = "to-be-removed";
+/// The directory in `member/snap` and in the WAL directory where a rollback stages etcd's files.
+pub(super) const UNFINISHED_ROLLBACK: &str = "unfinished-rollback";
+/// The directory in `member` and in a separate WAL directory that keeps the files which a rollback replaced.
+pub(super) const ROLLED_BACK: &str = "rolled-back";
 
 /// Returns the folder that has etchd's folders, or will have them: `member`, or the data directory itself in
 /// the former layout.

@@ -9,7 +9,7 @@ use std::thread::sleep;
 use std::time::Duration;
 
 use super::DiskError;
-use super::layout::own_folder;
+use super::layout::{MEMBER, own_folder};
 use crate::os::system;
 
 /// Milliseconds for which programs that only read the directory retry, before they say that a server runs
@@ -35,7 +35,7 @@ pub fn share_lock(lock: &File) -> io::Result<bool> {
 }
 
 /// Returns true as soon as `attempt` does, and false when the patience is over.
-pub(super) fn retry(patience: Duration, attempt: impl Fn() -> io::Result<bool>) -> io::Result<bool> {
+fn retry(patience: Duration, attempt: impl Fn() -> io::Result<bool>) -> io::Result<bool> {
     const PAUSE: Duration = Duration::from_millis(2);
     let mut waited = Duration::ZERO;
     while !attempt()? {
@@ -46,6 +46,18 @@ pub(super) fn retry(patience: Duration, attempt: impl Fn() -> io::Result<bool>) 
         waited += PAUSE;
     }
     Ok(true)
+}
+
+/// Locks the directory `member` against takeovers and rollbacks, which move the usual lock file. Returns `None`
+/// if it does not exist, or if its file system cannot lock directories.
+pub(super) fn lock_member(data_dir: &Path, patience: Duration) -> Result<Option<File>, DiskError> {
+    let path = data_dir.join(MEMBER);
+    let Ok(member) = File::open(&path) else { return Ok(None) };
+    match retry(patience, || system::try_lock(member.as_fd())) {
+        Ok(true) => Ok(Some(member)),
+        Ok(false) => Err(DiskError::Locked { path, holder: "another etchd process".to_owned() }),
+        Err(_) => Ok(None),
+    }
 }
 
 pub(super) fn take_lock(path: &Path, patience: Duration) -> Result<File, DiskError> {

@@ -32,7 +32,7 @@ const NOTE_TEXT: &str = "\
 wal/ holds a copy of etchd's log in etcd's format, made by --mirror-wal. Etchd itself does not need it.
 ";
 /// The only file. The mirror never begins a second one.
-const NAME: SegmentName = SegmentName { sequence: 0, index: 0 };
+const NAME: SegmentName = SegmentName::FIRST;
 
 /// The open mirror of a log.
 #[derive(Debug)]

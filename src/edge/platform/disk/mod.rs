@@ -27,6 +27,7 @@ mod lock;
 mod mirror;
 mod received;
 mod relocate;
+mod rollback;
 #[cfg(any(test, feature = "testing"))]
 mod scratch;
 mod segments;
@@ -51,6 +52,7 @@ pub use lock::{is_in_use, share_lock};
 pub use mirror::{Mirror, is_mirrored};
 pub use received::ReceivedFiles;
 pub use relocate::{Relocated, Relocation, bytes_below, outlives_member, outlives_snap, two_states};
+pub use rollback::{EtcdFiles, RollbackDirectory, is_rolling_back};
 #[cfg(any(test, feature = "testing"))]
 pub use scratch::Scratch;
 pub use segments::LogFiles;

@@ -61,12 +61,7 @@ pub fn encode_message(message: &Message, snapshot_data: &[u8], sink: &mut impl S
     let out = sink.buffer();
     if let Some(meta) = &message.snapshot {
         put_message_head(out, 9, snapshot_len(meta, snapshot_data));
-        put_bytes_field(out, 1, snapshot_data);
-        put_message_head(out, 2, meta_len(meta));
-        put_message_head(out, 1, conf_state_len(&meta.conf_state));
-        encode_conf_state(&meta.conf_state, out);
-        put_uint_field(out, 2, meta.index.0);
-        put_uint_field(out, 3, meta.term.0);
+        encode_snapshot(meta, snapshot_data, out);
     }
     put_bytes_field(out, 12, &message.context);
 }
@@ -174,6 +169,16 @@ pub fn decode_entry(bytes: &Bytes) -> Result<Entry, Error> {
         }
     }
     Ok(entry)
+}
+
+/// Appends a raftpb.Snapshot.
+pub fn encode_snapshot(meta: &SnapshotMeta, data: &[u8], out: &mut Vec<u8>) {
+    put_bytes_field(out, 1, data);
+    put_message_head(out, 2, meta_len(meta));
+    put_message_head(out, 1, conf_state_len(&meta.conf_state));
+    encode_conf_state(&meta.conf_state, out);
+    put_uint_field(out, 2, meta.index.0);
+    put_uint_field(out, 3, meta.term.0);
 }
 
 fn snapshot_len(meta: &SnapshotMeta, data: &[u8]) -> usize {

@@ -17,7 +17,7 @@ mod stream;
 pub use message::encode_hard_state;
 pub use message::{
     Envelope, Sink, conf_state_len, decode_conf_state, decode_entry, decode_hard_state, decode_message,
-    encode_conf_state, encode_entry, encode_message, entry_len, message_len,
+    encode_conf_state, encode_entry, encode_message, encode_snapshot, entry_len, message_len,
 };
 pub use stream::{Channel, Decoder, Encoder, SnapshotHead, encode_snapshot_head};
 

@@ -10,6 +10,7 @@ pub mod bolt;
 pub mod import;
 pub mod membership;
 pub mod received;
+pub mod rollback;
 #[cfg(any(test, feature = "testing"))]
 pub mod samples;
 pub mod schema;

@@ -11,8 +11,9 @@ use super::membership::Membership;
 use super::wal::SnapshotMetadata;
 use etchd_consensus::cluster::Member;
 use etchd_consensus::cluster::context::decode_member;
-use etchd_consensus::peer_wire::decode_conf_state;
-use etchd_protocol::wire::protobuf::{Reader, Value};
+use etchd_consensus::peer_wire::{decode_conf_state, encode_snapshot};
+use etchd_consensus::raft::SnapshotMeta;
+use etchd_protocol::wire::protobuf::{self as pb, Reader, Value};
 use etchd_stdx::types::{LogIndex, Term};
 
 /// A Raft snapshot.
@@ -62,6 +63,15 @@ impl Snapshot {
         self.metadata.conf_state.iter().for_each(|conf_state| membership.correct(conf_state));
         membership
     }
+}
+
+/// Encodes a file. `store` comes from [`encode_store`].
+pub(super) fn encode(meta: &SnapshotMeta, store: &[u8]) -> Vec<u8> {
+    let (mut data, mut file) = (Vec::new(), Vec::new());
+    encode_snapshot(meta, store, &mut data);
+    pb::put_uint_field(&mut file, 1, crc32c::crc32c(&data).into());
+    pb::put_bytes_field(&mut file, 2, &data);
+    file
 }
 
 fn decode_metadata(message: &[u8]) -> Option<SnapshotMetadata> {

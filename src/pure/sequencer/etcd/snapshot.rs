@@ -17,7 +17,6 @@ use super::membership::Membership;
 use super::schema::{Auth, BUCKETS, Downgrade, Lease, Pair, RevisionKey, Tables};
 use crate::node::View;
 use etchd_consensus::cluster::{ETCD_CLUSTER_VERSION, major_minor};
-use etchd_consensus::raft::{ConfState, MemberId};
 use etchd_state::apply::alarms::kind;
 use etchd_state::lease::LeaseTable;
 use etchd_stdx::limits::response::BYTES_PER_UNIT;
@@ -223,19 +222,12 @@ impl Pairs {
         // would keep one.
         let version = view.cluster_version.as_deref().unwrap_or(ETCD_CLUSTER_VERSION);
         let storage_version = (major_minor(version) > Some((3, 5))).then(|| version.to_owned());
-        let ids = |is_learner: bool| {
-            view.members
-                .iter()
-                .filter(|member| member.is_learner == is_learner)
-                .map(|member| MemberId(member.id))
-                .collect()
-        };
         let records = SnapshotWalk::new(&view.kv);
         let compaction = Some(records.compact_revision()).filter(|revision| *revision >= 0);
         let tables = Tables {
             consistent_index: view.applied,
             term: view.term,
-            conf_state: Some(ConfState { voters: ids(false), learners: ids(true) }),
+            conf_state: Some(view.conf_state()),
             storage_version,
             scheduled_compaction: compaction,
             finished_compaction: compaction,

@@ -39,6 +39,9 @@ pub struct SegmentName {
 }
 
 impl SegmentName {
+    /// The first file of a new log.
+    pub const FIRST: SegmentName = SegmentName { sequence: 0, index: 0 };
+
     /// Parses the name of a file; `None` if it is not a log file.
     pub fn parse(name: &str) -> Option<SegmentName> {
         let (sequence, index) = name.strip_suffix(".wal")?.split_once('-')?;

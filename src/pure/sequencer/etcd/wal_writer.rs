@@ -6,7 +6,8 @@
 //! Not here: files and their names.
 
 use super::wal::{CRC, ENTRY, Log, METADATA, SNAPSHOT, STATE};
-use etchd_consensus::raft::{Entry, HardState, MemberId};
+use etchd_consensus::peer_wire::{conf_state_len, encode_conf_state};
+use etchd_consensus::raft::{Entry, HardState, MemberId, SnapshotMeta};
 use etchd_protocol::wire::protobuf as pb;
 
 /// The length of a record is padded to a multiple of this many bytes.
@@ -19,7 +20,7 @@ pub struct Writer {
 }
 
 impl Writer {
-    /// Starts a log whose first entry will be entry 1.
+    /// Starts a log whose first entry will be entry 1, unless a snapshot record follows.
     pub fn begin(member: MemberId, cluster: u64, out: &mut Vec<u8>) -> Writer {
         let mut writer = Writer { sum: 0 };
         writer.record(CRC, &[], out);
@@ -31,6 +32,14 @@ impl Writer {
     /// Continues a log after its last complete record.
     pub fn resume(log: &Log) -> Writer {
         Writer { sum: log.end.sum }
+    }
+
+    /// Appends a snapshot record. etcd ignores it until a hard state has committed its index.
+    pub(super) fn snapshot(&mut self, meta: &SnapshotMeta, out: &mut Vec<u8>) {
+        let mut message = message_of(&[meta.index.0, meta.term.0]);
+        pb::put_message_head(&mut message, 3, conf_state_len(&meta.conf_state));
+        encode_conf_state(&meta.conf_state, &mut message);
+        self.record(SNAPSHOT, &message, out);
     }
 
     /// Appends what a member saves together.

@@ -4,6 +4,7 @@ use super::*;
 use crate::etcd::bolt::Database;
 use crate::etcd::schema::{self, Change, Record};
 use etchd_consensus::cluster::Member;
+use etchd_consensus::raft::{ConfState, MemberId};
 use etchd_stdx::prng::Prng;
 use etchd_stdx::types::{LogIndex, Term};
 use etchd_store::mvcc::{HashWalk, Store};

@@ -1,0 +1,47 @@
+//! Writes a stopped member's state as an etcd database.
+
+use std::fs::File;
+use std::io::{self, Write as _};
+
+use etchd_member::recovery::OnProgress;
+use etchd_sequencer::etcd::snapshot::{Parts, Snapshot};
+use etchd_sequencer::node::View;
+use etchd_stdx::limits::response::SNAPSHOT_BLOB_BYTES;
+use etchd_stdx::work::Work;
+
+/// A database whose size is known, and that can be written once.
+pub(super) struct Database<'a> {
+    pub(super) bytes: u64,
+    view: &'a View,
+    parts: Parts,
+}
+
+impl Database<'_> {
+    pub(super) fn measure(view: &View) -> Database<'_> {
+        let mut parts = Parts::new(Snapshot::new(view), SNAPSHOT_BLOB_BYTES);
+        loop {
+            if let Some(bytes) = parts.measure(&view.kv, &mut Work::new(u32::MAX)) {
+                return Database { bytes, view, parts };
+            }
+        }
+    }
+
+    /// Appends the database to `file`, without a sync. `on_part` sees every byte once, in order.
+    pub(super) fn write(
+        &mut self,
+        file: &mut File,
+        mut on_part: impl FnMut(&[u8]),
+        on_progress: OnProgress<'_>,
+    ) -> io::Result<()> {
+        loop {
+            let step = self.parts.step(&self.view.kv, &mut Work::new(u32::MAX), |_, _| ());
+            let Some((part, remaining)) = step else { continue };
+            on_part(&part);
+            file.write_all(&part)?;
+            on_progress("saving the snapshot", self.bytes - remaining, self.bytes);
+            if remaining == 0 {
+                return Ok(());
+            }
+        }
+    }
+}

@@ -1,0 +1,242 @@
+//! `etchd rollback` converts a stopped member's data directory to etcd's format, in place.
+
+use std::io::ErrorKind;
+use std::path::Path;
+
+use super::database::Database;
+use super::{Resting, lease_ttl_min, with_progress};
+use etchd_consensus::cluster::ETCD_VERSION;
+use etchd_consensus::raft;
+use etchd_consensus::wal::{self, Identity, Outcome};
+use etchd_member::import::{StartFlags, refusal_in};
+use etchd_member::recovery::{self, data_error, raft_error, recover_error};
+use etchd_member::start::StartError;
+use etchd_platform::disk::{
+    DataDirectory, DiskError, EtcdFiles, RollbackDirectory, has_data_of_etcd, has_former_layout, has_note,
+    is_mirrored, is_rolling_back, own_folder,
+};
+use etchd_platform::os::clock::Clock;
+use etchd_sequencer::etcd::rollback::{Refusal, Rollback, Version};
+use etchd_state::apply::Applier;
+use etchd_stdx::text::visible;
+use etchd_tool::command_line::CommandLine;
+use etchd_tool::output::{complain, print};
+
+/// A defragmentation writes a checkpoint, which leaves no doubt about what is committed.
+const SETTLE: &str =
+    "Start etchd, wait until it is healthy, run `etcdctl defrag` on this member, and stop it again.";
+
+/// Runs the command and returns the exit code: 0 if the directory is in etcd's format, and 1 if not.
+///
+/// # Errors
+/// What is wrong with the arguments.
+pub fn run(line: &CommandLine) -> Result<i32, String> {
+    line.limit_words(0)?;
+    // As for the server, an empty path means that the flag is not set.
+    let path = |flag| line.value(flag).filter(|value| !value.is_empty()).map(Path::new);
+    let data_dir = path("data-dir").ok_or("--data-dir is required")?;
+    let target = parse_target(line.text("to")?.ok_or("--to is required, as in --to 3.6")?)?;
+    Ok(match roll_back(data_dir, path("wal-dir"), target) {
+        Ok(report) => print(&report),
+        Err(problem) => {
+            complain(&format!("etchd rollback: {problem}"));
+            if is_rolling_back(data_dir) {
+                complain(
+                    "The rollback is unfinished. Neither etcd nor etchd starts until this command succeeds.",
+                );
+            }
+            1
+        }
+    })
+}
+
+fn parse_target(text: &str) -> Result<Version, String> {
+    let (oldest, newest) = (Version::OLDEST, Version::parse(ETCD_VERSION).expect("it is a version"));
+    let target = Version::parse(text.strip_prefix('v').unwrap_or(text));
+    let target = target.filter(|target| (oldest..=newest).contains(target));
+    target.ok_or_else(|| format!("--to: {text:?} is not an etcd version from {oldest} to {newest}"))
+}
+
+fn roll_back(data_dir: &Path, wal_dir: Option<&Path>, target: Version) -> Result<String, String> {
+    let directory = RollbackDirectory::lock(data_dir, wal_dir).map_err(disk_problem)?;
+    let shown = |path: &Path| visible(path.as_os_str().as_encoded_bytes());
+    let mut rows = if is_rolling_back(data_dir) {
+        if !directory.has_staged_wal() {
+            return Err(
+                "the interrupted rollback had a different --wal-dir. Pass the same one, and check that \
+                        its volume is mounted."
+                    .to_owned(),
+            );
+        }
+        vec![("resumed", "an interrupted rollback, to the etcd version that was given then".to_owned())]
+    } else if has_data_of_etcd(data_dir) && !has_note(data_dir) && is_missing(&own_folder(data_dir)) {
+        directory.clean_up().map_err(disk_problem)?;
+        return Ok(format!("{} already contains etcd data; its version was not checked\n", shown(data_dir)));
+    } else {
+        convert(&directory, &open(data_dir, wal_dir)?.data, target)?
+    };
+    directory.finish().map_err(disk_problem)?;
+    rows.extend(directory.backups().iter().map(|path| ("backup", shown(path))));
+    rows.push(("next", "start etcd without etchd's own flags, such as --keep-cluster-version".to_owned()));
+    rows.push(("then", "delete the backup once the member is healthy".to_owned()));
+    Ok(rows.iter().map(|(label, text)| format!("{label:<12} {text}\n")).collect())
+}
+
+/// False if the path exists or cannot be accessed.
+fn is_missing(path: &Path) -> bool {
+    matches!(path.try_exists(), Ok(false))
+}
+
+/// Opens a directory that has nothing but etchd's current layout.
+fn open(data_dir: &Path, wal_dir: Option<&Path>) -> Result<Resting, String> {
+    let resting = Resting::open(data_dir, wal_dir)?;
+    if has_former_layout(data_dir) {
+        return Err(
+            "the data is not in member/etchd. Start this etchd release once, which moves it there or \
+                    logs why it cannot."
+                .to_owned(),
+        );
+    }
+    if is_mirrored(data_dir) {
+        return Err("the member has run with --mirror-wal. Delete member/wal and member/etchd-mirror first."
+            .to_owned());
+    }
+    match refusal_in(data_dir, wal_dir, StartFlags::default()) {
+        Some(problem) => Err(format!("{problem}. Start etchd to see how to resolve this.")),
+        None => Ok(resting),
+    }
+}
+
+/// Reads the data as strictly as a server does. Salvaged data must not rejoin its cluster.
+fn read(data: &DataDirectory) -> Result<(Identity, Applier, raft::Start), String> {
+    let explain = |error: StartError| format!("{error}\nWhat to do: {}", error.advice());
+    data.refuse_outdated_log()
+        .map_err(data_error)
+        .and_then(|()| recovery::check_memory(data))
+        .map_err(explain)?;
+    let no_wal = || format!("{:?} contains no WAL. Use the same --wal-dir as the server.", data.log().path());
+    if is_missing(data.log().path()) {
+        return Err(no_wal());
+    }
+    let found = with_progress(|on_progress| {
+        recovery::read_within_memory(wal::Config::standard(), data, Clock.entropy_u64(), on_progress)
+    });
+    let (restored, Outcome::Log(mut log)) = found.map_err(|error| explain(recover_error(error, data)))?
+    else {
+        return Err(no_wal());
+    };
+    log.verdict.warning().inspect(|warning| complain(&format!("warning: {warning}")));
+    let start = recovery::take_start(&restored, &mut log).unwrap_or_default();
+    start.check().map_err(|refused| explain(raft_error(refused)))?;
+    if recovery::may_have_wrong_members(&restored, Some(&start)) && !data.has_checked_members() {
+        return Err(format!(
+            "an earlier release stored the member list, and no peer has confirmed it. {SETTLE}"
+        ));
+    }
+    Ok((log.identity, Applier::new(restored.store, restored.replicated, lease_ttl_min()), start))
+}
+
+/// Writes etcd's files, and returns the rows of the report.
+fn convert(
+    directory: &RollbackDirectory,
+    data: &DataDirectory,
+    target: Version,
+) -> Result<Vec<(&'static str, String)>, String> {
+    let (identity, mut state, log) = read(data)?;
+    let rollback = Rollback::new(identity, &mut state, log).map_err(|error| error.to_string())?;
+    rollback.check(target).map_err(|refusal| explain_refusal(refusal, target))?;
+    let view = &rollback.view;
+    let mut database = Database::measure(view);
+    let files = EtcdFiles {
+        database_bytes: database.bytes,
+        write_database: &mut |file| with_progress(|on_progress| database.write(file, |_| (), on_progress)),
+        snap: rollback.snap(),
+        wal: rollback.wal(),
+    };
+    directory.prepare(files).map_err(disk_problem)?;
+    let (revision, keys, leases) = (view.kv.revision(), view.kv.live_keys(), view.leases.len());
+    Ok(vec![
+        (
+            "converted",
+            format!(
+                "member {:x} of cluster {:x}, for etcd {target}",
+                identity.member_id, identity.cluster_id
+            ),
+        ),
+        (
+            "database",
+            format!("revision {revision}, keys {keys}, leases {leases}, users {}", view.auth.users().count()),
+        ),
+        ("WAL", format!("applied index {}, unapplied entries {}", view.applied.0, rollback.tail.len())),
+    ])
+}
+
+fn explain_refusal(refusal: Refusal, target: Version) -> String {
+    let (reason, next_step) = match refusal {
+        Refusal::Removed => (
+            "this member was removed from its cluster".to_owned(),
+            "Add it again with `etcdctl member add`, and start etcd with an empty data directory.".to_owned(),
+        ),
+        Refusal::Unsettled => (
+            "this member has not finished joining, or has not recorded the new cluster version".to_owned(),
+            SETTLE.to_owned(),
+        ),
+        Refusal::ClusterNewer(cluster @ Version(major, minor)) => {
+            let lower = Version(major, minor.saturating_sub(1));
+            let mut step = format!(
+                "Use --to {cluster}. Or start etchd, run `etcdctl downgrade enable {lower}`, wait until /version \
+                 reports that cluster version, and use --to {lower}."
+            );
+            if lower != target {
+                step += &format!(" Once all members run etcd {lower}, use etcd's own downgrade to {target}.");
+            }
+            (format!("the cluster version is {cluster}"), step)
+        }
+        Refusal::ClusterOlder(cluster) => (
+            format!("the cluster version is {cluster}, and etcd does not support skipping a minor version"),
+            format!(
+                "Use --to {cluster}, or first restart all members as etchd without --keep-cluster-version."
+            ),
+        ),
+        Refusal::OtherDowngrade(other) => (
+            format!("a downgrade to {other} is in progress"),
+            "Start etchd and run `etcdctl downgrade cancel`.".to_owned(),
+        ),
+    };
+    format!("cannot roll back to etcd {target}: {reason}. Nothing was changed.\n{next_step}")
+}
+
+fn disk_problem(problem: DiskError) -> String {
+    let DiskError::Failed { action, path, error } = &problem else { return problem.to_string() };
+    let next_step = match error.kind() {
+        ErrorKind::StorageFull | ErrorKind::QuotaExceeded => {
+            "Free up space, for example by moving the `imported` directory to another disk"
+        }
+        ErrorKind::PermissionDenied => "Switch to the server's user or root",
+        _ => "Fix the cause",
+    };
+    format!("cannot {action} {path:?}: {error}\n{next_step}, then run this command again.")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use etchd_member::config::commands::line_of;
+
+    #[test]
+    fn arguments_are_checked_before_any_file_is_read() {
+        for text in ["3.6", "3.6.4", "v3.6.4", "3.6.4-0"] {
+            assert_eq!(parse_target(text), Ok(Version(3, 6)));
+        }
+        for (arguments, text) in [
+            ("--to 3.6", "--data-dir is required"),
+            ("--to 3.6 --data-dir=", "--data-dir is required"),
+            ("--data-dir d", "--to is required, as in --to 3.6"),
+            ("--data-dir d --to 3.4.37", "--to: \"3.4.37\" is not an etcd version from 3.5 to 3.7"),
+            ("--data-dir d --to 0.5.0", "--to: \"0.5.0\" is not an etcd version from 3.5 to 3.7"),
+            ("--data-dir d --to 3.8", "--to: \"3.8\" is not an etcd version from 3.5 to 3.7"),
+        ] {
+            assert_eq!(run(&line_of(&format!("rollback {arguments}")).unwrap()), Err(text.to_owned()));
+        }
+    }
+}

@@ -1,0 +1,263 @@
+//! Replaces etchd's files in a data directory with etcd's (decision 0034).
+//!
+//! ```text
+//! step                                                 etchd      etcd       a second run
+//! etcd's files are staged in unfinished-rollback/      starts     refuses    starts over
+//! member/etchd/ => member/rolled-back/                 refuses    refuses    continues
+//! the WAL and the Raft snapshot are installed          refuses    refuses    continues
+//! the database replaces the placeholder snap/db        imports    starts     has nothing to do
+//! ```
+//!
+//! Always true: each step is durable before the next. Files are staged inside their final directory, which may
+//! be a mount point. No data is deleted.
+
+use std::fs::{self, DirBuilder, File, OpenOptions};
+use std::io::{self, ErrorKind, Write};
+use std::os::fd::AsFd;
+use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt, lchown};
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use super::directory::{ignore_failed_cleanup, sync_directory, sync_parent};
+use super::foreign::{has_note, write_notes};
+use super::layout::{
+    DISCARDED, MEMBER, OWN, RECEIVED, ROLLED_BACK, UNFINISHED_IMPORT, UNFINISHED_ROLLBACK, is_own_link,
+    is_there, remove_if_there, set_aside,
+};
+use super::lock::{LOCK, lock_member};
+use super::mirror::MIRROR_NOTE;
+use super::segments::segment_number;
+use super::{DiskError, VerdictFile};
+use crate::os::system;
+use etchd_sequencer::etcd::wal::SegmentName;
+use etchd_stdx::limits::log::LOCK_RETRY_MILLISECONDS;
+
+const DATABASE: &str = "db";
+/// What etcd needs to get going: one WAL file of 64 MB, and the next one, which it preallocates.
+const WAL_ROOM_BYTES: u64 = 128 << 20;
+/// bbolt grows its file in steps of this size.
+const DATABASE_ROOM_BYTES: u64 = 16 << 20;
+
+/// True if neither server can start until a rollback is run again.
+pub fn is_rolling_back(data_dir: &Path) -> bool {
+    let member = data_dir.join(MEMBER);
+    is_there(&member.join(ROLLED_BACK))
+        && is_there(&member.join("snap").join(UNFINISHED_ROLLBACK).join(DATABASE))
+}
+
+/// Removes staged files, which are outdated once etchd has run again.
+pub(super) fn discard_staged(data_dir: &Path, wal_dir: Option<&Path>) -> io::Result<()> {
+    let [snap, wal] = ["snap", "wal"].map(|name| data_dir.join(MEMBER).join(name));
+    for parent in [&*snap, &*wal].into_iter().chain(wal_dir) {
+        let staged = parent.join(UNFINISHED_ROLLBACK);
+        if is_there(&staged) {
+            remove_if_there(&staged)?;
+            sync_directory(parent)?;
+        }
+    }
+    Ok(())
+}
+
+/// The contents of etcd's files.
+pub struct EtcdFiles<'a> {
+    /// The size of the database.
+    pub database_bytes: u64,
+    /// Writes the database.
+    pub write_database: &'a mut dyn FnMut(&mut File) -> io::Result<()>,
+    /// The name and contents of the Raft snapshot.
+    pub snap: (String, Vec<u8>),
+    /// The only WAL file.
+    pub wal: Vec<u8>,
+}
+
+/// A data directory that no etchd server and no other rollback can open.
+pub struct RollbackDirectory {
+    data_dir: PathBuf,
+    member: PathBuf,
+    snap: PathBuf,
+    wal: PathBuf,
+    _lock: Option<File>,
+}
+
+impl RollbackDirectory {
+    /// Locks a directory without changing it. `wal_dir` is etcd's `--wal-dir`.
+    ///
+    /// # Errors
+    /// Another process is converting or opening the directory.
+    pub fn lock(data_dir: &Path, wal_dir: Option<&Path>) -> Result<RollbackDirectory, DiskError> {
+        let member = data_dir.join(MEMBER);
+        Ok(RollbackDirectory {
+            _lock: lock_member(data_dir, Duration::from_millis(LOCK_RETRY_MILLISECONDS))?,
+            data_dir: data_dir.to_owned(),
+            snap: member.join("snap"),
+            wal: wal_dir.map_or_else(|| member.join("wal"), Path::to_owned),
+            member,
+        })
+    }
+
+    /// The directories that keep the replaced files.
+    pub fn backups(&self) -> Vec<PathBuf> {
+        [&self.member, &self.wal]
+            .into_iter()
+            .map(|parent| parent.join(ROLLED_BACK))
+            .filter(|path| is_there(path))
+            .collect()
+    }
+
+    /// Writes etcd's files and retires etchd's. [`RollbackDirectory::finish`] has to follow.
+    ///
+    /// # Errors
+    /// Space is short or the disk has failed. etchd can still start, unless [`is_rolling_back`] is true.
+    pub fn prepare(&self, files: EtcdFiles<'_>) -> Result<(), DiskError> {
+        let (own, retired) = (self.member.join(OWN), self.member.join(ROLLED_BACK));
+        self.clean_up()?;
+        self.check_space(&files).map_err(failed("write etcd's files to", &self.data_dir))?;
+        let staged = self.stage(files).map_err(failed("write etcd's files to", &self.data_dir));
+        let done = staged.and_then(|()| fs::rename(&own, &retired).map_err(failed("move", &own)));
+        if done.is_err() && is_there(&own) {
+            ignore_failed_cleanup(discard_staged(&self.data_dir, Some(&self.wal)));
+        }
+        done
+    }
+
+    fn check_space(&self, files: &EtcdFiles<'_>) -> io::Result<()> {
+        let [snap, wal] = [&self.snap, &self.wal].map(|path| if path.is_dir() { path } else { &self.member });
+        let for_snap = files.database_bytes + files.snap.1.len() as u64 + DATABASE_ROOM_BYTES;
+        let mut for_wal = files.wal.len() as u64 + WAL_ROOM_BYTES;
+        if snap.metadata()?.dev() == wal.metadata()?.dev() {
+            for_wal += for_snap;
+        }
+        for (path, needed) in [(wal, for_wal), (snap, for_snap)] {
+            let free = system::available_bytes(File::open(path)?.as_fd())?;
+            if free < needed {
+                let (needed, free) = (needed.div_ceil(1 << 20), free >> 20);
+                let text = format!(
+                    "the file system of {path:?} needs {needed} MiB of free space, but has {free} MiB"
+                );
+                return Err(io::Error::new(ErrorKind::StorageFull, text));
+            }
+        }
+        Ok(())
+    }
+
+    fn stage(&self, files: EtcdFiles<'_>) -> io::Result<()> {
+        // Next to an earlier backup, a partly staged database would look like a complete one.
+        for earlier in self.backups() {
+            set_aside(&earlier)?;
+        }
+        sync_directory(&self.member)?;
+        let owner = Owner::of(&self.member.join(OWN))?;
+        let [snap, wal] = [&self.snap, &self.wal].map(|parent| parent.join(UNFINISHED_ROLLBACK));
+        [&self.snap, &self.wal, &snap, &wal].into_iter().try_for_each(|path| owner.create_directory(path))?;
+        if !has_note(&self.data_dir) {
+            write_notes(&self.data_dir)?;
+        }
+        owner.create_file(&wal.join(SegmentName::FIRST.to_string()), |file| file.write_all(&files.wal))?;
+        owner.create_file(&snap.join(&files.snap.0), |file| file.write_all(&files.snap.1))?;
+        owner.create_file(&snap.join(DATABASE), files.write_database)
+    }
+
+    /// True if the WAL was staged in this WAL directory, as [`RollbackDirectory::finish`] requires.
+    pub fn has_staged_wal(&self) -> bool {
+        self.wal.join(UNFINISHED_ROLLBACK).is_dir()
+    }
+
+    /// Installs the staged files. This can be repeated as long as [`is_rolling_back`] is true.
+    ///
+    /// # Errors
+    /// The disk has failed.
+    pub fn finish(&self) -> Result<(), DiskError> {
+        sync_directory(&self.member).map_err(failed("sync", &self.member))?;
+        self.install_wal().map_err(failed("install the WAL in", &self.wal))?;
+        self.remove_markers().map_err(failed("clean up", &self.data_dir))?;
+        self.install_database().map_err(failed("install the database in", &self.snap))?;
+        self.clean_up()
+    }
+
+    /// Removes the staging directories.
+    ///
+    /// # Errors
+    /// The disk has failed.
+    pub fn clean_up(&self) -> Result<(), DiskError> {
+        discard_staged(&self.data_dir, Some(&self.wal)).map_err(failed("clean up", &self.data_dir))
+    }
+
+    fn install_wal(&self) -> io::Result<()> {
+        let (staged, backup) = (self.wal.join(UNFINISHED_ROLLBACK), self.wal.join(ROLLED_BACK));
+        // A separate directory has etchd's WAL, and etcd's from before the takeover.
+        let is_old = |name: &str| name == LOCK || segment_number(name).is_some() || name.ends_with(".wal");
+        if !names(&staged, |_| true)?.is_empty() && !names(&self.wal, is_old)?.is_empty() {
+            Owner::of(&staged)?.create_directory(&backup)?;
+            move_files(&self.wal, &backup, is_old)?;
+        }
+        move_files(&staged, &self.wal, |_| true)
+    }
+
+    fn remove_markers(&self) -> io::Result<()> {
+        let mut paths =
+            [MIRROR_NOTE, RECEIVED, UNFINISHED_IMPORT, DISCARDED].map(|name| self.member.join(name)).to_vec();
+        paths.extend([
+            VerdictFile::new(&self.data_dir).path().to_owned(),
+            self.data_dir.join(UNFINISHED_IMPORT),
+        ]);
+        paths.extend(Some(self.data_dir.join(OWN)).filter(|link| is_own_link(link)));
+        paths.iter().try_for_each(|path| remove_if_there(path))?;
+        sync_directory(&self.member)?;
+        sync_directory(&self.data_dir)
+    }
+
+    fn install_database(&self) -> io::Result<()> {
+        let staged = self.snap.join(UNFINISHED_ROLLBACK);
+        move_files(&staged, &self.snap, |name| name != DATABASE)?;
+        move_files(&staged, &self.snap, |_| true)
+    }
+}
+
+/// The server's user and group, who must own the new files even if root runs the rollback.
+struct Owner(u32, u32);
+
+impl Owner {
+    fn of(path: &Path) -> io::Result<Owner> {
+        path.metadata().map(|metadata| Owner(metadata.uid(), metadata.gid()))
+    }
+
+    fn adopt(&self, path: &Path) -> io::Result<()> {
+        // Another user has access through the group, as with Kubernetes' `fsGroup`, and cannot give files away.
+        let is_root = path.symlink_metadata()?.uid() == 0;
+        if is_root && self.0 != 0 { lchown(path, Some(self.0), Some(self.1)) } else { Ok(()) }
+    }
+
+    fn create_directory(&self, path: &Path) -> io::Result<()> {
+        if !path.is_dir() {
+            DirBuilder::new().mode(0o700).create(path)?;
+            self.adopt(path)?;
+        }
+        sync_parent(path)
+    }
+
+    fn create_file(&self, path: &Path, write: impl FnOnce(&mut File) -> io::Result<()>) -> io::Result<()> {
+        let mut file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(path)?;
+        self.adopt(path)?;
+        write(&mut file)?;
+        file.sync_all()?;
+        sync_parent(path)
+    }
+}
+
+fn names(directory: &Path, is_wanted: impl Fn(&str) -> bool) -> io::Result<Vec<String>> {
+    let entries = fs::read_dir(directory)?.collect::<io::Result<Vec<_>>>()?;
+    let names = entries.into_iter().filter_map(|entry| entry.file_name().into_string().ok());
+    Ok(names.filter(|name| is_wanted(name)).collect())
+}
+
+/// Syncs even if nothing is left to move, because an earlier run may have been killed before its sync.
+fn move_files(from: &Path, to: &Path, is_wanted: impl Fn(&str) -> bool) -> io::Result<()> {
+    names(from, is_wanted)?.iter().try_for_each(|name| fs::rename(from.join(name), to.join(name)))?;
+    sync_directory(to)?;
+    sync_directory(from)
+}
+
+fn failed(action: &'static str, path: &Path) -> impl FnOnce(io::Error) -> DiskError {
+    let path = path.to_owned();
+    move |error| DiskError::Failed { action, path, error }
+}

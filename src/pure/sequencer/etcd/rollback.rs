@@ -1,0 +1,175 @@
+//! Converts a stopped member's state and Raft log to the contents of etcd's files (decision 0034).
+//!
+//! Owns: which entries go into the database, and whether an etcd version can start with the result.
+//! Always true: the IDs, term, vote and last entry stay the same. The database has only committed entries.
+//! Not here: files and the order in which they are replaced (`platform::disk::rollback`).
+
+use std::fmt;
+
+use super::snap;
+use super::wal_writer::Writer;
+use crate::node::View;
+use etchd_consensus::cluster::major_minor;
+use etchd_consensus::raft::{
+    self, ConfChange, ConfChangeKind, Entry, EntryKind, HardState, MemberId, SnapshotMeta,
+};
+use etchd_consensus::wal::Identity;
+use etchd_state::api::requests::Operation;
+use etchd_state::apply::Applier;
+use etchd_state::apply::entries::{self, Content};
+use etchd_state::apply::replay::replay;
+
+/// An etcd version without its patch number.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Version(pub u64, pub u64);
+
+impl Version {
+    /// The oldest version that can replace etchd.
+    pub const OLDEST: Version = Version(3, 5);
+
+    /// Parses the first two numbers of a version such as `3.6.4`.
+    pub fn parse(text: &str) -> Option<Version> {
+        major_minor(text).map(|(major, minor)| Version(major, minor))
+    }
+}
+
+impl fmt::Display for Version {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(formatter, "{}.{}", self.0, self.1)
+    }
+}
+
+/// Why the target version could not start with this member's data.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Refusal {
+    /// The member was removed from its cluster.
+    Removed,
+    /// The member has not yet applied the entry that adds it, sets the first cluster version, or lowers it.
+    Unsettled,
+    /// The cluster has this newer version, or an entry in the tail would set it.
+    ClusterNewer(Version),
+    /// The cluster has this version, and etcd can only be one minor version ahead of it.
+    ClusterOlder(Version),
+    /// A downgrade to this version is enabled, which etcd 3.5 only tolerates as its target.
+    OtherDowngrade(Version),
+}
+
+/// A member's data, split as etcd stores it.
+pub struct Rollback {
+    /// The cluster and member IDs.
+    pub identity: Identity,
+    /// The state for the database and the Raft snapshot.
+    pub view: View,
+    /// The entries after `view`, which etcd applies if they are committed.
+    pub tail: Vec<Entry>,
+    hard_state: HardState,
+}
+
+impl Rollback {
+    /// Applies the committed entries of `log` to `state`, the checkpoint from which the log continues. `log`
+    /// must have passed [`raft::Start::check`].
+    ///
+    /// # Errors
+    /// A committed entry cannot be decoded.
+    pub fn new(
+        identity: Identity,
+        state: &mut Applier,
+        log: raft::Start,
+    ) -> Result<Rollback, entries::Error> {
+        let raft::Start { mut hard_state, before: mut applied, entries: mut tail, .. } = log;
+        for entry in &tail {
+            if entry.index > log.applied {
+                // A sole voter has acknowledged entries without writing the commit index again.
+                let is_committed = entry.index <= hard_state.commit || is_sole_voter(state, identity);
+                if !is_committed || depends_on_flags(state, entry) {
+                    break;
+                }
+                replay(state, entry, None)?;
+            }
+            applied = (entry.term, entry.index);
+        }
+        tail.retain(|entry| entry.index > applied.1);
+        hard_state.commit = hard_state.commit.max(applied.1);
+        Ok(Rollback { identity, view: View::at_rest(state, applied), tail, hard_state })
+    }
+
+    /// Checks that etcd `target` can start with this data and apply the tail.
+    ///
+    /// # Errors
+    /// The first obstacle.
+    pub fn check(&self, target: Version) -> Result<(), Refusal> {
+        let (view, own) = (&self.view, self.identity.member_id);
+        if view.removed_members.ids.contains(&own) {
+            return Err(Refusal::Removed);
+        }
+        let is_listed = view.members.iter().any(|member| member.id == own);
+        let cluster = view.cluster_version.as_deref().and_then(Version::parse);
+        let cluster = cluster.filter(|_| is_listed).ok_or(Refusal::Unsettled)?;
+        let (mut newest, mut last) = (cluster, cluster);
+        let mut downgrade = view.downgrade_target.as_deref().and_then(Version::parse);
+        for entry in &self.tail {
+            match entries::decode(entry) {
+                Ok(Content::Operation(Operation::ClusterVersionSet(version))) => {
+                    last = Version::parse(&version).unwrap_or(last);
+                    newest = newest.max(last);
+                }
+                Ok(Content::Operation(Operation::DowngradeInfoSet(info))) if info.enabled => {
+                    downgrade = Version::parse(&info.ver);
+                }
+                _ => {}
+            }
+        }
+        if newest > target {
+            let is_downgrading = last <= target || downgrade == Some(target);
+            return Err(if is_downgrading { Refusal::Unsettled } else { Refusal::ClusterNewer(last) });
+        }
+        // A new etcd cluster has version 3.0 until all members have reported theirs.
+        if last >= Version::OLDEST && target.1 > last.1 + 1 {
+            return Err(Refusal::ClusterOlder(last));
+        }
+        match downgrade {
+            Some(other) if target == Version::OLDEST && other != target => {
+                Err(Refusal::OtherDowngrade(other))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// The name and contents of the Raft snapshot, from which etcd 3.5 reads the members.
+    pub fn snap(&self) -> (String, Vec<u8>) {
+        let (view, meta) = (&self.view, self.snapshot_meta());
+        let version = view.cluster_version.as_deref().unwrap_or_default();
+        let store = snap::encode_store(&view.members, &view.removed_members.ids, version);
+        (format!("{:016x}-{:016x}.snap", meta.term.0, meta.index.0), snap::encode(&meta, &store))
+    }
+
+    /// The contents of the only WAL file, [`super::wal::SegmentName::FIRST`].
+    pub fn wal(&self) -> Vec<u8> {
+        let mut file = Vec::new();
+        let mut writer =
+            Writer::begin(MemberId(self.identity.member_id), self.identity.cluster_id, &mut file);
+        writer.snapshot(&self.snapshot_meta(), &mut file);
+        writer.save(&self.tail, Some(self.hard_state), &mut file);
+        file
+    }
+
+    fn snapshot_meta(&self) -> SnapshotMeta {
+        SnapshotMeta { conf_state: self.view.conf_state(), index: self.view.applied, term: self.view.term }
+    }
+}
+
+fn is_sole_voter(state: &Applier, identity: Identity) -> bool {
+    let voters = state.members().iter().filter(|member| !member.is_learner);
+    voters.map(|voter| voter.id).eq([identity.member_id])
+}
+
+/// True if `--max-learners` decides the entry's outcome. etcd knows that flag, so it gets the entry.
+fn depends_on_flags(state: &Applier, entry: &Entry) -> bool {
+    entry.kind == EntryKind::ConfChange
+        && ConfChange::decode(&entry.payload)
+            .is_some_and(|change| change.kind == ConfChangeKind::AddLearnerNode)
+        && state.members().iter().any(|member| member.is_learner)
+}
+
+#[cfg(test)]
+mod tests;

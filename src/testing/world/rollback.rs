@@ -1,0 +1,101 @@
+//! Converts a stopped member's disk to etcd's files, as `etchd rollback` would, and reads them back.
+//!
+//! Checker C33: the files have the member's IDs, term, vote and last entries, and the database has only
+//! committed entries. C6 compares its state with that of the running members. The disk is not changed, so the
+//! run continues as if nothing had happened.
+
+use super::World;
+use super::start::Store;
+use crate::injected_bug::InjectedBug;
+use etchd_consensus::raft;
+use etchd_consensus::wal::{self, Outcome};
+use etchd_member::recovery;
+use etchd_sequencer::etcd::rollback::Rollback;
+use etchd_sequencer::etcd::snapshot::{Parts, Snapshot};
+use etchd_sequencer::etcd::source::{Files, Source};
+use etchd_sequencer::etcd::wal::{Segment, SegmentName};
+use etchd_state::apply::Applier;
+use etchd_stdx::work::Work;
+
+/// Checks the disk of a member that is about to start.
+pub(super) fn check(store: Store<'_>, config: wal::Config) {
+    if !store.world.borrow().can_check_rollback(store.member) {
+        return;
+    }
+    let saved = {
+        let world = &mut *store.world.borrow_mut();
+        let machine = &mut world.machines[store.member];
+        (world.now, machine.fuse.take(), machine.unreadable.take())
+    };
+    let found = recovery::read(config, &store, 1, &mut |_, _, _| ());
+    let world = &mut *store.world.borrow_mut();
+    let machine = &mut world.machines[store.member];
+    (world.now, machine.fuse, machine.unreadable) = saved;
+
+    let Ok((restored, Outcome::Log(mut log))) = found else { return };
+    let Some(mut start) = recovery::take_start(&restored, &mut log) else { return };
+    let original = start.clone();
+    if world.injected_bug == Some(InjectedBug::M68) {
+        start.hard_state.commit = log.last.1;
+    }
+    let mut state = Applier::new(restored.store, restored.replicated, world.plan.ttl_seconds_min());
+    let rollback = Rollback::new(log.identity, &mut state, start).expect("etchd wrote these entries");
+    if let Err(text) = world.check_rollback_state(&rollback).and_then(|()| check_files(&rollback, &original))
+    {
+        world.violation("C33", format!("the rollback of member {}: {text}", store.member));
+    }
+    world.counts.rollbacks_with_tail += u64::from(!rollback.tail.is_empty());
+}
+
+impl World {
+    /// Reading mapped segments would change the simulated page cache, and a replaced disk may have a history
+    /// of its own.
+    fn can_check_rollback(&self, member: usize) -> bool {
+        self.injected_bug.is_none_or(|bug| bug == InjectedBug::M68)
+            && self.plan.limits.is_none()
+            && self.plan.memory_budget.is_none()
+            && self.plan.episodes == 0
+            && !self.machines[member].is_marked()
+    }
+
+    fn check_rollback_state(&mut self, rollback: &Rollback) -> Result<(), String> {
+        let view = &rollback.view;
+        let commits = self.truth.statuses.iter().filter_map(|status| status.committed.last());
+        let committed = commits.map(|entry| entry.index).fold(self.plan.members as u64, u64::max);
+        if view.applied.0 <= committed {
+            self.see_state(view);
+        } else if view.conf_state().voters.len() > 2 {
+            // Only a sole voter commits by writing its WAL, and its last such entry may add a second voter.
+            return Err(format!("entry {} is applied, but only {committed} is committed", view.applied.0));
+        }
+        Ok(())
+    }
+}
+
+fn check_files(rollback: &Rollback, log: &raft::Start) -> Result<(), String> {
+    let view = &rollback.view;
+    let mut parts = Parts::new(Snapshot::new(view), usize::MAX);
+    let (database, _) =
+        parts.step(&view.kv, &mut Work::new(u32::MAX), |_, _| ()).expect("the state is small");
+    let files = Files {
+        database: &database,
+        received: Vec::new(),
+        snapshots: vec![rollback.snap().1.into()],
+        log: vec![Segment { name: SegmentName::FIRST, bytes: rollback.wal().into() }],
+    };
+    let source = Source::of_member(&files).map_err(|error| error.to_string())?;
+    let (member, applied) = (source.member.expect("it has a WAL"), source.applied.1);
+    let mut positions = log.entries.iter().map(|entry| (entry.term, entry.index)).chain([log.before]);
+    let hard_state = raft::HardState { commit: log.hard_state.commit.max(applied), ..log.hard_state };
+    let checks = [
+        (
+            "IDs",
+            (member.cluster, member.member.0) == (rollback.identity.cluster_id, rollback.identity.member_id),
+        ),
+        ("hard state", member.hard_state == hard_state),
+        ("snapshot position", positions.any(|position| position == source.applied)),
+        ("tail", source.tail.iter().eq(log.entries.iter().filter(|entry| entry.index > applied))),
+        ("members", source.members_before.members == *view.members),
+    ];
+    checks.iter().find(|(_, holds)| !holds).map_or(Ok(()), |(what, _)| Err(format!("wrong {what}")))
+}
