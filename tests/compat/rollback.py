@@ -171,8 +171,10 @@ def single(options):
                 member.kill()
                 owner = os.geteuid() or 1001
                 subprocess.run(["chown", "-R", str(owner), member.folder], check=True)
+                subprocess.run(["chmod", "-R", "g+rwX", member.folder], check=True)
                 roll_back(options, member)
-                assert {path.stat().st_uid for path in pathlib.Path(member.folder).rglob("*")} == {owner}
+                files = [path.stat() for path in pathlib.Path(member.folder).rglob("*")]
+                assert {(file.st_uid, file.st_mode & 0o060) for file in files} == {(owner, 0o060)}
                 assert "already contains etcd data" in roll_back(options, member)
                 assert start(member, options.etcd) and fingerprint(cluster) == expected
                 assert "NOSPACE" in cluster.ctl("alarm", "list") and cluster.ctl("lease", "list") == leases
@@ -184,9 +186,13 @@ def single(options):
 def refusals(options):
     with taken_over(options, "wal") as member:
         words = command(options, member)
-        code, output = run(words)
-        assert code == 1 and "a running server" in output, output
+        rehearsal = f"{member.folder}.rehearsal"
+        copy(member.folder, rehearsal)
+        for data_dir in (member.data, f"{rehearsal}/m0"):
+            code, output = run([*words[:3], f"--data-dir={data_dir}", words[-1]])
+            assert code == 1 and "a running server" in output, output
         stop(member)
+        refused(member, [*words[:-1], f"--wal-dir={rehearsal}/wal"], "the server last used")
         refused(member, words[:-1], "add --wal-dir")
         refused(member, [*words[:-1], f"--wal-dir={member.folder}/typo"], "contains no WAL")
         records = max(pathlib.Path(member.data, "member/etchd/data").glob("*.records"))
@@ -211,6 +217,8 @@ def refusals(options):
             expected = fingerprint(member.cluster)
             stop(member)
             assert run(command(options, member, "3.6"))[0] == 0
+            refused(member, command(options, member, "3.5"), "Start etcd 3.6")
+            refused(member, words[:-1], "no WAL files")
             assert start(member, options.etcd) and fingerprint(member.cluster) == expected
 
 

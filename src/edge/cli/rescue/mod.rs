@@ -38,8 +38,8 @@ use etchd_store::revfile::HeaderError;
 /// A data directory that is only read.
 struct Resting {
     data: DataDirectory,
-    /// Keeps servers away as long as it is open.
-    _lock: Option<File>,
+    /// The locks of the data and WAL directories keep servers away as long as they are open.
+    _locks: [Option<File>; 2],
 }
 
 impl Resting {
@@ -57,13 +57,7 @@ impl Resting {
                 format!("{shown} contains no etchd data")
             });
         }
-        // A directory from which the lock was lost can't be in use.
-        let lock = File::open(own.join("LOCK")).ok();
-        if let Some(lock) = &lock
-            && !share_lock(lock).map_err(|error| format!("{shown} can't be locked: {error}"))?
-        {
-            return Err(format!("a running server is using {shown}"));
-        }
+        let own_lock = keep_servers_out(&own, folder)?;
         if two_states(folder) {
             return Err(DiskError::TwoStates(folder.to_owned()).to_string());
         }
@@ -84,11 +78,22 @@ impl Resting {
         {
             // If the directory is a copy, that path has the log of the original, or of another member.
             return Err(format!(
-                "{shown} uses a separate WAL directory, originally {former:?}: add --wal-dir with that \
-                 directory, or a copy of it, after {shown}"
+                "{shown} uses a separate WAL directory, originally {former:?}: add --wal-dir after {shown}. If \
+                 {shown} is a copy, pass a copy of the WAL directory"
             ));
         }
-        Ok(Resting { data, _lock: lock })
+        let wal_lock = keep_servers_out(data.log().path(), data.log().path())?;
+        Ok(Resting { data, _locks: [own_lock, wal_lock] })
+    }
+}
+
+/// Shares the lock in `directory`, which errors call `shown`. Without a lock file, it cannot be in use.
+fn keep_servers_out(directory: &Path, shown: &Path) -> Result<Option<File>, String> {
+    let Ok(lock) = File::open(directory.join("LOCK")) else { return Ok(None) };
+    match share_lock(&lock) {
+        Ok(true) => Ok(Some(lock)),
+        Ok(false) => Err(format!("a running server is using {}", shown.display())),
+        Err(error) => Err(format!("{} can't be locked: {error}", shown.display())),
     }
 }
 

@@ -8,12 +8,12 @@ use super::{Resting, lease_ttl_min, with_progress};
 use etchd_consensus::cluster::ETCD_VERSION;
 use etchd_consensus::raft;
 use etchd_consensus::wal::{self, Identity, Outcome};
-use etchd_member::import::{StartFlags, refusal_in};
+use etchd_member::import::{StartFlags, etcd_cluster_version, refusal_in};
 use etchd_member::recovery::{self, data_error, raft_error, recover_error};
 use etchd_member::start::StartError;
 use etchd_platform::disk::{
     DataDirectory, DiskError, EtcdFiles, RollbackDirectory, has_data_of_etcd, has_former_layout, has_note,
-    is_mirrored, is_rolling_back, own_folder,
+    is_in_use, is_mirrored, is_rolling_back, own_folder,
 };
 use etchd_platform::os::clock::Clock;
 use etchd_sequencer::etcd::rollback::{Refusal, Rollback, Version};
@@ -23,8 +23,8 @@ use etchd_tool::command_line::CommandLine;
 use etchd_tool::output::{complain, print};
 
 /// A defragmentation writes a checkpoint, which leaves no doubt about what is committed.
-const SETTLE: &str =
-    "Start etchd, wait until it is healthy, run `etcdctl defrag` on this member, and stop it again.";
+const SETTLE: &str = "Start etchd, wait until it is healthy and /version is right, run `etcdctl defrag` on this \
+    member, and stop it again.";
 
 /// Runs the command and returns the exit code: 0 if the directory is in etcd's format, and 1 if not.
 ///
@@ -68,18 +68,33 @@ fn roll_back(data_dir: &Path, wal_dir: Option<&Path>, target: Version) -> Result
                     .to_owned(),
             );
         }
-        vec![("resumed", "an interrupted rollback, to the etcd version that was given then".to_owned())]
+        vec![("resumed", "an interrupted rollback".to_owned())]
     } else if has_data_of_etcd(data_dir) && !has_note(data_dir) && is_missing(&own_folder(data_dir)) {
+        verify(data_dir, wal_dir, target)?;
         directory.clean_up().map_err(disk_problem)?;
-        return Ok(format!("{} already contains etcd data; its version was not checked\n", shown(data_dir)));
+        return Ok(format!("{} already contains etcd data\n", shown(data_dir)));
     } else {
         convert(&directory, &open(data_dir, wal_dir)?.data, target)?
     };
     directory.finish().map_err(disk_problem)?;
+    verify(data_dir, wal_dir, target)?;
     rows.extend(directory.backups().iter().map(|path| ("backup", shown(path))));
     rows.push(("next", "start etcd without etchd's own flags, such as --keep-cluster-version".to_owned()));
     rows.push(("then", "delete the backup once the member is healthy".to_owned()));
     Ok(rows.iter().map(|(label, text)| format!("{label:<12} {text}\n")).collect())
+}
+
+/// Reads etcd's files back. An earlier run may have written them with other flags.
+fn verify(data_dir: &Path, wal_dir: Option<&Path>, target: Version) -> Result<(), String> {
+    match etcd_cluster_version(data_dir, wal_dir).map(|version| Version::parse(&version?)) {
+        Ok(Some(cluster)) if cluster > target => Err(format!(
+            "the data is in etcd's format, but etcd {target} cannot start with its cluster version. Start etcd \
+             {cluster}, and use etcd's own downgrade."
+        )),
+        // A supervisor may already have started etcd.
+        Err(error) if !is_in_use(data_dir) => Err(explain(error)),
+        _ => Ok(()),
+    }
 }
 
 /// False if the path exists or cannot be accessed.
@@ -92,14 +107,21 @@ fn open(data_dir: &Path, wal_dir: Option<&Path>) -> Result<Resting, String> {
     let resting = Resting::open(data_dir, wal_dir)?;
     if has_former_layout(data_dir) {
         return Err(
-            "the data is not in member/etchd. Start this etchd release once, which moves it there or \
-                    logs why it cannot."
+            "the data is not in member/etchd. If --data-dir is the server's, start this etchd release once, \
+                    which moves the data there or logs why it cannot."
                 .to_owned(),
         );
     }
     if is_mirrored(data_dir) {
         return Err("the member has run with --mirror-wal. Delete member/wal and member/etchd-mirror first."
             .to_owned());
+    }
+    // etcd would find no WAL of its own in the server's directory, and delete etchd's.
+    if let Some(other) = resting.data.other_log().map_err(disk_problem)? {
+        return Err(format!(
+            "the server last used the WAL in {other:?}, so pass the same --wal-dir as it has. To convert copies \
+             of both directories, do that on another machine."
+        ));
     }
     match refusal_in(data_dir, wal_dir, StartFlags::default()) {
         Some(problem) => Err(format!("{problem}. Start etchd to see how to resolve this.")),
@@ -109,7 +131,6 @@ fn open(data_dir: &Path, wal_dir: Option<&Path>) -> Result<Resting, String> {
 
 /// Reads the data as strictly as a server does. Salvaged data must not rejoin its cluster.
 fn read(data: &DataDirectory) -> Result<(Identity, Applier, raft::Start), String> {
-    let explain = |error: StartError| format!("{error}\nWhat to do: {}", error.advice());
     data.refuse_outdated_log()
         .map_err(data_error)
         .and_then(|()| recovery::check_memory(data))
@@ -169,6 +190,10 @@ fn convert(
         ),
         ("WAL", format!("applied index {}, unapplied entries {}", view.applied.0, rollback.tail.len())),
     ])
+}
+
+fn explain(error: StartError) -> String {
+    format!("{error}\nWhat to do: {}", error.advice())
 }
 
 fn explain_refusal(refusal: Refusal, target: Version) -> String {

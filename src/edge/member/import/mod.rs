@@ -27,7 +27,7 @@ pub use self::convert::Converter;
 use self::options::Request;
 pub use self::received::{has_received, prepare_received};
 use self::source::Opened;
-pub use self::take_over::StartFlags;
+pub use self::take_over::{StartFlags, etcd_cluster_version};
 use self::target::Origin;
 use crate::config::Config;
 use crate::entrance::while_unready;

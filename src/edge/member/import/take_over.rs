@@ -26,7 +26,7 @@ use std::path::{Path, PathBuf};
 use super::options::Request;
 use super::source::{self, Opened};
 use super::target::{Target, imported_state};
-use super::{Failure, begin_import, failed, import_to, refused};
+use super::{DAMAGED_ADVICE, Failure, begin_import, failed, import_to, refused};
 use crate::config::Config;
 use crate::entrance::while_unready;
 use crate::start::{ROLLBACK_ADVICE, StartError};
@@ -124,6 +124,16 @@ pub(super) fn refusal(data_dir: &Path, wal_dir: Option<&Path>, flags: StartFlags
     })
 }
 
+/// Reads a stopped etcd's files, and returns their cluster version if it is decided.
+///
+/// # Errors
+/// The files are missing, corrupt or in use.
+pub fn etcd_cluster_version(data_dir: &Path, wal_dir: Option<&Path>) -> Result<Option<String>, StartError> {
+    let Opened::Member(member) = source::open(data_dir, wal_dir)? else { return Ok(None) };
+    let source = Source::of_member(&member.files()).map_err(|error| Failure::new(error, DAMAGED_ADVICE))?;
+    Ok(source.tables.membership.cluster_version)
+}
+
 /// Opens the data of etcd. `wal_dir` is the directory of its log if the log is not in the data directory.
 fn open(data_dir: &Path, wal_dir: Option<&Path>) -> Result<Opened, Failure> {
     let log = fs::read_dir(data_dir.join(MEMBER).join("wal"));
@@ -187,7 +197,8 @@ fn conflict(data_dir: &Path) -> Option<Failure> {
         member.display()
     );
     let advice = format!(
-        "To continue with the etchd data, move snap and wal out of {}; to start over from the etcd data, move {} elsewhere",
+        "To continue with the etchd data, move snap and wal out of {}; to start over from the etcd data, move {} \
+         elsewhere. A snapshot must be restored with `etchd import`, not copied to snap/db",
         member.display(),
         own.display()
     );

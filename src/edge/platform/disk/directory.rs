@@ -343,6 +343,15 @@ impl DataDirectory {
         Ok(note?.map(|text| PathBuf::from(text.trim_end())))
     }
 
+    /// Returns where the server last had its WAL, if that is another directory and still has one.
+    pub fn other_log(&self) -> Result<Option<PathBuf>, DiskError> {
+        let inner = self.log_note.with_file_name("log");
+        // The default location moves with the data directory.
+        let path = self.former_log()?.filter(|path| !path.ends_with("etchd/log")).unwrap_or(inner);
+        let former = LogFiles { path, ..self.log.clone() };
+        Ok(imported_log::are_two(&former, &self.log).then_some(former.path))
+    }
+
     /// Notes the place of the log. From here on the directory is not served without that log.
     pub fn note_log(&self) -> Result<(), DiskError> {
         let path = std::path::absolute(self.log.path()).unwrap_or_else(|_| self.log.path().to_owned());

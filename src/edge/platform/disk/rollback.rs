@@ -11,10 +11,10 @@
 //! Always true: each step is durable before the next. Files are staged inside their final directory, which may
 //! be a mount point. No data is deleted.
 
-use std::fs::{self, DirBuilder, File, OpenOptions};
+use std::fs::{self, DirBuilder, File, Metadata, OpenOptions, Permissions};
 use std::io::{self, ErrorKind, Write};
 use std::os::fd::AsFd;
-use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt, lchown};
+use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt, PermissionsExt, fchown};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -213,31 +213,43 @@ impl RollbackDirectory {
     }
 }
 
-/// The server's user and group, who must own the new files even if root runs the rollback.
-struct Owner(u32, u32);
+/// The server's user, group and directory mode. New files get them even if root runs the rollback.
+struct Owner(Metadata);
 
 impl Owner {
-    fn of(path: &Path) -> io::Result<Owner> {
-        path.metadata().map(|metadata| Owner(metadata.uid(), metadata.gid()))
+    fn of(directory: &Path) -> io::Result<Owner> {
+        directory.metadata().map(Owner)
     }
 
-    fn adopt(&self, path: &Path) -> io::Result<()> {
-        // Another user has access through the group, as with Kubernetes' `fsGroup`, and cannot give files away.
-        let is_root = path.symlink_metadata()?.uid() == 0;
-        if is_root && self.0 != 0 { lchown(path, Some(self.0), Some(self.1)) } else { Ok(()) }
+    fn adopt(&self, file: &File) -> io::Result<()> {
+        let (wanted, found) = (&self.0, file.metadata()?);
+        // Only root can give files away.
+        if found.uid() == 0 && (wanted.uid(), wanted.gid()) != (0, found.gid()) {
+            fchown(file, Some(wanted.uid()), Some(wanted.gid()))?;
+        }
+        // The server may have access only through its group, as with Kubernetes' `fsGroup`.
+        match wanted.mode() & !found.mode() & if found.is_dir() { 0o070 } else { 0o060 } {
+            0 => Ok(()),
+            missing => file.set_permissions(Permissions::from_mode(found.mode() | missing)),
+        }
     }
 
     fn create_directory(&self, path: &Path) -> io::Result<()> {
         if !path.is_dir() {
             DirBuilder::new().mode(0o700).create(path)?;
-            self.adopt(path)?;
+            self.adopt(
+                &OpenOptions::new()
+                    .read(true)
+                    .custom_flags(libc::O_NOFOLLOW | libc::O_DIRECTORY)
+                    .open(path)?,
+            )?;
         }
         sync_parent(path)
     }
 
     fn create_file(&self, path: &Path, write: impl FnOnce(&mut File) -> io::Result<()>) -> io::Result<()> {
         let mut file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(path)?;
-        self.adopt(path)?;
+        self.adopt(&file)?;
         write(&mut file)?;
         file.sync_all()?;
         sync_parent(path)
