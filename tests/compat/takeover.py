@@ -9,11 +9,12 @@ import json
 import os
 import pathlib
 import shutil
+import signal
 import urllib.request
 
 from harness import servers
 from harness.clusters import PATIENCE, Cluster
-from rollback import QUICK, contents, run, start, stop
+from rollback import QUICK, contents, copy, run, start, stop
 
 V2 = "--enable-v2=true"
 
@@ -77,6 +78,44 @@ def rke2(server):
         assert start(member, server) and "RKE2 manages this data directory" in member.log()
 
 
+def killed(server):
+    """Installers put etcd back after a failed start. It must then have all data or refuse, and etchd must be able to go on."""
+    if not shutil.which("strace"):
+        return servers.skip("interrupting a takeover needs strace")
+    for is_symlink in (False, True):
+        cluster = Cluster(servers.ETCD, flags=QUICK)
+        member = cluster.members[0]
+        member.folder, original, left = (f"{cluster.folder}/{name}" for name in ("disk", "original", "left"))
+        with cluster:
+            cluster.ctl("put", "key", "kept")
+            stop(member)
+            if is_symlink:
+                os.rename(f"{member.data}/member", f"{member.folder}/volume")
+                os.symlink("../volume", f"{member.data}/member")
+            copy(member.folder, original)
+            outcomes, seen = set(), []
+            for number in range(1, 100):
+                copy(original, member.folder)
+                strace = ["strace", "-o", os.devnull, "-e", "trace=fsync", "-e", f"inject=fsync:signal=KILL:when={number}"]
+                assert run([*strace, server, *member.command[1:]])[0] == -signal.SIGKILL
+                if os.path.exists(f"{member.data}/member/etchd"):
+                    break
+                names = sorted(pathlib.Path(member.folder).rglob("*"))
+                if not os.path.exists(f"{member.data}/etchd") or names in seen:
+                    continue
+                seen.append(names)
+                copy(member.folder, left)
+                for binary in (servers.ETCD, server):
+                    copy(left, member.folder)
+                    outcomes.add((binary, serves := start(member, binary)))
+                    assert not serves or "kept" in cluster.ctl("get", "key"), f"{binary} is empty after fsync {number}"
+                    member.kill()
+                assert sorted(os.listdir(member.data)) == ["imported", "member"]
+                assert sorted(os.listdir(f"{member.data}/imported/member")) == ["snap", "wal"]
+            assert outcomes == {(servers.ETCD, True), (servers.ETCD, False), (server, True)}, outcomes
+    return None
+
+
 def mistakes(server):
     with Cluster(server, flags=QUICK) as cluster:
         member, snapshot = cluster.members[0], f"{cluster.folder}/saved.db"
@@ -97,7 +136,7 @@ def mistakes(server):
         assert "--cipher-suites" in line and "PEM" not in line, line
 
 
-CASES = {case.__name__: case for case in (v2_keys, replicated_v2_keys, rke2, mistakes)}
+CASES = {case.__name__: case for case in (v2_keys, replicated_v2_keys, rke2, killed, mistakes)}
 
 
 def main():

@@ -8,6 +8,7 @@
 
 mod convert;
 mod options;
+mod original;
 mod received;
 mod rke2;
 mod source;

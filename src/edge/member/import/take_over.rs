@@ -7,32 +7,29 @@
 //! member/                                       etcd's data
 //! member/, unfinished-import/                   it is being read; after a kill, the next start continues
 //! member/, unfinished-import/source, etchd/     everything is written and durable
-//! unfinished-import/source, etchd/              etcd's data is unchanged in imported/member/
+//! the same, but member/ has the placeholder     etcd's data is unchanged in imported/member/
 //! member/etchd/                                 etchd's data is in its place (`disk::relocate`)
 //! ```
-//!
-//! A `member` that is a mount point or a symbolic link can't be moved itself. Its content is moved then, and
-//! to `member/imported/` if it is on another file system.
 //!
 //! All of this happens before the first request is served. The file `source` says which state of etcd's data
 //! etchd has. If etcd's data is found beside etchd's in another state, or at a later time, somebody has put
 //! it there, and only the operator knows which of the two is valid.
 
-use std::fs::{self, DirBuilder};
-use std::io::{self, ErrorKind};
-use std::os::unix::fs::{DirBuilderExt, MetadataExt};
-use std::path::{Path, PathBuf};
+use std::fs;
+use std::os::unix::fs::MetadataExt;
+use std::path::Path;
 
 use super::options::Request;
+use super::original::keep;
 use super::source::{self, Opened};
 use super::target::{Target, imported_state};
-use super::{DAMAGED_ADVICE, Failure, begin_import, failed, import_to, refused};
+use super::{DAMAGED_ADVICE, Failure, begin_import, import_to, refused};
 use crate::config::Config;
 use crate::entrance::while_unready;
 use crate::start::{ROLLBACK_ADVICE, StartError};
 use etchd_platform::disk::{
-    DiskError, IMPORTED, MEMBER, has_data_of_etcd, has_former_layout, has_note, is_mirrored, is_rolling_back,
-    own_folder, set_aside, sync_directory, two_states,
+    DiskError, MEMBER, has_data_of_etcd, has_former_layout, has_note, is_mirrored, is_rolling_back,
+    own_folder, two_states,
 };
 use etchd_platform::os::memory;
 use etchd_sequencer::etcd::import::ImportAs;
@@ -185,9 +182,10 @@ fn conflict(data_dir: &Path) -> Option<Failure> {
         return None;
     }
     // The process was killed before it had moved all of the imported data.
+    let is_partly_moved = has_note(data_dir) || !member.join("snap").exists();
     if let Some(imported) = imported_state(data_dir)
         && has_former_layout(data_dir)
-        && (Some(imported) == source::state_of_member(data_dir).ok() || member.join(IMPORTED).exists())
+        && (Some(imported) == source::state_of_member(data_dir).ok() || is_partly_moved)
     {
         return None;
     }
@@ -247,61 +245,4 @@ fn import(config: &Config, opened: &Opened) -> Result<(), Failure> {
     let report = import_to(&target, &flags.request(data_dir), opened)?;
     tracing::info!("imported the etcd data: {report}");
     Ok(())
-}
-
-/// Moves etcd's data to a place where no etcd looks for it, and returns that place. Data from an earlier
-/// take-over gets another name.
-pub(super) fn keep(data_dir: &Path) -> Result<PathBuf, Failure> {
-    let (member, outside) = (data_dir.join(MEMBER), data_dir.join(IMPORTED));
-    let (kept, inside) = (outside.join(MEMBER), member.join(IMPORTED));
-    let move_outside = || {
-        if is_taken(&kept, &member) {
-            set_aside(&outside)?;
-        }
-        DirBuilder::new().recursive(true).mode(0o700).create(&outside)?;
-        sync_directory(data_dir)?;
-        if member.is_symlink() || kept.exists() {
-            move_content(&member, &kept)
-        } else {
-            fs::rename(&member, &kept)
-        }?;
-        sync_directory(&outside)?;
-        sync_directory(data_dir)
-    };
-    let is_fixed =
-        |error: &io::Error| matches!(error.kind(), ErrorKind::ResourceBusy | ErrorKind::CrossesDevices);
-    if !inside.exists() {
-        match move_outside() {
-            // These folders are removed only if they are empty.
-            Err(error) if is_fixed(&error) => drop((fs::remove_dir(&kept), fs::remove_dir(&outside))),
-            moved => return moved.map(|()| kept).map_err(failed("move", &member)),
-        }
-    }
-    if is_taken(&inside, &member) {
-        set_aside(&inside).map_err(failed("move", &inside))?;
-    }
-    move_content(&member, &inside).map_err(failed("move the contents of", &member))?;
-    Ok(inside)
-}
-
-/// The folders of an etcd in `member`.
-const FOLDERS: [&str; 2] = ["wal", "snap"];
-
-/// Returns true if `kept` has other data of an etcd, and not a part of that in `member`.
-fn is_taken(kept: &Path, member: &Path) -> bool {
-    FOLDERS.iter().any(|name| kept.join(name).exists() && member.join(name).exists())
-}
-
-/// Moves etcd's data out of a `member` that can't be moved itself. The next start finishes this if it is
-/// interrupted.
-fn move_content(member: &Path, kept: &Path) -> io::Result<()> {
-    DirBuilder::new().recursive(true).mode(0o700).create(kept)?;
-    for name in FOLDERS {
-        match fs::rename(member.join(name), kept.join(name)) {
-            Err(error) if error.kind() == ErrorKind::NotFound => {}
-            moved => moved?,
-        }
-    }
-    sync_directory(kept)?;
-    sync_directory(member)
 }

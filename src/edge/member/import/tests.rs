@@ -231,11 +231,11 @@ fn data_of_etcd_beside_that_of_etchd_is_told_apart() {
     fs::create_dir(volume.join("imported")).expect("makes a folder");
     fs::rename(volume.join("wal"), volume.join("imported/wal")).expect("moves it");
     assert_eq!(refusal(), None, "it is being moved");
-    let keep = || take_over::keep(&data_dir).unwrap_or_else(|failure| panic!("{}", failure.what));
+    let keep = || original::keep(&data_dir).unwrap_or_else(|failure| panic!("{}", failure.what));
     assert_eq!(keep(), member.join("imported"));
     assert_eq!(
         (names(&volume), names(&volume.join("imported"))),
-        (vec!["imported".into()], vec!["snap".into(), "wal".into()])
+        (vec!["imported".into(), "snap".into()], vec!["snap".into(), "wal".into()])
     );
     fs::remove_file(&member).expect("removes the link");
     fs::rename(volume.join("imported"), &member).expect("moves it back");
@@ -261,9 +261,9 @@ fn data_of_etcd_beside_that_of_etchd_is_told_apart() {
 
     // Each restore by etcdutl leaves such data, and none of it is lost.
     assert_eq!(keep(), kept);
-    fs::create_dir_all(member.join("snap")).expect("makes a folder");
-    assert_eq!((keep(), names(&kept)), (kept.clone(), vec!["etchd-mirror".into(), "snap".into()]));
-    assert_eq!(names(&data_dir.join("imported.1/member")), ["snap", "wal"]);
+    fs::write(member.join("snap/db"), "restored").expect("writes a file");
+    assert_eq!((keep(), names(&kept)), (kept.clone(), vec!["snap".into()]));
+    assert_eq!(names(&data_dir.join("imported.1/member")), ["etchd-mirror", "snap", "wal"]);
 }
 
 #[test]

@@ -23,6 +23,7 @@ use super::layout::{MEMBER, UNFINISHED_ROLLBACK};
 use super::lock::{LOCK, lock_member};
 use super::mirror::{MIRROR_NOTE, is_mirrored};
 use super::segments::segment_number;
+use crate::os::system;
 
 /// The text with which each note begins, also in older releases.
 const BELONGS: &str = "The data here belongs to etchd";
@@ -103,6 +104,31 @@ pub(super) fn write_notes(data_dir: &Path) -> io::Result<()> {
     write(data_dir, &member)
 }
 
+/// Moves etcd's `member` or `member/snap` and leaves the placeholder in the same step, so that etcd cannot start
+/// empty in between. `snap` is where that directory ends up: `to`, or `to/snap`. `to` must not exist. A file
+/// system that cannot swap directories gets a plain rename.
+pub fn move_leaving_note(from: &Path, to: &Path, snap: &Path) -> io::Result<()> {
+    DirBuilder::new().recursive(true).mode(0o700).create(snap)?;
+    write_note(&snap.join("db"), NOTE)?;
+    sync_parent(snap)?;
+    match system::exchange(from, to) {
+        Ok(true) => Ok(()),
+        not_swapped => {
+            discard_note(snap);
+            not_swapped.and_then(|_| fs::rename(from, to))
+        }
+    }
+}
+
+/// Removes what an interrupted [`move_leaving_note`] has prepared in `snap`. Real data is left alone.
+pub fn discard_note(snap: &Path) {
+    let note = snap.join("db");
+    if is_note(&note) || matches!(note.try_exists(), Ok(false)) {
+        // Whatever stays is set aside like an earlier backup.
+        drop((fs::remove_file(note.with_extension("tmp")), fs::remove_file(note), fs::remove_dir(snap)));
+    }
+}
+
 fn note_in(data_dir: &Path) -> PathBuf {
     data_dir.join(MEMBER).join("snap").join("db")
 }
@@ -148,7 +174,6 @@ mod tests {
 
     use super::*;
     use crate::disk::Scratch;
-    use crate::os::system;
 
     fn names(folder: &Path) -> Vec<String> {
         let entries = fs::read_dir(folder).expect("is a folder");

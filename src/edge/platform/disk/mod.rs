@@ -40,7 +40,9 @@ pub use directory::{advice_on, may_have_data, separate_log, sync_directory, sync
 pub use discarded::Discarded;
 pub use files::DataFiles;
 pub(crate) use flush::Durability;
-pub use foreign::{has_data_of_etcd, has_note, keep_etcd_out, lock_for_take_over};
+pub use foreign::{
+    discard_note, has_data_of_etcd, has_note, keep_etcd_out, lock_for_take_over, move_leaving_note,
+};
 pub use incoming::{Convert, Incoming, Transient};
 pub(crate) use jobs::FileThreads;
 pub use layout::{

@@ -290,6 +290,27 @@ fn try_flock(file: BorrowedFd<'_>, kind: i32) -> io::Result<bool> {
     }
 }
 
+/// Atomically swaps two paths. Returns false if the file system or a sandbox does not support that.
+pub(crate) fn exchange(one: &Path, other: &Path) -> io::Result<bool> {
+    let (one, other) =
+        (CString::new(one.as_os_str().as_bytes())?, CString::new(other.as_os_str().as_bytes())?);
+    let (here, flags) = (libc::AT_FDCWD, libc::RENAME_EXCHANGE);
+    // SAFETY: the kernel reads both paths, which live longer than the call.
+    let result =
+        unsafe { libc::syscall(libc::SYS_renameat2, here, one.as_ptr(), here, other.as_ptr(), flags) };
+    match check(result as i32) {
+        Err(error)
+            if matches!(
+                error.raw_os_error(),
+                Some(libc::EINVAL | libc::EOPNOTSUPP | libc::ENOSYS | libc::EPERM)
+            ) =>
+        {
+            Ok(false)
+        }
+        result => result.map(|_| true),
+    }
+}
+
 /// Reserves space for the first `bytes` bytes of a file, and extends the file to this size.
 pub(crate) fn preallocate(file: BorrowedFd<'_>, bytes: u64) -> io::Result<()> {
     let bytes = i64::try_from(bytes).map_err(|_| io::Error::from(io::ErrorKind::FileTooLarge))?;
