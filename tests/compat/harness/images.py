@@ -45,17 +45,31 @@ def bind(source, destination, read_only=False):
     return {"source": source, "destination": destination, "options": ["bind", "ro" if read_only else "rw"]}
 
 
-class Image:
-    """The image of a new release in `folder`. The tarball is unpacked beside it, in `tree`."""
+def release(folder, flags, **options):
+    """Runs scripts/release and returns the completed process. With a cold Go build cache, this takes minutes."""
+    command = [f"{servers.ROOT}/scripts/release", *flags, "--out", folder]
+    done = subprocess.run(command, capture_output=True, text=True, timeout=600, check=False, **options)
+    if done.returncode:
+        raise RuntimeError(f"scripts/release exited with {done.returncode}:\n{done.stderr}")
+    return done
 
-    def __init__(self, folder, flags):
+
+class Image:
+    """The image of a new release in `folder`. The tarball is unpacked beside it, in `tree`.
+
+    `stem` is the path of both archives in `folder`, without the suffix. `name` selects the image in its archive.
+    """
+
+    def __init__(self, folder, flags, stem=RELEASE, name=NAME):
         self.folder = folder
-        self.archive = f"{folder}/{RELEASE}.oci.tar"
-        self.tree = f"{folder}/{RELEASE}"
+        self.archive = f"{folder}/{stem}.oci.tar"
+        self.tree = f"{folder}/{stem}"
         self.root = f"{folder}/root"
-        run(f"{servers.ROOT}/scripts/release", *flags, "--out", folder)
-        run("tar", "-xzf", f"{self.tree}.tar.gz", "-C", folder)
-        run("skopeo", "copy", f"oci-archive:{self.archive}:{NAME}", f"dir:{folder}/blobs")
+        self.release = release(folder, flags)
+        if not os.path.exists(self.archive):
+            raise RuntimeError(f"scripts/release did not build {self.archive}:\n{self.release.stderr}")
+        run("tar", "-xzf", f"{self.tree}.tar.gz", "-C", os.path.dirname(self.tree))
+        run("skopeo", "copy", f"oci-archive:{self.archive}:{name}", f"dir:{folder}/blobs")
         self.config = json.loads(run("skopeo", "inspect", "--config", f"dir:{folder}/blobs"))["config"]
         os.mkdir(self.root)
         for layer in json.loads(read(f"{folder}/blobs/manifest.json"))["layers"]:
