@@ -7,6 +7,7 @@
 use super::World;
 use super::start::Store;
 use crate::injected_bug::InjectedBug;
+use etchd_consensus::cluster::conf_state;
 use etchd_consensus::raft;
 use etchd_consensus::wal::{self, Outcome};
 use etchd_member::recovery;
@@ -64,7 +65,7 @@ impl World {
         let committed = commits.map(|entry| entry.index).fold(self.plan.members as u64, u64::max);
         if view.applied.0 <= committed {
             self.see_state(view);
-        } else if view.conf_state().voters.len() > 2 {
+        } else if conf_state(&view.members).voters.len() > 2 {
             // Only a sole voter commits by writing its WAL, and its last such entry may add a second voter.
             return Err(format!("entry {} is applied, but only {committed} is committed", view.applied.0));
         }

@@ -21,7 +21,7 @@ pub use self::guarded::read_if_memory_allows;
 use self::payloads::Payloads;
 use crate::start::StartError;
 use bytes::Bytes;
-use etchd_consensus::cluster::{Member, context};
+use etchd_consensus::cluster::{Member, conf_state, context};
 use etchd_consensus::raft::{self, ConfState, Entry, EntryKind, MemberId, Raft, StartRefused};
 use etchd_consensus::wal::{
     self, FreshSegment, Identity, NoLog, Outcome, Recovered, Recovery, RecoveryStart, Refused, Resume,
@@ -400,15 +400,6 @@ fn after_checkpoint(restored: &Restored, mut entries: Vec<Entry>) -> ((Term, Log
     }
     entries.retain(|entry| entry.index > restored.applied.1);
     (restored.applied, entries)
-}
-
-/// The voters and learners in a list of members.
-fn conf_state(members: &[Member]) -> ConfState {
-    let of = |are_learners| {
-        let some = members.iter().filter(move |member| member.is_learner == are_learners);
-        some.map(|member| MemberId(member.id)).collect()
-    };
-    ConfState { voters: of(false), learners: of(true) }
 }
 
 /// Continues in the last segment because the disk is full, so that there is a server that can delete data.

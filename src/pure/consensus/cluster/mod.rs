@@ -17,6 +17,8 @@ pub use removed_members::RemovedMembers;
 
 use aws_lc_rs::digest::{Context, Digest, SHA1_FOR_LEGACY_USE_ONLY};
 
+use crate::raft::{ConfState, MemberId};
+
 /// The version of etcd whose behaviour, commands and data formats this server has. Clients see it as the
 /// server's version.
 pub const ETCD_VERSION: &str = "3.7.4";
@@ -36,6 +38,15 @@ pub struct Member {
     pub client_urls: Vec<String>,
     /// True for a member without a vote.
     pub is_learner: bool,
+}
+
+/// The voters and learners in a list of members.
+pub fn conf_state(members: &[Member]) -> ConfState {
+    let ids = |is_learner: bool| {
+        let some = members.iter().filter(|member| member.is_learner == is_learner);
+        some.map(|member| MemberId(member.id)).collect()
+    };
+    ConfState { voters: ids(false), learners: ids(true) }
 }
 
 /// True if two lists have the same members with the same votes and peer URLs. Names and client URLs are left

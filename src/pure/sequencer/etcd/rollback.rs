@@ -9,7 +9,7 @@ use std::fmt;
 use super::snap;
 use super::wal_writer::Writer;
 use crate::node::View;
-use etchd_consensus::cluster::major_minor;
+use etchd_consensus::cluster::{conf_state, major_minor};
 use etchd_consensus::raft::{
     self, ConfChange, ConfChangeKind, Entry, EntryKind, HardState, MemberId, SnapshotMeta,
 };
@@ -154,7 +154,11 @@ impl Rollback {
     }
 
     fn snapshot_meta(&self) -> SnapshotMeta {
-        SnapshotMeta { conf_state: self.view.conf_state(), index: self.view.applied, term: self.view.term }
+        SnapshotMeta {
+            conf_state: conf_state(&self.view.members),
+            index: self.view.applied,
+            term: self.view.term,
+        }
     }
 }
 

@@ -16,7 +16,7 @@ use super::bolt::{Plan, Writer};
 use super::membership::Membership;
 use super::schema::{Auth, BUCKETS, Downgrade, Lease, Pair, RevisionKey, Tables};
 use crate::node::View;
-use etchd_consensus::cluster::{ETCD_CLUSTER_VERSION, major_minor};
+use etchd_consensus::cluster::{ETCD_CLUSTER_VERSION, conf_state, major_minor};
 use etchd_state::apply::alarms::kind;
 use etchd_state::lease::LeaseTable;
 use etchd_stdx::limits::response::BYTES_PER_UNIT;
@@ -227,7 +227,7 @@ impl Pairs {
         let tables = Tables {
             consistent_index: view.applied,
             term: view.term,
-            conf_state: Some(view.conf_state()),
+            conf_state: Some(conf_state(&view.members)),
             storage_version,
             scheduled_compaction: compaction,
             finished_compaction: compaction,

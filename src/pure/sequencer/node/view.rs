@@ -7,7 +7,6 @@ use super::reports::Disk;
 use super::settings::Settings;
 use etchd_consensus::cluster::{Member, RemovedMembers};
 use etchd_consensus::peers::LockRules;
-use etchd_consensus::raft::{ConfState, MemberId};
 use etchd_state::api::responses::AlarmMember;
 use etchd_state::apply::alarms::kind;
 use etchd_state::apply::{Alarms, Applier, Marks};
@@ -95,15 +94,6 @@ impl View {
     /// True for a learner that serves only what etcd's learners serve.
     pub fn refuses_clients(&self) -> bool {
         self.is_learner && !self.serves_as_learner
-    }
-
-    /// The voters and learners.
-    pub fn conf_state(&self) -> ConfState {
-        let ids = |is_learner: bool| {
-            let members = self.members.iter().filter(|member| member.is_learner == is_learner);
-            members.map(|member| MemberId(member.id)).collect()
-        };
-        ConfState { voters: ids(false), learners: ids(true) }
     }
 
     /// The state of a member that does not run, after the entry `applied`.
