@@ -116,10 +116,12 @@ pub fn encode_store(members: &[Member], removed: &[u64], version: &str) -> Vec<u
     let cluster = [
         ("members".to_owned(), folder("/0/members", members.iter().map(member).collect())),
         ("removed_members".to_owned(), folder("/0/removed_members", removed.collect())),
-        ("version".to_owned(), leaf("/0/version".to_owned(), version)),
     ];
+    // etcd 3.5 panics on an empty version, but accepts a missing one.
+    let version =
+        (!version.is_empty()).then(|| ("version".to_owned(), leaf("/0/version".to_owned(), version)));
     let root = [
-        ("0".to_owned(), folder("/0", cluster.into_iter().collect())),
+        ("0".to_owned(), folder("/0", cluster.into_iter().chain(version).collect())),
         ("1".to_owned(), folder("/1", serde_json::Map::new())),
     ];
     json!({ "Root": folder("/", root.into_iter().collect()) }).to_string().into_bytes()
@@ -178,5 +180,6 @@ mod tests {
         let store = decode_store(&encode_store(&members, &[7], "3.7.0")).expect("readable");
         let cluster_version = Some("3.7.0".to_owned());
         assert_eq!(store, Membership { members, removed: vec![7], cluster_version });
+        assert!(!String::from_utf8_lossy(&encode_store(&[], &[], "")).contains("version"));
     }
 }
