@@ -186,7 +186,7 @@ def damage(server):
                 assert "a start would refuse" in verdict and "etcdctl member remove" in verdict and "--export" in verdict, f"{name}: {verdict}"
             os.remove(file)
             shutil.rmtree(data)
-        code, text = run(server, "inspect", whole, "--export", f"{whole}/etchd/saved.db")
+        code, text = run(server, "inspect", whole, "--export", f"{whole}/member/etchd/saved.db")
         assert code == 1 and "inside the data or WAL directory" in text, text
         with servers.Server(server, data=whole):
             code, text = run(server, "inspect", whole, "--export", file)
