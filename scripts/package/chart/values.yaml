@@ -7,6 +7,11 @@ image:
   # For example, [{name: registry}].
   pullSecrets: []
 
+# Resources are named after the release. nameOverride appends a suffix, and fullnameOverride replaces the whole name.
+# An upgrade can't change either.
+nameOverride: ""
+fullnameOverride: ""
+
 # 1, 3 or 5. An upgrade can't change it.
 members: 3
 # Extra flags for each member, such as [--auto-compaction-retention=1h].
@@ -21,6 +26,8 @@ resources:
 shareNodes: false
 nodeSelector: {}
 tolerations: []
+priorityClassName: ""
+podLabels: {}
 clusterDomain: cluster.local
 podSecurityContext:
   runAsNonRoot: true
@@ -30,6 +37,34 @@ podSecurityContext:
   # Without this, every pod startup would make the data directory group-accessible.
   fsGroupChangePolicy: OnRootMismatch
   seccompProfile: {type: RuntimeDefault}
+
+# These apply to member pods only.
+podAnnotations: {}
+extraEnvVars: []
+extraVolumes: []
+extraVolumeMounts: []
+# Must cover the time for which your cluster caches DNS records, or a rolling upgrade can lose quorum.
+readinessDelaySeconds: 30
+
+service:
+  # ClusterIP, NodePort or LoadBalancer.
+  type: ClusterIP
+  # Defaults to NAME-members. It is part of the member URLs, so an upgrade can't change it.
+  headlessName: ""
+
+networkPolicy:
+  # Blocks all ingress to the members, except from the chart's own pods and the sources below.
+  enabled: false
+  # NetworkPolicy `from` entries for ports 2379 and 2381, such as [{podSelector: {matchLabels: {app: shop}}}].
+  clientsFrom: []
+  metricsFrom: []
+
+auth:
+  # An existing Secret with the root password. Setting it enables authentication.
+  secret: ""
+  key: etcd-root-password
+  # An image, with its tag, that has etcd's own etcdctl. Required with `secret`.
+  image: ""
 
 tls:
   # A Secret with tls.crt, tls.key and ca.crt. An upgrade can't turn TLS on or off.

@@ -1,5 +1,29 @@
+{{/*
+`helm upgrade --reuse-values` ignores this chart's values.yaml, so any value added after 0.5.0 may be absent.
+Templates therefore use the nil-safe form (.Values.a).b and repeat the default.
+*/}}
+
+{{/* The PVC names derive from this, so the default must remain the bare release name. */}}
+{{- define "etchd.fullname" }}
+{{- if .Values.fullnameOverride }}{{ .Values.fullnameOverride }}
+{{- else if contains (.Values.nameOverride | default "") .Release.Name }}{{ .Release.Name }}
+{{- else }}{{ .Release.Name }}-{{ .Values.nameOverride }}
+{{- end }}
+{{- end }}
+
+{{- define "etchd.headlessName" }}
+{{- (.Values.service).headlessName | default (print (include "etchd.fullname" .) "-members") }}
+{{- end }}
+
+{{/* The instance is the full name, so that two clusters in one release don't select each other's pods. */}}
 {{- define "etchd.labels" -}}
-app.kubernetes.io/name: etchd, app.kubernetes.io/instance: {{ quote .Release.Name }}
+app.kubernetes.io/name: {{ .Values.nameOverride | default "etchd" | quote }}, app.kubernetes.io/instance: {{ include "etchd.fullname" . | quote }}
+{{- end }}
+
+{{/* Takes (list ROOT COMPONENT). The selector labels win over podLabels. */}}
+{{- define "etchd.podLabels" }}
+{{- $own := printf "{%s, app.kubernetes.io/component: %s}" (include "etchd.labels" (first .)) (last .) | fromYaml }}
+{{- merge $own ((first .).Values.podLabels | default dict) | toJson }}
 {{- end }}
 
 {{- define "etchd.memberLabels" -}}
@@ -8,11 +32,11 @@ app.kubernetes.io/name: etchd, app.kubernetes.io/instance: {{ quote .Release.Nam
 
 {{- define "etchd.scheme" }}{{ if .Values.tls.secret }}https{{ else }}http{{ end }}{{ end }}
 
-{{- define "etchd.domain" }}{{ .Release.Name }}-members.{{ .Release.Namespace }}.svc.{{ .Values.clusterDomain }}{{ end }}
+{{- define "etchd.domain" }}{{ include "etchd.headlessName" . }}.{{ .Release.Namespace }}.svc.{{ .Values.clusterDomain }}{{ end }}
 
 {{- define "etchd.endpoints" }}
 {{- range until (int .Values.members) }}
-{{- if . }},{{ end }}{{ include "etchd.scheme" $ }}://{{ $.Release.Name }}-{{ . }}.{{ include "etchd.domain" $ }}:2379
+{{- if . }},{{ end }}{{ include "etchd.scheme" $ }}://{{ include "etchd.fullname" $ }}-{{ . }}.{{ include "etchd.domain" $ }}:2379
 {{- end }}
 {{- end }}
 
@@ -23,7 +47,7 @@ etchd/addresses: {{ include "etchd.scheme" . }}://*.{{ include "etchd.domain" . 
 {{- end }}
 
 {{- define "etchd.alert" }}
-{{- $metric := printf "etchd_backup_safe_until_timestamp_seconds{namespace=%q,app_kubernetes_io_instance=%q}" .Release.Namespace .Release.Name -}}
+{{- $metric := printf "etchd_backup_safe_until_timestamp_seconds{namespace=%q,app_kubernetes_io_instance=%q}" .Release.Namespace (include "etchd.fullname" .) -}}
 abs(time() - {{ $metric }}) > 60 or absent({{ $metric }})
 {{- end }}
 
@@ -36,6 +60,9 @@ imagePullSecrets: {{ toJson .Values.image.pullSecrets }}
 securityContext: {{ toJson .Values.podSecurityContext }}
 nodeSelector: {{ toJson .Values.nodeSelector }}
 tolerations: {{ toJson .Values.tolerations }}
+{{- with .Values.priorityClassName }}
+priorityClassName: {{ quote . }}
+{{- end }}
 volumes:
   - {name: tmp, emptyDir: {}}
   {{- with .Values.tls.secret }}
@@ -43,12 +70,12 @@ volumes:
   {{- end }}
 {{- end }}
 
-{{/* The same for containers. It ends with `volumeMounts`. */}}
-{{- define "etchd.container" -}}
+{{- define "etchd.image" }}
 {{- $repository := required "set image.repository to the repository that you pushed the image to: see docs/kubernetes.md#install" .Values.image.repository -}}
-image: "{{ $repository }}:{{ .Values.image.tag | default .Chart.AppVersion }}"
-securityContext: {allowPrivilegeEscalation: false, readOnlyRootFilesystem: true, capabilities: {drop: [ALL]}}
-terminationMessagePolicy: FallbackToLogsOnError
+{{ printf "%s:%s" $repository (.Values.image.tag | default .Chart.AppVersion) | quote }}
+{{- end }}
+
+{{- define "etchd.env" -}}
 env:
   - {name: POD, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
   - {name: ETCDCTL_ENDPOINTS, value: {{ include "etchd.endpoints" . | quote }}}
@@ -57,6 +84,23 @@ env:
   - {name: ETCDCTL_CERT, value: /etc/etchd/tls.crt}
   - {name: ETCDCTL_KEY, value: /etc/etchd/tls.key}
   {{- end }}
+{{- end }}
+
+{{/* For the chart's own clients. Members don't get the password, so a missing Secret can't keep them from starting. */}}
+{{- define "etchd.clientEnv" }}
+{{- include "etchd.env" . }}
+  {{- if (.Values.auth).secret }}
+  - {name: ETCDCTL_USER, value: root}
+  - name: ETCDCTL_PASSWORD
+    valueFrom:
+      secretKeyRef: {name: {{ quote .Values.auth.secret }}, key: {{ .Values.auth.key | default "etcd-root-password" | quote }}}
+  {{- end }}
+{{- end }}
+
+{{/* What all containers have in common. It ends with `volumeMounts`, so that a container can add its own. */}}
+{{- define "etchd.container" -}}
+securityContext: {allowPrivilegeEscalation: false, readOnlyRootFilesystem: true, capabilities: {drop: [ALL]}}
+terminationMessagePolicy: FallbackToLogsOnError
 volumeMounts:
   - {name: tmp, mountPath: /var/tmp}
   {{- if .Values.tls.secret }}

@@ -6,14 +6,14 @@
 {{- $labels := printf "{%s, app.kubernetes.io/component: backup}" (include "etchd.labels" $) }}
 apiVersion: apps/v1
 kind: Deployment
-metadata: {name: {{ $.Release.Name }}-backup, labels: {{ $labels }}}
+metadata: {name: {{ include "etchd.fullname" $ }}-backup, labels: {{ $labels }}}
 spec:
   replicas: 1
   # Two encrypting runs at once would leave a state that --keep never removes.
   strategy: {type: Recreate}
   selector: {matchLabels: {{ $labels }}}
   template:
-    metadata: {labels: {{ $labels }}}
+    metadata: {labels: {{ include "etchd.podLabels" (list $ "backup") }}}
     spec:
       {{- include "etchd.pod" $ | nindent 6 }}
         {{- with .claim }}
@@ -21,6 +21,8 @@ spec:
         {{- end }}
       containers:
         - name: backup
+          image: {{ include "etchd.image" $ }}
+          {{- include "etchd.clientEnv" $ | nindent 10 }}
           {{- include "etchd.container" $ | nindent 10 }}
             {{- if .claim }}
             - {name: backups, mountPath: /backups}
@@ -31,7 +33,7 @@ spec:
             - {{ print "--to=" .to | quote }}
             - --listen-metrics-urls=http://0.0.0.0:2382
             {{- with .keep }}
-            - --keep={{ . }}
+            - {{ print "--keep=" . | quote }}
             {{- end }}
             {{- range .flags }}
             - {{ quote . }}

@@ -4,7 +4,8 @@ cluster it could then found an empty one, or vote although it has forgotten what
 settings, NAME-new, count only until all members have served. Then NAME-formed hides them behind a list without
 any member, with which only a member that has data can start. NAME-join is made by hand, to let a new one in.
 */}}
-{{- $formed := lookup "v1" "ConfigMap" .Release.Namespace (print .Release.Name "-formed") }}
+{{- $name := include "etchd.fullname" . }}
+{{- $formed := lookup "v1" "ConfigMap" .Release.Namespace (print $name "-formed") }}
 {{- range $key, $wanted := include "etchd.fixed" . | fromYaml }}
 {{- $present := dig "metadata" "annotations" $key $wanted $formed }}
 {{- if ne $present $wanted }}
@@ -13,12 +14,12 @@ any member, with which only a member that has data can start. NAME-join is made 
 {{- end }}
 {{- $peers := list }}
 {{- range until (int .Values.members) }}
-{{- $pod := printf "%s-%d" $.Release.Name . }}
+{{- $pod := printf "%s-%d" $name . }}
 {{- $peers = append $peers (printf "%s=%s://%s.%s:2380" $pod (include "etchd.scheme" $) $pod (include "etchd.domain" $)) }}
 {{- end }}
 apiVersion: v1
 kind: ConfigMap
-metadata: {name: {{ .Release.Name }}-new, labels: { {{ include "etchd.labels" . }} }}
+metadata: {name: {{ $name }}-new, labels: { {{ include "etchd.labels" . }} }}
 data:
   ETCD_INITIAL_CLUSTER: {{ join "," $peers }}
 {{- if not $formed }}
@@ -26,7 +27,7 @@ data:
 apiVersion: batch/v1
 kind: Job
 metadata:
-  name: {{ .Release.Name }}-wait
+  name: {{ $name }}-wait
   labels: { {{ include "etchd.labels" . }} }
   annotations:
     helm.sh/hook: post-install,post-upgrade
@@ -34,11 +35,14 @@ metadata:
 spec:
   backoffLimit: 20
   template:
+    metadata: {labels: {{ include "etchd.podLabels" (list . "wait") }}}
     spec:
       restartPolicy: OnFailure
       {{- include "etchd.pod" . | nindent 6 }}
       containers:
         - name: wait
+          image: {{ include "etchd.image" . }}
+          {{- include "etchd.clientEnv" . | nindent 10 }}
           {{- include "etchd.container" . | nindent 10 }}
           command: [etcdctl, endpoint, health]
           resources: {{ toJson .Values.resources }}
@@ -47,7 +51,7 @@ spec:
 apiVersion: v1
 kind: ConfigMap
 metadata:
-  name: {{ .Release.Name }}-formed
+  name: {{ $name }}-formed
   labels: { {{ include "etchd.labels" . }} }
   annotations:
     helm.sh/hook: post-install,post-upgrade

@@ -1,24 +1,36 @@
 {{- if not (has (toString .Values.members) (list "1" "3" "5")) }}
 {{- fail "members must be 1, 3 or 5" }}
 {{- end }}
-{{- if gt (len .Release.Name) 52 }}
-{{- fail "the release name must be at most 52 characters, or Kubernetes can't label the pods" }}
+{{- $name := include "etchd.fullname" . }}
+{{- if gt (len $name) 52 }}
+{{- fail "the release name, including any name override, must be at most 52 characters, or Kubernetes can't label the pods" }}
 {{- end }}
 {{- $labels := include "etchd.memberLabels" . }}
 {{- $scheme := include "etchd.scheme" . }}
+{{- $hasPeers := gt (int .Values.members) 1 }}
 apiVersion: apps/v1
 kind: StatefulSet
-metadata: {name: {{ quote .Release.Name }}, labels: {{ $labels }}}
+metadata:
+  name: {{ quote $name }}
+  labels: {{ $labels }}
+  annotations: {etchd/chart: {{ dir .Template.BasePath | quote }}}
 spec:
   replicas: {{ .Values.members }}
-  serviceName: {{ .Release.Name }}-members
+  serviceName: {{ include "etchd.headlessName" . | quote }}
   # No member is ready without a quorum, so all start at once. An upgrade still takes one after the other.
   podManagementPolicy: Parallel
   selector: {matchLabels: {{ $labels }}}
   template:
-    metadata: {labels: {{ $labels }}}
+    metadata:
+      labels: {{ include "etchd.podLabels" (list . "member") }}
+      {{- with .Values.podAnnotations }}
+      annotations: {{ toJson . }}
+      {{- end }}
     spec:
       {{- include "etchd.pod" . | nindent 6 }}
+        {{- range .Values.extraVolumes }}
+        - {{ toJson . }}
+        {{- end }}
       {{- if not .Values.shareNodes }}
       affinity:
         podAntiAffinity:
@@ -32,8 +44,16 @@ spec:
           labelSelector: {matchLabels: {{ $labels }}}
       containers:
         - name: etchd
+          image: {{ include "etchd.image" . }}
+          {{- include "etchd.env" . | nindent 10 }}
+            {{- range .Values.extraEnvVars }}
+            - {{ toJson . }}
+            {{- end }}
           {{- include "etchd.container" . | nindent 10 }}
             - {name: data, mountPath: /var/lib/etcd}
+            {{- range .Values.extraVolumeMounts }}
+            - {{ toJson . }}
+            {{- end }}
           command:
             - etchd
             - --name=$(POD)
@@ -52,7 +72,7 @@ spec:
             - --{{ . }}client-cert-auth
             {{- end }}
             # A member is known by its common name, because DNS learns the address of a new pod late.
-            - "--peer-cert-allowed-cn={{ required "tls.commonName must not be empty" .Values.tls.commonName }}"
+            - {{ required "tls.commonName must not be empty" .Values.tls.commonName | print "--peer-cert-allowed-cn=" | quote }}
             - --peer-skip-client-san-verification
             {{- end }}
             {{- range .Values.flags }}
@@ -60,16 +80,28 @@ spec:
             {{- end }}
           # The last of these that exists says what a member without data does: see bootstrap.yaml.
           envFrom:
-            - configMapRef: {name: {{ .Release.Name }}-new}
-            - configMapRef: {name: {{ .Release.Name }}-formed, optional: true}
-            - configMapRef: {name: {{ .Release.Name }}-join, optional: true}
+            - configMapRef: {name: {{ $name }}-new}
+            - configMapRef: {name: {{ $name }}-formed, optional: true}
+            - configMapRef: {name: {{ $name }}-join, optional: true}
           ports:
             - {name: client, containerPort: 2379}
             - {name: peer, containerPort: 2380}
             - {name: metrics, containerPort: 2381}
           # /livez also succeeds while the data is read, and without a quorum. A restart would help in neither case.
           livenessProbe: {httpGet: {port: metrics, path: /livez}, timeoutSeconds: 10, failureThreshold: 8}
-          readinessProbe: {httpGet: {port: metrics, path: /readyz}, timeoutSeconds: 5, periodSeconds: 5}
+          readinessProbe:
+            httpGet: {port: metrics, path: /readyz}
+            timeoutSeconds: 5
+            periodSeconds: 5
+            {{- if $hasPeers }}
+            # Peers can't dial a new pod until its old address has expired from DNS caches, so a rollout must wait.
+            # Unlike minReadySeconds, this also holds back node drains.
+            initialDelaySeconds: {{ hasKey .Values "readinessDelaySeconds" | ternary .Values.readinessDelaySeconds 30 | int }}
+            {{- end }}
+          {{- if and $hasPeers (semverCompare ">=1.30-0" .Capabilities.KubeVersion.Version) }}
+          # Keep serving until kube-proxy has stopped routing new connections here.
+          lifecycle: {preStop: {sleep: {seconds: 5}}}
+          {{- end }}
           resources: {{ toJson .Values.resources }}
   volumeClaimTemplates:
     - metadata:
@@ -85,14 +117,15 @@ spec:
 ---
 apiVersion: v1
 kind: Service
-metadata: {name: {{ quote .Release.Name }}, labels: {{ $labels }}}
+metadata: {name: {{ quote $name }}, labels: {{ $labels }}}
 spec:
+  type: {{ (.Values.service).type | default "ClusterIP" | quote }}
   selector: {{ $labels }}
   ports: [{name: client, port: 2379}]
 ---
 apiVersion: v1
 kind: Service
-metadata: {name: {{ .Release.Name }}-members, labels: {{ $labels }}}
+metadata: {name: {{ include "etchd.headlessName" . | quote }}, labels: {{ $labels }}}
 spec:
   clusterIP: None
   # The members have to find each other before they can be ready.
@@ -102,7 +135,7 @@ spec:
 ---
 apiVersion: policy/v1
 kind: PodDisruptionBudget
-metadata: {name: {{ quote .Release.Name }}, labels: {{ $labels }}}
+metadata: {name: {{ quote $name }}, labels: {{ $labels }}}
 spec:
   maxUnavailable: 1
   selector: {matchLabels: {{ $labels }}}

@@ -1,14 +1,15 @@
 {{- if .Values.metrics.operator }}
+{{- $name := include "etchd.fullname" . }}
 apiVersion: monitoring.coreos.com/v1
 kind: PodMonitor
-metadata: {name: {{ quote .Release.Name }}, labels: {{ toJson .Values.metrics.labels }}}
+metadata: {name: {{ quote $name }}, labels: {{ toJson .Values.metrics.labels }}}
 spec:
   selector: {matchLabels: { {{ include "etchd.labels" . }} }}
   podTargetLabels: [app.kubernetes.io/instance]
   podMetricsEndpoints:
     # The alerts of etcd take each job with "etcd" in its name for the members of one cluster.
     - port: metrics
-      relabelings: [{targetLabel: job, replacement: etcd/{{ .Release.Namespace }}/{{ .Release.Name }}}]
+      relabelings: [{targetLabel: job, replacement: etcd/{{ .Release.Namespace }}/{{ $name }}}]
     - port: backup-metrics
       # The age of a sample counts towards the 60 seconds of the alert.
       interval: 15s
@@ -17,7 +18,7 @@ spec:
 ---
 apiVersion: monitoring.coreos.com/v1
 kind: PrometheusRule
-metadata: {name: {{ .Release.Name }}-backup, labels: {{ toJson .Values.metrics.labels }}}
+metadata: {name: {{ $name }}-backup, labels: {{ toJson .Values.metrics.labels }}}
 spec:
   groups:
     - name: etchd-backup
@@ -28,7 +29,7 @@ spec:
           for: 1m
           labels: {severity: critical}
           annotations:
-            summary: There is no up-to-date, restorable backup of {{ .Release.Namespace }}/{{ .Release.Name }}.
-            description: Check the logs of the {{ .Release.Name }}-backup Deployment for the cause.
+            summary: There is no up-to-date, restorable backup of {{ .Release.Namespace }}/{{ $name }}.
+            description: Check the logs of the {{ $name }}-backup Deployment for the cause.
 {{- end }}
 {{- end }}
