@@ -8,97 +8,12 @@ The API server, its controllers and the scheduler are real. harness/nodes.py sta
 
 import itertools
 import json
-import os
-import re
-import shutil
-import subprocess
-import textwrap
-import time
 from concurrent.futures import ThreadPoolExecutor
 
 from harness import images, servers
-from harness.backups import own_environment, read, until, write
-from harness.certificates import Authority
-from harness.control_plane import ControlPlane
-from harness.nodes import CORE, Nodes, page
-
-MANUAL = read(f"{servers.ROOT}/docs/kubernetes.md").decode()
-CONTROLLERS = (
-    "statefulset,deployment,replicaset,job,disruption,endpointslice,serviceaccount,garbagecollector,"
-    "persistentvolume-binder,pvc-protection"
-)
-CHART = "etchd share/etchd/chart --set image.repository=localhost/etchd"
-UPGRADE = "helm upgrade etchd share/etchd/chart --reset-then-reuse-values"
-ROLLOUT = "kubectl rollout status statefulset/etchd"
-
-
-def blocks(heading):
-    """Returns the blocks of code under a heading of the manual."""
-    section = MANUAL.split(f"# {heading}\n")[1].partition("\n#")[0]
-    return [textwrap.dedent(block) for block in re.findall(r"(?:^    .*\n)+", section, re.MULTILINE)]
-
-
-class User:
-    """A user with a shell in the unpacked tarball."""
-
-    def __init__(self, nodes, config):
-        self.nodes = nodes
-        self.folder = nodes.image.folder
-        self.keys = set()
-        self.environment = own_environment(HOME=self.folder, KUBECONFIG=config, IMAGE=images.NAME)
-        self.environment["PATH"] = f"{servers.ORACLES}/helm/bin:{servers.ORACLES}/bin:{os.environ['PATH']}"
-
-    def attempt(self, script):
-        return subprocess.run(
-            ["bash", "-ec", script], cwd=self.nodes.image.tree, env=self.environment, capture_output=True, text=True,
-            timeout=240, check=False,
-        )
-
-    def run(self, script):
-        done = self.attempt(script)
-        assert done.returncode == 0, f"{script}\n{done.stdout}{done.stderr}"
-        return done.stdout
-
-    def is_refused(self, script, reason):
-        done = self.attempt(script)
-        assert done.returncode and reason in done.stderr, f"{script}\n{done.stdout}{done.stderr}"
-
-    def get(self, what):
-        return json.loads(self.run(f"kubectl get {what} --output=json"))
-
-    def pods(self, component):
-        return self.get(f"pods --selector=app.kubernetes.io/component={component}")["items"]
-
-    def talk_to(self, *numbers, scheme="https"):
-        urls = [f"{scheme}://etchd-{number}.etchd-members.default.svc.cluster.local:2379" for number in numbers]
-        self.environment["ETCDCTL_ENDPOINTS"] = ",".join(urls)
-
-    def follow(self, heading, pod):
-        # Members refuse a change until they have been connected for five seconds.
-        time.sleep(6)
-        self.run(f"POD={pod}\n{blocks(heading)[0]}")
-
-    def check_members(self, count):
-        """Checks that there are so many voters, and that each has all acknowledged keys."""
-        self.run(ROLLOUT)
-        members = json.loads(self.run("etcdctl member list --write-out=json"))["members"]
-        assert len(members) == count and not any(member.get("isLearner") for member in members), members
-        for member in members:
-            found = self.run(f"ETCDCTL_ENDPOINTS={member['clientURLs'][0]} etcdctl get --prefix key --keys-only")
-            assert self.keys <= set(found.split()), f"{member} lacks keys"
-
-    def lose_volumes(self, *pods):
-        for pod in pods:
-            write(f"{self.folder}/{pod}.out", b"")
-        self.run("kubectl delete " + " ".join(f"pvc/data-{pod} pod/{pod}" for pod in pods))
-        for pod in pods:
-            log = f"{self.folder}/{pod}.out"
-            # The second refusal shows that the first start has left nothing that counts as data.
-            until(f"{pod} to refuse", lambda log=log: read(log).count(b"couldn't find local name") >= 2)
-
-
-def fetch(pod, port, path):
-    return page(pod["status"]["podIP"], pod["spec"]["containers"][0], port, path)
+from harness.backups import read, until
+from harness.helm import CHART, MANUAL, ROLLOUT, UPGRADE, blocks, fetch, install_command, run_scenarios
+from harness.nodes import CORE
 
 
 def wrong_values(user):
@@ -122,7 +37,7 @@ def one_member(user):
     user.run(f"helm install {CHART},members=1; {ROLLOUT}")
     until("the old data", lambda: user.attempt("etcdctl get kept").stdout == "kept\nyes\n")
     user.lose_volumes("etchd-0")
-    user.run(f"helm uninstall etchd; {blocks('Uninstall')[0]}")
+    user.uninstall()
 
 
 def too_few_nodes(user):
@@ -131,10 +46,20 @@ def too_few_nodes(user):
     assert sum("nodeName" in pod["spec"] for pod in user.pods("member")) == 2
     user.run(f"kubectl uncordon node2; helm upgrade {CHART}; kubectl get configmap etchd-formed")
     user.check_members(3)
-    user.run(f"helm uninstall etchd; {blocks('Uninstall')[0]}")
+    user.uninstall()
     user.run(f"helm install {CHART},members=5,shareNodes=true")
     user.check_members(5)
     user.run(f"kubectl uncordon node3 node4; helm uninstall etchd; {blocks('Uninstall')[0]}")
+
+
+def failed_install(user):
+    uninstall = blocks("Install")[1]
+    user.is_refused(install_command("flags={--no-such-flag} --timeout=10s"), "not ready")
+    user.run(uninstall + install_command("members=3"))
+    user.check_members(3)
+    # The cluster has formed, so no hook waits for the pods of a reinstall.
+    user.is_refused(uninstall + install_command("nodeSelector.disk=missing --timeout=10s"), "not ready")
+    user.uninstall()
 
 
 def three_members_with_tls(user):
@@ -148,14 +73,8 @@ def three_members_with_tls(user):
             "names": {"kind": kind, "plural": plural},
             "versions": [{"name": "v1", "served": True, "storage": True, "schema": schema}],
         })
-    claim = {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}}
-    plane.create(f"{CORE}/persistentvolumeclaims", "backups", spec=claim)
-    authority = Authority(user.folder, "authority")
-    names, make_secret = blocks("TLS")
-    files = [*authority.issue("etcd-member", names), authority.certificate]
-    for file, name in zip(files, ("tls.crt", "tls.key", "ca.crt"), strict=True):
-        shutil.copy(file, f"{user.nodes.image.tree}/{name}")
-    user.run(make_secret)
+    user.create_backup_claim()
+    authority = user.create_tls_secret()
     user.run("kubectl create secret generic backup --from-literal=ETCDCTL_USER=root:secret")
     user.run(f"helm install {CHART},tls.secret=etchd-tls,metrics.operator=true")
     user.talk_to(0, 1, 2)
@@ -204,9 +123,7 @@ def metrics_and_alert(user):
     (rule,) = user.get("prometheusrule etchd-backup")["spec"]["groups"][0]["rules"]
     alert = rule["expr"].replace('{namespace="default",app_kubernetes_io_instance="etchd"}', "")
     assert f"    {alert}\n" in read(f"{servers.ROOT}/docs/continuous-backup.md").decode(), alert
-    sample = re.compile(r"^etchd_backup_safe_until_timestamp_seconds (.*)", re.MULTILINE)
-    now = time.time()
-    until("a current backup", lambda: float(sample.search(fetch(backup, of_backup["port"], "/metrics"))[1]) > now)
+    user.await_backup(of_backup["port"])
     assert user.get("deployment etchd-backup")["spec"]["strategy"]["type"] == "Recreate"
 
 
@@ -258,29 +175,10 @@ def five_members_and_back(user):
 
 # Each scene goes on with what the one before it has left.
 SCENES = (
-    wrong_values, one_member, too_few_nodes, three_members_with_tls, refused_changes, rolling_upgrade,
+    wrong_values, one_member, too_few_nodes, failed_install, three_members_with_tls, refused_changes, rolling_upgrade,
     metrics_and_alert, lost_volume, lost_quorum, restored_backup, five_members_and_back,
 )
 
 
-def main():
-    flags = images.programs(__doc__)
-    images.isolate()
-    with images.folder_with_logs() as folder:
-        image = images.Image(folder, flags)
-        with (
-            servers.Server(f"{image.tree}/bin/etchd") as store,
-            ControlPlane(folder, f"http://{store.endpoint}", "/registry", protects_volumes=True) as plane,
-        ):
-            plane.await_status(200, CORE)
-            with plane.controller(CONTROLLERS), plane.scheduler(), Nodes(plane, image, 5) as nodes:
-                user = User(nodes, plane.config)
-                user.run("kubectl label namespace default pod-security.kubernetes.io/enforce=restricted")
-                for scene in SCENES:
-                    start = time.monotonic()
-                    scene(user)
-                    print(f"chart: {scene.__name__} passed in {time.monotonic() - start:.0f} s", flush=True)
-
-
 if __name__ == "__main__":
-    main()
+    run_scenarios(__doc__, SCENES)

@@ -1,4 +1,4 @@
-"""Runs the released kube-apiserver, with its controllers and its scheduler. All use only loopback."""
+"""Runs the released kube-apiserver, with its controllers and its scheduler. By default, all use only loopback."""
 
 import base64
 import contextlib
@@ -18,9 +18,10 @@ PROGRAMS = os.path.join(servers.ORACLES, "control-plane", "bin")
 class ControlPlane(contextlib.ExitStack):
     """It has the users `admin`, who may do everything, and `guest`. Secrets and persistent volumes are encrypted."""
 
-    def __init__(self, folder, url, prefix, protects_volumes=False):
+    def __init__(self, folder, url, prefix, protects_volumes=False, address="127.0.0.1"):
         super().__init__()
         self.folder, self.port = folder, servers.free_port()
+        self.address = address
         self.tokens = {user: os.urandom(16).hex() for user in ("admin", "guest")}
         self.authority, key = f"{folder}/apiserver.crt", f"{folder}/accounts.key"
         subprocess.run(["openssl", "genrsa", "-out", key, "2048"], capture_output=True, check=True)
@@ -32,11 +33,11 @@ class ControlPlane(contextlib.ExitStack):
         )
         self.process = self.enter_context(self.running(
             "kube-apiserver", f"--etcd-servers={url}", f"--etcd-prefix={prefix}", f"--cert-dir={folder}",
-            "--bind-address=127.0.0.1", "--advertise-address=127.0.0.1", "--endpoint-reconciler-type=none",
+            f"--bind-address={address}", f"--advertise-address={address}", "--endpoint-reconciler-type=none",
             f"--secure-port={self.port}", "--permit-address-sharing", "--service-cluster-ip-range=10.0.0.0/24",
             f"--token-auth-file={folder}/tokens", "--authorization-mode=RBAC", "--service-account-issuer=test",
             f"--service-account-key-file={key}", f"--service-account-signing-key-file={key}",
-            f"--encryption-provider-config={encryption}",
+            f"--encryption-provider-config={encryption}", "--kubelet-preferred-address-types=InternalIP",
             *(() if protects_volumes else ("--disable-admission-plugins=StorageObjectInUseProtection",)),
         ))
 
@@ -60,7 +61,7 @@ class ControlPlane(contextlib.ExitStack):
     @functools.cached_property
     def config(self):
         """The file with which a program of Kubernetes acts as `admin`."""
-        cluster = {"server": f"https://127.0.0.1:{self.port}", "certificate-authority": self.authority}
+        cluster = {"server": f"https://{self.address}:{self.port}", "certificate-authority": self.authority}
         return self.file(
             "Config", apiVersion="v1", clusters=[{"name": "test", "cluster": cluster}],
             users=[{"name": "admin", "user": {"token": self.tokens["admin"]}}],
@@ -77,7 +78,7 @@ class ControlPlane(contextlib.ExitStack):
 
     def connect(self):
         context = ssl.create_default_context(cafile=self.authority)
-        return http.client.HTTPSConnection("127.0.0.1", self.port, context=context, timeout=30)
+        return http.client.HTTPSConnection(self.address, self.port, context=context, timeout=30)
 
     def ask(self, method, path, body=None, user="admin"):
         """Returns the status and the body of an answer. The status is 0 if there is none."""

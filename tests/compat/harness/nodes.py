@@ -5,6 +5,7 @@ gets a network namespace with a new address, and its containers run with runc.
 """
 
 import base64
+import collections
 import contextlib
 import json
 import os
@@ -14,11 +15,13 @@ import time
 import urllib.request
 from concurrent.futures import ThreadPoolExecutor
 
-from harness import images
-from harness.backups import write
+from harness import images, servers
+from harness.backups import until, write
 from harness.client import run
 
 CORE = "/api/v1/namespaces/default"
+# Stands in for etcd's own image.
+ETCD_IMAGE = "localhost/etcd:upstream"
 
 
 def page(address, container, port, path):
@@ -38,7 +41,12 @@ class Nodes(contextlib.ExitStack):
         self.plane = plane
         self.image = image
         self.hosts = f"{image.folder}/hosts"
+        # Every image is the release's, with these mounts on top.
+        self.images = {images.NAME: [], ETCD_IMAGE: [images.bind(f"{servers.ORACLES}/bin", "/usr/local/bin", True)]}
         self.wanted = set()
+        # If set, names resolve as they did this many seconds ago, and pods honour their readiness and preStop delays.
+        self.dns_lag = 0
+        self.dns_history = collections.deque()
         self.ending = threading.Event()
         write(self.hosts, b"")
         run("mount", "--bind", self.hosts, "/etc/hosts")
@@ -52,7 +60,7 @@ class Nodes(contextlib.ExitStack):
             node["metadata"]["labels"] = {"kubernetes.io/hostname": f"node{number}"}
             node["spec"]["taints"] = []
             assert plane.ask("PUT", path, node)[0] == 200
-        for number in range(30):
+        for number in range(40):
             plane.create("/api/v1/persistentvolumes", f"volume{number}", spec={
                 "capacity": {"storage": "8Gi"},
                 "accessModes": ["ReadWriteOnce"],
@@ -91,6 +99,10 @@ class Nodes(contextlib.ExitStack):
             if "hostname" in endpoint:
                 name = f"{endpoint['hostname']}.{name}.cluster.local"
             lines.append(f"{endpoint['addresses'][0]} {name}")
+        self.dns_history.append((now := time.monotonic(), lines))
+        while self.dns_history[0][0] < now - self.dns_lag:
+            self.dns_history.popleft()
+        _, lines = self.dns_history[0]
         # The file is mounted, so it can't be replaced. With a fixed length no reader finds it empty.
         with open(self.hosts, "r+", encoding="utf-8") as file:
             file.write("\n".join(lines).ljust(4096, "\n"))
@@ -104,6 +116,7 @@ class Pod:
         self.nodes = nodes
         self.plane = nodes.plane
         self.spec = pod["spec"]
+        self.metadata = pod["metadata"]
         self.name = pod["metadata"]["name"]
         self.uid = pod["metadata"]["uid"]
         self.path = f"{CORE}/pods/{self.name}"
@@ -125,7 +138,11 @@ class Pod:
         containers = [*self.spec.get("initContainers", ()), main]
         policy = self.spec["restartPolicy"]
         while self.is_wanted():
-            succeeded = all(self.run_container(container, volumes) == 0 for container in containers)
+            succeeded = self.run_container(containers[0], volumes) == 0
+            if succeeded and containers[0] is not main:
+                # A kubelet never reruns an init container that has succeeded.
+                del containers[0]
+                continue
             if policy == "Never" or (policy == "OnFailure" and succeeded):
                 self.report("Succeeded" if succeeded else "Failed", ready=False)
                 break
@@ -164,16 +181,20 @@ class Pod:
             if status != 404 or not source["configMapRef"].get("optional"):
                 found.update(json.loads(body)["data"])
         for variable in container.get("env", ()):
-            assert "value" in variable or variable["valueFrom"]["fieldRef"]["fieldPath"] == "metadata.name"
-            found[variable["name"]] = variable.get("value", self.name)
+            found[variable["name"]] = variable["value"] if "value" in variable else self.resolve(variable["valueFrom"])
         return found
+
+    def resolve(self, source):
+        if reference := source.get("secretKeyRef"):
+            return self.secret(reference["name"])[reference["key"]]
+        field, key = re.fullmatch(r"metadata\.(\w+)(?:\['(.*)'\])?", source["fieldRef"]["fieldPath"]).groups()
+        return self.metadata[field][key] if key else self.metadata[field]
 
     def run_container(self, container, volumes):
         """Returns the exit code."""
-        assert container["image"] == images.NAME, container["image"]
         variables = self.variables(container)
         context = self.spec["securityContext"]
-        mounts = [
+        mounts = self.nodes.images[container["image"]] + [
             images.bind(volumes[mount["name"]], mount["mountPath"], mount.get("readOnly"))
             for mount in container["volumeMounts"]
         ]
@@ -187,10 +208,14 @@ class Pod:
             network=f"/run/netns/{self.network}",
             read_only=container["securityContext"].get("readOnlyRootFilesystem", False),
         ) as process:
+            delayed = container if self.nodes.dns_lag else {}
+            first_probe = time.monotonic() + delayed.get("readinessProbe", {}).get("initialDelaySeconds", 0)
             while self.is_wanted() and process.poll() is None:
                 ready = not probe or page(self.address, container, probe["port"], probe["path"]) is not None
-                self.report("Running", ready)
+                self.report("Running", ready and time.monotonic() >= first_probe)
                 time.sleep(0.5)
+            if "lifecycle" in delayed and process.poll() is None:
+                time.sleep(delayed["lifecycle"]["preStop"]["sleep"]["seconds"])
         return process.returncode
 
     def report(self, phase, ready):
@@ -201,4 +226,6 @@ class Pod:
         conditions = [{"type": "PodScheduled", "status": "True"}, {"type": "Ready", "status": str(ready)}]
         pod["status"].update(phase=phase, podIP=self.address, conditions=conditions)
         status, answer = self.plane.ask("PUT", f"{self.path}/status", pod)
-        assert status == 200 or not self.is_wanted(), answer
+        # A controller may delete the pod between the read and the write, before `follow` has noticed.
+        if status != 200:
+            until(f"the deletion of {self.name} to explain {answer}", lambda: not self.is_wanted())

@@ -3,6 +3,9 @@ image: {{ required "set auth.image to an image with etcd's own etcdctl: see docs
 {{- /* With the members' requests, these pods might not fit next to the members. */}}
 resources: {requests: {cpu: 100m, memory: 64Mi}, limits: {cpu: 1, memory: 256Mi}}
 {{ include "etchd.clientEnv" . }}
+  # The default of two seconds includes the login's bcrypt check, which takes longer on a busy node.
+  - {name: ETCDCTL_DIAL_TIMEOUT, value: 30s}
+  - {name: ETCDCTL_COMMAND_TIMEOUT, value: 30s}
 {{ include "etchd.container" . }}
 {{- end }}
 

@@ -1,0 +1,113 @@
+#!/usr/bin/env python3
+"""Moves installations of chart 0.5.0 and of Bitnami's layout to the current Helm chart, on chart.py's cluster.
+
+Usage: chart_migration.py --server PATH --bench PATH --backup PATH
+"""
+
+import json
+import os
+
+from harness import images, servers
+from harness.backups import read, until, write
+from harness.helm import blocks, fetch, run_scenarios
+from harness.nodes import ETCD_IMAGE
+
+RELEASE_0_5 = "5da1fb6c6892"
+GUIDE = read(f"{servers.ROOT}/docs/helm-from-bitnami.md").decode().replace("REGISTRY", "localhost")
+
+
+def identities(user):
+    """Returns what an upgrade must preserve. A recreated object would have a new UID."""
+    return {
+        (it["kind"], it["metadata"]["name"]): (it["metadata"]["uid"], it.get("spec", {}).get("selector"))
+        for it in user.get("statefulset,deployment,service,pdb,configmap,pvc")["items"]
+    }
+
+
+def from_chart_0_5(user):
+    # Only the chart is old here. upgrade.py tests the old server's data.
+    user.nodes.images["localhost/etchd:0.5.0"] = []
+    user.run(f"git -C '{servers.ROOT}' archive --prefix=old/ {RELEASE_0_5}:scripts/package/chart | tar -x -C ~")
+    user.create_backup_claim()
+    user.talk_to(0, 1, 2, scheme="http")
+    user.run("helm install etchd ~/old --set image.repository=localhost/etchd,backup.to=/backups,backup.claim=backups")
+    before = identities(user)
+    for flag in ("--reuse-values", "--reset-then-reuse-values"):
+        user.check_members(3)
+        user.put(f"key{flag}")
+        upgrade = f"helm upgrade etchd share/etchd/chart {flag}"
+        user.is_refused(f"{upgrade} --set fullnameOverride=other", "can't change nameOverride or fullnameOverride")
+        user.run(upgrade)
+        user.check_members(3)
+        user.await_backup()
+        assert identities(user) == before
+        for pod in user.pods("member"):
+            (member,) = pod["spec"]["containers"]
+            assert (member["image"], member["readinessProbe"].get("initialDelaySeconds")) == (images.NAME, 30)
+        user.run("helm rollback etchd 1")
+    user.check_members(3)
+    # With --reuse-values, the siblings of a newly set value are absent too.
+    user.run(f"PASSWORD=hunter2\n{blocks('Authentication')[0]}")
+    values = f"auth.secret=etchd-root,auth.image={ETCD_IMAGE},networkPolicy.enabled=true,service.type=NodePort"
+    user.run(f"helm upgrade etchd share/etchd/chart --reuse-values --set {values} --wait")
+    user.is_refused("etcdctl get key", "user name is empty")
+    user.uninstall()
+
+
+def cluster_state(user):
+    members = json.loads(user.run("etcdctl member list --write-out=json"))
+    keys = json.loads(user.run("etcdctl get --prefix key --write-out=json"))["kvs"]
+    return members["header"]["cluster_id"], members["members"], keys, user.run("etcdctl lease list; etcdctl user list")
+
+
+def adopt(user, release, count):
+    name = f"{release}-etcd"
+    user.nodes.images["localhost/etcd:3.6"] = [images.bind(f"{servers.ORACLES}/etcd-3.6.18", "/usr/local/bin", True)]
+    user.environment.update(RELEASE=release, NAME=name, MEMBERS=str(count), ETCDCTL_IMAGE=ETCD_IMAGE)
+    user.environment.update(ETCDCTL_ENDPOINTS=f"http://{name}.default.svc:2379", ETCDCTL_USER="root:hunter2")
+    old = f"helm upgrade --install {release} '{servers.ROOT}/tests/compat/bitnami-layout' --set replicaCount={count} --wait"
+    check = blocks("Prepare the old release", GUIDE)[0]
+    user.run(f"{old} --set removeMemberOnContainerTermination=true")
+    assert "prestop" in user.run(check)
+    user.run(old)
+    assert not user.run(check).strip()
+    until("etcd's Service", lambda: not user.attempt("etcdctl endpoint health").returncode)
+    user.run("etcdctl user add root:hunter2; etcdctl user add app:app; etcdctl auth enable")
+    user.run("etcdctl put key-leased value --lease=$(etcdctl lease grant 3000 | cut -d ' ' -f 2)")
+    user.keys = {"key-leased"}
+    before = cluster_state(user)
+    for number in range(count):
+        # Bitnami's scripts keep these files next to etcd's data.
+        for file in ("member_id", "new_member_envs"):
+            path = f"{user.nodes.folder_of(f'data-{name}-{number}')}/data/{file}"
+            write(path, b"1\n")
+            os.chown(path, 1001, 1001)
+
+    uninstall, install, relabel = blocks("Switch charts", GUIDE)
+    user.run(uninstall)
+    user.is_refused(f"{install.strip()} --set service.headlessName=", "set service.headlessName")
+    user.is_refused(f"MEMBERS={count + 2}\n{install}", "set members to the old cluster's size")
+    user.run(install + relabel)
+    assert cluster_state(user) == before
+    user.is_refused("env -u ETCDCTL_USER etcdctl get key", "user name is empty")
+    user.put("key-adopted")
+    user.check_members(count, name)
+    pod = user.get(f"pod {name}-0")
+    assert "\netchd_" in fetch(pod, "metrics", "/metrics")
+    assert json.loads(fetch(pod, "client", "/version"))["etcdcluster"] == "3.6.0"
+    user.run(f"helm uninstall {release}; {blocks('Uninstall')[0].replace('instance=etchd', f'instance={name}')}")
+    assert name not in user.run("kubectl get pvc")
+
+
+def three_bitnami_members(user):
+    adopt(user, "shop", 3)
+
+
+def one_bitnami_member(user):
+    adopt(user, "small", 1)
+
+
+SCENARIOS = (from_chart_0_5, three_bitnami_members, one_bitnami_member)
+
+if __name__ == "__main__":
+    run_scenarios(__doc__, SCENARIOS)
