@@ -51,9 +51,10 @@ def upgrade_under_load(user):
     tls = ssl.create_default_context(cafile=user.environment["ETCDCTL_CACERT"])
     tls.load_cert_chain(user.environment["ETCDCTL_CERT"], user.environment["ETCDCTL_KEY"])
     values = "flags={--auto-compaction-retention=1h}"
-    pause, outcomes = upgrade_while_writing(user, values, lambda: "etchd.default.svc", tls)
+    # Each put costs a TLS handshake, so a higher rate can saturate the emulated CPU.
+    pause, outcomes = upgrade_while_writing(user, values, lambda: "etchd.default.svc", tls, interval=2)
     check_pacing(user)
-    assert outcomes[200] > 50
+    assert outcomes[200] > 30
     # Starting a container can occupy the guest's only CPU for seconds.
     assert servers.in_time(pause < 10), "the cluster lost quorum"
     assert servers.in_time("ConnectionRefusedError" not in outcomes), "the Service routed to a stopped member"

@@ -25,7 +25,7 @@ def put(address, key, tls):
         return type(error).__name__
 
 
-def upgrade_while_writing(user, values, pick_address, tls=None):
+def upgrade_while_writing(user, values, pick_address, tls=None, interval=0.2):
     """Returns the longest gap between acknowledged puts, and a count of their outcomes."""
     old_addresses = {pod["status"]["podIP"] for pod in user.pods("member")}
     acknowledged, outcomes = [time.monotonic()], []
@@ -40,7 +40,7 @@ def upgrade_while_writing(user, values, pick_address, tls=None):
         upgrade = threads.submit(user.run, f"{UPGRADE} --set {values}; {ROLLOUT}")
         while not upgrade.done():
             threads.submit(write, pick_address(), f"key{time.monotonic_ns()}")
-            time.sleep(0.5)
+            time.sleep(interval)
         upgrade.result()
     pause = max(b - a for a, b in itertools.pairwise([*sorted(acknowledged), time.monotonic()]))
     counts = collections.Counter(outcomes)
