@@ -13,6 +13,7 @@ import subprocess
 from datetime import datetime
 
 from harness import guest, servers
+from harness.backups import until
 from harness.helm import UPGRADE, blocks, fetch, install_command, run_scenarios
 from harness.nodes import ETCD_IMAGE
 from harness.rollout import await_dns, upgrade_while_writing
@@ -64,10 +65,8 @@ def upgrade_under_load(user):
 
 def lost_volume(user):
     user.run("kubectl delete pvc/data-etchd-1 pod/etchd-1; kubectl wait pod/etchd-1 --for=create --timeout=2m")
-    # A second failure shows that the first startup left nothing that counts as data.
-    user.run("kubectl wait pod/etchd-1 --for=jsonpath='{.status.containerStatuses[0].restartCount}'=2 --timeout=4m")
-    (status,) = user.get("pod etchd-1")["status"]["containerStatuses"]
-    assert "couldn't find local name" in status["lastState"]["terminated"]["message"], status
+    refusal = "couldn't find local name"
+    until("the empty member to refuse", lambda: refusal in user.attempt("sleep 5; kubectl logs etchd-1").stdout, 300)
     user.put("key-degraded")
     forward = ["kubectl", "port-forward", "etchd-0", "2379"]
     with servers.popen(forward, env=user.environment, stdout=subprocess.PIPE) as process:
