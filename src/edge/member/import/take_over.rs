@@ -139,7 +139,7 @@ fn open(data_dir: &Path, wal_dir: Option<&Path>) -> Result<Opened, Failure> {
 }
 
 /// Returns `None` for a source that can't be read, which the import itself reports.
-fn read(opened: &Opened) -> Option<Source<'_>> {
+pub(super) fn read(opened: &Opened) -> Option<Source<'_>> {
     let Opened::Member(member) = opened else { return None };
     Source::of_member(&member.files()).ok()
 }
@@ -147,10 +147,13 @@ fn read(opened: &Opened) -> Option<Source<'_>> {
 /// Refuses data with which etchd would be killed, or would take no write. An etcd needs less, because it
 /// leaves its data in a file, and it could not start again after the take-over. `before` is the memory
 /// without the data.
-pub(super) fn check_memory(opened: &Opened, before: MemoryUse) -> Result<(), Failure> {
-    let Some(source) = read(opened) else { return Ok(()) };
+pub(super) fn check_memory(
+    source: &Source<'_>,
+    database_bytes: u64,
+    before: MemoryUse,
+) -> Result<(), Failure> {
     let before = MemoryUse { used: before.used.max(EMPTY_MEMBER_BYTES), ..before };
-    let Some(after) = source.shortage(opened.bytes(), before) else { return Ok(()) };
+    let Some(after) = source.shortage(database_bytes, before) else { return Ok(()) };
     let advice = format!(
         "Nothing was changed, so etcd can start here again. {}, or use etcd to shrink the data",
         crate::shortage::advice()
@@ -210,8 +213,9 @@ fn is_of_voter(source: &Source<'_>) -> bool {
 
 /// Refuses data that could be imported, but does not fit this start.
 fn check(opened: &Opened, flags: StartFlags) -> Result<(), Failure> {
-    check_memory(opened, memory::measure())?;
+    let before = memory::measure();
     let Some(source) = read(opened) else { return Ok(()) };
+    check_memory(&source, opened.bytes(), before)?;
     if source.has_v2_keys && !flags.drops_v2_keys {
         return Err(Failure::new(
             "the etcd data has v2 keys or recent v2 writes, which etchd would drop; \

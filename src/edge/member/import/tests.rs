@@ -271,7 +271,9 @@ fn data_of_etcd_is_compared_with_the_memory() {
     let scratch = Scratch::new("memory");
     let opened =
         source::open(Path::new(&member(&scratch)), None).unwrap_or_else(|failure| panic!("{}", failure.what));
-    let refusal = |limit| take_over::check_memory(&opened, MemoryUse::within(limit, 0, None)).err();
+    let source = take_over::read(&opened).expect("it is intact");
+    let refusal =
+        |limit| take_over::check_memory(&source, opened.bytes(), MemoryUse::within(limit, 0, None)).err();
     assert!(refusal(opened.bytes()).is_none(), "free pages of the database take no memory");
     let Failure { what, advice } = refusal(1_000).expect("the records do not fit");
     assert!(
