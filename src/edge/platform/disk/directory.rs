@@ -180,7 +180,7 @@ pub fn may_have_data(data_dir: &Path) -> bool {
         || has_note(data_dir) && !own_folder(data_dir).exists()
         || data.has_checked_members()
         || !matches!(data.former_log(), Ok(None))
-        || data.log.segments().is_ok_and(|segments| !segments.is_empty())
+        || imported_log::has_segments(&data.log)
 }
 
 impl DataDirectory {

@@ -29,7 +29,7 @@ pub(super) fn are_two(source: &LogFiles, target: &LogFiles) -> bool {
     has_segments(source) && has_segments(target) && identity(&source.path).ok() != identity(&target.path).ok()
 }
 
-fn has_segments(log: &LogFiles) -> bool {
+pub(super) fn has_segments(log: &LogFiles) -> bool {
     log.segments().is_ok_and(|segments| !segments.is_empty())
 }
 
