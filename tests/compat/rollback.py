@@ -8,7 +8,6 @@ RELEASE is an etcd version as in releases.py.
 
 import argparse
 import contextlib
-import hashlib
 import itertools
 import json
 import os
@@ -21,28 +20,11 @@ import time
 import releases
 from harness import servers
 from harness.clusters import PATIENCE, Cluster, field
+from harness.in_place import KEEP, QUICK, contents, copy, run, start, stop
 from harness.migration import Operator
 
-QUICK = ("--heartbeat-interval=10", "--election-timeout=100")
-KEEP = "--keep-cluster-version"
 # Every step of a rollback ends with one of these. The question marks are for architectures that lack a call.
 SYSTEM_CALLS = ("fsync", "?rename,?renameat,?renameat2")
-
-
-def stop(member):
-    member.process.terminate()
-    member.process.wait(PATIENCE)
-
-
-def start(member, binary, *flags):
-    """Starts another binary with the member's flags. Returns whether it serves."""
-    member.command = [binary, *(word for word in member.command[1:] if word != KEEP), *flags]
-    before = member.log().count("ready to serve client requests")
-    member.again()
-    member.cluster.until(
-        "a start or an exit", lambda: member.process.poll() is not None or member.log().count("ready to serve client requests") > before
-    )
-    return member.process.poll() is None
 
 
 def command(options, member, version=None):
@@ -50,20 +32,10 @@ def command(options, member, version=None):
     return [options.server, "rollback", f"--to={version or options.version}", *directories]
 
 
-def run(words):
-    done = subprocess.run(words, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, timeout=PATIENCE, check=False)
-    return done.returncode, done.stdout
-
-
 def roll_back(options, member):
     code, output = run(command(options, member))
     assert code == 0, output
     return output
-
-
-def contents(directory):
-    files = pathlib.Path(directory).rglob("*")
-    return {path: path.is_file() and hashlib.sha256(path.read_bytes()).digest() for path in files}
 
 
 def refused(member, words, text):
@@ -220,11 +192,6 @@ def refusals(options):
             refused(member, command(options, member, "3.5"), "Start etcd 3.6")
             refused(member, words[:-1], "no WAL files")
             assert start(member, options.etcd) and fingerprint(member.cluster) == expected
-
-
-def copy(source, target):
-    shutil.rmtree(target, ignore_errors=True)
-    subprocess.run(["cp", "-a", "--sparse=always", source, target], check=True)
 
 
 def interrupted_states(options, member):

@@ -14,7 +14,7 @@ import urllib.request
 
 from harness import servers
 from harness.clusters import PATIENCE, Cluster
-from rollback import QUICK, contents, copy, run, start, stop
+from harness.in_place import QUICK, contents, copy, run, start, stop
 
 V2 = "--enable-v2=true"
 

@@ -1,0 +1,42 @@
+"""Swaps a member's binary on the same data directory, for the takeover and rollback tests."""
+
+import hashlib
+import pathlib
+import shutil
+import subprocess
+
+from harness.clusters import PATIENCE
+
+QUICK = ("--heartbeat-interval=10", "--election-timeout=100")
+KEEP = "--keep-cluster-version"
+
+
+def stop(member):
+    member.process.terminate()
+    member.process.wait(PATIENCE)
+
+
+def start(member, binary, *flags):
+    """Starts another binary with the member's flags. Returns whether it serves."""
+    member.command = [binary, *(word for word in member.command[1:] if word != KEEP), *flags]
+    before = member.log().count("ready to serve client requests")
+    member.again()
+    member.cluster.until(
+        "a start or an exit", lambda: member.process.poll() is not None or member.log().count("ready to serve client requests") > before
+    )
+    return member.process.poll() is None
+
+
+def run(words):
+    done = subprocess.run(words, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, timeout=PATIENCE, check=False)
+    return done.returncode, done.stdout
+
+
+def contents(directory):
+    files = pathlib.Path(directory).rglob("*")
+    return {path: path.is_file() and hashlib.sha256(path.read_bytes()).digest() for path in files}
+
+
+def copy(source, target):
+    shutil.rmtree(target, ignore_errors=True)
+    subprocess.run(["cp", "-a", "--sparse=always", source, target], check=True)
