@@ -84,9 +84,16 @@ def adopt(user, release, count):
             os.chown(path, 1001, 1001)
 
     uninstall, install, relabel = blocks("Switch charts", GUIDE)
+    upgrade = install.strip().replace("helm install", "helm upgrade")
+    for command in (upgrade, f"{upgrade} --set fullnameOverride="):
+        user.is_refused(command, f"an upgrade can't replace {name}")
     user.run(uninstall)
-    user.is_refused(f"{install.strip()} --set service.headlessName=", "set service.headlessName")
-    user.is_refused(f"MEMBERS={count + 2}\n{install}", "set members to the old cluster's size")
+    # An alias changes the name label, and older charts set no component.
+    user.run(f"kubectl label pvc data-{name}-0 --overwrite app.kubernetes.io/{'name=kv' if count == 1 else 'component-'}")
+    for headless in ("", "other"):
+        user.is_refused(f"{install.strip()} --set service.headlessName={headless}", "set service.headlessName")
+    for wrong in {1, 3, 5} - {count}:
+        user.is_refused(f"MEMBERS={wrong}\n{install}", "set members to the old cluster's size")
     user.run(install + relabel)
     assert cluster_state(user) == before
     user.is_refused("env -u ETCDCTL_USER etcdctl get key", "user name is empty")

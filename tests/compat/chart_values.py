@@ -29,6 +29,7 @@ def invalid_values(user):
     ):
         user.is_refused(f"helm template {CHART},{wrong}", "schema")
     user.is_refused(f"helm template {CHART},nameOverride={'a' * 47}", "at most 52")
+    user.is_refused(f"helm template {CHART},service.headlessName=etchd", "must differ")
     user.is_refused(f"helm template {CHART},auth.secret=a", "set auth.image")
     user.is_refused(f"helm template {CHART},{AUTH} --kube-version=1.30.0", "Kubernetes 1.31")
 
@@ -42,6 +43,17 @@ def rollout_delays(user):
     }.items():
         (member,) = render(user, values)["StatefulSet", "etchd"]["spec"]["template"]["spec"]["containers"]
         assert (member["readinessProbe"].get("initialDelaySeconds", 0), "lifecycle" in member) == expected, values
+
+
+def empty_values(user):
+    """With --reuse-values, Helm keeps the null that a bare key in a values file stands for."""
+    keys = ("podAnnotations", "service", "auth", "networkPolicy", "extraVolumes", "nameOverride", "readinessDelaySeconds")
+    user.run(f"helm install {CHART},storage.class=-,{','.join(f'{key}=null' for key in keys)} --no-hooks")
+    user.run("helm upgrade etchd share/etchd/chart --reuse-values --no-hooks")
+    spec = user.get("statefulset etchd")["spec"]
+    assert spec["template"]["spec"]["containers"][0]["readinessProbe"]["initialDelaySeconds"] == 30
+    assert spec["volumeClaimTemplates"][0]["spec"]["storageClassName"] == ""
+    user.uninstall()
 
 
 def network_policy(user):
@@ -133,17 +145,20 @@ def subcharts(user):
     upgrade = "helm upgrade --install shop ~/shop --values ~/values.json --wait --timeout=1m"
     user.run(upgrade)
     user.is_refused("kubectl get statefulset locks", "not found")
-    user.run(f"{upgrade} --set b.enabled=true; kubectl get service shop")
+    user.is_refused(f"{upgrade} --set b.enabled=true", "To add a second cluster")
+    user.run(f"{upgrade} --set b.enabled=true,b.addCluster=locks; {upgrade} --set b.enabled=true; kubectl get service shop")
     for name in ("shop-etcd", "locks"):
         assert [it["targetRef"]["name"] for service, it in user.nodes.endpoints() if service == name] == [f"{name}-0"]
         user.run(f"ETCDCTL_ENDPOINTS=http://{name}.default.svc:2379 etcdctl endpoint health")
     for rename in ("a.nameOverride=", "b.fullnameOverride=other", "b.nameOverride=other"):
-        user.is_refused(f"{upgrade} --set b.enabled=true,{rename}", "can't change nameOverride or fullnameOverride")
+        user.is_refused(f"{upgrade} --set b.enabled=true,b.addCluster=locks,{rename}", "can't change nameOverride or fullnameOverride")
     user.is_refused(f"{upgrade} --set a.service.headlessName=other", "can't change the addresses")
 
 
 # Each scenario continues from the state that the previous one left.
-SCENARIOS = (invalid_values, rollout_delays, network_policy, customized_pods, root_password, wrong_root_password, subcharts)
+SCENARIOS = (
+    invalid_values, rollout_delays, empty_values, network_policy, customized_pods, root_password, wrong_root_password, subcharts,
+)
 
 if __name__ == "__main__":
     run_scenarios(__doc__, SCENARIOS)

@@ -11,6 +11,8 @@ image:
 # An upgrade can't change either.
 nameOverride: ""
 fullnameOverride: ""
+# This cluster's full name, if an upgrade adds it to a release that already has an etcd or etchd cluster.
+addCluster: ""
 
 # 1, 3 or 5. An upgrade can't change it.
 members: 3

@@ -1,5 +1,5 @@
 {{/*
-`helm upgrade --reuse-values` ignores this chart's values.yaml, so any value added after 0.5.0 may be absent.
+`helm upgrade --reuse-values` ignores this chart's values.yaml, so any value added after 0.5.0 may be absent or null.
 Templates therefore use the nil-safe form (.Values.a).b and repeat the default.
 */}}
 
@@ -28,6 +28,11 @@ app.kubernetes.io/name: {{ .Values.nameOverride | default "etchd" | quote }}, ap
 
 {{- define "etchd.memberLabels" -}}
 { {{ include "etchd.labels" . }}, app.kubernetes.io/component: member }
+{{- end }}
+
+{{/* Takes labels. An alias or nameOverride changes Bitnami's name label, and its older charts set no component. */}}
+{{- define "etchd.isBitnami" }}
+{{- if get . "app.kubernetes.io/component" | default (get . "app.kubernetes.io/name") | eq "etcd" }}true{{ end }}
 {{- end }}
 
 {{- define "etchd.scheme" }}{{ if .Values.tls.secret }}https{{ else }}http{{ end }}{{ end }}

@@ -5,6 +5,9 @@
 {{- if gt (len $name) 52 }}
 {{- fail "the release name, including any name override, must be at most 52 characters, or Kubernetes can't label the pods" }}
 {{- end }}
+{{- if eq $name (include "etchd.headlessName" .) }}
+{{- fail "service.headlessName must differ from the client Service's name" }}
+{{- end }}
 {{- $labels := include "etchd.memberLabels" . }}
 {{- $scheme := include "etchd.scheme" . }}
 {{- $hasPeers := gt (int .Values.members) 1 }}
@@ -13,7 +16,6 @@ kind: StatefulSet
 metadata:
   name: {{ quote $name }}
   labels: {{ $labels }}
-  annotations: {etchd/chart: {{ dir .Template.BasePath | quote }}}
 spec:
   replicas: {{ .Values.members }}
   serviceName: {{ include "etchd.headlessName" . | quote }}
@@ -96,7 +98,7 @@ spec:
             {{- if $hasPeers }}
             # Peers can't dial a new pod until its old address has expired from DNS caches, so a rollout must wait.
             # Unlike minReadySeconds, this also holds back node drains.
-            initialDelaySeconds: {{ hasKey .Values "readinessDelaySeconds" | ternary .Values.readinessDelaySeconds 30 | int }}
+            initialDelaySeconds: {{ kindIs "invalid" .Values.readinessDelaySeconds | ternary 30 .Values.readinessDelaySeconds | int }}
             {{- end }}
           {{- if and $hasPeers (semverCompare ">=1.30-0" .Capabilities.KubeVersion.Version) }}
           # Keep serving until kube-proxy has stopped routing new connections here.
@@ -112,7 +114,7 @@ spec:
         accessModes: [ReadWriteOnce]
         resources: {requests: {storage: {{ quote .Values.storage.size }}}}
         {{- with .Values.storage.class }}
-        storageClassName: {{ quote . }}
+        storageClassName: {{ eq (toString .) "-" | ternary "" . | quote }}
         {{- end }}
 ---
 apiVersion: v1
