@@ -515,6 +515,15 @@ def fixture_with_notes(options, _folder):
     return "the notes of 0.5.0 mean what they did"
 
 
+def fixture_with_leases(options, _folder):
+    """Reads a backup of 0.6.0 in which a lease ID is reused with another TTL. Every later release has to pass this unchanged."""
+    backup = Folder(options.backup, os.path.join(os.path.dirname(FIXTURE), "leases"))
+    leases = [backup.restore("--revision", revision)[1] for revision in (2, 3, 4)]
+    assert leases == [{7: 1000}, {}, {7: 2000}], leases
+    check_says(backup.ask("verify"), "all that list shows can be restored")
+    return "the leases of 0.6.0 keep their TTLs"
+
+
 def run_scenes(description, usual, long=()):
     """The main function of a script about backups. The long scenes run only if they are named."""
     scenes = {scene.__name__: scene for scene in (*usual, *long)}
@@ -535,4 +544,4 @@ def run_scenes(description, usual, long=()):
 
 
 if __name__ == "__main__":
-    run_scenes(__doc__, (faults, faults_etcd, rewind, errors, keep, fixture, fixture_with_notes))
+    run_scenes(__doc__, (faults, faults_etcd, rewind, errors, keep, fixture, fixture_with_notes, fixture_with_leases))

@@ -99,6 +99,8 @@ fn the_data_of_each_release_opens_whole() {
         "manifest-3",
         "0.5.0",
         "0.5.0-auth",
+        "0.6.0",
+        "0.6.0-auth",
     ];
     assert!(released.iter().all(|name| names.contains(*name)), "{names:?}");
     names.iter().for_each(|name| opens(name));
