@@ -63,8 +63,10 @@ def cluster_state(user):
 def adopt(user, release, count):
     name = f"{release}-etcd"
     user.nodes.images["localhost/etcd:3.6"] = [images.bind(f"{servers.ORACLES}/etcd-3.6.18", "/usr/local/bin", True)]
-    user.environment.update(RELEASE=release, NAME=name, MEMBERS=str(count), ETCDCTL_IMAGE=ETCD_IMAGE)
+    user.environment.update(RELEASE=release, NAME=name, MEMBERS=str(count), AUTH_IMAGE=ETCD_IMAGE)
     user.environment.update(ETCDCTL_ENDPOINTS=f"http://{name}.default.svc:2379", ETCDCTL_USER="root:hunter2")
+    # The default of two seconds includes the login, whose bcrypt check is slow on a busy machine.
+    user.environment["ETCDCTL_DIAL_TIMEOUT"] = "30s"
     old = f"helm upgrade --install {release} '{servers.ROOT}/tests/compat/bitnami-layout' --set replicaCount={count} --wait"
     check = blocks("Prepare the old release", GUIDE)[0]
     user.run(f"{old} --set removeMemberOnContainerTermination=true")
