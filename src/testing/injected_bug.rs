@@ -72,11 +72,12 @@ pub enum InjectedBug {
     M66,
     M67,
     M68,
+    M69,
 }
 
 impl InjectedBug {
     /// All injected bugs, in the order of their numbers.
-    pub const ALL: [InjectedBug; 68] = [
+    pub const ALL: [InjectedBug; 69] = [
         InjectedBug::M1,
         InjectedBug::M2,
         InjectedBug::M3,
@@ -145,6 +146,7 @@ impl InjectedBug {
         InjectedBug::M66,
         InjectedBug::M67,
         InjectedBug::M68,
+        InjectedBug::M69,
     ];
 
     /// The name by which a run selects this bug, such as `M1`.
@@ -167,7 +169,7 @@ impl InjectedBug {
         use InjectedBug::*;
         const OF_CLUSTERS: &[InjectedBug] = &[
             M2, M3, M5, M6, M7, M12, M14, M21, M22, M27, M29, M31, M32, M33, M36, M37, M38, M42, M43, M45,
-            M47, M48, M49, M50, M51, M52, M53, M55, M60, M61, M62, M67, M68,
+            M47, M48, M49, M50, M51, M52, M53, M55, M60, M61, M62, M67, M68, M69,
         ];
         OF_CLUSTERS.contains(&self)
     }
@@ -262,6 +264,7 @@ impl InjectedBug {
             InjectedBug::M66 => ("M66", "C8", "only the last file of a checkpoint's batch is synced"),
             InjectedBug::M67 => ("M67", "C8", "a converted snapshot is marked without a sync"),
             InjectedBug::M68 => ("M68", "C33", "a rollback to etcd applies uncommitted entries"),
+            InjectedBug::M69 => ("M69", "C34", "a full WAL counts as having space during each retry"),
             InjectedBug::M33 => {
                 ("M33", "C9", "a checkpoint is written although the log lacks its last entries")
             }

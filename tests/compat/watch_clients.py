@@ -16,6 +16,7 @@ import queue
 import signal
 import subprocess
 import sys
+import time
 import types
 
 from harness import configs, servers
@@ -113,6 +114,10 @@ def patroni_full_disk(binary):
 
     def has_stopped_following():
         put(leader, b"ballast", bytes(MIB), PATIENCE)
+        if call(follower, "kv/range", PATIENCE, key=text(b"any")):
+            return False
+        # At first, etchd's reserve and its checkpoints free some space.
+        time.sleep(2)
         return not call(follower, "kv/range", PATIENCE, key=text(b"any"))
 
     with cluster:

@@ -425,6 +425,7 @@ fn inject_bug(world: &Rc<RefCell<World>>, member: usize, cores: &mut Cores) {
         forgets_move_leader: world.injected_bug == Some(InjectedBug::M47),
         forgets_rounds: world.injected_bug == Some(InjectedBug::M48),
         hides_promotions: world.injected_bug == Some(InjectedBug::M50),
+        forgets_full_wal: world.injected_bug == Some(InjectedBug::M69),
         applies_anything: world.injected_bug == Some(InjectedBug::M53),
         reserves_nothing: world.injected_bug == Some(InjectedBug::M54),
         keeps_any_log: world.injected_bug == Some(InjectedBug::M55),

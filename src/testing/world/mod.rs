@@ -307,6 +307,7 @@ struct Counts {
     lease_times: u64,
     equal_shadows: u64,
     ages: u64,
+    stuck_turns: u64,
     reluctant_terms: u64,
     disarmed: u64,
     mapped: u64,
@@ -364,6 +365,7 @@ impl Counts {
             ("disks that forgot", self.forgotten),
             ("greedy calls", self.greedy_calls),
             ("alarms that ended by themselves", self.disarmed),
+            ("turns long after a full disk stopped replication", self.stuck_turns),
         ];
         let of_members =
             of_members.into_iter().filter_map(|(what, times, can_occur)| can_occur.then_some((what, times)));
@@ -739,10 +741,14 @@ impl World {
                 }
             }
             plan::Fault::NoSpace => {
+                let (member, delay) = if self.plan.operation == Operation::FullDisk {
+                    (operations::FULL_MACHINE, self.truth.calm - self.now)
+                } else {
+                    (member, self.delay(500 * MILLI, 4 * SECOND))
+                };
                 let used = self.machines[member].disk_bytes();
                 self.counts.no_space += 1;
                 self.set_capacity(member, Some(used));
-                let delay = self.delay(500 * MILLI, 4 * SECOND);
                 self.after(delay, Event::RoomAgain { member });
             }
             plan::Fault::CloseLink => self.link_fault(LinkFault::Close),

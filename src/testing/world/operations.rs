@@ -1,4 +1,4 @@
-//! The stop of a lone member and the flags for operators, with their checkers.
+//! The shutdown of a single member, a lasting full disk and the flags for operators, with their checkers.
 //!
 //! - C20: a frozen client does not stretch the stop of a lone member.
 //! - C21: a learner that serves never shows too small an age, and keeps no watcher for long while its data is
@@ -6,6 +6,7 @@
 //! - C22: members that avoid leading do not lead for long while the cluster is calm and has another voter.
 //! - C23: the alarm NOSPACE ends by itself when the data has stayed below the limit for ten seconds, and not
 //!   before.
+//! - C34: a member that a full disk keeps from replicating soon drops its watchers.
 
 use std::collections::BTreeMap;
 
@@ -21,6 +22,9 @@ use etchd_stdx::prng::Prng;
 /// The quota of a member with `--auto-disarm`, which a few dozen versions fill.
 pub(super) const SMALL_QUOTA: u64 = 3_000;
 
+/// The machine whose disk is full in [`Operation::FullDisk`].
+pub(super) const FULL_MACHINE: usize = 0;
+
 /// What a run tries of these features.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Operation {
@@ -33,6 +37,8 @@ pub enum Operation {
     LearnersServe,
     /// A lone member has a small quota and `--auto-disarm`.
     Disarms,
+    /// The only fault in a cluster is one disk that stays full.
+    FullDisk,
 }
 
 /// What the checkers remember.
@@ -46,6 +52,8 @@ pub(super) struct Observations {
     reluctant: Option<Time>,
     has_alarm: bool,
     applied_max: u64,
+    /// The applied index of [`FULL_MACHINE`] at its last turn.
+    applied_when_full: u64,
 }
 
 impl Plan {
@@ -56,11 +64,13 @@ impl Plan {
             Some(InjectedBug::M41) => Operation::Stops,
             Some(InjectedBug::M42 | InjectedBug::M51) => Operation::LearnersServe,
             Some(InjectedBug::M44) => Operation::Disarms,
+            Some(InjectedBug::M69) => Operation::FullDisk,
             _ if !is_plain => Operation::None,
             _ if self.only_learners_join && self.spares > 0 && !self.has_shadows => Operation::LearnersServe,
             _ if !self.has_others() && prng.chance(1, 10) => {
                 [Operation::Stops, Operation::Disarms][prng.below(2) as usize]
             }
+            _ if self.is_plain_cluster() && prng.chance(1, 5) => Operation::FullDisk,
             _ => Operation::None,
         };
         match self.operation {
@@ -75,8 +85,25 @@ impl Plan {
                 self.compact_every = 20;
                 self.calm_time = self.calm_time.max(15 * SECOND);
             }
+            Operation::FullDisk => {
+                // The WAL first uses up its segments and the reserve.
+                (self.fault_time, self.fault_every, self.segment_bytes) = (20 * SECOND, SECOND, 256 << 10);
+                self.faults.fill(0);
+                self.faults[Fault::NoSpace as usize] = 1;
+            }
             Operation::None => {}
         }
+    }
+
+    /// True if the cluster has a quorum without one member, and only random faults can make a member lag.
+    fn is_plain_cluster(&self) -> bool {
+        self.members > 2
+            && self.spares == 0
+            && !self.is_steady
+            && !self.leader_sticks
+            && self.lasting_faults.is_empty()
+            && self.outage.is_none()
+            && self.conditions == Default::default()
     }
 }
 
@@ -105,6 +132,23 @@ impl World {
             }
             Operation::LearnersServe => self.see_age(number, view, has_watchers),
             Operation::Disarms => self.see_alarm(number, view),
+            Operation::FullDisk => self.see_full_disk(number, view, has_watchers),
+        }
+    }
+
+    fn see_full_disk(&mut self, number: usize, view: &View, has_watchers: bool) {
+        let (seen, applied) = (&mut self.observations, view.applied.0);
+        seen.applied_max = seen.applied_max.max(applied);
+        if number != FULL_MACHINE || !self.has_faults() {
+            return;
+        }
+        let before = std::mem::replace(&mut self.observations.applied_when_full, applied);
+        let is_stuck = applied == before && applied < self.observations.applied_max;
+        if self.lasted(number, is_stuck) > 4 * self.plan.election + self.truth.slack {
+            self.counts.stuck_turns += 1;
+            if has_watchers {
+                self.violation("C34", format!("member {number} keeps watchers although it cannot replicate"));
+            }
         }
     }
 

@@ -46,6 +46,8 @@ pub struct Writer {
     /// How many spare segments are kept, so that they can be written to again.
     spares_kept: usize,
     next: Next,
+    /// Whether the last attempt to create a segment failed. Unlike [`Next::Failed`], it lasts through retries.
+    has_segment_failed: bool,
     /// End of the batches that have been formed.
     lsn: Lsn,
     /// End of the batches that are on disk.
@@ -213,6 +215,7 @@ impl Writer {
             spare: resume.unused,
             spares_kept: SPARE_SEGMENTS_MAX,
             next: Next::NotNeeded,
+            has_segment_failed: false,
             lsn: resume.lsn,
             durable_to: resume.lsn,
             claimed: resume.claimed,
@@ -435,6 +438,7 @@ impl Writer {
                 panic!("segment {number} was not asked for")
             }
         }
+        self.has_segment_failed = false;
         self.want_segment();
         self.check_invariants();
     }
@@ -445,6 +449,7 @@ impl Writer {
         let Next::Asked(need) = self.next else { panic!("segment {number} was not asked for") };
         assert_eq!(need.number, number, "one segment is asked for at a time");
         self.next = Next::Failed(need);
+        self.has_segment_failed = true;
     }
 
     /// Orders a segment again that could not be made. The node calls this now and then.
@@ -467,6 +472,12 @@ impl Writer {
     /// Returns true if the next segment could not be made.
     pub fn lacks_room(&self) -> bool {
         matches!(self.next, Next::Failed(_))
+    }
+
+    /// Returns true if the current segment is used up and the disk had no space for another. It stays true
+    /// until a retry has succeeded, so callers can time how long it lasts.
+    pub fn is_full(&self) -> bool {
+        self.has_segment_failed && self.segment_bytes_left() <= ROOM_RESERVE_BYTES
     }
 
     /// Returns the bytes, counted by [`Writer::cost_of`], that are sure to find a place. There is no limit

@@ -62,6 +62,8 @@ pub struct InjectedBugs {
     pub hides_promotions: bool,
     /// M53: an entry is applied however much memory it needs.
     pub applies_anything: bool,
+    /// M69: a full WAL counts as having space while a segment is being retried.
+    pub forgets_full_wal: bool,
     /// M54: each request is admitted as if it were the only one.
     pub reserves_nothing: bool,
     /// M55: the log for other members is kept whatever the limit of memory.
@@ -106,6 +108,7 @@ impl InjectedBugs {
         forgets_rounds: false,
         hides_promotions: false,
         applies_anything: false,
+        forgets_full_wal: false,
         reserves_nothing: false,
         keeps_any_log: false,
     };

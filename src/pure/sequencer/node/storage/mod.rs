@@ -184,7 +184,9 @@ impl Storage {
     /// True if the disk or the memory has no room for the entries of the leader. The other members continue
     /// without this one, and should serve its clients.
     pub(super) fn is_left_behind(&self, core: &Core) -> bool {
-        !core.is_alone && !core.leads() && (self.log.writer.room() == 0 || self.has_stopped_applying(core))
+        let wal = &self.log.writer;
+        let is_wal_full = if core.bugs().forgets_full_wal { wal.room() == 0 } else { wal.is_full() };
+        !core.is_alone && !core.leads() && (is_wal_full || self.has_stopped_applying(core))
     }
 
     /// True if there is no room for the next entry, or for the snapshot that replaces it.
