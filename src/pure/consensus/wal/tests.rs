@@ -938,11 +938,13 @@ fn without_space_the_writer_says_what_it_can_take_and_goes_on_later() {
     for bytes in [8 << 20, 4 << 20, 2 << 20, 1 << 20, 1 << 20] {
         writer.retry_segment();
         assert_eq!(writer.poll_segment(), Some(NeedSegment { bytes, ..need }));
+        assert!(writer.lacks_room() && writer.is_full(), "a retry in flight is not yet space");
         writer.handle_segment_failed(2);
     }
     writer.retry_segment();
     assert!(writer.poll_segment().is_some());
     writer.handle_segment_ready(2);
+    assert!(!writer.lacks_room() && !writer.is_full());
     assert_eq!(drain(&mut writer), [index]);
     assert_eq!((writer.segment_number(), writer.room()), (2, u64::MAX));
     assert_eq!(writer.persisted().ticket, Ticket(index));

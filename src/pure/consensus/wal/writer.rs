@@ -469,15 +469,14 @@ impl Writer {
         self.next = Next::Wanted(need);
     }
 
-    /// Returns true if the next segment could not be made.
+    /// Returns true if the disk had no space for the next segment, and no retry has succeeded yet.
     pub fn lacks_room(&self) -> bool {
-        matches!(self.next, Next::Failed(_))
+        self.has_segment_failed
     }
 
-    /// Returns true if the current segment is used up and the disk had no space for another. It stays true
-    /// until a retry has succeeded, so callers can time how long it lasts.
+    /// Returns true if [`Writer::lacks_room`], and the current segment is used up.
     pub fn is_full(&self) -> bool {
-        self.has_segment_failed && self.segment_bytes_left() <= ROOM_RESERVE_BYTES
+        self.lacks_room() && self.segment_bytes_left() <= ROOM_RESERVE_BYTES
     }
 
     /// Returns the bytes, counted by [`Writer::cost_of`], that are sure to find a place. There is no limit
