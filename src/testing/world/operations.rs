@@ -54,6 +54,8 @@ pub(super) struct Observations {
     applied_max: u64,
     /// The applied index of [`FULL_MACHINE`] at its last turn.
     applied_when_full: u64,
+    /// Whether it has led since it stopped replicating.
+    led_when_full: bool,
 }
 
 impl Plan {
@@ -137,14 +139,19 @@ impl World {
     }
 
     fn see_full_disk(&mut self, number: usize, view: &View, has_watchers: bool) {
+        let is_checked = number == FULL_MACHINE && self.has_faults();
         let (seen, applied) = (&mut self.observations, view.applied.0);
         seen.applied_max = seen.applied_max.max(applied);
-        if number != FULL_MACHINE || !self.has_faults() {
+        if !is_checked {
             return;
         }
-        let before = std::mem::replace(&mut self.observations.applied_when_full, applied);
-        let is_stuck = applied == before && applied < self.observations.applied_max;
-        if self.lasted(number, is_stuck) > 4 * self.plan.election + self.truth.slack {
+        let before = std::mem::replace(&mut seen.applied_when_full, applied);
+        let is_stuck = applied == before && applied < seen.applied_max;
+        let leads = self.machines[number].member_config.as_ref().is_some_and(|own| own.id == view.leader);
+        seen.led_when_full = is_stuck && (seen.led_when_full || leads);
+        // A leader first has to notice the stall and transfer leadership.
+        let timeouts = if seen.led_when_full { 6 } else { 4 };
+        if self.lasted(number, is_stuck) > timeouts * self.plan.election + self.truth.slack {
             self.counts.stuck_turns += 1;
             if has_watchers {
                 self.violation("C34", format!("member {number} keeps watchers although it cannot replicate"));
