@@ -69,6 +69,11 @@ impl Membership {
         [again, removed, self.vote_at].into_iter().flatten().min()
     }
 
+    /// True until every change that this member wants has been applied or has timed out.
+    pub(super) fn has_pending_change(&self) -> bool {
+        !self.wanted.is_empty()
+    }
+
     /// Proposes a change of the members, if enough of them would be left for a quorum.
     pub(super) fn change(&mut self, core: &mut Core, change: ConfChange, waiter: Waiter) {
         let Err(refusal) = Membership::may_change(core, &change) else {

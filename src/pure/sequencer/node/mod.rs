@@ -826,7 +826,10 @@ impl Node {
         if core.startup == Startup::Replaying && may_publish && core.has_caught_up() {
             self.publish_if(Startup::Replaying);
         }
-        if let Some(until) = self.core.take_lost_until() {
+        // A membership change is resent to the new leader, so it was not lost with the old one.
+        if !self.membership.has_pending_change()
+            && let Some(until) = self.core.take_lost_until()
+        {
             self.give_up_requests(until, Core::refuse);
         }
         self.give_up_requests(self.core.now, Core::refuse);

@@ -710,6 +710,26 @@ fn what_was_lost_with_a_leader_is_given_up_when_the_next_one_has_settled() {
     assert!(matches!(desk.reply(1), Reply::Refused(_)));
 }
 
+/// Removing the leader always changes the leader, and the new one may be slow to commit.
+#[test]
+fn a_membership_change_keeps_its_full_timeout_across_a_leader_change() {
+    let mut desk = desk_among(&[MEMBER, 8, 9], wal::Config::standard(), |_| {});
+    desk.node.core.policy.is_strict = false;
+    desk.settle();
+    desk.is_led_by(8);
+    let (kind, member) = (ConfChangeKind::RemoveNode, MemberId(8));
+    desk.ask(1, Ask::ChangeMembers(ConfChange { id: 77, kind, member, ..ConfChange::default() }));
+    desk.settle();
+    let deadline = desk.now + desk.node.core.request_timeout();
+    desk.is_led_by(9);
+    desk.now = desk.now + Duration::from_millis(1100);
+    desk.settle();
+    assert!(desk.replies().is_empty(), "the new leader can still commit it");
+    desk.now = deadline;
+    desk.settle();
+    assert!(matches!(desk.reply(1), Reply::Refused(refusal) if refusal.is_loss()));
+}
+
 /// Otherwise a member that becomes the leader just then would never serve clients.
 #[test]
 fn a_leader_publishes_itself_again_if_that_was_lost_with_the_last_leader() {
