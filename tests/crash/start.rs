@@ -75,11 +75,11 @@ fn a_start_without_flags() {
     two_starts(&scratch, &program, 2379);
 }
 
-/// The commit that `--version` has to name. `None` if git does not tell, for example because the clone
-/// belongs to another user.
-fn built_from() -> Option<String> {
+/// The short hash of a revision. `None` if it does not exist, or if git does not tell, for example because
+/// the clone belongs to another user.
+fn short_hash(revision: &str) -> Option<String> {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
-    let asked = Command::new("git").args(["rev-parse", "HEAD"]).current_dir(root).output();
+    let asked = Command::new("git").args(["rev-parse", "--verify", revision]).current_dir(root).output();
     let asked = asked.ok().filter(|asked| asked.status.success() && root.join(".git").exists())?;
     Some(String::from_utf8_lossy(&asked.stdout[..9]).into_owned())
 }
@@ -94,7 +94,11 @@ fn answers_and_exit_codes_without_a_server() {
     let commit = text.lines().nth(1).and_then(|line| line.rsplit('-').next()).unwrap_or_default();
     let is_known = commit.len() == 9 && commit.bytes().all(|digit| digit.is_ascii_hexdigit());
     assert!(is_known || commit == "unknown", "{text}");
-    assert!(built_from().is_none_or(|expected| commit == expected), "{text}");
+    if short_hash("HEAD").is_some() {
+        // The release tier reuses its server across commits that leave the sources unchanged.
+        let is_prebuilt = std::env::var_os("ETCHD_TEST_SERVER").is_some();
+        assert_eq!(short_hash(if is_prebuilt { commit } else { "HEAD" }).as_deref(), Some(commit), "{text}");
+    }
     assert_eq!(output.status.code(), Some(0));
     let (code, log) = refused(program().arg("--bogus"));
     assert_eq!(code, Some(2), "{log}");
