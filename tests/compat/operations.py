@@ -105,6 +105,9 @@ def succession(options):
     """Requests that wait for a leader begin when one is elected, although nothing else happens on their shards."""
     with Cluster(options.server, flags=SLOW) as cluster:
         asked, frozen = (cluster.join(options.server, name, ("--shards=4", *SLOW)) for name in ("asked", "frozen"))
+        # A member that has not applied the last promotion sees no quorum without the leader, and waits for the election timeout.
+        for member in (asked, frozen):
+            cluster.until("a put", lambda member=member: cluster.ctl("put", "k", "v", endpoints=[member], check=False))
         frozen.process.send_signal(signal.SIGSTOP)
         cluster.members[0].kill()
         cluster.until("the loss of the leader", lambda: "etcd_server_has_leader 0" in page(asked, "/metrics"))
