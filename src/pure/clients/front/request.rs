@@ -302,8 +302,8 @@ impl Admitted<'_, '_> {
     /// as. `cost` is the number of bytes that the entry may add to the data.
     ///
     /// # Errors
-    /// Returns the refusal by an alarm, before the entry costs the log anything, or the status of an entry
-    /// that is too large.
+    /// Returns the status of an entry that is too large. A sole voter also returns an alarm's error, which
+    /// saves the WAL write. Other members may not have applied a disarm yet.
     #[inline]
     pub(super) fn proposal(
         &mut self,
@@ -313,7 +313,9 @@ impl Admitted<'_, '_> {
         let proposal = self.entry(cost, encode);
         let alarms = &self.responder.view.alarms;
         let refusal = if cost > 0 { alarms.refuse_more() } else { alarms.refuse_change() };
-        if let Some(error) = refusal {
+        if let Some(error) = refusal
+            && self.responder.view.local_read_ok
+        {
             return Err(status_of(error));
         }
         self.check_size(&proposal)?;

@@ -16,9 +16,10 @@ use etchd_sequencer::node::{Ask, Reply};
 use etchd_state::api::codec::encode;
 use etchd_state::api::log_payload::RequestIds;
 use etchd_state::api::requests::{PutRequest, RangeRequest, RequestOp, TxnRequest};
-use etchd_state::api::responses::{LeaseKeepAliveResponse, ResponseHeader};
+use etchd_state::api::responses::{AlarmMember, LeaseKeepAliveResponse, ResponseHeader};
 use etchd_state::api::rpcs::Rpc;
 use etchd_state::api::status::Code;
+use etchd_state::apply::alarms::kind as alarm;
 use etchd_state::apply::{Alarms, Outcome, ReadState, TxnRun};
 use etchd_state::lease::LeaseTable;
 use etchd_stdx::slab::Slab;
@@ -385,6 +386,20 @@ fn a_proposal_has_failed_if_it_is_lost_or_its_client_has_left() {
         world.front.handle_reply(FromSequencer::new(put.ticket, reply), &world.view);
         world.settle();
         assert_eq!(world.front.counters().proposals_failed() - before, failed, "stream {stream}");
+    }
+}
+
+#[test]
+fn only_a_sole_voter_rejects_a_put_from_its_own_view_of_the_alarms() {
+    for is_sole_voter in [true, false] {
+        let mut world = World::new(usize::MAX);
+        world.view.local_read_ok = is_sole_voter;
+        world.view.alarms = Alarms::new(vec![AlarmMember { member_id: 2, alarm: alarm::NO_SPACE }]);
+        let client = world.connect();
+        let put = PutRequest { key: "k".into(), ..PutRequest::default() };
+        world.send(client, &call(1, "/etcdserverpb.KV/Put", &encode(&put)));
+        assert_eq!(world.ended(client) == [1], is_sole_voter);
+        assert_eq!(world.front.poll_request().is_none(), is_sole_voter);
     }
 }
 

@@ -10,12 +10,13 @@ use etchd_consensus::peers::{self, LeaseLeft};
 use etchd_consensus::raft::{self, ConfChange, ConfChangeKind, Entry, EntryKind, MessageKind};
 use etchd_consensus::wal::{self, Identity, Outcome as WalOutcome, Recovery, RecoveryStart};
 use etchd_state::api::log_payload;
-use etchd_state::api::requests::{AuthOperation, AuthRoleAddRequest, Secret};
+use etchd_state::api::requests::{AlarmRequest, AuthOperation, AuthRoleAddRequest, Secret};
 use etchd_state::api::requests::{
     CompactionRequest, DeleteRangeRequest, InternalRequest, LeaseGrantRequest, PutRequest,
 };
 use etchd_state::api::responses::AuthAnswer;
 use etchd_state::api::rpcs::Priority;
+use etchd_state::apply::alarms::action;
 use etchd_stdx::append::PageSource;
 use etchd_stdx::fetch::Fetch;
 use etchd_stdx::fetch::cold::Cache;
@@ -728,6 +729,35 @@ fn a_membership_change_keeps_its_full_timeout_across_a_leader_change() {
     desk.now = deadline;
     desk.settle();
     assert!(matches!(desk.reply(1), Reply::Refused(refusal) if refusal.is_loss()));
+}
+
+/// A member with a faster disk can acknowledge the disarm before this one has applied it.
+#[test]
+fn alarms_apply_to_writes_in_log_order() {
+    let mut desk = desk_among(&[MEMBER, 8, 9], wal::Config::standard(), |_| {});
+    desk.settle();
+    desk.is_elected();
+    let alarm = |action| Operation::Alarm(AlarmRequest { action, member_id: 8, alarm: kind::NO_SPACE });
+    let put = |desk: &mut Desk, request, cost| {
+        let proposal = desk.proposal(Operation::Put(PutRequest { key: "k".into(), ..PutRequest::default() }));
+        desk.ask(request, Ask::Propose(Proposal { cost, ..proposal }));
+    };
+    desk.propose(1, alarm(action::ACTIVATE));
+    desk.settle();
+    desk.hear(MessageKind::AppendResponse);
+    assert!(desk.view().alarms.has(kind::NO_SPACE));
+    let before = desk.node.core.applier.store().revision();
+
+    desk.node.core.config.settings.quota_bytes = Some(1 << 20);
+    put(&mut desk, 2, 1 << 20);
+    put(&mut desk, 3, 1);
+    desk.propose(4, alarm(action::DEACTIVATE));
+    put(&mut desk, 5, 1);
+    desk.settle();
+    assert_eq!(desk.replies(), [1, 2], "only the put over the quota is rejected early");
+    desk.hear(MessageKind::AppendResponse);
+    assert_eq!(desk.replies(), [1, 2, 3, 4, 5]);
+    assert_eq!(desk.node.core.applier.store().revision(), before + 1, "only the last put succeeds");
 }
 
 /// Otherwise a member that becomes the leader just then would never serve clients.

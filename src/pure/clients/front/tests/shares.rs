@@ -3,8 +3,6 @@
 use super::*;
 use etchd_consensus::peers::LeaseLeft;
 use etchd_sequencer::node::{AccessLogSettings, Stages};
-use etchd_state::api::responses::AlarmMember;
-use etchd_state::apply::alarms::kind as alarm;
 use etchd_state::usage::Window;
 use etchd_stdx::limits::request::PROPOSALS_OUTSTANDING_MAX;
 use etchd_stdx::limits::shares::{

@@ -135,10 +135,15 @@ impl Storage {
         // The clients of a member that is alone can't go to another one.
         let no_room = if core.is_alone { Refusal::NoSpace } else { Refusal::NotHere };
         if proposal.cost > 0 {
-            if let Some(error) = core.applier.alarms().refuse_more() {
+            let is_full = self.is_disk_full() || self.memory.rules().put == Write::Refused;
+            // Another member may already have acknowledged a disarm. So in a cluster, as in etcd, a write
+            // that fits is checked against the alarms only when it is applied.
+            if let Some(error) = core.applier.alarms().refuse_more()
+                && (core.is_alone || is_full || !Quota::has_room(core, proposal.cost))
+            {
                 return MayWrite::Refused(refusal_of(error));
             }
-            if self.is_disk_full() || self.memory.rules().put == Write::Refused {
+            if is_full {
                 return MayWrite::Refused(no_room);
             }
             if self.quota.is_raising {
