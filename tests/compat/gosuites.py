@@ -191,6 +191,10 @@ def main():
                         results[name] = "fails on etcd too"
                     elif again.get(name) is True:
                         results[name] = "passes at the second try"
+                # A rare failure may not come back for a run with --keep.
+                if any(results[name] is False and not is_known(name) for name in failed):
+                    lines = [line for line in text.splitlines() if "logger.go" not in line]
+                    print("\n".join(lines[-20:]), flush=True)
             return results
 
         tests = [(program, test) for program in server.programs for test in server.names(program)]
