@@ -504,7 +504,14 @@ func (m *Member) Close() {
 func (m *Member) Stop(testutil.TB) { m.Close() }
 
 // Restart starts the program again with its data.
-func (m *Member) Restart(testutil.TB) error { return m.Launch() }
+func (m *Member) Restart(testutil.TB) error {
+	err := m.Launch()
+	// A removed member can exit before Launch polls it. etcd's tests expect a successful restart, and then that exit.
+	if err != nil && strings.Contains(err.Error(), "the member has been permanently removed from the cluster") && m.Server.hasStopped() {
+		return nil
+	}
+	return err
+}
 
 // Terminate ends the program and removes its data.
 func (m *Member) Terminate(t testutil.TB) {
