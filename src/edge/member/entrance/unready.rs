@@ -17,6 +17,7 @@ use crate::start::{CLIENT_ADDRESS, StartError};
 use crate::status::http::{self, Step, decide, fields};
 use crate::status::metrics::Process;
 use etchd_clients::front::{self, Access, Peer, Serves};
+use etchd_clients::gateway;
 use etchd_platform::io::{Wake, Waker};
 use etchd_platform::os::clock::Clock;
 use etchd_platform::os::system;
@@ -57,6 +58,13 @@ pub(crate) struct StandIn {
 /// clients that it serves.
 type Answered = (usize, TcpListener, Serves);
 
+/// Which HTTP requests the member serves once it is ready.
+#[derive(Default)]
+struct HttpRules {
+    access: Arc<Access>,
+    has_gateway: bool,
+}
+
 impl StandIn {
     /// Answers on the listeners for which `is_answered` returns true. Returns `None` if there are none.
     pub(super) fn start(
@@ -84,10 +92,13 @@ impl StandIn {
             return Ok(None);
         }
         let secure = entrance.handshakes(config)?;
-        let access = Access::clone(&config.requests.access);
+        let rules = HttpRules {
+            access: Arc::clone(&config.requests.access),
+            has_gateway: config.requests.has_gateway,
+        };
         let ((working, over), (leave, has_left)) = (channel(), channel());
         thread::spawn(move || {
-            let clients = answer(&listeners, secure, access, why, &over);
+            let clients = answer(&listeners, secure, rules, why, &over);
             for (_, socket, _) in &listeners {
                 socket.set_nonblocking(false).expect("it could be changed before");
             }
@@ -113,12 +124,12 @@ impl Drop for StandIn {
 fn answer(
     listeners: &[Answered],
     secure: Option<tls::Secure>,
-    access: Access,
+    rules: HttpRules,
     why: &str,
     over: &Receiver<()>,
 ) -> Clients {
     let secure = secure.map(|secure| secure.clients(Waker::new(Arc::new(Awake)))).unwrap_or_default();
-    let mut clients = Clients { clients: Slab::default(), secure, access };
+    let mut clients = Clients { clients: Slab::default(), secure, rules };
     while over.recv_timeout(PAUSE) == Err(RecvTimeoutError::Timeout) {
         let now = Clock.now();
         for (place, listener, serves) in listeners {
@@ -142,7 +153,7 @@ struct Clients {
     clients: Slab<Client>,
     /// The TLS layer between the sockets and the sessions of clients.
     secure: tls::Clients,
-    access: Access,
+    rules: HttpRules,
 }
 
 struct Client {
@@ -247,7 +258,7 @@ impl Clients {
 
     fn send(&mut self, key: Key, why: &str, now: Monotonic) -> io::Result<()> {
         let Some(client) = self.clients.get_mut(key) else { return Ok(()) };
-        client.answer_all(&self.access, self.secure.has(key), why, now);
+        client.answer_all(&self.rules, self.secure.has(key), why, now);
         loop {
             if client.unsent.is_empty() && client.is_open {
                 let mut transmit = Transmit::new(SEND_BYTES_MAX, SEND_PIECES_MAX);
@@ -284,13 +295,13 @@ impl Clients {
 }
 
 impl Client {
-    fn answer_all(&mut self, access: &Access, is_encrypted: bool, why: &str, now: Monotonic) {
+    fn answer_all(&mut self, rules: &HttpRules, is_encrypted: bool, why: &str, now: Monotonic) {
         if self.session.next_timeout().is_some_and(|at| at <= now) {
             self.session.handle_timeout(now);
         }
         loop {
             while let Some(event) = self.session.poll_event() {
-                self.answer(event, access, is_encrypted, why, now);
+                self.answer(event, rules, is_encrypted, why, now);
             }
             if !self.session.handle_unread(now) {
                 return;
@@ -301,18 +312,24 @@ impl Client {
     fn answer(
         &mut self,
         event: SessionEvent,
-        access: &Access,
+        rules: &HttpRules,
         is_encrypted: bool,
         why: &str,
         now: Monotonic,
     ) {
+        let unavailable = || format!("etcdserver: not ready: {why}");
         match event {
             SessionEvent::Call { stream, .. } | SessionEvent::Request { stream, .. } => {
-                self.session.send_status(stream, Code::Unavailable, &format!("etcdserver: not ready: {why}"));
+                self.session.send_status(stream, Code::Unavailable, &unavailable());
             }
             SessionEvent::Http { stream, request } => {
-                let (origin, served) = access.check(&request, self.serves, is_encrypted, false);
+                let has_gateway = rules.has_gateway && self.serves != Serves::Metrics;
+                let (origin, served) = rules.access.check(&request, self.serves, is_encrypted, has_gateway);
                 let step = match served {
+                    // Patroni fails over to another member only on this code.
+                    Ok(()) if has_gateway && gateway::is_path(&request.path) => {
+                        Step::Answer(http::gateway_error(Code::Unavailable, &unavailable()))
+                    }
                     Ok(()) => decide(&request, self.serves, &http::Status::default()),
                     Err(reason) => Step::Answer(http::not_served(reason, &request.method)),
                 };
@@ -356,7 +373,7 @@ mod tests {
         let (listener, address) = listener();
         let (working, over) = channel::<()>();
         let thread = thread::spawn(move || {
-            answer(&[(0, listener, Serves::Clients)], None, Access::default(), "it imports", &over)
+            answer(&[(0, listener, Serves::Clients)], None, HttpRules::default(), "it imports", &over)
         });
         let ask = |request: &[u8]| {
             let mut stream = TcpStream::connect(address).expect("it listens");
@@ -386,6 +403,28 @@ mod tests {
     }
 
     #[test]
+    fn gateway_requests_get_unavailable_where_the_gateway_is_served() {
+        for (serves, has_gateway, code, body) in [
+            (Serves::Clients, true, 503, r#""code":14,"message":"etcdserver: not ready: it imports"}"#),
+            (Serves::Clients, false, 404, "404 page not found\n"),
+            (Serves::Metrics, true, 404, "404 page not found\n"),
+        ] {
+            let (listener, address) = listener();
+            let (_working, over) = channel::<()>();
+            let rules = HttpRules { has_gateway, ..HttpRules::default() };
+            thread::spawn(move || answer(&[(0, listener, serves)], None, rules, "it imports", &over));
+            let mut stream = TcpStream::connect(address).expect("it listens");
+            let head = "POST /v3/kv/put HTTP/1.1\r\nHost: a\r\nConnection: close\r\nContent-Length: 2";
+            write!(stream, "{head}\r\n\r\n{{}}").expect("sends");
+            let response = io::read_to_string(stream).expect("it responds and closes");
+            assert!(
+                response.starts_with(&format!("HTTP/1.1 {code} ")) && response.ends_with(body),
+                "{response}"
+            );
+        }
+    }
+
+    #[test]
     fn by_tls_too() {
         let folder = std::env::temp_dir().join(format!("etchd-unready-{}", std::process::id()));
         let (certificate, key) = (folder.join("cert.pem"), folder.join("key.pem"));
@@ -398,7 +437,7 @@ mod tests {
         let (listener, address) = listener();
         let (working, over) = channel::<()>();
         let thread = thread::spawn(move || {
-            answer(&[(0, listener, Serves::Clients)], Some(secure), Access::default(), "it imports", &over)
+            answer(&[(0, listener, Serves::Clients)], Some(secure), HttpRules::default(), "it imports", &over)
         });
 
         let client = tls::Members::new(&settings, true).expect("they are good");

@@ -11,8 +11,9 @@ use bytes::Bytes;
 use super::debug;
 use super::metrics::CONTENT_TYPE;
 use etchd_clients::front::{AllowedOrigin, NotServed, Serves};
+use etchd_clients::gateway;
 use etchd_consensus::cluster::versions;
-use etchd_protocol::session::HttpRequest;
+use etchd_protocol::session::{Code, HttpRequest};
 use etchd_protocol::wire::grpc::status::quote;
 use etchd_state::apply::alarms::kind;
 use etchd_stdx::time::civil_date;
@@ -120,6 +121,7 @@ pub struct Response {
 }
 
 const TEXT: (&str, &str) = ("Content-Type", "text/plain; charset=utf-8");
+const JSON: (&str, &str) = ("Content-Type", "application/json");
 const NO_SNIFF: (&str, &str) = ("X-Content-Type-Options", "nosniff");
 
 const LIVEZ: &str = "livez";
@@ -225,6 +227,11 @@ pub fn not_ready(why: &str) -> Response {
     error(503, &format!("not ready: {why}"))
 }
 
+/// A gRPC error as the JSON gateway returns it.
+pub(crate) fn gateway_error(code: Code, text: &str) -> Response {
+    Response::new(gateway::http_status(code), vec![JSON], gateway::status(code, text))
+}
+
 fn not_found() -> Step {
     Step::Answer(error(404, "404 page not found"))
 }
@@ -243,7 +250,7 @@ fn only_get(method: &str, answer: impl FnOnce() -> Step) -> Step {
 
 fn version(status: &Status) -> Response {
     let body = versions(etchd_consensus::cluster::ETCD_VERSION, status.cluster_version.as_deref());
-    Response::new(200, vec![("Content-Type", "application/json")], body.into_bytes())
+    Response::new(200, vec![JSON], body.into_bytes())
 }
 
 /// Checks the alarms, then the leader, and then a linearizable read. With `serializable=true` it needs
