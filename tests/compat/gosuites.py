@@ -13,6 +13,7 @@ import concurrent.futures
 import ctypes
 import fcntl
 import fnmatch
+import itertools
 import os
 import re
 import signal
@@ -66,6 +67,8 @@ SHORT = {
     """,
 }
 SUITES["short"] = {**SUITES["etcd"], "integration": "integration/integration"}
+# Tests with this prefix saturate the CPUs and then allow a watch 150 ms, so they run one at a time, after the others.
+TIMED = "TestWatchDelay"
 # The time limit for one test with all its cases, in seconds.
 PATIENCE = 420
 CLONE_NEWNET = 0x40000000
@@ -201,8 +204,11 @@ def main():
         if options.suite == "short":
             tests = [(program, "Test" + name) for program, names in SHORT.items() for name in names.split()]
         tests = [test for test in tests if re.search(options.only, "/".join(test))]
-        for future in concurrent.futures.as_completed([pool.submit(judge, *test) for test in tests]):
-            for name, result in future.result().items():
+        timed = [test for test in tests if test[1].startswith(TIMED)]
+        futures = [pool.submit(judge, *test) for test in tests if test not in timed]
+        parallel = (future.result() for future in concurrent.futures.as_completed(futures))
+        for results in itertools.chain(parallel, itertools.starmap(judge, timed)):
+            for name, result in results.items():
                 passed += result is True
                 skipped += result is None
                 if result is False:
