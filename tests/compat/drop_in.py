@@ -165,8 +165,6 @@ def main():
     if not shutil.which("go"):
         servers.skip("the drop-in packages need Go")
         return
-    # This fills the module cache while the network is still reachable.
-    run("go", "-C", f"{servers.ROOT}/scripts/etcd-tools", "mod", "download")
     images.isolate()
     with images.folder_with_logs() as folder:
         image = images.Image(folder, flags, STEM, NAMES[0])

@@ -21,12 +21,20 @@ NAME = f"localhost/etchd:{VERSION}"
 RELEASE = f"etchd-{VERSION}-{platform.machine()}"
 
 
+def download_release_sources():
+    """Fills the caches that scripts/release needs offline. Its licence list reads the crates of every platform."""
+    subprocess.run(["cargo", "fetch", "--locked", "--quiet"], cwd=servers.ROOT, check=True)
+    if shutil.which("go"):
+        subprocess.run(["go", "mod", "download"], cwd=f"{servers.ROOT}/scripts/etcd-tools", check=True)
+
+
 def isolate():
     """Runs the test again with a network, mounts and processes of its own, which all end with it."""
     if os.geteuid() or not all(shutil.which(program) for program in ("runc", "skopeo", "ip")):
         servers.skip("it needs root, and Debian's packages runc, skopeo and iproute2")
         sys.exit()
     if os.getpid() != 1:
+        download_release_sources()
         os.execvp("unshare", ["unshare", "--net", "--pid", "--kill-child", "--mount-proc", *sys.orig_argv])
     # runc and ip keep their state there.
     run("mount", "--types=tmpfs", "tmpfs", "/run")
