@@ -187,6 +187,8 @@ impl Member {
             // Records the state of the checkpoint, and what the log adds to it.
             let views = cores.views().enter();
             world.borrow_mut().see_state(views.load());
+            // A sole voter that finds a second voter in its WAL is not ready until the operator starts it.
+            world.borrow_mut().see_members(views.load());
         }
         match turned {
             Ok(()) => {
@@ -631,7 +633,7 @@ impl World {
             return;
         }
         self.frontier = applied;
-        self.see_members(&view.members);
+        self.see_members(view);
         self.see_users(&view.auth, view.kv.revision());
         let seen =
             Seen { at: self.now, revision: view.kv.revision(), compact_revision: view.kv.compact_revision() };

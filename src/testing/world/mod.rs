@@ -248,10 +248,12 @@ struct World {
     violations: Vec<Violation>,
     phase: Phase,
     over: bool,
-    /// The greatest index that any member has applied.
+    /// The greatest index that any ready member has applied.
     frontier: u64,
     /// The members according to the newest entry.
     members: Arc<Vec<Member>>,
+    /// The index of that entry. It can exceed `frontier` if only members that are not ready have applied it.
+    members_index: u64,
     /// The member that last became the leader.
     leader: usize,
     counts: Counts,
@@ -515,6 +517,7 @@ impl World {
             over: false,
             frontier: 0,
             members: Arc::new(start::first_members(plan.members)),
+            members_index: 0,
             leader: 0,
             counts: Counts::default(),
             observations: Default::default(),

@@ -15,6 +15,7 @@ use super::start::first_members;
 use super::{Death, Event, Phase, SECOND, World};
 use crate::history::{Guest, Time};
 use etchd_consensus::cluster::Member;
+use etchd_sequencer::node::View;
 use etchd_state::api::codec::encode;
 use etchd_state::api::requests::{
     AuthRoleAddRequest, AuthRoleDeleteRequest, AuthRoleGrantPermissionRequest, AuthUserAddRequest,
@@ -212,12 +213,14 @@ impl World {
             if guest.since.is_some() && !has_role { guest.revoked.or(Some(revision)) } else { None };
     }
 
-    /// Records the members as of the newest entry.
-    pub(super) fn see_members(&mut self, members: &Arc<Vec<Member>>) {
+    /// Records the members of a view, unless a newer list is known.
+    pub(super) fn see_members(&mut self, view: &View) {
         // The first entries of the log add the first members one by one.
-        if self.frontier < self.plan.members as u64 {
+        if view.applied.0 < self.members_index.max(self.plan.members as u64) {
             return;
         }
+        self.members_index = view.applied.0;
+        let members = &view.members;
         let ids = |members: &[Member]| {
             members.iter().map(|member| (member.id, member.is_learner)).collect::<BTreeSet<_>>()
         };
