@@ -177,6 +177,16 @@ def refusals(options):
         else:
             small = 'mount -t tmpfs -o size=8m none "$0" && exec "$@"'
             refused(member, ["unshare", "--mount", "sh", "-c", small, f"{member.data}/member/snap", *words], "MiB of free space")
+        through_3_6 = "Use --to 3.6. Once all members run etcd 3.6, use etcd's own downgrade to 3.5."
+        if options.version.startswith("3.6"):
+            # Like etcd 3.7, etchd accepts this downgrade but never lowers the version.
+            assert start(member, options.server, KEEP)
+            member.cluster.ctl("downgrade", "enable", "3.5")
+            stop(member)
+            refused(member, command(options, member, "3.5"), through_3_6)
+            assert start(member, options.server, KEEP)
+            member.cluster.ctl("downgrade", "cancel")
+            stop(member)
         assert start(member, options.server)
         member.cluster.until("version 3.7", lambda: json.load(member.open("/version"))["etcdcluster"] == "3.7.0")
         stop(member)
@@ -188,6 +198,7 @@ def refusals(options):
             member.cluster.until("version 3.6", lambda: json.load(member.open("/version"))["etcdcluster"] == "3.6.0")
             expected = fingerprint(member.cluster)
             stop(member)
+            refused(member, command(options, member, "3.5"), through_3_6)
             assert run(command(options, member, "3.6"))[0] == 0
             refused(member, command(options, member, "3.5"), "Start etcd 3.6")
             refused(member, words[:-1], "no WAL files")

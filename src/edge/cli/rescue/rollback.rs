@@ -5,7 +5,6 @@ use std::path::Path;
 
 use super::database::Database;
 use super::{Resting, lease_ttl_min, with_progress};
-use etchd_consensus::cluster::ETCD_VERSION;
 use etchd_consensus::raft;
 use etchd_consensus::wal::{self, Identity, Outcome};
 use etchd_member::import::{StartFlags, etcd_cluster_version, refusal_in};
@@ -51,7 +50,7 @@ pub fn run(line: &CommandLine) -> Result<i32, String> {
 }
 
 fn parse_target(text: &str) -> Result<Version, String> {
-    let (oldest, newest) = (Version::OLDEST, Version::parse(ETCD_VERSION).expect("it is a version"));
+    let (oldest, newest) = (Version::OLDEST, Version::own());
     let target = Version::parse(text.strip_prefix('v').unwrap_or(text));
     let target = target.filter(|target| (oldest..=newest).contains(target));
     target.ok_or_else(|| format!("--to: {text:?} is not an etcd version from {oldest} to {newest}"))
@@ -207,13 +206,18 @@ fn explain_refusal(refusal: Refusal, target: Version) -> String {
             SETTLE.to_owned(),
         ),
         Refusal::ClusterNewer(cluster @ Version(major, minor)) => {
-            let lower = Version(major, minor.saturating_sub(1));
-            let mut step = format!(
-                "Use --to {cluster}. Or start etchd, run `etcdctl downgrade enable {lower}`, wait until /version \
-                 reports that cluster version, and use --to {lower}."
-            );
-            if lower != target {
-                step += &format!(" Once all members run etcd {lower}, use etcd's own downgrade to {target}.");
+            let mut step = format!("Use --to {cluster}.");
+            let mut lowest = cluster;
+            if cluster == Version::own() {
+                lowest = Version(major, minor - 1);
+                step += &format!(
+                    " Or start etchd, run `etcdctl downgrade enable {lowest}`, wait until /version reports that \
+                     cluster version, and use --to {lowest}."
+                );
+            }
+            if lowest != target {
+                step +=
+                    &format!(" Once all members run etcd {lowest}, use etcd's own downgrade to {target}.");
             }
             (format!("the cluster version is {cluster}"), step)
         }

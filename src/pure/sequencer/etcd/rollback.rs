@@ -9,7 +9,7 @@ use std::fmt;
 use super::snap;
 use super::wal_writer::Writer;
 use crate::node::View;
-use etchd_consensus::cluster::{conf_state, major_minor};
+use etchd_consensus::cluster::{ETCD_VERSION, conf_state, major_minor};
 use etchd_consensus::raft::{
     self, ConfChange, ConfChangeKind, Entry, EntryKind, HardState, MemberId, SnapshotMeta,
 };
@@ -26,6 +26,12 @@ pub struct Version(pub u64, pub u64);
 impl Version {
     /// The oldest version that can replace etchd.
     pub const OLDEST: Version = Version(3, 5);
+
+    /// The version that etchd reports. It can lower the cluster version from this one only, and by one minor
+    /// version.
+    pub fn own() -> Version {
+        Version::parse(ETCD_VERSION).expect("it is a version")
+    }
 
     /// Parses the first two numbers of a version such as `3.6.4`.
     pub fn parse(text: &str) -> Option<Version> {
@@ -120,7 +126,7 @@ impl Rollback {
             }
         }
         if newest > target {
-            let is_downgrading = last <= target || downgrade == Some(target);
+            let is_downgrading = last <= target || (downgrade == Some(target) && last == Version::own());
             return Err(if is_downgrading { Refusal::Unsettled } else { Refusal::ClusterNewer(last) });
         }
         // A new etcd cluster has version 3.0 until all members have reported theirs.
