@@ -179,7 +179,7 @@ def refusals(options):
             refused(member, ["unshare", "--mount", "sh", "-c", small, f"{member.data}/member/snap", *words], "MiB of free space")
         through_3_6 = "Use --to 3.6. Once all members run etcd 3.6, use etcd's own downgrade to 3.5."
         if options.version.startswith("3.6"):
-            # Like etcd 3.7, etchd accepts this downgrade but never lowers the version.
+            # etchd accepts this downgrade but never lowers the version.
             assert start(member, options.server, KEEP)
             member.cluster.ctl("downgrade", "enable", "3.5")
             stop(member)
