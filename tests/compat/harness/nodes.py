@@ -138,7 +138,12 @@ class Pod:
         containers = [*self.spec.get("initContainers", ()), main]
         policy = self.spec["restartPolicy"]
         while self.is_wanted():
-            succeeded = self.run_container(containers[0], volumes) == 0
+            variables = self.variables(containers[0])
+            if variables is None:
+                # A kubelet waits for a required ConfigMap. `helm uninstall` can delete one before the pod.
+                time.sleep(0.3)
+                continue
+            succeeded = self.run_container(containers[0], variables, volumes) == 0
             if succeeded and containers[0] is not main:
                 # A kubelet never reruns an init container that has succeeded.
                 del containers[0]
@@ -171,15 +176,17 @@ class Pod:
         return {key: base64.b64decode(value).decode() for key, value in data.items()}
 
     def variables(self, container):
-        """As with a kubelet, they are read again at each start, and the last source counts."""
+        """Returns None if a required ConfigMap is missing. As with a kubelet, each start rereads the sources."""
         found = {}
         for source in container.get("envFrom", ()):
             if "secretRef" in source:
                 found.update(self.secret(source["secretRef"]["name"]))
                 continue
             status, body = self.plane.ask("GET", f"{CORE}/configmaps/{source['configMapRef']['name']}")
-            if status != 404 or not source["configMapRef"].get("optional"):
+            if status != 404:
                 found.update(json.loads(body)["data"])
+            elif not source["configMapRef"].get("optional"):
+                return None
         for variable in container.get("env", ()):
             found[variable["name"]] = variable["value"] if "value" in variable else self.resolve(variable["valueFrom"])
         return found
@@ -190,9 +197,8 @@ class Pod:
         field, key = re.fullmatch(r"metadata\.(\w+)(?:\['(.*)'\])?", source["fieldRef"]["fieldPath"]).groups()
         return self.metadata[field][key] if key else self.metadata[field]
 
-    def run_container(self, container, volumes):
+    def run_container(self, container, variables, volumes):
         """Returns the exit code."""
-        variables = self.variables(container)
         context = self.spec["securityContext"]
         mounts = self.nodes.images[container["image"]] + [
             images.bind(volumes[mount["name"]], mount["mountPath"], mount.get("readOnly"))
