@@ -373,6 +373,9 @@ pub struct GroundTruth {
     pub late_leads: Vec<LateLead>,
     /// What each member of a cluster knew of the log, whenever that changed.
     pub statuses: Vec<RaftStatus>,
+    /// The highest commit index of any member of a cluster. `statuses` can end before it, because it misses
+    /// entries that are committed, applied and freed in one turn.
+    pub commit_index: u64,
     /// What members have told each other about their terms, votes and logs.
     pub sent_states: Vec<SentRaftState>,
     /// The manifests that members have written.

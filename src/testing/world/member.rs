@@ -263,6 +263,7 @@ impl Member {
         });
         let committed = committed.collect();
         world.truth.statuses.push(RaftStatus { member, term: known.0, leads: known.1, committed });
+        world.truth.commit_index = world.truth.commit_index.max(raft.committed().0);
     }
 
     /// Checker C27: the list of members equals Raft's configuration. C6 compares the lists of all members.

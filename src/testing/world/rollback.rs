@@ -61,8 +61,7 @@ impl World {
 
     fn check_rollback_state(&mut self, rollback: &Rollback) -> Result<(), String> {
         let view = &rollback.view;
-        let commits = self.truth.statuses.iter().filter_map(|status| status.committed.last());
-        let committed = commits.map(|entry| entry.index).fold(self.plan.members as u64, u64::max);
+        let committed = self.truth.commit_index.max(self.plan.members as u64);
         if view.applied.0 <= committed {
             self.see_state(view);
         } else if conf_state(&view.members).voters.len() > 2 {
