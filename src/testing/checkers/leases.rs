@@ -84,6 +84,14 @@ fn early(history: &History, truth: &GroundTruth, life: &LeaseLife) -> Option<Vio
     })
 }
 
+/// The end of the last partition within the majority that overlaps a keepalive, or 0. A forwarded keepalive
+/// can reach the leader that late, even if its client has given up.
+fn partition_end(truth: &GroundTruth, renewal: &Renewal) -> Time {
+    let partitions = truth.majorities.windows(2).map(|pair| (pair[0].until, pair[1].from));
+    let overlapping = partitions.filter(|(from, until)| *from <= renewal.returned && renewal.sent < *until);
+    overlapping.map(|(_, until)| until).max().unwrap_or(0)
+}
+
 fn late(history: &History, truth: &GroundTruth, life: &LeaseLife) -> Option<Violation> {
     let end = life.gone.unwrap_or(truth.ended);
     let ttl = allowed(life.ttl, truth);
@@ -93,7 +101,8 @@ fn late(history: &History, truth: &GroundTruth, life: &LeaseLife) -> Option<Viol
         None if truth.lacks_credits && renewal.sent < truth.disturbed_until => {
             renewal.returned.max(renewal.sent + REQUEST_TIMEOUT)
         }
-        _ => renewal.returned,
+        None => renewal.returned.max(partition_end(truth, renewal)),
+        Some(_) => renewal.returned,
     };
     let renewed = renewals.map(latest_effect).max().unwrap_or(0).min(truth.ended);
     let lives = truth.lives.iter().filter(|l| l.ready >= life.from && l.ready <= end);

@@ -120,6 +120,20 @@ pub(super) const PAIRS: &[Pair] = &[
     ),
     pair(
         "C7",
+        "a lease ends late, and the partition began after its last keepalive had failed",
+        "is there until 7000000000",
+        |h, t| {
+            h.renewals.push(renewal(2 * SECOND, None));
+            t.majorities = vec![
+                Majority { from: 0, until: 2 * SECOND, was_parted: false },
+                Majority { from: 5 * SECOND, until: 6 * SECOND, was_parted: true },
+            ];
+            t.leases[0].gone = Some(7 * SECOND);
+        },
+        |_, t| t.majorities[0].until = 3 * SECOND,
+    ),
+    pair(
+        "C7",
         "a keepalive after the end",
         "and was renewed at 5000000000",
         |h, _| h.renewals.push(renewal(5 * SECOND, Some(0))),

@@ -24,8 +24,8 @@ use bytes::Bytes;
 
 use super::all;
 use crate::history::{
-    Answer, Call, Change, Event, Found, GroundTruth, History, KeyValue, LeaseLife, Life, Outcome, Published,
-    Refusal, Renewal, Request, ResponseKind, Resumption, Seen, Violation, Watch, WatchResponse,
+    Answer, Call, Change, Event, Found, GroundTruth, History, KeyValue, LeaseLife, Life, Majority, Outcome,
+    Published, Refusal, Renewal, Request, ResponseKind, Resumption, Seen, Violation, Watch, WatchResponse,
 };
 use etchd_state::api::requests::{
     CompactionRequest, DeleteRangeRequest, LeaseGrantRequest, PutRequest, RangeRequest, RequestOp,
