@@ -65,8 +65,9 @@ pub mod account {
     /// Longer ones count in addition.
     pub const WATCH_BYTES: usize = 256;
     /// Bytes of answers that wait to be sent. Most of a long answer lies in the key space and is not counted.
-    /// While more wait, the connection's next requests wait. Answers on streams that the client has paused
-    /// count for `STALLED_SEND_BYTES_MAX` instead, unless the shard or the client is short of memory.
+    /// While more wait, the connection's next requests wait, and so do earlier reads that have waited for
+    /// ReadIndex or the disk. Answers on streams that the client has paused count for
+    /// `STALLED_SEND_BYTES_MAX` instead, unless the shard or the client is short of memory.
     ///
     /// Long answers that are being made may keep half as much for references to records and for their
     /// requests; a single answer may keep more if the key space makes it that long. When they keep more, the

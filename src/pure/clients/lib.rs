@@ -39,7 +39,7 @@
 //! | Requests that bypass waiting calls while there is no leader | `front/overtaking.rs` |
 //! | Usage accounting and sampling per client and prefix | `front/record/meter.rs`; `pure/state/usage/board.rs` keeps the last hour |
 //! | Access log fields | `front/record/access_log.rs`; `pure/sequencer/node/stages.rs` has the WAL and commit timings |
-//! | Clients that do not read their responses | `is_stalled` in `front/connections/connection.rs`; `front/pinned/mod.rs` limits the compacted data that they pin |
+//! | Clients that do not read their responses | `deferred` and `is_stalled` in `front/connections/connection.rs`; `front/pinned/mod.rs` limits the compacted data that they pin |
 //! | Allowed HTTP hosts, CORS origins and redirects | `front/http_policy.rs` |
 //! | The gateway over WebSocket | `gateway/socket.rs` upgrades the connection, `pure/protocol/session/socket.rs` handles messages, and `gateway/socket_text.rs` extracts the requests |
 //! | Closing idle connections when file descriptors run low | `poll_silent` in `front/connections/registry.rs` |

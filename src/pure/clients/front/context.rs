@@ -217,7 +217,7 @@ impl Context {
         self.recorder.meter.note(connection);
         connection.memory.set(if self.limits_memory { connection.session.held_bytes() as u64 } else { 0 });
         connection.session.drain_bounds(&mut self.recorder.counters.bounds_reached);
-        if connection.session.has_calls() || self.has_turn(connection) {
+        if connection.session.has_calls() || connection.can_resume_deferred() || self.has_turn(connection) {
             self.scheduler.wait(connection);
         }
         if connection.renews_leases && connection.is_in_input != connection.held_keepalives.is_some() {

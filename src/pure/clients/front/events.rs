@@ -27,6 +27,7 @@ pub(super) fn take(scope: &mut ConnectionScope<'_>, now: Monotonic) {
     scope.context.scheduler.begin_part(owner);
     let mut urgent_left = limits::shares::URGENT_EVENTS_MAX;
     loop {
+        run::resume_deferred(scope);
         run::begin_with_leader(scope);
         run::run_waiting(scope);
         if !scope.context.may_work(scope.connection) {

@@ -31,7 +31,7 @@ pub(super) fn begin(to: &mut Responder<'_>, state: State, meta: Meta, message: &
         _ if call.has_no_turn && call.state.is_unsent() => {
             to.wait_for_turn(meta, message.clone());
         }
-        Slice::More | Slice::NoRoom | Slice::Fetch(_) => {
+        Slice::More | Slice::NoRoom | Slice::Deferred | Slice::Fetch(_) => {
             call.prefix = meter::prefix_of(to.origin.rpc, message);
             to.scope().keep_read(call, slice);
         }
@@ -47,6 +47,6 @@ pub(super) fn resume(scope: &mut ConnectionScope<'_>, mut call: Call, work: &mut
     scope.context.recorder.has_read(&call, scope.connection, unsent_bytes, work.used());
     match slice {
         Slice::Done => scope.connection.release(&mut call),
-        Slice::More | Slice::NoRoom | Slice::Fetch(_) => scope.keep_read(call, slice),
+        Slice::More | Slice::NoRoom | Slice::Deferred | Slice::Fetch(_) => scope.keep_read(call, slice),
     }
 }

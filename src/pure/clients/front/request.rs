@@ -55,6 +55,7 @@ impl ConnectionScope<'_> {
         self.connection.calls.insert(stream, key);
         match slice {
             Slice::More => self.context.calls.read_in_turn(key),
+            Slice::Deferred => self.connection.deferred.push_back(key),
             Slice::Fetch(fetch) => self.context.calls.fetch_for(key, fetch),
             Slice::NoRoom | Slice::Done => {}
         }

@@ -1,5 +1,5 @@
-//! Decides when a request runs: at once, after ReadIndex, when a leader is known, or when it has its turn.
-//! Also continues a call when it gets its reply.
+//! Decides when a request runs: at once, after ReadIndex, when a leader is known, when it has its turn, or
+//! when the client has read its earlier answers. Also continues a call when it gets its reply.
 //!
 //! A linearizable read shows everything that any client was told before it began. A member that is alone can
 //! always show that. Other members use ReadIndex: the leader confirms with a quorum that it still leads, and
@@ -91,8 +91,15 @@ pub(super) fn resume(scope: &mut ConnectionScope<'_>, mut call: Call) {
     }
 }
 
-/// Runs a request with one message.
+/// Runs a request with one message, unless its session is backlogged.
+///
+/// A backlogged session passes on no new calls. But one ReadIndex or election releases many earlier calls at
+/// once, and their answers would all be queued.
 fn run(request: &mut Request<'_>) {
+    if request.scope().connection.session.is_backlogged() {
+        let call = request.suspend(|message, meta| State::Waiting { message, meta });
+        return request.scope().connection.deferred.push_back(call);
+    }
     let (origin, message) = (request.origin(), request.message);
     let ConnectionScope { context, view, .. } = request.scope();
     let before = context.recorder.runs(&origin, message, view, context.now).then(|| readings(request));
@@ -180,6 +187,24 @@ fn handle_message(request: &mut Request<'_>, stream: Key) {
     if let Err(status) = handle(request, stream) {
         let ConnectionScope { context, connection, .. } = request.scope();
         context.end_stream(connection, stream, &status);
+    }
+}
+
+/// Continues the deferred calls of a connection, as long as its session is not backlogged and the turn has
+/// work left.
+pub(super) fn resume_deferred(scope: &mut ConnectionScope<'_>) {
+    while scope.connection.can_resume_deferred() && scope.context.may_work(scope.connection) {
+        let key = scope.connection.deferred.pop_front();
+        let Some(mut call) = key.and_then(|key| scope.context.calls.remove(key)) else { continue };
+        scope.connection.take_up(&mut call);
+        scope.context.scheduler.work.charge(limits::slice::EVENT_UNITS);
+        if let State::Waiting { message, meta } = call.state {
+            run(&mut Request::new(scope.responder(call.origin), meta, &message));
+        } else {
+            let mut work = Work::fetching(limits::slice::READ_BEGIN_UNITS);
+            reads::resume(scope, call, &mut work);
+            scope.context.scheduler.work.charge(work.used());
+        }
     }
 }
 

@@ -28,6 +28,7 @@ use etchd_stdx::work::Step;
 use etchd_store::mvcc::Store;
 
 mod admission;
+mod backlog;
 mod blocking;
 mod contests;
 mod early_reads;

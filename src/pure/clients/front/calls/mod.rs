@@ -219,7 +219,8 @@ pub(crate) struct Call {
 ///
 /// Contenders and observers have stages of their own.
 pub(crate) enum State {
-    /// The request waits for its turn among the long answers of its connection, and begins anew then.
+    /// The request waits for its turn among the long answers of its connection, or for the end of the
+    /// session's backlog, and begins anew then.
     Waiting { message: Bytes, meta: Meta },
     /// The request is a linearizable read that waits for ReadIndex. It begins when the view shows everything
     /// that any client was told before the request.
@@ -287,6 +288,8 @@ pub(crate) enum Slice {
     More,
     /// The client has to read what it was sent before the read can go on.
     NoRoom,
+    /// The read goes on when the session is no longer backlogged.
+    Deferred,
     /// The read goes on when these records were fetched.
     Fetch(Fetch),
     /// The call is answered.

@@ -47,6 +47,9 @@ pub(crate) struct Connection {
     pub long_answers: LongAnswers,
     /// Calls that wait for a leader, in the order in which their requests came. Some may have ended.
     pub waiting_for_leader: VecDeque<Key>,
+    /// Calls that were taken before the session became backlogged, and wait until the client has read enough
+    /// of its answers. Some may have ended.
+    pub deferred: VecDeque<Key>,
     /// Calls whose watch streams have messages. Some may have ended.
     pub ready_calls: VecDeque<Key>,
     /// Whether the connection is in each lane of the fan-out.
@@ -128,6 +131,7 @@ impl Connection {
             given_up: Vec::new(),
             long_answers: LongAnswers::default(),
             waiting_for_leader: VecDeque::new(),
+            deferred: VecDeque::new(),
             ready_calls: VecDeque::new(),
             is_in_lane: [false; 2],
             sends_at_once: false,
@@ -194,6 +198,11 @@ impl Connection {
         let sent_lately = self.sent_bytes - self.sent_seen;
         let account = self.session.account().expect("only sessions with an account have calls");
         self.long_answers.has_room(weight, account, sent_lately) && !self.session.is_backlogged()
+    }
+
+    /// True if a deferred call may continue now.
+    pub(crate) fn can_resume_deferred(&self) -> bool {
+        !self.deferred.is_empty() && !self.session.is_backlogged()
     }
 
     fn account(&mut self) -> &mut Account {

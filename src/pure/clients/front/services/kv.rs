@@ -164,6 +164,11 @@ fn answer_from_files(to: &mut Responder<'_>, body: Body) {
 fn send_answer(to: &mut Responder<'_>, answer: &mut LongAnswer, work: &mut Work) -> Slice {
     let Some(length) = answer.measure(work) else { return Slice::More };
     let stream = to.origin.stream;
+    // A short answer is queued whole, and thousands of them may have waited for the disk.
+    if answer.is_short() && to.connection.session.is_backlogged() {
+        answer.pause();
+        return Slice::Deferred;
+    }
     if !answer.announced {
         if answer.is_short() || answer.is_gathering() || !to.connection.session.begin_message(stream, length)
         {
@@ -346,7 +351,7 @@ pub(crate) fn read_txn(to: &mut Responder<'_>, call: &mut Call, work: &mut Work)
         Step::More => return Slice::More,
         Step::Done(Ok(mut response)) => {
             response.header = to.header(*revision);
-            if is_long(&response) {
+            if records_of(&response) > WHOLE_RECORDS_MAX {
                 call.state = State::Answering(Box::new(LongAnswer::of_txn(response)));
                 return read_answer(to, call, work);
             }
@@ -361,7 +366,10 @@ pub(crate) fn read_txn(to: &mut Responder<'_>, call: &mut Call, work: &mut Work)
 /// other requests do not have to wait for it.
 pub(crate) fn answer_txn(to: &mut Responder<'_>, mut response: TxnResponse) {
     response.header = to.header(response.header.revision);
-    if is_long(&response) {
+    // Thousands of transactions may be in flight when the client stops reading, and a short answer copies its
+    // records.
+    let records_max = if to.connection.session.is_backlogged() { 1 } else { WHOLE_RECORDS_MAX };
+    if records_of(&response) > records_max {
         let state = State::Answering(Box::new(LongAnswer::of_txn(response)));
         let call = Call::new(to.origin, state);
         to.scope().keep_read(call, Slice::More);
@@ -370,16 +378,14 @@ pub(crate) fn answer_txn(to: &mut Responder<'_>, mut response: TxnResponse) {
     }
 }
 
-fn is_long(response: &TxnResponse) -> bool {
-    fn records(response: &TxnResponse) -> usize {
-        let lists = response.responses.iter().map(|response| match response {
-            ResponseOp::Range(range) => range.records.len(),
-            ResponseOp::Txn(nested) => records(nested),
-            ResponseOp::Put(_) | ResponseOp::DeleteRange(_) => 0,
-        });
-        lists.sum()
-    }
-    records(response) > WHOLE_RECORDS_MAX
+/// The number of records in a transaction's ranges.
+fn records_of(response: &TxnResponse) -> usize {
+    let lists = response.responses.iter().map(|response| match response {
+        ResponseOp::Range(range) => range.records.len(),
+        ResponseOp::Txn(nested) => records_of(nested),
+        ResponseOp::Put(_) | ResponseOp::DeleteRange(_) => 0,
+    });
+    lists.sum()
 }
 
 fn answer_short_txn(to: &mut Responder<'_>, response: &TxnResponse) {

@@ -1,0 +1,122 @@
+//! Tests of calls that were taken before their client's unread answers reached the limit.
+
+use super::*;
+use etchd_stdx::fetch::cold::Cache;
+
+const CALLS: usize = 200;
+/// Small enough to be copied into an answer.
+const VALUE_BYTES: usize = 4_000;
+/// Few enough for a short answer.
+const KEYS: usize = 15;
+const ANSWER_BYTES: usize = KEYS * VALUE_BYTES;
+/// The answer that reaches the limit is queued whole.
+const UNSENT_BYTES_MAX: usize = limits::http2::CONNECTION_SEND_BYTES_MAX + 2 * ANSWER_BYTES;
+
+/// A shard with a client that has not opened its connection's window.
+fn scene() -> (World, Store, Key) {
+    let (mut world, mut store) = (World::new(usize::MAX), Store::new(1));
+    for key in 0..KEYS {
+        store.put(format!("k{key:02}").as_bytes(), &[b'v'; VALUE_BYTES], 0);
+    }
+    store.end_txn();
+    world.view.kv = store.view();
+    let client = world.connect();
+    (world, store, client)
+}
+
+fn list() -> RangeRequest {
+    RangeRequest { key: "k".into(), range_end: "l".into(), limit: KEYS as i64, ..RangeRequest::default() }
+}
+
+fn send_calls(world: &mut World, client: Key, path: &str, message: &[u8]) {
+    let calls = (1..).step_by(2).take(CALLS).flat_map(|stream| call(stream, path, message));
+    world.send(client, &calls.collect::<Vec<_>>());
+}
+
+/// Gives this reply to all requests to the sequencer in one turn.
+fn reply_to_all(world: &mut World, reply: impl Fn(&View) -> Reply) {
+    let requests: Vec<_> = std::iter::from_fn(|| world.front.poll_request()).collect();
+    assert_eq!(requests.len(), CALLS);
+    for request in requests {
+        world.front.handle_reply(FromSequencer::new(request.ticket, reply(&world.view)), &world.view);
+    }
+}
+
+/// Runs the shard and its fetches until it has nothing left to do.
+fn finish(world: &mut World) {
+    for _ in 0..10 * CALLS {
+        world.settle();
+        if let Some(fetch) = world.front.poll_fetch() {
+            fetch.carry_out();
+        }
+    }
+}
+
+fn assert_bounded_and_complete(world: &mut World, client: Key, unsent_bytes_max: usize) {
+    finish(world);
+    let unsent = world.front.connections.get_mut(client).expect("it is connected").session.unsent_bytes();
+    assert!((1..=unsent_bytes_max).contains(&unsent), "{unsent} bytes are queued");
+
+    world.send(client, &window_update(0, 1 << 30));
+    finish(world);
+    let mut answers = BTreeMap::<u32, Vec<u8>>::new();
+    for frame in frames(&world.sent[&client].0).into_iter().filter(|frame| frame.kind == kind::DATA) {
+        answers.entry(frame.stream).or_default().extend(frame.payload);
+    }
+    assert!(answers[&1].len() > ANSWER_BYTES && answers.values().all(|answer| *answer == answers[&1]));
+    assert_eq!(
+        (answers.len(), world.ended(client).len(), world.front.context.calls.len()),
+        (CALLS, CALLS, 0)
+    );
+}
+
+#[test]
+fn reads_that_share_a_read_index_wait_for_the_client() {
+    let (mut world, _, client) = scene();
+    world.view.local_read_ok = false;
+    send_calls(&mut world, client, "/etcdserverpb.KV/Range", &encode(&list()));
+    reply_to_all(&mut world, |_| Reply::ReadIndex);
+    assert_bounded_and_complete(&mut world, client, UNSENT_BYTES_MAX);
+}
+
+#[test]
+fn reads_from_disk_wait_for_the_client() {
+    let ((mut world, mut store, client), cache) = (scene(), Arc::new(Cache::default()));
+    store.cut().segments.iter().for_each(|segment| cache.map(&segment.image));
+    world.view.kv = store.view();
+    cache.evict();
+    send_calls(&mut world, client, "/etcdserverpb.KV/Range", &encode(&list()));
+    (0..CALLS).for_each(|_| world.settle());
+    assert_eq!(world.front.context.calls.len(), CALLS, "all reads wait for the disk");
+    assert_bounded_and_complete(&mut world, client, UNSENT_BYTES_MAX);
+}
+
+#[test]
+fn answers_of_applied_transactions_wait_for_the_client() {
+    let (mut world, _, client) = scene();
+    let reads = TxnRequest { success: vec![RequestOp::Range(list())], ..TxnRequest::default() };
+    let put = RequestOp::Put(PutRequest { key: "p".into(), ..PutRequest::default() });
+    let txn = TxnRequest { failure: vec![put], ..reads.clone() };
+    send_calls(&mut world, client, "/etcdserverpb.KV/Txn", &encode(&txn));
+    reply_to_all(&mut world, |View { kv, .. }| {
+        let mut state = ReadState { view: kv, revision: kv.revision(), compact_revision: 0 };
+        let Step::Done(Ok(response)) = TxnRun::new(reads.clone()).step(&mut state, &mut Work::new(u32::MAX))
+        else {
+            panic!("the keys are read");
+        };
+        Reply::Applied(Outcome::Txn(response))
+    });
+    // Each stream may queue its minimum, which is rounded up to two records.
+    assert_bounded_and_complete(&mut world, client, UNSENT_BYTES_MAX + CALLS * 2 * VALUE_BYTES);
+}
+
+#[test]
+fn deferred_reads_end_with_their_connection() {
+    let (mut world, _, client) = scene();
+    world.view.local_read_ok = false;
+    send_calls(&mut world, client, "/etcdserverpb.KV/Range", &encode(&list()));
+    reply_to_all(&mut world, |_| Reply::ReadIndex);
+    assert!(world.front.context.calls.len() > CALLS / 2);
+    world.front.close(client, None);
+    assert_eq!(world.front.context.calls.len(), 0);
+}
