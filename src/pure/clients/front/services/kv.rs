@@ -201,10 +201,13 @@ fn send_answer(to: &mut Responder<'_>, answer: &mut LongAnswer, work: &mut Work)
     }
 }
 
-/// The capacity for a response with these records. Large records are not copied.
+/// The capacity for a response with these records. Large records are not copied, nor are those that have to
+/// be read from a file first.
 fn capacity_for(records: &[RecordRef]) -> usize {
-    let copied = |bytes: usize| if bytes <= limits::response::RECORD_COPIED_BYTES_MAX { bytes } else { 0 };
-    SMALL_BYTES + records.iter().map(|record| 8 + copied(record.kv_len())).sum::<usize>()
+    let is_copied = |record: &&RecordRef| {
+        record.kv_len() <= limits::response::RECORD_COPIED_BYTES_MAX && !record.is_unread()
+    };
+    SMALL_BYTES + 8 * records.len() + records.iter().filter(is_copied).map(RecordRef::kv_len).sum::<usize>()
 }
 
 pub(crate) fn range_stream(request: &mut Request<'_>) -> HandlerResult {

@@ -88,6 +88,8 @@ fn reads_from_disk_wait_for_the_client() {
     send_calls(&mut world, client, "/etcdserverpb.KV/Range", &encode(&list()));
     (0..CALLS).for_each(|_| world.settle());
     assert_eq!(world.front.context.calls.len(), CALLS, "all reads wait for the disk");
+    let held = world.front.connections.get_mut(client).expect("it is connected").session.held_bytes();
+    assert!(held < CALLS * ANSWER_BYTES / 10, "they hold {held} bytes");
     assert_bounded_and_complete(&mut world, client, UNSENT_BYTES_MAX);
 }
 
