@@ -1,6 +1,7 @@
 //! Tests of calls that were taken before their client's unread answers reached the limit.
 
 use super::*;
+use etchd_state::api::responses::LongList;
 use etchd_stdx::fetch::cold::Cache;
 
 const CALLS: usize = 200;
@@ -31,6 +32,7 @@ fn list() -> RangeRequest {
 fn send_calls(world: &mut World, client: Key, path: &str, message: &[u8]) {
     let calls = (1..).step_by(2).take(CALLS).flat_map(|stream| call(stream, path, message));
     world.send(client, &calls.collect::<Vec<_>>());
+    (0..CALLS).for_each(|_| world.settle());
 }
 
 /// Gives this reply to all requests to the sequencer in one turn.
@@ -86,21 +88,19 @@ fn reads_from_disk_wait_for_the_client() {
     world.view.kv = store.view();
     cache.evict();
     send_calls(&mut world, client, "/etcdserverpb.KV/Range", &encode(&list()));
-    (0..CALLS).for_each(|_| world.settle());
     assert_eq!(world.front.context.calls.len(), CALLS, "all reads wait for the disk");
     let held = world.front.connections.get_mut(client).expect("it is connected").session.held_bytes();
     assert!(held < CALLS * ANSWER_BYTES / 10, "they hold {held} bytes");
     assert_bounded_and_complete(&mut world, client, UNSENT_BYTES_MAX);
 }
 
-#[test]
-fn answers_of_applied_transactions_wait_for_the_client() {
-    let (mut world, _, client) = scene();
-    let reads = TxnRequest { success: vec![RequestOp::Range(list())], ..TxnRequest::default() };
+/// Sends transactions that may write, and replies with the results of these ranges.
+fn apply_txns(world: &mut World, client: Key, ranges: Vec<RequestOp>) {
+    let reads = TxnRequest { success: ranges, ..TxnRequest::default() };
     let put = RequestOp::Put(PutRequest { key: "p".into(), ..PutRequest::default() });
     let txn = TxnRequest { failure: vec![put], ..reads.clone() };
-    send_calls(&mut world, client, "/etcdserverpb.KV/Txn", &encode(&txn));
-    reply_to_all(&mut world, |View { kv, .. }| {
+    send_calls(world, client, "/etcdserverpb.KV/Txn", &encode(&txn));
+    reply_to_all(world, |View { kv, .. }| {
         let mut state = ReadState { view: kv, revision: kv.revision(), compact_revision: 0 };
         let Step::Done(Ok(response)) = TxnRun::new(reads.clone()).step(&mut state, &mut Work::new(u32::MAX))
         else {
@@ -108,8 +108,28 @@ fn answers_of_applied_transactions_wait_for_the_client() {
         };
         Reply::Applied(Outcome::Txn(response))
     });
+}
+
+#[test]
+fn answers_of_applied_transactions_wait_for_the_client() {
+    let (mut world, _, client) = scene();
+    apply_txns(&mut world, client, vec![RequestOp::Range(list())]);
     // Each stream may queue its minimum, which is rounded up to two records.
     assert_bounded_and_complete(&mut world, client, UNSENT_BYTES_MAX + CALLS * 2 * VALUE_BYTES);
+}
+
+#[test]
+fn waiting_transactions_are_charged_for_each_range() {
+    let (mut world, _, client) = scene();
+    let get = RequestOp::Range(RangeRequest { key: "k00".into(), ..RangeRequest::default() });
+    apply_txns(&mut world, client, vec![get; KEYS]);
+    let waiting = world.front.context.calls.len();
+    let account = world.front.connections.get_mut(client).expect("it is connected").session.account();
+    let held = account.expect("it speaks HTTP/2").held(MemoryPurpose::LongAnswers);
+    assert!(
+        waiting > CALLS / 2 && held > waiting * KEYS * size_of::<LongList>(),
+        "{waiting} hold {held} bytes"
+    );
 }
 
 #[test]
