@@ -27,6 +27,7 @@ use super::codec::{Encode, WriteField};
 use super::requests::LeaderKey;
 use etchd_consensus::cluster::Member;
 use etchd_protocol::wire::protobuf as pb;
+use etchd_stdx::limits::response::RECORD_COPIED_BYTES_MAX;
 use etchd_stdx::types::{LeaseId, Revision};
 use etchd_store::mvcc;
 
@@ -50,6 +51,12 @@ pub trait StoredKv: Clone {
     /// The record in the key space, which may lie in a file.
     fn record(&self) -> Option<&mvcc::RecordRef> {
         None
+    }
+    /// True if a response copies those bytes. It references a long record, and one that would have to be read
+    /// from its file.
+    #[inline]
+    fn is_copied(&self) -> bool {
+        self.kv_len() <= RECORD_COPIED_BYTES_MAX && !self.record().is_some_and(mvcc::RecordRef::is_unread)
     }
     /// True if this version deletes the key.
     #[allow(dead_code, reason = "tests tell deletes by it")]

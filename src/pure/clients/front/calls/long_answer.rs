@@ -6,10 +6,6 @@ use etchd_stdx::limits::response::PART_BYTES;
 use etchd_stdx::work::Work;
 use etchd_store::mvcc::RecordRef;
 
-/// Approximate bytes that each range of a transaction keeps besides its records: its header, its list, and
-/// the encoded part before it.
-const TXN_RANGE_BYTES: usize = 512;
-
 /// A long answer. It is measured first, because a message begins with its length. Then it is made part by
 /// part, as the client takes it, and holds the records that are still to be sent.
 pub(crate) struct LongAnswer {
@@ -38,9 +34,8 @@ impl LongAnswer {
     }
 
     pub(crate) fn of_txn(response: TxnResponse) -> LongAnswer {
-        let mut txn = LongTxn::new(response);
-        let ranges = txn.parts_mut().0.len();
-        let kept_bytes = txn.records() * size_of::<RecordRef>() + ranges * TXN_RANGE_BYTES;
+        let txn = LongTxn::new(response);
+        let kept_bytes = txn.kept_bytes();
         LongAnswer::new(Message::Txn(txn), kept_bytes)
     }
 

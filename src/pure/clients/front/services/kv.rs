@@ -19,8 +19,8 @@ use etchd_state::api::requests::{
     CompactionRequest, DeleteRangeRequest, GetView, PutView, RangeRequest, RequestOp, TxnRequest,
 };
 use etchd_state::api::responses::{
-    Body, DeleteRangeResponse, HeaderOnly, PutResponse, RangeResponse, ResponseOp, TxnResponse, Values,
-    range_stream_chunk,
+    Body, DeleteRangeResponse, HeaderOnly, PutResponse, RangeResponse, ResponseOp, StoredKv, TxnResponse,
+    Values, range_stream_chunk,
 };
 use etchd_state::api::rpcs::Rpc;
 use etchd_state::api::status::{self, Status};
@@ -201,13 +201,10 @@ fn send_answer(to: &mut Responder<'_>, answer: &mut LongAnswer, work: &mut Work)
     }
 }
 
-/// The capacity for a response with these records. Large records are not copied, nor are those that have to
-/// be read from a file first.
+/// The capacity for a response with these records.
 fn capacity_for(records: &[RecordRef]) -> usize {
-    let is_copied = |record: &&RecordRef| {
-        record.kv_len() <= limits::response::RECORD_COPIED_BYTES_MAX && !record.is_unread()
-    };
-    SMALL_BYTES + 8 * records.len() + records.iter().filter(is_copied).map(RecordRef::kv_len).sum::<usize>()
+    let copied = records.iter().filter(|record| record.is_copied());
+    SMALL_BYTES + 8 * records.len() + copied.map(RecordRef::kv_len).sum::<usize>()
 }
 
 pub(crate) fn range_stream(request: &mut Request<'_>) -> HandlerResult {

@@ -19,6 +19,8 @@ const PREFETCH_DISTANCE: usize = 8;
 const PREFETCH_BYTES_MAX: usize = 512;
 /// Records whose lengths can be added up for one unit of work.
 const MEASURED_PER_UNIT: usize = 32;
+/// Approximate bytes of a range's header, its list, and the encoded part before it.
+const RANGE_BYTES: usize = 512;
 
 /// A long answer to a transaction. [`LongTxn::measure`] has to be called until it returns the length, and
 /// then [`LongTxn::fill`] until it returns true.
@@ -112,9 +114,14 @@ impl<R: StoredKv> LongTxn<R> {
         LongTxn { response, lists, measured: 0, between: VecDeque::new() }
     }
 
-    /// The number of records that were not written yet.
-    pub fn records(&self) -> usize {
-        self.lists.iter().map(|list| list.records.len()).sum()
+    /// Approximate bytes of the ranges that were not written yet.
+    pub fn kept_bytes(&self) -> usize {
+        self.lists.iter().map(|list| Self::range_bytes(list.records.len())).sum()
+    }
+
+    /// Approximate bytes that a range of so many records keeps. The records themselves are in the store.
+    pub fn range_bytes(records: usize) -> usize {
+        RANGE_BYTES + records * size_of::<R>()
     }
 
     /// The lists that are left, and the parts between them. After [`LongTxn::measure`] they hold all records.

@@ -2,7 +2,6 @@
 //! are referenced.
 
 use super::StoredKv;
-use etchd_stdx::limits::response::RECORD_COPIED_BYTES_MAX;
 use etchd_store::mvcc::RecordRef;
 
 /// A run of a message's bytes.
@@ -51,11 +50,10 @@ impl<R: StoredKv> Body<R> {
         &mut self.tail
     }
 
-    /// Appends a record's `KeyValue`. A short one is copied. A long one is referenced, and so is one that
-    /// would have to be read from its file.
+    /// Appends a record's `KeyValue`. [`StoredKv::is_copied`] decides between a copy and a reference.
     #[inline]
     pub fn push_record(&mut self, record: &R) {
-        if record.kv_len() <= RECORD_COPIED_BYTES_MAX && !record.record().is_some_and(RecordRef::is_unread) {
+        if record.is_copied() {
             self.tail.extend_from_slice(record.kv_bytes());
             return;
         }
