@@ -36,9 +36,13 @@ pub mod request {
     /// Proposals of one shard that the sequencer has not answered yet (the shard's credits). While there are
     /// as many, the shard takes no further requests from its clients.
     pub const PROPOSALS_OUTSTANDING_MAX: usize = 4_096;
-    /// Bytes of those proposals. While they take as much, the shard takes no further requests either. With
-    /// little memory left, all shards share a quarter of that.
+    /// Bytes of those proposals, including what transactions reserve for their responses. While they take as
+    /// much, the shard takes no further requests either. With little memory left, all shards share a quarter
+    /// of that.
     pub const PROPOSAL_BYTES_OUTSTANDING_MAX: usize = 64 << 20;
+    /// Bytes that one transaction reserves for its response. Without a cap, one with nested transactions could
+    /// reserve everything and block the shard's other clients.
+    pub const RESERVED_BYTES_MAX: usize = 1 << 20;
 }
 
 /// Bounds on the memory that one connection may make the server hold, by purpose (`wire::h2::account`). Some

@@ -159,6 +159,9 @@ impl Context {
         Recorder::asks(call, &ask);
         call.outstanding_bytes = self.sequencer.ask(key, ask);
         self.scheduler.asked(call.origin.client, call.outstanding_bytes);
+        if call.reserved_bytes > 0 {
+            self.scheduler.shares.reserve(call.origin.client, call.reserved_bytes, &mut self.sequencer);
+        }
     }
 
     /// Begins the ReadIndex that early reads wait for, if none is under way. It counts for the client of

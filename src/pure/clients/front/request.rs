@@ -265,6 +265,17 @@ impl Admitted<'_, '_> {
         self.ask(Ask::Propose(proposal), State::Asked)
     }
 
+    /// Like [`Admitted::propose`], and counts `response_bytes` against the in-flight limit until the reply
+    /// comes. Writes in flight complete even if their client stops reading, so nothing else bounds the memory
+    /// of their responses.
+    pub(super) fn propose_reserving(self, proposal: Proposal, response_bytes: usize) -> Handled {
+        let Responder { context, origin, .. } = self.responder;
+        let call =
+            context.calls.insert(Call { reserved_bytes: response_bytes, ..Call::new(*origin, State::Asked) });
+        context.ask(call, Ask::Propose(proposal));
+        Handled(Next::Nothing)
+    }
+
     /// Proposes an entry for a call that the client can cancel, and whose state gets the admission.
     pub(super) fn propose_for(self, proposal: Proposal, state: impl FnOnce(Admission) -> State) -> Handled {
         let call = self.responder.open_charged_call(state(self.admission));

@@ -266,6 +266,9 @@ pub(super) fn take_reply(
     context.recorder.replied(call, connection.as_deref_mut(), &message, context.now);
     let FromSequencer { reply, units, .. } = message;
     context.sequencer.answered(call.outstanding_bytes);
+    if call.reserved_bytes > 0 {
+        context.scheduler.shares.release(call.origin.client, call.reserved_bytes, &mut context.sequencer);
+    }
     let took = context.now.0.saturating_sub(call.origin.begun.0);
     context.scheduler.answered(call.origin.client, call.outstanding_bytes, took, units);
     if context.handle_late_reply(call, &reply) {

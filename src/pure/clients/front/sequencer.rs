@@ -41,9 +41,11 @@ pub(super) struct SequencerLink {
     requests: VecDeque<ToSequencer>,
     /// The requests that were not answered yet.
     outstanding: Outstanding,
+    /// The bytes that are reserved for their responses.
+    reserved_bytes: usize,
     /// The most requests that may be outstanding.
     credits: usize,
-    /// The most bytes that they may have.
+    /// The most bytes that they may have, including the reserved ones.
     bytes_max: usize,
     /// True while a notice was not answered yet. The next one waits for that.
     is_notifying: bool,
@@ -60,6 +62,7 @@ impl SequencerLink {
             shard,
             requests: VecDeque::new(),
             outstanding: Outstanding::default(),
+            reserved_bytes: 0,
             credits: PROPOSALS_OUTSTANDING_MAX,
             bytes_max: PROPOSAL_BYTES_OUTSTANDING_MAX,
             is_notifying: false,
@@ -147,6 +150,16 @@ impl SequencerLink {
         self.outstanding.remove(bytes);
     }
 
+    /// Reserves bytes for the response to an outstanding request.
+    pub(super) fn reserve(&mut self, bytes: usize) {
+        self.reserved_bytes += bytes;
+    }
+
+    /// Undoes [`SequencerLink::reserve`].
+    pub(super) fn release(&mut self, bytes: usize) {
+        self.reserved_bytes -= bytes;
+    }
+
     /// Sets the bytes of requests for which the memory has room.
     pub(super) fn set_room(&mut self, bytes: usize) {
         self.bytes_max = bytes.min(PROPOSAL_BYTES_OUTSTANDING_MAX);
@@ -154,14 +167,15 @@ impl SequencerLink {
 
     /// True if the shard may send more requests.
     pub(super) fn has_credit(&self) -> bool {
-        self.outstanding.requests < self.credits && self.outstanding.bytes < self.bytes_max
+        let free = self.free();
+        free.requests > 0 && free.bytes > 0
     }
 
     /// How much more the shard may send.
     pub(super) fn free(&self) -> Outstanding {
         Outstanding {
             requests: self.credits.saturating_sub(self.outstanding.requests),
-            bytes: self.bytes_max.saturating_sub(self.outstanding.bytes),
+            bytes: self.bytes_max.saturating_sub(self.outstanding.bytes + self.reserved_bytes),
         }
     }
 

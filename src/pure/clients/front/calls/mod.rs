@@ -196,6 +196,8 @@ pub(crate) struct Call {
     pub messages_waiting: usize,
     /// The payload bytes of the request to the sequencer for whose reply the call waits.
     pub outstanding_bytes: usize,
+    /// The bytes that are reserved for the response until that reply comes.
+    pub reserved_bytes: usize,
     /// The bytes of the client's message.
     pub request_bytes: usize,
     /// True if other long answers of the connection come first. This answer is then sent now if it is short,
@@ -388,6 +390,7 @@ impl Call {
             state,
             messages_waiting: 0,
             outstanding_bytes: 0,
+            reserved_bytes: 0,
             request_bytes: 0,
             has_no_turn: false,
             charged_bytes: 0,

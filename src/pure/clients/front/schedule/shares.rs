@@ -58,6 +58,9 @@ pub(super) struct Share {
     /// All requests that the sequencer has not answered, and the number of proposals among them.
     outstanding: Outstanding,
     proposals: usize,
+    /// The bytes that are reserved for their responses. They take credits, but no part of the window, because
+    /// they are not written to the log.
+    reserved_bytes: usize,
     /// The last turn in which the client's requests were handled, and their units of work in it.
     worked: (u64, u32),
     pub bucket: Bucket,
@@ -114,6 +117,7 @@ impl Shares {
                 connections: 0,
                 outstanding: Outstanding::default(),
                 proposals: 0,
+                reserved_bytes: 0,
                 worked: (0, 0),
                 bucket: Bucket::default(),
                 apply_units: 0,
@@ -177,6 +181,22 @@ impl Shares {
         }
     }
 
+    /// Reserves bytes for the response to one of the client's outstanding requests.
+    pub(crate) fn reserve(&mut self, client: ClientKey, bytes: usize, link: &mut SequencerLink) {
+        link.reserve(bytes);
+        if let Some(share) = self.clients.get_mut(client) {
+            share.reserved_bytes += bytes;
+        }
+    }
+
+    /// Undoes [`Shares::reserve`].
+    pub(crate) fn release(&mut self, client: ClientKey, bytes: usize, link: &mut SequencerLink) {
+        link.release(bytes);
+        if let Some(share) = self.clients.get_mut(client) {
+            share.reserved_bytes -= bytes;
+        }
+    }
+
     /// True if the client may send another request to the sequencer.
     #[inline]
     pub(crate) fn has_room(&self, client: ClientKey, link: &SequencerLink) -> bool {
@@ -201,7 +221,7 @@ impl Shares {
     fn has_credit(&self, share: &Share, link: &SequencerLink, for_each_free_one: usize) -> bool {
         let free = link.free();
         share.outstanding.requests < for_each_free_one * free.requests
-            && share.outstanding.bytes < for_each_free_one * free.bytes
+            && share.outstanding.bytes + share.reserved_bytes < for_each_free_one * free.bytes
     }
 
     pub(super) fn begin_turn(&mut self) {

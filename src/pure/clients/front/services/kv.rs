@@ -19,8 +19,8 @@ use etchd_state::api::requests::{
     CompactionRequest, DeleteRangeRequest, GetView, PutView, RangeRequest, RequestOp, TxnRequest,
 };
 use etchd_state::api::responses::{
-    Body, DeleteRangeResponse, HeaderOnly, PutResponse, RangeResponse, ResponseOp, StoredKv, TxnResponse,
-    Values, range_stream_chunk,
+    Body, DeleteRangeResponse, HeaderOnly, LongTxn, PutResponse, RangeResponse, ResponseOp, StoredKv,
+    TxnResponse, Values, range_stream_chunk,
 };
 use etchd_state::api::rpcs::Rpc;
 use etchd_state::api::status::{self, Status};
@@ -28,7 +28,7 @@ use etchd_state::api::{cost, log_payload, validate};
 use etchd_state::apply::{ReadState, TxnRun, range_query};
 use etchd_state::apply::{need, status_of};
 use etchd_stdx::limits;
-use etchd_stdx::limits::response::{SMALL_BYTES, WHOLE_RECORDS_MAX};
+use etchd_stdx::limits::response::{RECORD_COPIED_BYTES_MAX, SMALL_BYTES, WHOLE_RECORDS_MAX};
 use etchd_stdx::types::Revision;
 use etchd_stdx::work::{Step, Work};
 use etchd_store::mvcc::{KvView, OutOfReach, RangeWalk, RecordRef, Version};
@@ -301,10 +301,9 @@ pub(crate) fn txn(request: &mut Request<'_>) -> HandlerResult {
     let mut proposal =
         admitted.proposal(cost::of_txn(&txn), |header| log_payload::encode_raw(header, message, &txn))?;
     proposal.is_plain = need::is_plain(&txn);
-    Ok(if lists_keys(&txn) {
-        admitted.ask_alone(Ask::Propose(proposal), |_| State::Asked)
-    } else {
-        admitted.propose(proposal)
+    Ok(match response_bytes(&txn) {
+        Some(bytes) => admitted.propose_reserving(proposal, bytes.min(limits::request::RESERVED_BYTES_MAX)),
+        None => admitted.ask_alone(Ask::Propose(proposal), |_| State::Asked),
     })
 }
 
@@ -329,16 +328,26 @@ pub(crate) fn is_serializable_read(message: &Bytes, ops_max: usize) -> bool {
         .is_ok_and(|txn| validate::is_read_only(&txn) && validate::is_serializable(&txn))
 }
 
-/// True if a transaction's answer may have many records.
-fn lists_keys(txn: &TxnRequest) -> bool {
-    let is_short =
-        |limit: i64| usize::try_from(limit).is_ok_and(|limit| (1..=WHOLE_RECORDS_MAX).contains(&limit));
-    txn.success.iter().chain(&txn.failure).any(|op| match op {
-        RequestOp::Range(range) => !range.range_end.is_empty() && !range.count_only && !is_short(range.limit),
-        RequestOp::DeleteRange(delete) => !delete.range_end.is_empty() && delete.prev_kv,
-        RequestOp::Txn(nested) => lists_keys(nested),
-        RequestOp::Put(_) | RequestOp::None => false,
-    })
+/// Approximate bytes that a transaction's ranges and previous values hold while its response is unread.
+/// Returns `None` if one of them may have more than [`WHOLE_RECORDS_MAX`] records.
+fn response_bytes(txn: &TxnRequest) -> Option<usize> {
+    let of_op = |op: &RequestOp| match op {
+        RequestOp::Range(range) if range.range_end.is_empty() || range.count_only => {
+            Some(<LongTxn>::range_bytes(1))
+        }
+        RequestOp::Range(range) => usize::try_from(range.limit)
+            .ok()
+            .filter(|limit| (1..=WHOLE_RECORDS_MAX).contains(limit))
+            .map(<LongTxn>::range_bytes),
+        RequestOp::Put(put) if put.prev_kv => Some(RECORD_COPIED_BYTES_MAX),
+        RequestOp::DeleteRange(delete) if delete.prev_kv => {
+            delete.range_end.is_empty().then_some(RECORD_COPIED_BYTES_MAX)
+        }
+        RequestOp::Txn(nested) => response_bytes(nested),
+        RequestOp::Put(_) | RequestOp::DeleteRange(_) | RequestOp::None => Some(0),
+    };
+    let of_branch = |ops: &[RequestOp]| ops.iter().map(of_op).sum::<Option<usize>>();
+    Some(of_branch(&txn.success)?.max(of_branch(&txn.failure)?))
 }
 
 /// Runs a slice of a transaction that only reads.

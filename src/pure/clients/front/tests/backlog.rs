@@ -1,8 +1,10 @@
 //! Tests of calls that were taken before their client's unread answers reached the limit.
 
 use super::*;
-use etchd_state::api::responses::LongList;
+use etchd_state::api::requests::DeleteRangeRequest;
+use etchd_state::api::responses::{LongList, TxnResponse};
 use etchd_stdx::fetch::cold::Cache;
+use etchd_store::mvcc::RecordRef;
 
 const CALLS: usize = 200;
 /// Small enough to be copied into an answer.
@@ -121,8 +123,7 @@ fn answers_of_applied_transactions_wait_for_the_client() {
 #[test]
 fn waiting_transactions_are_charged_for_each_range() {
     let (mut world, _, client) = scene();
-    let get = RequestOp::Range(RangeRequest { key: "k00".into(), ..RangeRequest::default() });
-    apply_txns(&mut world, client, vec![get; KEYS]);
+    apply_txns(&mut world, client, vec![get(); KEYS]);
     let waiting = world.front.context.calls.len();
     let account = world.front.connections.get_mut(client).expect("it is connected").session.account();
     let held = account.expect("it speaks HTTP/2").held(MemoryPurpose::LongAnswers);
@@ -141,4 +142,81 @@ fn deferred_reads_end_with_their_connection() {
     assert!(world.front.context.calls.len() > CALLS / 2);
     world.front.close(client, None);
     assert_eq!(world.front.context.calls.len(), 0);
+}
+
+/// The memory for requests in flight in the following tests.
+const ROOM_BYTES: usize = 4 << 20;
+
+/// A transaction with a put and these operations.
+fn write_txn(ops: Vec<RequestOp>) -> Vec<u8> {
+    let put = RequestOp::Put(PutRequest { key: "p".into(), ..PutRequest::default() });
+    encode(&TxnRequest { success: ops, failure: vec![put], ..TxnRequest::default() })
+}
+
+fn get() -> RequestOp {
+    RequestOp::Range(RangeRequest { key: "k00".into(), ..RangeRequest::default() })
+}
+
+/// Sends [`CALLS`] transactions, and returns how many of them were in flight at once. Another client must be
+/// served meanwhile, and all of them must be proposed in the end.
+fn txns_in_flight(ops: Vec<RequestOp>) -> usize {
+    let (mut world, _, client) = scene();
+    world.view.room_for_requests = ROOM_BYTES;
+    world.settle();
+    send_calls(&mut world, client, "/etcdserverpb.KV/Txn", &write_txn(ops));
+    let in_flight = world.front.context.sequencer.outstanding();
+
+    let other = world.keys.insert(());
+    let peer = Peer { address: Some("10.0.0.2".into()), ..Peer::default() };
+    world.front.handle_accepted(other, 0, peer, world.now);
+    world.sent.insert(other, (Vec::new(), false));
+    world.send(other, &hello(&[]));
+    world.get(other, 1, b"k00");
+    assert_eq!(world.ended(other).len(), 1, "another client is served");
+
+    for _ in 0..CALLS {
+        world.settle();
+        let request = world.front.poll_request().expect("a reply makes room for another transaction");
+        let response = TxnResponse { header: Default::default(), succeeded: true, responses: Vec::new() };
+        let reply = Reply::Applied(Outcome::Txn(response));
+        world.front.handle_reply(FromSequencer::new(request.ticket, reply), &world.view);
+    }
+    assert_eq!(world.front.context.sequencer.free().bytes, ROOM_BYTES);
+    in_flight
+}
+
+#[test]
+fn transactions_reserve_memory_for_their_responses() {
+    const OPS: usize = 128;
+    let key = |index: usize| format!("k{index}").into();
+    let put = |index| RequestOp::Put(PutRequest { key: key(index), prev_kv: true, ..PutRequest::default() });
+    let delete = |index| {
+        RequestOp::DeleteRange(DeleteRangeRequest { key: key(index), prev_kv: true, ..Default::default() })
+    };
+    for (ops, op_bytes) in [
+        (vec![get(); OPS], size_of::<LongList>()),
+        (vec![RequestOp::Range(list()); OPS], size_of::<LongList>() + KEYS * size_of::<RecordRef>()),
+        ((0..OPS).map(put).collect(), VALUE_BYTES),
+        ((0..OPS).map(delete).collect(), VALUE_BYTES),
+    ] {
+        let in_flight = txns_in_flight(ops);
+        assert!(in_flight > 1 && in_flight < CALLS && in_flight * OPS * op_bytes < ROOM_BYTES, "{in_flight}");
+    }
+}
+
+#[test]
+fn compare_and_swap_transactions_are_not_held_back() {
+    assert_eq!(txns_in_flight(vec![get()]), CALLS);
+}
+
+#[test]
+fn one_nested_transaction_does_not_reserve_everything() {
+    let nest = |ops| RequestOp::Txn(TxnRequest { success: ops, ..TxnRequest::default() });
+    let (mut world, _, client) = scene();
+    world.view.room_for_requests = ROOM_BYTES;
+    let delete = DeleteRangeRequest { key: "k".into(), prev_kv: true, ..DeleteRangeRequest::default() };
+    let txn = write_txn(vec![nest(vec![RequestOp::DeleteRange(delete); 36]); 36]);
+    world.send(client, &call(1, "/etcdserverpb.KV/Txn", &txn));
+    let link = &world.front.context.sequencer;
+    assert!(link.outstanding() == 1 && link.free().bytes > ROOM_BYTES / 2);
 }
