@@ -785,7 +785,10 @@ impl World {
             let Some(end) = ends.iter().position(|end| end.owner == LinkOwner::Member(process)) else {
                 continue;
             };
-            (ends[end].conn, ends[end].is_gone) = (None, true);
+            // A member dials itself if it has the URL of a member whose removal it has not applied yet.
+            for end in ends.iter_mut().filter(|end| end.owner == LinkOwner::Member(process)) {
+                (end.conn, end.is_gone) = (None, true);
+            }
             // If this direction is lost, even the end of the process is not transmitted, and the other end
             // has to notice by itself.
             if ends[1 - end].is_gone || ends[end].out.is_lost {
