@@ -183,8 +183,11 @@ impl World {
                     cluster.histories.iter().map(|it| it.since).filter(|at| time <= at + 2 * SLOW);
                 if made > time {
                     // A run that is behind may give a revision the time that its number had in the old
-                    // history.
-                    let is_unseen = restores.any(|at| at <= made && !truth.seen_restores.contains(&at));
+                    // history, until a probe shows the restore.
+                    let was_seen = |at| {
+                        truth.seen_restores.iter().any(|(it, delivered)| *it == at && *delivered < found.0)
+                    };
+                    let is_unseen = restores.any(|at| at <= made && !was_seen(at));
                     return if is_unseen { None } else { wrong(&format!("was made at {made}")) };
                 }
                 // Nobody knows of revisions that a restore has taken back before a watch delivered them.

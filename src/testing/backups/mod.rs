@@ -98,6 +98,8 @@ struct Process {
     snapshot: Bytes,
     /// The time and the revision of the last probe.
     probed: (Time, Revision),
+    /// The times of the restores that the probe in flight shows.
+    shown_restores: Vec<Time>,
     /// When the place answered the last three checks, the latest one first.
     checked_at: [Time; 3],
     /// When it last said that less than two seconds were at risk. It says less while a new watch is compared.
@@ -115,8 +117,11 @@ struct Truth {
     reached: Time,
     /// True once it could restore something.
     had_span: bool,
-    /// The times of the restores of which one of its probes has shown a lower revision.
-    seen_restores: Vec<Time>,
+    /// The highest revision that its watches have delivered.
+    delivered: Revision,
+    /// The restores of which one of its probes has shown a lower revision: the time of each, and `delivered`
+    /// when the probe's response arrived.
+    seen_restores: Vec<(Time, Revision)>,
 }
 
 struct World {
@@ -215,6 +220,7 @@ impl Process {
             work: Vec::new(),
             snapshot: Bytes::new(),
             probed: (0, 0),
+            shown_restores: Vec::new(),
             checked_at: [0; 3],
             current_at: 0,
         }
@@ -346,6 +352,7 @@ impl World {
                             wrong_at: 0,
                             reached: 0,
                             had_span: false,
+                            delivered: revision,
                             seen_restores: Vec::new(),
                         },
                     );
@@ -398,6 +405,9 @@ impl World {
         if is_long && !*is_fragmented && response.events.len() > 2 {
             machine.handle(Outcome::TooLong(number), self.now);
         } else if !response.events.is_empty() || response.compact_revision > 0 {
+            if let Some(truth) = machine.process.chain.and_then(|it| self.chains.get_mut(&it)) {
+                truth.delivered = truth.delivered.max(next.0 - 1);
+            }
             machine.handle(Outcome::Watched(number, Ok(response)), self.now);
         }
     }
@@ -410,15 +420,20 @@ impl World {
         let [server, place] = [cluster.away_until, self.place.away_until]
             .map(|until| if now < until { Err("away".to_owned()) } else { Ok(()) });
         let outcome = match work {
-            Work::Done(outcome) => return machine.handle(outcome, now),
+            Work::Done(outcome) => {
+                if let Outcome::Probed(_) = outcome {
+                    let restores = std::mem::take(&mut process.shown_restores);
+                    if let Some(truth) = process.chain.and_then(|it| self.chains.get_mut(&it)) {
+                        truth.seen_restores.extend(restores.into_iter().map(|at| (at, truth.delivered)));
+                    }
+                }
+                return machine.handle(outcome, now);
+            }
             Work::Asked(Effect::Probe(..)) => Outcome::Probed(server.map(|()| {
                 let (at, shown) = std::mem::replace(&mut process.probed, (now, revision));
-                if revision < shown
-                    && let Some(truth) = process.chain.and_then(|it| self.chains.get_mut(&it))
-                {
-                    truth
-                        .seen_restores
-                        .extend(cluster.histories.iter().map(|it| it.since).filter(|it| *it > at));
+                if revision < shown {
+                    let restores = cluster.histories.iter().map(|it| it.since).filter(|it| *it > at);
+                    process.shown_restores = restores.collect();
                 }
                 Probe { cluster: cluster.id, revision, users: None }
             })),
