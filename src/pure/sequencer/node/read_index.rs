@@ -118,9 +118,10 @@ impl ReadIndex {
         while self.waiting.front().is_some_and(|(until, _)| *until <= core.now) {
             given_up.extend(self.waiting.pop_front().map(|(_, reader)| reader));
         }
-        // As in etcd, a reader waits without a limit while its member catches up, but not while the disk
-        // stands still.
-        if writing_since.is_some_and(|since| core.now.since(since) >= core.request_timeout()) {
+        // As in etcd, a reader waits without a limit while its member catches up. With a hung disk or without
+        // a leader that may take forever, and the reader would keep its shard's credit.
+        let is_disk_hung = writing_since.is_some_and(|since| core.now.since(since) >= core.request_timeout());
+        if is_disk_hung || !core.has_leader() {
             let is_late = |(until, _): &Waiting| *until <= core.now;
             let late = self.known.iter().take_while(|(_, readers)| readers.iter().all(is_late)).count();
             given_up

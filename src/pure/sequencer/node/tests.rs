@@ -64,6 +64,8 @@ struct Desk {
     sent: Vec<MessageKind>,
     /// The context of the last heartbeat that was sent.
     heartbeat_context: Bytes,
+    /// The entries of the last ReadIndex message, which its response repeats.
+    read_context: Vec<Entry>,
     ids: RequestIds,
     busy: bool,
 }
@@ -159,6 +161,7 @@ fn desk_with_raft(
         forwarded: Vec::new(),
         sent: Vec::new(),
         heartbeat_context: Bytes::new(),
+        read_context: Vec::new(),
         ids: ids.share(1, 2),
         busy: true,
     }
@@ -188,6 +191,8 @@ impl Desk {
                         self.heartbeat_context = message.context;
                     } else if message.kind == MessageKind::Propose {
                         self.forwarded.extend(message.entries);
+                    } else if message.kind == MessageKind::ReadIndex {
+                        self.read_context = message.entries;
                     }
                 }
                 Effect::SendSnapshot(_) => unreachable!("nobody lacks so much"),

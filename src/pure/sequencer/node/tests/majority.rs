@@ -150,6 +150,34 @@ fn a_read_is_given_up_if_it_waits_for_a_disk_that_stands_still() {
 }
 
 #[test]
+fn a_read_waits_for_a_lagging_follower_only_while_it_has_a_leader() {
+    let mut desk = leader();
+    desk.is_led_by(8);
+    let until = desk.now + 2 * desk.node.core.request_timeout();
+    desk.read(1);
+    let response = Message {
+        kind: MessageKind::ReadIndexResponse,
+        from: MemberId(8),
+        to: MemberId(MEMBER),
+        term: desk.node.core.raft.term(),
+        index: desk.node.core.raft.last_index().next(),
+        entries: desk.read_context.clone(),
+        ..Message::default()
+    };
+    desk.node.handle_message(response).expect("it is the leader");
+    while desk.now < until {
+        desk.now = desk.now + Duration::from_millis(100);
+        desk.hear(MessageKind::Heartbeat);
+    }
+    assert_eq!(desk.replies(), [0; 0]);
+    while desk.node.core.has_leader() {
+        desk.now = desk.now + Duration::from_millis(100);
+        desk.settle();
+    }
+    assert!(matches!(desk.reply(1), Reply::Refused(Refusal::TimedOut)));
+}
+
+#[test]
 fn a_member_that_stops_takes_no_more_entries() {
     let mut desk = leader();
     desk.is_led_by(8);
