@@ -6,6 +6,7 @@ use std::path::Path;
 use std::process::Command;
 
 use etchd_platform::os::system::available_bytes;
+use etchd_state::api::requests::EmptyRequest;
 use etchd_stdx::limits::import::{ROOM_BYTES, SNAPSHOT_ROOM_BYTES};
 use etchd_stdx::limits::log::{SEGMENT_BYTES, SEGMENT_BYTES_FIRST};
 use etchd_stdx::prng::Prng;
@@ -18,6 +19,8 @@ use super::room::ends_with_us;
 use super::{cuts, format, make_mount_point, run};
 
 const KEYS: u64 = 300;
+/// The keys of the follower's old state that are in no checkpoint. Fewer than `--snapshot-count`.
+const KEYS_IN_WAL: u64 = 10;
 const VALUE_BYTES: u64 = 100_000;
 const DATA_BYTES: u64 = KEYS * VALUE_BYTES;
 
@@ -63,7 +66,12 @@ fn install_and_cut(room: &Path, flags: &[&str], free_bytes: u64) -> Result<(Stri
         let request = put(key.to_string().as_bytes(), &vec![key as u8; VALUE_BYTES as usize]);
         revision(&client.unary(path::PUT, &request).expect("the put succeeds"))
     };
-    (0..KEYS).for_each(|key| _ = put_to(key));
+    (0..KEYS - KEYS_IN_WAL).for_each(|key| _ = put_to(key));
+    // Checkpoints lag on a busy machine, and one that is still due after the restart would use the space
+    // left for the snapshot. The read waits for the puts, and the defragmentation for their checkpoint.
+    state(&follower);
+    follower.connect().unary(path::DEFRAGMENT, &EmptyRequest).expect("the defragmentation succeeds");
+    (KEYS - KEYS_IN_WAL..KEYS).for_each(|key| _ = put_to(key));
     let old = state(&follower);
     follower.stop();
     // These entries span several WAL segments, but add only one key to the snapshot.
