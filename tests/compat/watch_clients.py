@@ -73,8 +73,9 @@ class Patroni:
         hosts = {"hosts": [other.endpoint for other in member.cluster.members], "use_proxies": bool(login)}
         self.dcs = Etcd3({"scope": "shop", "name": "replica", **hosts, **times, **login}, get_mpp({}))
         self.leader()
-        # Patroni has picked a member at random.
-        self.dcs._client.set_base_uri(member.client)
+        # Patroni has picked a member at random. Setting it again would restart the watch, and race with the count.
+        if self.dcs._client._base_uri != member.client:
+            self.dcs._client.set_base_uri(member.client)
         member.cluster.until("Patroni to see the leader key", lambda: self.leader() == "primary")
         await_watchers(member, 1)
 
