@@ -231,7 +231,9 @@ impl Leader<'_> {
             },
             Question::LeaseTimeToLive { with_keys: true, .. } if self.listing.is_spent() => return false,
             Question::LeaseTimeToLive { lease, with_keys } => {
-                let left = deadlines.remaining_seconds(*lease, core.lease_time());
+                // The clock may not have been read since the grant or renewal, but time has passed. etcd
+                // therefore reports less than the full TTL.
+                let left = deadlines.remaining_seconds(*lease, core.lease_time() + Duration::from_nanos(1));
                 let found = left.zip(core.applier.leases().get(*lease));
                 Reply::Remaining(found.map(|(ttl_seconds, lease)| LeaseLeft {
                     ttl_seconds,

@@ -560,7 +560,7 @@ fn an_expired_lease_is_revoked_and_its_keepalive_waits_for_that() {
     desk.ask(4, Ask::TimeToLive { lease: 5, with_keys: true });
     desk.settle();
     assert!(matches!(desk.reply(3), Reply::Renewed(2)));
-    let left = LeaseLeft { ttl_seconds: 2, granted_ttl_seconds: 2, keys: vec!["a".into()] };
+    let left = LeaseLeft { ttl_seconds: 1, granted_ttl_seconds: 2, keys: vec!["a".into()] };
     assert!(matches!(desk.reply(4), Reply::Remaining(Some(of)) if *of == left));
     desk.now = desk.now + Duration::from_millis(2_100);
     desk.ask(5, Ask::KeepAlive(5));
