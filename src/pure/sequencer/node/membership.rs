@@ -96,20 +96,21 @@ impl Membership {
         }
     }
 
-    /// Takes over another member's proposal to remove this leader. It is treated like a change that this
-    /// member wants, so that the leadership is handed over first. Returns false if the message is something
-    /// else.
-    pub(super) fn take_own_removal(&mut self, core: &mut Core, message: &Message) -> bool {
+    /// Queues a forwarded change that may have to wait, as if this leader had requested it. Its own removal
+    /// waits for a leadership transfer. A URL update waits for the previous change, because Raft would drop
+    /// it, and its sender does not retry. Returns false if the message is something else.
+    pub(super) fn take_forwarded(&mut self, core: &mut Core, message: &Message) -> bool {
         let [Entry { kind: EntryKind::ConfChange, payload, .. }] = &message.entries[..] else { return false };
         if message.kind != MessageKind::Propose || message.to != core.own_id() || !core.leads() {
             return false;
         }
-        let Some(change) = ConfChange::decode(payload).filter(|change| removes_itself(core, change)) else {
+        let Some(change) = ConfChange::decode(payload) else { return false };
+        if change.kind != ConfChangeKind::UpdateNode && !removes_itself(core, &change) {
             return false;
-        };
+        }
         // The other member may repeat its proposal until it is applied.
         if core.requests.waiter(change.id).is_none() {
-            core.wait_for(change.id, Waiter::OwnRemoval);
+            core.wait_for(change.id, Waiter::ForwardedChange);
             self.wanted.push_back(Wanted::new(change));
         }
         true

@@ -328,7 +328,7 @@ impl Node {
             }
             return Ok(());
         }
-        if self.membership.take_own_removal(core, &message) {
+        if self.membership.take_forwarded(core, &message) {
             return Ok(());
         }
         // The links deliver a removed member's messages for a moment longer. A sole voter would take a late
@@ -1053,7 +1053,7 @@ impl Node {
                 other => core.reply(ticket, Reply::Applied(other)),
             },
             Waiter::Member(request) => membership::answer_promotion(core, request, &outcome),
-            Waiter::OwnRemoval => {}
+            Waiter::ForwardedChange => {}
             Waiter::NoSpaceAlarm => self.storage.quota.alarm_raised(core),
             Waiter::Vote => self.membership.vote_refused(core),
             Waiter::AutoCompaction(revision, since) => {
@@ -1097,7 +1097,7 @@ impl Node {
                     core.startup = Startup::Replaying;
                 }
                 Waiter::AutoCompaction(..) => core.counters.proposals_failed += 1,
-                Waiter::OwnRemoval => {}
+                Waiter::ForwardedChange => {}
                 Waiter::FormerMemberRemoved => unreachable!("a member that goes on alone waits for no other"),
                 Waiter::Member(request) => {
                     let text = status::TIMEOUT.message.into_owned();

@@ -31,8 +31,8 @@ pub(super) enum Waiter {
     KeepAlive(Recipient, LeaseId, Term),
     /// Continue the start, because one of the members without which this one continues was removed.
     FormerMemberRemoved,
-    /// Do nothing. Another member has requested the removal of this leader, and waits for the entry itself.
-    OwnRemoval,
+    /// Do nothing. Another member has forwarded this membership change, and waits for the entry itself.
+    ForwardedChange,
     /// Note the end of an automatic compaction to this revision that began at this time.
     AutoCompaction(Revision, Monotonic),
     /// Refuse the requests for which the quota has no room, because the alarm was raised.

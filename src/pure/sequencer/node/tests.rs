@@ -837,6 +837,35 @@ fn a_leader_hands_over_before_it_is_removed() {
     }
 }
 
+/// A follower can apply a change, and forward its client's next one, before the leader has applied the first.
+#[test]
+fn a_forwarded_url_update_waits_for_the_previous_change() {
+    let forwarded = |id, url: &str| {
+        let moved = Member { id: 9, peer_urls: vec![url.into()], ..Member::default() };
+        let context = context::encode(&moved).into();
+        let change = ConfChange { id, kind: ConfChangeKind::UpdateNode, member: MemberId(9), context };
+        let entry = Entry { kind: EntryKind::ConfChange, payload: change.encode(), ..Entry::default() };
+        Message { from: MemberId(8), to: MemberId(MEMBER), entries: vec![entry], ..Message::default() }
+    };
+    let mut desk = desk_among(&[MEMBER, 8, 9], wal::Config::standard(), |_| {});
+    desk.settle();
+    desk.is_elected();
+    // Requests from before this leader are given up when its term has settled.
+    desk.now = desk.now + Duration::from_millis(10);
+    desk.settle();
+    desk.reports.clear();
+    for (id, url) in [(77, "http://first:2380"), (78, "http://second:2380")] {
+        desk.node.handle_message(forwarded(id, url)).expect("it is taken");
+        desk.settle();
+    }
+    (0..3).for_each(|_| desk.hear(MessageKind::AppendResponse));
+    let updates = desk.reports.iter().filter_map(|report| match report {
+        Report::MemberUpdated(member) => Some(&*member.peer_urls[0]),
+        _ => None,
+    });
+    assert_eq!(updates.collect::<Vec<_>>(), ["http://first:2380", "http://second:2380"]);
+}
+
 /// Alerts count the changes of the leader.
 #[test]
 fn the_time_without_a_leader_is_no_change_of_it() {
