@@ -67,8 +67,9 @@ SHORT = {
     """,
 }
 SUITES["short"] = {**SUITES["etcd"], "integration": "integration/integration"}
-# Tests with this prefix saturate the CPUs and then allow a watch 150 ms, so they run one at a time, after the others.
-TIMED = "TestWatchDelay"
+# Tests with these prefixes run one at a time, after the others. The first saturate the CPUs and then allow a watch
+# 150 ms. The second needs five members to keep their leader with an election timeout of 100 ms.
+TIMED = ("TestWatchDelay", "TestNetworkPartition5MembersLeaderInMajority")
 # The time limit for one test with all its cases, in seconds.
 PATIENCE = 420
 CLONE_NEWNET = 0x40000000
