@@ -24,8 +24,8 @@ type peerProxy struct {
 	process atomic.Int64
 
 	mu          sync.Mutex
-	cut         map[*peerProxy]bool
-	connections map[net.Conn]net.Conn // those to the member, by what other members have opened
+	cut         map[*peerProxy]chan struct{} // each channel is closed when that partition heals
+	connections map[net.Conn]net.Conn        // those to the member, by what other members have opened
 }
 
 // A member that is refused soon tries again, so it has to wait a little for the refusal.
@@ -39,7 +39,7 @@ func newPeerProxy(t testutil.TB, m *Member) *peerProxy {
 	if err != nil {
 		t.Fatal(err)
 	}
-	p := &peerProxy{member: m, listener: listener, cut: map[*peerProxy]bool{}, connections: map[net.Conn]net.Conn{}}
+	p := &peerProxy{member: m, listener: listener, cut: map[*peerProxy]chan struct{}{}, connections: map[net.Conn]net.Conn{}}
 	everyone.Store(p, true)
 	p.ends.Go(p.accept)
 	t.Cleanup(p.close)
@@ -49,6 +49,12 @@ func newPeerProxy(t testutil.TB, m *Member) *peerProxy {
 func (p *peerProxy) close() {
 	everyone.Delete(p)
 	p.listener.Close()
+	p.mu.Lock()
+	for _, healed := range p.cut {
+		close(healed)
+	}
+	clear(p.cut)
+	p.mu.Unlock()
 	p.drop(func(net.Conn) bool { return true })
 	p.ends.Wait()
 }
@@ -71,8 +77,10 @@ func (p *peerProxy) pass(from net.Conn) {
 		return
 	}
 	defer to.Close()
-	if !p.admit(from, to) {
-		time.Sleep(refusalDelay)
+	if healed := p.admit(from, to); healed != nil {
+		// The connection hangs, as in a real partition. Closing it would cause retries faster than ownerOf can identify them.
+		to.Close()
+		<-healed
 		return
 	}
 	back := make(chan struct{})
@@ -91,16 +99,18 @@ func (p *peerProxy) pass(from net.Conn) {
 	p.mu.Unlock()
 }
 
-// admit notes a connection, unless it comes from a member that is cut off. To find out takes long, so it is done only if
-// there is one.
-func (p *peerProxy) admit(from, to net.Conn) bool {
+// admit registers a connection and returns nil, or returns the channel of the partition that blocks it. Identifying the
+// sender takes milliseconds of CPU, so it is done only during a partition.
+func (p *peerProxy) admit(from, to net.Conn) <-chan struct{} {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if len(p.cut) > 0 && p.cut[ownerOf(from)] {
-		return false
+	if len(p.cut) > 0 {
+		if healed := p.cut[ownerOf(from)]; healed != nil {
+			return healed
+		}
 	}
 	p.connections[from] = to
-	return true
+	return nil
 }
 
 // drop closes the connections that a function chooses.
@@ -152,9 +162,10 @@ func (p *peerProxy) hasSocket(inode string) bool {
 
 func (p *peerProxy) separate(other *peerProxy, isCut bool) {
 	p.mu.Lock()
-	if isCut {
-		p.cut[other] = true
-	} else {
+	if healed, wasCut := p.cut[other]; isCut && !wasCut {
+		p.cut[other] = make(chan struct{})
+	} else if !isCut && wasCut {
+		close(healed)
 		delete(p.cut, other)
 	}
 	p.mu.Unlock()
