@@ -50,7 +50,7 @@ pub struct Conditions {
     round_trip: Time,
     /// Bit `n` is set if machine `n` is far.
     far_machines: u64,
-    uplink: Option<Uplink>,
+    pub(super) uplink: Option<Uplink>,
     /// Each disk stands still once in a period, one after the other.
     stalls: Option<Cycle>,
     /// This machine applies no entries for a part of each period.

@@ -78,6 +78,12 @@ impl Plan {
             self.flags = vec![Flags { avoids_leading: true, ..Flags::DEFAULT }];
         } else if injected_bug.is_none() && !is_special && self.outage.is_none() && prng.chance(1, 2) {
             self.flags = (0..self.members + self.spares).map(|_| Flags::draw(prng, self)).collect();
+            // Behind an uplink's queue, a pre-vote and a vote can take longer than an election timeout. A
+            // peer with a shorter log and no pre-vote would then disrupt every election, as it does in etcd.
+            if self.conditions.uplink.is_some() {
+                let pre_vote = self.flags[0].pre_vote;
+                self.flags.iter_mut().for_each(|flags| flags.pre_vote = pre_vote);
+            }
         }
     }
 
