@@ -556,7 +556,10 @@ fn a_failed_accept_is_tried_again_after_a_pause<K: Kind>() {
     })));
     // Three clients lose their connection.
     let mut lost: Vec<_> = (0..3).map(|_| client(address)).collect();
-    world.quiet(Duration::from_millis(20 + 4 * limits::shard::ACCEPT_PAUSE_MILLISECONDS));
+    // One stall of the machine could use up a single long wait before the loop has had its turns.
+    for _ in 0..12 {
+        world.quiet(Duration::from_millis(limits::shard::ACCEPT_PAUSE_MILLISECONDS / 2));
+    }
     for client in &mut lost {
         match client.read(&mut [0; 1]) {
             Ok(0) => {}
