@@ -785,6 +785,12 @@ fn a_leader_publishes_itself_again_if_that_was_lost_with_the_last_leader() {
     assert!(desk.node.status().is_ready());
 }
 
+/// The proposal with which member 8 forwards a membership change.
+fn forwarded_change(change: &ConfChange) -> Message {
+    let entry = Entry { kind: EntryKind::ConfChange, payload: change.encode(), ..Entry::default() };
+    Message { from: MemberId(8), to: MemberId(MEMBER), entries: vec![entry], ..Message::default() }
+}
+
 /// Without this, members of etcd would have no leader until they notice that theirs has gone.
 #[test]
 fn a_leader_hands_over_before_it_is_removed() {
@@ -794,16 +800,7 @@ fn a_leader_hands_over_before_it_is_removed() {
         member: MemberId(MEMBER),
         ..ConfChange::default()
     };
-    let forwarded = |id| Message {
-        from: MemberId(8),
-        to: MemberId(MEMBER),
-        entries: vec![Entry {
-            kind: EntryKind::ConfChange,
-            payload: change(id).encode(),
-            ..Entry::default()
-        }],
-        ..Message::default()
-    };
+    let forwarded = |id| forwarded_change(&change(id));
     for is_forwarded in [true, false] {
         for finds_other in [true, false] {
             let mut desk = desk_among(&[MEMBER, 8, 9], wal::Config::standard(), |_| {});
@@ -843,9 +840,7 @@ fn a_forwarded_url_update_waits_for_the_previous_change() {
     let forwarded = |id, url: &str| {
         let moved = Member { id: 9, peer_urls: vec![url.into()], ..Member::default() };
         let context = context::encode(&moved).into();
-        let change = ConfChange { id, kind: ConfChangeKind::UpdateNode, member: MemberId(9), context };
-        let entry = Entry { kind: EntryKind::ConfChange, payload: change.encode(), ..Entry::default() };
-        Message { from: MemberId(8), to: MemberId(MEMBER), entries: vec![entry], ..Message::default() }
+        forwarded_change(&ConfChange { id, kind: ConfChangeKind::UpdateNode, member: MemberId(9), context })
     };
     let mut desk = desk_among(&[MEMBER, 8, 9], wal::Config::standard(), |_| {});
     desk.settle();
