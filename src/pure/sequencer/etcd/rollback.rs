@@ -9,6 +9,7 @@ use std::fmt;
 use super::snap;
 use super::wal_writer::Writer;
 use crate::node::View;
+use etchd_consensus::cluster::change::apply_change;
 use etchd_consensus::cluster::{ETCD_VERSION, conf_state, major_minor};
 use etchd_consensus::raft::{
     self, ConfChange, ConfChangeKind, Entry, EntryKind, HardState, MemberId, SnapshotMeta,
@@ -105,7 +106,7 @@ impl Rollback {
     /// The first obstacle.
     pub fn check(&self, target: Version) -> Result<(), Refusal> {
         let (view, own) = (&self.view, self.identity.member_id);
-        if view.removed_members.ids.contains(&own) {
+        if self.is_removed() {
             return Err(Refusal::Removed);
         }
         let is_listed = view.members.iter().any(|member| member.id == own);
@@ -139,6 +140,18 @@ impl Rollback {
             }
             _ => Ok(()),
         }
+    }
+
+    /// True if a committed entry removes this member, even one that is left in the tail.
+    fn is_removed(&self) -> bool {
+        let (mut members, mut removed) = (self.view.members.to_vec(), self.view.removed_members.ids.clone());
+        for entry in self.tail.iter().take_while(|entry| entry.index <= self.hard_state.commit) {
+            if let Ok(Content::Members(change)) = entries::decode(entry) {
+                // A learner beyond `--max-learners` has no vote, so it cannot decide whether a removal is valid.
+                apply_change(&mut members, &mut removed, &change, usize::MAX).unwrap_or_default();
+            }
+        }
+        removed.contains(&self.identity.member_id)
     }
 
     /// The name and contents of the Raft snapshot, from which etcd 3.5 reads the members.

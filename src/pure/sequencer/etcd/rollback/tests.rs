@@ -87,6 +87,10 @@ fn a_version_that_could_not_start_is_refused() {
         ("version=3.5 downgrade=3.4 |", 5, Err(OtherDowngrade(Version(3, 4)))),
         ("| version=3.7", 7, Err(Unsettled)),
         ("version=3.7 remove=1 |", 7, Err(Removed)),
+        ("version=3.7 | remove=1", 7, Ok(())),
+        ("version=3.7 learner=3 learner=4 remove=1 |", 7, Err(Removed)),
+        ("version=3.7 learner=3 learner=4 | remove=1", 7, Ok(())),
+        ("version=3.7 learner=3 learner=4 remove=2 remove=1 |", 7, Ok(())),
     ] {
         assert_eq!(
             convert(&format!("voter=1 voter=2 {words}")).check(Version(3, minor)),
