@@ -73,11 +73,12 @@ pub enum InjectedBug {
     M67,
     M68,
     M69,
+    M70,
 }
 
 impl InjectedBug {
     /// All injected bugs, in the order of their numbers.
-    pub const ALL: [InjectedBug; 69] = [
+    pub const ALL: [InjectedBug; 70] = [
         InjectedBug::M1,
         InjectedBug::M2,
         InjectedBug::M3,
@@ -147,6 +148,7 @@ impl InjectedBug {
         InjectedBug::M67,
         InjectedBug::M68,
         InjectedBug::M69,
+        InjectedBug::M70,
     ];
 
     /// The name by which a run selects this bug, such as `M1`.
@@ -169,7 +171,7 @@ impl InjectedBug {
         use InjectedBug::*;
         const OF_CLUSTERS: &[InjectedBug] = &[
             M2, M3, M5, M6, M7, M12, M14, M21, M22, M27, M29, M31, M32, M33, M36, M37, M38, M42, M43, M45,
-            M47, M48, M49, M50, M51, M52, M53, M55, M60, M61, M62, M67, M68, M69,
+            M47, M48, M49, M50, M51, M52, M53, M55, M60, M61, M62, M67, M68, M69, M70,
         ];
         OF_CLUSTERS.contains(&self)
     }
@@ -265,6 +267,7 @@ impl InjectedBug {
             InjectedBug::M67 => ("M67", "C8", "a converted snapshot is marked without a sync"),
             InjectedBug::M68 => ("M68", "C33", "a rollback to etcd applies uncommitted entries"),
             InjectedBug::M69 => ("M69", "C34", "a full WAL counts as having space during each retry"),
+            InjectedBug::M70 => ("M70", "C6", "a restart replays a learner's addition with a new limit"),
             InjectedBug::M33 => {
                 ("M33", "C9", "a checkpoint is written although the log lacks its last entries")
             }

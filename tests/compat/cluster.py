@@ -439,6 +439,25 @@ def learners(server):
         cluster.until("the refusal of one more", refused)
 
 
+def learner_limit(server):
+    """A restart with a lower --max-learners keeps a voter that was once the second learner."""
+    two = "--max-learners=2"
+    for binary in (servers.ETCD, server):
+        with Cluster(binary, flags=[two]) as cluster:
+            first = cluster.join(binary, "first", [two], promotes=False)
+            cluster.join(binary, "second", [two])
+            cluster.leave(first)
+            cluster.check_equal()
+            for member in cluster.members:
+                member.process.terminate()
+                member.process.wait(PATIENCE)
+                member.command = [word for word in member.command if word != two]
+                member.again()
+                cluster.until("its return", member.status)
+                listed = json.loads(cluster.ctl("member", "list", "-w", "json", endpoints=[member]))["members"]
+                assert [bool(each.get("isLearner")) for each in listed] == [False, False], listed
+
+
 def votes(server):
     """A learner is promoted by itself, whichever member leads, and whether authentication is on or not."""
     for leads, other in ((server, servers.ETCD), (servers.ETCD, server)):
@@ -701,7 +720,7 @@ SCENES = {
     scene.__name__: scene
     for scene in (
         kills, stops, leases, departure, restoration, growth, names, replacement, swap, retreat, mixture, operations, locks, corruption,
-        promotion, loss, learners, votes, minority, quota, remainder, absence, probes, checkpoints, isolation,
+        promotion, loss, learners, learner_limit, votes, minority, quota, remainder, absence, probes, checkpoints, isolation,
     )
 }  # fmt: skip
 

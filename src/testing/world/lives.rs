@@ -91,6 +91,7 @@ fn finish(world: &Rc<RefCell<World>>, members: &mut [Member], seed: u64) -> Repo
             let world = &mut *world.borrow_mut();
             world.heal_all();
             world.even_limits();
+            world.forbid_learners();
             for member in 0..members.len() {
                 if world.machines[member].member_config.is_some() {
                     world.power_cut(member);
@@ -151,6 +152,15 @@ fn finish(world: &Rc<RefCell<World>>, members: &mut [Member], seed: u64) -> Repo
 }
 
 impl World {
+    /// Lowers `--max-learners` to 0 for later starts, which must not change any member's state (C6). As in
+    /// etcd, that is only safe if no member lags.
+    fn forbid_learners(&mut self) {
+        let mut configured = self.machines.iter().filter(|machine| machine.member_config.is_some());
+        if configured.all(|machine| !machine.is_faulty && machine.applied >= self.members_index) {
+            self.plan.learners_max = 0;
+        }
+    }
+
     /// Handles the end of a process: what happens to its files and connections, and when it starts again.
     pub(super) fn after_death(&mut self, member: usize) {
         let machine = &mut self.machines[member];

@@ -429,6 +429,7 @@ fn inject_bug(world: &Rc<RefCell<World>>, member: usize, cores: &mut Cores) {
         forgets_rounds: world.injected_bug == Some(InjectedBug::M48),
         hides_promotions: world.injected_bug == Some(InjectedBug::M50),
         forgets_full_wal: world.injected_bug == Some(InjectedBug::M69),
+        replays_learners: world.injected_bug == Some(InjectedBug::M70),
         applies_anything: world.injected_bug == Some(InjectedBug::M53),
         reserves_nothing: world.injected_bug == Some(InjectedBug::M54),
         keeps_any_log: world.injected_bug == Some(InjectedBug::M55),

@@ -447,8 +447,8 @@ fn begin(seed: u64, options: Options) -> (Prng, Plan) {
         plan.leave_out(options.without);
         return (prng, plan);
     }
-    let changes =
-        seed >= CHANGING_FROM || matches!(options.injected_bug, Some(InjectedBug::M21 | InjectedBug::M50));
+    let changes = seed >= CHANGING_FROM
+        || matches!(options.injected_bug, Some(InjectedBug::M21 | InjectedBug::M50 | InjectedBug::M70));
     let mut plan = Plan::draw(&mut prng, options.injected_bug, changes);
     if options.injected_bug.is_none() {
         plan.draw_more(&mut Prng::new(seed ^ 0x0000_517E_5000), changes);

@@ -205,6 +205,10 @@ fn explain_refusal(refusal: Refusal, target: Version) -> String {
             "this member has not finished joining, or has not recorded the new cluster version".to_owned(),
             SETTLE.to_owned(),
         ),
+        Refusal::SecondLearner => (
+            "this member has not recorded whether --max-learners allowed a second learner".to_owned(),
+            SETTLE.to_owned(),
+        ),
         Refusal::ClusterNewer(cluster @ Version(major, minor)) => {
             let mut step = format!("Use --to {cluster}.");
             let mut lowest = cluster;

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use super::types::MemberId;
+use super::types::{Entry, EntryKind, MemberId};
 
 /// The raftpb.ConfState of a configuration that is not joint (etcd makes no joint ones). The ids ascend.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -57,6 +57,15 @@ pub struct ConfChange {
     pub member: MemberId,
     /// The member as JSON, for the member list. It may be empty.
     pub context: Bytes,
+}
+
+impl Entry {
+    /// True if the entry adds a learner, so that `--max-learners` decides its outcome.
+    pub fn adds_learner(&self) -> bool {
+        self.kind == EntryKind::ConfChange
+            && ConfChange::decode(&self.payload)
+                .is_some_and(|change| change.kind == ConfChangeKind::AddLearnerNode)
+    }
 }
 
 impl ConfChange {

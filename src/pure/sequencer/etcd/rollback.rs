@@ -9,11 +9,8 @@ use std::fmt;
 use super::snap;
 use super::wal_writer::Writer;
 use crate::node::View;
-use etchd_consensus::cluster::change::apply_change;
 use etchd_consensus::cluster::{ETCD_VERSION, conf_state, major_minor};
-use etchd_consensus::raft::{
-    self, ConfChange, ConfChangeKind, Entry, EntryKind, HardState, MemberId, SnapshotMeta,
-};
+use etchd_consensus::raft::{self, Entry, HardState, MemberId, SnapshotMeta};
 use etchd_consensus::wal::Identity;
 use etchd_state::api::requests::Operation;
 use etchd_state::apply::Applier;
@@ -53,6 +50,8 @@ pub enum Refusal {
     Removed,
     /// The member has not yet applied the entry that adds it, sets the first cluster version, or lowers it.
     Unsettled,
+    /// A committed entry after the checkpoint adds a second learner, so `--max-learners` decides the members.
+    SecondLearner,
     /// The cluster has this newer version, or an entry in the tail would set it.
     ClusterNewer(Version),
     /// The cluster has this version, and etcd can only be one minor version ahead of it.
@@ -70,6 +69,8 @@ pub struct Rollback {
     /// The entries after `view`, which etcd applies if they are committed.
     pub tail: Vec<Entry>,
     hard_state: HardState,
+    /// True if `tail` begins with a committed entry whose outcome is unknown.
+    has_second_learner: bool,
 }
 
 impl Rollback {
@@ -84,11 +85,13 @@ impl Rollback {
         log: raft::Start,
     ) -> Result<Rollback, entries::Error> {
         let raft::Start { mut hard_state, before: mut applied, entries: mut tail, .. } = log;
+        let mut has_second_learner = false;
         for entry in &tail {
             if entry.index > log.applied {
                 // A sole voter has acknowledged entries without writing the commit index again.
                 let is_committed = entry.index <= hard_state.commit || is_sole_voter(state, identity);
-                if !is_committed || depends_on_flags(state, entry) {
+                has_second_learner = is_committed && adds_second_learner(state, entry);
+                if !is_committed || has_second_learner {
                     break;
                 }
                 replay(state, entry, None)?;
@@ -97,7 +100,7 @@ impl Rollback {
         }
         tail.retain(|entry| entry.index > applied.1);
         hard_state.commit = hard_state.commit.max(applied.1);
-        Ok(Rollback { identity, view: View::at_rest(state, applied), tail, hard_state })
+        Ok(Rollback { identity, view: View::at_rest(state, applied), tail, hard_state, has_second_learner })
     }
 
     /// Checks that etcd `target` can start with this data and apply the tail.
@@ -106,8 +109,11 @@ impl Rollback {
     /// The first obstacle.
     pub fn check(&self, target: Version) -> Result<(), Refusal> {
         let (view, own) = (&self.view, self.identity.member_id);
-        if self.is_removed() {
+        if view.removed_members.ids.contains(&own) {
             return Err(Refusal::Removed);
+        }
+        if self.has_second_learner {
+            return Err(Refusal::SecondLearner);
         }
         let is_listed = view.members.iter().any(|member| member.id == own);
         let cluster = view.cluster_version.as_deref().and_then(Version::parse);
@@ -142,18 +148,6 @@ impl Rollback {
         }
     }
 
-    /// True if a committed entry removes this member, even one that is left in the tail.
-    fn is_removed(&self) -> bool {
-        let (mut members, mut removed) = (self.view.members.to_vec(), self.view.removed_members.ids.clone());
-        for entry in self.tail.iter().take_while(|entry| entry.index <= self.hard_state.commit) {
-            if let Ok(Content::Members(change)) = entries::decode(entry) {
-                // A learner beyond `--max-learners` has no vote, so it cannot decide whether a removal is valid.
-                apply_change(&mut members, &mut removed, &change, usize::MAX).unwrap_or_default();
-            }
-        }
-        removed.contains(&self.identity.member_id)
-    }
-
     /// The name and contents of the Raft snapshot, from which etcd 3.5 reads the members.
     pub fn snap(&self) -> (String, Vec<u8>) {
         let (view, meta) = (&self.view, self.snapshot_meta());
@@ -186,12 +180,8 @@ fn is_sole_voter(state: &Applier, identity: Identity) -> bool {
     voters.map(|voter| voter.id).eq([identity.member_id])
 }
 
-/// True if `--max-learners` decides the entry's outcome. etcd knows that flag, so it gets the entry.
-fn depends_on_flags(state: &Applier, entry: &Entry) -> bool {
-    entry.kind == EntryKind::ConfChange
-        && ConfChange::decode(&entry.payload)
-            .is_some_and(|change| change.kind == ConfChangeKind::AddLearnerNode)
-        && state.members().iter().any(|member| member.is_learner)
+fn adds_second_learner(state: &Applier, entry: &Entry) -> bool {
+    entry.adds_learner() && state.members().iter().any(|member| member.is_learner)
 }
 
 #[cfg(test)]

@@ -64,6 +64,8 @@ pub struct InjectedBugs {
     pub applies_anything: bool,
     /// M69: a full WAL counts as having space while a segment is being retried.
     pub forgets_full_wal: bool,
+    /// M70: no checkpoint follows the addition of a learner.
+    pub replays_learners: bool,
     /// M54: each request is admitted as if it were the only one.
     pub reserves_nothing: bool,
     /// M55: the log for other members is kept whatever the limit of memory.
@@ -109,6 +111,7 @@ impl InjectedBugs {
         hides_promotions: false,
         applies_anything: false,
         forgets_full_wal: false,
+        replays_learners: false,
         reserves_nothing: false,
         keeps_any_log: false,
     };

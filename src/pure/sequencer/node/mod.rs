@@ -761,11 +761,11 @@ impl Node {
         is_urgent
     }
 
-    /// True if no request is waiting, and no other member needs this one for the hand-over of the leadership.
+    /// True if no request, leadership transfer or required checkpoint is pending.
     pub fn is_idle(&self, now: Monotonic) -> bool {
         let is_writing = self.shadow.as_ref().is_some_and(|shadow| shadow.is_writing());
         let has_work = !self.core.requests.is_empty() || self.apply.is_running() || is_writing;
-        !has_work && !self.hand_over.delays_stop(&self.core, now)
+        !has_work && !self.hand_over.delays_stop(&self.core, now) && !self.storage.checkpoints.delays_stop()
     }
 
     /// True if this member was removed from the cluster, and the others have had time to learn of it.
@@ -992,6 +992,11 @@ impl Node {
                 Next::ChangeMembers(entry) => {
                     let (id, outcome) = self.membership.apply(&mut self.core, &entry);
                     self.finish_entry(entry.index, id, outcome);
+                    // After a restart with another `--max-learners`, replay could reverse this entry's outcome,
+                    // and with it a later promotion. The member would then use the wrong quorum.
+                    if entry.adds_learner() && !self.core.bugs().replays_learners {
+                        self.storage.checkpoints.require(entry.index);
+                    }
                 }
             }
         }

@@ -195,7 +195,7 @@ impl Desk {
                         self.read_context = message.entries;
                     }
                 }
-                Effect::SendSnapshot(_) => unreachable!("nobody lacks so much"),
+                Effect::SendSnapshot(message) => self.sent.push(message.kind),
                 Effect::Restore(_) => {}
                 Effect::Ask { member, question: Question::RenewLease(_), .. } => {
                     self.renewed_at.push(member.0)

@@ -3,6 +3,7 @@
 use super::*;
 use crate::etcd::wal::{Log, Segment, SegmentName};
 use etchd_consensus::cluster::{Member, context};
+use etchd_consensus::raft::{ConfChange, ConfChangeKind, EntryKind};
 use etchd_state::api::log_payload;
 use etchd_state::api::requests::{DowngradeInfoSet, InternalRequest, PutRequest};
 use etchd_state::checkpoint::Restored;
@@ -73,7 +74,7 @@ fn only_committed_entries_are_applied_and_the_rest_is_copied() {
 
 #[test]
 fn a_version_that_could_not_start_is_refused() {
-    use Refusal::{ClusterNewer, ClusterOlder, OtherDowngrade, Removed, Unsettled};
+    use Refusal::{ClusterNewer, ClusterOlder, OtherDowngrade, Removed, SecondLearner, Unsettled};
     for (words, minor, expected) in [
         ("version=3.5 |", 5, Ok(())),
         ("version=3.5 |", 6, Ok(())),
@@ -87,10 +88,9 @@ fn a_version_that_could_not_start_is_refused() {
         ("version=3.5 downgrade=3.4 |", 5, Err(OtherDowngrade(Version(3, 4)))),
         ("| version=3.7", 7, Err(Unsettled)),
         ("version=3.7 remove=1 |", 7, Err(Removed)),
-        ("version=3.7 | remove=1", 7, Ok(())),
-        ("version=3.7 learner=3 learner=4 remove=1 |", 7, Err(Removed)),
-        ("version=3.7 learner=3 learner=4 | remove=1", 7, Ok(())),
-        ("version=3.7 learner=3 learner=4 remove=2 remove=1 |", 7, Ok(())),
+        ("version=3.7 learner=3 learner=4 remove=1 |", 7, Err(SecondLearner)),
+        ("version=3.7 learner=3 | learner=4", 7, Ok(())),
+        ("version=3.7 learner=3 remove=3 learner=4 |", 7, Ok(())),
     ] {
         assert_eq!(
             convert(&format!("voter=1 voter=2 {words}")).check(Version(3, minor)),

@@ -47,6 +47,8 @@ pub(crate) struct Checkpoints {
     lacks_room: bool,
     /// True if a checkpoint has to be made even if the log has not grown.
     is_wanted: bool,
+    /// The last entry that a restart should not replay.
+    required: LogIndex,
     /// Clients that wait for the next checkpoint.
     waiting: Vec<Ticket>,
     /// Clients that wait until the current checkpoint is valid and the files before it are removed.
@@ -75,6 +77,7 @@ impl Checkpoints {
             pause_at: None,
             lacks_room: false,
             is_wanted: false,
+            required: LogIndex(0),
             waiting: Vec::new(),
             served: Vec::new(),
             is_removing: false,
@@ -90,6 +93,17 @@ impl Checkpoints {
     /// Requests a checkpoint soon.
     pub(crate) fn want(&mut self) {
         self.is_wanted = true;
+    }
+
+    /// Requests a checkpoint that includes the applied entry `index`, and makes shutdown wait for it.
+    pub(crate) fn require(&mut self, index: LogIndex) {
+        self.required = index;
+        self.want();
+    }
+
+    /// True until the required checkpoint is durable, unless the disk is full.
+    pub(crate) fn delays_stop(&self) -> bool {
+        self.durable.1 < self.required && !self.lacks_room
     }
 
     /// The files of the last valid checkpoint.

@@ -52,6 +52,29 @@ fn a_checkpoint_follows_a_burst_of_writes_in_the_next_pause() {
     assert_eq!(segments(&desk), 1, "there are few records again");
 }
 
+#[test]
+fn shutdown_waits_for_the_checkpoint_after_a_learner_is_added_or_rejected() {
+    let mut desk = desk_as(wal::Config::standard(), |config| config.can_be_joined = true);
+    desk.settle();
+    for id in [101, 102] {
+        let learner =
+            Member { id, is_learner: true, peer_urls: vec![format!("http://m:{id}")], ..Member::default() };
+        let context = context::encode(&learner).into();
+        let change = ConfChange { id, kind: ConfChangeKind::AddLearnerNode, member: MemberId(id), context };
+        desk.ask(id, Ask::ChangeMembers(change));
+        for _ in 0..10 {
+            desk.turn();
+            desk.complete_write();
+        }
+        assert!(desk.replies().contains(&id));
+        assert!(!desk.node.is_idle(desk.now));
+        desk.settle();
+        assert!(desk.node.is_idle(desk.now));
+        assert_eq!(desk.reports.last(), Some(&Report::Checkpointed { applied: desk.view().applied }));
+        assert_eq!(desk.view().members.len(), 2, "the default limit rejects the second learner");
+    }
+}
+
 /// With data on the disk, the next request for a hash can always be there before the last one is answered.
 #[test]
 fn cleaning_has_its_turn_between_the_hashes_that_other_members_ask_for() {
