@@ -216,7 +216,7 @@ fn explain_refusal(refusal: Refusal, target: Version) -> String {
                 lowest = Version(major, minor - 1);
                 step += &format!(
                     " Or start etchd, run `etcdctl downgrade enable {lowest}`, wait until /version reports that \
-                     cluster version, and use --to {lowest}."
+                     cluster version, run `etcdctl defrag --cluster`, and use --to {lowest}."
                 );
             }
             if lowest != target {
@@ -243,7 +243,7 @@ fn disk_problem(problem: DiskError) -> String {
     let DiskError::Failed { action, path, error } = &problem else { return problem.to_string() };
     let next_step = match error.kind() {
         ErrorKind::StorageFull | ErrorKind::QuotaExceeded => {
-            "Free up space, for example by moving the `imported` directory to another disk"
+            "Free up space, for example by moving any `imported` directory to another disk"
         }
         ErrorKind::PermissionDenied => "Switch to the server's user or root",
         _ => "Fix the cause",

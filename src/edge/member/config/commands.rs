@@ -285,7 +285,8 @@ pub const COMMANDS: &[Command] = &[
             Text(
                 "etcd then starts with its usual flags and rejoins the cluster as the same member. Roll back \
                  one member at a time. If that etcd version could not start, or disk space is short, the \
-                 command exits with 1 and changes nothing. If it is interrupted, run it again.",
+                 command exits with 1 and changes nothing. If it is interrupted, run it again with the same \
+                 flags.",
             ),
             Word("--to", "VERSION", "The etcd version that you will start, such as 3.6 or 3.6.4."),
             Word(
