@@ -76,7 +76,8 @@ impl Quota {
             self.has_warned = true;
             return;
         }
-        if core.applier.alarms().refuse_more().is_some() {
+        // Replayed writes are not new. An alarm for them would outlast a quota that was lowered by mistake.
+        if !core.is_ready() || core.applier.alarms().refuse_more().is_some() {
             return;
         }
         if Quota::has_dead_bytes(core, cleaner) {

@@ -71,6 +71,8 @@ fn a_learner_over_its_quota_warns_and_raises_no_alarm() {
         .filter(|report| matches!(report, Report::LearnerOverQuota { quota: 100_000, .. }));
     assert_eq!(warnings.count(), 1);
     becomes(&mut desk, ConfChangeKind::AddNode);
+    assert!(desk.follows(large_put()) && !desk.sent.contains(&MessageKind::Propose), "it is still starting");
+    desk.node.core.startup = Startup::Ready;
     assert!(
         desk.follows(large_put()) && desk.sent.contains(&MessageKind::Propose),
         "a voter does as in etcd"
