@@ -143,6 +143,13 @@ class Troubles:
             assert self.promised[-1] >= acknowledged, f"{trouble.__name__}: revision {acknowledged} is not safe"
             holes = self.running.metric("holes_total")
             assert holes == expected, f"{trouble.__name__}: {holes} holes instead of {expected}"
+            self.await_ttls()
+
+    def await_ttls(self):
+        """Pauses the writer, so that no lease is revoked, and waits until the latest state restores with every TTL."""
+        with self.writer.lock:
+            self.running.await_safe()
+            until("the TTLs of all live leases", lambda: self.running.place.restore()[1].items() <= self.writer.ttls.items())
 
     def kill_run(self, _holes):
         self.promised.append(int(self.running.metric("revision")))
@@ -198,17 +205,15 @@ def check_revisions(place, writer, offered, seed):
         keys, leases, said = place.restore("--revision", revision)
         check_same(f"revision {revision}", keys, writer.truth[revision])
         assert leases.keys() == {lease for *_, lease in keys.values()} - {0}, f"revision {revision}: {leases}"
-        # The run can't learn the TTL of a lease that is revoked at once, and then the restore has to say so.
+        # A lease can be revoked before the run reads its TTL, for example during a fault. The restore has to say so.
         unknown = [ttl for lease, ttl in leases.items() if ttl != writer.ttls[lease]]
         assert set(unknown) <= {UNKNOWN_TTL}, f"revision {revision} has the TTLs {unknown}"
         if unknown:
             check_says(said, f"the TTL of {len(unknown)} of these leases is unknown")
-        return len(leases), len(unknown)
+        return len(leases)
 
     with ThreadPoolExecutor(2) as pool:
-        leases, unknown = map(sum, zip(*pool.map(check, random.Random(seed).sample(offered, 100))))
-    assert unknown < leases / 2, f"{unknown} of {leases} TTLs are not known"
-    return leases
+        return sum(pool.map(check, random.Random(seed).sample(offered, 100)))
 
 
 def check_served(place, writer, revision, tool, server, login):
