@@ -12,6 +12,7 @@ import itertools
 import json
 import os
 import pathlib
+import re
 import shutil
 import signal
 import subprocess
@@ -144,7 +145,8 @@ def single(options):
                 owner = os.geteuid() or 1001
                 subprocess.run(["chown", "-R", str(owner), member.folder], check=True)
                 subprocess.run(["chmod", "-R", "g+rwX", member.folder], check=True)
-                roll_back(options, member)
+                size = re.search(r"--quota-backend-bytes must be well above (\d+)", roll_back(options, member))[1]
+                assert int(size) == os.path.getsize(f"{member.data}/member/snap/db")
                 files = [path.stat() for path in pathlib.Path(member.folder).rglob("*")]
                 assert {(file.st_uid, file.st_mode & 0o060) for file in files} == {(owner, 0o060)}
                 assert "already contains etcd data" in roll_back(options, member)

@@ -255,12 +255,15 @@ pub(super) fn warnings(facts: &Facts, stage: Stage, goes_back: bool) -> Vec<Stri
     }
     for member in &facts.members {
         let Some(status) = member.status().filter(|it| it.db_size_quota > 0) else { continue };
-        if status.db_size >= status.db_size_quota / 10 * 9 {
+        // etcd's quota counts whole bbolt pages, which can be half empty.
+        let (growth, advice) = if goes_back && member.is_etchd() {
+            (2, "etcd can need twice that size, so start it with a higher --quota-backend-bytes")
+        } else {
+            (1, "Raise its --quota-backend-bytes")
+        };
+        if status.db_size >= status.db_size_quota / 10 * 9 / growth {
             let (size, quota) = (bytes(status.db_size as f64), bytes(status.db_size_quota as f64));
-            found.push(format!(
-                "{} has {size} of data and a quota of {quota}. Raise its --quota-backend-bytes.",
-                member.name()
-            ));
+            found.push(format!("{} has {size} of data and a quota of {quota}. {advice}.", member.name()));
         }
     }
     if !goes_back && !is_last_etcd_left(facts) {

@@ -289,6 +289,25 @@ fn a_learner_of_etchd_is_in_the_way_only_where_its_place_is_needed() {
 }
 
 #[test]
+fn the_quota_warning_allows_for_the_larger_database_of_etcd() {
+    for (letters, flags, percent, warns) in [
+        ("hhh", "--back --in-place", 44, false),
+        ("hhh", "--back --in-place", 45, true),
+        ("hhh", "--back", 45, true),
+        ("ehh", "--back", 89, false),
+        ("ehh", "--back", 90, true),
+        ("hee", "", 89, false),
+        ("hee", "", 90, true),
+    ] {
+        let mut facts = cluster(letters);
+        let status = &mut answer(&mut facts, 0).status;
+        (status.db_size, status.db_size_quota) = (percent, 100);
+        let text = told(&facts, flags).2;
+        assert_eq!(text.contains("--quota-backend-bytes"), warns, "{letters} {flags} {percent}: {text}");
+    }
+}
+
+#[test]
 fn names_are_text_and_passwords_are_not_printed() {
     let mut facts = cluster("hhh");
     facts.members[1].listed.name = "a'; b\n\x1b[2J".into();

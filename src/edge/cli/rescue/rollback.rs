@@ -187,6 +187,7 @@ fn convert(
             "database",
             format!("revision {revision}, keys {keys}, leases {leases}, users {}", view.auth.users().count()),
         ),
+        ("quota", format!("etcd's --quota-backend-bytes must be well above {}", database.bytes)),
         ("WAL", format!("applied index {}, unapplied entries {}", view.applied.0, rollback.tail.len())),
     ])
 }
