@@ -198,10 +198,11 @@ fn conflict(data_dir: &Path) -> Option<Failure> {
         member.display()
     );
     let advice = format!(
-        "To continue with the etchd data, move snap and wal out of {}; to start over from the etcd data, move {} \
-         elsewhere. A snapshot must be restored with `etchd import`, not copied to snap/db",
-        member.display(),
-        own.display()
+        "Only one of them can be kept, so choose the server that accepted writes last. If that was etcd, move {} \
+         elsewhere. If it was etchd, move snap and wal out of {}. A snapshot must be restored with \
+         `etchd import`, not copied to snap/db",
+        own.display(),
+        member.display()
     );
     Some(Failure::new(what, &advice))
 }
