@@ -24,10 +24,11 @@ use crate::config::Config;
 use crate::recovery::Loaded;
 use crate::start::StartError;
 use etchd_platform::disk::{DataDirectory, Discarded, ReceivedFiles, home, sync_directory};
-use etchd_platform::os::system;
+use etchd_platform::os::{memory, system};
 use etchd_sequencer::etcd::import::Import;
 use etchd_sequencer::etcd::received::{InstallMark, Replace, install_received};
 use etchd_sequencer::etcd::source::Source;
+use etchd_stdx::limits::import::WORKING_BYTES;
 
 /// How often and at what interval free space is polled after the old records were deleted.
 const FREE_POLLS: u32 = 600;
@@ -62,6 +63,11 @@ pub fn has_received(config: &Config) -> bool {
 /// Does most of the import before the restart, while this member still serves its former state. This only
 /// saves time: if something goes wrong here, the start meets the same problem and reports it.
 pub fn prepare_received(config: &Config) -> Option<Loaded> {
+    // The former state may fill the memory, and only the restart frees it.
+    let memory = memory::measure();
+    if memory.used.saturating_add(WORKING_BYTES) > memory.hard_limit {
+        return None;
+    }
     Files::new(&config.storage.data_dir, config.storage.wal_dir.clone()).prepare().unwrap_or_else(
         |Failure { what, .. }| {
             tracing::debug!(error = what, "failed to prepare the snapshot received from a peer");
