@@ -16,7 +16,7 @@ use etchd_stdx::limits::memory::{EMPTY_MEMBER_BYTES, LIMIT_BYTES_MIN};
 use etchd_stdx::time::Monotonic;
 
 /// The least time between two readings of the limits, which can change while the process runs, and between
-/// two searches for freed memory.
+/// two heap trims while the usage does not grow.
 const REFRESH: Duration = Duration::from_secs(1);
 
 /// The value of `--memory-bytes`.
@@ -63,7 +63,8 @@ impl Limits {
 pub struct Gauge {
     /// The limits, and when they were read.
     limit: Option<(Limits, Monotonic)>,
-    returned_at: Option<Monotonic>,
+    /// The bytes in use after the last heap trim, and its time.
+    trimmed: Option<(u64, Monotonic)>,
 }
 
 impl Gauge {
@@ -75,14 +76,22 @@ impl Gauge {
         let leaving = huge_pages::leaving_bytes();
         let measure = || limit.with(used_in(Path::new("/")).saturating_sub(leaving));
         let memory = measure();
-        if !(is_refusing || memory.is_short()) || self.returned_at.is_some_and(|at| now.since(at) < REFRESH) {
+        if !(is_refusing || memory.is_short()) || !self.may_trim(memory, now) {
             return memory;
         }
         // What the allocator keeps for later is no reason to refuse a request.
-        self.returned_at = Some(now);
         heap::empty_free_lists();
         system::return_freed_memory();
-        measure()
+        let memory = measure();
+        self.trimmed = Some((memory.used, now));
+        memory
+    }
+
+    /// Trims are slow, but growth cannot wait for the next one: the heap keeps the memory of a finished list,
+    /// and the records of an admitted write cannot reuse it.
+    fn may_trim(&self, memory: MemoryUse, now: Monotonic) -> bool {
+        self.trimmed
+            .is_none_or(|(used, at)| now.since(at) >= REFRESH || memory.used >= used + memory.margin() / 8)
     }
 
     /// Measures the bytes that answers may still take.
@@ -90,7 +99,7 @@ impl Gauge {
         match self.measure(false, now).room_for_answers() {
             0 => {
                 // The memory of an answer that was just given up may be enough for the others.
-                self.returned_at = None;
+                self.trimmed = None;
                 self.measure(false, now).room_for_answers()
             }
             room => room,
@@ -234,6 +243,17 @@ mod tests {
         let path = scratch.0.join(path);
         std::fs::create_dir_all(path.parent().expect("is in a folder")).expect("makes a folder");
         std::fs::write(path, text).expect("writes a file");
+    }
+
+    #[test]
+    fn growth_allows_a_trim_before_the_interval_has_passed() {
+        let gauge = Gauge { limit: None, trimmed: Some((70 << 20, Monotonic(0))) };
+        for (mib, after, expected) in
+            [(72, REFRESH / 2, false), (73, Duration::ZERO, true), (70, REFRESH, true)]
+        {
+            let memory = MemoryUse::within(96 << 20, mib << 20, None);
+            assert_eq!(gauge.may_trim(memory, Monotonic(0) + after), expected, "{mib} MiB after {after:?}");
+        }
     }
 
     #[test]
