@@ -3,8 +3,8 @@
 
 It fails if a member is killed or does not start again, if writes are refused while the keys leave room, or if deletes
 and compactions do not lead back to an empty store. It runs each schedule on etcd, too, and lists the steps with errors
-and whether etcd has served them. Before that, a member has to start with a log that is longer than its new limit.
-It needs root; without it the program says so.
+and whether etcd has served them. Before that, a member has to start with a log that is longer than its new limit,
+and a nearly full follower has to install a snapshot. It needs root; without it the program says so.
 """
 
 import argparse
@@ -304,6 +304,34 @@ def try_lower_limit(options):
             raise Broken(f"it has {count} of {run.keys - 1} keys")
 
 
+def try_snapshot_when_full(options):
+    """A follower whose keys nearly fill its memory installs a snapshot with few keys and large values."""
+    with limited(options.server, 3, 4096 * MIB) as cluster, Group() as small:
+        run, leader = Run(cluster, 0, 4096 * MIB), cluster.await_leader()
+        follower = run.slow = next(member for member in cluster.members if member is not leader)
+        follower.kill()
+        small.limit(64 * MIB)
+        follower.host = types.SimpleNamespace(within=small.within)
+        follower.again()
+        try:
+            # These keys leave enough memory for the transfer, but not for a conversion next to them.
+            errors = run.new_keys(4000, 10, b"k" * 10_000)
+            run.await_service()
+            follower.process.send_signal(signal.SIGSTOP)
+            errors |= run.send("KV/DeleteRange", [interval(0, run.keys)])
+            # The leader keeps 256 MiB or 5,000 entries for a follower, whichever is more.
+            errors |= run.send("KV/Put", [field(1, key(0)) + field(2, b"v" * 1_000_000)] * 300)
+            revision = int(call(leader, "kv/range", 20, key=text(b"a"))["header"]["revision"])
+            errors |= run.send("KV/Compact", [field(1, revision - 40) + field(2, 1)])
+            errors |= run.send("KV/Put", [field(1, key(0))] * 6000, 64)
+            follower.process.send_signal(signal.SIGCONT)
+            run.await_service()
+        finally:
+            follower.kill()
+        if errors or "installed a snapshot" not in follower.log():
+            raise Broken(f"the follower needed no snapshot: {errors}")
+
+
 def main():
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--server", required=True)
@@ -317,7 +345,8 @@ def main():
     except OSError as error:
         return servers.skip(f"no control group can be made here: {error}")
     seeds = range(options.seed, options.seed + options.runs)
-    trials = {"a lower limit": try_lower_limit} | {f"seed {n}": functools.partial(try_seed, seed=n) for n in seeds}
+    trials = {"a lower limit": try_lower_limit, "a snapshot when full": try_snapshot_when_full}
+    trials |= {f"seed {n}": functools.partial(try_seed, seed=n) for n in seeds}
     failures = 0
     for name, trial in trials.items():
         try:
