@@ -21,8 +21,8 @@ from harness import servers
 from harness.clusters import Furnished, Writers
 from harness.witness import Witness
 
-# The release from which clusters are upgraded: 0.5.0.
-RELEASED = "5da1fb6c6892"
+# The release from which clusters are upgraded: 0.6.0.
+RELEASED = "6ba91452417b"
 # For how long the clients use each mixture of versions. Every kind of client has to get some answers.
 LOAD_SECONDS = 2
 
