@@ -205,7 +205,7 @@ impl Connection {
     ) -> Result<Connection, OpenError> {
         let (mut of_dial, mut of_greeting) = (DialFailed::Other, None);
         for address in addresses::of(authority) {
-            match dial_address(address, dial_timeout).map(&greet) {
+            match dial_address(address, None, dial_timeout).map(&greet) {
                 Ok(Ok(connection)) => return Ok(Connection { address: Some(address), ..connection }),
                 Ok(Err(error)) => of_greeting = of_greeting.or(Some(error)),
                 Err(reason) => of_dial = reason,

@@ -27,6 +27,8 @@ pub struct Addresses {
     pub listen_peer_urls: Vec<String>,
     /// The URLs that other members are told (`--initial-advertise-peer-urls`), sorted.
     pub advertise_peer_urls: Vec<String>,
+    /// The source address of outgoing peer connections (the feature gate `SetMemberLocalAddr`).
+    pub peer_source: Option<IpAddr>,
     /// Whether another process may listen on the same ports (`--socket-reuse-port`).
     pub shares_ports: bool,
 }
@@ -85,6 +87,7 @@ impl Addresses {
             advertise_client_urls: texts(&advertise_client),
             listen_peer_urls: texts(&listen_peer),
             advertise_peer_urls: texts(&advertise_peer),
+            peer_source: first_routable_ip(&advertise_peer).filter(|_| options.gate("SetMemberLocalAddr")),
             shares_ports: options.bool("socket-reuse-port"),
         }
     }
@@ -232,6 +235,39 @@ fn replace_host(advertised: &mut [Url], default: &str, listened: &[Url], host: &
     true
 }
 
+/// The first host that is an IP address, and neither loopback nor unspecified. As in etcd, names are skipped.
+fn first_routable_ip(urls: &[Url]) -> Option<IpAddr> {
+    let hosts = urls.iter().filter(|url| !url.scheme.is_unix()).filter_map(Url::host_port);
+    let mut addresses = hosts.filter_map(|(host, _)| Some(host.parse::<IpAddr>().ok()?.to_canonical()));
+    addresses.find(|address| !address.is_loopback() && !address.is_unspecified())
+}
+
 pub(super) fn texts(urls: &[Url]) -> Vec<String> {
     urls.iter().map(|url| url.as_str().to_owned()).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::config::arguments::from_arguments;
+
+    #[test]
+    fn the_peer_source_is_the_first_routable_advertised_address() {
+        for (is_on, urls, expected) in [
+            (false, "http://192.0.2.1:1", None),
+            (
+                true,
+                "http://0.0.0.0:1,http://127.0.0.1:1,http://192.0.2.1:1,http://192.0.2.2:1",
+                Some("192.0.2.1"),
+            ),
+            (true, "http://[::1]:1,https://[2001:db8::1]:1", Some("2001:db8::1")),
+            (true, "http://localhost:1,unix://192.0.2.1:1", None),
+        ] {
+            let config = from_arguments(&[
+                format!("--feature-gates=SetMemberLocalAddr={is_on}"),
+                format!("--initial-advertise-peer-urls={urls}"),
+            ]);
+            let source = config.expect(urls).addresses.peer_source.map(|address| address.to_string());
+            assert_eq!(source.as_deref(), expected, "{urls}");
+        }
+    }
 }

@@ -203,7 +203,7 @@ pub const GATES: &[Gate] = &[
     gate("LeaseCheckpoint", false, ALPHA, Class::Works),
     gate("LeaseCheckpointPersist", false, ALPHA, Class::Works),
     gate("PriorityRequest", false, ALPHA, Class::Works),
-    gate("SetMemberLocalAddr", false, ALPHA, Class::Ignored),
+    gate("SetMemberLocalAddr", false, ALPHA, Class::Works),
     gate("StopGRPCServiceOnDefrag", false, ALPHA, Class::Ignored),
     gate("TxnModeWriteWithSharedBuffer", true, BETA, Class::Ignored),
 ];
@@ -964,6 +964,14 @@ pub const FLAGS: &[Flag] = &[
         OneOf(&AccessLogSettings::KEYS),
         AccessLogSettings::KEYS[0],
         "Whether the access log shows only a key's prefix ('prefix') or the entire key ('whole').",
+    ),
+    works(
+        Etchd,
+        "metrics-expose-names",
+        Bool,
+        "false",
+        "Show the names of the busiest clients and key prefixes to every scraper on --listen-metrics-urls. By \
+         default, only an authenticated root user sees them there.",
     ),
     works(
         Etchd,

@@ -1031,8 +1031,8 @@ mod tests {
         // A flag without an effect causes a warning, unless its value asks for nothing.
         let words = ["--max-wals", "3", "--memory-mlock=false", "--vv=whatever", "--snapshot"];
         assert_eq!(serve(&words, &[]).1, [Notice::Ignored(vec!["max-wals", "snapshot", "vv"])]);
-        let words = ["--downgrade-check-time=2s", "--feature-gates=SetMemberLocalAddr=true"];
-        let ignored = vec!["downgrade-check-time", "SetMemberLocalAddr"];
+        let words = ["--downgrade-check-time=2s", "--feature-gates=StopGRPCServiceOnDefrag=true"];
+        let ignored = vec!["downgrade-check-time", "StopGRPCServiceOnDefrag"];
         assert_eq!(serve(&words, &[]).1, [Notice::Ignored(ignored)]);
         for words in [
             &["--cert-file="][..],
@@ -1088,8 +1088,8 @@ mod tests {
             };
             notices.iter().map(count).sum::<usize>()
         };
-        assert_eq!(alone_and_ignored("AllAlpha=true"), 2);
-        assert_eq!(alone_and_ignored("AllAlpha=true,LeaseCheckpoint=true,SetMemberLocalAddr=false"), 1);
+        assert_eq!(alone_and_ignored("AllAlpha=true"), 1);
+        assert_eq!(alone_and_ignored("AllAlpha=true,LeaseCheckpoint=true,StopGRPCServiceOnDefrag=false"), 0);
         assert_eq!(alone_and_ignored("AllBeta=false"), 2);
         assert_eq!(
             refused(&["--feature-gates=LeaseCheckpointPersist=true"], &[]),

@@ -37,6 +37,8 @@ pub struct Requests {
     pub access: Arc<Access>,
     /// Whether the metrics contain the times of requests (`--metrics=extensive`).
     pub extensive_metrics: bool,
+    /// Whether every scraper sees client names and key prefixes (`--metrics-expose-names`).
+    pub metrics_expose_names: bool,
     /// Requests that take longer are logged (`--warning-unary-request-duration`).
     pub slow_request: Duration,
     /// The interval of progress notifications (`--watch-progress-notify-interval`), at least 100 ms.
@@ -102,6 +104,7 @@ impl Requests {
             has_gateway: options.bool("enable-grpc-gateway"),
             access: Arc::new(access::access(options)),
             extensive_metrics: options.text("metrics") == "extensive",
+            metrics_expose_names: options.bool("metrics-expose-names"),
             // As in etcd, zero stands for the default here.
             slow_request: options.positive("warning-unary-request-duration").unwrap_or(SLOW_REQUEST_DEFAULT),
             progress_notify_interval: progress_interval(options, &mut found.notices),
@@ -129,6 +132,7 @@ impl Requests {
             has_gateway,
             ref access,
             extensive_metrics,
+            metrics_expose_names,
             progress_notify_interval,
             has_priorities,
             cancels_denied_watches,
@@ -154,6 +158,7 @@ impl Requests {
             txn_ops_max: limits.txn_ops_max,
             request_bytes_max: limits.request_bytes_max,
             is_timed: extensive_metrics,
+            metrics_expose_names,
             has_priorities,
             cancels_denied_watches,
             hub: HubConfig {

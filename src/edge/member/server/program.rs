@@ -145,6 +145,7 @@ fn configure(options: &Options, notices: &mut Vec<Notice>) -> Result<Config, Exi
     match Config::new(options, &Host::of_this_machine()) {
         Ok((config, more)) => {
             notices.extend(more);
+            config.addresses.peer_source.into_iter().for_each(etchd_platform::net::set_peer_source);
             Ok(config)
         }
         Err(errors) => {

@@ -6,15 +6,16 @@
 
 use std::collections::{HashMap, VecDeque};
 use std::io;
-use std::net::{SocketAddr, TcpStream, ToSocketAddrs};
+use std::net::{IpAddr, SocketAddr, ToSocketAddrs};
 use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixStream;
-use std::sync::Arc;
 use std::sync::mpsc::{Receiver, Sender, channel};
+use std::sync::{Arc, OnceLock};
 use std::thread::Builder;
 use std::time::Duration;
 
 use mio::{Events, Interest, Poll, Token};
+use socket2::{Domain, Socket, Type};
 
 use crate::io::{Completion, DialError, Waker};
 use crate::os::clock::Clock;
@@ -25,6 +26,14 @@ use etchd_stdx::time::Monotonic;
 /// Milliseconds for which one address of a host name may be silent before the next one is tried beside it
 /// (RFC 8305).
 const NEXT_ADDRESS_MILLISECONDS: u64 = 250;
+
+/// A process is one member, so this covers its peer requests during startup as well as the event loop's.
+static PEER_SOURCE: OnceLock<IpAddr> = OnceLock::new();
+
+/// Binds all later peer connections to this local address. Only the first call has an effect.
+pub fn set_peer_source(address: IpAddr) {
+    PEER_SOURCE.get_or_init(|| address);
+}
 
 type Dialled = (u64, Result<OwnedFd, DialError>);
 
@@ -250,7 +259,7 @@ impl Attempt {
             && let Some(address) = self.untried.pop_front()
         {
             self.next_at = Clock.now() + Duration::from_millis(NEXT_ADDRESS_MILLISECONDS);
-            let begun = mio::net::TcpStream::connect(address).and_then(|mut stream| {
+            let begun = begin_connect(address, PEER_SOURCE.get().copied()).and_then(|mut stream| {
                 poll.registry().register(&mut stream, Token(token as usize), Interest::WRITABLE)?;
                 Ok(stream)
             });
@@ -285,7 +294,7 @@ pub fn dial(url: &str, timeout: Duration) -> Result<OwnedFd, DialFailed> {
     }
     let mut failed = DialFailed::Other;
     for address in url.authority.to_socket_addrs().map_err(|_| DialFailed::Other)? {
-        match dial_address(address, timeout) {
+        match dial_address(address, PEER_SOURCE.get().copied(), timeout) {
             Ok(socket) => return Ok(socket),
             Err(why) => failed = why,
         }
@@ -293,11 +302,37 @@ pub fn dial(url: &str, timeout: Duration) -> Result<OwnedFd, DialFailed> {
     Err(failed)
 }
 
-/// Does what [`dial`] does, for one address.
-pub(crate) fn dial_address(address: SocketAddr, timeout: Duration) -> Result<OwnedFd, DialFailed> {
-    let stream = TcpStream::connect_timeout(&address, timeout).map_err(|error| reason(&error))?;
-    stream.set_nodelay(true).map_err(|_| DialFailed::Other)?;
-    Ok(stream.into())
+/// Connects to one TCP address, from `source` if possible, and waits for the result.
+pub(crate) fn dial_address(
+    address: SocketAddr,
+    source: Option<IpAddr>,
+    timeout: Duration,
+) -> Result<OwnedFd, DialFailed> {
+    let socket = new_socket(address, source).map_err(|_| DialFailed::Other)?;
+    socket.connect_timeout(&address.into(), timeout).map_err(|error| reason(&error))?;
+    socket.set_tcp_nodelay(true).map_err(|_| DialFailed::Other)?;
+    Ok(socket.into())
+}
+
+/// Starts a non-blocking connection to `address`, from `source` if possible.
+fn begin_connect(address: SocketAddr, source: Option<IpAddr>) -> io::Result<mio::net::TcpStream> {
+    let socket = new_socket(address, source)?;
+    socket.set_nonblocking(true)?;
+    match socket.connect(&address.into()) {
+        Err(error) if error.raw_os_error() != Some(libc::EINPROGRESS) => Err(error),
+        _ => Ok(mio::net::TcpStream::from_std(socket.into())),
+    }
+}
+
+/// Creates a socket for `target`. It stays unbound if `source` has another family or is not local, as behind
+/// NAT.
+fn new_socket(target: SocketAddr, source: Option<IpAddr>) -> io::Result<Socket> {
+    let socket = Socket::new(Domain::for_address(target), Type::STREAM, None)?;
+    let source = source.filter(|source| source.is_ipv4() == target.is_ipv4());
+    match source.map(|source| socket.bind(&SocketAddr::new(source, 0).into())) {
+        Some(Err(error)) if error.kind() != io::ErrorKind::AddrNotAvailable => Err(error),
+        _ => Ok(socket),
+    }
 }
 
 fn failure(operation: &str, error: &io::Error) -> DialError {
@@ -314,7 +349,7 @@ fn reason(error: &io::Error) -> DialFailed {
 
 #[cfg(test)]
 mod tests {
-    use std::net::TcpListener;
+    use std::net::{TcpListener, TcpStream};
     use std::os::fd::AsFd;
 
     use super::*;
@@ -383,6 +418,19 @@ mod tests {
             let (token, result) = dialler.done.recv_timeout(LONG).expect("it waits for nobody");
             let result = result.map(drop).map_err(|error| (error.kind, error.reason));
             assert_eq!((token, result), (1, expected), "{url}");
+        }
+    }
+
+    #[test]
+    fn connections_come_from_the_source_address_if_it_is_usable() {
+        let (listener, address) = listener();
+        for (source, seen) in [("127.0.0.7", "127.0.0.7"), ("::1", "127.0.0.1"), ("192.0.2.1", "127.0.0.1")] {
+            let source = source.parse().ok();
+            let _sockets =
+                (dial_address(address, source, LONG).unwrap(), begin_connect(address, source).unwrap());
+            for _ in 0..2 {
+                assert_eq!(listener.accept().unwrap().1.ip().to_string(), seen);
+            }
         }
     }
 

@@ -33,8 +33,8 @@ use etchd_stdx::limits::shard::{
 
 pub(crate) use accept::Acceptors;
 pub use deadline::{Deadline, DeadlineStream, NO_ANSWER, finish_call, is_over};
-pub use dial::dial;
 pub(crate) use dial::{Dialler, dial_address};
+pub use dial::{dial, set_peer_source};
 pub(crate) use progress::SendProgress;
 
 /// An address to listen on.

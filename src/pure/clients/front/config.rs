@@ -48,6 +48,8 @@ pub struct Config {
     pub leaderless_max: Duration,
     /// `--metrics=extensive`: the durations of requests are measured.
     pub is_timed: bool,
+    /// `--metrics-expose-names`: metrics listeners show client names and key prefixes without authentication.
+    pub metrics_expose_names: bool,
     /// The feature gate `PriorityRequest`: requests have the priorities of their RPCs.
     pub has_priorities: bool,
     /// `--cancel-denied-watches`: a watch or an observer of an election ends when its user may no longer read
@@ -99,6 +101,7 @@ impl Config {
             has_gateway: true,
             access: Arc::default(),
             asks_certificates: false,
+            metrics_expose_names: false,
             txn_ops_max: limits::request::TXN_OPS_MAX_DEFAULT,
             request_bytes_max: limits::request::REQUEST_BYTES_MAX_DEFAULT,
             leaderless_max: limits::raft::LEADERLESS_ELECTIONS_MAX * Duration::from_secs(1),

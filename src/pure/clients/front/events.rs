@@ -149,12 +149,15 @@ fn may_see_usage(
     ConnectionScope { context, connection, view }: &mut ConnectionScope<'_>,
     request: &HttpRequest,
 ) -> bool {
-    // Where the keys need a certificate, the address for monitoring must not show their names without one.
-    if connection.serves == Serves::Metrics
-        && context.config.asks_certificates
-        && !connection.peer.is_encrypted
-    {
-        return false;
+    if connection.serves == Serves::Metrics {
+        if context.config.metrics_expose_names {
+            return true;
+        }
+        // A local address proves nothing here: a scraper may be behind a relay, or unable to open the client
+        // socket. And where the keys need a certificate, so do their names.
+        if !view.auth.is_enabled() || context.config.asks_certificates && !connection.peer.is_encrypted {
+            return false;
+        }
     }
     let texts = Texts { authorization: request.field("authorization").map(Arc::from), ..Texts::default() };
     let meta = Meta { texts: Some(Arc::new(texts)), is_forwarded: request.is_forwarded(), ..Meta::default() };

@@ -56,6 +56,7 @@ fn config() -> Config {
         has_gateway: true,
         access: Arc::default(),
         asks_certificates: false,
+        metrics_expose_names: false,
         txn_ops_max: limits::request::TXN_OPS_MAX_DEFAULT,
         request_bytes_max: limits::request::REQUEST_BYTES_MAX_DEFAULT,
         leaderless_max: Duration::from_secs(3),

@@ -93,26 +93,27 @@ fn silent_connections_stay_until_descriptors_run_low() {
 }
 
 #[test]
-fn names_need_a_certificate_where_keys_do_and_a_forwarded_request_is_not_local() {
-    for (asks_certificates, listener, is_encrypted, field, may_see) in [
-        (false, 1, false, "Accept", true),
-        (true, 1, false, "Accept", false),
-        (true, 1, true, "Accept", true),
-        (true, 0, false, "Accept", true),
+fn a_local_scraper_sees_names_only_on_the_client_port_or_with_the_flag() {
+    for (metrics_expose_names, listener, is_encrypted, field, may_see) in [
+        (false, 1, false, "Accept", false),
+        (false, 1, true, "Accept", false),
+        (false, 0, false, "Accept", true),
         (false, 0, false, "X-Forwarded-For", false),
-        (false, 1, false, "Forwarded", false),
-        (true, 1, true, "Via", false),
+        (false, 0, true, "Forwarded", false),
+        (true, 0, false, "Via", false),
+        (true, 1, false, "Accept", true),
+        (true, 1, false, "Via", true),
     ] {
         let mut world = World::new(usize::MAX);
         world.front = Front::new(Config {
-            asks_certificates,
+            metrics_expose_names,
             listeners: vec![Serves::Clients, Serves::Metrics],
             ..config()
         });
         let client = world.accept(listener, Peer { is_local: true, is_encrypted, ..Peer::default() });
         world.send(client, format!("GET /metrics HTTP/1.1\r\nHost: a\r\n{field}: b\r\n\r\n").as_bytes());
         let (origin, _) = world.front.poll_http().expect("a request has come");
-        assert_eq!(origin.may_see_usage, may_see, "{asks_certificates} {listener} {is_encrypted} {field}");
+        assert_eq!(origin.may_see_usage, may_see, "{metrics_expose_names} {listener} {is_encrypted} {field}");
     }
 }
 
