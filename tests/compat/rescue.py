@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Saves damaged data, and goes on after a lost quorum.
 
-Usage: rescue.py --server PATH [--only damage|quorum|moved|logs|restored|progress]
+Usage: rescue.py --server PATH [--only damage|users|lagging|quorum|moved|logs|restored|progress]
 
 Each file of a data directory is damaged in several ways. What can be read has to become a snapshot that etcd's own tools
 take, what is lost has to be named, and nothing may change in the directory. Then a cluster of three members loses two of
@@ -29,6 +29,8 @@ from harness.client import VERSIONS, Client, digest
 from harness.client import run as succeed
 
 EARLY, LATE = 300, 50
+BUMP = 1_000_000_000
+ROOT = ("--user", "root:secret")
 MEMBER = ("--name=default", f"--initial-cluster=default={servers.ADVERTISED}", f"--initial-advertise-peer-urls={servers.ADVERTISED}")
 
 
@@ -90,12 +92,12 @@ def keys_of(server, file, folder):
     with servers.Server(server, data=data) as running:
         client = connect(running)
         found = contents(client)
-        users, leases = client("user", "list").split(), client("lease", "list").split()[3:]
+        names, leases = client("user", "list").split(), client("lease", "list").split()[3:]
     for part in ("by-etcdutl", "imported"):
         shutil.rmtree(f"{folder}/{part}")
     wrong = [name for name in found if name.startswith(("early", "late")) and found[name] != value(name)]
     assert not wrong, f"other values than before: {wrong}"
-    return set(found), users, len(leases)
+    return set(found), names, len(leases)
 
 
 def read(file):
@@ -171,14 +173,20 @@ def damage(server):
             before = digest(data)
             code, text = run(server, "inspect", data, "--export", file)
             is_whole = says in ("", "put right")
+            # Records hold no users, but every other loss may include a change to them.
+            if not is_whole and "record" not in name:
+                assert code == 1 and "--allow-stale-auth" in text and not os.path.exists(file), f"{name}: exit code {code}:\n{text}"
+                code, text = run(server, "inspect", data, "--export", file, "--allow-stale-auth")
+            status = json.loads(succeed(VERSIONS["newest"][2], "snapshot", "status", file, "-w", "json"))
+            assert (status["revision"] > BUMP) != is_whole, f"{name}: {status}:\n{text}"
             assert code == (0 if is_whole else 3) and says in text, f"{name}: exit code {code}:\n{text}"
             assert is_whole != ("lost  " in text) and ("put right" in text) == (says == "put right"), f"{name}:\n{text}"
             assert digest(data) == before, f"{name}: the data was changed"
-            found, users, leases = keys_of(server, file, folder)
+            found, names, leases = keys_of(server, file, folder)
             # A key whose deletion is lost may be there again.
             assert ALL - gone <= found <= ALL | {"early000"}, f"{name}: {sorted(ALL - gone - found)[:9]} {sorted(found - ALL)}:\n{text}"
             if "leased" not in gone:
-                assert leases == 1 and users == ([] if "users" in says else ["zoe"]), f"{name}: {users}, {leases} leases:\n{text}"
+                assert leases == 1 and names == ([] if "users" in says else ["zoe"]), f"{name}: {names}, {leases} leases:\n{text}"
             again, text = run(server, "inspect", f"--export={file}", data)
             assert again == 1 and "will not be overwritten" in text, text
             if name != "nothing":
@@ -192,6 +200,90 @@ def damage(server):
             code, text = run(server, "inspect", whole, "--export", file)
             assert code == 1 and "a running server is using" in text and not os.path.exists(file), text
     print(f"{len(DAMAGES)} kinds of damage: everything else was saved")
+
+
+def enable_auth(ctl):
+    for words in ("user add root:secret", "user grant-role root root", "user add gone:secret", "user grant-role gone root", "auth enable"):
+        ctl(*words.split())
+
+
+def password_flag(folder):
+    with open(f"{folder}/password", "w", encoding="utf-8") as file:
+        file.write("changed\n")
+    return f"--root-password-file={folder}/password"
+
+
+def check_only_new_root(endpoint):
+    for login, works in (("root:changed", True), ("root:secret", False), ("gone:secret", False), (None, False)):
+        flags = [f"--user={login}"] if login else []
+        code, text = run(servers.ETCDCTL, f"--endpoints={endpoint}", "--dial-timeout=60s", "--command-timeout=60s", *flags, "get", "key")
+        assert (code == 0 and "key\n" in text) == works, f"{login}: {text}"
+
+
+def users(server):
+    """The WAL entries that enabled authentication are lost, so only the callers of later entries show that it was on."""
+    with tempfile.TemporaryDirectory(prefix="etchd-compat-") as folder:
+        data, file = f"{folder}/data", f"{folder}/saved.db"
+        with servers.Server(server, "--bcrypt-cost=4", data=data) as running:
+            client = connect(running)
+            client("put", "key", "value")
+            enable_auth(client)
+            client(*ROOT, "put", "key", "protected")
+            running.terminate()
+            running.process.wait()
+        # The hash of each password is in the entry that added its user.
+        for _ in range(2):
+            change("log", base64.b64encode(b"$2a$04"), scribble)(data)
+        code, text = run(server, "inspect", data, "--export", file)
+        assert code == 1 and "--root-password-file" in text and not os.path.exists(file), text
+        code, text = run(server, "inspect", data, "--export", file, password_flag(folder))
+        assert code == 3, text
+        succeed(VERSIONS["newest"][2], "snapshot", "restore", file, "--data-dir", f"{folder}/etcd", *MEMBER)
+        with servers.Server(servers.ETCD, data=f"{folder}/etcd") as running:
+            check_only_new_root(running.endpoint)
+    print("an export that may lack changes to users needs a decision")
+
+
+def lagging(server):
+    """The only survivor missed writes that clients saw, and the deletion of a user."""
+    with clusters.Cluster(server, server, server, flags=["--bcrypt-cost=4"]) as three:
+        survivor, *others = three.members
+        three.let_lead(others[0])
+        three.ctl("put", "key", "old")
+        enable_auth(three.ctl)
+        three.ctl(*ROOT, "get", "key", endpoints=[survivor])
+        survivor.kill()
+        three.ctl(*ROOT, "user", "delete", "gone", endpoints=others)
+        seen = json.loads(three.ctl(*ROOT, "put", "key", "lost", "-w", "json", endpoints=others))["header"]["revision"]
+        for member in others:
+            member.kill()
+        before, file = digest(survivor.data), f"{three.folder}/saved.db"
+        for command in (("recover", survivor.data, "--yes"), ("inspect", survivor.data, "--export", file)):
+            code, text = run(server, *command)
+            assert code == 1 and "--allow-stale-auth" in text and digest(survivor.data) == before and not os.path.exists(file), text
+        text = succeed(server, "inspect", survivor.data, "--export", file, "--allow-stale-auth")
+        assert f"keys 1, revision {seen - 1 + BUMP}, leases 0, users 2" in text, text
+        kept = shutil.copytree(survivor.data, f"{three.folder}/kept", symlinks=True)
+        succeed(server, "recover", kept, "--yes", "--allow-stale-auth", "--bump-revision=0")
+        assert f"keys 1, revision {seen - 1}, leases 0, users 2" in succeed(server, "inspect", kept, "--export", f"{kept}.db")
+
+        succeed(server, "recover", survivor.data, "--yes", password_flag(three.folder))
+        three.members = [survivor]
+        root = ("--user", "root:changed")
+        # The second start shows that a later WAL does not bring earlier entries back.
+        for _ in range(2):
+            survivor.kill()
+            survivor.again()
+            three.until("its return", lambda: three.ctl(*root, "put", "key", "new", check=False))
+        check_only_new_root(survivor.endpoint)
+        code, text = run(servers.ETCDCTL, f"--endpoints={survivor.endpoint}", *root, "watch", "key", f"--rev={seen + 1}")
+        assert code != 0 and "has been compacted" in text, text
+        three.ctl(*root, "auth", "disable")
+        three.join(server, "new1")
+        three.join(servers.ETCD, "new2")
+        three.ctl("put", "key", "newer")
+        three.check_equal()
+    print("a lagging survivor reuses no revision and no password, and new members get its state")
 
 
 def answer(text, *command):
@@ -230,7 +322,7 @@ def quorum(server):
             assert code == 1 and "nothing was changed" in text, text
             assert (digest(first.data), digest(copied)) == before, "nobody has agreed"
             code, text = answer("y\n", server, "recover", first.data, copied)
-            assert code == 0 and "every acknowledged write" in text, text
+            assert code == 0 and "every acknowledged write" in text and "the revision moves" not in text, text
             print(text)
             chosen = re.search("The newest data is in (.*), at revision", text)[1]
             survivor = first if chosen == first.data else second
@@ -395,7 +487,7 @@ def restored(server):
 
 
 def main():
-    scenes = (damage, quorum, moved, logs, restored, progress)
+    scenes = (damage, users, lagging, quorum, moved, logs, restored, progress)
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--server", required=True)
     parser.add_argument("--only", choices=[scene.__name__ for scene in scenes])

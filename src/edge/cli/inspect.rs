@@ -12,7 +12,7 @@ use std::io::IsTerminal as _;
 use std::os::fd::AsFd as _;
 use std::path::Path;
 
-use crate::rescue::{self, Exported};
+use crate::rescue::{self, Exported, Safeguards};
 use etchd_member::examine::{Found, UNCHECKED, examine};
 use etchd_member::import::StartFlags;
 use etchd_platform::net::reason;
@@ -37,6 +37,10 @@ pub fn run(line: &CommandLine) -> Result<i32, String> {
         value => Ok(value.map(Path::new)),
     };
     let log = path("wal-dir")?;
+    let safeguards = Safeguards::parse(line)?;
+    if safeguards != Safeguards::default() && path("export")?.is_none() {
+        return Err("--bump-revision, --root-password-file and --allow-stale-auth need --export".to_owned());
+    }
     if folder.is_file() {
         if log.is_some() || path("export")?.is_some() {
             return Err(format!(
@@ -47,7 +51,7 @@ pub fn run(line: &CommandLine) -> Result<i32, String> {
         return Ok(inspect_snapshot(folder));
     }
     if let Some(file) = path("export")? {
-        return Ok(save(folder, log, file));
+        return Ok(save(folder, log, file, &safeguards));
     }
     let mut report = String::new();
     let found = examine(folder, log, StartFlags::default(), &mut report);
@@ -98,8 +102,8 @@ fn print(report: &str) -> i32 {
 }
 
 /// Saves the data as a snapshot.
-fn save(folder: &Path, log: Option<&Path>, file: &Path) -> i32 {
-    match rescue::export(folder, log, file) {
+fn save(folder: &Path, log: Option<&Path>, file: &Path, safeguards: &Safeguards) -> i32 {
+    match rescue::export(folder, log, file, safeguards) {
         Ok(Exported { report, is_whole: true }) => print(&report),
         Ok(Exported { report, is_whole: false }) => 3.max(print(&format!(
             "{report}verdict      not everything could be read. A key whose last change was lost has its \
@@ -123,6 +127,10 @@ mod tests {
             ("inspect a b", "expected one data directory, got 2"),
             ("inspect a --export", "--export needs a value"),
             ("inspect a --export=", "--export needs a value"),
+            (
+                "inspect a --allow-stale-auth",
+                "--bump-revision, --root-password-file and --allow-stale-auth need --export",
+            ),
             ("inspect a --force", "unknown flag --force"),
         ] {
             assert_eq!(

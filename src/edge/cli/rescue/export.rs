@@ -9,7 +9,8 @@ use std::path::Path;
 use aws_lc_rs::digest::{Context, SHA256};
 
 use super::database::Database;
-use super::{Contents, Resting, read, with_progress};
+use super::{Contents, Resting, Safeguards, read, with_progress};
+use etchd_consensus::cluster::survivors::has_all_writes;
 use etchd_member::recovery::OnProgress;
 use etchd_platform::disk::sync_parent;
 use etchd_sequencer::node::View;
@@ -30,7 +31,12 @@ pub struct Exported {
 ///
 /// # Errors
 /// Why nothing was saved.
-pub fn export(folder: &Path, log: Option<&Path>, file: &Path) -> Result<Exported, String> {
+pub fn export(
+    folder: &Path,
+    log: Option<&Path>,
+    file: &Path,
+    safeguards: &Safeguards,
+) -> Result<Exported, String> {
     // This is known before the data is read, which may take long.
     if fs::symlink_metadata(file).is_ok() {
         return Err(exists(file));
@@ -47,6 +53,15 @@ pub fn export(folder: &Path, log: Option<&Path>, file: &Path) -> Result<Exported
         ));
     }
     let mut contents = read(&resting.data)?;
+    let (state, own) = (&mut contents.state, contents.identity.map(|identity| identity.member_id));
+    let may_lag = !has_all_writes(state.members(), |member| Some(member.id) == own);
+    let may_lack_writes = may_lag || !contents.lost.is_empty();
+    let is_auth_uncertain = contents.is_auth_uncertain || may_lag && state.auth().has_users();
+    let plan = safeguards.plan(state.store().revision(), state.auth(), may_lack_writes, is_auth_uncertain);
+    let mut notes = Vec::from_iter(may_lag.then(|| "the other members may have newer writes".to_owned()));
+    let plan = plan.map_err(|error| format!("{error}\n{}", describe(&contents, &notes).trim_end()))?;
+    plan.apply(&mut contents.state);
+    notes.extend(plan.notes);
     let view = View::at_rest(&mut contents.state, contents.last);
     let bytes = write(&view, file).map_err(|error| match error.kind() {
         ErrorKind::AlreadyExists => exists(file),
@@ -55,12 +70,13 @@ pub fn export(folder: &Path, log: Option<&Path>, file: &Path) -> Result<Exported
     let saved = format!(
         "{}: keys {}, revision {}, leases {}, users {}, bytes {bytes}",
         file.display(),
-        view.kv.live_keys(),
+        // The empty key only marks a revision bump.
+        view.kv.live_keys() - u64::from(contents.state.store().live(b"").is_some()),
         view.kv.revision(),
         view.leases.len(),
         view.auth.users().count()
     );
-    let report = describe(&contents, &saved);
+    let report = format!("{}{:<12} {saved}\n", describe(&contents, &notes), "saved");
     Ok(Exported { report, is_whole: contents.lost.is_empty() })
 }
 
@@ -69,7 +85,7 @@ fn exists(file: &Path) -> String {
 }
 
 /// One line for each thing that an operator has to know.
-fn describe(contents: &Contents, saved: &str) -> String {
+fn describe(contents: &Contents, notes: &[String]) -> String {
     let mut report = String::new();
     let mut list = |what: &str, texts: &[String]| {
         for text in texts.iter().take(LISTED_MAX) {
@@ -92,7 +108,7 @@ fn describe(contents: &Contents, saved: &str) -> String {
         );
         list("note", &[text]);
     }
-    list("saved", &[saved.to_owned()]);
+    list("note", notes);
     report
 }
 

@@ -11,6 +11,7 @@ mod database;
 mod export;
 mod recover;
 pub mod rollback;
+mod safeguards;
 mod salvage;
 
 use std::fs::File;
@@ -18,6 +19,7 @@ use std::path::Path;
 
 pub use self::export::{Exported, export};
 pub use self::recover::run;
+pub use self::safeguards::Safeguards;
 use etchd_consensus::raft::EntryKind;
 use etchd_consensus::wal::{self, Identity, Outcome, Refused};
 use etchd_member::recovery::{self, OnProgress, RecoverError, recover_error};
@@ -111,6 +113,8 @@ struct Contents {
     committed_revision: Option<Revision>,
     /// True if the members in `state` depend on a later entry, so that a start would still wait for others.
     has_uncommitted_change: bool,
+    /// True if the corruption may have lost changes to users or roles.
+    is_auth_uncertain: bool,
     /// What is lost.
     lost: Vec<String>,
     /// What was damaged, and could be put right.
@@ -144,6 +148,7 @@ fn read(data: &DataDirectory) -> Result<Contents, String> {
         last: log.last,
         committed: log.hard_state.commit.max(restored.applied.1),
         has_uncommitted_change: false,
+        is_auth_uncertain: false,
         lost: Vec::new(),
         mended: Vec::new(),
     };

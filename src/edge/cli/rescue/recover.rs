@@ -5,14 +5,17 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use super::ask::ask;
-use super::{Contents, Resting, read, with_progress};
+use super::safeguards::Plan;
+use super::{Contents, Resting, Safeguards, lease_ttl_min, read, with_progress};
 use etchd_consensus::cluster::survivors::{Survivor, Unfit, Verdict, judge};
 use etchd_consensus::cluster::{Member, context};
-use etchd_consensus::raft::{ConfChange, ConfChangeKind, EntryKind, MemberId};
+use etchd_consensus::raft::{ConfChange, ConfChangeKind, MemberId};
 use etchd_consensus::wal;
-use etchd_member::recovery::{self, Found, append_committed, recover_error};
+use etchd_member::recovery::{self, Found, recover_error, replace_state};
 use etchd_platform::disk::{DataDirectory, DiskOptions, MEMBER, OWN, Relocation, Syncs, own_folder};
 use etchd_platform::os::clock::Clock;
+use etchd_state::apply::Applier;
+use etchd_state::auth::Auth;
 use etchd_stdx::types::Revision;
 use etchd_store::mvcc::LogCursor;
 use etchd_tool::command_line::CommandLine;
@@ -26,7 +29,7 @@ type Place = (PathBuf, Option<PathBuf>);
 /// # Errors
 /// What is wrong with the arguments.
 pub fn run(line: &CommandLine) -> Result<i32, String> {
-    let result = recover(&places(line)?, line.is_set("yes")?);
+    let result = recover(&places(line)?, &Safeguards::parse(line)?, line.is_set("yes")?);
     Ok(i32::from(result.inspect_err(|problem| eprintln!("etchd recover: {problem}")).is_err()))
 }
 
@@ -48,21 +51,22 @@ fn places(line: &CommandLine) -> Result<Vec<Place>, String> {
     Ok(folders)
 }
 
-fn recover(folders: &[Place], is_agreed: bool) -> Result<(), String> {
+fn recover(folders: &[Place], safeguards: &Safeguards, is_agreed: bool) -> Result<(), String> {
     let mut found = Vec::new();
     for (folder, log) in folders {
         // All of them are looked at before anything is said about one, because a server that runs makes all
         // of it pointless.
         found.push((folder, Resting::open(folder, log.as_deref())?));
     }
-    let (mut survivors, mut places) = (Vec::new(), Vec::new());
+    let (mut survivors, mut places, mut auths) = (Vec::new(), Vec::new(), Vec::new());
     for (folder, resting) in found {
         println!("{}", folder.display());
         match look(&resting) {
-            Ok((survivor, change)) => {
+            Ok((survivor, change, auth)) => {
                 print!("{}", describe(&survivor));
                 survivors.push(survivor);
                 places.push((folder, resting, change));
+                auths.push(auth);
             }
             Err(problem) => println!("  can't be used: {problem}"),
         }
@@ -110,12 +114,17 @@ fn recover(folders: &[Place], is_agreed: bool) -> Result<(), String> {
         return Err(format!("{} belongs to a member that was removed from its cluster", folder.display()));
     };
     let others: Vec<&Member> = survivor.members.iter().filter(|member| member.id != own.id).collect();
-    if others.is_empty() && !own.is_learner && !read(&resting.data)?.has_uncommitted_change {
+    let (auth, may_lack_writes) = (&auths[verdict.newest], !verdict.is_complete);
+    let plan = safeguards.plan(revision, auth, may_lack_writes, may_lack_writes && auth.has_users());
+    let is_alone = others.is_empty() && !own.is_learner;
+    if is_alone && plan.as_ref().is_ok_and(Plan::is_empty) && !read(&resting.data)?.has_uncommitted_change {
         println!("\n{} has no other members: start it with its usual flags.", folder.display());
         return Ok(());
     }
     println!("\nThe newest data is in {}, at revision {revision}.", folder.display());
     print!("{}", losses(&verdict));
+    let plan = plan?;
+    plan.notes.iter().for_each(|note| println!("In the new cluster, {note}."));
     let question = format!("Make {} a new cluster, without the other members?", folder.display());
     match is_agreed.then_some(true).or_else(|| ask(&question)) {
         Some(true) => {}
@@ -130,13 +139,13 @@ fn recover(folders: &[Place], is_agreed: bool) -> Result<(), String> {
     let log = resting.data.log().path().to_owned();
     // This lets go of the lock, which the next step takes for itself.
     drop(resting);
-    leave_others(folder, &log, own, &others)?;
+    leave_others(folder, &log, own, &others, &plan)?;
     print!("{}", next_steps(folder, own, &others, wrong_owner(folder, &log).as_deref()));
     Ok(())
 }
 
-/// Reads the data of a member, and returns its last committed change, too.
-fn look(resting: &Resting) -> Result<(Survivor, Option<Vec<u8>>), String> {
+/// Reads the data of a member. Also returns its last committed change, and its users and roles.
+fn look(resting: &Resting) -> Result<(Survivor, Option<Vec<u8>>, Auth), String> {
     let mut contents = read(&resting.data)?;
     if let Some(damage) = contents.lost.first().or(contents.mended.first()) {
         return Err(format!("it is corrupt ({damage})"));
@@ -156,7 +165,7 @@ fn look(resting: &Resting) -> Result<(Survivor, Option<Vec<u8>>), String> {
         committed,
         members,
     };
-    Ok((survivor, change_at(&mut contents, committed.1)))
+    Ok((survivor, change_at(&mut contents, committed.1), contents.state.auth().clone()))
 }
 
 /// Returns the first record of a revision, unless a compaction may have removed some of them.
@@ -197,8 +206,14 @@ fn losses(verdict: &Verdict) -> String {
     )
 }
 
-/// Notes in the log of the member that all others have left its cluster.
-fn leave_others(folder: &Path, log: &Path, own: &Member, others: &[&Member]) -> Result<(), String> {
+/// Removes all other members and applies `plan`, in one atomic step.
+fn leave_others(
+    folder: &Path,
+    log: &Path,
+    own: &Member,
+    others: &[&Member],
+    plan: &Plan,
+) -> Result<(), String> {
     let wal_dir = Some(log.to_owned()).filter(|log| *log != own_folder(folder).join("log"));
     // A copy that has followed the link has the data twice, and the two must not come to differ.
     if folder.join(MEMBER).join(OWN).exists() {
@@ -214,16 +229,23 @@ fn leave_others(folder: &Path, log: &Path, own: &Member, others: &[&Member]) -> 
     let Found::Log(log) = found.map_err(|error| recover_error(error, &data).to_string())? else {
         return Err(format!("{} no longer has a WAL", folder.display()));
     };
-    let change = |kind, member: u64, context: Vec<u8>| {
-        let change = ConfChange { id: 0, kind, member: MemberId(member), context: context.into() };
-        (EntryKind::ConfChange, change.encode())
+    let change = |kind, member: u64, context: Vec<u8>| ConfChange {
+        id: 0,
+        kind,
+        member: MemberId(member),
+        context: context.into(),
     };
     // There has to be a voter at any time, so a learner gets its vote first.
     let promotion =
         own.is_learner.then(|| change(ConfChangeKind::AddNode, own.id, context::encode_promotion(own.id)));
     let removals = others.iter().map(|member| change(ConfChangeKind::RemoveNode, member.id, Vec::new()));
-    append_committed(&data, *log, promotion.into_iter().chain(removals).collect())
-        .map_err(|error| error.to_string())
+    let edit = |state: &mut Applier| {
+        for change in promotion.into_iter().chain(removals) {
+            state.change_members(&change, usize::MAX).expect("these members were read from the same data");
+        }
+        plan.apply(state);
+    };
+    replace_state(&data, *log, lease_ttl_min(), edit).map_err(|error| error.to_string())
 }
 
 /// The command that gives the new files to the owner of the directory, if they belong to somebody else. The

@@ -13,6 +13,7 @@ use etchd_platform::disk::DataDirectory;
 use etchd_platform::os::clock::Clock;
 use etchd_platform::os::huge_pages::STORE_PAGES;
 use etchd_platform::os::{memory, system};
+use etchd_state::api::log_payload;
 use etchd_state::apply::Applier;
 use etchd_state::apply::align::last_applied;
 use etchd_state::apply::replay::replay;
@@ -41,8 +42,8 @@ struct Checkpoint {
     /// The last entry whose effect is in the state; `None` if nobody knows it.
     applied: Option<(Term, LogIndex)>,
     start: RecoveryStart,
-    /// True if the leases are known only by their keys.
-    lacks_leases: bool,
+    /// True if the state file is lost: users and roles are gone, and leases are known only by their keys.
+    lacks_state: bool,
 }
 
 /// Reads what is left.
@@ -67,7 +68,7 @@ pub(super) fn salvage(data: &DataDirectory, on_progress: OnProgress<'_>) -> Resu
                     state: empty(),
                     applied: Some(Default::default()),
                     start: RecoveryStart::WHOLE,
-                    lacks_leases: false,
+                    lacks_state: false,
                 }
             }
         }
@@ -143,10 +144,10 @@ impl Findings {
             kept.extend(salvaged.segment);
         }
         let state = self.state(data, number)?;
-        let lacks_leases = state.is_none();
+        let lacks_state = state.is_none();
         let (store, replicated) = rebuild(marks, kept, state, Clock.entropy_u64(), system::PAGES);
         let state = Applier::new(store, replicated, lease_ttl_min());
-        Ok(Checkpoint { state, applied: Some(applied), start, lacks_leases })
+        Ok(Checkpoint { state, applied: Some(applied), start, lacks_state })
     }
 
     /// Reads the files of a checkpoint without its manifest.
@@ -189,10 +190,10 @@ impl Findings {
         let marks = Marks { revision, compact_revision: revision, cleaned_revision: 0, next_file, keys: 0 };
         let newest = names.iter().filter(|name| matches!(name, FileName::State(_))).max();
         let state = newest.map_or(Ok(None), |name| self.state(data, name.number()))?;
-        let lacks_leases = state.is_none();
+        let lacks_state = state.is_none();
         let (store, replicated) = rebuild(marks, segments, state, Clock.entropy_u64(), system::PAGES);
         let state = Applier::new(store, replicated, lease_ttl_min());
-        Ok(Checkpoint { state, applied: None, start: RecoveryStart::WHOLE, lacks_leases })
+        Ok(Checkpoint { state, applied: None, start: RecoveryStart::WHOLE, lacks_state })
     }
 
     fn state(&mut self, data: &DataDirectory, number: u64) -> Result<Option<Replicated>, String> {
@@ -200,8 +201,8 @@ impl Findings {
         let state = self.decode(data, name, Replicated::decode)?.map(|(_, state)| state);
         if state.is_none() {
             self.lost.push(format!(
-                "{}: all users and roles (so authentication is off) and the lease TTLs (so leased keys \
-                 stay until they are deleted)",
+                "{}: all users and roles (so writes that they denied since the checkpoint may be applied) and \
+                 the lease TTLs (so leased keys stay until they are deleted)",
                 data.files().path_of(name).display()
             ));
         }
@@ -235,13 +236,15 @@ impl Findings {
 
     /// Applies the log to the checkpoint.
     fn go_on(mut self, data: &DataDirectory, checkpoint: Checkpoint, log: &SalvagedLog) -> Contents {
-        let Checkpoint { mut state, applied, lacks_leases, .. } = checkpoint;
+        let Checkpoint { mut state, applied, lacks_state, .. } = checkpoint;
         let path = data.log().path().display().to_string();
         if log.mended > 0 {
             self.mended.push(flipped_bits(log.mended, &path));
         }
         let newest = log.entries.last_key_value().map(|(index, entry)| (entry.term, *index));
         let last = newest.max(applied).unwrap_or_default();
+        let (has_manifest, lost_before) = (applied.is_some(), self.lost.len());
+        let mut uses_auth = state.auth().has_users();
         let applied = match applied {
             Some((_, applied)) => applied,
             // The entries themselves tell how far the checkpoint has come.
@@ -253,11 +256,15 @@ impl Findings {
                 _ => format!("WAL entries {} to {} in {path}", first.0, last.0),
             });
         }
-        let lost_ttl = lacks_leases.then_some(LEASE_TTL_UNKNOWN);
+        let lost_ttl = lacks_state.then_some(LEASE_TTL_UNKNOWN);
         for (_, entry) in log.entries_after(applied) {
             if let Err(error) = replay(&mut state, entry, lost_ttl) {
                 self.lost.push(error.to_string());
             }
+            // If the lost entries created the first users, only the callers of later entries reveal that.
+            uses_auth = uses_auth
+                || state.auth().has_users()
+                || log_payload::decode(&entry.payload).is_ok_and(|request| !request.username.is_empty());
         }
         if log.is_cut || newest.is_none_or(|(_, newest)| newest < applied) {
             self.lost.push(format!(
@@ -266,6 +273,7 @@ impl Findings {
             ));
         }
         let Findings { lost, mended } = self;
+        let may_lack_entries = !has_manifest || lost.len() > lost_before;
         Contents {
             state,
             identity: log.identity,
@@ -273,6 +281,7 @@ impl Findings {
             committed: log.hard_state.commit.max(applied),
             committed_revision: None,
             has_uncommitted_change: false,
+            is_auth_uncertain: lacks_state || may_lack_entries && uses_auth,
             lost,
             mended,
         }

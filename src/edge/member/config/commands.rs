@@ -29,6 +29,27 @@ const EACH_ENDPOINT: Row = Repeatable(
 const ANY_USER: Row = Word("--user", "NAME[:PASSWORD]", "User to log in as, if authentication is enabled.");
 const SIMPLE: Row = Word("--write-out", "simple", "Output format (also -w). Only simple is supported.");
 
+// The rows that `inspect --export` and `recover` share.
+const BUMP_REVISION: Row = Word(
+    "--bump-revision",
+    "NUMBER",
+    "Increase the revision by this amount and compact the history, so that clients with a cached revision \
+     list again. The default is 1000000000 if writes may be missing, and otherwise 0, which keeps the \
+     revision and the history.",
+);
+const ROOT_PASSWORD_FILE: Row = Word(
+    "--root-password-file",
+    "FILE",
+    "Delete all users and roles, and enable authentication with a new root user whose password is in FILE. \
+     If changes to users or roles may be missing, this flag or --allow-stale-auth is required.",
+);
+const ALLOW_STALE_AUTH: Row = Word(
+    "--allow-stale-auth",
+    "",
+    "Keep users and roles as they were found. Deleted users, revoked permissions and old passwords may work \
+     again, and authentication may be off.",
+);
+
 /// All programs, in the order of the help page.
 pub const COMMANDS: &[Command] = &[
     Command {
@@ -316,6 +337,10 @@ pub const COMMANDS: &[Command] = &[
                  and is not modified, but its server must be stopped. FILE must not exist. Restore it with \
                  etchd import or etcdutl snapshot restore.",
             ),
+            Text("The following flags apply to --export."),
+            BUMP_REVISION,
+            ROOT_PASSWORD_FILE,
+            ALLOW_STALE_AUTH,
         ],
     },
     Command {
@@ -339,6 +364,9 @@ pub const COMMANDS: &[Command] = &[
                 "",
                 "Skip the confirmation prompt. Outside a terminal, nothing is changed without this flag.",
             ),
+            BUMP_REVISION,
+            ROOT_PASSWORD_FILE,
+            ALLOW_STALE_AUTH,
         ],
     },
     Command {

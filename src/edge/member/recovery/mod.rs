@@ -5,20 +5,20 @@
 //! steps.
 //! Not here: formats (`consensus::wal`, `state::checkpoint`), and how files are read (`platform::disk`).
 
-mod append;
 mod directory;
 mod guarded;
 mod payloads;
+mod replace;
 
 use std::sync::Arc;
 
-pub use self::append::append_committed;
 pub use self::directory::{
     check_learners, check_memory, check_own_membership, data_error, log_is_gone, missing_log_advice, open,
     raft_error, recover_error,
 };
 pub use self::guarded::read_if_memory_allows;
 use self::payloads::Payloads;
+pub use self::replace::replace_state;
 use crate::start::StartError;
 use bytes::Bytes;
 use etchd_consensus::cluster::{Member, conf_state, context};

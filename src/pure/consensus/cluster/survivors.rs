@@ -66,15 +66,19 @@ pub fn judge(survivors: &[Survivor]) -> Result<Verdict, Unfit> {
         return Err(Unfit::Histories(newest.min(other), newest.max(other)));
     }
     let members = &survivors[newest].members;
-    let is_here = |member: &&Member| survivors.iter().any(|survivor| survivor.id == member.id);
-    let voters = || members.iter().filter(|member| !member.is_learner);
-    let (all, here) = (voters().count(), voters().filter(is_here).count());
+    let is_here = |member: &Member| survivors.iter().any(|survivor| survivor.id == member.id);
     Ok(Verdict {
         newest,
         missing: members.iter().filter(|member| !is_here(member)).cloned().collect(),
-        // A write is acknowledged when a majority has it. So the others must be too few for one.
-        is_complete: all - here < all / 2 + 1,
+        is_complete: has_all_writes(members, is_here),
     })
+}
+
+/// True if every acknowledged write has reached one of the members for which `is_here` holds.
+pub fn has_all_writes(members: &[Member], is_here: impl Fn(&Member) -> bool) -> bool {
+    let voters = || members.iter().filter(|member| !member.is_learner);
+    // A write is acknowledged when a majority has it. So the others must be too few for one.
+    voters().filter(|member| !is_here(member)).count() <= voters().count() / 2
 }
 
 /// True if the newest log may have all that the other member knows to be committed, as it must in one

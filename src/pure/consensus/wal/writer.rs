@@ -293,6 +293,12 @@ impl Writer {
         self.idle_due = self.needs_idle_batch();
     }
 
+    /// Makes the next batch open a new segment, from which recovery can start without any earlier entry.
+    pub fn end_segment(&mut self) {
+        self.segment.bytes = self.segment.offset;
+        self.want_segment();
+    }
+
     /// Returns the next write if none is in flight and there is a reason for one. Its bytes are in `out`,
     /// which must not change until the write is done.
     pub fn poll_write(&mut self, out: &mut impl BatchBuffer) -> Option<WriteBatch> {

@@ -188,6 +188,11 @@ impl Applier {
         &self.auth
     }
 
+    /// Replaces the users and roles. This is no Raft entry, so it is only for offline recovery.
+    pub fn replace_auth(&mut self, auth: Auth) {
+        self.auth = auth;
+    }
+
     /// Injected bug; see [`Auth::skips_nested`].
     #[cfg(any(test, feature = "testing"))]
     pub fn inject_skips_nested(&mut self, skips: bool) {

@@ -146,6 +146,11 @@ impl Auth {
         self.enabled
     }
 
+    /// True if there are users, so that authentication is on or may be about to be enabled.
+    pub fn has_users(&self) -> bool {
+        self.users().next().is_some()
+    }
+
     /// The revision of users and roles. It is 1 at first and increases with each change.
     #[inline]
     pub fn revision(&self) -> u64 {

@@ -100,7 +100,7 @@ impl Change<'_> {
         let (mut head, mut middle, mut tail) = (Small::new(), Small::new(), Small::new());
         // The header is filled in below.
         head.len = HEADER_BYTES;
-        // An empty key is written, too. It occurs only in imported data: see `stored_value`.
+        // An empty key is written, too. It marks a revision bump: see `stored_value`.
         head.field(0x0a, self.key.len() as u64);
         middle.number(0x10, create.cast_unsigned());
         middle.number(0x18, main.cast_unsigned());

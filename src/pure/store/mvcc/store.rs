@@ -301,6 +301,17 @@ impl Store {
         self.compact_revision = revision;
     }
 
+    /// Jumps ahead to `revision` and compacts there, as `etcdutl snapshot restore --bump-revision
+    /// --mark-compacted` does. This is no Raft entry, so it is only for a store that no other member shares.
+    pub fn bump_revision(&mut self, revision: Revision) {
+        assert!(self.changes == 0 && self.revision < revision, "a bump moves forward, between transactions");
+        self.revision = revision - 1;
+        // etcd's tools take a snapshot's revision from its last record. No client can read the empty key.
+        self.put(b"", b"", 0);
+        self.end_txn();
+        self.compact(revision);
+    }
+
     /// The current key space for a checkpoint, taken between two transactions. Ends the growing segment.
     pub fn cut(&mut self) -> Cut {
         assert_eq!(self.changes, 0, "a checkpoint lies between two transactions");
