@@ -7,7 +7,7 @@ use etchd_cli::{inspect, keys, manual, migrate, rescue, set, top};
 use etchd_member::config::commands::{self, COMMANDS};
 use etchd_member::{import, server};
 use etchd_platform::os::heap::Heap;
-use etchd_platform::os::signals;
+use etchd_platform::os::{signals, stack};
 use etchd_tool::command::Command;
 use etchd_tool::command_line::{CommandLine, find_command};
 use etchd_tool::output::{complain, print};
@@ -17,7 +17,11 @@ static HEAP: Heap = Heap;
 
 pub(crate) fn main() {
     // This comes before anything that may take long, such as an import.
-    signals::end_at_once();
+    signals::set_up();
+    stack::run_with_enough(dispatch);
+}
+
+fn dispatch() {
     let arguments: Vec<OsString> = std::env::args_os().collect();
     let is_etcdctl = arguments.first().is_some_and(|name| Path::new(name).ends_with("etcdctl"));
     let words = arguments.get(1..).unwrap_or_default();

@@ -347,6 +347,7 @@ fn unsafe_stays_where_it_is_listed() {
         "src/stdx/mesh/published.rs",
         "src/edge/platform/profile/sampler.rs",
         "src/edge/platform/os/signals.rs",
+        "src/edge/platform/os/stack.rs",
         "src/edge/platform/reactor/ring/",
         "src/edge/platform/os/system.rs",
         "src/edge/platform/os/systemd.rs",

@@ -1,13 +1,13 @@
-//! Tests with SIGTERM and SIGINT under load.
+//! Tests with SIGTERM and SIGINT under load, and with the signal setup and limits that a server inherits.
 
-use std::os::unix::process::ExitStatusExt;
+use std::os::unix::process::{CommandExt, ExitStatusExt};
 use std::time::{Duration, Instant};
 
 use etchd_stdx::skip::in_time;
 
 use super::client::{Event, path, watch_everything};
 use super::load::{Expected, Load};
-use super::server::Server;
+use super::server::{Server, on};
 use super::system::{Scratch, free_port};
 
 /// The server drains its connections for at most 5 s. The rest is for a busy machine.
@@ -65,4 +65,40 @@ fn a_signal_stops_it_gracefully() {
     let server = Server::start(&data, port);
     expected.check(&mut server.connect());
     server.stop();
+}
+
+/// The parent has blocked every signal, ignores SIGTERM and SIGQUIT, and allows almost no stack.
+#[test]
+fn inherited_signal_settings_and_a_small_stack_change_nothing() {
+    let (scratch, port) = (Scratch::new("inherited"), free_port());
+    let start = || {
+        let mut command = on(&scratch.0.join("data"), port);
+        // SAFETY: these calls are async-signal-safe, and their arguments live through them.
+        unsafe {
+            command.pre_exec(|| {
+                let mut all = std::mem::zeroed();
+                libc::sigfillset(&raw mut all);
+                libc::sigprocmask(libc::SIG_SETMASK, &raw const all, std::ptr::null_mut());
+                libc::signal(libc::SIGTERM, libc::SIG_IGN);
+                libc::signal(libc::SIGQUIT, libc::SIG_IGN);
+                // This one is pending when the server unblocks it.
+                libc::raise(libc::SIGALRM);
+                libc::setrlimit(libc::RLIMIT_STACK, &libc::rlimit { rlim_cur: 64 << 10, rlim_max: 64 << 10 });
+                Ok(())
+            })
+        };
+        Server::start_with(&mut command, port)
+    };
+    let server = start();
+    for signal in [libc::SIGVTALRM, libc::SIGPROF, libc::SIGXCPU, libc::SIGIO, libc::SIGPWR, libc::SIGRTMAX()]
+    {
+        server.signal(signal);
+    }
+    Expected::default().check(&mut server.connect());
+    server.stop();
+
+    let mut server = start();
+    server.signal(libc::SIGQUIT);
+    assert_eq!(server.wait_exit().code(), Some(2));
+    server.wait_line("SIGQUIT");
 }

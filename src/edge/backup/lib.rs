@@ -36,12 +36,14 @@ pub(crate) mod verify;
 use std::ffi::OsString;
 
 use self::commands::{COMMANDS, Failure, PROGRAM};
+use etchd_platform::os::signals;
 use etchd_tool::command_line::{CommandLine, find_command, nearest};
 use etchd_tool::output::{complain, print};
 
 /// Runs the program with the arguments after its name, and returns the exit code: 0 if it has done all that
 /// was asked, 2 if the arguments are wrong, and otherwise 1.
 pub fn execute(arguments: &[OsString], commit: &str) -> i32 {
+    signals::set_up();
     let word = |nth: usize| arguments.get(nth).map(|word| word.to_string_lossy()).unwrap_or_default();
     let find = |word: &str| COMMANDS.iter().find(|command| command.name == word);
     let command = match &*word(0) {

@@ -28,7 +28,7 @@
 //! | `os/huge_pages.rs` | memory for records, entries and the index: huge pages once the store is large, except for segments of updates | its contents |
 //! | `os/system.rs` | system calls missing from the standard library | their uses |
 //! | `os/clock/` | the only source of time and randomness | |
-//! | `os/signals.rs`, `os/systemd.rs` | signals, systemd notifications, and sockets that systemd holds across restarts | shutdown |
+//! | `os/signals.rs`, `os/stack.rs`, `os/systemd.rs` | signals, the stack limit, systemd notifications, and sockets that systemd holds across restarts | shutdown |
 //!
 //! # Where to find things
 //!

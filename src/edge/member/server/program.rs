@@ -172,9 +172,6 @@ fn start(
         return refuse([error].iter(), None);
     }
     notices.iter().for_each(Notice::log);
-    if let Err(error) = signals::ignore_harmless() {
-        tracing::warn!(%error, "cannot ignore SIGPIPE and SIGUSR1");
-    }
     announce::start(&config);
     let has_data = may_have_data(&config.storage.data_dir);
     match serve(config) {

@@ -12,5 +12,6 @@ pub mod huge_pages;
 pub mod mapped;
 pub mod memory;
 pub mod signals;
+pub mod stack;
 pub mod system;
 pub mod systemd;

@@ -3,14 +3,39 @@
 //! SIGTERM and SIGINT have a handler from the first moment on. The kernel ignores signals without a handler
 //! for process 1, and a server in a container is process 1. Until the server is ready, a signal ends the
 //! process at once. After that, the first signal makes an eventfd readable, which the loop handles like any
-//! other event. A second signal ends a server that hangs while it stops. SIGHUP keeps its default, because
-//! there is no reload.
+//! other event. Further ones are ignored, because `timeout` and wrapper scripts deliver a signal twice. Only
+//! a SIGINT that comes a second or more later ends a server that hangs while it stops.
+//!
+//! All other signals are set up as Go's runtime does for etcd. SIGHUP keeps its default, because there is no
+//! reload.
 
 use std::io::{self, Read as _};
 use std::os::fd::{AsRawFd, FromRawFd, OwnedFd};
 use std::sync::OnceLock;
-use std::sync::atomic::{AtomicBool, AtomicI32, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicI32, AtomicU64, Ordering};
 use std::thread::{Builder, JoinHandle};
+use std::time::Duration;
+
+use super::clock::Clock;
+use etchd_stdx::time::Monotonic;
+
+/// The time after the start of a graceful stop from which SIGINT ends the process at once.
+const FORCE_AFTER: Duration = Duration::from_secs(1);
+
+/// The signals that Go's runtime drops, besides the real-time ones and those that are ignored by default. A
+/// closed connection (SIGPIPE) and a file size limit (SIGXFSZ) are reported as errors instead.
+const IGNORED: [i32; 10] = [
+    libc::SIGPIPE,
+    libc::SIGXFSZ,
+    libc::SIGUSR1,
+    libc::SIGUSR2,
+    libc::SIGALRM,
+    libc::SIGVTALRM,
+    libc::SIGPROF,
+    libc::SIGXCPU,
+    libc::SIGIO,
+    libc::SIGPWR,
+];
 
 /// A signal that asks the server to stop.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -41,15 +66,17 @@ impl Signal {
 /// The eventfd that the handler writes to, from the first [`Signals::install`] on. It is never closed,
 /// because a handler may run at any time.
 static EVENT: OnceLock<OwnedFd> = OnceLock::new();
-/// Number of the signal that arrived; 0 before.
+/// Number of the first signal that arrived; 0 before.
 static RECEIVED: AtomicI32 = AtomicI32::new(0);
-/// True if the next signal asks the server to stop, instead of ending the process at once.
+/// When a signal began a graceful stop, in nanoseconds of the monotonic clock; 0 before.
+static STOPPING_SINCE: AtomicU64 = AtomicU64::new(0);
+/// True if a signal asks the server to stop, instead of ending the process at once.
 static IS_AWAITED: AtomicBool = AtomicBool::new(false);
 /// True if a signal is a normal way to end this process, rather than an interruption.
 static IS_SERVER: AtomicBool = AtomicBool::new(false);
 
 /// The handling of signals for a server that is ready, of which there is one at a time. When this value is
-/// dropped, signals end the process at once again.
+/// dropped, signals end the process at once again, unless it is already stopping.
 #[derive(Debug)]
 pub struct Signals {
     event: &'static OwnedFd,
@@ -80,10 +107,12 @@ impl Signals {
                 EVENT.get_or_init(|| made)
             }
         };
-        for signal in [libc::SIGTERM, libc::SIGINT] {
-            set_action(signal, handle as extern "C" fn(libc::c_int) as libc::sighandler_t)?;
-        }
+        // The first reading initializes the clock, which a handler must not do.
+        let _ = Clock.now();
         IS_AWAITED.store(true, Ordering::SeqCst);
+        for signal in [libc::SIGTERM, libc::SIGINT] {
+            set_handler(signal, handle);
+        }
         Ok(Signals { event, thread: None })
     }
 
@@ -139,12 +168,18 @@ fn tell(event: &OwnedFd) {
     debug_assert!(written == 8 || written == -1);
 }
 
-/// Makes only calls that POSIX allows in a handler: atomics, getpid, sigaction, raise, write and _exit.
+/// Makes only calls that POSIX allows in a handler: atomics, clock_gettime, getpid, sigaction, raise, write and
+/// _exit.
 extern "C" fn handle(signal: libc::c_int) {
-    let is_first = RECEIVED.swap(signal, Ordering::SeqCst) == 0;
-    if IS_AWAITED.swap(false, Ordering::SeqCst) {
-        // The eventfd exists before `IS_AWAITED` is set, and reading it here takes only an atomic load.
-        return EVENT.get().into_iter().for_each(tell);
+    let is_first = RECEIVED.compare_exchange(0, signal, Ordering::SeqCst, Ordering::SeqCst).is_ok();
+    if IS_AWAITED.load(Ordering::SeqCst) || STOPPING_SINCE.load(Ordering::SeqCst) != 0 {
+        let now = Clock.now();
+        match STOPPING_SINCE.compare_exchange(0, now.0.max(1), Ordering::SeqCst, Ordering::SeqCst) {
+            // The eventfd exists before `IS_AWAITED` is set, and reading it here takes only an atomic load.
+            Ok(_) => return EVENT.get().into_iter().for_each(tell),
+            Err(since) if signal == libc::SIGTERM || now < Monotonic(since) + FORCE_AFTER => return,
+            Err(_) => {}
+        }
     }
     if std::process::id() == 1 {
         let code = if is_first && IS_SERVER.load(Ordering::SeqCst) { 0 } else { 128 + signal };
@@ -157,36 +192,46 @@ extern "C" fn handle(signal: libc::c_int) {
     unsafe { libc::raise(signal) };
 }
 
-/// Lets SIGTERM and SIGINT end the process at once, even if it is process 1, until a server calls
-/// [`Signals::install`]. This has to be called first in a process. Process 1 exits with 128 plus the
-/// signal's number, so that an interrupted command does not look successful.
-pub fn end_at_once() {
-    for signal in [libc::SIGTERM, libc::SIGINT] {
-        // A shell starts background jobs with SIGINT ignored. As with etcd, it stays ignored until the server
-        // is ready.
-        if !is_ignored(signal) {
-            let result = set_action(signal, handle as extern "C" fn(libc::c_int) as libc::sighandler_t);
-            debug_assert!(result.is_ok());
-        }
+/// Exits with etcd's code for SIGQUIT. The logger is not safe in a handler, and may be what hangs.
+extern "C" fn quit(_: libc::c_int) {
+    const TEXT: &str = "SIGQUIT: quit, exiting without a graceful shutdown\n";
+    // SAFETY: the buffer is static, and _exit runs no code of this process.
+    unsafe {
+        libc::write(libc::STDERR_FILENO, TEXT.as_ptr().cast(), TEXT.len());
+        libc::_exit(2);
     }
+}
+
+/// Replaces the signal actions and the mask that the process has inherited. This has to be called first in a
+/// process, because threads inherit the mask.
+///
+/// SIGTERM and SIGINT end the process at once, even if it is process 1, until a server calls
+/// [`Signals::install`]. Process 1 exits with 128 plus the signal's number, so that an interrupted command
+/// does not look successful.
+pub fn set_up() {
+    for signal in IGNORED.into_iter().chain(libc::SIGRTMIN()..=libc::SIGRTMAX()) {
+        // An emulator or a profiler may reserve real-time signals, which then cannot reach this process.
+        drop(set_action(signal, libc::SIG_IGN));
+    }
+    set_default(libc::SIGABRT);
+    set_handler(libc::SIGQUIT, quit);
+    set_handler(libc::SIGTERM, handle);
+    // A shell starts background jobs with SIGINT ignored. As with etcd, it stays ignored until the server is
+    // ready.
+    if !is_ignored(libc::SIGINT) {
+        set_handler(libc::SIGINT, handle);
+    }
+    // SAFETY: all zeroes is the empty set, which lives through the call. The old mask is not asked for.
+    let result = unsafe {
+        let empty: libc::sigset_t = std::mem::zeroed();
+        libc::pthread_sigmask(libc::SIG_SETMASK, &raw const empty, std::ptr::null_mut())
+    };
+    debug_assert_eq!(result, 0);
 }
 
 /// Makes process 1 exit with 0 at the first signal, as etcd's server does.
 pub fn exit_as_server() {
     IS_SERVER.store(true, Ordering::SeqCst);
-}
-
-/// Ignores SIGPIPE and SIGXFSZ, because a closed connection and a limit on the size of files are reported as
-/// errors, and like etcd also SIGUSR1 and SIGUSR2. This has to be called at the beginning of the start.
-///
-/// # Errors
-///
-/// None that the kernel is known to have.
-pub fn ignore_harmless() -> io::Result<()> {
-    set_action(libc::SIGPIPE, libc::SIG_IGN)?;
-    set_action(libc::SIGXFSZ, libc::SIG_IGN)?;
-    set_action(libc::SIGUSR1, libc::SIG_IGN)?;
-    set_action(libc::SIGUSR2, libc::SIG_IGN)
 }
 
 /// Ends the process by `signal`, so that the parent sees by which one: a shell shows 143 or 130. The kernel
@@ -201,6 +246,11 @@ pub fn end_by(signal: Signal) -> i32 {
     debug_assert_eq!(raised, 0);
     // Reached only when somebody blocks the signal.
     128 + signal.number()
+}
+
+fn set_handler(signal: i32, handler: extern "C" fn(libc::c_int)) {
+    let result = set_action(signal, handler as libc::sighandler_t);
+    debug_assert!(result.is_ok());
 }
 
 fn set_default(signal: i32) {
@@ -223,7 +273,7 @@ fn set_action(signal: i32, handler: libc::sighandler_t) -> io::Result<()> {
     action.sa_sigaction = handler;
     action.sa_flags = libc::SA_RESTART;
     // SAFETY: `action` lives through the call; the old action is not asked for; a handler given here is
-    // `handle`, which makes only calls allowed in one.
+    // `handle` or `quit`, which make only calls allowed in one.
     let result = unsafe { libc::sigaction(signal, &raw const action, std::ptr::null_mut()) };
     if result == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
 }
@@ -242,8 +292,7 @@ mod tests {
         // ignored. This process inherits both.
         set_default(libc::SIGHUP);
         set_default(libc::SIGINT);
-        ignore_harmless().unwrap();
-        end_at_once();
+        set_up();
         if behaviour == "start" {
             println!("installed");
             std::thread::sleep(std::time::Duration::from_secs(10));
@@ -266,7 +315,21 @@ mod tests {
         assert_eq!(unsafe { libc::poll(&raw mut poll, 1, 10_000) }, 1, "the descriptor is readable");
         println!("received");
         if behaviour == "hang" {
+            std::thread::sleep(FORCE_AFTER);
+            println!("hanging");
             std::thread::sleep(std::time::Duration::from_secs(10));
+        }
+        if behaviour == "twice" {
+            drop(signals);
+            for signal in [libc::SIGTERM, libc::SIGINT] {
+                // A busy machine must not make this a late signal.
+                STOPPING_SINCE.store((Clock.now() + 60 * FORCE_AFTER).0, Ordering::SeqCst);
+                // SAFETY: raise takes no pointers.
+                unsafe { libc::raise(signal) };
+            }
+            set_default(libc::SIGUSR1);
+            // SAFETY: as above.
+            unsafe { libc::raise(libc::SIGUSR1) };
         }
         std::process::exit(end_by(Signal::Terminate));
     }
@@ -289,7 +352,8 @@ mod tests {
             // SAFETY: kill takes no pointers; the child has not been waited for, so the number is its own.
             assert_eq!(unsafe { libc::kill(i32::try_from(child.id()).unwrap(), *signal) }, 0);
             if position == 0 && *signal == libc::SIGTERM && behaviour != "start" {
-                assert!(lines.any(|line| line == "received"));
+                let awaited = if behaviour == "hang" { "hanging" } else { "received" };
+                assert!(lines.any(|line| line == awaited));
             }
         }
         child.wait().unwrap().signal()
@@ -308,14 +372,19 @@ mod tests {
     }
 
     #[test]
-    fn a_second_signal_kills_a_server_that_hangs() {
+    fn a_repeated_signal_does_not_cut_a_stop_short() {
+        assert_eq!(ended_by("twice", &[libc::SIGTERM]), Some(libc::SIGUSR1));
+    }
+
+    #[test]
+    fn a_later_interrupt_kills_a_server_that_hangs() {
         assert_eq!(ended_by("hang", &[libc::SIGTERM, libc::SIGINT]), Some(libc::SIGINT));
     }
 
     #[test]
     fn other_signals() {
         assert_eq!(ended_by("stop", &[libc::SIGHUP]), Some(libc::SIGHUP));
-        let ignored = [libc::SIGUSR1, libc::SIGUSR2, libc::SIGPIPE, libc::SIGTERM];
+        let ignored = [&IGNORED[..], &[libc::SIGRTMIN(), libc::SIGRTMAX(), libc::SIGTERM]].concat();
         assert_eq!(ended_by("stop", &ignored), Some(libc::SIGTERM));
     }
 }
