@@ -76,6 +76,7 @@ SOCKETS = {
     "a string in two messages": ("/v3/watch", {}, [frame(0x81, WATCH[:9]), frame(0x81, WATCH[9:]), frame(0x81, WATCH)]),
     "a key with spare bits": ("/v3/watch", {"Sec-WebSocket-Key": "dGhlIHNhbXBsZSBub25jZR==", "Sec-WebSocket-Version": "8, 13"}, []),
     "a put of a foreign page": ("/v3/kv/put", {"Origin": "http://evil.example", "Cookie": "token=t"}, []),
+    "a watch of a foreign page": ("/v3/watch", {"Origin": "http://evil.example", "Cookie": "token=t"}, []),
     "a request that is no JSON": ("/v3/watch", {}, [frame(0x81, WATCH[:-1])]),
     "a keepalive": ("/v3/lease/keepalive", {"Origin": "http://evil.example"}, [frame(0x82, b'{"ID":"5"}')]),
     "a protocol with a token": ("/v3/watch", {"Sec-WebSocket-Protocol": "Bearer, abc"}, []),

@@ -11,7 +11,7 @@ use base64::engine::general_purpose::{GeneralPurpose, PAD, STANDARD};
 use super::head::Fields;
 use super::rpc_at;
 use etchd_protocol::session::{HttpRequest, HttpVersion, Meta, Texts};
-use etchd_state::api::rpcs::{Kind, Rpc};
+use etchd_state::api::rpcs::Rpc;
 
 pub use super::socket_text::SocketText;
 
@@ -61,8 +61,7 @@ fn lists(request: &HttpRequest, field: &str, wanted: &str) -> bool {
 }
 
 /// Checks such a request. Browsers let every page open a WebSocket, and add the user's cookies and
-/// certificate. A page that is not allowed therefore gets only what etcd gives it: the streams of watches and
-/// of keepalives.
+/// certificate, so the page's origin has to be checked here.
 ///
 /// # Errors
 /// The HTTP status for a request that breaks a rule.
@@ -81,7 +80,7 @@ pub fn open(request: &HttpRequest, page: Page, has_certificate: bool) -> Result<
         Page::Anonymous => cookie.is_none() && !has_certificate && request.field("authorization").is_none(),
         Page::Foreign => false,
     };
-    if !is_allowed && rpc.is_some_and(|rpc| rpc.row().kind != Kind::Bidi) {
+    if !is_allowed {
         return Err(403);
     }
     let proof = digest(&SHA1_FOR_LEGACY_USE_ONLY, &[key, PROOF.as_bytes()].concat());
@@ -176,7 +175,7 @@ mod tests {
     }
 
     #[test]
-    fn a_page_that_is_not_allowed_gets_only_streams() {
+    fn a_page_that_is_not_allowed_gets_no_rpc() {
         for (page, field, has_certificate, is_allowed) in [
             (Page::Trusted, "cookie", true, true),
             (Page::Anonymous, "sec-websocket-protocol", false, true),
@@ -190,9 +189,9 @@ mod tests {
                 super::open(&HttpRequest { path: format!("/v3/{path}"), ..request }, page, has_certificate)
                     .err()
             };
-            assert_eq!(["watch", "lease/keepalive"].map(status), [None; 2]);
-            let others = ["kv/put", "auth/user/add", "maintenance/snapshot"].map(status);
-            assert_eq!(others, [(!is_allowed).then_some(403); 3], "{page:?} {field}");
+            let found =
+                ["watch", "lease/keepalive", "kv/put", "auth/user/add", "maintenance/snapshot"].map(status);
+            assert_eq!(found, [(!is_allowed).then_some(403); 5], "{page:?} {field}");
         }
     }
 
