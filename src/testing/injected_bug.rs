@@ -74,11 +74,13 @@ pub enum InjectedBug {
     M68,
     M69,
     M70,
+    M71,
+    M72,
 }
 
 impl InjectedBug {
     /// All injected bugs, in the order of their numbers.
-    pub const ALL: [InjectedBug; 70] = [
+    pub const ALL: [InjectedBug; 72] = [
         InjectedBug::M1,
         InjectedBug::M2,
         InjectedBug::M3,
@@ -149,6 +151,8 @@ impl InjectedBug {
         InjectedBug::M68,
         InjectedBug::M69,
         InjectedBug::M70,
+        InjectedBug::M71,
+        InjectedBug::M72,
     ];
 
     /// The name by which a run selects this bug, such as `M1`.
@@ -171,7 +175,7 @@ impl InjectedBug {
         use InjectedBug::*;
         const OF_CLUSTERS: &[InjectedBug] = &[
             M2, M3, M5, M6, M7, M12, M14, M21, M22, M27, M29, M31, M32, M33, M36, M37, M38, M42, M43, M45,
-            M47, M48, M49, M50, M51, M52, M53, M55, M60, M61, M62, M67, M68, M69, M70,
+            M47, M48, M49, M50, M51, M52, M53, M55, M60, M61, M62, M67, M68, M69, M70, M71,
         ];
         OF_CLUSTERS.contains(&self)
     }
@@ -268,6 +272,8 @@ impl InjectedBug {
             InjectedBug::M68 => ("M68", "C33", "a rollback to etcd applies uncommitted entries"),
             InjectedBug::M69 => ("M69", "C34", "a full WAL counts as having space during each retry"),
             InjectedBug::M70 => ("M70", "C6", "a restart replays a learner's addition with a new limit"),
+            InjectedBug::M71 => ("M71", "C7", "each member raises a lease's TTL to its own minimum"),
+            InjectedBug::M72 => ("M72", "C19", "a backup does not record changes to users in its chain"),
             InjectedBug::M33 => {
                 ("M33", "C9", "a checkpoint is written although the log lacks its last entries")
             }

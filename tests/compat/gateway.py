@@ -47,7 +47,6 @@ REQUESTS = [
     ("kv/range", {"key": KEY, "range_end": b64("fop"), "limit": 1}),
     ("kv/range", {"key": KEY, "count_only": True}),
     ("kv/range", {"key": b64("none")}),
-    ("kv/range", {"key": KEY, "sort_order": "BOGUS"}),
     ("kv/range", {"key": KEY, "sort_order": 9}),
     ("kv/range", {"key": KEY, "revision": "999"}),
     ("kv/range", {"key": KEY, "revision": 2.0}),

@@ -460,7 +460,7 @@ pub(crate) fn raft_position(client: &mut Client) -> (i64, i64) {
 
 /// Grants a lease with this TTL in seconds, and returns its id.
 pub(crate) fn grant(client: &mut Client, ttl: i64) -> i64 {
-    let answer = client.unary(path::GRANT, &LeaseGrantRequest { ttl, id: 0 }).expect("the lease is granted");
+    let answer = client.unary(path::GRANT, &LeaseGrantRequest::new(ttl, 0)).expect("the lease is granted");
     integer(&answer, 2)
 }
 

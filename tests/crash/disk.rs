@@ -137,7 +137,7 @@ fn a_full_disk_refuses_writes_until_there_is_room() {
         let failures = [
             client.unary(path::PUT, &put(b"another", b"x")),
             client.unary(path::TXN, &puts([put(b"another", b"x")])),
-            client.unary(path::GRANT, &LeaseGrantRequest { ttl: 60, id: 0 }),
+            client.unary(path::GRANT, &LeaseGrantRequest::new(60, 0)),
         ];
         for failure in failures {
             assert!(is_full(&failure.expect_err("there is no room")));

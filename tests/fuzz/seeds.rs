@@ -256,13 +256,13 @@ fn roots() -> Vec<Vec<u8>> {
         (3, encode(&txn(0))),
         (3, encode(&txn(20))),
         (4, encode(&CompactionRequest { revision: 1 << 40, physical: true })),
-        (5, encode(&LeaseGrantRequest { ttl: 60, id: 9 })),
+        (5, encode(&LeaseGrantRequest::new(60, 9))),
         (
             9,
             encode(&WatchRequest::Create(WatchCreateRequest {
                 key: Bytes::from_static(b"watched"),
                 start_revision: 5,
-                filters: WatchFilters { no_put: true, no_delete: true },
+                filters: WatchFilters { no_put: true, no_delete: true, has_unknown: false },
                 ..WatchCreateRequest::default()
             })),
         ),
@@ -286,7 +286,7 @@ fn payloads() -> Vec<Vec<u8>> {
     let header = log_payload::Header { id: 77, ..Default::default() };
     vec![
         log_payload::encode_typed(&header, &txn(3)),
-        log_payload::encode_typed(&header, &LeaseGrantRequest { ttl: 60, id: 9 }),
+        log_payload::encode_typed(&header, &LeaseGrantRequest::new(60, 9)),
         log_payload::encode_typed(&header, &CompactionRequest { revision: 3, physical: false }),
         log_payload::encode_put(&header, &PutView { key: b"key", value: b"value", ..PutView::default() }),
     ]

@@ -1,6 +1,6 @@
 //! C7: a lease never expires early, expires soon after it is due, and can't be renewed after its end.
 
-use crate::history::{GroundTruth, History, LeaseLife, Outcome, Renewal, Request, Time, Violation};
+use crate::history::{Answer, GroundTruth, History, LeaseLife, Outcome, Renewal, Request, Time, Violation};
 use crate::model::Model;
 use etchd_stdx::types::LeaseId;
 
@@ -63,23 +63,25 @@ pub(super) fn is_revoked(history: &History, lease: LeaseId, by: Time) -> bool {
 }
 
 /// The shortest true time for which a lease lives after a renewal.
-pub(super) fn shortest_life(life: &LeaseLife, truth: &GroundTruth) -> Time {
-    nanos(life.ttl) - error(nanos(life.ttl), truth)
+pub(super) fn shortest_life(ttl: i64, truth: &GroundTruth) -> Time {
+    nanos(ttl) - error(nanos(ttl), truth)
 }
 
 fn early(history: &History, truth: &GroundTruth, life: &LeaseLife) -> Option<Violation> {
     let gone = life.gone.filter(|gone| !is_revoked(history, life.id, *gone))?;
-    let grants = history.calls.iter().filter(|call| {
-        let grants = matches!(&call.request, Request::Grant(grant) if grant.id == life.id);
+    let grants = history.calls.iter().filter_map(|call| match &call.outcome {
         // A later grant of the same id has made another lease.
-        grants && call.invoked <= life.from && matches!(call.outcome, Outcome::Answered { .. })
+        Outcome::Answered { answer: Answer::Grant { id, ttl }, .. } if *id == life.id => {
+            (call.invoked <= life.from).then_some((call.invoked, *ttl))
+        }
+        _ => None,
     });
-    let renewals = history.renewals.iter().filter(|renewal| {
-        renewal.lease == life.id && renewal.ttl.is_some_and(|ttl| ttl > 0) && renewal.sent <= gone
-    });
-    let sent = grants.map(|call| call.invoked).chain(renewals.map(|renewal| renewal.sent)).max()?;
-    (gone < sent + shortest_life(life, truth)).then(|| {
-        let text = format!("lease {} of {} s was renewed at {sent} and ended at {gone}", life.id, life.ttl);
+    let renewals = history.renewals.iter().filter(|renewal| renewal.lease == life.id && renewal.sent <= gone);
+    let renewals = renewals.filter_map(|renewal| Some((renewal.sent, renewal.ttl.filter(|ttl| *ttl > 0)?)));
+    // Each response is a promise, whatever TTL the members have stored.
+    let is_broken = |(sent, ttl): &(Time, i64)| gone < sent + shortest_life(life.ttl.max(*ttl), truth);
+    grants.chain(renewals).find(is_broken).map(|(sent, ttl)| {
+        let text = format!("lease {} got {ttl} s at {sent} and ended at {gone}", life.id);
         Violation::new("C7", text)
     })
 }

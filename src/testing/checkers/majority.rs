@@ -48,7 +48,7 @@ fn loses_lease(history: &History, truth: &GroundTruth, majority: &Majority) -> O
             is_heard && renewal.sent >= from.max(life.from) && renewal.sent + RENEWAL_MAX <= gone
         };
         let sent = history.renewals.iter().filter(|renewal| renewal.lease == life.id).rfind(is_in_time)?.sent;
-        (gone < sent + shortest_life(life, truth)).then(|| {
+        (gone < sent + shortest_life(life.ttl, truth)).then(|| {
             format!(
                 "lease {} of {} s ended at {gone}, although a healthy member got a keepalive of {sent}",
                 life.id, life.ttl

@@ -34,6 +34,8 @@ pub struct Flags {
     pub(super) disarms: bool,
     /// `--raft-read-timeout` and `--raft-write-timeout`.
     pub(super) link_timeout: Time,
+    /// Seconds that a longer `--election-timeout` adds to the minimum lease TTL, in even and odd lives.
+    extra_ttl_seconds: [i64; 2],
 }
 
 impl Flags {
@@ -50,7 +52,12 @@ impl Flags {
         quota_bytes: None,
         disarms: false,
         link_timeout: 5 * SECOND,
+        extra_ttl_seconds: [0; 2],
     };
+
+    pub(super) fn extra_ttl_seconds(&self, life: usize) -> i64 {
+        self.extra_ttl_seconds[life % 2]
+    }
 
     fn draw(prng: &mut Prng, plan: &Plan) -> Flags {
         Flags {
@@ -66,6 +73,7 @@ impl Flags {
             quota_bytes: prng.chance(1, 20).then(|| 10_000 + prng.below(100_000)),
             disarms: prng.chance(1, 2),
             link_timeout: if prng.chance(1, 6) { 8 * SECOND } else { Flags::DEFAULT.link_timeout },
+            ..Flags::DEFAULT
         }
     }
 }
@@ -76,6 +84,8 @@ impl Plan {
         let is_special = self.greed > 0 || matches!(self.operation, Operation::Stops | Operation::Disarms);
         if injected_bug == Some(InjectedBug::M43) {
             self.flags = vec![Flags { avoids_leading: true, ..Flags::DEFAULT }];
+        } else if injected_bug == Some(InjectedBug::M71) {
+            self.flags = vec![Flags { extra_ttl_seconds: [6, 0], ..Flags::DEFAULT }];
         } else if injected_bug.is_none() && !is_special && self.outage.is_none() && prng.chance(1, 2) {
             self.flags = (0..self.members + self.spares).map(|_| Flags::draw(prng, self)).collect();
             // Behind an uplink's queue, a pre-vote and a vote can take longer than an election timeout. A
@@ -83,6 +93,11 @@ impl Plan {
             if self.conditions.uplink.is_some() {
                 let pre_vote = self.flags[0].pre_vote;
                 self.flags.iter_mut().for_each(|flags| flags.pre_vote = pre_vote);
+            }
+            if prng.chance(1, 2) {
+                for flags in &mut self.flags {
+                    flags.extra_ttl_seconds = [(); 2].map(|()| 3 * prng.below(2).cast_signed());
+                }
             }
         }
     }

@@ -310,14 +310,14 @@ pub(super) fn start(
         (EPOCH + world.now).saturating_add_signed(world.machines[number].wall_ahead)
     };
     let ids = RequestIds::new(identity.member_id, wall / MILLI);
-    let is_shadow = world.borrow().is_shadow(number);
+    let (is_shadow, life) = (world.borrow().is_shadow(number), world.borrow().machines[number].life);
     let mut node_config = node::Config {
         name: format!("member{number}"),
         client_urls: vec!["http://localhost:2379".to_owned()],
         election_timeout,
         heartbeat: election_timeout / election_ticks,
         can_be_joined: plan.spares > 0 || plan.episodes > 0,
-        ttl_seconds_min: plan.ttl_seconds_min(),
+        ttl_seconds_min: plan.ttl_seconds_min() + flags.extra_ttl_seconds(life),
         checkpoint_entries: flags.checkpoint_entries,
         checkpoint_log_bytes: plan.checkpoint_log_bytes,
         reserve_bytes: (256 << 10) + plan.segment_bytes,
@@ -339,6 +339,8 @@ pub(super) fn start(
         node_config.settings.quota_bytes = Some(SMALL_QUOTA);
     }
     let mut front = front_config(&world.borrow(), identity, ids, &mut seeds);
+    front.lease_ttl_seconds_min =
+        if options.injected_bug == Some(InjectedBug::M71) { 0 } else { node_config.ttl_seconds_min };
     front.unfinished_withdrawals = world.borrow().machines[number].unfinished_withdrawals.clone();
     let asked = {
         let machine = &mut world.borrow_mut().machines[number];

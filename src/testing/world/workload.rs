@@ -168,7 +168,7 @@ impl Client {
                 let id = known.unwrap_or((self.id as i64 + 1) * LEASES_PER_CLIENT + self.next_lease);
                 let is_long = plan.notes_lease_times.is_some() || plan.is_steady && plan.has_contests;
                 let seconds = (plan.election / SECOND) as i64 * if is_long { 6 } else { 1 };
-                Request::Grant(LeaseGrantRequest { ttl: seconds * (1 + self.prng.below(4) as i64), id })
+                Request::Grant(LeaseGrantRequest::new(seconds * (1 + self.prng.below(4) as i64), id))
             }
             _ => match self.leases.first().copied() {
                 Some(id) => {
@@ -212,7 +212,11 @@ impl Client {
             range_end,
             start_revision,
             progress_notify: prng.chance(1, 3),
-            filters: WatchFilters { no_put: prng.chance(1, 10), no_delete: prng.chance(1, 10) },
+            filters: WatchFilters {
+                no_put: prng.chance(1, 10),
+                no_delete: prng.chance(1, 10),
+                has_unknown: false,
+            },
             prev_kv: prng.chance(1, 2),
             watch_id: 0,
             fragment: prng.chance(1, 3),

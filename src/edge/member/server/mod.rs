@@ -741,6 +741,7 @@ fn front_config(
         asks_certificates: config.security.clients.as_ref().is_some_and(|tls| tls.settings.asks_clients()),
         traced_per_million: config.traces.as_ref().map(|traces| traces.per_million),
         leaderless_max: limits::raft::LEADERLESS_ELECTIONS_MAX * config.sequencer.election,
+        lease_ttl_seconds_min: config.sequencer.lease_ttl_seconds_min,
         jwt,
         bcrypt_cost: config.credentials.bcrypt_cost,
         memory_limit: memory::measure().limit,

@@ -46,6 +46,8 @@ pub struct Config {
     pub request_bytes_max: usize,
     /// The time for which a stream that requires a leader stays open on a member that knows of none.
     pub leaderless_max: Duration,
+    /// The shortest TTL that this member grants, which follows from `--election-timeout`.
+    pub lease_ttl_seconds_min: i64,
     /// `--metrics=extensive`: the durations of requests are measured.
     pub is_timed: bool,
     /// `--metrics-expose-names`: metrics listeners show client names and key prefixes without authentication.
@@ -102,6 +104,7 @@ impl Config {
             access: Arc::default(),
             asks_certificates: false,
             metrics_expose_names: false,
+            lease_ttl_seconds_min: 2,
             txn_ops_max: limits::request::TXN_OPS_MAX_DEFAULT,
             request_bytes_max: limits::request::REQUEST_BYTES_MAX_DEFAULT,
             leaderless_max: limits::raft::LEADERLESS_ELECTIONS_MAX * Duration::from_secs(1),

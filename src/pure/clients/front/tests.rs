@@ -57,6 +57,7 @@ fn config() -> Config {
         access: Arc::default(),
         asks_certificates: false,
         metrics_expose_names: false,
+        lease_ttl_seconds_min: 2,
         txn_ops_max: limits::request::TXN_OPS_MAX_DEFAULT,
         request_bytes_max: limits::request::REQUEST_BYTES_MAX_DEFAULT,
         leaderless_max: Duration::from_secs(3),

@@ -1,6 +1,7 @@
 //! Converts JSON to protobuf like protojson. Fields have their names from the schema or the same in camel
-//! case, integers are numbers or strings, and bytes are in either alphabet of base64. Unknown fields and
-//! unknown names of enum values are ignored.
+//! case, integers are numbers or strings, and bytes are in either alphabet of base64. Unknown fields are
+//! ignored. Enum names match in any case, and an unknown one is an error: the default value in its place would
+//! make it a different request.
 
 use std::borrow::Cow;
 
@@ -181,10 +182,8 @@ impl<'s> Reader<'s, '_> {
             ("uint32", _) => ("uint32", fitting::<u32>(&token).map(|value| out.put(value.into()))),
             (kind, found) => match (self.schema.enums.get(kind), found) {
                 (Some(values), Kind::Text(text)) => {
-                    if let Some((_, value)) = values.iter().find(|(name, _)| name == text) {
-                        out.put(sign_extended((*value).into()));
-                    }
-                    ("enum", Some(()))
+                    let found = values.iter().find(|(name, _)| name.eq_ignore_ascii_case(text));
+                    ("enum", found.map(|(_, value)| out.put(sign_extended((*value).into()))))
                 }
                 (Some(_), Kind::Number) => {
                     let value = integer(token.raw).and_then(|value| i32::try_from(value).ok());

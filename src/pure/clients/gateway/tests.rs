@@ -83,6 +83,7 @@ fn what_can_not_be_read_is_refused_in_the_words_of_go() {
             r#"{"min_mod_revision":[1]}"#,
             "proto: (line 1:21): invalid value for int64 field minModRevision: [",
         ),
+        (r#"{"sort_order":"DOWN"}"#, r#"proto: (line 1:15): invalid value for enum field sortOrder: "DOWN""#),
         (r#"{"sort_order":true}"#, "proto: (line 1:15): invalid value for enum field sortOrder: true"),
         (
             r#"{"x":"\ud800\n12345"}"#,

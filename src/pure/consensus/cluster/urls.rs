@@ -1,7 +1,7 @@
 //! The URLs of listeners and members. Go's `net/url` defines their syntax, and etcd adds its own rules. The
 //! error texts are etcd's.
 
-use core::net::IpAddr;
+use core::net::{IpAddr, Ipv6Addr};
 use std::fmt;
 
 /// Why a text is not a valid URL, in etcd's words.
@@ -137,6 +137,26 @@ pub fn parse(text: &str) -> Result<Url, UrlError> {
         path: parts.path.to_owned(),
         text: format!("{}{}", scheme.name(), &text[parts.scheme.len()..]),
     })
+}
+
+/// Parses a peer URL for the member list. It also applies the rules of Go's parser that do not affect a
+/// connection, because an etcd member panics on any listed URL that it cannot parse.
+pub fn parse_listed(text: &str) -> Option<Url> {
+    let url = parse(text).ok()?;
+    let (rest, fragment) = text.split_once('#').unwrap_or((text, ""));
+    let authority =
+        rest.split_once(':')?.1.strip_prefix("//").unwrap_or_default().split(['/', '?']).next()?;
+    let user = authority.rsplit_once('@').map_or("", |(user, _)| user);
+    let is_user_valid = user.chars().all(|c| c.is_ascii_alphanumeric() || "-._:~!$&'()*+,;=%@".contains(c));
+    let is_host_valid = match url.authority.strip_prefix('[').and_then(|rest| rest.rsplit_once(']')) {
+        Some((host, _)) => {
+            let (address, zone) = host.split_once("%25").unwrap_or((host, "none"));
+            address.parse::<Ipv6Addr>().is_ok() && !zone.is_empty() && !zone.contains('%')
+        }
+        None => !url.authority.contains(['%', '[']),
+    };
+    let are_escapes_valid = check_escapes(user).and(check_escapes(fragment)).is_ok();
+    (is_user_valid && is_host_valid && are_escapes_valid).then_some(url)
 }
 
 /// True if two texts are spellings of one URL.

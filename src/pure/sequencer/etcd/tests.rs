@@ -129,7 +129,7 @@ fn what_members_have_left_is_understood() {
         }
         let [.., txn, grant, put, delete] = &operations[..] else { panic!("there are four") };
         assert!(matches!(txn, Operation::Txn(txn) if txn.success.len() == 3));
-        assert_eq!(*grant, Operation::LeaseGrant(LeaseGrantRequest { ttl: 500, id: leases[1] }));
+        assert_eq!(*grant, Operation::LeaseGrant(LeaseGrantRequest::new(500, leases[1])));
         let request =
             PutRequest { key: "t3".into(), value: "z".into(), lease: leases[1], ..PutRequest::default() };
         assert_eq!(*put, Operation::Put(request));

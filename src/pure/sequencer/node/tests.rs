@@ -550,7 +550,7 @@ fn without_room_proposals_are_refused_until_there_is() {
 #[test]
 fn an_expired_lease_is_revoked_and_its_keepalive_waits_for_that() {
     let mut desk = desk();
-    desk.propose(1, Operation::LeaseGrant(LeaseGrantRequest { ttl: 2, id: 5 }));
+    desk.propose(1, Operation::LeaseGrant(LeaseGrantRequest::new(2, 5)));
     desk.settle();
     let put = PutRequest { key: "a".into(), value: "v".into(), lease: 5, ..PutRequest::default() };
     desk.propose(2, Operation::Put(put));
@@ -577,7 +577,7 @@ fn an_expired_lease_is_revoked_and_its_keepalive_waits_for_that() {
 fn a_turn_makes_few_long_lists_about_leases_and_a_keepalive_passes_the_others() {
     let mut desk = desk();
     for id in 1..=i64::from(etchd_stdx::limits::slice::LEASE_LIST_UNITS) {
-        desk.propose(0, Operation::LeaseGrant(LeaseGrantRequest { ttl: 60, id }));
+        desk.propose(0, Operation::LeaseGrant(LeaseGrantRequest::new(60, id)));
         let put = PutRequest { key: id.to_string().into(), lease: 1, ..PutRequest::default() };
         desk.propose(0, Operation::Put(put));
         desk.settle();
@@ -602,7 +602,7 @@ fn a_keepalive_waits_until_the_noted_time_is_void() {
     let notes_lease_times = Some(Duration::from_secs(1));
     desk.node.set_policy(ClusterPolicy { notes_lease_times, ..ClusterPolicy::default() });
     desk.node.leases.begin_term(&desk.node.core);
-    desk.propose(1, Operation::LeaseGrant(LeaseGrantRequest { ttl: 9, id: 5 }));
+    desk.propose(1, Operation::LeaseGrant(LeaseGrantRequest::new(9, 5)));
     desk.settle();
     desk.now = desk.now + Duration::from_secs(4);
     desk.settle();
@@ -875,7 +875,7 @@ fn the_time_without_a_leader_is_no_change_of_it() {
 fn a_keepalive_that_could_not_be_heard_in_time_counts() {
     let mut desk = desk();
     for id in [5, 6] {
-        desk.propose(id, Operation::LeaseGrant(LeaseGrantRequest { ttl: 2, id: id as i64 }));
+        desk.propose(id, Operation::LeaseGrant(LeaseGrantRequest::new(2, id as i64)));
     }
     desk.settle();
     let blocked = Duration::from_millis(1_900);
@@ -898,7 +898,7 @@ fn a_keepalive_that_could_not_be_heard_in_time_counts() {
 fn slow_writes_extend_leases_only_while_keepalives_wait_behind_them() {
     for are_held in [false, true] {
         let mut desk = desk();
-        desk.propose(1, Operation::LeaseGrant(LeaseGrantRequest { ttl: 2, id: 5 }));
+        desk.propose(1, Operation::LeaseGrant(LeaseGrantRequest::new(2, 5)));
         desk.settle();
         desk.node.handle_event(Event::KeepAlivesHeld(are_held), desk.now);
         for ticket in 2..8 {
@@ -952,7 +952,7 @@ fn a_lease_does_not_end_while_its_keepalive_waits_for_the_others() {
     desk.settle();
     desk.is_elected();
     desk.now = desk.now + Duration::from_millis(10);
-    desk.propose(1, Operation::LeaseGrant(LeaseGrantRequest { ttl: 2, id: 5 }));
+    desk.propose(1, Operation::LeaseGrant(LeaseGrantRequest::new(2, 5)));
     desk.settle();
     desk.hear(MessageKind::AppendResponse);
     assert_eq!(desk.view().leases.len(), 1);

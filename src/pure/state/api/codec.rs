@@ -315,7 +315,7 @@ impl ReadField for WatchFilters {
         let mut add = |number: u64| match number as i32 {
             0 => self.no_put = true,
             1 => self.no_delete = true,
-            _ => {}
+            _ => self.has_unknown = true,
         };
         match value {
             Value::Varint(number) => add(number),

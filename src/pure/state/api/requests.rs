@@ -1,7 +1,7 @@
 //! Typed requests of etcd's API, as they are decoded from protobuf. Byte fields share the message's buffer.
 //!
-//! Enum fields are kept as the numbers on the wire. etcd gives a meaning to undefined numbers in compares,
-//! and refuses them as sort options during validation.
+//! Enum fields are kept as the numbers on the wire. Undefined numbers are rejected before a request is
+//! proposed. In an entry that an etcd member proposed, they have etcd's meaning.
 #![allow(missing_docs, reason = "fields are those of etcd's messages of the same name")]
 
 use bytes::Bytes;
@@ -18,7 +18,7 @@ flat_messages! {
     PutRequest { 1 key 2 value 3 lease 4 prev_kv 5 ignore_value 6 ignore_lease }
     DeleteRangeRequest { 1 key 2 range_end 3 prev_kv }
     CompactionRequest { 1 revision 2 physical }
-    LeaseGrantRequest { 1 ttl 2 id }
+    LeaseGrantRequest { 1 ttl 2 id 2000 is_ttl_final }
     LeaseRevokeRequest { 1 id }
     LeaseCheckpoint { 1 id 2 remaining_ttl }
     AlarmRequest { 1 action 2 member_id 3 alarm }
@@ -180,6 +180,17 @@ pub struct CompactionRequest {
 pub struct LeaseGrantRequest {
     pub ttl: i64,
     pub id: LeaseId,
+    /// Only in log entries, where etcd ignores it: the proposer has raised the TTL to its own minimum.
+    /// Members with another `--election-timeout` must not raise it again, or a leader could promise a TTL
+    /// that its successor does not know.
+    pub is_ttl_final: bool,
+}
+
+impl LeaseGrantRequest {
+    /// A request as a client sends it.
+    pub fn new(ttl: i64, id: LeaseId) -> LeaseGrantRequest {
+        LeaseGrantRequest { ttl, id, is_ttl_final: false }
+    }
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -547,13 +558,15 @@ pub struct WatchCreateRequest {
     pub fragment: bool,
 }
 
-/// The repeated field `filters` as two flags, because repeated and unknown filters have no effect.
+/// The repeated field `filters` as flags, because repeating a filter has no effect.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct WatchFilters {
     /// NOPUT: the watch gets no put events.
     pub no_put: bool,
     /// NODELETE: the watch gets no delete events.
     pub no_delete: bool,
+    /// The list has an undefined number. This is not encoded.
+    pub has_unknown: bool,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -163,6 +163,17 @@ pub const RANGE_STREAM_SORT: Status =
 /// RangeStream was requested with a bound on revisions.
 pub const RANGE_STREAM_FILTERS: Status =
     Status::new(Code::Unimplemented, "RangeStream does not support revision filters");
+/// A compare has an undefined result or target. etcd evaluates most of these as true.
+pub const INVALID_COMPARE: Status =
+    Status::new(Code::InvalidArgument, "etcdserver: invalid compare result or target");
+/// A watch has an undefined filter, which etcd ignores.
+pub const INVALID_WATCH_FILTER: Status =
+    Status::new(Code::InvalidArgument, "etcdserver: invalid watch filter");
+/// An alarm of an undefined type is to be raised.
+pub const INVALID_ALARM_TYPE: Status = Status::new(Code::InvalidArgument, "etcdserver: invalid alarm type");
+/// A permission has an undefined type. In etcd it allows nothing, and replaces the one for the same keys.
+pub const INVALID_PERMISSION_TYPE: Status =
+    Status::new(Code::InvalidArgument, "etcdserver: invalid permission type");
 /// The request asks for an unknown action, of Downgrade or of Alarm. For Alarm etcd has no answer.
 pub const UNKNOWN_METHOD: Status = Status::new(Code::Unknown, "etcdserver: unknown method");
 /// A user without a password tries to log in, or the hash of a password is not base64.

@@ -15,6 +15,10 @@ use etchd_stdx::limits::request::TXN_LEVELS_MAX;
 const SORT_ORDER_MAX: i32 = 2;
 /// The largest defined number of `sort_target`, VALUE.
 const SORT_TARGET_MAX: i32 = 4;
+/// The largest defined number of a compare's `result`, NOT_EQUAL.
+const COMPARE_RESULT_MAX: i32 = 3;
+/// The largest defined number of a compare's `target`, LEASE.
+const COMPARE_TARGET_MAX: i32 = 4;
 /// The number of `sort_order` NONE.
 const NONE: i32 = 0;
 /// The number of `sort_order` ASCEND.
@@ -84,7 +88,8 @@ pub fn validate_delete_range(delete: &DeleteRangeRequest) -> Result<(), Status> 
 /// Checks a Txn: first its structure, then that no branch puts a key twice or both puts and deletes it.
 ///
 /// # Errors
-/// TooManyOps, EmptyKey, the errors of the operations, KeyNotFound for an empty operation; then DuplicateKey.
+/// TooManyOps, EmptyKey, an undefined compare, the errors of the operations, KeyNotFound for an empty
+/// operation; then DuplicateKey.
 pub fn validate_txn(txn: &TxnRequest, max_ops: usize) -> Result<(), Status> {
     check_structure(txn, max_ops, 1)?;
     overlap::check(&txn.success)?;
@@ -104,6 +109,13 @@ fn check_structure(txn: &TxnRequest, budget: usize, level: usize) -> Result<(), 
     let rest = budget.checked_sub(ops).ok_or(status::TOO_MANY_OPS)?;
     if txn.compare.iter().any(|compare| compare.key.is_empty()) {
         return Err(status::EMPTY_KEY);
+    }
+    let is_defined = |compare: &Compare| {
+        (0..=COMPARE_RESULT_MAX).contains(&compare.result)
+            && (0..=COMPARE_TARGET_MAX).contains(&compare.target)
+    };
+    if !txn.compare.iter().all(is_defined) {
+        return Err(status::INVALID_COMPARE);
     }
     for op in txn.success.iter().chain(&txn.failure) {
         match op {

@@ -79,7 +79,8 @@ enum Running {
 }
 
 impl Applier {
-    /// Continues from a state. Leases with a TTL below `ttl_seconds_min` get this TTL instead.
+    /// Continues from a state. As in etcd, `ttl_seconds_min` raises the TTL of a grant, unless its proposer
+    /// has done that.
     pub fn new(store: Store, replicated: Replicated, ttl_seconds_min: i64) -> Applier {
         let Replicated { leases, members, cluster_version, downgrade_target, alarms, auth, removed_members } =
             replicated;
@@ -432,7 +433,7 @@ impl Applier {
         if self.leases.get(request.id).is_some() {
             return Outcome::Failed(ApplyError::LeaseExists);
         }
-        let ttl = request.ttl.max(self.ttl_seconds_min);
+        let ttl = request.ttl.max(if request.is_ttl_final { 1 } else { self.ttl_seconds_min });
         self.leases.grant(request.id, ttl);
         Outcome::LeaseGrant { revision: self.store.revision(), id: request.id, ttl }
     }

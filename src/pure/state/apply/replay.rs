@@ -24,7 +24,7 @@ pub fn replay(state: &mut Applier, entry: &Entry, lost_ttl: Option<i64>) -> Resu
             leases_of(&request.operation, &mut leases);
             leases.retain(|id| state.leases().get(*id).is_none());
             for id in leases {
-                run(state, Caller::default(), Operation::LeaseGrant(LeaseGrantRequest { ttl, id }));
+                run(state, Caller::default(), Operation::LeaseGrant(LeaseGrantRequest::new(ttl, id)));
             }
         }
         let caller = Caller { name: &request.username, revision: request.auth_revision };

@@ -95,9 +95,20 @@ fn a_large_delete_is_one_revision_in_many_slices() {
 }
 
 #[test]
+fn a_final_ttl_is_the_same_whatever_the_members_minimum() {
+    for (minimum, ttl, is_ttl_final, expected) in
+        [(8, 2, true, 2), (2, 8, true, 8), (8, 2, false, 8), (8, -5, true, 1)]
+    {
+        let mut applier = Applier::new(Store::new(1), Replicated::default(), minimum);
+        apply(&mut applier, Operation::LeaseGrant(LeaseGrantRequest { ttl, id: 7, is_ttl_final }));
+        assert_eq!(applier.leases().get(7).map(|lease| lease.ttl), Some(expected));
+    }
+}
+
+#[test]
 fn a_revoke_deletes_in_key_order_in_one_revision() {
     let mut applier = Applier::new(Store::new(1), Replicated::default(), 2);
-    let grant = LeaseGrantRequest { ttl: 0, id: 7 };
+    let grant = LeaseGrantRequest::new(0, 7);
     assert!(matches!(apply(&mut applier, Operation::LeaseGrant(grant)), Outcome::LeaseGrant { ttl: 2, .. }));
     for key in ["c", "a", "b"] {
         put(&mut applier, key, "v", 7);
@@ -126,7 +137,7 @@ fn a_lease_of_any_id_takes_its_keys_along() {
     let mut applier = Applier::new(Store::new(1), Replicated::default(), 2);
     let ids = [i64::MIN, -1, 1, i64::MAX];
     for id in ids {
-        apply(&mut applier, Operation::LeaseGrant(LeaseGrantRequest { ttl: 9, id }));
+        apply(&mut applier, Operation::LeaseGrant(LeaseGrantRequest::new(9, id)));
         put(&mut applier, &id.to_string(), "v", id);
     }
     for (id, left) in ids.into_iter().zip([3, 2, 1, 0]) {
@@ -150,7 +161,7 @@ fn what_can_fail_is_refused_before_anything_changes() {
     assert_eq!(failure(&txn(&mut applier, vec![], ops, vec![])), Some(ApplyError::FutureRevision));
     assert_eq!(applier.store().revision(), 2);
     assert!(applier.store().live(b"b").is_none());
-    let grant = LeaseGrantRequest { ttl: 9_000_000_001, id: 1 };
+    let grant = LeaseGrantRequest::new(9_000_000_001, 1);
     assert_eq!(
         failure(&apply(&mut applier, Operation::LeaseGrant(grant))),
         Some(ApplyError::LeaseTtlTooLarge)
@@ -202,7 +213,7 @@ fn compares_read_missing_keys_and_undefined_numbers_as_etcd_does() {
 #[test]
 fn ignore_value_and_ignore_lease_keep_what_was() {
     let mut applier = Applier::new(Store::new(1), Replicated::default(), 2);
-    apply(&mut applier, Operation::LeaseGrant(LeaseGrantRequest { ttl: 60, id: 5 }));
+    apply(&mut applier, Operation::LeaseGrant(LeaseGrantRequest::new(60, 5)));
     put(&mut applier, "a", "1", 5);
     let touch =
         PutRequest { ignore_value: true, ignore_lease: true, prev_kv: true, ..put_request("a", "", 0) };
@@ -259,7 +270,7 @@ fn alarms_refuse_what_etcd_refuses() {
     let operations = || {
         [
             Operation::Put(put_request("a", "2", 0)),
-            Operation::LeaseGrant(LeaseGrantRequest { ttl: 9, id: 9 }),
+            Operation::LeaseGrant(LeaseGrantRequest::new(9, 9)),
             Operation::Txn(puts()),
             Operation::Txn(TxnRequest { success: vec![RequestOp::Txn(puts())], ..TxnRequest::default() }),
             // Requests that add data are refused from here on.

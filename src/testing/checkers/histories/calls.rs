@@ -151,8 +151,8 @@ pub(super) const PAIRS: &[Pair] = &[
         "C1",
         "a lease that exists although it does not",
         "refused as LeaseExists",
-        |h, _| refused(h, Request::Grant(LeaseGrantRequest { ttl: 2, id: 9 }), Refusal::LeaseExists),
-        |h, _| last(h).request = Request::Grant(LeaseGrantRequest { ttl: 2, id: 8 }),
+        |h, _| refused(h, Request::Grant(LeaseGrantRequest::new(2, 9)), Refusal::LeaseExists),
+        |h, _| last(h).request = Request::Grant(LeaseGrantRequest::new(2, 8)),
     ),
     pair(
         "C1",

@@ -263,7 +263,7 @@ fn base() -> (History, GroundTruth) {
         call(61, 62, range(0, true), 3, found(a3.clone())),
         call(63, 64, range(2, false), 3, found(a2.clone())),
         call(65, 66, delete("b"), 3, Answer::Delete { deleted: 0, previous: Vec::new() }),
-        call(67, 68, Request::Grant(LeaseGrantRequest { ttl: 2, id: 9 }), 3, Answer::Grant { id: 9, ttl: 2 }),
+        call(67, 68, Request::Grant(LeaseGrantRequest::new(2, 9)), 3, Answer::Grant { id: 9, ttl: 2 }),
         call(70, 80, put("b", "3"), 4, Answer::Put(None)),
         call(90, 100, compact(2), 4, Answer::Compact),
     ];

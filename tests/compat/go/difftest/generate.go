@@ -331,7 +331,7 @@ func (g *generator) request(kind, option, row string) proto.Message {
 	return m
 }
 
-var alarmTypes = map[string]pb.AlarmType{"none": pb.AlarmType_NONE, "nospace": pb.AlarmType_NOSPACE, "corrupt": pb.AlarmType_CORRUPT, "invalid": 77}
+var alarmTypes = map[string]pb.AlarmType{"none": pb.AlarmType_NONE, "nospace": pb.AlarmType_NOSPACE, "corrupt": pb.AlarmType_CORRUPT}
 
 // alarm lists alarms, raises one or disarms one. An alarm that was raised is disarmed some requests later,
 // because servers list several alarms in any order.
@@ -750,8 +750,6 @@ func (g *generator) watch(option, row string) Op {
 		r.Filters = []pb.WatchCreateRequest_FilterType{pb.WatchCreateRequest_NODELETE, pb.WatchCreateRequest_NOPUT}
 	case "filter.repeated":
 		r.Filters = []pb.WatchCreateRequest_FilterType{pb.WatchCreateRequest_NODELETE, pb.WatchCreateRequest_NODELETE}
-	case "filter.invalid":
-		r.Filters = []pb.WatchCreateRequest_FilterType{pick(g, []pb.WatchCreateRequest_FilterType{2, 99, -1})}
 	}
 	switch {
 	case option == "id.auto" || option == "" && g.chance(60):

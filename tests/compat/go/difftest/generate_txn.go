@@ -146,12 +146,6 @@ func (g *generator) compare() *pb.Compare {
 	if g.chance(4) {
 		c.TargetUnion = nil
 	}
-	if g.chance(2) {
-		c.Result = pick(g, []pb.Compare_CompareResult{4, 99, -1})
-	}
-	if g.chance(2) {
-		c.Target = pick(g, []pb.Compare_CompareTarget{5, 99, -1})
-	}
 	return c
 }
 
@@ -242,13 +236,11 @@ func (g *generator) txnOption(t *pb.TxnRequest, plan *txnPlan, option string) {
 		}
 		target, result, _ := strings.Cut(name, ".")
 		c := needCompare()
-		c.Target = 5 + pb.Compare_CompareTarget(g.Intn(3))
 		for _, number := range slices.Sorted(maps.Keys(pb.Compare_CompareTarget_name)) {
 			if strings.EqualFold(pb.Compare_CompareTarget_name[number], target) {
 				c.Target = pb.Compare_CompareTarget(number)
 			}
 		}
-		c.Result = 4 + pb.Compare_CompareResult(g.Intn(3))
 		for _, number := range slices.Sorted(maps.Keys(pb.Compare_CompareResult_name)) {
 			if strings.EqualFold(pb.Compare_CompareResult_name[number], result) {
 				c.Result = pb.Compare_CompareResult(number)

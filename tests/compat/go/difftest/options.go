@@ -515,8 +515,8 @@ func sections() []section {
 		"depth.1", "depth.2", "depth.3", "depth.4", "depth.5", "writes", "readonly", "readonly.nested", "empty", "ops.many",
 		"compares.none", "compares.one", "compares.many", "compare.range", "compare.no_operand", "compare.other_operand",
 	}
-	for _, target := range []string{"version", "create", "mod", "value", "lease", "invalid"} {
-		for _, result := range []string{"equal", "greater", "less", "not_equal", "invalid"} {
+	for _, target := range []string{"version", "create", "mod", "value", "lease"} {
+		for _, result := range []string{"equal", "greater", "less", "not_equal"} {
 			txnOptions = append(txnOptions, "compare."+target+"."+result)
 		}
 	}
@@ -568,7 +568,7 @@ func sections() []section {
 			never: []string{"revision.(future|compacted) OK", "revision.(?!future) FutureRev", "revision.(?!compacted) Compacted"}},
 		{kind: kindAlarm, options: alarmOptions(), rows: []string{"OK"}},
 		{kind: kindWatchCreate,
-			options: slices.Concat(keyOptions, revisionOptions(), []string{"filter.none", "filter.noput", "filter.nodelete", "filter.both", "filter.repeated", "filter.invalid",
+			options: slices.Concat(keyOptions, revisionOptions(), []string{"filter.none", "filter.noput", "filter.nodelete", "filter.both", "filter.repeated",
 				"prev_kv.true", "prev_kv.false", "fragment.true", "fragment.false", "progress_notify.true", "progress_notify.false", "id.auto", "id.chosen", "id.negative"}),
 			rows: []string{"OK", "DuplicateID", "EmptyRange", "Negative", "Compacted"},
 			never: []string{"revision.negative (?!Negative)", "revision.(?!negative) Negative", "key.inverted (OK|DuplicateID|Compacted)", "key.(?!inverted) EmptyRange",

@@ -8,9 +8,7 @@ use crate::front::calls::State;
 use crate::front::request::{HandlerResult, Request, Responder};
 use crate::front::services::lease;
 use etchd_sequencer::node::{Ask, Reply};
-use etchd_state::api::requests::{
-    CompareOperand, LeaseGrantRequest, PutRequest, RangeRequest, RequestOp, TxnRequest,
-};
+use etchd_state::api::requests::{CompareOperand, PutRequest, RangeRequest, RequestOp, TxnRequest};
 use etchd_state::api::responses::HeaderOnly;
 use etchd_state::api::rpcs::Rpc;
 use etchd_state::api::status::{self, Code, Status};
@@ -63,8 +61,7 @@ pub(crate) fn enter(request: &mut Request<'_>, mut contender: Box<Contender>) ->
         return Err(status::CONTEXT_CANCELED);
     }
     let rpc = request.origin().rpc;
-    let grant =
-        (contender.lease == 0).then(|| LeaseGrantRequest { ttl: LEASE_SECONDS, id: lease::new_id(request) });
+    let grant = (contender.lease == 0).then(|| lease::grant_entry(request, LEASE_SECONDS, 0));
     let (first, end) = (prefix(&contender.name), prefix_end(&contender.name));
     // The client has to see the keys of its rivals. Apply checks whether it may add its own.
     let mut admitted = request.admit(Wanted::Keys(&first, &end))?;

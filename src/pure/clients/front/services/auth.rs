@@ -13,7 +13,7 @@ use etchd_sequencer::node::Ask;
 use etchd_state::api::codec::{Decode, decode_request};
 use etchd_state::api::requests::{
     AuthOperation, AuthUserAddRequest, AuthUserChangePasswordRequest, AuthenticateRequest,
-    InternalAuthenticateRequest, Operation, Secret,
+    InternalAuthenticateRequest, Operation, Permission, Secret,
 };
 use etchd_state::api::responses::{AuthAnswer, AuthResponse};
 use etchd_state::api::status::{self, Status};
@@ -27,6 +27,14 @@ pub(crate) fn operate<T: Decode + Default>(
     operation: impl FnOnce(T) -> AuthOperation,
 ) -> HandlerResult {
     let operation = operation(decode_request(request.message)?);
+    if let AuthOperation::RoleGrantPermission(grant) = &operation
+        && grant
+            .perm
+            .as_ref()
+            .is_some_and(|it| !(Permission::READ..=Permission::READWRITE).contains(&it.perm_type))
+    {
+        return Err(status::INVALID_PERMISSION_TYPE);
+    }
     propose(request.admit(Wanted::Entry)?, operation)
 }
 

@@ -14,14 +14,11 @@ use etchd_state::api::requests::{
 };
 use etchd_state::api::responses::{MemberAddResponse, MemberListResponse};
 use etchd_state::api::rpcs::Rpc;
-use etchd_state::api::status;
+use etchd_state::api::status::{self, Status};
 
 pub(crate) fn member_add(request: &mut Request<'_>) -> HandlerResult {
-    let MemberAddRequest { mut peer_urls, is_learner } = decode_request(request.message)?;
-    if peer_urls.is_empty() || peer_urls.iter().any(|url| urls::parse(url).is_err()) {
-        return Err(status::MEMBER_BAD_URLS);
-    }
-    peer_urls.sort_unstable();
+    let MemberAddRequest { peer_urls, is_learner } = decode_request(request.message)?;
+    let peer_urls = checked_urls(&peer_urls)?;
     // The id is a hash of the URLs and of a text that differs each time.
     let id = member_id(&peer_urls, &request.next_id().to_string());
     let member = Member { id, peer_urls, is_learner, ..Member::default() };
@@ -34,11 +31,20 @@ pub(crate) fn member_remove(request: &mut Request<'_>) -> HandlerResult {
     change_members(request, ConfChangeKind::RemoveNode, id, Vec::new())
 }
 
-/// Like etcd, this takes any text as a URL.
 pub(crate) fn member_update(request: &mut Request<'_>) -> HandlerResult {
     let MemberUpdateRequest { id, peer_urls } = decode_request(request.message)?;
-    let context = context::encode(&Member { id, peer_urls, ..Member::default() });
+    let context = context::encode(&Member { id, peer_urls: checked_urls(&peer_urls)?, ..Member::default() });
     change_members(request, ConfChangeKind::UpdateNode, id, context)
+}
+
+/// Trims, validates and sorts peer URLs. An etcd member panics on an invalid one in the log, at every
+/// restart too. Apply must not check them, because members would then diverge.
+fn checked_urls(texts: &[String]) -> Result<Vec<String>, Status> {
+    let checked = texts.iter().map(|text| Some(urls::parse_listed(text.trim())?.as_str().to_owned()));
+    let checked = checked.collect::<Option<Vec<_>>>().filter(|urls| !urls.is_empty());
+    let mut urls = checked.ok_or(status::MEMBER_BAD_URLS)?;
+    urls.sort_unstable();
+    Ok(urls)
 }
 
 pub(crate) fn member_promote(request: &mut Request<'_>) -> HandlerResult {

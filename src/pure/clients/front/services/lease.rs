@@ -25,17 +25,27 @@ use etchd_stdx::types::{LeaseId, Revision};
 const KEEPALIVE_ANSWER_BYTES: usize = 64;
 
 pub(crate) fn grant(request: &mut Request<'_>) -> HandlerResult {
-    let mut grant: LeaseGrantRequest = decode_request(request.message)?;
-    if grant.id == 0 {
-        grant.id = new_id(request);
-    }
+    let LeaseGrantRequest { ttl, id, .. } = decode_request(request.message)?;
+    let grant = grant_entry(request, ttl, id);
     let mut admitted = request.admit(Wanted::Entry)?;
     let proposal = admitted.proposal(cost::OF_LEASE, |header| log_payload::encode_typed(header, &grant))?;
     Ok(admitted.propose(proposal))
 }
 
+/// The log entry of a grant, with the TTL that the client will be told. An `id` of 0 gets a new one.
+pub(crate) fn grant_entry(request: &mut Request<'_>, ttl: i64, id: LeaseId) -> LeaseGrantRequest {
+    let id = if id == 0 { new_id(request) } else { id };
+    let config = &request.scope().context.config;
+    #[cfg(any(test, feature = "testing"))]
+    if config.lease_ttl_seconds_min == 0 {
+        // Injected bug M71.
+        return LeaseGrantRequest::new(ttl, id);
+    }
+    LeaseGrantRequest { ttl: ttl.max(config.lease_ttl_seconds_min), id, is_ttl_final: true }
+}
+
 /// An id for a new lease. It is positive, as in etcd.
-pub(crate) fn new_id(request: &mut Request<'_>) -> LeaseId {
+fn new_id(request: &mut Request<'_>) -> LeaseId {
     i64::try_from(request.next_id() & (u64::MAX >> 1)).expect("without the sign bit").max(1)
 }
 

@@ -91,6 +91,10 @@ pub(crate) fn alarm(request: &mut Request<'_>) -> HandlerResult {
             let response = AlarmResponse { header: admitted.newest_header(), alarms: &alarms };
             Ok(admitted.answer(&response))
         }
+        // One that was raised through an etcd member can still be listed and cleared.
+        action::ACTIVATE if !(kind::NONE..=kind::CORRUPT).contains(&alarm.alarm) => {
+            Err(status::INVALID_ALARM_TYPE)
+        }
         action::GET | action::ACTIVATE | action::DEACTIVATE => {
             // An alarm must not refuse the request that ends it.
             let entry = admitted.entry(0, |header| log_payload::encode_raw(header, message, &alarm));

@@ -85,7 +85,8 @@ fn stream_of(scope: &ConnectionScope<'_>, call: Key) -> Option<StreamKey> {
 fn create(request: &mut Request<'_>, hub_stream: StreamKey, watch: WatchCreateRequest) -> Option<i64> {
     let permitted = request.admit(Wanted::Watch(&watch.key, &watch.range_end));
     let user = permitted.as_ref().ok().and_then(|admitted| admitted.watching_user());
-    let permitted = permitted.map(|_| ()).map_err(|status| status.to_string());
+    let is_valid = if watch.filters.has_unknown { Err(status::INVALID_WATCH_FILTER) } else { Ok(()) };
+    let permitted = permitted.and(is_valid).map_err(|status| status.to_string());
     let permitted = permitted.and_then(|()| count_watch(request, &watch.key));
     let create = WatchCreate {
         key: watch.key,

@@ -26,7 +26,7 @@ fn a_member_that_installs_a_snapshot_forwards_keepalives_to_the_current_leader()
 #[test]
 fn a_keepalive_is_repeated_if_the_next_leader_has_begun_with_the_old_checkpoint() {
     let mut desk = majority::leader();
-    desk.propose(1, Operation::LeaseGrant(LeaseGrantRequest { ttl: 600, id: 5 }));
+    desk.propose(1, Operation::LeaseGrant(LeaseGrantRequest::new(600, 5)));
     desk.propose(2, Operation::LeaseCheckpoint(vec![LeaseCheckpoint { id: 5, remaining_ttl: 20 }]));
     desk.settle();
     desk.hear(MessageKind::AppendResponse);

@@ -97,7 +97,7 @@ fn a_late_answer_to_a_round_still_counts() {
 #[test]
 fn a_keepalive_that_waits_for_a_revoke_is_passed_to_the_next_leader() {
     let mut desk = leader();
-    desk.propose(1, Operation::LeaseGrant(LeaseGrantRequest { ttl: 2, id: 5 }));
+    desk.propose(1, Operation::LeaseGrant(LeaseGrantRequest::new(2, 5)));
     desk.settle();
     desk.hear(MessageKind::AppendResponse);
     desk.now = desk.now + Duration::from_millis(2_100);

@@ -364,7 +364,7 @@ fn a_new_leader_judges_again_what_it_could_not_forward() {
 #[test]
 fn what_the_end_of_a_large_lease_needs_is_kept_back() {
     let mut desk = desk();
-    desk.propose(1, Operation::LeaseGrant(LeaseGrantRequest { id: 7, ttl: 60 }));
+    desk.propose(1, Operation::LeaseGrant(LeaseGrantRequest::new(60, 7)));
     let long_key = Bytes::from(vec![b'k'; 1 << 20]);
     desk.propose(2, Operation::Put(PutRequest { lease: 7, ..put(long_key) }));
     desk.settle();

@@ -54,7 +54,7 @@ fn a_write_over_the_quota_is_refused_if_its_alarm_is_never_committed() {
 #[test]
 fn a_keepalive_does_not_wait_for_a_revoke_that_an_alarm_prevents() {
     let mut desk = desk();
-    desk.propose(1, Operation::LeaseGrant(LeaseGrantRequest { ttl: 2, id: 5 }));
+    desk.propose(1, Operation::LeaseGrant(LeaseGrantRequest::new(2, 5)));
     desk.settle();
     let alarm = AlarmRequest { action: action::ACTIVATE, member_id: MEMBER, alarm: kind::CORRUPT };
     desk.node.testing().hold_applies(true);
@@ -70,7 +70,7 @@ fn a_keepalive_does_not_wait_for_a_revoke_that_an_alarm_prevents() {
 #[test]
 fn a_keepalive_fails_if_the_checkpoint_of_its_lease_is_not_made_void() {
     let mut desk = leader();
-    desk.propose(1, Operation::LeaseGrant(LeaseGrantRequest { ttl: 60, id: 5 }));
+    desk.propose(1, Operation::LeaseGrant(LeaseGrantRequest::new(60, 5)));
     desk.propose(2, Operation::LeaseCheckpoint(vec![LeaseCheckpoint { id: 5, remaining_ttl: 30 }]));
     desk.settle();
     desk.hear(MessageKind::AppendResponse);

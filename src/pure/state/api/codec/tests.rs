@@ -82,7 +82,7 @@ fn numbers_agree_with_the_schema() {
     check("etcdserverpb.TxnRequest", &txn, &expected);
     let compaction = CompactionRequest { revision: 5, physical: true };
     check("etcdserverpb.CompactionRequest", &compaction, "revision:5 physical");
-    check("etcdserverpb.LeaseGrantRequest", &LeaseGrantRequest { ttl: 1, id: 2 }, "TTL:1 ID:2");
+    check("etcdserverpb.LeaseGrantRequest", &LeaseGrantRequest::new(1, 2), "TTL:1 ID:2");
     check("etcdserverpb.LeaseRevokeRequest", &LeaseRevokeRequest { id: 2 }, "ID:2");
     check(
         "etcdserverpb.LeaseCheckpoint",
@@ -125,7 +125,7 @@ fn numbers_agree_with_the_schema() {
         range_end: "b".into(),
         start_revision: 1,
         progress_notify: true,
-        filters: WatchFilters { no_put: true, no_delete: true },
+        filters: WatchFilters { no_put: true, no_delete: true, has_unknown: false },
         prev_kv: true,
         watch_id: -2,
         fragment: true,
@@ -240,13 +240,13 @@ fn merging_and_odd_fields_are_gos() {
     assert_eq!(compare.result, 1, "enums keep 32 bits");
 
     let watch = |bytes: &'static [u8]| decode::<WatchRequest>(&Bytes::from_static(bytes));
-    let filters = |no_put, no_delete| {
-        let filters = WatchFilters { no_put, no_delete };
+    let filters = |no_put, no_delete, has_unknown| {
+        let filters = WatchFilters { no_put, no_delete, has_unknown };
         Ok(WatchRequest::Create(WatchCreateRequest { filters, ..Default::default() }))
     };
-    assert_eq!(watch(b"\x0a\x02\x28\x01"), filters(false, true), "unpacked");
-    assert_eq!(watch(b"\x0a\x04\x2a\x02\x00\x07"), filters(true, false), "packed, with one unknown");
-    assert_eq!(watch(b"\x0a\x02\x28\x01\x0a\x02\x28\x00"), filters(true, true), "merged");
+    assert_eq!(watch(b"\x0a\x02\x28\x01"), filters(false, true, false), "unpacked");
+    assert_eq!(watch(b"\x0a\x04\x2a\x02\x00\x07"), filters(true, false, true), "packed, with one unknown");
+    assert_eq!(watch(b"\x0a\x02\x28\x01\x0a\x02\x28\x00"), filters(true, true, false), "merged");
     assert_eq!(watch(b"\x0a\x02\x28\x01\x1a\x00"), Ok(WatchRequest::Progress));
     assert_eq!(watch(b"\x22\x00"), Ok(WatchRequest::None), "of a later version");
     assert_eq!(watch(b"\x1a\x01\x08"), Err(DecodeError::Malformed));
@@ -538,7 +538,7 @@ impl Generator {
             1 => Operation::Put(self.put()),
             2 => Operation::DeleteRange(self.delete()),
             3 => Operation::Compaction(CompactionRequest { revision: self.number(), physical: self.flag() }),
-            4 => Operation::LeaseGrant(LeaseGrantRequest { ttl: self.number(), id: self.number() }),
+            4 => Operation::LeaseGrant(LeaseGrantRequest::new(self.number(), self.number())),
             5 => Operation::LeaseRevoke(LeaseRevokeRequest { id: self.number() }),
             6 => Operation::Alarm(AlarmRequest {
                 action: self.number() as i32,

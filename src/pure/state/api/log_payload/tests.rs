@@ -49,7 +49,7 @@ fn payloads_equal_those_of_a_real_log() {
         ),
         (
             "420d 08d804 1087c0de83c2bfa88e4a a20602 0807",
-            entry(7, Operation::LeaseGrant(LeaseGrantRequest { ttl: 600, id: lease })),
+            entry(7, Operation::LeaseGrant(LeaseGrantRequest::new(600, lease))),
         ),
         (
             "4a0a 0887c0de83c2bfa88e4a a20602 0807",

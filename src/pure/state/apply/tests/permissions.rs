@@ -131,7 +131,7 @@ fn answer(applier: &mut Applier, caller: Caller<'_>, line: &str) -> String {
             }
             let id = word(&mut words).parse().expect("a lease");
             match what {
-                "lease-grant" => Operation::LeaseGrant(LeaseGrantRequest { ttl: 100_000, id }),
+                "lease-grant" => Operation::LeaseGrant(LeaseGrantRequest::new(100_000, id)),
                 _ => Operation::LeaseRevoke(LeaseRevokeRequest { id }),
             }
         }
