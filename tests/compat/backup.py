@@ -220,7 +220,7 @@ def check_served(place, writer, revision, tool, server, login):
     """Makes a data directory of a revision with a tool, and asks a server that starts with it."""
     with tempfile.TemporaryDirectory() as folder:
         file, data = f"{folder}/restored.db", f"{folder}/data"
-        place.ask("restore", "--revision", revision, file)
+        place.ask("restore", "--revision", revision, "--bump-revision=0", file)
         _, leases = read_snapshot(read(file))
         run(*tool, file, "--data-dir", data)
         with servers.Server(server, *QUICK, data=data) as served:
@@ -529,6 +529,23 @@ def fixture_with_leases(options, _folder):
     return "the leases of 0.6.0 keep their TTLs"
 
 
+def fixture_with_users(options, _folder):
+    """Reads a backup of 0.7.0 in which a user is deleted after revision 3, and no base snapshot follows. Every later release has to
+    pass this unchanged.
+    """
+    backup = Folder(options.backup, os.path.join(os.path.dirname(FIXTURE), "users"))
+    assert backup.restore("--revision", 3)[0] == {b"a": (b"before", 2, 3, 2, 0)}
+    for words in ((), ("--revision", 4)):
+        with tempfile.TemporaryDirectory() as folder:
+            check_says(backup.ask("restore", *words, f"{folder}/stale.db", code=1), "--allow-stale-auth", "--revision 3 ")
+            assert not os.listdir(folder)
+        keys, _, said = backup.restore(*words, "--allow-stale-auth")
+        assert keys == {b"a": (b"after", 2, 4, 3, 0)}
+        check_says(said, "later changes to them are missing")
+    check_says(backup.ask("verify"), "all that list shows can be restored")
+    return "the changed users of 0.7.0 are noticed"
+
+
 def run_scenes(description, usual, long=()):
     """The main function of a script about backups. The long scenes run only if they are named."""
     scenes = {scene.__name__: scene for scene in (*usual, *long)}
@@ -549,4 +566,4 @@ def run_scenes(description, usual, long=()):
 
 
 if __name__ == "__main__":
-    run_scenes(__doc__, (faults, faults_etcd, rewind, errors, keep, fixture, fixture_with_notes, fixture_with_leases))
+    run_scenes(__doc__, (faults, faults_etcd, rewind, errors, keep, fixture, fixture_with_notes, fixture_with_leases, fixture_with_users))

@@ -116,7 +116,7 @@ def undo(options, folder):
         assert deleted == [shown if key == odd else key.decode() for key in sorted(former) if key != b"/outside"], said
         assert len(events) == 2 * len(deleted) + 3 and is_text(said) and "former" not in said, said
 
-        words = ("--prefix", "/app/", "--revision", str(good), "--endpoints", urls[0])
+        words = ("--prefix", "/app/", "--revision", str(good), "--endpoints", urls[0], "--include-leased")
         said = place.ask("undo", *words)
         check_says(said, f"put back {shown}", "leave /app/ended (its lease has expired or was revoked)", "leave /app/changed (it has changed")
         check_says(said, "keys to write: 302.", "Nothing was written")
@@ -397,9 +397,13 @@ def locks(options, folder):
         delete(client, b"/app/")
         client.put(b"/app/leader/4d", b"proclaimed", 0x4D)
         before = client.state()
-        said = place.ask("undo", "--prefix=/app/", "--revision", good, "--endpoints", urls[0], "--overwrite", "--yes")
+        words = ("--prefix=/app/", "--revision", good, "--endpoints", urls[0], "--overwrite", "--yes")
+        said = place.ask("undo", *words)
+        assert written(client, before) == {b"/app/plain/0"}, said
+        check_says(said, "leave /app/node4d (it has a lease", "--include-leased")
+        said = place.ask("undo", *words, "--include-leased")
         assert written(client, before) == set(ordinary), said
-        check_says(said, "keys with a lease: 2", *(f"leave {key.decode()} (it is a lock" for key in skipped))
+        check_says(said, *(f"leave {key.decode()} (it is a lock" for key in skipped))
     return "lock and election keys are skipped, and the plan says so"
 
 

@@ -162,6 +162,18 @@ pub(crate) const COMMANDS: &[Command] = &[
             CHAIN,
             REVISION,
             TIME,
+            Word(
+                "--bump-revision",
+                "NUMBER",
+                "Increase the snapshot's revision by this amount. By default it moves past every revision that \
+                 clients may have seen, so that they list again. 0 keeps the revision.",
+            ),
+            Word(
+                "--allow-stale-auth",
+                "",
+                "Restore a state even if users or roles changed after its base snapshot. Deleted users, revoked \
+                 permissions and old passwords may work again, and authentication may be off.",
+            ),
         ],
     },
     Command {
@@ -203,6 +215,12 @@ pub(crate) const COMMANDS: &[Command] = &[
             ETCD_PREFIX,
             EXCLUDE,
             Word("--overwrite", "", "Also revert modified keys to their earlier values."),
+            Word(
+                "--include-leased",
+                "",
+                "Also restore keys whose lease still exists. They are skipped by default, because one may be a \
+                 lock that its client has released.",
+            ),
             Word(
                 "--yes",
                 "",

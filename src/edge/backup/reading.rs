@@ -204,6 +204,10 @@ fn ambiguity(doubt: &Doubt, spans: &[Span]) -> String {
             "the revisions of these chains are inconsistent with their timestamps. Either a clock was \
              wrong, or two clusters share an ID"
         }
+        Doubt::Rewound => {
+            "the latest chain ends at a lower revision than an earlier one. Either the cluster lost its \
+             data or was restored, or the chains belong to different clusters"
+        }
         Doubt::Unreadable(problem) => &format!("several chains must be compared, but {}", problem.text()),
     };
     let line = |Span { chain, first, last, .. }: &Span| {

@@ -6,12 +6,15 @@ use std::path::Path;
 use aws_lc_rs::digest::{Context, SHA256};
 
 use crate::commands::Failure;
-use crate::reading::{Backup, point};
+use crate::reading::{Backup, name, point};
+use etchd_backup_core::names::ChainId;
 use etchd_backup_core::table::{Table, UNKNOWN_TTL};
+use etchd_backup_core::users::StaleUsers;
 use etchd_platform::disk::sync_parent;
 use etchd_platform::log::progress::{Progress, Unit};
 use etchd_platform::os::clock::Clock;
 use etchd_stdx::text::wrapped;
+use etchd_stdx::types::Revision;
 use etchd_tool::command_line::CommandLine;
 use etchd_tool::output::{print, quoted};
 use etchd_tool::units;
@@ -26,15 +29,31 @@ pub(crate) fn run(line: &CommandLine) -> Result<i32, Failure> {
     let path = Path::new(
         *line.words().first().ok_or_else(|| "specify an output file, such as restored.db".to_owned())?,
     );
-    let point = point(line)?;
+    let (point, allows_stale_auth) = (point(line)?, line.is_set("allow-stale-auth")?);
+    let bump = line.text("bump-revision")?.map(|text| {
+        text.parse::<u64>().map_err(|_| format!("--bump-revision {text:?} is not a non-negative integer"))
+    });
+    let bump = bump.transpose()?;
     let failed = |error: io::Error| Failure::Work(format!("{path:?} can't be written: {error}"));
     if path.symlink_metadata().is_ok() {
         return Err(Failure::Work(format!("{path:?} already exists and will not be overwritten")));
     }
     let mut backup = Backup::of(line)?;
     let mut state = backup.state_at(point).map_err(Failure::Work)?;
+    let stale = state.stale_users(&backup.reader, &backup.catalogue, point);
+    if let Some(stale) = stale.filter(|_| !allows_stale_auth) {
+        return Err(Failure::Work(stale_users_error(state.chain, stale)));
+    }
     state.find_ttls(&backup.reader, &backup.catalogue);
-    let bytes = write(&state.table, path).map_err(failed)?;
+    let revision = state.table.reached().revision;
+    let bumped = revision.saturating_add_unsigned(bump.unwrap_or_else(|| default_bump(&backup, revision)));
+    // Later writes need revisions, too.
+    if bumped > Revision::MAX / 2 {
+        return Err(Failure::Work(
+            "the revision bump is too large: set a smaller --bump-revision".to_owned(),
+        ));
+    }
+    let bytes = write(&state.table, bumped, path).map_err(failed)?;
 
     let leases = state.table.leases();
     let mut text = backup.describe(&state, point);
@@ -51,33 +70,51 @@ pub(crate) fn run(line: &CommandLine) -> Result<i32, Failure> {
              seconds\n"
         );
     }
+    if bumped > revision {
+        text += &format!("bumped     to revision {bumped}, so that clients list again\n");
+    }
     text += &format!(
-        "users      as of {}, with authentication {}\n",
+        "users      as of {}, with authentication {}{}\n",
         backup.shown(state.chain, state.base.time),
-        if state.table.has_authentication() { "on" } else { "off" }
+        if state.table.users().enabled { "on" } else { "off" },
+        if stale.is_some() { "; later changes to them are missing" } else { "" }
     );
     text += "next       Stop all members and move their data aside. Then run this command on each member. \
         In a cluster, add the member's --name, --initial-cluster and --initial-advertise-peer-urls. \
         etcdutl snapshot restore takes the same arguments.\n";
-    let (highest, now) = (backup.highest, Clock.unix_millis());
-    let unseen =
-        now.saturating_sub(highest.time).saturating_mul(UNSEEN_PER_MILLISECOND).saturating_add(UNSEEN_MIN);
-    let bump = highest.revision.abs_diff(state.table.reached().revision).saturating_add(unseen);
     // With its old id, the cluster would seem to have gone back to an earlier term, which Patroni refuses.
     let token = format!("restored-{:08x}", Clock.entropy_u64() as u32);
     Ok(print(&format!(
-        "{}\n  etchd import {file} --data-dir DIR \\\n    --bump-revision {bump} --mark-compacted \\\n    --initial-cluster-token {token}\n\n\
+        "{}\n  etchd import {file} --data-dir DIR \\\n    --initial-cluster-token {token}\n\n\
          last       Start the members. All must report the same hash:\n\n  etcdctl endpoint hashkv --cluster\n",
         wrapped(&text, 11)
     )))
 }
 
-/// Writes the snapshot, and returns its length. The file gets its name only when it is whole.
-fn write(table: &Table, path: &Path) -> io::Result<u64> {
+/// The distance from `revision` to one that no client can have seen.
+fn default_bump(backup: &Backup, revision: Revision) -> u64 {
+    let since = Clock.unix_millis().saturating_sub(backup.highest.time);
+    let unseen = since.saturating_mul(UNSEEN_PER_MILLISECOND).saturating_add(UNSEEN_MIN);
+    backup.highest.revision.abs_diff(revision).saturating_add(unseen)
+}
+
+fn stale_users_error(chain: ChainId, StaleUsers { before, next_base }: StaleUsers) -> String {
+    let choice = |revision, what| format!("\n  --chain {} --revision {revision}   {what}", name(chain));
+    format!(
+        "users or roles changed after the base snapshot of this state, so a deleted user, revoked permission or \
+         old password could work again. Nothing was written. Add --allow-stale-auth to restore it anyway, or \
+         choose a state whose users the backup has:{}{}",
+        choice(before, "(the last one before the change)"),
+        next_base.map(|base| choice(base.last, "(the next base snapshot)")).unwrap_or_default()
+    )
+}
+
+/// Writes the snapshot at `revision`, and returns its length. The file gets its name only when it is whole.
+fn write(table: &Table, revision: Revision, path: &Path) -> io::Result<u64> {
     let folder = path.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(".".as_ref());
     let mut file = tempfile::Builder::new().prefix("restore-").suffix(".part").tempfile_in(folder)?;
     let (mut sum, mut done, mut progress) = (Context::new(&SHA256), 0, Progress::on_terminal(Unit::Bytes));
-    let written = table.write(|part, total| {
+    let written = table.write(revision, |part, total| {
         progress.note("saving the snapshot", done, total);
         done += part.len() as u64;
         sum.update(part);

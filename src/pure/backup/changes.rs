@@ -6,6 +6,7 @@ use bytes::Bytes;
 use prost::Message;
 
 use crate::names::{Object, Time};
+use crate::users::UsersSeen;
 use etchd_sequencer::etcd::schema::{self, Change, Record};
 use etchd_sequencer::etcd::source::Source;
 pub use etchd_state::api::key_value::KeyValue;
@@ -28,6 +29,10 @@ pub struct Changes {
     /// How often the clock was set since the chain began. It shows that a note of the clock is missing.
     #[prost(uint32, tag = "4")]
     pub clock_steps: u32,
+    /// The observations before and after each change to the users, and then the newest one. Releases up to
+    /// 0.6 do not record them.
+    #[prost(message, repeated, tag = "5")]
+    pub users: Vec<UsersSeen>,
 }
 
 /// All events of one revision. etcd has no clock in its data, so only bounds of its time are known.

@@ -43,6 +43,8 @@ pub enum Doubt {
     Keys,
     /// Their revisions do not fit their times.
     Times,
+    /// The latest one ends at a lower revision than another, as after a data loss.
+    Rewound,
     /// One of them can't be compared.
     Unreadable(Problem),
 }
@@ -117,8 +119,11 @@ impl<S: Source> Choice<'_, S> {
             let last = chain.changes.last().unwrap_or(later).last;
             return Err(Refusal::Absent(Point::Revision(last), None));
         }
-        let is_other =
-            |it: &&Span| it.chain.cluster != span.chain.cluster || it.last.revision > span.last.revision;
+        // The latest state may be that of a cluster which has lost its data, and started empty.
+        if let Some(higher) = spans.iter().find(|it| it.last.revision > span.last.revision) {
+            return Err(Refusal::Ambiguous(Doubt::Rewound, vec![span, *higher]));
+        }
+        let is_other = |it: &&Span| it.chain.cluster != span.chain.cluster;
         self.warnings.extend(spans.iter().find(is_other).copied().map(Warning::Other));
         Ok((span, self.read(span.chain, Point::Revision(span.last.revision))?))
     }
@@ -446,7 +451,7 @@ mod tests {
     fn diverged_histories_give_an_error_or_a_warning() {
         for (more, point, expected) in [
             ("b20:4-4@21 c20:4-12@60", Newest, "ambiguous Keys"),
-            ("b50:3-3@51", Newest, "50:3 other 1"),
+            ("b50:3-3@51", Newest, "ambiguous Rewound"),
             ("b50:3-3@51 c50:3-12@60", Newest, "50:12 other 1"),
             ("b50:3-3@51 c50:3-12@60", Revision(11), "50:11 other 1"),
             ("b50:3-3@51 c50:3-12@60", Time(30), "1:5 other 50"),

@@ -13,6 +13,7 @@
 //! | `catalogue.rs` | derives restorable ranges, gaps, and the objects that a restore needs from object names | whether an object is readable |
 //! | `table.rs` | the keys at one revision, and a snapshot of them | |
 //! | `ttls.rs` | the TTLs of restored leases | when they are queried |
+//! | `users.rs` | whether a restored state has the users and roles of its time | when they are queried |
 //! | `replay.rs` | rebuilds the state from one chain's objects | fetching objects |
 //! | `lineage.rs` | whether two chains share a history | how each subcommand reacts |
 //! | `choice.rs` | selects the chain for a restore point, or explains why none qualifies | user-facing messages |
@@ -40,3 +41,4 @@ pub mod retention;
 pub mod run;
 pub mod table;
 pub(crate) mod ttls;
+pub mod users;

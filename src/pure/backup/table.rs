@@ -9,6 +9,7 @@ use crate::catalogue::{Point, Position};
 use crate::changes::{Changes, KeyValue};
 use crate::names::{Object, Time};
 use crate::ttls::Ttls;
+use crate::users::Users;
 use etchd_sequencer::etcd::bolt::{Plan, Writer};
 use etchd_sequencer::etcd::schema::{BUCKETS, Change, Lease, Record, RevisionKey, Tables};
 use etchd_sequencer::etcd::source::Source;
@@ -161,9 +162,9 @@ impl Table {
         Ok(next)
     }
 
-    /// True if clients had to log in when the base was taken.
-    pub fn has_authentication(&self) -> bool {
-        self.tables.auth.is_enabled
+    /// The version of the users and roles in the base.
+    pub fn users(&self) -> Users {
+        Users { revision: self.tables.auth.revision.max(1), enabled: self.tables.auth.is_enabled }
     }
 
     /// The revision of the table, and a time by which it was made.
@@ -203,15 +204,20 @@ impl Table {
         self.ttls.in_use()
     }
 
-    /// Gives the database of a snapshot to `put`, part by part and with its whole length. It is compacted at
-    /// the revision of the table, because a day of history would exceed the quota.
+    /// Gives the database of a snapshot to `put`, part by part and with its whole length. It has `revision`,
+    /// which is at least that of the table. It is compacted there, because a day of history would exceed the
+    /// quota.
     ///
     /// # Errors
     /// The first error of `put`.
-    pub fn write<E>(&self, mut put: impl FnMut(&[u8], u64) -> Result<(), E>) -> Result<(), E> {
+    pub fn write<E>(
+        &self,
+        revision: Revision,
+        mut put: impl FnMut(&[u8], u64) -> Result<(), E>,
+    ) -> Result<(), E> {
         const PART_BYTES: usize = 1 << 20;
         // A cluster that was never written to has the revision 1, and has not been compacted.
-        let compaction = Some(self.reached.revision).filter(|revision| *revision > 1);
+        let compaction = Some(revision).filter(|revision| *revision > 1);
         let tables = Tables {
             scheduled_compaction: compaction,
             finished_compaction: compaction,
@@ -223,7 +229,6 @@ impl Table {
         records.sort_unstable_by_key(|(place, _)| *place);
         // etcdutl takes the revision of a snapshot from its last record. Without a put or a delete at that
         // revision, the file gets a record without a key, as etcdutl itself makes one.
-        let revision = self.reached.revision;
         let lacks_last = revision > records.last().map_or(1, |((main, _), _)| *main);
         let deleted = (lacks_last && self.tombstone.0 == revision).then(|| self.tombstone.1.clone());
         let last =

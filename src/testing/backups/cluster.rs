@@ -8,6 +8,7 @@ use prost::Message;
 
 use etchd_backup_core::changes::{Event, KeyValue};
 use etchd_backup_core::names::Time;
+use etchd_backup_core::users::Users;
 use etchd_sequencer::etcd::bolt::{Plan, Writer};
 use etchd_sequencer::etcd::schema::{BUCKETS, Lease, RevisionKey, Tables};
 use etchd_stdx::prng::Prng;
@@ -36,6 +37,8 @@ pub(super) struct Cluster {
     pub compacted: Revision,
     /// It does not answer before this time.
     pub away_until: Time,
+    /// Each version of the users, with its time and the revision then.
+    pub users: Vec<(Time, Revision, Users)>,
 }
 
 impl History {
@@ -49,7 +52,8 @@ impl Cluster {
     /// A cluster with one write, so that no other one has its keys.
     pub(crate) fn new(id: u64, prng: &mut Prng) -> Cluster {
         let histories = vec![History { since: 0, revisions: vec![Rc::default()] }];
-        let mut cluster = Cluster { id, histories, compacted: 1, away_until: 0 };
+        let users = vec![(0, 0, Users { revision: 1, enabled: false })];
+        let mut cluster = Cluster { id, histories, compacted: 1, away_until: 0, users };
         cluster.change(prng, b'z'..=b'z', 0);
         cluster
     }
@@ -64,6 +68,21 @@ impl Cluster {
 
     pub(crate) fn revision(&self) -> Revision {
         self.revisions().len() as Revision
+    }
+
+    pub(crate) fn current_users(&self) -> Users {
+        self.users.last().expect("there is one").2
+    }
+
+    /// Enables or disables authentication, or changes a user.
+    pub(crate) fn change_users(&mut self, prng: &mut Prng, now: Time) {
+        let users = match (self.current_users(), prng.chance(1, 3)) {
+            (Users { revision, enabled: false }, true) => Users { revision, enabled: true },
+            (Users { revision, enabled }, toggles) => {
+                Users { revision: revision + 1, enabled: enabled && !toggles }
+            }
+        };
+        self.users.push((now, self.revision(), users));
     }
 
     /// Its history and its revision at a time.
@@ -113,6 +132,8 @@ impl Cluster {
         let kept = (self.revision() - prng.below(most).cast_signed()).max(2);
         self.histories.push(History { since: now, revisions: self.revisions()[..kept as usize].to_vec() });
         self.compacted = self.compacted.min(kept);
+        let users = self.users.iter().rfind(|(_, revision, _)| *revision < kept).expect("the first one is").2;
+        self.users.push((now, kept, users));
         (0..prng.below(8)).for_each(|_| self.write(prng, now));
     }
 
@@ -127,11 +148,13 @@ impl Cluster {
             let events = made.events.iter().zip(0..);
             records.extend(events.map(|(it, sub)| (place(main, sub, it.is_delete), it.kv.to_vec())));
         }
-        let tables = Tables { scheduled_compaction: Some(self.compacted), ..Tables::default() };
+        let mut tables = Tables { scheduled_compaction: Some(self.compacted), ..Tables::default() };
+        Users { revision: tables.auth.revision, enabled: tables.auth.is_enabled } = self.current_users();
         let leases =
             self.newest().ttls.iter().map(|(&id, &ttl)| Lease { id, ttl, remaining_ttl: 0 }.encode());
         database(
             &[
+                ("auth", tables.pairs("auth")),
                 ("lease", leases.collect()),
                 ("key", records.into_iter().collect()),
                 ("meta", tables.pairs("meta")),

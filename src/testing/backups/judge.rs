@@ -132,6 +132,9 @@ impl World {
                 Point::Revision(revision) => (span.oldest..=span.last.revision).contains(&revision),
                 Point::Time(time) => (span.first.time..=span.last.time).contains(&time),
             });
+            if let Ok(state) = &found {
+                self.check_users(&catalogue, state, point);
+            }
             let (what, verdict) = match found {
                 Ok(state) if state.next.is_some() => {
                     ("unsure restores", self.judge_state(&whole, &state, point, is_warned))
@@ -282,8 +285,10 @@ impl World {
         });
         let stored = || self.chains.iter().filter(|(id, it)| id.cluster == chain.cluster && it.reached > 0);
         let next = stored().map(|(_, it)| it.began).filter(|it| it.1 > truth.reached).min_by_key(|it| it.1);
-        let goes_back =
-            next.is_some_and(|it| it.0 < last.0) && !self.plan.sets_clocks && self.damaged_at == 0;
+        // A chain begins at the revision that its first probe read, up to `SLOW` earlier.
+        let goes_back = next.is_some_and(|it| it.0 < last.0 && it.1 > truth.reached + SLOW)
+            && !self.plan.sets_clocks
+            && self.damaged_at == 0;
         let is_only_history = self.clusters.len() == 1 && histories.len() == 1;
         !is_continued && (is_only_history || goes_back || stored().any(|(id, _)| self.are_twins(chain, *id)))
     }

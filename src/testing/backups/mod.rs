@@ -1,4 +1,4 @@
-//! Runs of a backup beside models of clusters and of a place. `judge.rs` is their checker.
+//! Runs of a backup beside models of clusters and of a place. `judge.rs` and `users.rs` are their checker.
 //!
 //! Owns: the true time, the clusters, the place, and the machines of the runs.
 //! Always true: runs, retention and restores decide with the code of the product.
@@ -6,12 +6,14 @@
 //! tries.
 //!
 //! A seed has one run or two. The second one backs up the same cluster, a twin with the same id, or a foreign
-//! cluster. Runs are killed, clocks step in both directions, and clusters are compacted, restored and lost.
+//! cluster. Runs are stopped and killed, clocks step in both directions, users change, and clusters are
+//! compacted, restored and lost.
 //! The place loses objects and answers, fills up, and fails in the middle of a pass of retention.
 
 mod cluster;
 mod judge;
 mod place;
+mod users;
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -30,12 +32,13 @@ use etchd_backup_core::retention::{Expired, Retention};
 use etchd_backup_core::run::{
     Base, Config, Effect, InjectedBugs, Outcome, Probe, Report, Run, Watch, WatchResponse,
 };
+use etchd_backup_core::users::Users;
 use etchd_stdx::prng::Prng;
 use etchd_stdx::time::Monotonic;
 use etchd_stdx::types::Revision;
 
 /// What a run counts. Each of these has to occur in some seed.
-const EVENTS: [&str; 10] = [
+const EVENTS: [&str; 13] = [
     "chains removed",
     "last states kept",
     "namespaced replays",
@@ -43,8 +46,11 @@ const EVENTS: [&str; 10] = [
     "regranted leases",
     "restores under a backup",
     "revisions of gaps",
+    "stale users refused",
+    "stops that saved users",
     "sure restores",
     "unsure restores",
+    "users restored",
     "wrong clocks",
 ];
 
@@ -66,6 +72,8 @@ struct Plan {
     restores: bool,
     loses_objects: bool,
     fills_up: bool,
+    /// The users change once in so many steps, if at all.
+    changes_users: Option<u64>,
 }
 
 /// Work that is under way.
@@ -95,7 +103,13 @@ struct Process {
     /// A watch, its history, and the revision and the event that it delivers next.
     watch: Option<(Watch, usize, (Revision, usize))>,
     work: Vec<(Time, Work)>,
+    /// The users before the last snapshot, and that snapshot.
+    users: Option<Users>,
     snapshot: Bytes,
+    /// When it got SIGTERM.
+    signalled_at: Option<Time>,
+    /// The users in the response to the probe in flight.
+    probed_users: Option<Users>,
     /// The time and the revision of the last probe.
     probed: (Time, Revision),
     /// The times of the restores that the probe in flight shows.
@@ -122,10 +136,14 @@ struct Truth {
     /// The restores of which one of its probes has shown a lower revision: the time of each, and `delivered`
     /// when the probe's response arrived.
     seen_restores: Vec<(Time, Revision)>,
+    /// The users that its run was shown, each with the time of the response.
+    users_shown: Vec<(Time, Users)>,
 }
 
 struct World {
     prng: Prng,
+    /// Draws the changes to users and the graceful stops.
+    users_prng: Prng,
     now: Time,
     plan: Plan,
     config: Config,
@@ -156,7 +174,10 @@ pub fn run(seed: u64, bug: Option<InjectedBug>) -> world::Report {
         seed,
     };
     let [sets_clocks, restores, loses_objects, fills_up] = [2, 2, 3, 4].map(|one_in| prng.chance(1, one_in));
-    let (mut plan, mut kind) = (Plan { sets_clocks, restores, loses_objects, fills_up }, prng.below(8));
+    let mut users_prng = Prng::new(seed ^ 0x05E2_5000);
+    let changes_users = [None, Some(50), Some(500)][users_prng.below(3) as usize];
+    let mut plan = Plan { sets_clocks, restores, loses_objects, fills_up, changes_users };
+    let mut kind = prng.below(8);
     match bug {
         Some(InjectedBug::M56) => (kind, config.keep) = (0, Some(Duration::from_millis(KEEP))),
         // The next base would hide the loss.
@@ -177,6 +198,7 @@ pub fn run(seed: u64, bug: Option<InjectedBug>) -> world::Report {
     let mut world = World {
         machines: (0..runs).map(machine).collect(),
         prng,
+        users_prng,
         now: BEGIN,
         plan,
         config,
@@ -209,6 +231,7 @@ impl Process {
             ends_at_fragments: bug == Some(InjectedBug::M40),
             trusts_clock: bug == Some(InjectedBug::M57),
             ignores_losses: bug == Some(InjectedBug::M58),
+            ignores_users: bug == Some(InjectedBug::M72),
         };
         retention.trusts_ids = bug == Some(InjectedBug::M56);
         Process {
@@ -218,7 +241,10 @@ impl Process {
             chain: None,
             watch: None,
             work: Vec::new(),
+            users: None,
             snapshot: Bytes::new(),
+            signalled_at: None,
+            probed_users: None,
             probed: (0, 0),
             shown_restores: Vec::new(),
             checked_at: [0; 3],
@@ -261,6 +287,7 @@ impl World {
             if self.machines[nth].process.starts_at <= self.now {
                 self.step_process(nth);
                 self.judge_alert(nth);
+                self.step_stop(nth);
             }
         }
         if self.now.is_multiple_of(30_000) {
@@ -273,6 +300,7 @@ impl World {
         if self.now == END {
             self.judge_end();
             self.judge_ttls();
+            self.check_final_users();
         }
     }
 
@@ -280,6 +308,9 @@ impl World {
         // Quiet times matter, too.
         if (self.now / 20_000) % 3 != 2 && self.has_fault(6) {
             self.clusters[nth].write(&mut self.prng, self.now);
+        }
+        if self.has_users_event(self.plan.changes_users) {
+            self.clusters[nth].change_users(&mut self.users_prng, self.now);
         }
         if self.has_fault(300) {
             let cluster = &mut self.clusters[nth];
@@ -354,6 +385,7 @@ impl World {
                             had_span: false,
                             delivered: revision,
                             seen_restores: Vec::new(),
+                            users_shown: Vec::new(),
                         },
                     );
                     process.chain = Some(chain);
@@ -425,17 +457,19 @@ impl World {
                     let restores = std::mem::take(&mut process.shown_restores);
                     if let Some(truth) = process.chain.and_then(|it| self.chains.get_mut(&it)) {
                         truth.seen_restores.extend(restores.into_iter().map(|at| (at, truth.delivered)));
+                        truth.users_shown.extend(process.probed_users.take().map(|users| (now, users)));
                     }
                 }
                 return machine.handle(outcome, now);
             }
-            Work::Asked(Effect::Probe(..)) => Outcome::Probed(server.map(|()| {
+            Work::Asked(Effect::Probe(_, with_users)) => Outcome::Probed(server.map(|()| {
                 let (at, shown) = std::mem::replace(&mut process.probed, (now, revision));
                 if revision < shown {
                     let restores = cluster.histories.iter().map(|it| it.since).filter(|it| *it > at);
                     process.shown_restores = restores.collect();
                 }
-                Probe { cluster: cluster.id, revision, users: None }
+                process.probed_users = with_users.then(|| cluster.current_users());
+                Probe { cluster: cluster.id, revision, users: process.probed_users }
             })),
             Work::Asked(Effect::AskTtls(_, ids)) => {
                 let lease =
@@ -443,6 +477,7 @@ impl World {
                 Outcome::Ttls(server.map(|()| ids.into_iter().filter_map(lease).collect()))
             }
             Work::Asked(Effect::TakeBase(_, chain, asked)) => {
+                process.users = Some(cluster.current_users());
                 return self.later(nth, Work::Snapshot(chain, asked, history, revision, false));
             }
             Work::Snapshot(_, _, of, ..) if of != history || server.is_err() => {
@@ -457,7 +492,12 @@ impl World {
                 let object =
                     Object { chain, kind: Kind::Base, after, last: revision, time, is_encrypted: false };
                 self.taken.insert(object, now);
-                Outcome::BaseTaken(Ok(Base { object, bytes: 1, users: None, oldest: cluster.compacted }))
+                Outcome::BaseTaken(Ok(Base {
+                    object,
+                    bytes: 1,
+                    users: process.users,
+                    oldest: cluster.compacted,
+                }))
             }
             Work::Asked(Effect::StoreBase(object)) => {
                 let snapshot = process.snapshot.clone();

@@ -145,6 +145,8 @@ def read_snapshot(contents):
         # A letter after the 17 bytes of a revision marks a deletion.
         if len(revision) > 17:
             del keys[pair.key]
+    # The empty key marks a revision bump.
+    keys.pop(b"", None)
     # A stored lease has its id and its TTL in the fields in which this request has them the other way round.
     leases = (rpc.LeaseGrantRequest.FromString(bytes(record)) for _, record in bucket(b"lease"))
     return by_key(keys.values()), {lease.TTL: lease.ID for lease in leases}

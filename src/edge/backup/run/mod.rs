@@ -29,7 +29,7 @@ use etchd_backup_core::catalogue::Catalogue;
 use etchd_backup_core::clock::Now;
 use etchd_backup_core::names::{ChainId, Object};
 use etchd_backup_core::retention::Retention;
-use etchd_backup_core::run::{Break, Config, Effect, Outcome, Report, Run, Status, TICK, Watch};
+use etchd_backup_core::run::{Break, Config, Effect, Outcome, Report, Run, Status, Stopped, TICK, Watch};
 use etchd_platform::log::repeats::Repeats;
 use etchd_platform::log::{self, LogConfig, SUMMARY};
 use etchd_platform::os::clock::Clock;
@@ -134,17 +134,28 @@ fn drive<'a>(mut run: Run, shared: &'a Shared, scope: &'a Scope<'a, '_>) -> i32 
         let status = run.status();
         *shared.status.lock().unwrap_or_else(PoisonError::into_inner) = status;
         match stopped {
-            Some(Some(true)) => {
+            Some(Some(Stopped::Complete)) => {
                 tracing::info!(revision = status.revision, "stopped; all received changes are stored");
                 return 0;
             }
-            Some(Some(false)) => {
+            Some(Some(Stopped::StaleUsers)) => {
+                tracing::error!(
+                    revision = status.revision,
+                    what_to_do = "start the backup process again, which takes a base snapshot",
+                    "stopped; all received keys are stored, but the latest changes to users and roles are not"
+                );
+                return 1;
+            }
+            Some(Some(Stopped::NoBase)) => {
                 tracing::error!(
                     "stopped before a base snapshot was stored, so the current state can't be restored"
                 );
                 return 1;
             }
-            Some(None) if now.monotonic.since(*stopped_at.get_or_insert(now.monotonic)) > STOP_TIME => {
+            Some(None)
+                if run.is_stopping()
+                    && now.monotonic.since(*stopped_at.get_or_insert(now.monotonic)) > STOP_TIME =>
+            {
                 tracing::error!(
                     revision = status.revision,
                     "stopped; changes after this revision could not be written to the backup storage"

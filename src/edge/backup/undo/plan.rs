@@ -3,7 +3,6 @@
 use std::collections::btree_map::{BTreeMap, Entry};
 
 use super::live::{Fate, Live, NOW, has_code, unreadable};
-use super::note;
 use super::past::Past;
 use super::preview::outdated;
 use super::wishes::Wishes;
@@ -67,6 +66,8 @@ impl<'a> Plan<'a> {
                 "its lease has expired or was revoked"
             } else if is_lock_key(pair) {
                 "it is a lock or election key"
+            } else if pair.lease != 0 && !wishes.includes_leased {
+                "it has a lease and may be a lock; --include-leased restores it"
             } else if fate != shown && (wishes.overwrites || [fate, shown].contains(&Fate::Missing)) {
                 plan.unseen += 1;
                 "it was changed or deleted since the preview"
@@ -91,13 +92,7 @@ impl<'a> Plan<'a> {
                  is deleted."
             ),
         };
-        let leased = match self.steps.iter().filter(|(pair, _)| pair.lease != 0).count() {
-            0 => String::new(),
-            count => note(&format!(
-                "keys with a lease: {count}. If a client uses one as a lock, leave it out with --exclude"
-            )),
-        };
-        leased + &wrapped(&format!("plan       {text}\n"), 11)
+        wrapped(&format!("plan       {text}\n"), 11)
     }
 }
 

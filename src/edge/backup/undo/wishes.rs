@@ -15,6 +15,7 @@ pub(super) struct Wishes {
     pub end: Option<Point>,
     pub previewed_at: Option<Revision>,
     pub overwrites: bool,
+    pub includes_leased: bool,
     pub is_agreed: bool,
     pub allows_other_cluster: bool,
     /// True if the user has said which history is meant.
@@ -43,6 +44,7 @@ impl Wishes {
             end,
             previewed_at,
             overwrites: line.is_set("overwrite")?,
+            includes_leased: line.is_set("include-leased")?,
             is_agreed: line.is_set("yes")?,
             allows_other_cluster: line.is_set("other-cluster")?,
             // The command that a preview prints may name a chain that nobody has chosen.

@@ -6,13 +6,17 @@
 
 use std::time::Duration;
 
-use super::messages::{Base, Config, Users};
+use super::messages::{Base, Config};
 use super::retry::Retry;
 use crate::names::ChainId;
+use crate::users::Users;
 use etchd_stdx::time::Monotonic;
 
 /// The shortest time between two bases of a chain, unless their interval is shorter.
 const GAP: Duration = Duration::from_secs(300);
+/// So many changes to the users get a base at once. The allowance returns at the rate of one per gap, because
+/// some clusters create users constantly.
+const USER_BURST: u32 = 3;
 /// A base is due when the changes since the last one have so many times its size, and at least so many bytes.
 const GROWTH: (u64, u64) = (4, 256 << 20);
 
@@ -37,8 +41,8 @@ pub(super) struct Bases {
     pub last: Option<(Base, Monotonic)>,
     /// Bytes of changes since the last one was taken.
     pub changed_bytes: u64,
-    /// The state of the users that a probe has shown since the last one was begun.
-    pub users: Option<Users>,
+    /// The time at which the whole [`USER_BURST`] is available again.
+    burst_full_at: Monotonic,
     /// When the first attempt failed after the last base was stored.
     pub failing_since: Option<Monotonic>,
     /// True from a pause of the watch until it has caught up. The next pause would waste a base, and so delay
@@ -58,7 +62,7 @@ impl Bases {
             step: Step::None,
             last: None,
             changed_bytes: 0,
-            users: None,
+            burst_full_at: Monotonic(0),
             failing_since: None,
             awaits_watch: false,
             storing,
@@ -89,15 +93,34 @@ impl Bases {
         self.failing_since.is_some_and(|since| now.since(since) > Bases::gap(config))
     }
 
-    /// Begins a base if one is due, and returns whether it has.
-    pub(crate) fn begin(&mut self, config: &Config, chain: ChainId, watch: u64, now: Monotonic) -> bool {
+    /// True if the chain has a base, but none with these users. Only a snapshot has the password hashes.
+    pub(crate) fn lacks_users(&self, chain: ChainId, users: Option<Users>) -> bool {
+        self.of(chain).is_some_and(|(base, _)| users > base.users)
+    }
+
+    /// Lifts the rate limits for the next base.
+    pub(crate) fn hurry(&mut self) {
+        self.burst_full_at = Monotonic(0);
+        self.taking = Retry::default();
+    }
+
+    /// Begins a base if one is due, and returns whether it has. `users` are the newest that were seen.
+    pub(crate) fn begin(
+        &mut self,
+        config: &Config,
+        chain: ChainId,
+        users: Option<Users>,
+        watch: u64,
+        now: Monotonic,
+    ) -> bool {
         let gap = Bases::gap(config);
-        let is_due = self.of(chain).is_none_or(|(base, at)| {
-            let has_grown = self.changed_bytes >= base.bytes.saturating_mul(GROWTH.0).max(GROWTH.1);
-            // Only a snapshot has the hashes of passwords.
-            let has_other_users = self.users.is_some_and(|users| Some(users) != base.users);
-            now.since(at) >= if has_grown || has_other_users { gap } else { config.base_interval }
-        });
+        let is_for_users =
+            self.lacks_users(chain, users) && self.burst_full_at <= now + (USER_BURST - 1) * gap;
+        let is_due = is_for_users
+            || self.of(chain).is_none_or(|(base, at)| {
+                let has_grown = self.changed_bytes >= base.bytes.saturating_mul(GROWTH.0).max(GROWTH.1);
+                now.since(at) >= if has_grown { gap } else { config.base_interval }
+            });
         if !(is_due || self.failing_since.is_some())
             || !matches!(self.step, Step::None)
             || self.awaits_watch
@@ -112,7 +135,9 @@ impl Bases {
         self.step = Step::Taking(watch);
         self.taken_at = now;
         self.changed_bytes = 0;
-        self.users = None;
+        if is_for_users {
+            self.burst_full_at = self.burst_full_at.max(now) + gap;
+        }
         true
     }
 }
@@ -122,18 +147,27 @@ mod tests {
     use super::*;
     use crate::catalogue::tests::catalogue;
 
+    /// The seconds at which bases begin, if the users of each second are given.
+    fn begins(seconds: u64, users_at: impl Fn(u64) -> Users) -> Vec<u64> {
+        let (object, mut bases) = (catalogue("b1:1-1@1").objects()[0], Bases::new());
+        let config = Config { base_interval: 100 * GAP, ..Config::default() };
+        let begins = |second: &u64| {
+            let (now, users) = (Monotonic(0) + Duration::from_secs(*second), Some(users_at(*second)));
+            let has_begun = bases.begin(&config, object.chain, users, 1, now);
+            if has_begun {
+                (bases.step, bases.last) =
+                    (Step::None, Some((Base { object, bytes: 1, users, oldest: 1 }, now)));
+            }
+            has_begun
+        };
+        (0..seconds).step_by(10).filter(begins).collect()
+    }
+
     #[test]
-    fn a_base_follows_each_change_of_the_users() {
-        let (object, before) = (catalogue("b1:1-1@1").objects()[0], Users { enabled: false, revision: 4 });
-        let config = Config { base_interval: 2 * GAP, ..Config::default() };
-        for (enabled, revision, is_due) in [(false, 4, false), (true, 4, true), (false, 5, true)] {
-            let last = Some((Base { object, bytes: 1, users: Some(before), oldest: 1 }, Monotonic(0)));
-            let mut bases = Bases { last, users: Some(Users { enabled, revision }), ..Bases::new() };
-            assert_eq!(
-                bases.begin(&config, object.chain, 1, Monotonic(0) + GAP),
-                is_due,
-                "{enabled} {revision}"
-            );
-        }
+    fn a_base_follows_a_change_of_the_users_at_once_but_not_every_change() {
+        assert_eq!(begins(1_000, |_| Users { revision: 4, enabled: false }), [0]);
+        assert_eq!(begins(1_000, |second| Users { revision: 4, enabled: second >= 20 }), [0, 20]);
+        let constantly = |second| Users { revision: second, enabled: true };
+        assert_eq!(begins(1_000, constantly), [0, 10, 20, 30, 310, 610, 910]);
     }
 }

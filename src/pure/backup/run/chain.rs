@@ -12,6 +12,7 @@ use super::messages::{Break, WatchResponse};
 use super::recent::Recent;
 use crate::changes::{Changes, Commit, Digest, KeyValue, Lease};
 use crate::names::{ChainId, Kind, Object, Time};
+use crate::users::{Users, UsersSeen};
 use etchd_stdx::types::Revision;
 
 /// The most probes that wait for their revisions. Further ones only make times less exact.
@@ -41,6 +42,10 @@ pub(super) struct Chain {
     time: Time,
     /// The notes of the clock that it has got.
     pub clock_steps: u32,
+    /// The revision that the last probe has shown.
+    pub probed_revision: Revision,
+    /// The newest observation of the users.
+    users_seen: Option<UsersSeen>,
 }
 
 /// What the present watch has proven.
@@ -69,6 +74,8 @@ impl Chain {
             complete_until: 0,
             time: 0,
             clock_steps: 0,
+            probed_revision: 0,
+            users_seen: None,
         }
     }
 
@@ -147,7 +154,22 @@ impl Chain {
         if self.probes.len() < PROBES_MAX {
             self.probes.push_back((revision, asked, answered));
         }
+        self.probed_revision = revision;
         self.pass_probes();
+    }
+
+    /// The newest users that a probe has shown.
+    pub(crate) fn users(&self) -> Option<Users> {
+        self.users_seen.map(|seen| seen.users)
+    }
+
+    /// Notes the users in the response to a probe that was sent at `asked`. This comes before
+    /// [`Chain::probed`]. Only a change makes an object due, so that an idle cluster costs no more.
+    pub(crate) fn saw_users(&mut self, users: Users, asked: Time) {
+        let seen = UsersSeen { users, after_revision: self.probed_revision, after_time: asked };
+        if let Some(previous) = self.users_seen.replace(seen).filter(|previous| previous.users != users) {
+            self.append(&Changes { users: vec![previous, seen], ..Changes::default() });
+        }
     }
 
     fn pass_probes(&mut self) {
@@ -250,7 +272,8 @@ impl Chain {
             is_encrypted,
         };
         let (complete_until, clock_steps) = (Some(self.complete_until), self.clock_steps);
-        self.append(&Changes { complete_until, clock_steps, ..Changes::default() });
+        let users = self.users_seen.into_iter().collect();
+        self.append(&Changes { complete_until, clock_steps, users, ..Changes::default() });
         let mut contents = std::mem::take(&mut self.contents);
         contents.shrink_to_fit();
         (object, contents.into())

@@ -8,6 +8,7 @@ use prost::Message;
 use crate::changes::{Event, Lease};
 use crate::clock::Now;
 use crate::names::{ChainId, Object, Time};
+use crate::users::Users;
 use etchd_stdx::types::{LeaseId, Revision};
 
 /// The settings of a run.
@@ -59,16 +60,6 @@ pub struct Probe {
     pub revision: Revision,
     /// The state of its users, if that was asked for.
     pub users: Option<Users>,
-}
-
-/// The fields of etcd's `AuthStatusResponse`. Turning authentication on does not raise the revision.
-#[derive(Clone, Copy, PartialEq, Eq, Message)]
-#[allow(missing_docs, reason = "schema/etcd describes the fields")]
-pub struct Users {
-    #[prost(bool, tag = "2")]
-    pub enabled: bool,
-    #[prost(uint64, tag = "3")]
-    pub revision: u64,
 }
 
 /// A watch of all keys.
@@ -158,12 +149,23 @@ pub enum Report {
     Unchecked(String),
 }
 
+/// What a run has stored when it stops.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Stopped {
+    /// Everything that it has seen.
+    Complete,
+    /// All changes to keys, but no base with the newest users.
+    StaleUsers,
+    /// No base, so nothing of its chain can be restored.
+    NoBase,
+}
+
 /// Why a chain can't be continued.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Break {
     /// The cluster has compacted revisions that the run needs.
     Compacted,
-    /// The cluster has another id, a lower revision, or other events.
+    /// The cluster has another id, a lower revision, other events or older users.
     Restored,
     /// Nothing proves that the cluster still has the same history.
     Unproven,

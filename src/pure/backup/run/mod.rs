@@ -25,7 +25,7 @@ use self::chain::Chain;
 use self::inventory::Inventory;
 use self::leases::Leases;
 pub use self::messages::{
-    Base, Break, Config, Effect, Outcome, Probe, Report, Status, Users, Watch, WatchResponse,
+    Base, Break, Config, Effect, Outcome, Probe, Report, Status, Stopped, Watch, WatchResponse,
 };
 use self::outbox::Outbox;
 use self::retry::{PAUSE_MAX, Retry};
@@ -41,8 +41,12 @@ use etchd_stdx::types::Revision;
 pub const TICK: Duration = Duration::from_millis(50);
 /// An object ends when it has this share of the bytes that may wait.
 const OBJECTS_WAITING: usize = 8;
-/// How often a quiet cluster gets an object that says so. The users are looked at as often, which is a write
-/// for etcd's log.
+/// How often the users are probed. Each probe is a write to the Raft log.
+const USERS_INTERVAL: Duration = Duration::from_secs(10);
+/// How long a stop waits for its last probe of the users, and then for a base with them.
+const LAST_PROBE_MAX: Duration = Duration::from_secs(3);
+const LAST_BASE_MAX: Duration = Duration::from_secs(15);
+/// How often a quiet cluster gets an object that says so.
 const QUIET_INTERVAL: Duration = Duration::from_secs(60);
 /// How long a base waits for the events of the first revision of a chain.
 const LEARNING_MAX: Duration = Duration::from_secs(2);
@@ -61,6 +65,8 @@ pub struct InjectedBugs {
     pub trusts_clock: bool,
     /// An object that the place has lost ends no chain.
     pub ignores_losses: bool,
+    /// Changes to the users are neither recorded nor snapshotted.
+    pub ignores_users: bool,
 }
 
 /// A run.
@@ -84,6 +90,11 @@ pub struct Run {
     prune_at: Option<Monotonic>,
     /// The pause after that, unless a tenth of the time to keep is shorter.
     prune_pause: Duration,
+    /// True if the last chain with a base ended before it had one with its newest users.
+    has_ended_without_users: bool,
+    /// When a stop was requested. The run goes on until it has saved the users of that moment.
+    stop_asked_at: Option<Monotonic>,
+    /// True once it only stores what it has.
     is_stopping: bool,
     /// The bugs that are on.
     #[cfg(feature = "testing")]
@@ -95,7 +106,10 @@ struct Probing {
     /// The time of the probe that is under way, and the last revision that had come by then.
     asked: Option<(Time, Revision)>,
     next_at: Monotonic,
+    /// When the users are to be probed next.
     users_at: Monotonic,
+    /// True if the probe in flight includes them.
+    has_users: bool,
     retry: Retry,
 }
 
@@ -119,6 +133,8 @@ impl Run {
             prune_at: Some(Monotonic(0)),
             // The second pass is the first one that can tell that the chain of an earlier run has ended.
             prune_pause: SILENCE_OF_ENDED,
+            has_ended_without_users: false,
+            stop_asked_at: None,
             is_stopping: false,
             #[cfg(feature = "testing")]
             bugs: InjectedBugs::default(),
@@ -136,17 +152,53 @@ impl Run {
         Status { safe_until: safe_until.map_or(0, |time| self.clock.shown(time)), ..self.status }
     }
 
-    /// Stores what has come without waiting for more. Once nothing is left, it returns whether there is a
-    /// base for that.
-    pub fn stop(&mut self, now: Monotonic) -> Option<bool> {
-        if !std::mem::replace(&mut self.is_stopping, true) {
+    /// Saves the current users, and then stores what has come without waiting for more. Call it before each
+    /// turn, until it returns the result.
+    pub fn stop(&mut self, now: Monotonic) -> Option<Stopped> {
+        let asked_at = self.stop_asked_at.unwrap_or_else(|| {
+            // A supervisor may not wait for the base.
+            self.seal(now);
+            self.bases.hurry();
+            (self.probing.users_at, self.probing.next_at) = (Monotonic(0), Monotonic(0));
+            *self.stop_asked_at.insert(now)
+        });
+        let chain = self.chain.as_ref();
+        let has_base = chain.map_or(self.status.revision > 0, |chain| self.bases.of(chain.id).is_some());
+        let lacks_users = self.lacks_users();
+        let is_base_ready = matches!(self.bases.step, Step::Ready(_) | Step::Storing(_));
+        if !self.is_stopping {
+            let is_probing = self.probing.users_at == Monotonic(0) || self.probing.has_users;
+            let awaits_probe = is_probing && (has_base || is_base_ready);
+            let waited = now.since(asked_at);
+            if awaits_probe && waited < LAST_PROBE_MAX || lacks_users && waited < LAST_BASE_MAX {
+                return None;
+            }
+            self.is_stopping = true;
             self.unwatch();
             self.seal(now);
         }
-        let has_base =
-            self.chain.as_ref().map_or(self.status.revision > 0, |chain| self.bases.of(chain.id).is_some());
-        let awaits_base = !has_base && matches!(self.bases.step, Step::Ready(_) | Step::Storing(_));
-        (self.outbox.is_empty() && !awaits_base).then_some(has_base)
+        let stopped = match (has_base, lacks_users) {
+            (false, _) => Stopped::NoBase,
+            (true, true) => Stopped::StaleUsers,
+            (true, false) => Stopped::Complete,
+        };
+        let awaits_base = stopped != Stopped::Complete && is_base_ready;
+        (self.outbox.is_empty() && !awaits_base).then_some(stopped)
+    }
+
+    /// True if the last base that was stored lacks users that have been seen since.
+    fn lacks_users(&self) -> bool {
+        match &self.chain {
+            Some(chain) if self.bases.of(chain.id).is_some() => {
+                self.bases.lacks_users(chain.id, chain.users())
+            }
+            _ => self.has_ended_without_users,
+        }
+    }
+
+    /// True once a stop waits for nothing but the backup storage.
+    pub fn is_stopping(&self) -> bool {
+        self.is_stopping
     }
 
     /// Handles the result of a piece of work. A turn has to follow.
@@ -155,7 +207,13 @@ impl Run {
         match outcome {
             Outcome::Probed(result) => {
                 let asked = self.probing.asked.take().expect("it was asked for");
+                let has_users = std::mem::take(&mut self.probing.has_users);
+                if has_users && result.is_err() {
+                    self.probing.users_at = Monotonic(0);
+                }
                 match result {
+                    // A chain has to know the users from its first object on.
+                    Ok(_) if self.chain.is_none() && !has_users => self.probing.next_at = Monotonic(0),
                     Ok(probe) => self.probed(probe, asked, now),
                     Err(why) => self.leave_server("read the revision", why, now.monotonic),
                 }
@@ -295,6 +353,7 @@ impl Run {
     fn end_chain(&mut self, why: Break, now: Monotonic) {
         self.unwatch();
         self.seal(now);
+        self.has_ended_without_users = self.lacks_users();
         let chain = self.chain.take().expect("it has not ended before");
         self.leases.end_chain();
         // The new history may have passed this revision already, and would then look like a continuation.
@@ -312,11 +371,11 @@ impl Run {
         if self.is_stopping {
             return;
         }
-        if self
-            .chain
-            .as_ref()
-            .is_some_and(|chain| chain.id.cluster != probe.cluster || probe.revision < received)
-        {
+        let is_restored = |chain: &Chain| {
+            let has_older_users = probe.users.is_some() && probe.users < chain.users();
+            chain.id.cluster != probe.cluster || probe.revision < received || has_older_users
+        };
+        if self.chain.as_ref().is_some_and(is_restored) {
             return self.end_chain(Break::Restored, now.monotonic);
         }
         if self.chain.is_none() {
@@ -328,7 +387,9 @@ impl Run {
             }
         }
         let chain = self.chain.as_mut().expect("it has begun");
-        self.bases.users = probe.users.or(self.bases.users);
+        #[cfg(feature = "testing")]
+        let probe = Probe { users: probe.users.filter(|_| !self.bugs.ignores_users), ..probe };
+        probe.users.into_iter().for_each(|users| chain.saw_users(users, asked));
         if self.watching.number().is_none() && !self.outbox.is_full {
             let from = match chain.watch_from(probe.revision) {
                 #[cfg(feature = "testing")]
@@ -370,11 +431,13 @@ impl Run {
             Some(Verdict::CaughtUp) | None => {}
         }
         let probing = &mut self.probing;
-        if probing.asked.is_none() && probing.next_at <= at && probing.retry.is_due(at) {
-            let with_users = probing.users_at <= at;
+        if probing.asked.is_none() && probing.next_at.min(probing.users_at) <= at && probing.retry.is_due(at)
+        {
+            let with_users = probing.users_at <= at || self.chain.is_none();
             if with_users {
-                probing.users_at = at + QUIET_INTERVAL.min(Bases::gap(&self.config));
+                probing.users_at = at + USERS_INTERVAL.min(Bases::gap(&self.config));
             }
+            probing.has_users = with_users;
             probing.asked = Some((now.unix, self.chain.as_ref().map_or(0, |chain| chain.received)));
             probing.next_at = at + self.config.interval;
             self.effects.push_back(Effect::Probe(self.endpoint, with_users));
@@ -442,7 +505,9 @@ impl Run {
         self.bases.awaits_watch &= watch.is_none() || self.chain.as_ref().is_some_and(Chain::is_behind);
         let id = self.chain.as_ref().map(|chain| chain.id);
         match (self.bases.step, self.chain.as_ref().filter(is_trusted).zip(watch)) {
-            (Step::None, Some((chain, watch))) if self.bases.begin(&self.config, chain.id, watch, now) => {
+            (Step::None, Some((chain, watch)))
+                if self.bases.begin(&self.config, chain.id, chain.users(), watch, now) =>
+            {
                 self.effects.push_back(Effect::TakeBase(self.endpoint, chain.id, moment));
             }
             (Step::Taken(of, _), _) if Some(of) != watch => self.bases.fail(Step::None, now),

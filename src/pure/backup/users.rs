@@ -1,0 +1,89 @@
+//! Tells whether a restored state has the users and roles of its time.
+//!
+//! Only a base snapshot has users, and snapshots are rate-limited. So a chain also records what its backup
+//! process saw of them, and a restore checks that the target does not lie behind a change that its base lacks.
+
+use prost::Message;
+
+use crate::catalogue::{Catalogue, Point};
+use crate::names::{Object, Time};
+use crate::replay::{Source, State};
+use etchd_stdx::types::Revision;
+
+/// So many objects are tried, to find one that can be read.
+const ATTEMPTS: usize = 4;
+
+/// A version of the users and roles, with the fields of etcd's `AuthStatusResponse`. Later versions are
+/// greater: enabling authentication keeps the revision, and every other change raises it.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Message)]
+pub struct Users {
+    /// The auth revision.
+    #[prost(uint64, tag = "3")]
+    pub revision: u64,
+    /// Whether authentication is on.
+    #[prost(bool, tag = "2")]
+    pub enabled: bool,
+}
+
+/// The users that a cluster had at some moment after a revision and a time.
+#[derive(Clone, Copy, PartialEq, Eq, Message)]
+pub struct UsersSeen {
+    /// The response.
+    #[prost(message, required, tag = "1")]
+    pub users: Users,
+    /// The cluster had this revision before the request.
+    #[prost(int64, tag = "2")]
+    pub after_revision: Revision,
+    /// The steady time of the request.
+    #[prost(uint64, tag = "3")]
+    pub after_time: Time,
+}
+
+/// The users may have changed between a state's base snapshot and the state.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct StaleUsers {
+    /// The last revision that is known to precede the change.
+    pub before: Revision,
+    /// The next base snapshot of the chain, if there is one.
+    pub next_base: Option<Object>,
+}
+
+impl State {
+    /// Checks the users of this state, which was chosen for `point`. A change that the backup process never
+    /// saw cannot be found, nor can any in a chain of release 0.6 or earlier.
+    pub fn stale_users(
+        &self,
+        source: &impl Source,
+        catalogue: &Catalogue,
+        point: Point,
+    ) -> Option<StaleUsers> {
+        let (chain, own) = (catalogue.chain(self.chain), self.table.users());
+        // Each object ends with the newest observation so far, so these are in ascending order.
+        let seen_up_to = |count: usize| {
+            let mut objects = chain.changes[..count].rchunks(1).take(ATTEMPTS);
+            objects.find_map(|object| source.changes(object).next()?.ok()).map_or(Vec::new(), |it| it.users)
+        };
+        let is_newer = |seen: &[UsersSeen]| seen.last().is_some_and(|seen| seen.users > own);
+        let (mut same, mut changed) = (0, chain.changes.len());
+        let mut seen = Some(seen_up_to(changed)).filter(|seen| is_newer(seen))?;
+        while same + 1 < changed {
+            let middle = same.midpoint(changed);
+            match seen_up_to(middle) {
+                found if is_newer(&found) => (changed, seen) = (middle, found),
+                _ => same = middle,
+            }
+        }
+        let unchanged = seen.iter().rfind(|seen| seen.users <= own);
+        let before = unchanged.map_or(0, |seen| seen.after_revision).max(self.base.after);
+        let is_before = match point {
+            Point::Newest => false,
+            Point::Revision(revision) => revision <= before,
+            Point::Time(time) => {
+                let latest = chain.steps().moments(time).pop();
+                unchanged.zip(latest).is_some_and(|(seen, latest)| latest <= seen.after_time)
+            }
+        };
+        let next_base = chain.bases.iter().find(|base| base.time > self.base.time).copied();
+        (!is_before).then_some(StaleUsers { before, next_base })
+    }
+}

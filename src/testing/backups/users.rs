@@ -1,0 +1,104 @@
+//! The part of checker C19 that is about users and roles:
+//!
+//! - A restore never has older users than the cluster had at its target, once the run has stored a later
+//!   observation of them. It is refused instead.
+//! - A refusal needs a change after the base, and the revision that it offers instead is accepted.
+//! - A run that stops completely has saved the users that its last probe showed.
+//! - A run notices every change, and its newest state is not refused for good.
+
+use super::{CALM, Config, Process, SLOW, STEP, World};
+use etchd_backup_core::catalogue::{Catalogue, Point};
+use etchd_backup_core::names::{ChainId, Time};
+use etchd_backup_core::replay::{Source, State, replay};
+use etchd_backup_core::run::Stopped;
+use etchd_backup_core::users::Users;
+
+impl World {
+    pub(super) fn has_users_event(&mut self, one_in: Option<u64>) -> bool {
+        self.now < CALM && one_in.is_some_and(|one_in| self.users_prng.chance(1, one_in))
+    }
+
+    /// Now and then, sends a run SIGTERM and starts it again once it has stopped.
+    pub(super) fn step_stop(&mut self, nth: usize) {
+        let is_signalled = self.has_users_event(self.plan.changes_users.map(|_| 1_500));
+        let clocks = self.machines[nth].clocks(self.now);
+        let process = &mut self.machines[nth].process;
+        process.signalled_at = process.signalled_at.or(is_signalled.then_some(self.now));
+        let Some(signalled_at) = process.signalled_at else { return };
+        let Some(stopped) = process.run.stop(clocks.monotonic) else { return };
+        if let Some(chain) = process.chain.filter(|_| stopped == Stopped::Complete)
+            && !self.plan.restores
+            && self.damaged_at == 0
+            && let Some(state) = self.newest_of(chain)
+        {
+            // The run does not wait for a cluster that is slow or away.
+            let mut shown = self.chains[&chain].users_shown.iter();
+            let shown = shown.rfind(|(at, _)| *at < signalled_at + SLOW).map(|(_, users)| *users);
+            if Some(state.table.users()) < shown {
+                self.violation(format!("{chain} stopped without {shown:?}"));
+            } else if self.taken[&state.base] > signalled_at {
+                self.count("stops that saved users");
+            }
+        }
+        let config = Config { seed: self.users_prng.next_u64(), ..self.config };
+        self.machines[nth].process = Process::new(config, self.bug, self.now + STEP);
+    }
+
+    fn newest_of(&self, chain: ChainId) -> Option<State> {
+        replay(&self.place, self.place.catalogue().chain(chain).plan(Point::Newest)?, Point::Newest).ok()
+    }
+
+    /// The newest users that the run of a chain had been shown before the end of its stored objects.
+    fn recorded_users(&self, catalogue: &Catalogue, chain: ChainId) -> Option<Users> {
+        let last = self.place.changes(catalogue.chain(chain).changes.rchunks(1).next()?).next()?.ok()?;
+        let is_recorded = |(at, _): &&(Time, Users)| Some(*at) < last.complete_until;
+        self.chains[&chain].users_shown.iter().rfind(is_recorded).map(|(_, users)| *users)
+    }
+
+    /// Checks the users of a state that was chosen for a point.
+    pub(super) fn check_users(&mut self, catalogue: &Catalogue, state: &State, point: Point) {
+        let cluster = &self.clusters[self.chains[&state.chain].cluster];
+        if cluster.histories.len() > 1 || self.plan.sets_clocks || self.damaged_at > 0 {
+            return;
+        }
+        let (own, current) = (state.table.users(), cluster.current_users());
+        let true_users = cluster.users.iter().rfind(|(at, revision, _)| match point {
+            Point::Newest => true,
+            Point::Revision(wanted) => *revision < wanted,
+            Point::Time(wanted) => *at < wanted,
+        });
+        let due = true_users.map(|(.., users)| *users).min(self.recorded_users(catalogue, state.chain));
+        match state.stale_users(&self.place, catalogue, point) {
+            None if Some(own) < due => self.violation(format!("{point:?} has {own:?} instead of {due:?}")),
+            None if own.revision > 1 => self.count("users restored"),
+            None => {}
+            Some(_) if own == current => self.violation(format!("{point:?} is refused, but has {own:?}")),
+            Some(stale) => {
+                self.count("stale users refused");
+                if state.stale_users(&self.place, catalogue, Point::Revision(stale.before)).is_some() {
+                    self.violation(format!("{stale:?} offers a revision that is refused, too"));
+                }
+            }
+        }
+    }
+
+    /// After the calm time, the newest state of each run has the cluster's users, or is refused because the
+    /// next base is not due yet.
+    pub(super) fn check_final_users(&mut self) {
+        let (catalogue, mut wrong) = (self.place.catalogue(), Vec::new());
+        for machine in self.machines.iter().filter(|it| self.clusters[it.cluster].away_until < self.now) {
+            let Some(state) = machine.process.chain.and_then(|chain| self.newest_of(chain)) else { continue };
+            let is_current = state.table.users() == self.clusters[machine.cluster].current_users();
+            let is_refused = state.stale_users(&self.place, &catalogue, Point::Newest).is_some();
+            let may_wait = self.config.base_interval.as_secs() > 60;
+            if is_current == is_refused || is_refused && !may_wait {
+                wrong.push(format!(
+                    "{} ends with {:?}; refused: {is_refused}",
+                    state.chain,
+                    state.table.users()
+                ));
+            }
+        }
+        wrong.into_iter().for_each(|text| self.violation(text));
+    }
+}
