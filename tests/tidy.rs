@@ -330,7 +330,7 @@ fn the_driven_objects_stay_small() {
 }
 
 fn unsafe_stays_where_it_is_listed() {
-    const ALLOWED: [&str; 19] = [
+    const ALLOWED: [&str; 20] = [
         // Made by the compiler of flatbuffers.
         "src/pure/state/checkpoint/generated.rs",
         "src/pure/store/mvcc/versions.rs",
