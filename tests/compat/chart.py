@@ -141,23 +141,50 @@ def lost_volume(user):
     user.check_members(3)
 
 
-def lost_quorum(user):
-    user.lose_volumes("etchd-1", "etchd-2")
-    user.run("kubectl wait pod/etchd-0 --for=condition=Ready=false")
-    survivor = user.get("pod etchd-0")
-    probe = survivor["spec"]["containers"][0]["livenessProbe"]["httpGet"]
-    assert fetch(survivor, probe["port"], probe["path"]), "the survivor would be restarted"
-    user.follow("Recover from quorum loss", "etchd-0")
-    for pod in ("etchd-1", "etchd-2"):
+def forced_member(user):
+    """The variable reaches every pod, so a member that restarts must not form its own cluster."""
+    user.run("kubectl create configmap etchd-join --from-literal=ETCD_FORCE_NEW_CLUSTER=true; kubectl delete pod etchd-2")
+    until("etchd-2 to reject the variable", lambda: b"conflicting environment variable" in read(f"{user.folder}/etchd-2.out"))
+    user.run("kubectl delete configmap etchd-join; kubectl wait pod/etchd-2 --for=condition=Ready --timeout=2m")
+    user.check_members(3)
+
+
+def add_members(user, *pods):
+    for pod in pods:
         user.follow("Add a member", pod)
     user.check_members(3)
 
 
+def lost_quorum(user):
+    # etchd-2 keeps its data, like a member on a node that returns after the recovery.
+    user.lose_volumes("etchd-0")
+    user.run("kubectl cordon node{0..4}; kubectl delete pod etchd-2; kubectl wait pod/etchd-1 --for=condition=Ready=false")
+    survivor = user.get("pod etchd-1")
+    probe = survivor["spec"]["containers"][0]["livenessProbe"]["httpGet"]
+    assert fetch(survivor, probe["port"], probe["path"]), "the survivor would be restarted"
+    stop, recover = blocks("Recover from quorum loss")
+    user.run(f"{stop}kubectl uncordon node{{0..4}}")
+    volumes = user.run("kubectl get pvc --output=name")
+    # A failed recovery, here of the empty volume, must delete nothing, even in a shell that continues after errors.
+    assert user.attempt(f"set +e; POD=etchd-0 MEMBERS=3\n{recover.replace('30m', '10s')}").returncode
+    user.run("kubectl wait pod/recover --for=jsonpath='{.status.phase}'=Failed; kubectl delete pod recover")
+    assert user.run("kubectl get pvc --output=name") == volumes
+    user.run(f"POD=etchd-1 MEMBERS=3\n{recover}")
+    user.talk_to(1)
+    add_members(user, "etchd-0", "etchd-2")
+
+
 def restored_backup(user):
-    for block in blocks("Restore a backup"):
-        user.run(block)
-    user.check_members(3)
-    assert json.loads(user.run("etcdctl get key --write-out=json"))["header"]["revision"] > 1_000_000_000
+    def header():
+        return json.loads(user.run("etcdctl get key --write-out=json"))["header"]
+
+    user.talk_to(0)
+    user.await_backup()
+    before = header()
+    user.run("MEMBERS=3\n" + "".join(blocks("Restore a backup")))
+    add_members(user, "etchd-1", "etchd-2")
+    after = header()
+    assert after["revision"] > before["revision"] + 1_000_000_000 and after["cluster_id"] != before["cluster_id"]
 
 
 def five_members_and_back(user):
@@ -176,7 +203,7 @@ def five_members_and_back(user):
 # Each scene goes on with what the one before it has left.
 SCENES = (
     wrong_values, one_member, too_few_nodes, failed_install, three_members_with_tls, refused_changes, rolling_upgrade,
-    metrics_and_alert, lost_volume, lost_quorum, restored_backup, five_members_and_back,
+    metrics_and_alert, lost_volume, forced_member, lost_quorum, restored_backup, five_members_and_back,
 )
 
 

@@ -4,21 +4,14 @@
 Usage: chart_dns.py --server PATH --bench PATH --backup PATH
 """
 
-import random
-
 from harness import servers
 from harness.helm import install_command, run_scenarios
-from harness.rollout import await_dns, upgrade_while_writing
+from harness.rollout import await_dns, ready_member, upgrade_while_writing
 
 
 def write_pause(user, values):
-    def ready_member():
-        addresses = [it["addresses"][0] for service, it in user.nodes.endpoints() if service == "etchd"]
-        # Nothing listens on loopback, which refuses the connection like a Service without endpoints.
-        return random.choice(addresses or ["127.0.0.1"])
-
     user.nodes.dns_lag = 30
-    pause, outcomes = upgrade_while_writing(user, values, ready_member)
+    pause, outcomes = upgrade_while_writing(user, values, lambda: ready_member(user))
     user.nodes.dns_lag = 0
     assert outcomes[200] > 10
     await_dns(user)

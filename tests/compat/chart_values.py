@@ -8,11 +8,9 @@ import glob
 import json
 
 from harness.backups import read, write
-from harness.helm import CHART, UPGRADE, blocks, fetch, run_scenarios
-from harness.nodes import ETCD_IMAGE
+from harness.helm import AUTH, CHART, UPGRADE, blocks, fetch, run_scenarios
 
 AWKWARD = """a: "b", {{ c }} #d 'e' \\ $(POD)"""
-AUTH = f"auth.secret=etchd-root,auth.image={ETCD_IMAGE}"
 BACKUP = "backup.to=/backups,backup.claim=backups"
 
 
@@ -30,8 +28,54 @@ def invalid_values(user):
         user.is_refused(f"helm template {CHART},{wrong}", "schema")
     user.is_refused(f"helm template {CHART},nameOverride={'a' * 47}", "at most 52")
     user.is_refused(f"helm template {CHART},service.headlessName=etchd", "must differ")
-    user.is_refused(f"helm template {CHART},auth.secret=a", "set auth.image")
-    user.is_refused(f"helm template {CHART},{AUTH} --kube-version=1.30.0", "Kubernetes 1.31")
+    user.is_refused(f"helm template {CHART},tls.secret=a,auth.secret=a", "set auth.image")
+    user.is_refused(f"helm template {CHART},tls.secret=a,{AUTH} --kube-version=1.30.0", "Kubernetes 1.31")
+
+
+def variable(name, value):
+    return f"extraEnvVars[0].name={name} --set-string extraEnvVars[0].value={value}"
+
+
+def open_peer_port(user):
+    for values, cause in {
+        AUTH: "auth.secret",
+        f"{AUTH},members=1": "auth.secret",
+        "flags={--client-cert-auth}": "--client-cert-auth",
+        "flags={-client-cert-auth=1}": "--client-cert-auth",
+        "flags[0]=--trusted-ca-file,flags[1]=/ca.crt": "--trusted-ca-file",
+        "flags={--auth-token=jwt}": "--auth-token",
+        variable("ETCD_CLIENT_CERT_AUTH", "true"): "--client-cert-auth",
+        "extraEnvVars[0].name=ETCD_TRUSTED_CA_FILE,extraEnvVars[0].valueFrom.configMapKeyRef.key=a": "--trusted-ca-file",
+    }.items():
+        user.is_refused(f"helm template {CHART},{values}", f"{cause} protects only the client port")
+        for remedy in ("tls.secret=a", "networkPolicy.enabled=true", "allowOpenPeerPort=true"):
+            user.run(f"helm template {CHART},{values} --set {remedy}")
+    for values in (
+        "flags={--client-cert-auth=false}", "flags={--trusted-ca-file=}", "flags={--auth-token-ttl=60}",
+        "flags[0]=--max-txn-ops,flags[1]=256", variable("ETCD_CLIENT_CERT_AUTH", "False"), variable("AUTH_TOKEN", "a"),
+    ):
+        user.run(f"helm template {CHART},{values}")
+    # As a string, "false" would be true in a template.
+    user.is_refused(f"helm template {CHART},{AUTH} --set-string allowOpenPeerPort=false", "schema")
+
+
+def exposed_service(user):
+    for kind in ("NodePort", "LoadBalancer"):
+        exposed = f"helm template {CHART},service.type={kind}"
+        for values in ("members=3", "allowOpenPeerPort=true", f"{AUTH},networkPolicy.enabled=true"):
+            user.is_refused(f"{exposed},{values}", f"service.type={kind} without tls.secret")
+        user.is_refused(f"{exposed},{AUTH},service.allowWithoutTLS=true", "peer port")
+        user.is_refused(f"{exposed} --set-string service.allowWithoutTLS=false", "schema")
+        for remedy in ("tls.secret=a", "service.allowWithoutTLS=true"):
+            assert render(user, f"service.type={kind},{remedy}")["Service", "etchd"]["spec"]["type"] == kind
+
+
+def forced_new_cluster(user):
+    for values in ("flags={--force-new-cluster}", "flags={-force-new-cluster=true}", variable("ETCD_FORCE_NEW_CLUSTER", "true")):
+        user.is_refused(f"helm template {CHART},{values}", "would apply to every member")
+    user.run("kubectl create configmap etchd-join --from-literal=ETCD_FORCE_NEW_CLUSTER=true")
+    user.is_refused(f"helm install {CHART} --dry-run=server", "etchd-join sets ETCD_FORCE_NEW_CLUSTER")
+    user.run("kubectl delete configmap etchd-join")
 
 
 def rollout_delays(user):
@@ -86,7 +130,7 @@ def customized_pods(user):
         "podLabels": {"tier": "true", "app.kubernetes.io/component": "ignored"},
         "podAnnotations": {"note": AWKWARD},
         "priorityClassName": "critical",
-        "service": {"type": "NodePort"},
+        "service": {"type": "NodePort", "allowWithoutTLS": True},
         "networkPolicy": {"enabled": True},
         # A member can't start unless the key is mounted.
         "flags": ["--auth-token=jwt,sign-method=HS256,priv-key=/jwt/key"],
@@ -157,7 +201,8 @@ def subcharts(user):
 
 # Each scenario continues from the state that the previous one left.
 SCENARIOS = (
-    invalid_values, rollout_delays, empty_values, network_policy, customized_pods, root_password, wrong_root_password, subcharts,
+    invalid_values, open_peer_port, exposed_service, forced_new_cluster, rollout_delays, empty_values, network_policy,
+    customized_pods, root_password, wrong_root_password, subcharts,
 )
 
 if __name__ == "__main__":

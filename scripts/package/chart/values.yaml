@@ -51,6 +51,8 @@ readinessDelaySeconds: 30
 service:
   # ClusterIP, NodePort or LoadBalancer.
   type: ClusterIP
+  # Allows NodePort and LoadBalancer without tls.secret. Set it only if all who can reach the Service are trusted.
+  allowWithoutTLS: false
   # Defaults to NAME-members. It is part of the member URLs, so an upgrade can't change it.
   headlessName: ""
 
@@ -61,8 +63,13 @@ networkPolicy:
   clientsFrom: []
   metricsFrom: []
 
+# The peer port bypasses authentication. This allows client authentication with neither tls.secret nor
+# networkPolicy.enabled. Set it only if something else, such as a service mesh, restricts port 2380.
+allowOpenPeerPort: false
+
 auth:
-  # An existing Secret with the root password. Setting it enables authentication.
+  # An existing Secret with the root password. Setting it enables authentication, and requires tls.secret,
+  # networkPolicy.enabled or allowOpenPeerPort.
   secret: ""
   key: etcd-root-password
   # An image, with its tag, that has etcd's own etcdctl. Required with `secret`.

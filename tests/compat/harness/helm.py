@@ -12,7 +12,7 @@ from harness import images, servers
 from harness.backups import own_environment, read, until, write
 from harness.certificates import Authority
 from harness.control_plane import ControlPlane
-from harness.nodes import CORE, Nodes, page
+from harness.nodes import CORE, ETCD_IMAGE, Nodes, page
 
 MANUAL = read(f"{servers.ROOT}/docs/kubernetes.md").decode()
 CONTROLLERS = (
@@ -20,6 +20,7 @@ CONTROLLERS = (
     "persistentvolume-binder,pvc-protection"
 )
 CHART = "etchd share/etchd/chart --set image.repository=localhost/etchd"
+AUTH = f"auth.secret=etchd-root,auth.image={ETCD_IMAGE}"
 UPGRADE = "helm upgrade etchd share/etchd/chart --reset-then-reuse-values"
 ROLLOUT = "kubectl rollout status statefulset/etchd"
 
@@ -43,7 +44,7 @@ class User:
         self.nodes = nodes
         self.folder = nodes.image.folder
         self.keys = set()
-        self.environment = own_environment(HOME=self.folder, KUBECONFIG=config, IMAGE=images.NAME)
+        self.environment = own_environment(HOME=self.folder, KUBECONFIG=config)
         self.environment["PATH"] = f"{servers.ORACLES}/helm/bin:{servers.ORACLES}/bin:{os.environ['PATH']}"
 
     def attempt(self, script):

@@ -7,6 +7,7 @@ import functools
 import http.client
 import itertools
 import json
+import random
 import time
 from concurrent.futures import ThreadPoolExecutor
 
@@ -25,7 +26,13 @@ def put(address, key, tls):
         return type(error).__name__
 
 
-def upgrade_while_writing(user, values, pick_address, tls=None, interval=0.2):
+def ready_member(user):
+    addresses = [it["addresses"][0] for service, it in user.nodes.endpoints() if service == "etchd"]
+    # Nothing listens on loopback, which refuses the connection like a Service without endpoints.
+    return random.choice(addresses or ["127.0.0.1"])
+
+
+def upgrade_while_writing(user, values, pick_address, tls=None, interval=0.2, command=UPGRADE):
     """Returns the longest gap between acknowledged puts, and a count of their outcomes."""
     old_addresses = {pod["status"]["podIP"] for pod in user.pods("member")}
     acknowledged, outcomes = [time.monotonic()], []
@@ -37,7 +44,7 @@ def upgrade_while_writing(user, values, pick_address, tls=None, interval=0.2):
             acknowledged.append(time.monotonic())
 
     with ThreadPoolExecutor(16) as threads:
-        upgrade = threads.submit(user.run, f"{UPGRADE} --set {values}; {ROLLOUT}")
+        upgrade = threads.submit(user.run, f"{command} --set {values}; {ROLLOUT}")
         while not upgrade.done():
             threads.submit(write, pick_address(), f"key{time.monotonic_ns()}")
             time.sleep(interval)

@@ -35,6 +35,23 @@ app.kubernetes.io/name: {{ .Values.nameOverride | default "etchd" | quote }}, ap
 {{- if get . "app.kubernetes.io/component" | default (get . "app.kubernetes.io/name") | eq "etcd" }}true{{ end }}
 {{- end }}
 
+{{/* The server settings in `flags` and `extraEnvVars`, as a JSON map by flag name. An unknown value is "true". */}}
+{{- define "etchd.settings" }}
+{{- $settings := dict }}
+{{- range .Values.extraEnvVars }}
+{{- if hasPrefix "ETCD_" .name }}
+{{- $_ := set $settings (trimPrefix "ETCD_" .name | lower | replace "_" "-") (dig "value" "true" . | toString) }}
+{{- end }}
+{{- end }}
+{{- range .Values.flags }}
+{{- if hasPrefix "-" (toString .) }}
+{{- $parts := toString . | splitn "=" 2 }}
+{{- $_ := set $settings (trimAll "-" $parts._0) (toString . | contains "=" | ternary $parts._1 "true") }}
+{{- end }}
+{{- end }}
+{{- toJson $settings }}
+{{- end }}
+
 {{- define "etchd.scheme" }}{{ if .Values.tls.secret }}https{{ else }}http{{ end }}{{ end }}
 
 {{- define "etchd.domain" }}{{ include "etchd.headlessName" . }}.{{ .Release.Namespace }}.svc.{{ .Values.clusterDomain }}{{ end }}

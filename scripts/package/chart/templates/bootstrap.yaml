@@ -12,6 +12,13 @@ any member, with which only a member that has data can start. NAME-join is made 
 {{- fail (printf "the chart can't change the %s from %s to %s: see docs/kubernetes.md#what-an-upgrade-cant-change" (base $key) $present $wanted) }}
 {{- end }}
 {{- end }}
+{{- /* All pods share their settings, so each one that restarted with this flag would form its own cluster. */}}
+{{- if hasKey (include "etchd.settings" . | fromJson) "force-new-cluster" }}
+{{- fail "--force-new-cluster would apply to every member and split the cluster. Remove it from flags and extraEnvVars, and follow docs/kubernetes.md#recover-from-quorum-loss" }}
+{{- end }}
+{{- if lookup "v1" "ConfigMap" .Release.Namespace (print $name "-join") | dig "data" "ETCD_FORCE_NEW_CLUSTER" "" }}
+{{- fail (printf "the ConfigMap %s-join sets ETCD_FORCE_NEW_CLUSTER, with which no member starts. Delete it. After quorum loss, follow docs/kubernetes.md#recover-from-quorum-loss" $name) }}
+{{- end }}
 {{- $peers := list }}
 {{- range until (int .Values.members) }}
 {{- $pod := printf "%s-%d" $name . }}

@@ -66,6 +66,8 @@ spec:
             - --advertise-client-urls={{ $scheme }}://$(POD).{{ include "etchd.domain" . }}:2379
             - --initial-advertise-peer-urls={{ $scheme }}://$(POD).{{ include "etchd.domain" . }}:2380
             - --auto-promote
+            # With this, a member rejects ETCD_FORCE_NEW_CLUSTER in the ConfigMaps below, which reach every pod.
+            - --force-new-cluster=false
             {{- if .Values.tls.secret }}
             {{- range list "" "peer-" }}
             - --{{ . }}cert-file=/etc/etchd/tls.crt
