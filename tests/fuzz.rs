@@ -16,6 +16,7 @@
 //! tests/fuzz/corpus/TARGET/, with whose files each run begins.
 
 mod fuzz {
+    mod certificates;
     mod memory;
     mod mutate;
     mod pack;

@@ -351,7 +351,7 @@ fn unsafe_stays_where_it_is_listed() {
         "src/edge/platform/reactor/ring/",
         "src/edge/platform/os/system.rs",
         "src/edge/platform/os/systemd.rs",
-        "src/edge/platform/tls/x509.rs",
+        "src/edge/platform/tls/x509/signature.rs",
     ];
     let mut complaints = Vec::new();
     for path in files("src", "rs") {

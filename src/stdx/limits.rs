@@ -627,6 +627,17 @@ pub mod tls {
     /// Threads for handshakes with other members. A handshake that has to ask a name server gets a thread of
     /// its own.
     pub const MEMBER_THREADS: usize = 2;
+    /// Issuers that the search for a certificate's path may try, as in Go. Each costs at most one signature
+    /// check. A chain that needs more is rejected.
+    pub const ISSUERS_TRIED_MAX: usize = 100;
+    /// Bits of an RSA key in a presented certificate, as in Go. A longer key is slow to verify, so its chain is
+    /// rejected.
+    pub const RSA_BITS_MAX: usize = 8_192;
+    /// Seconds for which a complete CA file has to lack a CA that was added since startup, before that CA is
+    /// dropped. A file that is written in several steps can look complete in between.
+    pub const CA_REMOVAL_SECONDS: u64 = 30;
+    /// Seconds between checks of a CA file to which a CA was added. A removal can take this much longer.
+    pub const CA_POLL_SECONDS: u64 = 5;
     /// Bytes of capacity that a shard keeps in its buffer for decrypted input. Capacity beyond that is freed.
     pub const KEPT_BYTES: usize = 256 << 10;
 }

@@ -98,7 +98,7 @@ fn fuzz(name: &str) {
     for (nth, input) in inputs.iter().enumerate() {
         check(&format!("seed {nth}"), input);
     }
-    let runs = if name == "tls" { TLS_RUNS } else { RUNS };
+    let runs = if matches!(name, "tls" | "certificates") { TLS_RUNS } else { RUNS };
     let (runs, seed) = (number("ETCHD_FUZZ_RUNS", runs), number("ETCHD_FUZZ_SEED", 1));
     for run in 0..runs {
         let mut prng = Prng::new(seed ^ run.wrapping_mul(0x9e37_79b9_7f4a_7c15));
@@ -138,4 +138,4 @@ macro_rules! targets {
     };
 }
 
-targets! { frames http1 hpack grpc requests log_payload canonical log records etcd_files peers services names json backups configuration tls }
+targets! { frames http1 hpack grpc requests log_payload canonical log records etcd_files peers services names json backups configuration tls certificates }

@@ -41,6 +41,7 @@ pub(crate) fn of(target: &str) -> Vec<Vec<u8>> {
         "json" => bodies_in_json(),
         "backups" => vec![backup()],
         "configuration" => configurations(),
+        "certificates" => super::certificates::seeds(),
         "tls" => super::tls::seeds(),
         other => panic!("{other} has no seeds"),
     }

@@ -55,7 +55,7 @@ pub(crate) struct Target {
     pub bytes_max_per_byte: usize,
 }
 
-pub(crate) const ALL: [Target; 17] = [
+pub(crate) const ALL: [Target; 18] = [
     // The decompressed message, which exists twice for a moment, and the answers of the session.
     Target { name: "frames", run: frames, bytes_max: 16 << 20, bytes_max_per_byte: 64 },
     Target { name: "http1", run: http1, bytes_max: 1 << 20, bytes_max_per_byte: 16 },
@@ -84,6 +84,13 @@ pub(crate) const ALL: [Target; 17] = [
     Target { name: "configuration", run: configuration, bytes_max: 64 << 20, bytes_max_per_byte: 512 },
     // The script has a bounded number of steps. A flood is twice this size, so it must not be buffered.
     Target { name: "tls", run: super::tls::run, bytes_max: 2 << 20, bytes_max_per_byte: 0 },
+    // A name constraint of four bytes takes two strings.
+    Target {
+        name: "certificates",
+        run: super::certificates::run,
+        bytes_max: 64 << 10,
+        bytes_max_per_byte: 128,
+    },
 ];
 
 /// The connection of a client. The bytes arrive in parts, and the application answers requests, ends streams

@@ -36,10 +36,12 @@
 //! |---|---|
 //! | Choosing io_uring or epoll | `reactor/pick.rs` |
 //! | Listeners, Unix sockets, and handling too many connections | `net/mod.rs`, `net/accept.rs` |
-//! | Client certificate verification and revocation | `tls/server.rs`; `tls/verifier.rs` checks chains and names |
+//! | Client certificate verification and revocation | `tls/server.rs`; `tls/verifier.rs` checks allowed names |
+//! | Parsing certificates and CRLs, and building chains | `tls/x509/` |
+//! | Server certificate verification | `tls/outbound.rs` |
+//! | Adding and removing trusted CAs | `tls/trust.rs` |
 //! | Peer certificate and source address verification | `tls/members.rs`, `tls/address.rs` |
 //! | The certificate that the server presents | `tls/identity.rs` |
-//! | Parsing a certificate's common name | `tls/certificate.rs` |
 //! | Reloading renewed certificates | `tls/files.rs` |
 //! | Certificate expiry warnings | `tls/ends.rs` |
 //! | Making WAL writes durable (fsync) | `disk/flush.rs` |

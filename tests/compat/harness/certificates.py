@@ -56,7 +56,7 @@ def join(path, *parts):
 class Authority:
     """An authority that signs certificates. All its files are in a folder of its own."""
 
-    def __init__(self, folder, name, extensions=AUTHORITY, by=None):
+    def __init__(self, folder, name, extensions=AUTHORITY, by=None, days=(-1, 30)):
         # openssl keeps an index in the folder, so only one thread may use it at a time.
         self.lock, self.lists = threading.RLock(), 0
         self.folder = os.path.join(folder, name)
@@ -66,9 +66,9 @@ class Authority:
         self.write("serial", "0a01")
         self.write("crlnumber", "01")
         if by:
-            self.certificate, self.key = by.issue(name, extensions)
+            self.certificate, self.key = by.issue(name, extensions, days=days)
         else:
-            self.certificate, self.key = self.issue(name, extensions, self_signed=True)
+            self.certificate, self.key = self.issue(name, extensions, days=days, self_signed=True)
 
     def path(self, name):
         return os.path.join(self.folder, name)

@@ -2,6 +2,9 @@
 
 #![no_main]
 
+#[allow(dead_code, reason = "the seeds are the test's")]
+#[path = "../certificates.rs"]
+mod certificates;
 #[allow(dead_code, reason = "the mutations of frames are the test's")]
 #[path = "../mutate.rs"]
 mod mutate;

@@ -1,20 +1,15 @@
-//! Which certificates of a storage are trusted.
-//!
-//! The rules are those of rustls, with one addition. `openssl req -x509` marks a self-signed certificate as
-//! an authority, and rustls refuses that from a server. Here it is accepted if that very certificate is
-//! listed as trusted.
+//! The CAs that are trusted for backup storage. The server's verifier checks the chains.
 
 use std::sync::Arc;
 
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use rustls::client::{verify_server_cert_signed_by_trust_anchor, verify_server_name};
-use rustls::crypto::{WebPkiSupportedAlgorithms, aws_lc_rs, verify_tls12_signature, verify_tls13_signature};
+use rustls::crypto::aws_lc_rs;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
-use rustls::server::ParsedCertificate;
-use rustls::{CertificateError, ClientConfig, DigitallySignedStruct, Error, RootCertStore, SignatureScheme};
+use rustls::{CertificateError, ClientConfig, DigitallySignedStruct, Error, SignatureScheme};
 
 use super::settings::variable;
+use etchd_platform::tls::ServerVerifier;
 
 /// Trusts the files in `AWS_CA_BUNDLE` and `SSL_CERT_FILE`, the text in `AWS_PROXY_CA_CERTIFICATE`, and maybe
 /// the system's authorities. A file that can't be read is named when a certificate is refused, because it may
@@ -33,10 +28,8 @@ pub(super) fn config(with_system: bool) -> ClientConfig {
     }
     let of_proxy = variable("AWS_PROXY_CA_CERTIFICATE").unwrap_or_default();
     listed.extend(CertificateDer::pem_slice_iter(of_proxy.as_bytes()).flatten());
-    let (mut roots, provider) = (RootCertStore::empty(), aws_lc_rs::default_provider());
-    roots.add_parsable_certificates(listed.iter().cloned());
-    let verifier = Verifier { listed, roots, advice, algorithms: provider.signature_verification_algorithms };
-    ClientConfig::builder_with_provider(Arc::new(provider))
+    let verifier = Verifier { inner: ServerVerifier::new(&listed), advice };
+    ClientConfig::builder_with_provider(Arc::new(aws_lc_rs::default_provider()))
         .with_safe_default_protocol_versions()
         .expect("the default provider has them")
         .dangerous()
@@ -44,12 +37,11 @@ pub(super) fn config(with_system: bool) -> ClientConfig {
         .with_no_client_auth()
 }
 
+/// Adds advice to the error about an unknown CA.
 #[derive(Debug)]
 struct Verifier {
-    listed: Vec<CertificateDer<'static>>,
-    roots: RootCertStore,
+    inner: ServerVerifier,
     advice: String,
-    algorithms: WebPkiSupportedAlgorithms,
 }
 
 impl ServerCertVerifier for Verifier {
@@ -58,35 +50,17 @@ impl ServerCertVerifier for Verifier {
         shown: &CertificateDer<'_>,
         intermediates: &[CertificateDer<'_>],
         name: &ServerName<'_>,
-        _ocsp_response: &[u8],
+        ocsp_response: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        let parsed = ParsedCertificate::try_from(shown)?;
-        let signed = verify_server_cert_signed_by_trust_anchor(
-            &parsed,
-            &self.roots,
-            intermediates,
-            now,
-            self.algorithms.all,
-        );
-        let is_trusted = match signed {
-            Ok(()) => true,
-            // The dates have been checked before this error is found.
-            Err(Error::InvalidCertificate(CertificateError::Other(why)))
-                if matches!(why.0.downcast_ref(), Some(webpki::Error::CaUsedAsEndEntity)) =>
-            {
-                self.listed.contains(shown)
-            }
-            Err(Error::InvalidCertificate(CertificateError::UnknownIssuer)) => false,
-            Err(error) => return Err(error),
-        };
-        if !is_trusted {
-            return Err(Error::General(format!(
-                "the backup storage's certificate is not trusted; {}",
-                self.advice
-            )));
-        }
-        verify_server_name(&parsed, name).map(|()| ServerCertVerified::assertion())
+        self.inner.verify_server_cert(shown, intermediates, name, ocsp_response, now).map_err(|error| {
+            let reason = match error {
+                Error::InvalidCertificate(CertificateError::UnknownIssuer) => format!("; {}", self.advice),
+                Error::InvalidCertificate(CertificateError::Other(reason)) => format!(": {reason}"),
+                other => return other,
+            };
+            Error::General(format!("the backup storage's certificate is not trusted{reason}"))
+        })
     }
 
     fn verify_tls12_signature(
@@ -95,7 +69,7 @@ impl ServerCertVerifier for Verifier {
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        verify_tls12_signature(message, certificate, signature, &self.algorithms)
+        self.inner.verify_tls12_signature(message, certificate, signature)
     }
 
     fn verify_tls13_signature(
@@ -104,10 +78,10 @@ impl ServerCertVerifier for Verifier {
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        verify_tls13_signature(message, certificate, signature, &self.algorithms)
+        self.inner.verify_tls13_signature(message, certificate, signature)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.algorithms.supported_schemes()
+        self.inner.supported_verify_schemes()
     }
 }

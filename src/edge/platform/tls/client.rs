@@ -1,19 +1,20 @@
 //! Encrypted connections to other servers, for code that waits for their answers.
 
-use std::collections::BTreeSet;
 use std::ffi::OsString;
 use std::io::{self, Read, Write};
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, OnceLock};
 use std::{env, fs};
 
-use rustls::crypto::CryptoProvider;
-use rustls::pki_types::ServerName;
-use rustls::{AlertDescription, CertificateError, ClientConfig, ClientConnection, Error, StreamOwned};
+use rustls::client::ResolvesClientCert;
+use rustls::{
+    AlertDescription, CertificateError, ClientConfig, ClientConnection, ConfigBuilder, Error, StreamOwned,
+    WantsVerifier,
+};
 
 use super::identity::Identity;
-use super::members::verify_with;
-use super::verifier::authorities;
+use super::outbound::{Connector, ServerVerifier};
+use super::trust::{Bundle, Trusting, authorities};
 use super::{error_text, suites};
 use crate::net::is_over;
 
@@ -35,16 +36,12 @@ pub struct ClientSettings {
 /// Opens encrypted connections to other servers.
 pub struct Client {
     settings: ClientSettings,
-    provider: Arc<CryptoProvider>,
+    builder: ConfigBuilder<ClientConfig, WantsVerifier>,
     identity: Option<Arc<Identity>>,
-    trust: Mutex<Trust>,
-}
-
-struct Trust {
-    /// Each is one block of PEM.
-    authorities: BTreeSet<String>,
-    /// What was made of them for the last connection.
-    config: Option<Arc<ClientConfig>>,
+    /// The CA file as it was at the start, since a pipe cannot be read again.
+    first: Vec<u8>,
+    /// Set up by the first connection, because most programs never use TLS.
+    trust: OnceLock<Trusting<Connector>>,
 }
 
 /// A connection that encrypts and decrypts its data. The first read or write does the handshake.
@@ -77,45 +74,42 @@ impl Client {
         } else {
             Some(Arc::new(Identity::new(certificate.clone(), key.clone(), Arc::clone(&provider))?))
         };
-        let trust = Mutex::new(Trust { authorities: certificates(&plain_text(first)), config: None });
-        Ok(Client { settings: settings.clone(), provider, identity, trust })
-    }
-
-    /// The configuration with all authorities that the files have had so far. None is ever dropped, because a
-    /// file that is half written looks like one from which an authority was removed.
-    fn config(&self) -> Result<Arc<ClientConfig>, String> {
-        let files = self.settings.authorities.clone().map_or_else(files_of_variables, |file| vec![file]);
-        let mut trust = self.trust.lock().unwrap_or_else(PoisonError::into_inner);
-        let known = trust.authorities.len();
-        for contents in files.iter().filter_map(|file| read_again(file)) {
-            trust.authorities.extend(certificates(&contents));
-        }
-        if trust.authorities.len() == known
-            && let Some(config) = &trust.config
-        {
-            return Ok(Arc::clone(config));
-        }
-        let pem: String = trust.authorities.iter().map(String::as_str).collect();
-        let trusted = (!self.settings.trusts_all).then_some(pem.as_bytes());
-        let builder = ClientConfig::builder_with_provider(Arc::clone(&self.provider))
+        let builder = ClientConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()
             .map_err(|error| format!("tls: {error}"))?;
-        let builder = verify_with(builder, Arc::clone(&self.provider), trusted, None);
-        let mut config = match self.identity.clone() {
-            None => builder.with_no_client_auth(),
-            Some(identity) => builder.with_client_cert_resolver(identity),
+        Ok(Client { settings: settings.clone(), builder, identity, first, trust: OnceLock::new() })
+    }
+
+    fn set_up_trust(&self) -> Trusting<Connector> {
+        let builder = self.builder.clone();
+        let identity = self.identity.clone().map(|identity| identity as Arc<dyn ResolvesClientCert>);
+        let make = move |roots| {
+            Connector::new(builder.clone(), ServerVerifier::with(roots, None), identity.clone(), &[b"h2"])
         };
-        config.alpn_protocols = vec![b"h2".to_vec()];
-        Ok(Arc::clone(trust.config.insert(Arc::new(config))))
+        if self.settings.trusts_all {
+            return Trusting::fixed(make(None));
+        }
+        let named = self.settings.authorities.clone();
+        let read = move || {
+            let files = named.clone().map_or_else(files_of_variables, |file| vec![file]);
+            let mut all = Bundle::default();
+            for bundle in files.iter().filter_map(|file| read_again(file)).map(|pem| Bundle::parse(&pem)) {
+                all.is_partial |= bundle.is_partial;
+                all.certificates.extend(bundle.certificates);
+            }
+            all
+        };
+        let initial =
+            [Bundle::parse(&plain_text(self.first.clone())).certificates, read().certificates].concat();
+        Trusting::new(initial, move || Arc::new(read()), Vec::new(), move |roots| make(Some(roots)))
     }
 
     /// Starts TLS with a host on an existing connection.
     ///
     /// # Errors
-    /// The name of the host can't be in a certificate.
+    /// The system has no random numbers.
     pub fn open<S: Read + Write>(&self, host: &str, stream: S) -> Result<ClientStream<S>, String> {
-        let name = ServerName::try_from(host.to_owned()).map_err(|error| format!("{host}: {error}"))?;
-        let session = ClientConnection::new(self.config()?, name).map_err(|error| error.to_string())?;
+        let session = self.trust.get_or_init(|| self.set_up_trust()).get().connect(host)?;
         Ok(StreamOwned::new(session, stream))
     }
 }
@@ -148,16 +142,6 @@ pub fn plain_text(contents: Vec<u8>) -> Vec<u8> {
     };
     let Some(text) = text else { return contents };
     text.replace('\u{feff}', "").lines().flat_map(|line| [line.trim(), "\n"]).collect::<String>().into()
-}
-
-/// The whole certificates in a file of PEM.
-fn certificates(contents: &[u8]) -> BTreeSet<String> {
-    const BEGIN: &str = "-----BEGIN CERTIFICATE-----";
-    const END: &str = "-----END CERTIFICATE-----";
-    // A certificate begins a line. Otherwise it may have been turned into a comment.
-    let text = format!("\n{}", String::from_utf8_lossy(contents).replace('\r', "\n"));
-    let whole = |block: &str| Some(format!("{BEGIN}{}{END}\n", block.split_once(END)?.0));
-    text.split(&format!("\n{BEGIN}")).skip(1).filter_map(whole).collect()
 }
 
 /// The way in which a client's settings for TLS do not fit a server.

@@ -1,9 +1,12 @@
 //! The texts of handshake errors. They are those of Go's TLS library, which operators and etcd's tests know.
 //! Advice stands beside them, so that they stay as they are.
 
-use rustls::{AlertDescription, CertificateError, Error, InvalidMessage, PeerIncompatible};
+use rustls::pki_types::ServerName;
+use rustls::{AlertDescription, CertificateError, Error, InvalidMessage, PeerIncompatible, PeerMisbehaved};
 
 use super::identity::Identity;
+use super::outbound::PLACEHOLDER;
+use super::x509::ChainError;
 
 /// Why a connection can't be used.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -65,32 +68,34 @@ pub(super) fn of(error: &Error) -> String {
             }
             other => format!("tls: {other:?}"),
         },
+        Error::PeerMisbehaved(PeerMisbehaved::ServerNameMustContainOneHostName) => {
+            "tls: the client sent a server name (SNI) that is not a valid DNS name: connect to an IP address, or to a \
+             name without a port whose last label is not a number"
+                .to_owned()
+        }
         Error::NoApplicationProtocol => "tls: client requested unsupported application protocols".to_owned(),
         other => format!("tls: {other}"),
     }
 }
 
 fn of_certificate(error: &CertificateError) -> String {
-    let reason = match error {
-        CertificateError::Expired | CertificateError::ExpiredContext { .. } => {
-            "certificate has expired or is not yet valid: it has expired"
-        }
-        CertificateError::NotValidYet | CertificateError::NotValidYetContext { .. } => {
-            "certificate has expired or is not yet valid: it is not yet valid"
-        }
-        CertificateError::UnknownIssuer => "certificate signed by unknown authority",
-        CertificateError::InvalidPurpose | CertificateError::InvalidPurposeContext { .. } => {
-            "certificate specifies an incompatible key usage"
-        }
-        CertificateError::BadSignature => {
-            "signature is invalid or too weak: use RSA keys of at least 2048 bits, ECDSA keys or Ed25519 keys, and \
-             sign certificates with SHA-256 or stronger"
+    let reason: &dyn std::fmt::Display = match error {
+        CertificateError::Expired => &ChainError::Expired,
+        CertificateError::NotValidYet => &ChainError::NotYetValid,
+        CertificateError::UnknownIssuer => &ChainError::UnknownIssuer,
+        CertificateError::InvalidPurpose => &ChainError::IncompatibleUsage,
+        CertificateError::BadSignature => &ChainError::UnsupportedSignature,
+        CertificateError::Other(other) => other,
+        CertificateError::NotValidForNameContext { expected, presented }
+            if *expected == ServerName::from(PLACEHOLDER) =>
+        {
+            &format!("x509: certificate is valid for {}, not for the host in the URL", quoted(presented))
         }
         // This error only comes from names that the operator has required.
         CertificateError::NotValidForName => return "client certificate authentication failed".to_owned(),
-        other => return format!("tls: failed to verify certificate: {other}"),
+        other => other,
     };
-    format!("tls: failed to verify certificate: x509: {reason}")
+    format!("tls: failed to verify certificate: {reason}")
 }
 
 /// Formats a list of texts as Go does.

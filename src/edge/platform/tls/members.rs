@@ -4,29 +4,22 @@
 //! handshakes. It never reads their files, which may be on a stalled volume.
 
 use std::io::{BufRead, IoSlice, Write};
+use std::sync::Arc;
 use std::sync::mpsc::{SyncSender, sync_channel};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::thread::Builder;
 
-use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use rustls::client::{ResolvesClientCert, WantsClientCert};
-use rustls::crypto::{CryptoProvider, verify_tls12_signature, verify_tls13_signature};
-use rustls::pki_types::pem::PemObject;
-use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
-use rustls::{
-    CertificateError, ClientConfig, ClientConnection, ConfigBuilder, DigitallySignedStruct, Error,
-    SignatureScheme, WantsVerifier,
-};
+use rustls::client::ResolvesClientCert;
+use rustls::{ClientConfig, ClientConnection};
 
 use super::error_text::Failure;
 use super::identity::{Cached, Identity};
+use super::outbound::{Connector, ServerVerifier};
 use super::outbox::Outbox;
 use super::server::{Server, versions};
 use super::settings::{Callers, Settings};
+use super::suites;
 use super::trust::Trusting;
-use super::verifier::{Allowed, Chains};
-use super::x509::{Purpose, Trusted};
-use super::{certificate, error_text, suites};
+use super::verifier::Allowed;
 use etchd_consensus::cluster::urls;
 
 /// The certificate that a member shows to the others, and the rules for accepting theirs.
@@ -37,22 +30,19 @@ pub struct Members {
     reloader: Option<SyncSender<()>>,
     /// The name that the certificates of all members have to contain; `None` if each has to contain its own
     /// host.
-    name: Option<ServerName<'static>>,
+    name: Option<String>,
 }
 
 /// The certificate and the CAs for outgoing connections.
 struct Outgoing {
     identity: Arc<Identity>,
-    client: Trusting<ClientConfig>,
-    /// The result of the last reload. This lock is never held during file I/O.
-    cached: Mutex<Arc<ClientConfig>>,
+    client: Trusting<Connector>,
 }
 
 impl Outgoing {
     fn reload(&self) {
         self.identity.newest();
-        let config = self.client.get();
-        *self.cached.lock().unwrap_or_else(PoisonError::into_inner) = config;
+        self.client.get();
     }
 }
 
@@ -65,26 +55,24 @@ impl Members {
     pub fn new(settings: &Settings, is_generated: bool) -> Result<Members, String> {
         let server = Server::of(settings, Callers::Members)?;
         let provider = suites::provider(&settings.suites)?;
-        let [certificate, key] = if settings.outgoing[0].as_os_str().is_empty() {
-            [settings.certificate.clone(), settings.key.clone()]
-        } else {
-            settings.outgoing.clone()
-        };
-        let identity = Arc::new(Identity::new(certificate, key, Arc::clone(&provider))?);
-        let builder = ClientConfig::builder_with_provider(Arc::clone(&provider))
+        let [_, identity] = server.identities();
+        let builder = ClientConfig::builder_with_provider(provider)
             .with_protocol_versions(&versions(settings))
             .map_err(|error| format!("tls: {error}"))?;
         let allowed = Allowed::new(settings, Callers::Members);
         let shown = Arc::new(Cached(Arc::clone(&identity))) as Arc<dyn ResolvesClientCert>;
-        let make = move |trusted: Option<&[u8]>| {
-            verify_with(builder.clone(), Arc::clone(&provider), trusted, Some(allowed.clone()))
-                .with_client_cert_resolver(Arc::clone(&shown))
+        let make = move |roots| {
+            let verifier = ServerVerifier::with(roots, Some(allowed.clone()));
+            Connector::new(builder.clone(), verifier, Some(Arc::clone(&shown)), &[])
         };
         let client = match is_generated {
-            true => Trusting::nobody(make(None)),
-            false => Trusting::new(settings.authorities.as_deref(), move |pem| Ok(make(Some(pem))))?,
+            true => Trusting::fixed(make(None)),
+            false => {
+                Trusting::of_settings(settings, server.identities().into(), move |roots| make(Some(roots)))?
+            }
         };
-        let outgoing = Arc::new(Outgoing { identity, cached: Mutex::new(client.get()), client });
+        let outgoing = Arc::new(Outgoing { identity, client });
+        outgoing.reload();
         Ok(Members { server: Arc::new(server), outgoing, reloader: None, name: None })
     }
 
@@ -95,7 +83,7 @@ impl Members {
 
     /// From now on the certificates of other members have to be for this domain, and not for their hosts.
     pub fn expect_name(&mut self, domain: &str) {
-        self.name = ServerName::try_from(domain.trim_end_matches('.').to_owned()).ok();
+        self.name = Some(domain.trim_end_matches('.').to_owned());
     }
 
     /// Reloads changed certificate and CA files on another thread. A handshake that overtakes the reload uses
@@ -117,7 +105,7 @@ impl Members {
     /// Reloads changed files, which may block, and begins an encrypted connection to the host of a URL.
     ///
     /// # Errors
-    /// The URL has no host that could be in a certificate.
+    /// The system has no random numbers.
     pub fn connect(&self, url: &str) -> Result<Tunnel, String> {
         self.outgoing.reload();
         self.connect_cached(url)
@@ -125,17 +113,9 @@ impl Members {
 
     /// Like [`Members::connect`], but without file I/O, for event loops.
     pub fn connect_cached(&self, url: &str) -> Result<Tunnel, String> {
-        let name = match &self.name {
-            Some(name) => name.clone(),
-            None => {
-                let authority = urls::authority(url);
-                let host = authority.rsplit_once(':').map_or(authority, |(host, _)| host);
-                ServerName::try_from(host.trim_matches(['[', ']']).to_owned())
-                    .map_err(|error| error.to_string())?
-            }
-        };
-        let config = Arc::clone(&self.outgoing.cached.lock().unwrap_or_else(PoisonError::into_inner));
-        let mut session = ClientConnection::new(config, name).map_err(|error| error_text::of(&error))?;
+        let authority = urls::authority(url);
+        let host = authority.rsplit_once(':').map_or(authority, |(host, _)| host).trim_matches(['[', ']']);
+        let mut session = self.outgoing.client.cached().connect(self.name.as_deref().unwrap_or(host))?;
         // The callers limit what they write.
         session.set_buffer_limit(None);
         Ok(Tunnel {
@@ -245,86 +225,5 @@ impl Tunnel {
     /// sent.
     pub fn sent(&mut self) -> (Option<Vec<u8>>, bool) {
         self.outbox.sent()
-    }
-}
-
-/// Makes a client trust servers that these authorities (PEM) have signed and that have one of the allowed
-/// names. `None` makes it trust all servers.
-pub(super) fn verify_with(
-    builder: ConfigBuilder<ClientConfig, WantsVerifier>,
-    provider: Arc<CryptoProvider>,
-    authorities: Option<&[u8]>,
-    allowed: Option<Allowed>,
-) -> ConfigBuilder<ClientConfig, WantsClientCert> {
-    let demands = authorities.map(|pem| {
-        // The authorities of a system may have some that can't be read.
-        let readable = CertificateDer::pem_slice_iter(pem).filter_map(|authority| {
-            let authority = authority.ok()?;
-            let subject = certificate::subject(&authority).ok()?;
-            Trusted::new(std::iter::once(&authority[..])).ok()?;
-            Some((authority, subject))
-        });
-        let (authorities, subjects): (Vec<_>, Vec<_>) = readable.unzip();
-        (Chains::new(&authorities, &subjects).expect("each could be read"), allowed)
-    });
-    builder.dangerous().with_custom_certificate_verifier(Arc::new(MemberVerifier { provider, demands }))
-}
-
-/// Verifies the certificates of servers by the same rules as those of clients. The signature of the handshake
-/// is always checked, so that only the owner of the key can show a certificate.
-#[derive(Debug)]
-struct MemberVerifier {
-    provider: Arc<CryptoProvider>,
-    /// The authorities that are trusted, and the names of which one has to be in the certificate besides the
-    /// host. `None` accepts every certificate, as etcd's members do with generated ones.
-    demands: Option<(Chains, Option<Allowed>)>,
-}
-
-impl ServerCertVerifier for MemberVerifier {
-    fn verify_server_cert(
-        &self,
-        end_entity: &CertificateDer<'_>,
-        intermediates: &[CertificateDer<'_>],
-        name: &ServerName<'_>,
-        _ocsp_response: &[u8],
-        now: UnixTime,
-    ) -> Result<ServerCertVerified, Error> {
-        if let Some((chains, allowed)) = &self.demands {
-            chains.verify(end_entity, intermediates, now, Purpose::Server)?;
-            if !certificate::names_host(end_entity, &name.to_str()) {
-                let (addresses, names) = certificate::hosts(end_entity);
-                let presented = addresses.iter().map(ToString::to_string).chain(names).collect();
-                let expected = name.to_owned();
-                return Err(CertificateError::NotValidForNameContext { expected, presented }.into());
-            }
-            if let Some(allowed) = allowed {
-                allowed.check(end_entity)?;
-            }
-        }
-        Ok(ServerCertVerified::assertion())
-    }
-
-    fn verify_tls12_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        let algorithms = &self.provider.signature_verification_algorithms;
-        verify_tls12_signature(message, certificate, signature, algorithms)
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        let algorithms = &self.provider.signature_verification_algorithms;
-        verify_tls13_signature(message, certificate, signature, algorithms)
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.provider.signature_verification_algorithms.supported_schemes()
     }
 }

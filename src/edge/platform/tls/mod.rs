@@ -9,7 +9,7 @@
 //! Always true: signatures of clients' handshakes are made and checked on separate threads, never on one that
 //! serves. Every client that is let in was checked against the present files, also on a resumed session. No
 //! log contains secrets.
-//! Not here: sockets, the protocol (rustls), the verification of chains (AWS-LC), and permissions.
+//! Not here: sockets, the protocol (rustls), cryptography (AWS-LC), and permissions.
 
 mod address;
 mod certificate;
@@ -21,7 +21,9 @@ mod generated;
 mod handshake;
 mod identity;
 mod members;
+mod outbound;
 mod outbox;
+mod preflight;
 mod records;
 mod server;
 mod settings;
@@ -41,8 +43,13 @@ pub use ends::{CertificateEnds, Used, warnings};
 pub use error_text::{Failure, quoted};
 pub use generated::generate;
 pub use members::{Members, Received, Tunnel};
+pub use outbound::ServerVerifier;
+pub use preflight::{check_crl, has_invalid_server_name, rejected_by_peers, unusable_cas};
 pub use server::Server;
 pub use settings::{Settings, Version};
 pub use shard::{Clients, Event, Security};
 pub use suites::{check as check_suites, missing as missing_suites};
 pub use threads::{HandshakeThreads, Secure};
+pub use trust::StartupCas;
+#[cfg(feature = "internals")]
+pub use x509::revoked_serials;

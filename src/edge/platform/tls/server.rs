@@ -6,7 +6,7 @@ use std::net::IpAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use rustls::pki_types::{CertificateDer, UnixTime};
+use rustls::pki_types::UnixTime;
 use rustls::server::danger::ClientCertVerifier;
 use rustls::server::{ProducesTickets, ResolvesServerCert, UnbufferedServerConnection, WebPkiClientVerifier};
 use rustls::{CommonState, Error, HandshakeKind, ServerConfig, SupportedProtocolVersion, version};
@@ -24,9 +24,11 @@ use super::{error_text, suites};
 
 /// The TLS configuration of one kind of listener.
 pub struct Server {
-    rules: Trusting<Rules>,
+    pub(super) rules: Trusting<Rules>,
     callers: Callers,
     identity: Arc<Identity>,
+    /// The certificate for outgoing connections, if it is another one.
+    outgoing: Option<Arc<Identity>>,
     /// The serial numbers of revoked certificates.
     revoked: Option<Files<BTreeSet<Vec<u8>>>>,
     names_clients: bool,
@@ -35,7 +37,7 @@ pub struct Server {
 }
 
 /// The part that depends on the trusted authorities.
-struct Rules {
+pub(super) struct Rules {
     config: Arc<ServerConfig>,
     /// Verifies the certificates of clients; `None` if clients show none.
     verifier: Option<Arc<Verifier>>,
@@ -73,9 +75,10 @@ impl Server {
                 client_certificate.display()
             ));
         }
-        if !is_empty(client_certificate) {
-            Identity::new(client_certificate.clone(), client_key.clone(), Arc::clone(&provider))?;
-        }
+        let outgoing = (!is_empty(client_certificate))
+            .then(|| Identity::new(client_certificate.clone(), client_key.clone(), Arc::clone(&provider)))
+            .transpose()?
+            .map(Arc::new);
         let error = |error: Error| format!("tls: {error}");
         let builder = ServerConfig::builder_with_provider(Arc::clone(&provider))
             .with_protocol_versions(&versions(settings))
@@ -105,10 +108,11 @@ impl Server {
             Rules { config: Arc::new(config), verifier }
         };
         let allowed = Allowed::new(settings, callers);
+        let own = std::iter::once(&identity).chain(&outgoing).cloned().collect();
         let rules = match settings.asks_clients() {
-            false => Trusting::nobody(make(None)),
-            true => Trusting::new(settings.authorities.as_deref(), move |pem| {
-                Ok(make(Some(Arc::new(Verifier::new(pem, allowed.clone(), &provider)?))))
+            false => Trusting::fixed(make(None)),
+            true => Trusting::of_settings(settings, own, move |roots| {
+                make(Some(Arc::new(Verifier::new(roots, allowed.clone(), &provider))))
             })?,
         };
         let revoked = settings
@@ -119,11 +123,17 @@ impl Server {
             rules,
             callers,
             identity,
+            outgoing,
             revoked,
             names_clients: settings.names_clients,
             checks_address: settings.checks_address,
             tickets,
         })
+    }
+
+    /// The certificates for incoming and for outgoing connections.
+    pub(super) fn identities(&self) -> [Arc<Identity>; 2] {
+        [&self.identity, self.outgoing.as_ref().unwrap_or(&self.identity)].map(Arc::clone)
     }
 
     /// Describes the error of a handshake for the log.
@@ -176,15 +186,7 @@ impl Server {
         }
         if let Some(revoked) = &self.revoked {
             let revoked = revoked.get().0.map_err(Refusal::Text)?;
-            let serials =
-                chain.iter().map(|certificate: &CertificateDer<'_>| certificate::serial(certificate));
-            for serial in serials {
-                let serial = serial.map_err(Refusal::Text)?;
-                if revoked.contains(&serial) {
-                    let digits: String = serial.iter().map(|byte| format!("{byte:02x}")).collect();
-                    return Err(Refusal::Text(format!("transport: certificate serial {digits} revoked")));
-                }
-            }
+            certificate::check_revocation(chain, &revoked).map_err(Refusal::Text)?;
         }
         if let Some(client) = client
             && self.checks_address

@@ -1,6 +1,8 @@
 //! The TLS settings of one kind of listener, as the operator has given them.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
+
+use super::trust::StartupCas;
 
 /// A supported version of the protocol.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -28,6 +30,8 @@ pub struct Settings {
     /// `--trusted-ca-file`: the authorities for client certificates. If it is set, clients have to show a
     /// certificate.
     pub authorities: Option<PathBuf>,
+    /// The contents of that file at startup.
+    pub startup_cas: StartupCas,
     /// `--client-cert-auth`: clients have to show a certificate, and its common name identifies the user.
     pub names_clients: bool,
     /// `--client-crl-file`: the list of revoked certificates.
@@ -58,6 +62,7 @@ impl Settings {
             certificate,
             key,
             authorities: None,
+            startup_cas: StartupCas::default(),
             names_clients: false,
             revoked: None,
             allowed_names: Vec::new(),
@@ -67,6 +72,14 @@ impl Settings {
             suites: Vec::new(),
             version_min: Version::Tls12,
             version_max: Version::Tls13,
+        }
+    }
+
+    /// The certificate and key that this server presents as a client.
+    pub(super) fn outgoing_files(&self) -> [&Path; 2] {
+        match &self.outgoing {
+            [certificate, _] if certificate.as_os_str().is_empty() => [&self.certificate, &self.key],
+            [certificate, key] => [certificate, key],
         }
     }
 

@@ -20,15 +20,19 @@ use rustls::{
 };
 
 use self::made::{Authority, Form, Made};
-use super::members::verify_with;
+use super::outbound::{Connector, ServerVerifier};
 use super::settings::Callers;
 use super::suites::SUITE_OVERRIDE;
+use super::trust::Bundle;
 use super::verifier::Allowed;
+use super::x509::Roots;
 use super::{Clients, Event, HandshakeThreads, Members, Secure, Security, Server, Settings, Tunnel};
 use crate::disk::Scratch;
 use crate::io::{Wake, Waker};
 use crate::os::clock::Clock;
-use etchd_stdx::limits::tls::{GRACE_MILLISECONDS, HANDSHAKE_SECONDS, HANDSHAKES_AT_ONCE, SILENT_MAX};
+use etchd_stdx::limits::tls::{
+    CA_REMOVAL_SECONDS, GRACE_MILLISECONDS, HANDSHAKE_SECONDS, HANDSHAKES_AT_ONCE, SILENT_MAX,
+};
 use etchd_stdx::slab::{Key, Slab};
 use etchd_stdx::time::Monotonic;
 
@@ -375,18 +379,104 @@ fn authorities_may_share_a_name() {
 }
 
 #[test]
-fn a_new_authority_counts_at_once_and_a_removed_one_stays() {
+fn a_ca_that_was_added_is_dropped_once_a_complete_file_has_lacked_it() {
     let files = Files::new("tls-new-authority");
-    let next = Authority::new("next");
-    let mut shard = Shard::new(&files.settings_with_clients(), Security::Tls);
-    let pem = &next.made.certificate;
-    for (contents, is_next_in) in [(&pem[..pem.len() / 2], false), (&pem[..], true), (&[][..], true)] {
-        files.write("ca.pem", contents);
-        for (authority, is_in) in [(&files.authority, true), (&next, is_next_in)] {
-            let (heard, _, _) = visit(&mut shard, &files.client(Some(&authority.issue("me", Form::Client))));
-            assert_eq!(heard.accepted.is_some(), is_in);
-        }
+    let (next, third) = (Authority::new("next"), Authority::new("third"));
+    let server = Arc::new(Server::new(&files.settings_with_clients()).expect("the files are good"));
+    let mut shard = Shard::of(&server, Security::Tls);
+    let [usual, new] = [&files.authority, &next].map(|ca| files.client(Some(&ca.issue("me", Form::Client))));
+    let (pem, other) = (&next.made.certificate[..], &third.made.certificate[..]);
+    let half = &pem[..pem.len() / 2];
+    // The clock of the test is ahead, so that real time never reaches a deadline.
+    let mut now = Clock.now() + Duration::from_secs(3_600);
+    for (step, (contents, seconds, is_new_in)) in [
+        (half, 0, false),
+        (pem, 0, true),
+        (&[], CA_REMOVAL_SECONDS, true),
+        (&[other, half].concat(), CA_REMOVAL_SECONDS, true),
+        (other, CA_REMOVAL_SECONDS - 1, true),
+        (pem, 1, true),
+        (other, CA_REMOVAL_SECONDS - 1, true),
+        (other, 1, false),
+    ]
+    .into_iter()
+    .enumerate()
+    {
+        // Renamed into place, so that the background poll never sees the file empty.
+        files.write("new.pem", contents);
+        fs::rename(files.path("new.pem"), files.path("ca.pem")).expect("it is there");
+        server.rules.reload(now);
+        now = now + Duration::from_secs(seconds);
+        server.rules.reload(now);
+        let (heard, _, kind) = visit(&mut shard, &new);
+        assert_eq!(heard.accepted.is_some(), is_new_in, "step {step}");
+        assert!(step < 2 || kind == Some(HandshakeKind::Resumed), "step {step}");
+        assert!(visit(&mut shard, &usual).0.accepted.is_some(), "a CA from the start stays: step {step}");
     }
+}
+
+#[test]
+fn a_removed_ca_stays_while_the_own_certificate_needs_it() {
+    let files = Files::new("tls-needed-authority");
+    let (next, settings) = (Authority::new("next"), files.settings_with_clients());
+    drop(Server::new(&settings));
+    files.write("ca.pem", &next.made.certificate);
+    let own = next.issue("server", Form::Server);
+    files.write("server.pem", &own.certificate);
+    files.write("server.key", &own.key);
+    // A restart within the process does not turn the added CA into one from the start.
+    let server = Arc::new(Server::new(&settings).expect("the files are good"));
+    let mut shard = Shard::of(&server, Security::Tls);
+    let (mut now, shown) = (Clock.now(), next.issue("me", Form::Client));
+    let mut is_in_later = |server_ca: &Authority| {
+        for _ in 0..2 {
+            now = now + Duration::from_secs(CA_REMOVAL_SECONDS);
+            server.rules.reload(now);
+        }
+        visit(&mut shard, &client(server_ca, Some(&shown))).0.accepted.is_some()
+    };
+    assert!(is_in_later(&next));
+    files.write("ca.pem", &files.authority.made.certificate);
+    assert!(is_in_later(&next));
+    files.write_server("server");
+    assert!(!is_in_later(&files.authority));
+}
+
+#[test]
+fn every_crl_of_a_file_counts_and_an_incomplete_one_is_an_error() {
+    let ca = Authority::new("ca");
+    let der = [ca.revoke(&[5]), ca.revoke(&[0x80, 0x0b0c])];
+    let pem =
+        der.each_ref().map(|der| pem::encode(&pem::Pem::new("X509 CRL", der.clone()))).concat().into_bytes();
+    let with_ca = [&ca.made.certificate[..], &pem].concat();
+    for file in [&der.concat(), &pem, &with_ca] {
+        assert_eq!(super::certificate::revoked(file), Ok([vec![5], vec![0x80], vec![0x0b, 0x0c]].into()));
+    }
+    for file in
+        [&[], &der[0][..der[0].len() - 1], &pem[..pem.len() - 40], &ca.made.certificate, &ca.made.der()]
+    {
+        assert!(super::certificate::revoked(file).is_err());
+    }
+}
+
+#[test]
+fn a_host_that_rustls_rejects_as_a_name_is_verified_too() {
+    let files = Files::new("tls-unusual-host");
+    let mut shard = Shard::new(&files.settings(), Security::Tls);
+    let members = Members::new(&files.settings_with_clients(), false).expect("they are good");
+    let mut dial = |url: &str| {
+        let (key, mut tunnel) = (shard.accept(), members.connect(url).expect("there is randomness"));
+        shard.clients.receive(key, &mut tunnel.records(false).expect("it begins"));
+        shard.clients.turn(shard.now);
+        shard.bell.recv_timeout(PATIENCE).expect("the threads answer");
+        shard.clients.turn(shard.now);
+        tunnel.receive(&shard.carry_out(key, &mut Heard::default())).map(|received| received.has_opened)
+    };
+    assert_eq!(dial("https://etcd.1:2380"), Ok(true));
+    assert!(
+        dial("https://etcd.2:2380")
+            .is_err_and(|failure| failure.error.contains("not for the host in the URL"))
+    );
 }
 
 #[test]
@@ -469,9 +559,8 @@ fn dialling(trusted: &[u8], settings: &Settings) -> Arc<ClientConfig> {
         .with_safe_default_protocol_versions()
         .expect("versions");
     let allowed = Some(Allowed::new(settings, Callers::Members));
-    let mut config = verify_with(builder, provider, Some(trusted), allowed).with_no_client_auth();
-    config.alpn_protocols = vec![b"h2".to_vec()];
-    Arc::new(config)
+    let verifier = ServerVerifier::with(Some(Roots::new(Bundle::parse(trusted).certificates)), allowed);
+    Connector::new(builder, verifier, None, &[b"h2"]).config
 }
 
 #[test]

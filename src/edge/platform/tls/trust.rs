@@ -1,99 +1,315 @@
-//! The trusted authorities, whose file is read again when it has changed.
+//! The trusted CAs, which follow their file.
 //!
-//! A new authority counts from the next handshake on. One that is removed stays until a restart, because a
-//! file that is half written looks the same.
+//! A CA that was loaded at startup stays until a restart, as in etcd. One that is added later counts from the next
+//! handshake, and is dropped once a complete file has lacked it for [`CA_REMOVAL_SECONDS`].
 
-use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::fs;
+use std::path::Path;
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::thread;
+use std::time::Duration;
 
-use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
+use rustls::pki_types::{CertificateDer, UnixTime};
 
-use super::files::Files;
-use super::verifier::authorities;
+use super::files::{Files, open_error};
+use super::identity::Identity;
+use super::settings::Settings;
+use super::x509::{Fields, MALFORMED, Purpose, Roots};
+use super::{certificate, verifier};
+use crate::os::clock::Clock;
+use etchd_state::credentials::pem::{Mistake, Wanted};
+use etchd_stdx::limits::tls::{CA_POLL_SECONDS, CA_REMOVAL_SECONDS};
+use etchd_stdx::time::Monotonic;
 
-/// Makes a configuration that trusts these authorities (PEM).
-type Make<T> = dyn Fn(&[u8]) -> Result<T, String> + Send + Sync;
+const POLL_INTERVAL: Duration = Duration::from_secs(CA_POLL_SECONDS);
 
-/// A configuration for all authorities that a file has had so far.
-pub(super) struct Trusting<T> {
-    /// `None` for the authorities of the system, which are read once.
-    file: Option<(PathBuf, Files<Vec<u8>>)>,
-    make: Box<Make<T>>,
-    known: Mutex<Known<T>>,
+/// Where systems keep their CA bundle. As in Go, the first existing file counts.
+const SYSTEM_AUTHORITIES: [&str; 6] = [
+    "/etc/ssl/certs/ca-certificates.crt",
+    "/etc/pki/tls/certs/ca-bundle.crt",
+    "/etc/ssl/ca-bundle.pem",
+    "/etc/pki/tls/cacert.pem",
+    "/etc/pki/ca-trust/extracted/pem/tls-ca-bundle.pem",
+    "/etc/ssl/cert.pem",
+];
+
+/// Reads a CA file (PEM), or the system's if none is named.
+///
+/// # Errors
+/// The file can't be read. The text is that of Go.
+pub(super) fn authorities(path: Option<&Path>) -> Result<Vec<u8>, String> {
+    match path {
+        Some(path) => {
+            let contents = fs::read(path).map_err(|error| open_error(path, &error))?;
+            if let Some(cause) = Mistake::find(&contents, Wanted::Certificate) {
+                // etcd starts with such a file, too.
+                tracing::warn!(
+                    file = %path.display(),
+                    %cause,
+                    "cannot read any CA certificate from this file, so certificates that depend on it are rejected"
+                );
+            }
+            Ok(contents)
+        }
+        None => Ok(SYSTEM_AUTHORITIES.iter().find_map(|path| fs::read(path).ok()).unwrap_or_default()),
+    }
 }
 
-struct Known<T> {
-    pem: Vec<u8>,
-    made: Arc<T>,
+/// The certificates in a PEM file.
+#[derive(Default)]
+pub(super) struct Bundle {
+    pub(super) certificates: Vec<CertificateDer<'static>>,
+    /// True if a block is truncated or corrupt, as while the file is being written.
+    pub(super) is_partial: bool,
+    /// True if a BEGIN marker is ignored, as in a comment or after a missing newline.
+    has_stray_marker: bool,
 }
 
-impl<T> Trusting<T> {
-    /// Reads the file, or the authorities of the system if none is named.
+impl Bundle {
+    pub(super) fn parse(pem: &[u8]) -> Bundle {
+        let mut bundle = Bundle::default();
+        for block in CertificateDer::pem_slice_iter(pem) {
+            match block.ok().filter(|der| Fields::parse(der).is_some()) {
+                Some(der) => bundle.certificates.push(der),
+                None => bundle.is_partial = true,
+            }
+        }
+        let markers = String::from_utf8_lossy(pem).matches("-----BEGIN CERTIFICATE-----").count();
+        bundle.has_stray_marker = markers > bundle.certificates.len();
+        bundle
+    }
+}
+
+/// The CAs that this process loaded first. Clones share them, so that a member that restarts within the process
+/// does not mistake a CA that was added later for one of them.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct StartupCas(Arc<OnceLock<Vec<CertificateDer<'static>>>>);
+
+/// The CAs that these settings name, as they were at the first call.
+///
+/// # Errors
+/// The file can't be read, or is corrupt. The text is that of Go.
+pub(super) fn startup_cas(settings: &Settings) -> Result<&[CertificateDer<'static>], String> {
+    let StartupCas(loaded) = &settings.startup_cas;
+    if let Some(certificates) = loaded.get() {
+        return Ok(certificates);
+    }
+    let bundle = Bundle::parse(&authorities(settings.authorities.as_deref())?);
+    if bundle.is_partial && settings.authorities.is_some() {
+        return Err(MALFORMED.to_owned());
+    }
+    Ok(loaded.get_or_init(|| bundle.certificates))
+}
+
+/// Returns the certificates that the files have now. It may block.
+type Read = dyn Fn() -> Arc<Bundle> + Send + Sync;
+
+/// A configuration that depends on the trusted CAs.
+pub(super) struct Trusting<T>(Arc<Shared<T>>);
+
+struct Shared<T> {
+    /// `None` if the CAs never change.
+    reloader: Option<Reloader<T>>,
+    /// This lock is never held during file I/O.
+    current: Mutex<Arc<T>>,
+}
+
+struct Reloader<T> {
+    read: Box<Read>,
+    make: Box<dyn Fn(Roots) -> T + Send + Sync>,
+    initial: Vec<CertificateDer<'static>>,
+    /// The member's own certificates. A CA stays trusted while one of them depends on it.
+    own: Vec<Arc<Identity>>,
+    state: Mutex<State>,
+}
+
+#[derive(Default)]
+struct State {
+    last_read: Arc<Bundle>,
+    added: Vec<Added>,
+    is_polled: bool,
+}
+
+struct Added {
+    der: CertificateDer<'static>,
+    /// When to drop it. `None` unless a complete file lacks it.
+    deadline: Option<Monotonic>,
+    /// True once the log has said that it is kept beyond its deadline.
+    is_kept: bool,
+}
+
+impl<T: Send + Sync + 'static> Trusting<T> {
+    /// Trusts the CA file of these settings, or the system's CAs, which are read only once.
     ///
     /// # Errors
-    /// The file can't be read, or `make` refuses it.
-    pub(super) fn new(
-        path: Option<&Path>,
-        make: impl Fn(&[u8]) -> Result<T, String> + Send + Sync + 'static,
+    /// As for [`startup_cas`].
+    pub(super) fn of_settings(
+        settings: &Settings,
+        own: Vec<Arc<Identity>>,
+        make: impl Fn(Roots) -> T + Send + Sync + 'static,
     ) -> Result<Trusting<T>, String> {
+        let initial = startup_cas(settings)?;
         // A pipe can be read only once.
-        let watched = path.filter(|path| path.is_file()).map(Path::to_owned);
-        let file =
-            watched.map(|path| (path.clone(), Files::new(vec![path], |contents| Ok(contents[0].clone()))));
-        let pem = authorities(path)?;
-        let made = Arc::new(make(&pem)?);
-        Ok(Trusting { file, make: Box::new(make), known: Mutex::new(Known { pem, made }) })
+        let Some(path) = settings.authorities.clone().filter(|path| path.is_file() || !path.exists()) else {
+            return Ok(Trusting::fixed(make(Roots::new(initial))));
+        };
+        let files = Files::new(vec![path.clone()], |contents| Ok(Bundle::parse(&contents[0])));
+        let read = move || {
+            let (bundle, has_changed) = files.get();
+            if has_changed {
+                log_reload(&path, bundle.as_deref());
+            }
+            bundle.unwrap_or_default()
+        };
+        Ok(Trusting::new(initial.to_vec(), read, own, make))
     }
 
-    /// A configuration that needs no authorities.
-    pub(super) fn nobody(made: T) -> Trusting<T> {
-        let known = Mutex::new(Known { pem: Vec::new(), made: Arc::new(made) });
-        Trusting { file: None, make: Box::new(|_| unreachable!("there is no file")), known }
+    pub(super) fn new(
+        initial: Vec<CertificateDer<'static>>,
+        read: impl Fn() -> Arc<Bundle> + Send + Sync + 'static,
+        own: Vec<Arc<Identity>>,
+        make: impl Fn(Roots) -> T + Send + Sync + 'static,
+    ) -> Trusting<T> {
+        let current = Mutex::new(Arc::new(make(Roots::new(&initial))));
+        let reloader =
+            Reloader { read: Box::new(read), make: Box::new(make), initial, own, state: Mutex::default() };
+        Trusting(Arc::new(Shared { reloader: Some(reloader), current }))
     }
 
-    /// The configuration for a handshake that begins now.
+    /// A configuration that never changes.
+    pub(super) fn fixed(made: T) -> Trusting<T> {
+        Trusting(Arc::new(Shared { reloader: None, current: Mutex::new(Arc::new(made)) }))
+    }
+
+    /// The configuration for a handshake that begins now. This may block on the files.
     pub(super) fn get(&self) -> Arc<T> {
-        let mut known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some((path, files)) = &self.file
-            && let (contents, true) = files.get()
-        {
-            let file = path.display();
-            match contents.and_then(|contents| self.add(&mut known, &contents)) {
-                Ok(added) => {
-                    tracing::info!(%file, added, "reloaded the CA certificates; removed CAs stay trusted until a restart")
-                }
-                Err(error) => {
-                    tracing::warn!(%file, %error, "failed to reload the CA certificates; continuing with the previous ones")
-                }
-            }
-        }
-        Arc::clone(&known.made)
+        self.reload(Clock.now());
+        self.cached()
     }
 
-    /// Adds the complete certificates of a file that are new, and returns their number.
-    fn add(&self, known: &mut Known<T>, contents: &[u8]) -> Result<usize, String> {
-        fn certificates(pem: &[u8]) -> impl Iterator<Item = CertificateDer<'static>> {
-            CertificateDer::pem_slice_iter(pem).filter_map(Result::ok)
+    /// The configuration after the last reload.
+    pub(super) fn cached(&self) -> Arc<T> {
+        Arc::clone(&lock(&self.0.current))
+    }
+
+    pub(super) fn reload(&self, now: Monotonic) {
+        let Some(reloader) = &self.0.reloader else { return };
+        let mut state = lock(&reloader.state);
+        let has_grown = reloader.follow_files(&mut state, now);
+        if reloader.drop_removed(&mut state.added, now) || has_grown {
+            let made = Arc::new((reloader.make)(reloader.roots(state.added.iter())));
+            *lock(&self.0.current) = made;
         }
-        let mut all: Vec<_> = certificates(&known.pem).collect();
-        let before = all.len();
-        for certificate in certificates(contents) {
-            if !all.contains(&certificate) {
-                all.push(certificate);
+        if !state.is_polled && !state.added.is_empty() {
+            state.is_polled = self.poll_in_background();
+        }
+    }
+
+    /// Without this, the delay of a removal would only begin with the next handshake, which could be that of a
+    /// certificate from the removed CA. Returns false if the thread has not started.
+    fn poll_in_background(&self) -> bool {
+        let shared = Arc::downgrade(&self.0);
+        let poll = move || {
+            loop {
+                thread::sleep(POLL_INTERVAL);
+                let Some(shared) = shared.upgrade() else { return };
+                Trusting(shared).reload(Clock.now());
+            }
+        };
+        thread::Builder::new().name("etchd-ca".into()).spawn(poll).is_ok()
+    }
+}
+
+impl<T> Reloader<T> {
+    /// Adds the new CAs, and starts or cancels the removal of others. Returns true if it has added one.
+    fn follow_files(&self, state: &mut State, now: Monotonic) -> bool {
+        let bundle = (self.read)();
+        if Arc::ptr_eq(&bundle, &state.last_read) {
+            return false;
+        }
+        let before = state.added.len();
+        for der in &bundle.certificates {
+            if !self.initial.contains(der) && state.added.iter().all(|added| added.der != *der) {
+                let common_name = certificate::common_name(der);
+                match Roots::defect(der) {
+                    None => tracing::info!(common_name, "trusting a new CA certificate"),
+                    Some(error) => tracing::warn!(common_name, error, "a new CA certificate is not usable"),
+                }
+                state.added.push(Added { der: der.clone(), deadline: None, is_kept: false });
             }
         }
-        if all.len() > before {
-            let blocks: Vec<_> = all.iter().map(|der| pem::Pem::new("CERTIFICATE", der.to_vec())).collect();
-            let pem = pem::encode_many(&blocks).into_bytes();
-            *known = Known { made: Arc::new((self.make)(&pem)?), pem };
+        let is_complete = !bundle.is_partial && !bundle.certificates.is_empty();
+        for added in &mut state.added {
+            if is_complete && !bundle.certificates.contains(&added.der) {
+                added.deadline.get_or_insert(now + Duration::from_secs(CA_REMOVAL_SECONDS));
+            } else {
+                (added.deadline, added.is_kept) = (None, false);
+            }
         }
-        let begun = String::from_utf8_lossy(contents).matches("-----BEGIN CERTIFICATE-----").count();
-        if all.len() == before && certificates(contents).count() < begun {
-            return Err(
-                "a certificate is incomplete, or its BEGIN marker is not at the start of a line".to_owned()
-            );
-        }
-        Ok(all.len() - before)
+        state.last_read = bundle;
+        state.added.len() > before
     }
+
+    /// Drops the CAs whose deadline has passed. Returns true if there was one.
+    fn drop_removed(&self, added: &mut Vec<Added>, now: Monotonic) -> bool {
+        let before = added.len();
+        while let Some(index) =
+            added.iter().position(|ca| ca.deadline.is_some_and(|deadline| deadline <= now))
+        {
+            let ca = added.remove(index);
+            let common_name = certificate::common_name(&ca.der);
+            if !self.is_needed(&ca, added) {
+                tracing::info!(
+                    common_name,
+                    "stopped trusting a CA certificate that was removed from its file"
+                );
+                continue;
+            }
+            if !ca.is_kept {
+                tracing::warn!(
+                    common_name,
+                    what_to_do = "replace this member's certificate with one from a CA that is in the file",
+                    "a removed CA certificate stays trusted while this member's own certificate depends on it"
+                );
+            }
+            added.insert(index, Added { deadline: Some(now + POLL_INTERVAL), is_kept: true, ..ca });
+        }
+        added.len() < before
+    }
+
+    /// True if one of the member's certificates is valid only with this CA. The files of a rotation reach the
+    /// members at different times, so its peers may still have such certificates too.
+    fn is_needed(&self, ca: &Added, others: &[Added]) -> bool {
+        let (with, without) = (self.roots(others.iter().chain([ca])), self.roots(others.iter()));
+        self.own.iter().map(|identity| identity.newest()).any(|own| {
+            let is_valid =
+                |roots| verifier::verify_chain(roots, &own.cert, UnixTime::now(), Purpose::Any).is_ok();
+            is_valid(&with) && !is_valid(&without)
+        })
+    }
+
+    fn roots<'a>(&'a self, added: impl Iterator<Item = &'a Added>) -> Roots {
+        Roots::new(self.initial.iter().chain(added.map(|added| &added.der)))
+    }
+}
+
+fn log_reload(path: &Path, bundle: Result<&Bundle, &String>) {
+    let file = path.display();
+    let error = match bundle {
+        Err(error) => error,
+        Ok(bundle) if bundle.is_partial => "a certificate is incomplete",
+        Ok(bundle) if bundle.certificates.is_empty() => "the file contains no certificate",
+        Ok(bundle) if bundle.has_stray_marker => {
+            return tracing::warn!(%file, "ignoring a CA certificate whose BEGIN marker is not at the start of a line");
+        }
+        Ok(_) => {
+            return tracing::info!(%file, "reloaded the CA certificates; those loaded at startup stay trusted until a restart");
+        }
+    };
+    tracing::warn!(%file, %error, "failed to reload the CA certificates; continuing with the previous ones");
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -1,121 +1,36 @@
-//! Verifies the certificates of clients, and chains of certificates in general.
-//!
-//! AWS-LC verifies the chain. webpki, the verifier that comes with rustls, refuses some kinds of certificates
-//! that etcd accepts and that are common: those of X.509 version 1, certificates of authorities that are
-//! shown by clients and members, and certificates that are themselves listed as trusted. It also accepts
-//! signatures of authorities that must not sign.
+//! Verifies the certificates of clients, and has the checks that they share with those of servers.
 
 use std::fmt;
-use std::fs;
-use std::path::Path;
+use std::sync::Arc;
 
 use rustls::client::danger::HandshakeSignatureValid;
-use rustls::crypto::{
-    CryptoProvider, WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature,
-    verify_tls13_signature_with_raw_key,
-};
-use rustls::pki_types::pem::PemObject as _;
+use rustls::crypto::{CryptoProvider, WebPkiSupportedAlgorithms, verify_tls13_signature_with_raw_key};
 use rustls::pki_types::{CertificateDer, SubjectPublicKeyInfoDer, UnixTime};
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::{
-    CertificateError, DigitallySignedStruct, DistinguishedName, Error, PeerMisbehaved, SignatureScheme,
+    CertificateError, DigitallySignedStruct, DistinguishedName, Error, OtherError, PeerMisbehaved,
+    SignatureScheme,
 };
-use webpki::{EndEntityCert, RawPublicKeyEntity};
+use webpki::RawPublicKeyEntity;
 
 use super::certificate;
-use super::files::open_error;
 use super::settings::{Callers, Settings};
-use super::x509::{Purpose, Trusted, VerifyError};
+use super::x509::{Certificate, ChainError, MALFORMED, Purpose, Roots};
 use crate::log::repeats::Repeats;
 use crate::os::clock::Clock;
-use etchd_state::credentials::pem::{Mistake, Wanted};
 
-/// Verifies chains of certificates with a fixed set of authorities.
-///
-/// It holds the sets of trusted authorities that are tried in turn. The first one has all authorities. If
-/// several authorities have the same name, there is one more set for each of them, without the others of this
-/// name. AWS-LC searches a chain by names and tries only the first authority with a name, and while an
-/// authority is being replaced, two have the same name.
-pub(super) struct Chains(Vec<Trusted>);
-
-impl Chains {
-    /// Trusts these authorities, which have these subjects.
-    ///
-    /// # Errors
-    /// One of them can't be read.
-    pub(super) fn new(
-        authorities: &[CertificateDer<'_>],
-        subjects: &[Vec<u8>],
-    ) -> Result<Chains, VerifyError> {
-        let trust = |is_trusted: &dyn Fn(usize) -> bool| {
-            let trusted = authorities.iter().enumerate().filter(|(nth, _)| is_trusted(*nth));
-            Trusted::new(trusted.map(|(_, authority)| &authority[..]))
-        };
-        let mut trusted = vec![trust(&|_| true)?];
-        for (nth, subject) in subjects.iter().enumerate() {
-            if subjects.iter().filter(|other| *other == subject).count() > 1 {
-                trusted.push(trust(&|other| other == nth || subjects[other] != *subject)?);
-            }
-        }
-        Ok(Chains(trusted))
-    }
-
-    /// Verifies a certificate, with others that may lead to a trusted one.
-    ///
-    /// # Errors
-    /// The reason why the certificate is not accepted.
-    pub(super) fn verify(
-        &self,
-        end_entity: &CertificateDer<'_>,
-        intermediates: &[CertificateDer<'_>],
-        now: UnixTime,
-        purpose: Purpose,
-    ) -> Result<(), Error> {
-        let unix_seconds = i64::try_from(now.as_secs()).unwrap_or(i64::MAX);
-        let verify = |trusted: &Trusted| {
-            trusted.verify(end_entity, intermediates.iter().map(|other| &other[..]), unix_seconds, purpose)
-        };
-        let [all, some @ ..] = &self.0[..] else { unreachable!("the first has all") };
-        verify(all)
-            .or_else(|error| some.iter().find_map(|some| verify(some).ok()).ok_or(error))
-            .map_err(|error| Error::InvalidCertificate(error_of(error)))
-    }
-}
-
-impl fmt::Debug for Chains {
-    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        formatter.debug_struct("Chains").finish_non_exhaustive()
-    }
-}
-
-/// Verifies client certificates with a fixed set of authorities.
+/// Verifies client certificates with a fixed set of CAs.
 pub(super) struct Verifier {
-    chains: Chains,
+    roots: Roots,
     subjects: Vec<DistinguishedName>,
     algorithms: WebPkiSupportedAlgorithms,
     allowed: Allowed,
 }
 
 impl Verifier {
-    /// Trusts these authorities (PEM).
-    ///
-    /// # Errors
-    /// One of them can't be read. The text is that of Go.
-    pub(super) fn new(
-        authorities: &[u8],
-        allowed: Allowed,
-        provider: &CryptoProvider,
-    ) -> Result<Verifier, String> {
-        let authorities: Vec<_> =
-            CertificateDer::pem_slice_iter(authorities).collect::<Result<_, _>>().map_err(|_| malformed())?;
-        let subjects = authorities.iter().map(|authority| certificate::subject(authority));
-        let subjects = subjects.collect::<Result<Vec<_>, _>>()?;
-        Ok(Verifier {
-            chains: Chains::new(&authorities, &subjects).map_err(|_| malformed())?,
-            subjects: subjects.into_iter().map(DistinguishedName::from).collect(),
-            algorithms: provider.signature_verification_algorithms,
-            allowed,
-        })
+    pub(super) fn new(roots: Roots, allowed: Allowed, provider: &CryptoProvider) -> Verifier {
+        let subjects = roots.subjects().map(|subject| subject.to_vec().into()).collect();
+        Verifier { roots, subjects, algorithms: provider.signature_verification_algorithms, allowed }
     }
 }
 
@@ -137,11 +52,11 @@ impl Allowed {
     ///
     /// # Errors
     /// The certificate has none of them. Its names are logged then.
-    pub(super) fn check(&self, certificate: &CertificateDer<'_>) -> Result<(), Error> {
-        let is_for = |host: &String| certificate::names_host(certificate, host);
+    pub(super) fn check(&self, certificate: &Certificate<'_>) -> Result<(), Error> {
+        let is_for = |host: &String| certificate.names_host(host);
         let is_allowed = match self.names.is_empty() {
             true => self.hosts.is_empty() || self.hosts.iter().any(is_for),
-            false => self.names.contains(&certificate::common_name(certificate)),
+            false => self.names.iter().any(|name| *name == certificate.common_name),
         };
         if is_allowed {
             return Ok(());
@@ -152,7 +67,7 @@ impl Allowed {
 
     /// The names are logged here, because an error of rustls that carries a text would send the other side
     /// another alert than etcd does.
-    fn log_refusal(&self, certificate: &CertificateDer<'_>) {
+    fn log_refusal(&self, certificate: &Certificate<'_>) {
         static REPEATS: Repeats = Repeats::new();
         let whose = match self.callers {
             Callers::Clients => "client",
@@ -161,10 +76,9 @@ impl Allowed {
         let (kind, allowed) =
             if self.names.is_empty() { ("hostname", &self.hosts) } else { ("cn", &self.names) };
         let setting = format!("--{whose}-cert-allowed-{kind}");
-        let common_name = certificate::common_name(certificate);
+        let common_name = &*certificate.common_name;
         let Some(repeated) = REPEATS.count(format!("{setting} {common_name}"), Clock.now()) else { return };
-        let (addresses, names) = certificate::hosts(certificate);
-        let hosts: Vec<String> = addresses.iter().map(ToString::to_string).chain(names).collect();
+        let hosts = certificate::host_list(certificate);
         tracing::warn!(
             common_name,
             ?hosts,
@@ -180,28 +94,70 @@ impl Allowed {
     }
 }
 
-fn malformed() -> String {
-    certificate::MALFORMED.to_owned()
+pub(super) fn seconds(time: UnixTime) -> i64 {
+    i64::try_from(time.as_secs()).unwrap_or(i64::MAX)
+}
+
+/// Verifies a chain that begins with its leaf.
+pub(super) fn verify_chain(
+    roots: &Roots,
+    chain: &[CertificateDer<'_>],
+    now: UnixTime,
+    purpose: Purpose,
+) -> Result<(), ChainError> {
+    let (leaf, others) = chain.split_first().ok_or(ChainError::Malformed(MALFORMED))?;
+    roots.verify(leaf, others, seconds(now), purpose).map(drop)
+}
+
+impl From<ChainError> for Error {
+    /// The variant decides which alert the other side gets.
+    fn from(error: ChainError) -> Error {
+        Error::InvalidCertificate(match error {
+            ChainError::UnknownIssuer => CertificateError::UnknownIssuer,
+            ChainError::Expired => CertificateError::Expired,
+            ChainError::NotYetValid => CertificateError::NotValidYet,
+            ChainError::IncompatibleUsage => CertificateError::InvalidPurpose,
+            ChainError::UnsupportedSignature => CertificateError::BadSignature,
+            other => CertificateError::Other(OtherError(Arc::new(other))),
+        })
+    }
 }
 
 fn unreadable() -> Error {
     Error::InvalidCertificate(CertificateError::BadEncoding)
 }
 
+/// Handshake signatures are checked with the bare key, because rustls's own functions parse the certificate by
+/// stricter rules than Go's.
 fn public_key<'a>(certificate: &'a CertificateDer<'_>) -> Result<SubjectPublicKeyInfoDer<'a>, Error> {
     certificate::public_key(certificate).map_err(|_| unreadable())
 }
 
-/// The error that the other side gets.
-fn error_of(error: VerifyError) -> CertificateError {
-    match error {
-        VerifyError::Unreadable => CertificateError::BadEncoding,
-        VerifyError::Untrusted => CertificateError::UnknownIssuer,
-        VerifyError::Expired => CertificateError::Expired,
-        VerifyError::NotYetValid => CertificateError::NotValidYet,
-        VerifyError::OtherPurpose => CertificateError::InvalidPurpose,
-        VerifyError::Forgeable => CertificateError::BadSignature,
+pub(super) fn verify_tls12_signature(
+    message: &[u8],
+    certificate: &CertificateDer<'_>,
+    signature: &DigitallySignedStruct,
+    algorithms: &WebPkiSupportedAlgorithms,
+) -> Result<HandshakeSignatureValid, Error> {
+    let key = public_key(certificate)?;
+    let key = RawPublicKeyEntity::try_from(&key).map_err(|_| unreadable())?;
+    let Some((_, algorithms)) = algorithms.mapping.iter().find(|(scheme, _)| *scheme == signature.scheme)
+    else {
+        return Err(PeerMisbehaved::SignedHandshakeWithUnadvertisedSigScheme.into());
+    };
+    if algorithms.iter().any(|with| key.verify_signature(*with, message, signature.signature()).is_ok()) {
+        return Ok(HandshakeSignatureValid::assertion());
     }
+    Err(Error::InvalidCertificate(CertificateError::BadSignature))
+}
+
+pub(super) fn verify_tls13_signature(
+    message: &[u8],
+    certificate: &CertificateDer<'_>,
+    signature: &DigitallySignedStruct,
+    algorithms: &WebPkiSupportedAlgorithms,
+) -> Result<HandshakeSignatureValid, Error> {
+    verify_tls13_signature_with_raw_key(message, &public_key(certificate)?, signature, algorithms)
 }
 
 impl ClientCertVerifier for Verifier {
@@ -215,8 +171,12 @@ impl ClientCertVerifier for Verifier {
         intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
-        self.chains.verify(end_entity, intermediates, now, Purpose::Client)?;
-        self.allowed.check(end_entity)?;
+        self.allowed.check(&self.roots.verify(
+            end_entity,
+            intermediates,
+            seconds(now),
+            Purpose::Client,
+        )?)?;
         Ok(ClientCertVerified::assertion())
     }
 
@@ -226,19 +186,7 @@ impl ClientCertVerifier for Verifier {
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        if EndEntityCert::try_from(certificate).is_ok() {
-            return verify_tls12_signature(message, certificate, signature, &self.algorithms);
-        }
-        let key = public_key(certificate)?;
-        let key = RawPublicKeyEntity::try_from(&key).map_err(|_| unreadable())?;
-        let known = self.algorithms.mapping.iter().find(|(scheme, _)| *scheme == signature.scheme);
-        let Some((_, algorithms)) = known else {
-            return Err(PeerMisbehaved::SignedHandshakeWithUnadvertisedSigScheme.into());
-        };
-        if algorithms.iter().any(|with| key.verify_signature(*with, message, signature.signature()).is_ok()) {
-            return Ok(HandshakeSignatureValid::assertion());
-        }
-        Err(Error::InvalidCertificate(CertificateError::BadSignature))
+        verify_tls12_signature(message, certificate, signature, &self.algorithms)
     }
 
     fn verify_tls13_signature(
@@ -247,11 +195,7 @@ impl ClientCertVerifier for Verifier {
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        if EndEntityCert::try_from(certificate).is_ok() {
-            return verify_tls13_signature(message, certificate, signature, &self.algorithms);
-        }
-        let key = public_key(certificate)?;
-        verify_tls13_signature_with_raw_key(message, &key, signature, &self.algorithms)
+        verify_tls13_signature(message, certificate, signature, &self.algorithms)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
@@ -262,38 +206,5 @@ impl ClientCertVerifier for Verifier {
 impl fmt::Debug for Verifier {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         formatter.debug_struct("Verifier").field("authorities", &self.subjects.len()).finish_non_exhaustive()
-    }
-}
-
-/// The places where systems keep the authorities that are generally trusted. As in Go, the first existing
-/// file counts.
-const SYSTEM_AUTHORITIES: [&str; 6] = [
-    "/etc/ssl/certs/ca-certificates.crt",
-    "/etc/pki/tls/certs/ca-bundle.crt",
-    "/etc/ssl/ca-bundle.pem",
-    "/etc/pki/tls/cacert.pem",
-    "/etc/pki/ca-trust/extracted/pem/tls-ca-bundle.pem",
-    "/etc/ssl/cert.pem",
-];
-
-/// Reads the authorities in a file (PEM), or those of the system if no file is named.
-///
-/// # Errors
-/// The file can't be read. The text is that of Go.
-pub(super) fn authorities(path: Option<&Path>) -> Result<Vec<u8>, String> {
-    match path {
-        Some(path) => {
-            let contents = fs::read(path).map_err(|error| open_error(path, &error))?;
-            if let Some(cause) = Mistake::find(&contents, Wanted::Certificate) {
-                // etcd starts with such a file, too.
-                tracing::warn!(
-                    file = %path.display(),
-                    %cause,
-                    "cannot read any CA certificate from this file, so certificates that depend on it are rejected"
-                );
-            }
-            Ok(contents)
-        }
-        None => Ok(SYSTEM_AUTHORITIES.iter().find_map(|path| fs::read(path).ok()).unwrap_or_default()),
     }
 }

@@ -97,7 +97,7 @@ impl Authority {
 
 fn params(name: &str, form: Form, serial: u32) -> CertificateParams {
     let hosts = match form {
-        Form::Server | Form::ServerAndAuthority => vec!["localhost".to_owned()],
+        Form::Server | Form::ServerAndAuthority => vec!["localhost".to_owned(), "etcd.1".to_owned()],
         Form::Client => vec!["client.example".to_owned(), "*.clients.example".to_owned()],
         _ => Vec::new(),
     };

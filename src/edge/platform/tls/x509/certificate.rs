@@ -1,0 +1,184 @@
+//! Parses a certificate in two steps: its outline, and then the contents that verification depends on.
+
+use std::borrow::Cow;
+
+use super::der::{self, Der, INTEGER, SEQUENCE, SET, constructed, primitive};
+use super::extensions::Extensions;
+use super::names;
+use super::signature::{Algorithm, KeyType};
+
+/// Go's error for data that is not a certificate.
+pub(crate) const MALFORMED: &str = "x509: malformed certificate";
+
+/// id-at-commonName, 2.5.4.3.
+const COMMON_NAME: &[u8] = &[0x55, 0x04, 0x03];
+
+/// The outline of a certificate. A member needs no more to present its own, whatever Go thinks of the contents.
+pub(crate) struct Fields<'a> {
+    pub(super) der: &'a [u8],
+    /// The TBSCertificate, which the signature covers.
+    pub(super) signed: &'a [u8],
+    /// Empty unless it consists of whole bytes, as every valid signature does.
+    pub(super) signature: &'a [u8],
+    /// As encoded: 2 stands for X.509 version 3.
+    pub(super) version: i64,
+    serial: &'a [u8],
+    /// The signature algorithm inside and outside the TBSCertificate.
+    algorithms: [&'a [u8]; 2],
+    pub(super) issuer: &'a [u8],
+    pub(super) subject: &'a [u8],
+    /// Seconds since 1970.
+    pub(crate) not_before: i64,
+    pub(crate) not_after: i64,
+    /// The SubjectPublicKeyInfo.
+    pub(crate) public_key: &'a [u8],
+    /// The optional fields at the end of the TBSCertificate.
+    rest: Der<'a>,
+}
+
+impl<'a> Fields<'a> {
+    pub(crate) fn parse(der: &'a [u8]) -> Option<Fields<'a>> {
+        let mut input = Der(der);
+        let mut outer = input.enter(SEQUENCE).filter(|_| input.is_empty())?;
+        let (signed, outer_algorithm, (signature, unused_bits)) =
+            (outer.whole()?, outer.whole()?, outer.bits()?);
+        let mut fields = Der(signed).enter(SEQUENCE)?;
+        let version = fields.optional(constructed(0), |fields, tag| {
+            let mut inner = fields.enter(tag)?;
+            inner.int64(INTEGER).filter(|_| inner.is_empty())
+        })?;
+        let (serial, algorithm, issuer) = (fields.integer(INTEGER)?, fields.whole()?, fields.whole()?);
+        let mut validity = fields.enter(SEQUENCE)?;
+        Some(Fields {
+            der,
+            signed,
+            signature: if unused_bits == 0 { signature } else { &[] },
+            version: version.unwrap_or(0),
+            serial,
+            algorithms: [algorithm, outer_algorithm],
+            issuer,
+            not_before: validity.time()?,
+            not_after: validity.time()?,
+            subject: fields.whole()?,
+            public_key: fields.whole()?,
+            rest: fields,
+        })
+    }
+
+    /// The serial number as CRLs are searched for it.
+    pub(crate) fn serial(&self) -> Vec<u8> {
+        der::magnitude(self.serial)
+    }
+
+    /// The list of extensions. Earlier versions than 3 have none, whatever follows their key.
+    fn extensions(&self) -> Option<Der<'a>> {
+        let mut rest = self.rest;
+        if self.version >= 1 {
+            rest.optional(primitive(1), Der::read)?;
+            rest.optional(primitive(2), Der::read)?;
+        }
+        if self.version == 2 && rest.next_is(constructed(3)) {
+            return rest.enter(constructed(3))?.enter(SEQUENCE);
+        }
+        Some(Der::default())
+    }
+}
+
+/// A certificate that Go parses too.
+pub(crate) struct Certificate<'a> {
+    pub(super) fields: Fields<'a>,
+    /// Empty if the subject has none. Of several, the last one counts.
+    pub(crate) common_name: Cow<'a, str>,
+    pub(super) algorithm: Algorithm,
+    pub(super) key_type: KeyType,
+    pub(super) extensions: Extensions<'a>,
+}
+
+impl<'a> Certificate<'a> {
+    /// # Errors
+    /// The rule that the certificate breaks.
+    pub(crate) fn parse(der: &'a [u8]) -> Result<Certificate<'a>, &'static str> {
+        let fields = Fields::parse(der).ok_or(MALFORMED)?;
+        if !(0..=2).contains(&fields.version) {
+            return Err("x509: invalid version");
+        }
+        if der::is_negative(fields.serial) {
+            return Err("x509: negative serial number");
+        }
+        if fields.algorithms[0] != fields.algorithms[1] {
+            return Err("x509: inner and outer signature algorithm identifiers don't match");
+        }
+        common_name(fields.issuer).ok_or("x509: invalid issuer name")?;
+        Ok(Certificate {
+            common_name: common_name(fields.subject).ok_or("x509: invalid subject name")?,
+            algorithm: Algorithm::parse(fields.algorithms[0])
+                .ok_or("x509: malformed algorithm identifier")?,
+            key_type: KeyType::parse(fields.public_key)
+                .ok_or("x509: invalid public key or unsupported curve")?,
+            extensions: Extensions::parse(fields.extensions().ok_or("x509: malformed extensions")?)?,
+            fields,
+        })
+    }
+
+    pub(crate) fn dns_names(&self) -> &[&'a str] {
+        &self.extensions.names.dns
+    }
+
+    pub(crate) fn ip_addresses(&self) -> &[std::net::IpAddr] {
+        &self.extensions.names.addresses
+    }
+
+    /// True if a subject alternative name covers the host, which is a name or an IP address.
+    pub(crate) fn names_host(&self, host: &str) -> bool {
+        names::covers_host(&self.extensions.names, host)
+    }
+
+    pub(super) fn is_self_issued(&self) -> bool {
+        self.fields.issuer == self.fields.subject
+    }
+}
+
+/// Validates all attributes of a distinguished name, and returns the last common name.
+fn common_name(name: &[u8]) -> Option<Cow<'_, str>> {
+    let (mut sets, mut found) = (Der(name).enter(SEQUENCE)?, Cow::Borrowed(""));
+    while !sets.is_empty() {
+        let mut set = sets.enter(SET)?;
+        while !set.is_empty() {
+            let mut attribute = set.enter(SEQUENCE)?;
+            let (oid, (tag, value)) = (attribute.oid()?, attribute.any()?);
+            let value = decode_string(tag, value)?;
+            if oid == COMMON_NAME {
+                found = value;
+            }
+        }
+    }
+    Some(found)
+}
+
+fn decode_string(tag: u8, bytes: &[u8]) -> Option<Cow<'_, str>> {
+    const UTF8: u8 = 12;
+    const NUMERIC: u8 = 18;
+    const PRINTABLE: u8 = 19;
+    const T61: u8 = 20;
+    const IA5: u8 = 22;
+    const BMP: u8 = 30;
+    let is_allowed: fn(&u8) -> bool = match tag {
+        UTF8 => |_| true,
+        NUMERIC => |byte| byte.is_ascii_digit() || *byte == b' ',
+        // The standard has no `*` and `&`, but CAs use them.
+        PRINTABLE => |byte| byte.is_ascii_alphanumeric() || b" '()+,-./:=?*&".contains(byte),
+        IA5 => u8::is_ascii,
+        // In practice this type holds Latin-1.
+        T61 => return Some(bytes.iter().copied().map(char::from).collect()),
+        BMP => {
+            let (units, []) = bytes.strip_suffix(&[0, 0]).unwrap_or(bytes).as_chunks() else { return None };
+            let decode = |unit: &[u8; 2]| match u16::from_be_bytes(*unit) {
+                0xfdd0..=0xfdef | 0xfffe.. => None,
+                unit => char::from_u32(unit.into()),
+            };
+            return units.iter().map(decode).collect();
+        }
+        _ => return None,
+    };
+    str::from_utf8(bytes).ok().filter(|_| bytes.iter().all(is_allowed)).map(Cow::Borrowed)
+}
