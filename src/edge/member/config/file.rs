@@ -1,5 +1,5 @@
 //! The configuration file (`--config-file`). It is YAML with the names of flags, some of which are in nested
-//! maps. As with etcd, flags and variables have no effect beside it, except for the two that `options` names.
+//! maps. As with etcd, flags and variables have no effect beside it, except for those that `options` names.
 
 use super::flags::{self, Class, Flag, Group, Kind};
 use super::yaml::{self, Map, NO, YES, Yaml};
@@ -14,10 +14,13 @@ pub(crate) struct Contents {
     pub settings: Vec<Setting>,
     /// Warnings about parts of the file that have no effect.
     pub warnings: Vec<String>,
+    /// The keys without effect that resemble a setting, each with its path and what it would have set.
+    pub misplaced: Vec<(String, Setting)>,
 }
 
 /// The nested maps that etcd reads. For each there is its path, with dots between the names of maps, and the
-/// names in it with the flags that they stand for.
+/// names in it with the flags that they stand for. etcd reads a CRL only by the name of its Go field, `CRLFile`,
+/// but a revocation must not depend on knowing that.
 const NESTED: &[(&str, &[(&str, &str)])] = &[
     (
         "client-transport-security",
@@ -31,6 +34,8 @@ const NESTED: &[(&str, &[(&str, &str)])] = &[
             ("auto-tls", "auto-tls"),
             ("allowed-cn", "client-cert-allowed-cn"),
             ("allowed-hostname", "client-cert-allowed-hostname"),
+            ("crl-file", "client-crl-file"),
+            ("client-crl-file", "client-crl-file"),
         ],
     ),
     (
@@ -46,8 +51,13 @@ const NESTED: &[(&str, &[(&str, &str)])] = &[
             ("allowed-cn", "peer-cert-allowed-cn"),
             ("allowed-hostname", "peer-cert-allowed-hostname"),
             ("skip-client-san-verification", "peer-skip-client-san-verification"),
+            ("crl-file", "peer-crl-file"),
+            ("client-crl-file", "peer-crl-file"),
+            ("peer-crl-file", "peer-crl-file"),
         ],
     ),
+    ("clienttlsinfo", &[("crlfile", "client-crl-file")]),
+    ("peertlsinfo", &[("crlfile", "peer-crl-file")]),
     ("socket-options", &[("reuse-port", "socket-reuse-port"), ("reuse-address", "socket-reuse-address")]),
     ("discovery-config", &[("token", "discovery-token")]),
     (
@@ -76,8 +86,10 @@ const NESTED: &[(&str, &[(&str, &str)])] = &[
 /// Names that are valid at the top of the file, though the other flags of their group belong in nested maps.
 const TOP_LEVEL_SECURITY: &[&str] = &[
     "cipher-suites",
+    "client-crl-file",
     "cors",
     "host-whitelist",
+    "peer-crl-file",
     "self-signed-cert-validity",
     "tls-max-version",
     "tls-min-version",
@@ -98,10 +110,21 @@ fn top_level(name: &str) -> Option<&'static Flag> {
     is_known.then_some(flag)
 }
 
-/// Fields of etcd's configuration that have no name of their own in a file, and can be set only by their
-/// names in Go. They contain a list of revoked certificates, and allowed hosts. If they were ignored, clients
-/// could get in that must not.
-const GO_NAMES: &[&str] = &["clienttlsinfo", "peertlsinfo", "hostwhitelist"];
+/// Fields of etcd's configuration that a file can set by their names in Go, with the keys that replace them.
+/// etcd honours some of their contents, so ignoring them could let clients in.
+const GO_NAMES: [(&str, &str); 3] = [
+    ("clienttlsinfo", "client-transport-security"),
+    ("peertlsinfo", "peer-transport-security"),
+    ("hostwhitelist", "host-whitelist"),
+];
+
+/// Where a file sets this flag, in words.
+pub(crate) fn key_of(flag: &Flag) -> String {
+    let nested = NESTED.iter().find_map(|(place, names)| {
+        names.iter().find(|(_, known)| *known == flag.name).map(|(name, _)| format!("{name} under {place}"))
+    });
+    nested.unwrap_or_else(|| format!("{} at the top level", flag.name))
+}
 
 /// Reads the bytes of a configuration file.
 ///
@@ -114,7 +137,7 @@ pub(crate) fn read(bytes: &[u8]) -> Result<Contents, String> {
     let mut unknown = Vec::new();
     match document.root {
         Yaml::Null => {}
-        Yaml::Map(map) => section("", &map, &mut contents.settings, &mut unknown)?,
+        Yaml::Map(map) => section("", &map, &mut contents, &mut unknown)?,
         other => {
             let found = found(&other, "struct");
             return Err(format!(
@@ -163,21 +186,33 @@ fn flag_at(place: &str, name: &str) -> Option<&'static Flag> {
     Some(flags::find(flag).unwrap_or_else(|| unreachable!("--{flag} is in the table")))
 }
 
+/// The flags that an unknown name may have been meant for, if it is in the wrong map or has one typo.
+fn meant_flags(place: &str, name: &str) -> Vec<&'static Flag> {
+    let name = name.replace('_', "-");
+    let is_near = |known: &str| strsim::osa_distance(known, &name) <= 1;
+    let nested_in = |is_wanted: &dyn Fn(&str) -> bool| {
+        let names = NESTED.iter().filter(|(known, _)| is_wanted(known)).flat_map(|(_, names)| *names);
+        names.filter(|(known, _)| is_near(known)).filter_map(|(_, flag)| flags::find(flag)).collect()
+    };
+    let by_preference: [Vec<_>; 3] = [
+        nested_in(&|known| known == place),
+        flags::FLAGS.iter().filter(|flag| is_near(flag.name)).collect(),
+        nested_in(&|_| true),
+    ];
+    by_preference.into_iter().find(|flags| !flags.is_empty()).unwrap_or_default()
+}
+
 /// Reads one map of the file. `place` is its path, and is empty for the outermost map.
-fn section(
-    place: &str,
-    map: &Map,
-    settings: &mut Vec<Setting>,
-    unknown: &mut Vec<String>,
-) -> Result<(), String> {
+fn section(place: &str, map: &Map, contents: &mut Contents, unknown: &mut Vec<String>) -> Result<(), String> {
     // The names are sorted. As in Go, the last one counts if several stand for the same field.
     for (written, value) in map {
         let name = fold(written);
         let deeper = if place.is_empty() { name.clone() } else { format!("{place}.{name}") };
+        let path = || if place.is_empty() { written.to_owned() } else { format!("{place}.{written}") };
         if is_nested(&deeper) {
             match value {
                 Yaml::Null => {}
-                Yaml::Map(map) => section(&deeper, map, settings, unknown)?,
+                Yaml::Map(map) => section(&deeper, map, contents, unknown)?,
                 other => {
                     return Err(mismatch(
                         other,
@@ -189,13 +224,31 @@ fn section(
             }
         } else if let Some(flag) = flag_at(place, &name) {
             if let Some(text) = setting(&name, flag, value)? {
-                settings.retain(|(other, _)| other.name != flag.name);
-                settings.push((flag, text));
+                let earlier = contents.settings.iter().position(|(other, _)| other.name == flag.name);
+                if let Some((_, earlier)) = earlier.map(|index| contents.settings.remove(index))
+                    && flag.name.ends_with("crl-file")
+                    && !earlier.is_empty()
+                    && earlier != text
+                {
+                    return Err(format!(
+                        "the configuration file sets {} to both {earlier:?} and {text:?}: keep one key, and put \
+                         all CRLs into its file",
+                        flag.name
+                    ));
+                }
+                contents.settings.push((flag, text));
             }
-        } else if GO_NAMES.contains(&deeper.as_str()) {
-            return Err(format!("etchd does not support {written} in a configuration file: remove it"));
+        } else if let Some((_, key)) = GO_NAMES.iter().find(|(known, _)| [place, &deeper].contains(known)) {
+            return Err(format!(
+                "etchd does not support {} in a configuration file: use {key} instead",
+                path()
+            ));
         } else if !written.starts_with("x-") {
-            unknown.push(if place.is_empty() { written.to_owned() } else { format!("{place}.{written}") });
+            for flag in meant_flags(place, &name) {
+                let text = setting(&name, flag, value).ok().flatten();
+                contents.misplaced.extend(text.map(|text| (path(), (flag, text))));
+            }
+            unknown.push(path());
         }
     }
     Ok(())
@@ -417,7 +470,7 @@ mod tests {
             let expected = [("client-cert-auth", "true"), ("trusted-ca-file", "ca")];
             assert_eq!(found, expected.map(|(name, text)| (name, text.to_owned())), "{text}");
         }
-        for refused in ["ClientTLSInfo: {CRLFile: x}", "HostWhitelist: {a: {}}"] {
+        for refused in ["ClientTLSInfo: {CRLFile: x, AllowedCN: y}", "HostWhitelist: {a: {}}"] {
             assert!(read(refused).is_err_and(|error| error.contains("etchd does not support")), "{refused}");
         }
     }

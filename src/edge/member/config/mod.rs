@@ -21,6 +21,7 @@ mod file;
 pub mod flags;
 pub mod hints;
 mod host;
+mod ignored;
 pub mod log;
 pub mod options;
 pub mod requests;

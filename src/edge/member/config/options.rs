@@ -10,11 +10,11 @@ use std::time::Duration;
 
 use super::file;
 use super::flags::{self, Class, FLAGS, Flag, GATES, Gate, Group, Kind, STAGES};
-use super::hints;
 use super::values::{
     ValueError, parse_bool, parse_duration, parse_int, parse_signed_size, parse_size, parse_uint,
     parse_uint32,
 };
+use super::{hints, ignored};
 use etchd_consensus::cluster::urls::{self, Url};
 use etchd_platform::log::{self, ROUTINE};
 use etchd_platform::net::reason;
@@ -352,9 +352,14 @@ pub fn parse_into(
             Err(error) => return refused(format!("open {named}: {}", reason(&error))),
         };
         notices.push(Notice::File(named));
-        let (mut settings, mut errors) = read_settings(&bytes, &mut notices)
-            .map_err(|text| OptionsError::Refused(vec![text], Vec::new()))?;
+        let contents = file::read(&bytes).map_err(|text| OptionsError::Refused(vec![text], Vec::new()))?;
+        notices.extend(contents.warnings.into_iter().map(Notice::Adjusted));
+        let (mut settings, mut errors) = read_settings(contents.settings);
         errors.extend(take_beside_file(&mut settings, options, &variable, &mut notices));
+        errors.extend(contents.misplaced.iter().filter_map(|(key, (flag, text))| {
+            is_stricter(flag, read(flag, text).ok()?, &settings)
+                .then(|| too_weak(&format!("{key} has no effect in the configuration file"), flag))
+        }));
         *options = settings;
         errors
     };
@@ -368,12 +373,13 @@ pub fn parse_into(
 
 /// Flags that say what the program does, and are no settings of the server.
 const OF_THE_COMMAND: [&str; 4] = ["check", "config-file", "version", "write-out"];
-/// Flags that count beside a configuration file, because `etchd migrate` adds them to the command line of an
-/// etcd.
-const BESIDE_FILE: [&str; 2] = ["shadow", "keep-cluster-version"];
+/// Flags that count beside a configuration file. `etchd migrate` adds the first two to the command line of an
+/// etcd, and etcd has no documented key for the others.
+const BESIDE_FILE: [&str; 4] = ["shadow", "keep-cluster-version", "client-crl-file", "peer-crl-file"];
 
 /// Adds those flags or their variables to the settings of a file that lacks them. etcd ignores everything
-/// beside a file, so only etchd's other flags get a warning. Returns the texts about invalid values.
+/// beside a file, so only etchd's other flags get a warning. Returns the texts about invalid values, and about
+/// ignored ones that are stricter than the file.
 fn take_beside_file<'a>(
     settings: &mut Options,
     arguments: &Options,
@@ -381,13 +387,13 @@ fn take_beside_file<'a>(
     notices: &mut Vec<Notice>,
 ) -> Vec<String> {
     let mut errors = Vec::new();
-    for flag in FLAGS.iter().filter(|flag| flag.group == Group::Etchd && !OF_THE_COMMAND.contains(&flag.name))
-    {
-        let of_variable =
-            || variable(&flag.variable()).filter(|text| !text.is_empty()).map(|text| read(flag, text));
-        let Some(value) = arguments.set.get(flag.name).cloned().map(Ok).or_else(of_variable) else {
-            continue;
+    for flag in FLAGS.iter().filter(|flag| !OF_THE_COMMAND.contains(&flag.name)) {
+        let (source, value) = match (arguments.set.get(flag.name), variable(&flag.variable())) {
+            (Some(value), _) => (format!("--{}", flag.name), Ok(value.clone())),
+            (None, Some(text)) if !text.is_empty() => (flag.variable(), read(flag, text)),
+            (None, _) => continue,
         };
+        let no_effect = |source: &str| format!("{source} has no effect when a configuration file is used");
         match value {
             Ok(value) if settings.set.get(flag.name) == Some(&value) => {}
             Ok(value) if BESIDE_FILE.contains(&flag.name) && !settings.is_set(flag.name) => {
@@ -396,13 +402,30 @@ fn take_beside_file<'a>(
             Err(error) if BESIDE_FILE.contains(&flag.name) => {
                 errors.push(format!("invalid value for {}: {error}", flag.variable()))
             }
-            _ => notices.push(Notice::Adjusted(format!(
-                "--{} has no effect when a configuration file is used: set it in that file",
-                flag.name
+            Ok(value) if is_stricter(flag, value.clone(), settings) => {
+                errors.push(too_weak(&no_effect(&source), flag))
+            }
+            _ if flag.group == Group::Etchd => notices.push(Notice::Adjusted(format!(
+                "{}: set it in that file",
+                no_effect(&format!("--{}", flag.name))
             ))),
+            _ => {}
         }
     }
     errors
+}
+
+fn is_stricter(flag: &Flag, value: Value, effective: &Options) -> bool {
+    let alone = Options { set: BTreeMap::from([(flag.name, value)]), from_file: false };
+    ignored::is_stricter(flag.name, &alone, effective)
+}
+
+/// The error about an ignored setting that [is stricter](is_stricter).
+fn too_weak(no_effect: &str, flag: &Flag) -> String {
+    format!(
+        "{no_effect}, and the member would be less secure than it specifies: set {} in the file, or remove it",
+        file::key_of(flag)
+    )
 }
 
 /// Takes off quotes that enclose a whole path. `docker --env-file` and some supervisors hand them on as a
@@ -418,13 +441,11 @@ fn without_quotes(flag: &str, path: String, files: &Files<'_>, notices: &mut Vec
     inner.to_owned()
 }
 
-/// Reads a configuration file. Returns its settings, and the texts about invalid values.
-fn read_settings(bytes: &[u8], notices: &mut Vec<Notice>) -> Result<(Options, Vec<String>), String> {
+/// Parses the settings of a configuration file. Also returns the texts about invalid values.
+fn read_settings(settings: Vec<file::Setting>) -> (Options, Vec<String>) {
     let mut options = Options { from_file: true, ..Options::default() };
     let mut errors = Vec::new();
-    let contents = file::read(bytes)?;
-    notices.extend(contents.warnings.into_iter().map(Notice::Adjusted));
-    for (flag, text) in contents.settings {
+    for (flag, text) in settings {
         match read(flag, &text) {
             Ok(value) => drop(options.set.insert(flag.name, value)),
             // etcd accepts any word here.
@@ -439,7 +460,7 @@ fn read_settings(bytes: &[u8], notices: &mut Vec<Notice>) -> Result<(Options, Ve
         }
     }
     resolve_aliases(&mut options, &mut Vec::new());
-    Ok((options, errors))
+    (options, errors)
 }
 
 enum Parsed<'a> {

@@ -125,6 +125,9 @@ impl Names {
         let path = |flag: &str| Some(file(flag)).filter(|text| !text.is_empty()).map(PathBuf::from);
         let (certificate, key) = (file("cert-file"), file("key-file"));
         let is_empty = certificate.is_empty() && key.is_empty();
+        if urls.iter().any(|url| url.scheme.is_secure()) {
+            self.check_restrictions(options, is_empty)?;
+        }
         if options.bool(&name("auto-tls")) {
             if is_empty {
                 // As in etcd, no other setting is used in this case.
@@ -169,6 +172,30 @@ impl Names {
         Ok(Some(Tls { settings, generated: None }))
     }
 
+    /// Rejects a restriction on certificates if the TLS listeners would not request any. etcd ignores it, and
+    /// admits everyone.
+    fn check_restrictions(&self, options: &Options, lacks_certificate: bool) -> Result<(), ConfigError> {
+        let [auth, cas, auto, certificate] = ["client-cert-auth", "trusted-ca-file", "auto-tls", "cert-file"]
+            .map(|flag| format!("{}{flag}", self.prefix));
+        let first_set = |flags: &[&str]| {
+            flags.iter().find(|flag| !options.text(flag).is_empty()).map(|flag| flag.to_string())
+        };
+        let requirement = options.bool(&auth).then(|| auth.clone()).or_else(|| first_set(&[&cas]));
+        let restriction = first_set(&[self.revoked, self.allowed_names, self.allowed_hosts]);
+        let (flag, cause, remedy) = match (requirement, restriction) {
+            (Some(flag), _) | (_, Some(flag)) if lacks_certificate && options.bool(&auto) => {
+                (flag, format!("with --{auto}"), format!("provide a certificate with --{certificate}"))
+            }
+            (None, Some(flag)) if !lacks_certificate => {
+                (flag, format!("without --{cas}"), format!("set --{cas}"))
+            }
+            _ => return Ok(()),
+        };
+        Err(ConfigError(format!(
+            "--{flag} has no effect {cause}, so anyone could connect without a certificate: {remedy}, or remove --{flag}"
+        )))
+    }
+
     fn generated(
         &self,
         options: &Options,
@@ -205,7 +232,7 @@ fn version(options: &Options, flag: &str) -> Result<Option<Version>, ConfigError
     }
 }
 
-fn list(options: &Options, flag: &str) -> Vec<String> {
+pub(super) fn list(options: &Options, flag: &str) -> Vec<String> {
     let text = options.text(flag);
     text.split(',').map(str::trim).filter(|item| !item.is_empty()).map(str::to_owned).collect()
 }

@@ -487,3 +487,134 @@ fn a_memory_limit_that_lacks_its_unit_is_warned_of() {
     let is_warned = |line| format!("{:?}", convert(line).expect("it starts").1).contains("Add a unit");
     assert!(is_warned("--memory-bytes 4096") && !is_warned("--memory-bytes 4096MiB"));
 }
+
+/// Parses a file with TLS listeners and these further lines, beside the flags or variables in `line`.
+fn with_file(lines: &str, line: &str) -> Result<Options, String> {
+    let file =
+        format!("listen-client-urls: https://127.0.0.1:1\nlisten-peer-urls: https://127.0.0.1:2\n{lines}");
+    let files = Files { read: &|_| Ok(file.clone().into_bytes()), exists: &|_| true };
+    let (flags, variables): (Vec<&str>, _) = line.split_whitespace().partition(|word| word.starts_with('-'));
+    let flags: Vec<String> = flags.into_iter().chain(["--config-file=f"]).map(str::to_owned).collect();
+    let variables = variables.iter().filter_map(|word| word.split_once('='));
+    let variables: Vec<_> = variables.map(|(name, value)| (name.to_owned(), value.to_owned())).collect();
+    match parse(&flags, &variables, &files) {
+        Ok(Command::Serve(options, _)) => Ok(*options),
+        other => Err(format!("{other:?}")),
+    }
+}
+
+#[test]
+fn a_crl_counts_wherever_it_is_named() {
+    for (lines, line, expected) in [
+        ("ClientTLSInfo: {CRLFile: c}\nPeerTLSInfo: {CRLFile: p}", "", ["c", "p"]),
+        ("client-crl-file: c\npeer-crl-file: p", "", ["c", "p"]),
+        (
+            "client-transport-security: {client-crl-file: c}\npeer-transport-security: {crl-file: p}",
+            "",
+            ["c", "p"],
+        ),
+        ("peer-transport-security: {client-crl-file: p}", "", ["", "p"]),
+        ("", "--client-crl-file=c ETCD_PEER_CRL_FILE=p", ["c", "p"]),
+        ("ClientTLSInfo: {CRLFile: c}\nclient-crl-file: c", "--client-crl-file=c", ["c", ""]),
+    ] {
+        let options = with_file(lines, line).expect(lines);
+        assert_eq!(["client-crl-file", "peer-crl-file"].map(|flag| options.text(flag)), expected, "{lines}");
+    }
+    for (lines, line) in [
+        ("ClientTLSInfo: {CRLFile: a}\nclient-crl-file: b", ""),
+        ("ClientTLSInfo: {CRLFile: a}\nclient-crl-file: ''", ""),
+        ("peer-crl-file: a", "--peer-crl-file=b"),
+    ] {
+        assert!(with_file(lines, line).is_err_and(|error| error.contains("crl-file")), "{lines}");
+    }
+}
+
+#[test]
+fn an_ignored_setting_that_is_stricter_prevents_the_start() {
+    for (lines, line, advice) in [
+        ("client-cert-auth: true", "", "client-cert-auth under client-transport-security"),
+        ("peer-trusted-ca-file: ca", "", "trusted-ca-file under peer-transport-security"),
+        ("peer-transport-security: {peer-client-cert-auth: true}", "", "client-cert-auth under peer-"),
+        ("peer-transport-security: {client_cert_auht: true}", "", "client-cert-auth under peer-"),
+        ("client-transport-security: {tls-min-version: TLS1.3}", "", "tls-min-version at the top level"),
+        ("allowed-cn: [a]", "", "allowed-cn under"),
+        ("", "--client-cert-auth", "client-cert-auth under client-"),
+        (
+            "client-transport-security: {client-cert-auth: true}",
+            "ETCD_TRUSTED_CA_FILE=ca",
+            "trusted-ca-file under",
+        ),
+        (
+            "peer-transport-security: {allowed-cn: [a, b]}",
+            "--peer-cert-allowed-cn=a",
+            "allowed-cn under peer-",
+        ),
+        ("peer-transport-security: {auto-tls: true}", "--peer-cert-file=c", "cert-file under peer-"),
+        (
+            "peer-transport-security: {skip-client-san-verification: true}",
+            "--peer-skip-client-san-verification=false",
+            "skip-client-san-verification under",
+        ),
+        (
+            "listen-client-urls: http://127.0.0.1:1",
+            "--listen-client-urls=https://127.0.0.1:1",
+            "listen-client-urls at",
+        ),
+        ("", "--cipher-suites=TLS_AES_128_GCM_SHA256", "cipher-suites at"),
+        ("", "--cors=https://a:1", "cors at"),
+        ("", "--host-whitelist=a", "host-whitelist at"),
+        ("", "--bcrypt-cost=12", "bcrypt-cost at"),
+        ("", "--auth-token-ttl=10", "auth-token-ttl at"),
+        ("cancel-denied-watches: false", "--cancel-denied-watches", "cancel-denied-watches at"),
+        (
+            "discovery-config: {client: {endpoints: [a]}}",
+            "--discovery-cacert=ca",
+            "cacert under discovery-config",
+        ),
+    ] {
+        let error = with_file(lines, line).map(drop).expect_err(advice);
+        assert!(error.contains(&format!("set {advice}")), "{error}");
+    }
+}
+
+#[test]
+fn an_ignored_setting_that_is_not_stricter_is_harmless() {
+    let mutual = "client-transport-security: {trusted-ca-file: ca, allowed-cn: [a]}";
+    for (lines, line) in [
+        (mutual, "--client-cert-auth --trusted-ca-file=./ca --client-cert-allowed-cn=b,a"),
+        (&format!("{mutual}\nclient-cert-auth: true\ntrusted-ca-file: ca"), ""),
+        ("client-cert-auth: false\nca-file: ca", "ETCD_PEER_CLIENT_CERT_AUTH=false --trusted-ca-file="),
+        ("listen-peer-urls: http://127.0.0.1:2", "--peer-client-cert-auth --peer-cert-allowed-cn=a"),
+        ("tls-min-version: TLS1.3", "--tls-min-version=TLS1.2 --cipher-suites=TLS_AES_128_GCM_SHA256"),
+        (
+            "cors: https://a:1",
+            "--cors=* --host-whitelist=* --bcrypt-cost=4 --discovery-cacert=ca ETCD_BCRYPT_COST=x",
+        ),
+    ] {
+        with_file(lines, line).expect(line);
+    }
+}
+
+#[test]
+fn a_restriction_on_certificates_needs_a_listener_that_requests_them() {
+    let tls = "--listen-client-urls=https://127.0.0.1:1 --advertise-client-urls=https://127.0.0.1:1 \
+               --listen-peer-urls=https://127.0.0.1:2";
+    let own = "--cert-file=c --key-file=k --peer-cert-file=c --peer-key-file=k";
+    for (flags, expected) in [
+        (
+            "--auto-tls --peer-auto-tls --client-cert-auth".to_owned(),
+            "--client-cert-auth has no effect with --auto-tls",
+        ),
+        (
+            "--auto-tls --peer-auto-tls --peer-trusted-ca-file=ca".to_owned(),
+            "has no effect with --peer-auto-tls",
+        ),
+        (format!("{own} --client-crl-file=crl"), "--client-crl-file has no effect without --trusted-ca-file"),
+        (format!("{own} --peer-cert-allowed-cn=a"), "has no effect without --peer-trusted-ca-file"),
+    ] {
+        let error = error(&format!("{tls} {flags}"));
+        assert!(error.contains(expected), "{error}");
+    }
+    config(&format!("{tls} {own} --auto-tls --client-cert-auth --client-crl-file=crl"));
+    config("--auto-tls --client-cert-auth");
+}
