@@ -20,6 +20,7 @@ import traceback
 from concurrent.futures import ThreadPoolExecutor
 
 import tls_load
+import tls_preflight
 from harness import servers
 from harness.certificates import CLIENT, SERVER, forms, join, openssl
 from harness.secure import Files, Tls, client_context
@@ -206,7 +207,7 @@ def start(run):
         ("authorities of the system", client_auth, None),
         ("half of a client's pair", [*good, f"--client-cert-file={certificate}"], "ClientKeyFile and ClientCertFile must both be present"),
         ("a client's pair", [*good, f"--client-cert-file={files.client[0]}", f"--client-key-file={files.client[1]}"], None),
-        ("a list that is missing", [*good, f"--client-crl-file={missing}"], None),
+        ("a CRL", [*client_auth, f"--client-crl-file={files.crl}"], None),
         ("a suite that nobody knows", [*good, "--cipher-suites=FOO"], r'unexpected TLS cipher suite \\?"FOO'),
         ("suites with 1.3 only", [*good, f"--cipher-suites={SUITES[3]}", "--tls-min-version=TLS1.3"], "cipher suites cannot be configured when only TLS1.3 is enabled"),
         ("a version that nobody knows", [*good, "--tls-min-version=TLS1.1"], "unexpected TLS version"),
@@ -380,7 +381,7 @@ def members(run):
 PARTS = {
     "silent": tls_load.silent, "certificates": certificates_of_clients, "hosts": hosts_and_names, "members": members, "suites": suites, "start": start, "reload": reload,
     "mistaken": mistaken, "names": names, "metrics": metrics, "sessions": tls_load.sessions, "packets": tls_load.packets,
-    "slow": tls_load.slow, "stop": tls_load.stop,
+    "slow": tls_load.slow, "stop": tls_load.stop, "takeover": tls_preflight.takeover, "crl": tls_preflight.crl,
 }
 
 

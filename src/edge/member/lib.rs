@@ -16,6 +16,7 @@
 //! | `traces/` | exports request spans to an OpenTelemetry collector | sampling |
 //! | `discovery/` | queries DNS or a discovery service for the initial members | interpreting the responses |
 //! | `import/` | `etchd import`, and startup from etcd data or a leader's snapshot | formats |
+//! | `tls_preflight.rs` | finds TLS settings that would cut a member off, for `--check`, startup and a takeover | verifying certificates |
 //! | `examine.rs` | predicts what startup would do with a data directory | presentation |
 //!
 //! # Where to find things
@@ -62,4 +63,5 @@ pub mod shard;
 pub mod shortage;
 pub mod start;
 pub mod status;
+pub mod tls_preflight;
 pub mod traces;

@@ -6,6 +6,7 @@ use super::advice::Stage;
 use super::facts::{Agreement, Facts, Member};
 use super::{lists, releases};
 use etchd_consensus::cluster::{ETCD_VERSION, major_minor};
+use etchd_platform::tls;
 use etchd_state::api::status::{PERMISSION_DENIED, USER_EMPTY};
 use etchd_stdx::text::visible;
 use etchd_tool::units::{bytes, span};
@@ -58,6 +59,9 @@ pub(super) fn obstacles(
                  etchd on a snapshot."
             )
         }));
+        if stage != Stage::Done {
+            found.extend(facts.members.iter().flat_map(of_urls));
+        }
         found.extend(of_shadow(facts));
         if is_last_etcd_left(facts) {
             found.extend(rising_version(facts));
@@ -92,6 +96,23 @@ fn of_alarms(facts: &Facts) -> Vec<String> {
         (!errors.is_empty()).then(|| format!("The {alarm} alarm is active. {remedy}"))
     };
     remedies.into_iter().filter_map(of_alarm).collect()
+}
+
+/// A text for each URL at which etcd members and clients could not reach this member if it ran etchd.
+fn of_urls(member: &Member) -> impl Iterator<Item = String> {
+    let update =
+        format!("with `etcdctl member update {:x}` and --initial-advertise-peer-urls", member.listed.id);
+    let peer_urls = member.listed.peer_urls.iter().map(move |url| (url, update.clone()));
+    let client_urls =
+        member.listed.client_urls.iter().map(|url| (url, "in --advertise-client-urls".to_owned()));
+    peer_urls.chain(client_urls).filter(|(url, _)| tls::has_invalid_server_name(url)).map(|(url, how)| {
+        format!(
+            "{} has the URL {}, whose host etchd rejects as a TLS server name. Change it {how} to an IP address, or \
+             to a name whose last label is not a number and whose labels do not end in a hyphen.",
+            member.name(),
+            visible(url)
+        )
+    })
 }
 
 fn of_refusal(voter: &Member) -> Option<String> {

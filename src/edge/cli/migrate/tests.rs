@@ -336,3 +336,21 @@ fn what_changes_while_it_is_compared_is_neither_equal_nor_different() {
     assert_eq!(survey::compare(|| Ok((1, 2))), Agreement::Different);
     assert_eq!(survey::compare(|| Ok((2, 2))), Agreement::Equal);
 }
+
+#[test]
+fn a_host_that_is_no_valid_server_name_is_an_obstacle() {
+    let obstacles = |url: &str, stage, goes_back| {
+        let mut facts = cluster("eee");
+        facts.members[1].listed.peer_urls = vec![url.to_owned()];
+        facts.members[2].listed.client_urls = vec![url.to_owned()];
+        obstacles::obstacles(&facts, None, stage, goes_back)
+    };
+    let found = obstacles("https://etcd.1:2380", Stage::NoShadow, false);
+    assert!(
+        matches!(&found[..], [peer, client] if peer.contains("member update 2") && client.starts_with("m3"))
+    );
+    for url in ["http://etcd.1:2380", "https://etcd-1.:2380", "https://10.0.0.1:2380", "https://[::1]:2380"] {
+        assert_eq!(obstacles(url, Stage::NoShadow, false), [""; 0], "{url}");
+    }
+    assert_eq!(obstacles("https://etcd.1:2380", Stage::Mixed, true), [""; 0], "etcd accepts it");
+}

@@ -12,10 +12,11 @@ use serde_json::{Map, Value as Json, json};
 
 use super::program::{Exit, print};
 use crate::config::options::{Form, Options};
-use crate::config::{Config, settings};
+use crate::config::{Bootstrap, Config, settings};
 use crate::entrance;
 use crate::examine::{Found, UNCHECKED, examine};
 use crate::import::StartFlags;
+use crate::tls_preflight::{self, Obstacle, Scope};
 use etchd_platform::disk::{MEMBER, bytes_below, has_former_layout, is_in_use};
 use etchd_platform::log::LogOutput;
 use etchd_platform::os::system;
@@ -33,8 +34,10 @@ const WARNING: &str = "warning";
 struct Report {
     /// Each has its subject first, such as `data`.
     lines: Vec<(&'static str, String)>,
-    /// Why a start would fail.
+    /// Why a start would fail, or leave the member unreachable.
     problems: Vec<String>,
+    /// How many of the problems would not prevent the start.
+    after_start: usize,
 }
 
 impl Report {
@@ -50,7 +53,7 @@ impl Report {
     }
 }
 
-/// Checks everything, and prints the answer. The exit code is 0 if a start would succeed.
+/// Checks everything, and prints the answer. The exit code is 0 if there is no problem.
 pub(super) fn check(options: &Options, config: &Config, form: Form) -> Exit {
     let report = judge(config);
     let text = match form {
@@ -70,7 +73,8 @@ fn judge(config: &Config) -> Report {
         mapped::turn_off();
     }
     let mut report = Report::default();
-    let is_new = check_data(config, &mut report);
+    let data = check_data(config, &mut report);
+    let is_new = data == Data::New;
     if is_new {
         check_members(config, &mut report);
     }
@@ -87,6 +91,7 @@ fn judge(config: &Config) -> Report {
     for text in tls::warnings(super::used_certificates(config)) {
         report.add(WARNING, text);
     }
+    check_tls(config, data, &mut report);
     entrance::check_addresses(config, &mut |result| match result {
         Err(text) if is_running => report.add("address", text),
         result => report.judge("address", result),
@@ -104,7 +109,11 @@ fn text_of(options: &Options, report: &Report) -> String {
     let mut lines = vec![("flags", settings::given(options))];
     lines.extend(report.lines.iter().cloned());
     lines.extend(report.problems.iter().map(|problem| ("problem", problem.clone())));
-    let verdict = if report.problems.is_empty() { "a start would succeed" } else { "a start would fail" };
+    let verdict = match report.problems.len() {
+        0 => "a start would succeed",
+        all if all == report.after_start => "the member would start, but TLS connections would fail",
+        _ => "a start would fail",
+    };
     lines.push(("verdict", verdict.to_owned()));
     lines.iter().map(|(subject, text)| format!("{subject:<12} {text}\n")).collect()
 }
@@ -131,26 +140,52 @@ fn json_of(options: &Options, config: &Config, report: &Report) -> String {
     format!("{answer:#}\n")
 }
 
-/// Looks at the data directory. Returns true if the start would make a new member.
-fn check_data(config: &Config, report: &mut Report) -> bool {
+/// What a start would do with the data directory.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Data {
+    New,
+    Takeover,
+    Other,
+}
+
+fn check_tls(config: &Config, data: Data, report: &mut Report) {
+    let begins_alone = |bootstrap: &Bootstrap| !bootstrap.joins && bootstrap.members.len() == 1;
+    let is_alone = config.cluster.force_new_cluster
+        || data == Data::New && config.cluster.bootstrap.as_ref().is_ok_and(begins_alone);
+    for Obstacle { what, advice, scope } in tls_preflight::takeover_obstacles(config) {
+        if scope == Scope::Peers && is_alone {
+            report.add(WARNING, format!("{what}; {advice}"));
+        } else {
+            report.problems.push(format!("{what}; {advice}"));
+            report.after_start += usize::from(scope != Scope::Startup && data != Data::Takeover);
+        }
+    }
+    for text in tls_preflight::warnings(config) {
+        report.add(WARNING, text);
+    }
+}
+
+/// Looks at the data directory.
+fn check_data(config: &Config, report: &mut Report) -> Data {
     let (folder, log) = (&config.storage.data_dir, config.storage.wal_dir_of_etcd.as_deref());
-    let (text, needed, is_new) = match examine(folder, log, StartFlags::of(config), &mut String::new()) {
+    let (text, needed, data) = match examine(folder, log, StartFlags::of(config), &mut String::new()) {
         Err(problem) => {
             report.problems.push(problem);
-            return false;
+            return Data::Other;
         }
-        Ok(Found::Own(verdict)) => (verdict, 0, false),
+        Ok(Found::Own(verdict)) => (verdict, 0, Data::Other),
         Ok(Found::Unchecked) => {
             report.add(WARNING, format!("the data was {UNCHECKED}"));
-            ("not checked".to_owned(), 0, false)
+            ("not checked".to_owned(), 0, Data::Other)
         }
         Ok(Found::OfEtcd) => {
             let bytes = bytes_below(&folder.join(MEMBER));
             let text = format!("etcd data, {} MiB: startup imports it and keeps the original", bytes >> 20);
-            (text, bytes, false)
+            (text, bytes, Data::Takeover)
         }
-        Ok(Found::Nothing) => ("none yet: startup creates a new member".to_owned(), 0, true),
+        Ok(Found::Nothing) => ("none yet: startup creates a new member".to_owned(), 0, Data::New),
     };
+    let is_new = data == Data::New;
     report.add("data", format!("{}: {text}", folder.display()));
     if has_former_layout(folder) {
         report.add(
@@ -169,7 +204,7 @@ fn check_data(config: &Config, report: &mut Report) -> bool {
     for place in std::iter::once(folder.as_path()).chain(log) {
         report.judge("disk", check_disk(place, needed + if is_new { SEGMENT_BYTES_FIRST } else { 0 }));
     }
-    is_new
+    data
 }
 
 /// Looks whether there is room for a start, and for the reserve that it keeps.

@@ -130,6 +130,9 @@ pub fn serve(config: Config) -> Result<Stop, StartError> {
     if config.addresses.shares_ports {
         await_predecessor(&config);
     }
+    let is_takeover = etchd_platform::disk::has_data_of_etcd(&config.storage.data_dir)
+        && !etchd_platform::disk::own_folder(&config.storage.data_dir).exists();
+    crate::tls_preflight::check_start(&config, is_takeover)?;
     let mut process = Process {
         config,
         connections_max,

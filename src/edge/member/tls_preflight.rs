@@ -1,0 +1,135 @@
+//! Finds the TLS settings with which a member would lose its peers or its clients.
+//!
+//! They fail `--check` and prevent a takeover. An ordinary start only logs them, because a member's own CA file
+//! may lack its CA in the middle of a rotation. The exception is an unreadable CRL, which locks everyone out.
+
+use crate::config::Config;
+use crate::config::security::Tls;
+use crate::start::StartError;
+use etchd_consensus::cluster::urls;
+use etchd_platform::tls::{self, Settings};
+
+/// A reason why connections to or from this member would fail.
+#[derive(Debug)]
+pub struct Obstacle {
+    /// The setting and the cause.
+    pub what: String,
+    /// What the operator can do.
+    pub advice: &'static str,
+    /// Whom it affects.
+    pub scope: Scope,
+}
+
+/// Whom an [`Obstacle`] affects.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Scope {
+    /// The member does not start.
+    Startup,
+    /// Clients cannot connect.
+    Clients,
+    /// Other members cannot connect, which does not matter to a member that has none.
+    Peers,
+}
+
+impl From<Obstacle> for StartError {
+    fn from(obstacle: Obstacle) -> StartError {
+        StartError::Tls { what: obstacle.what, advice: obstacle.advice.to_owned() }
+    }
+}
+
+/// The TLS reasons for which a takeover of etcd's data must be refused. This only reads files.
+pub fn takeover_obstacles(config: &Config) -> Vec<Obstacle> {
+    let mut found = Vec::new();
+    for (flag, settings) in
+        [("client-crl-file", client_settings(config)), ("peer-crl-file", peer_settings(config))]
+    {
+        if let Some(settings @ Settings { revoked: Some(path), .. }) = settings
+            && let Err(error) = tls::check_crl(settings)
+        {
+            found.push(Obstacle {
+                what: format!(
+                    "--{flag} {} is not usable, so every certificate would be rejected: {error}",
+                    path.display()
+                ),
+                advice: "provide a CRL in DER or PEM format that this user can read, or remove the setting",
+                scope: Scope::Startup,
+            });
+        }
+    }
+    for (path, error) in peer_settings(config).map(tls::rejected_by_peers).unwrap_or_default() {
+        found.push(Obstacle {
+            what: format!(
+                "peers with this member's TLS settings would reject its certificate {}: {error}",
+                path.display()
+            ),
+            advice: "reissue the certificate for both server and client authentication, append its intermediates to \
+                     it, or add its CA to --peer-trusted-ca-file",
+            scope: Scope::Peers,
+        });
+    }
+    let addresses = &config.addresses;
+    for (urls, scope) in
+        [(&addresses.advertise_peer_urls, Scope::Peers), (&addresses.advertise_client_urls, Scope::Clients)]
+    {
+        found.extend(urls.iter().filter(|url| tls::has_invalid_server_name(url)).map(|url| Obstacle {
+            what: format!(
+                "etcd members and clients could not connect to {url}, because etchd rejects a TLS server name that is \
+                 not a valid DNS name"
+            ),
+            advice: "advertise an IP address that the certificate lists, or a name whose last label is not a number \
+                     and whose labels do not end in a hyphen; change a peer URL with `etcdctl member update` first",
+            scope,
+        }));
+    }
+    found
+}
+
+/// Logs the obstacles and warnings, before the member listens or changes its data.
+///
+/// # Errors
+/// The first obstacle that prevents this start.
+pub(crate) fn check_start(config: &Config, is_takeover: bool) -> Result<(), StartError> {
+    for warning in warnings(config) {
+        tracing::warn!("{warning}");
+    }
+    let (fatal, others): (Vec<_>, Vec<_>) =
+        takeover_obstacles(config).into_iter().partition(|it| match it.scope {
+            Scope::Startup => true,
+            Scope::Clients => is_takeover,
+            Scope::Peers => is_takeover && !config.cluster.force_new_cluster,
+        });
+    let mut fatal = fatal.into_iter();
+    let first = fatal.next();
+    for Obstacle { what, advice, .. } in others.into_iter().chain(fatal) {
+        tracing::warn!(error = what, what_to_do = advice, "some TLS connections will fail");
+    }
+    first.map_or(Ok(()), |obstacle| Err(obstacle.into()))
+}
+
+/// A text for each trusted CA that can verify nothing. Others in its file may be all that is needed.
+pub(crate) fn warnings(config: &Config) -> Vec<String> {
+    let mut found = Vec::new();
+    for (flag, settings) in
+        [("trusted-ca-file", client_settings(config)), ("peer-trusted-ca-file", peer_settings(config))]
+    {
+        found.extend(settings.map(tls::unusable_cas).unwrap_or_default().into_iter().map(|(position, reason)| {
+            format!("--{flag}: certificate {position} is not usable as a CA, so those that it signed are rejected: {reason}")
+        }));
+    }
+    found
+}
+
+fn client_settings(config: &Config) -> Option<&Settings> {
+    let is_used = config.addresses.listen_client.iter().any(|listen| listen.spoken != tls::Security::Plain);
+    provided(config.security.clients.as_ref()).filter(|_| is_used)
+}
+
+fn peer_settings(config: &Config) -> Option<&Settings> {
+    let is_used = config.addresses.listen_peer_urls.iter().any(|url| urls::is_secure(url));
+    provided(config.security.peers.as_ref()).filter(|_| is_used)
+}
+
+/// Nobody verifies a generated certificate.
+fn provided(tls: Option<&Tls>) -> Option<&Settings> {
+    tls.filter(|tls| tls.generated.is_none()).map(|tls| &tls.settings)
+}
