@@ -18,7 +18,6 @@ import (
 	"path/filepath"
 	"regexp"
 	"slices"
-	"strings"
 	"sync"
 	"time"
 )
@@ -40,6 +39,7 @@ var (
 	etcd    = flag.String("etcd", "", "the etcd binary")
 	server  = flag.String("server", "", "the binary under test")
 	seed    = flag.Uint64("seed", 1, "selects the cases")
+	first   = flag.Int("first", 0, "the number of the first batch, to repeat one that has failed")
 	batches = flag.Int("batches", 10, fmt.Sprintf("how many batches of %d cases to run", batchSize))
 )
 
@@ -59,15 +59,20 @@ type results struct {
 	// The number of expected rejections and acceptances, by theme and by direction.
 	counts     map[string]*[2]int
 	exceptions int
-	failures   []string
+	failures   int
+}
+
+func (r *results) fail(format string, arguments ...any) {
+	r.failures++
+	fmt.Printf(format+"\n", arguments...)
 }
 
 func main() {
 	flag.Parse()
 	*etcd, *server = must(filepath.Abs(*etcd)), must(filepath.Abs(*server))
 	all := &results{counts: map[string]*[2]int{}}
-	for number := range *batches {
-		b, before := prepare(number, all), len(all.failures)
+	for number := *first; number < *first+*batches; number++ {
+		b, before := prepare(number, all), all.failures
 		var done sync.WaitGroup
 		for name, binary := range map[string]string{"etcd": *etcd, "server": *server} {
 			s := &subject{binary, filepath.Join(b.dir, name), b}
@@ -80,7 +85,7 @@ func main() {
 				}
 			})
 		}
-		if done.Wait(); len(all.failures) == before {
+		if done.Wait(); all.failures == before {
 			must(0, os.RemoveAll(b.dir))
 		}
 	}
@@ -89,15 +94,14 @@ func main() {
 		count := all.counts[group]
 		fmt.Printf("%-18s %5d valid %5d invalid\n", group, count[1], count[0])
 		if 20*min(count[0], count[1]) < count[0]+count[1] && group != string(serverName) {
-			all.failures = append(all.failures, group+": nearly all cases have the same verdict")
+			all.fail("%s: nearly all cases have the same verdict", group)
 		}
 		if slices.Contains(themes, group) {
 			total += count[0] + count[1]
 		}
 	}
-	fmt.Println(strings.Join(all.failures, "\n"))
-	fmt.Printf("chains: seed %d, %d chains, %d verdicts, %d listed exceptions, %d failed\n", *seed, *batches*batchSize, total, all.exceptions, len(all.failures))
-	if len(all.failures) > 0 {
+	fmt.Printf("chains: seed %d, %d chains, %d verdicts, %d listed exceptions, %d failed\n", *seed, *batches*batchSize, total, all.exceptions, all.failures)
+	if all.failures > 0 {
 		os.Exit(1)
 	}
 }
@@ -243,6 +247,6 @@ func (b *batch) record(s *subject, c *chain, as direction, verdict error) {
 	if verdict != nil {
 		what = fmt.Sprintf("rejects a valid one: %v", verdict)
 	}
-	b.failures = append(b.failures, fmt.Sprintf("%s (%s, %s, %s), %s: %s %s",
-		filepath.Join(b.dir, name), c.theme, c.key.name, c.host, as, filepath.Base(s.dir), what))
+	b.fail("batch %d, %s (%s, %s, %s), %s: %s %s",
+		c.id/batchSize, filepath.Join(b.dir, name), c.theme, c.key.name, c.host, as, filepath.Base(s.dir), what)
 }

@@ -121,10 +121,10 @@ func (s *subject) accept(peerCRL string) {
 func (s *subject) serve(c *chain, as direction, done *sync.WaitGroup) (url string) {
 	address := fmt.Sprintf("%s:%d", c.host, 10+c.id%batchSize)
 	listener := must(net.ListenUnix("unix", &net.UnixAddr{Name: s.path(address)}))
-	must(0, listener.SetDeadline(time.Now().Add(timeout)))
 	done.Go(func() {
 		defer listener.Close()
 		for attempt := 1; ; attempt++ {
+			must(0, listener.SetDeadline(time.Now().Add(timeout)))
 			plain, err := listener.Accept()
 			if err != nil {
 				panic(fmt.Sprintf("%s does not dial %s; see %s", s.binary, address, s.dir))
