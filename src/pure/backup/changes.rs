@@ -6,7 +6,6 @@ use bytes::Bytes;
 use prost::Message;
 
 use crate::names::{Object, Time};
-use crate::users::UsersSeen;
 use etchd_sequencer::etcd::schema::{self, Change, Record};
 use etchd_sequencer::etcd::source::Source;
 pub use etchd_state::api::key_value::KeyValue;
@@ -33,6 +32,32 @@ pub struct Changes {
     /// 0.6 do not record them.
     #[prost(message, repeated, tag = "5")]
     pub users: Vec<UsersSeen>,
+}
+
+/// A version of the users and roles, with the fields of etcd's `AuthStatusResponse`. Later versions are
+/// greater: enabling authentication keeps the revision, and every other change raises it.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Message)]
+pub struct Users {
+    /// The auth revision.
+    #[prost(uint64, tag = "3")]
+    pub revision: u64,
+    /// Whether authentication is on.
+    #[prost(bool, tag = "2")]
+    pub enabled: bool,
+}
+
+/// The users that a cluster had at some moment after a revision and a time.
+#[derive(Clone, Copy, PartialEq, Eq, Message)]
+pub struct UsersSeen {
+    /// The response.
+    #[prost(message, required, tag = "1")]
+    pub users: Users,
+    /// The cluster had this revision before the request.
+    #[prost(int64, tag = "2")]
+    pub after_revision: Revision,
+    /// The steady time of the request.
+    #[prost(uint64, tag = "3")]
+    pub after_time: Time,
 }
 
 /// All events of one revision. etcd has no clock in its data, so only bounds of its time are known.

@@ -6,10 +6,10 @@ use hashbrown::HashMap;
 use prost::Message;
 
 use crate::catalogue::{Point, Position};
+use crate::changes::Users;
 use crate::changes::{Changes, KeyValue};
 use crate::names::{Object, Time};
 use crate::ttls::Ttls;
-use crate::users::Users;
 use etchd_sequencer::etcd::bolt::{Plan, Writer};
 use etchd_sequencer::etcd::schema::{BUCKETS, Change, Lease, Record, RevisionKey, Tables};
 use etchd_sequencer::etcd::source::Source;

@@ -3,41 +3,14 @@
 //! Only a base snapshot has users, and snapshots are rate-limited. So a chain also records what its backup
 //! process saw of them, and a restore checks that the target does not lie behind a change that its base lacks.
 
-use prost::Message;
-
 use crate::catalogue::{Catalogue, Point};
-use crate::names::{Object, Time};
+use crate::changes::UsersSeen;
+use crate::names::Object;
 use crate::replay::{Source, State};
 use etchd_stdx::types::Revision;
 
 /// So many objects are tried, to find one that can be read.
 const ATTEMPTS: usize = 4;
-
-/// A version of the users and roles, with the fields of etcd's `AuthStatusResponse`. Later versions are
-/// greater: enabling authentication keeps the revision, and every other change raises it.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Message)]
-pub struct Users {
-    /// The auth revision.
-    #[prost(uint64, tag = "3")]
-    pub revision: u64,
-    /// Whether authentication is on.
-    #[prost(bool, tag = "2")]
-    pub enabled: bool,
-}
-
-/// The users that a cluster had at some moment after a revision and a time.
-#[derive(Clone, Copy, PartialEq, Eq, Message)]
-pub struct UsersSeen {
-    /// The response.
-    #[prost(message, required, tag = "1")]
-    pub users: Users,
-    /// The cluster had this revision before the request.
-    #[prost(int64, tag = "2")]
-    pub after_revision: Revision,
-    /// The steady time of the request.
-    #[prost(uint64, tag = "3")]
-    pub after_time: Time,
-}
 
 /// The users may have changed between a state's base snapshot and the state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -6,9 +6,9 @@ use std::rc::Rc;
 use bytes::Bytes;
 use prost::Message;
 
+use etchd_backup_core::changes::Users;
 use etchd_backup_core::changes::{Event, KeyValue};
 use etchd_backup_core::names::Time;
-use etchd_backup_core::users::Users;
 use etchd_sequencer::etcd::bolt::{Plan, Writer};
 use etchd_sequencer::etcd::schema::{BUCKETS, Lease, RevisionKey, Tables};
 use etchd_stdx::prng::Prng;

@@ -26,13 +26,13 @@ use crate::history::{Trace, Violation};
 use crate::injected_bug::InjectedBug;
 use crate::world;
 use etchd_backup_core::changes::Lease;
+use etchd_backup_core::changes::Users;
 use etchd_backup_core::clock::Now;
 use etchd_backup_core::names::{ChainId, Kind, Object, Time};
 use etchd_backup_core::retention::{Expired, Retention};
 use etchd_backup_core::run::{
     Base, Config, Effect, InjectedBugs, Outcome, Probe, Report, Run, Watch, WatchResponse,
 };
-use etchd_backup_core::users::Users;
 use etchd_stdx::prng::Prng;
 use etchd_stdx::time::Monotonic;
 use etchd_stdx::types::Revision;

@@ -8,10 +8,10 @@
 
 use super::{CALM, Config, Process, SLOW, STEP, World};
 use etchd_backup_core::catalogue::{Catalogue, Point};
+use etchd_backup_core::changes::Users;
 use etchd_backup_core::names::{ChainId, Time};
 use etchd_backup_core::replay::{Source, State, replay};
 use etchd_backup_core::run::Stopped;
-use etchd_backup_core::users::Users;
 
 impl World {
     pub(super) fn has_users_event(&mut self, one_in: Option<u64>) -> bool {

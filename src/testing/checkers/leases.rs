@@ -80,7 +80,7 @@ fn early(history: &History, truth: &GroundTruth, life: &LeaseLife) -> Option<Vio
     let renewals = renewals.filter_map(|renewal| Some((renewal.sent, renewal.ttl.filter(|ttl| *ttl > 0)?)));
     // Each response is a promise, whatever TTL the members have stored.
     let is_broken = |(sent, ttl): &(Time, i64)| gone < sent + shortest_life(life.ttl.max(*ttl), truth);
-    grants.chain(renewals).find(is_broken).map(|(sent, ttl)| {
+    grants.chain(renewals).filter(is_broken).max().map(|(sent, ttl)| {
         let text = format!("lease {} got {ttl} s at {sent} and ended at {gone}", life.id);
         Violation::new("C7", text)
     })

@@ -9,7 +9,7 @@ use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::{CertificateError, ClientConfig, DigitallySignedStruct, Error, SignatureScheme};
 
 use super::settings::variable;
-use etchd_platform::tls::ServerVerifier;
+use etchd_platform::tls::{ServerVerifier, certificate_error_text};
 
 /// Trusts the files in `AWS_CA_BUNDLE` and `SSL_CERT_FILE`, the text in `AWS_PROXY_CA_CERTIFICATE`, and maybe
 /// the system's authorities. A file that can't be read is named when a certificate is refused, because it may
@@ -56,7 +56,7 @@ impl ServerCertVerifier for Verifier {
         self.inner.verify_server_cert(shown, intermediates, name, ocsp_response, now).map_err(|error| {
             let reason = match error {
                 Error::InvalidCertificate(CertificateError::UnknownIssuer) => format!("; {}", self.advice),
-                Error::InvalidCertificate(CertificateError::Other(reason)) => format!(": {reason}"),
+                Error::InvalidCertificate(reason) => format!(": {}", certificate_error_text(&reason)),
                 other => return other,
             };
             Error::General(format!("the backup storage's certificate is not trusted{reason}"))

@@ -10,10 +10,10 @@ use prost::Message;
 
 use crate::envelope::{Recipients, scratch_failed, scratch_file};
 use etchd_backup_core::changes::Lease;
+use etchd_backup_core::changes::Users;
 use etchd_backup_core::clock::Now;
 use etchd_backup_core::names::{ChainId, Kind, Object};
 use etchd_backup_core::run::{Base, Probe, Watch, WatchResponse};
-use etchd_backup_core::users::Users;
 use etchd_platform::grpc_client::Connection;
 use etchd_platform::os::clock::Clock;
 use etchd_state::api::codec::encode;

@@ -78,7 +78,8 @@ pub(super) fn of(error: &Error) -> String {
     }
 }
 
-fn of_certificate(error: &CertificateError) -> String {
+/// Go's text for a certificate that was rejected.
+pub fn of_certificate(error: &CertificateError) -> String {
     let reason: &dyn std::fmt::Display = match error {
         CertificateError::Expired => &ChainError::Expired,
         CertificateError::NotValidYet => &ChainError::NotYetValid,

@@ -40,7 +40,7 @@ mod x509;
 pub use certificate::proves_itself;
 pub use client::{Client, ClientSettings, ClientStream, Mismatch, plain_text, read_again};
 pub use ends::{CertificateEnds, Used, warnings};
-pub use error_text::{Failure, quoted};
+pub use error_text::{Failure, of_certificate as certificate_error_text, quoted};
 pub use generated::generate;
 pub use members::{Members, Received, Tunnel};
 pub use outbound::ServerVerifier;

@@ -68,15 +68,17 @@ pub(super) struct Bundle {
 
 impl Bundle {
     pub(super) fn parse(pem: &[u8]) -> Bundle {
-        let mut bundle = Bundle::default();
-        for block in CertificateDer::pem_slice_iter(pem) {
-            match block.ok().filter(|der| Fields::parse(der).is_some()) {
+        const BEGIN: &str = "-----BEGIN CERTIFICATE-----";
+        let (mut bundle, text) = (Bundle::default(), String::from_utf8_lossy(pem));
+        // As in Go, a truncated block does not hide the next one.
+        for block in format!("\n{text}").split(&format!("\n{BEGIN}")).skip(1) {
+            let der = CertificateDer::from_pem_slice(format!("{BEGIN}{block}").as_bytes());
+            match der.ok().filter(|der| Fields::parse(der).is_some()) {
                 Some(der) => bundle.certificates.push(der),
                 None => bundle.is_partial = true,
             }
         }
-        let markers = String::from_utf8_lossy(pem).matches("-----BEGIN CERTIFICATE-----").count();
-        bundle.has_stray_marker = markers > bundle.certificates.len();
+        bundle.has_stray_marker = text.matches(BEGIN).count() > bundle.certificates.len();
         bundle
     }
 }

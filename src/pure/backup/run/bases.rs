@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use super::messages::{Base, Config};
 use super::retry::Retry;
+use crate::changes::Users;
 use crate::names::ChainId;
-use crate::users::Users;
 use etchd_stdx::time::Monotonic;
 
 /// The shortest time between two bases of a chain, unless their interval is shorter.

@@ -11,8 +11,8 @@ use prost::Message;
 use super::messages::{Break, WatchResponse};
 use super::recent::Recent;
 use crate::changes::{Changes, Commit, Digest, KeyValue, Lease};
+use crate::changes::{Users, UsersSeen};
 use crate::names::{ChainId, Kind, Object, Time};
-use crate::users::{Users, UsersSeen};
 use etchd_stdx::types::Revision;
 
 /// The most probes that wait for their revisions. Further ones only make times less exact.
@@ -46,6 +46,8 @@ pub(super) struct Chain {
     pub probed_revision: Revision,
     /// The newest observation of the users.
     users_seen: Option<UsersSeen>,
+    /// True if that observation is only inferred from a rejected probe.
+    is_locked_out: bool,
 }
 
 /// What the present watch has proven.
@@ -76,6 +78,7 @@ impl Chain {
             clock_steps: 0,
             probed_revision: 0,
             users_seen: None,
+            is_locked_out: false,
         }
     }
 
@@ -166,9 +169,19 @@ impl Chain {
     /// Notes the users in the response to a probe that was sent at `asked`. This comes before
     /// [`Chain::probed`]. Only a change makes an object due, so that an idle cluster costs no more.
     pub(crate) fn saw_users(&mut self, users: Users, asked: Time) {
+        self.is_locked_out = false;
         let seen = UsersSeen { users, after_revision: self.probed_revision, after_time: asked };
         if let Some(previous) = self.users_seen.replace(seen).filter(|previous| previous.users != users) {
             self.append(&Changes { users: vec![previous, seen], ..Changes::default() });
+        }
+    }
+
+    /// Notes that the cluster has rejected credentials that it accepted before. That takes at least one change,
+    /// which no base snapshot can save any more.
+    pub(crate) fn locked_out(&mut self, asked: Time) {
+        if let Some(Users { revision, enabled }) = self.users().filter(|_| !self.is_locked_out) {
+            self.saw_users(Users { revision: revision + u64::from(enabled), enabled: true }, asked);
+            self.is_locked_out = true;
         }
     }
 

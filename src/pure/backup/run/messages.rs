@@ -5,10 +5,10 @@ use std::time::Duration;
 use bytes::Bytes;
 use prost::Message;
 
+use crate::changes::Users;
 use crate::changes::{Event, Lease};
 use crate::clock::Now;
 use crate::names::{ChainId, Object, Time};
-use crate::users::Users;
 use etchd_stdx::types::{LeaseId, Revision};
 
 /// The settings of a run.

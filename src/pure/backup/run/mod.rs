@@ -33,6 +33,7 @@ use self::watching::{Verdict, Watching};
 use crate::clock::{Now, SteadyClock};
 use crate::names::{ChainId, Kind, Object, Time};
 use crate::retention::SILENCE_OF_ENDED;
+use etchd_state::api::status::{AUTH_FAILED, PERMISSION_DENIED, USER_EMPTY};
 use etchd_stdx::prng::Prng;
 use etchd_stdx::time::Monotonic;
 use etchd_stdx::types::Revision;
@@ -215,7 +216,15 @@ impl Run {
                     // A chain has to know the users from its first object on.
                     Ok(_) if self.chain.is_none() && !has_users => self.probing.next_at = Monotonic(0),
                     Ok(probe) => self.probed(probe, asked, now),
-                    Err(why) => self.leave_server("read the revision", why, now.monotonic),
+                    Err(why) => {
+                        if [AUTH_FAILED, USER_EMPTY, PERMISSION_DENIED]
+                            .iter()
+                            .any(|status| why == *status.message)
+                        {
+                            self.chain.iter_mut().for_each(|chain| chain.locked_out(asked.0));
+                        }
+                        self.leave_server("read the revision", why, now.monotonic);
+                    }
                 }
             }
             Outcome::Watched(number, _) | Outcome::TooLong(number)

@@ -99,9 +99,12 @@ fn messages(rpc: Rpc, body: &[u8]) -> Result<Vec<Bytes>, String> {
         // Everything after the first value is ignored.
         return Ok(vec![next()?.unwrap_or_default()]);
     }
-    // As in etcd, a value that cannot be parsed ends a stream of requests. The requests before it are valid.
-    let messages = std::iter::from_fn(|| next().ok().flatten()).take(JSON_REQUESTS_MAX + 1);
-    let messages: Vec<Bytes> = messages.collect();
+    // As in etcd, a value that cannot be parsed ends a stream of requests. The requests before it are valid. etcd
+    // does parse an unknown enum name, so its clients would not expect that silence.
+    let messages = std::iter::from_fn(|| next().transpose());
+    let messages =
+        messages.take_while(|message| message.as_ref().err().is_none_or(|error| read::is_about_enum(error)));
+    let messages = messages.take(JSON_REQUESTS_MAX + 1).collect::<Result<Vec<Bytes>, String>>()?;
     if messages.len() > JSON_REQUESTS_MAX {
         return Err(format!("more than {JSON_REQUESTS_MAX} requests in one body"));
     }

@@ -15,6 +15,11 @@ use etchd_protocol::wire::protobuf::{
 };
 use etchd_state::api::schema::{Schema, SchemaField};
 
+/// True if this error of [`message`] is about the value of an enum.
+pub(super) fn is_about_enum(error: &str) -> bool {
+    error.contains("): invalid value for enum field ")
+}
+
 /// Parses a value whose syntax was checked, and which has to be a message of the type `name`.
 ///
 /// # Errors

@@ -6,8 +6,9 @@
 
 use bytes::Bytes;
 
+use super::read::is_about_enum;
 use super::{check_lengths, take_message};
-use etchd_protocol::session::{TextReader, Unreadable};
+use etchd_protocol::session::{Code, TextReader, Unreadable};
 use etchd_state::api::rpcs::{Kind, Rpc};
 
 /// The text that a client has sent for one RPC.
@@ -80,10 +81,17 @@ impl TextReader for SocketText {
             return Ok(is_request.then(Bytes::new));
         }
         let mut rest = &self.text[self.taken..];
-        let message = take_message(self.rpc, &mut rest).map_err(Unreadable::Invalid)?.unwrap_or_default();
+        let unreadable = |error: String| {
+            if is_about_enum(&error) {
+                Unreadable::Rejected(Code::InvalidArgument, error)
+            } else {
+                Unreadable::Invalid(error)
+            }
+        };
+        let message = take_message(self.rpc, &mut rest).map_err(unreadable)?.unwrap_or_default();
         self.taken = self.searched.min(self.text.len());
         check_lengths(std::slice::from_ref(&message), self.message_bytes_max)
-            .map_err(|(_, status)| Unreadable::TooLong(status.text.into()))?;
+            .map_err(|(_, status)| Unreadable::Rejected(Code::ResourceExhausted, status.text.into()))?;
         Ok(Some(message))
     }
 
@@ -141,10 +149,19 @@ mod tests {
     }
 
     #[test]
+    fn an_unknown_enum_name_fails_the_stream() {
+        let (_, why) = read(Rpc::Watch, &[r#"{"create_request":{"filters":["NO_PUT"]}}"#]);
+        assert!(matches!(why, Some(Unreadable::Rejected(Code::InvalidArgument, _))), "{why:?}");
+    }
+
+    #[test]
     fn a_single_request_may_be_empty_but_not_too_long() {
         assert_eq!(read(Rpc::Range, &[""]), (vec![0], None));
         let long = format!(r#"{{"key":"{}"}}"#, "YWFh".repeat(7));
         let text = "grpc: received message larger than max (23 vs. 20)".to_owned();
-        assert_eq!(read(Rpc::Range, &[&long]), (vec![], Some(Unreadable::TooLong(text))));
+        assert_eq!(
+            read(Rpc::Range, &[&long]),
+            (vec![], Some(Unreadable::Rejected(Code::ResourceExhausted, text)))
+        );
     }
 }

@@ -52,7 +52,10 @@ fn names_numbers_and_bytes_are_read_as_protojson_reads_them() {
         decode(&one("/v3beta/lease/grant", r#"{"ID":"100","TTL":1e3,"ttl":5}"#)).unwrap();
     assert_eq!((grant.id, grant.ttl), (100, 1000));
     assert_eq!(one("/v3/kv/range", ""), "");
-    assert_eq!(one("/v3/kv/range", r#"{"sort_order":"SIDEWAYS"}"#), "");
+    assert_eq!(
+        one("/v3/kv/range", r#"{"sort_order":"descend"}"#),
+        one("/v3/kv/range", r#"{"sort_order":2}"#)
+    );
 }
 
 #[test]
@@ -73,6 +76,10 @@ fn what_can_not_be_read_is_refused_in_the_words_of_go() {
         ("null", "proto: syntax error (line 1:1): unexpected token null"),
         (" []", "proto: syntax error (line 1:1): unexpected token ["),
         (r#"{"key":"#, "unexpected EOF"),
+        (
+            r#"{"sort_order":"SIDEWAYS"}"#,
+            r#"proto: (line 1:15): invalid value for enum field sortOrder: "SIDEWAYS""#,
+        ),
         (r#"{"key":5 'x'}"#, r"invalid character '\'' after object key:value pair"),
         ("{\"key\":\u{a0}}", r"invalid character 'Â' looking for beginning of value"),
         ("{\n \"é\":1, \"key\":5}", "proto: (line 2:15): invalid value for bytes field key: 5"),

@@ -37,8 +37,8 @@ pub trait TextReader: fmt::Debug + Send {
 pub enum Unreadable {
     /// It is not valid.
     Invalid(String),
-    /// The request would be too long.
-    TooLong(String),
+    /// It ends the RPC with this code, even in a stream of requests.
+    Rejected(Code, String),
 }
 
 /// What a WebSocket needs besides its RPC.
@@ -96,8 +96,8 @@ impl Socket {
             // As in etcd, such a text ends a stream of requests, and has no answer.
             (Err(Unreadable::Invalid(_)), None) => json.push_event(SessionEvent::HalfClosed { stream }),
             (Err(Unreadable::Invalid(text)), Some(_)) => json.set_end(Code::InvalidArgument, &text),
-            (Err(Unreadable::TooLong(text)), meta) => {
-                json.set_end(Code::ResourceExhausted, &text);
+            (Err(Unreadable::Rejected(code, text)), meta) => {
+                json.set_end(code, &text);
                 if meta.is_none() {
                     json.push_event(SessionEvent::Cancelled { stream });
                 }
@@ -264,7 +264,9 @@ mod tests {
         fn take(&mut self) -> Result<Option<Bytes>, Unreadable> {
             match self.0.pop_front() {
                 Some(word) if word == "bad" => Err(Unreadable::Invalid("bad for 7".to_owned())),
-                Some(word) if word == "huge" => Err(Unreadable::TooLong("huge".to_owned())),
+                Some(word) if word == "huge" => {
+                    Err(Unreadable::Rejected(Code::ResourceExhausted, "huge".to_owned()))
+                }
                 word => Ok(word),
             }
         }

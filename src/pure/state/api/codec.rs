@@ -328,20 +328,19 @@ impl ReadField for WatchFilters {
 
 impl WriteField for WatchFilters {
     fn field_len(&self, number: u32) -> usize {
-        pb::bytes_field_len(number, usize::from(self.no_put) + usize::from(self.no_delete))
+        pb::bytes_field_len(number, self.numbers().count())
     }
     fn write(&self, number: u32, out: &mut Vec<u8>) {
-        let (both, put, delete): (&[u8], &[u8], &[u8]) = (&[0, 1], &[0], &[1]);
-        pb::put_bytes_field(
-            out,
-            number,
-            match (self.no_put, self.no_delete) {
-                (true, true) => both,
-                (true, false) => put,
-                (false, true) => delete,
-                (false, false) => &[],
-            },
-        );
+        pb::put_bytes_field(out, number, &self.numbers().collect::<Vec<_>>());
+    }
+}
+
+impl WatchFilters {
+    /// The numbers on the wire. The first undefined one stands for all of them.
+    fn numbers(&self) -> impl Iterator<Item = u8> {
+        (0..)
+            .zip([self.no_put, self.no_delete, self.has_unknown])
+            .filter_map(|(number, is_set)| is_set.then_some(number))
     }
 }
 

@@ -565,7 +565,7 @@ pub struct WatchFilters {
     pub no_put: bool,
     /// NODELETE: the watch gets no delete events.
     pub no_delete: bool,
-    /// The list has an undefined number. This is not encoded.
+    /// The list has an undefined number.
     pub has_unknown: bool,
 }
 

@@ -18,14 +18,14 @@ pub(super) const PAIRS: &[Pair] = &[
     pair(
         "C7",
         "a lease ends before its renewed time",
-        "was renewed at 1000000000 and ended at 2999999999",
+        "got 2 s at 1000000000 and ended at 2999999999",
         |_, t| t.leases[0].gone = Some(3 * SECOND),
         |_, t| t.leases[0].gone = Some(3 * SECOND - 1),
     ),
     pair(
         "C7",
         "a lease ends before its granted time",
-        "was renewed at 67",
+        "got 2 s at 67",
         |h, t| {
             h.renewals.clear();
             t.leases[0].gone = Some(2 * SECOND + 67);
@@ -35,24 +35,20 @@ pub(super) const PAIRS: &[Pair] = &[
     pair(
         "C7",
         "a lease ends although a second keepalive was answered",
-        "was renewed at 2000000000",
+        "got 2 s at 2000000000",
         |h, _| h.renewals.push(renewal(2 * SECOND, None)),
         |h, _| h.renewals[1].ttl = Some(2),
     ),
     pair(
         "C7",
         "a lease ends early, and another one was revoked",
-        "was renewed at 1000000000",
+        "got 2 s at 1000000000",
         revoked,
         |h, _| last(h).request = Request::Revoke(LeaseRevokeRequest { id: 8 }),
     ),
-    pair(
-        "C7",
-        "a lease ends before its revoke was asked for",
-        "was renewed at 1000000000",
-        revoked,
-        |h, _| last(h).invoked = SECOND / 10 * 14,
-    ),
+    pair("C7", "a lease ends before its revoke was asked for", "got 2 s at 1000000000", revoked, |h, _| {
+        last(h).invoked = SECOND / 10 * 14
+    }),
     pair(
         "C7",
         "a lease never ends",
@@ -93,7 +89,7 @@ pub(super) const PAIRS: &[Pair] = &[
     pair(
         "C7",
         "a lease ends before its time by a clock that is right",
-        "was renewed at 1000000000 and ended at 2800000000",
+        "got 2 s at 1000000000 and ended at 2800000000",
         |_, t| (t.clock_error, t.leases[0].gone) = (SECOND / 10, Some(SECOND / 10 * 28)),
         |_, t| t.clock_error = 0,
     ),

@@ -4,6 +4,7 @@
 //! Always true: a chain is accepted exactly when Go accepts it, apart from the keys that AWS-LC cannot load.
 //! `tests/compat/go/chains` compares the two. No input causes a panic or an unbounded search.
 //! Not here: files, the clock, and handshake signatures.
+#![allow(unreachable_pub, reason = "only the feature `internals` exports the CRL parser")]
 
 mod certificate;
 mod constraints;
