@@ -166,10 +166,10 @@ def lost_quorum(user):
     user.run(f"{stop}kubectl uncordon node{{0..4}}")
     volumes = user.run("kubectl get pvc --output=name")
     # A failed recovery, here of the empty volume, must delete nothing, even in a shell that continues after errors.
-    assert user.attempt(f"set +e; POD=etchd-0 MEMBERS=3\n{recover.replace('30m', '10s')}").returncode
+    assert user.attempt(f"set +e; POD=etchd-0 MEMBERS=3 AUTH=\n{recover.replace('30m', '10s')}").returncode
     user.run("kubectl wait pod/recover --for=jsonpath='{.status.phase}'=Failed; kubectl delete pod recover")
     assert user.run("kubectl get pvc --output=name") == volumes
-    user.run(f"POD=etchd-1 MEMBERS=3\n{recover}")
+    user.run(f"POD=etchd-1 MEMBERS=3 AUTH=--allow-stale-auth\n{recover}")
     user.talk_to(1)
     add_members(user, "etchd-0", "etchd-2")
 

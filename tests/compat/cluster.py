@@ -251,7 +251,7 @@ def retreat(server):
         cluster.ctl("put", "key", "of etcd")
         cluster.until("a version", lambda: version() == "3.5.0")
         for member in cluster.members:
-            restart(member, [server, *member.command[1:], "--keep-cluster-version"])
+            restart(member, [server, *member.command[1:]])
         cluster.ctl("put", "key", "of etchd")
         # The leader looks at the versions of the members every four seconds.
         time.sleep(5)
@@ -259,7 +259,7 @@ def retreat(server):
         old = replace(cluster.members[0], servers.ETCD_OLD)
         assert cluster.ctl("get", "key", endpoints=[old]).split("\n")[1] == "of etchd"
         for member in cluster.members:
-            restart(member, [server, *(word for word in member.command[1:] if word != "--keep-cluster-version")])
+            restart(member, [server, *member.command[1:], "--keep-cluster-version=false"])
         cluster.until("a new version", lambda: version() == "3.7.0")
 
 

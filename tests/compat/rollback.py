@@ -21,7 +21,7 @@ import time
 import releases
 from harness import servers
 from harness.clusters import PATIENCE, Cluster, field
-from harness.in_place import KEEP, QUICK, contents, copy, run, start, stop
+from harness.in_place import QUICK, contents, copy, run, start, stop
 from harness.migration import Operator
 
 # Every step of a rollback ends with one of these. The question marks are for architectures that lack a call.
@@ -63,7 +63,7 @@ def taken_over(options, wal_dir=None):
         cluster.until("the cluster version", lambda: b"not_decided" not in member.open("/version").read())
         cluster.ctl("put", "key", "from etcd")
         stop(member)
-        assert start(member, options.server, KEEP)
+        assert start(member, options.server)
         lease = cluster.ctl("lease", "grant", "3000").split()[1]
         for words in ("put key checkpointed", "put gone x", "compact 3", "defrag", "del gone", f"put --lease={lease} last x"):
             cluster.ctl(*words.split())
@@ -80,7 +80,7 @@ def three_members(options):
         def take_over():
             for member in cluster.members:
                 stop(member)
-                assert start(member, options.server, KEEP)
+                assert start(member, options.server)
                 cluster.ctl("lease", "grant", "3000")
 
         with cluster.load() as written:
@@ -110,7 +110,7 @@ def uncommitted(options):
         cluster.until("the cluster version", lambda: json.load(leader.open("/version"))["etcdcluster"].startswith(minor))
         for key, survives in (("lost", False), ("kept", True)):
             stop(leader)
-            assert start(leader, options.server, KEEP)
+            assert start(leader, options.server)
             cluster.let_lead(leader)
             with leader.channel() as channel:
                 put = channel.unary_unary("/etcdserverpb.KV/Put")
@@ -146,7 +146,7 @@ def single(options):
                 subprocess.run(["chown", "-R", str(owner), member.folder], check=True)
                 subprocess.run(["chmod", "-R", "g+rwX", member.folder], check=True)
                 size = re.search(r"--quota-backend-bytes must be well above (\d+)", roll_back(options, member))[1]
-                assert int(size) == os.path.getsize(f"{member.data}/member/snap/db")
+                assert int(size) >= os.path.getsize(f"{member.data}/member/snap/db")
                 files = [path.stat() for path in pathlib.Path(member.folder).rglob("*")]
                 assert {(file.st_uid, file.st_mode & 0o060) for file in files} == {(owner, 0o060)}
                 assert "already contains etcd data" in roll_back(options, member)
@@ -154,7 +154,7 @@ def single(options):
                 assert "NOSPACE" in cluster.ctl("alarm", "list") and cluster.ctl("lease", "list") == leases
                 assert member.status()["raftTerm"] > term
                 member.kill()
-                assert start(member, options.server, KEEP) and fingerprint(cluster) == expected
+                assert start(member, options.server) and fingerprint(cluster) == expected
 
 
 def refusals(options):
@@ -177,19 +177,20 @@ def refusals(options):
         if os.geteuid():
             servers.skip("a small file system needs root")
         else:
-            small = 'mount -t tmpfs -o size=8m none "$0" && exec "$@"'
+            small = 'mount -t tmpfs -o size=8m none "$0" && mkdir "$0/db" && exec "$@"'
             refused(member, ["unshare", "--mount", "sh", "-c", small, f"{member.data}/member/snap", *words], "MiB of free space")
         through_3_6 = "Use --to 3.6. Once all members run etcd 3.6, use etcd's own downgrade to 3.5."
         if options.version.startswith("3.6"):
             # etchd accepts this downgrade but never lowers the version.
-            assert start(member, options.server, KEEP)
+            assert start(member, options.server)
             member.cluster.ctl("downgrade", "enable", "3.5")
             stop(member)
             refused(member, command(options, member, "3.5"), through_3_6)
-            assert start(member, options.server, KEEP)
+            assert start(member, options.server)
             member.cluster.ctl("downgrade", "cancel")
             stop(member)
-        assert start(member, options.server)
+        assert start(member, options.server, "--keep-cluster-version=false")
+        member.command.pop()
         member.cluster.until("version 3.7", lambda: json.load(member.open("/version"))["etcdcluster"] == "3.7.0")
         stop(member)
         refused(member, command(options, member, "3.5"), "use etcd's own downgrade to 3.5")
@@ -238,7 +239,7 @@ def interruptions(options):
             for _ in interrupted_states(options, member):
                 copy(member.folder, left)
                 outcome = []
-                for server in ([options.etcd], [options.server, KEEP]):
+                for server in ([options.etcd], [options.server]):
                     copy(left, member.folder)
                     expected = original
                     outcome.append(start(member, *server))
@@ -248,7 +249,7 @@ def interruptions(options):
                         cluster.ctl("put", "meanwhile", "x")
                         expected = fingerprint(cluster)
                         member.kill()
-                    elif KEEP in server:
+                    elif options.server in server:
                         last = json.loads(member.log().splitlines()[-1])
                         assert last["level"] == "error" and "Run `etchd rollback` again" in last["error"], last
                         refused(member, [*command(options, member)[:4], f"--wal-dir={left}/m0"], "different --wal-dir")

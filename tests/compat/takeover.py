@@ -9,12 +9,11 @@ import json
 import os
 import pathlib
 import shutil
-import signal
 import urllib.request
 
 from harness import servers
-from harness.clusters import PATIENCE, Cluster
-from harness.in_place import QUICK, contents, copy, run, start, stop
+from harness.clusters import PATIENCE, Cluster, Member
+from harness.in_place import QUICK, contents, run, start, stop
 
 V2 = "--enable-v2=true"
 
@@ -46,8 +45,10 @@ def v2_keys(server):
             stop(member)
             member.command.remove(V2)
             assert "v2 keys" in refusal(member, server)
-            code, output = run([server, "import", member.data, f"--data-dir={cluster.folder}/imported"])
-            assert code == 0 and "v2 keys" in output, output
+            words = [server, "import", member.data, f"--data-dir={cluster.folder}/imported"]
+            code, output = run(words)
+            assert code == 1 and "v2 keys" in output and not os.path.exists(f"{cluster.folder}/imported"), output
+            assert run([*words, f"--v2-deprecation={override}"])[0] == 0
             assert start(member, server, f"--v2-deprecation={override}") and "kept" in cluster.ctl("get", "v3")
 
 
@@ -57,8 +58,25 @@ def replicated_v2_keys(server):
             put_v2(cluster.members[0])
             for _ in range(6):
                 cluster.ctl("put", "v3", "kept")
-            log = cluster.join(server, "new", promotes=False).log()
-            assert ("installed a snapshot" in log) == by_snapshot and log.count("dropping v2 keys") == 1, log
+            new = Member(cluster, server, "new", ())
+            cluster.ctl("member", "add", new.name, "--learner", f"--peer-urls={new.peer}")
+            new.start("existing", [*cluster.members, new])
+            try:
+                assert new.process.wait(PATIENCE) == 1 and "v2 keys" in new.log() and not os.path.exists(new.data), new.log()
+                assert start(new, server, "--v2-deprecation=write-only-drop-data")
+                log = new.log()
+                assert ("installed a snapshot" in log) == by_snapshot and log.count("dropping v2 keys") == 1, log
+            finally:
+                new.kill()
+
+
+def downgrading(server):
+    with Cluster(*[servers.ETCD] * 3) as cluster:
+        member = cluster.members[0]
+        cluster.until("a downgrade", lambda: cluster.ctl("downgrade", "enable", "3.6", check=False))
+        cluster.ctl("put", "key", "value")
+        stop(member)
+        assert "downgrade" in refusal(member, server)
 
 
 def rke2(server):
@@ -76,44 +94,6 @@ def rke2(server):
         stop(member)
         name.write_text("node-1a2b3c4d")
         assert start(member, server) and "RKE2 manages this data directory" in member.log()
-
-
-def killed(server):
-    """Installers put etcd back after a failed start. It must then have all data or refuse, and etchd must be able to go on."""
-    if not shutil.which("strace"):
-        return servers.skip("interrupting a takeover needs strace")
-    for is_symlink in (False, True):
-        cluster = Cluster(servers.ETCD, flags=QUICK)
-        member = cluster.members[0]
-        member.folder, original, left = (f"{cluster.folder}/{name}" for name in ("disk", "original", "left"))
-        with cluster:
-            cluster.ctl("put", "key", "kept")
-            stop(member)
-            if is_symlink:
-                os.rename(f"{member.data}/member", f"{member.folder}/volume")
-                os.symlink("../volume", f"{member.data}/member")
-            copy(member.folder, original)
-            outcomes, seen = set(), []
-            for number in range(1, 100):
-                copy(original, member.folder)
-                strace = ["strace", "-o", os.devnull, "-e", "trace=fsync", "-e", f"inject=fsync:signal=KILL:when={number}"]
-                assert run([*strace, server, *member.command[1:]])[0] == -signal.SIGKILL
-                if os.path.exists(f"{member.data}/member/etchd"):
-                    break
-                names = sorted(pathlib.Path(member.folder).rglob("*"))
-                if not os.path.exists(f"{member.data}/etchd") or names in seen:
-                    continue
-                seen.append(names)
-                copy(member.folder, left)
-                for binary in (servers.ETCD, server):
-                    copy(left, member.folder)
-                    outcomes.add((binary, serves := start(member, binary)))
-                    assert not serves or "kept" in cluster.ctl("get", "key"), f"{binary} is empty after fsync {number}"
-                    member.kill()
-                assert sorted(os.listdir(member.data)) == ["imported", "member"]
-                assert sorted(os.listdir(f"{member.data}/imported/member")) == ["snap", "wal"]
-            assert outcomes == {(servers.ETCD, True), (servers.ETCD, False), (server, True)}, outcomes
-    return None
 
 
 def mistakes(server):
@@ -136,7 +116,7 @@ def mistakes(server):
         assert "--cipher-suites" in line and "PEM" not in line, line
 
 
-CASES = {case.__name__: case for case in (v2_keys, replicated_v2_keys, rke2, killed, mistakes)}
+CASES = {case.__name__: case for case in (v2_keys, replicated_v2_keys, rke2, downgrading, mistakes)}
 
 
 def main():

@@ -48,7 +48,15 @@ def takeover(run):
             "https://etcd.1:2379": ["--advertise-client-urls=https://etcd.1:2379"],
             "--peer-crl-file": peer(good, f"--peer-crl-file={directory}/missing"),
         }
-        servers.Server(servers.ETCD, data=data).stop()
+        alone = os.path.join(directory, "alone")
+        servers.Server(servers.ETCD, data=alone).stop()
+        code, said = attempt(server, alone, *cases["unknown authority"], "--check")
+        run.count("--check of a member without peers", code == 0 and "unknown authority" in said, said)
+        servers.Server(server, *cases["unknown authority"], data=alone).stop()
+
+        with servers.Server(servers.ETCD, data=data) as etcd:
+            learner = "member", "add", "other", "--learner", "--peer-urls=http://127.0.0.1:1"
+            subprocess.run([servers.ETCDCTL, f"--endpoints={etcd.endpoint}", *learner], capture_output=True, check=True)
         before = contents(data)
         for cause, flags in cases.items():
             code, said = attempt(server, data, *flags, "--check")

@@ -2,6 +2,7 @@
 
 use std::fs::{self, File};
 use std::io::Write;
+use std::process::Command;
 use std::time::{Duration, Instant};
 
 use etchd_member::server::{EXIT_LOG_FAILED, Exit, run_with};
@@ -82,6 +83,33 @@ fn check(client: &mut Client, expected: &[(usize, i64)], value: &[u8]) {
 
 /// btrfs copies on write, so space that was reserved for a file is of no use unless that is turned off for
 /// the file.
+#[test]
+fn root_can_use_the_reserved_blocks() {
+    let disk = match FileSystem::with_root_reserve("reserve", 400 << 20) {
+        Ok(disk) => disk,
+        Err(reason) => return skip(&format!("no ext4 can be made here: {reason}")),
+    };
+    let filled = Command::new("fallocate").args(["-l", "200M"]).arg(disk.path.join(REST)).status();
+    assert!(filled.expect("there is a fallocate").success());
+    let server = Server::start(&disk.path.join("data"), free_port());
+    server.connect().unary(path::PUT, &put(b"key", b"value")).expect("the reserve has space");
+    server.stop();
+}
+
+/// The kernel releases a ring's registered files some time after the process has exited.
+#[test]
+fn the_volume_can_be_unmounted_right_after_a_clean_stop() {
+    let mut disk = match FileSystem::new("unmount", DISK_BYTES) {
+        Ok(disk) => disk,
+        Err(reason) => return skip(&format!("no ext4 can be made here: {reason}")),
+    };
+    for _ in 0..3 {
+        Server::start(&disk.path.join("data"), free_port()).stop();
+        assert!(Command::new("umount").arg(&disk.path).status().expect("there is a umount").success());
+        disk.mount().expect("mounts it again");
+    }
+}
+
 #[test]
 fn a_log_on_a_full_btrfs_has_the_room_that_was_reserved() {
     let disk = match FileSystem::btrfs("btrfs", 512 << 20) {

@@ -88,7 +88,7 @@ fn a_start_in_a_terminal_is_short_and_its_commands_work() {
     let server = in_terminal(command);
     server.wait_line("Ctrl-C");
     let text = server.log();
-    let warning = "warning: unrecognized environment variable\n  environment-variable: ETCD_NAEM=x\n  what to do: did you mean \
+    let warning = "warning: unrecognized environment variable\n  environment-variable: ETCD_NAEM\n  what to do: did you mean \
                    ETCD_NAME?\n";
     for part in [
         warning,

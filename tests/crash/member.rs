@@ -8,7 +8,7 @@ use std::process::Command;
 use etchd_stdx::skip::skip;
 
 use super::client::{get, keys, path, put};
-use super::server::{Server, on};
+use super::server::{Server, on, refused};
 use super::system::{FileSystem, Scratch, free_port};
 
 /// Starts a server, and returns the value of the key and the log. Then the key gets the next value.
@@ -45,7 +45,10 @@ fn the_folder_member_is_the_data() {
 
     assert!(!log.contains("is missing, but"), "{log}");
     fs::remove_dir_all(member.join("snap")).expect("deletes it");
-    assert!(serve(&data, "wednesday").1.contains("member/snap is missing"));
+    let (_, log) = refused(&mut on(&data, free_port()));
+    assert!(log.contains("member/snap/db was deleted") && log.contains("mkdir -p"), "{log}");
+    fs::create_dir_all(member.join("snap/db")).expect("follows the advice");
+    assert_eq!(serve(&data, "wednesday").0, "wednesday");
 
     fs::remove_dir_all(&member).expect("deletes it");
     assert_eq!(serve(&data, "anew").0, "");

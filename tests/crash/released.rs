@@ -79,7 +79,7 @@ fn opens(name: &str) {
         }
         server.stop();
         // Releases up to 41adab2 have left a plain file `member` here.
-        assert!(data.join("member/wal").is_dir() && data.join("member/snap/db").is_file(), "{name}");
+        assert!(data.join("member/wal").is_dir() && data.join("member/snap/db").is_dir(), "{name}");
     }
 }
 

@@ -253,9 +253,9 @@ fn a_unix_socket_is_served() {
     server.stop();
 }
 
-/// Answers the questions of a member that joins, each after a pause, until `count` of them were asked.
-fn answer_slowly(listener: &TcpListener, members: &str, count: usize) {
-    for stream in listener.incoming().take(count) {
+/// Answers the questions of a member that joins, each after a pause.
+fn answer_slowly(listener: &TcpListener, members: &str) {
+    for stream in listener.incoming() {
         let mut stream = stream.expect("a member connects");
         let head = BufReader::new(&stream).lines().map_while(Result::ok).take_while(|line| !line.is_empty());
         let body = match head.collect::<Vec<_>>()[0].split(' ').nth(1) {
@@ -282,11 +282,11 @@ fn a_new_member_waits_for_the_answers_of_a_distant_one() {
     let own = "http://127.0.0.1:1";
     let members =
         format!(r#"[{{"id":1,"name":"a","peerURLs":["{other}"]}},{{"id":2,"peerURLs":["{own}"]}}]"#);
-    std::thread::spawn(move || answer_slowly(&listener, &members, 3));
+    std::thread::spawn(move || answer_slowly(&listener, &members));
     let mut command = on(&scratch.0.join("data"), free_port());
     command.args(["--name=b", "--initial-cluster-state=existing", "--initial-advertise-peer-urls", own]);
     let (_, log) = refused(command.arg(format!("--initial-cluster=a={other},b={own}")));
-    // Only the answer to its third question tells it this.
+    // Only the answer to its last question tells it this.
     assert!(log.contains("the cluster is being downgraded"), "{log}");
 }
 

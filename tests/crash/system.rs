@@ -351,6 +351,16 @@ impl FileSystem {
         FileSystem::made(name, bytes, make_ext4)
     }
 
+    /// Creates an ext4 of which half is reserved for root, and mounts it.
+    ///
+    /// # Errors
+    /// The reason why this machine or user can't do it.
+    pub(crate) fn with_root_reserve(name: &str, bytes: u64) -> Result<FileSystem, String> {
+        FileSystem::made(name, bytes, |image| {
+            run(Command::new("mkfs.ext4").args(["-q", "-F", "-m", "50"]).arg(image))
+        })
+    }
+
     /// Creates a btrfs of this size and mounts it.
     ///
     /// # Errors

@@ -15,6 +15,7 @@ use std::path::Path;
 use crate::rescue::{self, Exported, Safeguards};
 use etchd_member::examine::{Found, UNCHECKED, examine};
 use etchd_member::import::StartFlags;
+use etchd_platform::disk::Layout;
 use etchd_platform::net::reason;
 use etchd_platform::os::system::MappedFile;
 use etchd_sequencer::etcd::source::{Source, check_snapshot};
@@ -54,7 +55,7 @@ pub fn run(line: &CommandLine) -> Result<i32, String> {
         return Ok(save(folder, log, file, &safeguards));
     }
     let mut report = String::new();
-    let found = examine(folder, log, StartFlags::default(), &mut report);
+    let found = examine(&Layout::resolve(folder, log), StartFlags::default(), &mut report);
     let (verdict, code) = match found {
         Ok(Found::Own(verdict)) => (verdict, 0),
         Ok(Found::Unchecked) => (UNCHECKED.to_owned(), 3),

@@ -5,14 +5,15 @@
 //! shows the progress.
 
 use std::fmt::Write;
-use std::path::Path;
 
 use crate::import::{self, StartFlags};
 use crate::recovery::{self, DataStore, raft_error, recover_error};
 use crate::start::DAMAGED_ADVICE;
 use etchd_consensus::raft::StartRefused;
 use etchd_consensus::wal::Outcome;
-use etchd_platform::disk::{DataDirectory, DiskError, has_data_of_etcd, has_former_layout, own_folder};
+use etchd_platform::disk::{
+    DataDirectory, DiskError, Layout, has_data_of_etcd, has_former_layout, own_folder,
+};
 use etchd_platform::log::progress::{Progress, Unit};
 use etchd_state::checkpoint::{DamageKind, Manifest, Restore, Restored};
 use etchd_store::files::FileName;
@@ -33,18 +34,13 @@ pub enum Found {
     Nothing,
 }
 
-/// Reads a data directory, and adds a description of data of etchd to the report. `log` is the directory of
-/// the log if the log is not in the data directory.
+/// Reads a data directory, and adds a description of data of etchd to the report.
 ///
 /// # Errors
 /// Returns why a start would refuse the directory.
-pub fn examine(
-    folder: &Path,
-    log: Option<&Path>,
-    flags: StartFlags,
-    report: &mut String,
-) -> Result<Found, String> {
-    if let Some(problem) = import::refusal_in(folder, log, flags) {
+pub fn examine(layout: &Layout, flags: StartFlags, report: &mut String) -> Result<Found, String> {
+    let folder = &layout.data_dir;
+    if let Some(problem) = import::refusal_in(layout, flags) {
         return Err(problem);
     }
     if own_folder(folder).exists() {
@@ -55,9 +51,13 @@ pub fn examine(
                 "the data is in the etchd subdirectory: startup moves it to member/etchd if possible",
             );
         }
-        return inspect(&DataDirectory::unlocked(folder, log), flags, report);
+        return inspect(&DataDirectory::unlocked(folder, layout.wal_dir.as_deref()), flags, report);
     }
-    Ok(if has_data_of_etcd(folder) { Found::OfEtcd } else { Found::Nothing })
+    Ok(if has_data_of_etcd(folder) || import::is_interrupted(folder) {
+        Found::OfEtcd
+    } else {
+        Found::Nothing
+    })
 }
 
 /// Adds a description of the data to the report. Returns what a start would say.

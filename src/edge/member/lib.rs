@@ -16,6 +16,9 @@
 //! | `traces/` | exports request spans to an OpenTelemetry collector | sampling |
 //! | `discovery/` | queries DNS or a discovery service for the initial members | interpreting the responses |
 //! | `import/` | `etchd import`, and startup from etcd data or a leader's snapshot | formats |
+//! | `peer_client.rs` | blocking requests to other members before this one serves | Raft's connections |
+//! | `mixing.rs` | refuses a takeover or a join beside etcd members from which etchd would diverge | the list of etcd's bugs |
+//! | `housekeeping/` | records the quota, and deletes `imported` when it expires | finding and removing files |
 //! | `tls_preflight.rs` | finds TLS settings that would cut a member off, for `--check`, startup and a takeover | verifying certificates |
 //! | `examine.rs` | predicts what startup would do with a data directory | presentation |
 //!
@@ -28,6 +31,7 @@
 //! | Assigning new connections to threads | `shard/placement.rs` |
 //! | Minimum lease TTL | `config/sequencer.rs` computes it, and `grant` in `pure/state/apply/mod.rs` raises shorter TTLs |
 //! | Startup on an etcd data directory | `import/take_over.rs` |
+//! | A leftover `--force-new-cluster` | `server/forced.rs` |
 //! | Whether a server may join the cluster, or restart without its data | `server/join.rs`; `pure/consensus/cluster/joining.rs` compares versions |
 //! | Peer discovery for a new member | `discovery/`; `pure/consensus/cluster/records.rs` and `pure/consensus/cluster/registry.rs` have the rules |
 //! | "Did you mean" suggestions | `config/hints.rs` |
@@ -56,7 +60,10 @@ pub mod config;
 pub mod discovery;
 pub mod entrance;
 pub mod examine;
+pub mod housekeeping;
 pub mod import;
+mod mixing;
+mod peer_client;
 pub mod recovery;
 pub mod server;
 pub mod shard;

@@ -96,9 +96,10 @@ pub enum StartError {
     },
     /// A reactor of this kind can't be set up.
     SetUp(Kind, SetupError),
-    /// The TLS settings would lock peers or clients out. Nothing was changed, so this is never logged as fatal.
-    Tls {
-        /// The setting and the cause.
+    /// The start would lock peers or clients out, or endanger the cluster's data. Nothing was changed, so this is
+    /// never logged as fatal.
+    Preflight {
+        /// The cause.
         what: String,
         /// What the operator can do.
         advice: String,
@@ -152,14 +153,15 @@ impl StartError {
                     .to_owned()
             }
             StartError::Corrupt(_) => DAMAGED_ADVICE.to_owned(),
-            StartError::Tls { advice, .. } | StartError::Other { advice, .. } => advice.clone(),
+            StartError::Preflight { advice, .. } | StartError::Other { advice, .. } => advice.clone(),
         }
     }
 
     /// Writes the error to the log, with etcd's message for this error if it has one, and otherwise with its
     /// message for any failed start. `has_data` is true if the directory held data before this start.
     pub fn log(&self, has_data: bool) {
-        if has_data && !matches!(self, StartError::Corrupt(_)) || matches!(self, StartError::Tls { .. }) {
+        if has_data && !matches!(self, StartError::Corrupt(_)) || matches!(self, StartError::Preflight { .. })
+        {
             return tracing::error!(target: REFUSAL, error = %self, what_to_do = %self.advice(), "{FAILED}");
         }
         if let StartError::FewDescriptors { limit, reserved } = self {
@@ -195,9 +197,9 @@ impl fmt::Display for StartError {
                 )
             }
             StartError::SetUp(_, error) => error.fmt(formatter),
-            StartError::Corrupt(what) | StartError::Tls { what, .. } | StartError::Other { what, .. } => {
-                formatter.write_str(what)
-            }
+            StartError::Corrupt(what)
+            | StartError::Preflight { what, .. }
+            | StartError::Other { what, .. } => formatter.write_str(what),
         }
     }
 }
@@ -211,7 +213,7 @@ impl std::error::Error for StartError {
             StartError::AddressInUse { .. }
             | StartError::FewDescriptors { .. }
             | StartError::Corrupt(_)
-            | StartError::Tls { .. }
+            | StartError::Preflight { .. }
             | StartError::Other { .. } => None,
         }
     }

@@ -5,6 +5,7 @@
 
 use crate::config::Config;
 use crate::config::security::Tls;
+use crate::import;
 use crate::start::StartError;
 use etchd_consensus::cluster::urls;
 use etchd_platform::tls::{self, Settings};
@@ -33,7 +34,7 @@ pub enum Scope {
 
 impl From<Obstacle> for StartError {
     fn from(obstacle: Obstacle) -> StartError {
-        StartError::Tls { what: obstacle.what, advice: obstacle.advice.to_owned() }
+        StartError::Preflight { what: obstacle.what, advice: obstacle.advice.to_owned() }
     }
 }
 
@@ -88,15 +89,16 @@ pub fn takeover_obstacles(config: &Config) -> Vec<Obstacle> {
 ///
 /// # Errors
 /// The first obstacle that prevents this start.
-pub(crate) fn check_start(config: &Config, is_takeover: bool) -> Result<(), StartError> {
+pub(crate) fn check_start(config: &Config) -> Result<(), StartError> {
+    let is_takeover = || import::is_takeover_due(&config.storage.layout.data_dir);
     for warning in warnings(config) {
         tracing::warn!("{warning}");
     }
     let (fatal, others): (Vec<_>, Vec<_>) =
         takeover_obstacles(config).into_iter().partition(|it| match it.scope {
             Scope::Startup => true,
-            Scope::Clients => is_takeover,
-            Scope::Peers => is_takeover && !config.cluster.force_new_cluster,
+            Scope::Clients => is_takeover(),
+            Scope::Peers => is_takeover() && !is_alone(config),
         });
     let mut fatal = fatal.into_iter();
     let first = fatal.next();
@@ -104,6 +106,11 @@ pub(crate) fn check_start(config: &Config, is_takeover: bool) -> Result<(), Star
         tracing::warn!(error = what, what_to_do = advice, "some TLS connections will fail");
     }
     first.map_or(Ok(()), |obstacle| Err(obstacle.into()))
+}
+
+/// True if this start drops the other members, or takes over an etcd that has none.
+pub(crate) fn is_alone(config: &Config) -> bool {
+    config.cluster.force_new_cluster || import::etcd_member_count(&config.storage.layout) == Some(1)
 }
 
 /// A text for each trusted CA that can verify nothing. Others in its file may be all that is needed.

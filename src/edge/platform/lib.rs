@@ -49,6 +49,8 @@
 //! | When the store uses huge pages | `os/huge_pages.rs` |
 //! | WAL write and fsync failures | `disk/writes.rs` detects them, and `edge/member/server/program.rs` terminates the process |
 //! | Data directory layout | `disk/layout.rs`, `disk/directory.rs`; `disk/relocate.rs` moves data from earlier releases under `member` |
+//! | Moving etcd's files away at a takeover, and what replaces them | `disk/imported.rs`, `disk/placeholder.rs` (decision 0035) |
+//! | Detecting an older copy that was unpacked over the data | `disk/generation.rs` |
 //! | The crash-safe steps of a rollback to etcd | `disk/rollback.rs` |
 //! | Locking the data directory against a second server | `disk/lock.rs` |
 //! | Creating and opening WAL files, and when O_DIRECT is used | `disk/segments.rs` |

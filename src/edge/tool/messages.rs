@@ -2,7 +2,7 @@
 #![allow(missing_docs, reason = "schema/etcd describes the fields")]
 
 use bytes::Bytes;
-use prost::Message;
+pub use prost::Message;
 
 use etchd_state::api::key_value::KeyValue;
 use etchd_state::usage::messages::ListedMember;

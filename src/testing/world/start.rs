@@ -398,7 +398,11 @@ pub(super) fn start(
         learners_max: plan.learners_max,
         is_strict: flags.is_strict,
         asks_for_vote: flags.asks_for_vote,
-        keeps_version: flags.keeps_version,
+        version_policy: if flags.keeps_version {
+            node::VersionPolicy::Keep
+        } else {
+            node::VersionPolicy::FollowEtcd
+        },
         ..ClusterPolicy::default()
     };
     if is_shadow {

@@ -8,7 +8,6 @@ import subprocess
 from harness.clusters import PATIENCE
 
 QUICK = ("--heartbeat-interval=10", "--election-timeout=100")
-KEEP = "--keep-cluster-version"
 
 
 def stop(member):
@@ -18,7 +17,7 @@ def stop(member):
 
 def start(member, binary, *flags):
     """Starts another binary with the member's flags. Returns whether it serves."""
-    member.command = [binary, *(word for word in member.command[1:] if word != KEEP), *flags]
+    member.command = [binary, *member.command[1:], *flags]
     before = member.log().count("ready to serve client requests")
     member.again()
     member.cluster.until(

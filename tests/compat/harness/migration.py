@@ -36,6 +36,7 @@ class Operator:
         for name, program in (("etchd", server), ("etcd", etcd), ("etcdctl", servers.ETCDCTL), ("etcdutl", VERSIONS["newest"][2])):
             os.symlink(os.path.abspath(program), os.path.join(programs, name))
         self.env = {"PATH": f"{programs}:{os.environ['PATH']}", "PEER_URL": self.shadow.peer, "CLIENT_URL": self.shadow.client}
+        self.env["VERSION"] = subprocess.check_output([etcd, "--version"], text=True).split()[2]
         if flags:
             self.env["ETCDCTL_PASSWORD"] = "secret"
 

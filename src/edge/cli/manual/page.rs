@@ -28,8 +28,8 @@ pub(super) fn page(date: &str) -> String {
     page.section("SERVER FLAGS");
     page.text(
         "Flags can also be set as environment variables, such as ETCD_DATA_DIR for --data-dir. With \
-         --config-file, settings from other flags and from the environment are ignored, except --shadow and \
-         --keep-cluster-version.",
+         --config-file, settings from other flags and from the environment are ignored, except those listed \
+         for that flag.",
     );
     for group in Group::ALL {
         page.0.control("SS", [group.title()]);
@@ -70,7 +70,9 @@ pub(super) fn page(date: &str) -> String {
         page.item([roman(code.to_string())], [roman(meaning)]);
     }
     page.0.control("PP", []);
-    page.text("When a signal stops the server, the exit status reports that signal.");
+    page.text(
+        "When SIGTERM or SIGINT stops the server, the exit status reports that signal. SIGQUIT exits with 2.",
+    );
     page.section("FILES");
     page.item(
         [roman("/etc/default/etchd")],

@@ -132,9 +132,9 @@ fn rising_version(facts: &Facts) -> impl Iterator<Item = String> {
         move |voter: &&Member| is_older && voter.report().is_some_and(|report| !report.keeps_cluster_version);
     facts.voters().filter(lets_rise).map(|voter| {
         format!(
-            "{} runs without --keep-cluster-version, so the cluster version will be upgraded once all \
-             members are etchd. After that, you can't roll back to an older etcd or add one as a member. \
-             Restart this member with that flag.",
+            "{} will upgrade the cluster version once all members are etchd, because it has \
+             --keep-cluster-version=false or is older than 0.7. After that, you can't roll back to an older etcd \
+             or add one as a member. Restart this member with --keep-cluster-version.",
             voter.name()
         )
     })

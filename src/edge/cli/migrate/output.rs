@@ -70,8 +70,8 @@ fn done(facts: &Facts) -> &'static str {
         }
         Some(true) => {
             "All members are etchd. To roll back to etcd, run etchd migrate --back. Once you are sure \
-             that you will stay on etchd, restart the members without --keep-cluster-version. Keep that \
-             flag as long as a new node would start an etcd release before 3.7, as `kubeadm join` does \
+             that you will stay on etchd, restart the members with --keep-cluster-version=false. Do not do so \
+             as long as a new node would start an etcd release before 3.7, as `kubeadm join` does \
              unless --patches selects the etchd image."
         }
     }

@@ -88,10 +88,14 @@ impl<'a> Steps<'a> {
     }
 
     pub(crate) fn take_over(&self, voter: &Member) -> Step {
+        // The server repeats the check of the versions, which the operator has overridden to get here.
+        let is_first = !self.facts.voters().any(Member::is_etchd) && self.facts.voters().count() > 1;
+        let flag =
+            if is_first && releases::other_rules(self.facts).is_some() { " --allow-older-etcd" } else { "" };
         let whats = [
             What::Stop,
-            What::Run(words("etchd --check $FLAGS --keep-cluster-version")),
-            What::Start(words("etchd $FLAGS --keep-cluster-version")),
+            What::Run(words(&format!("etchd --check $FLAGS{flag}"))),
+            What::Start(words(&format!("etchd $FLAGS{flag}"))),
         ];
         Step {
             text: format!(
@@ -105,7 +109,12 @@ impl<'a> Steps<'a> {
     }
 
     pub(crate) fn roll_back(&self, voter: &Member) -> Step {
-        let version = self.facts.cluster_version();
+        // With authentication, the command has to know the patch release.
+        let version = self
+            .facts
+            .cluster_version()
+            .filter(|_| !self.facts.has_users || self.facts.voters().count() == 1);
+        let explanation = if version.is_none() { " VERSION is the full version of that etcd." } else { "" };
         let version = version.map_or("\"$VERSION\"".to_owned(), |(major, minor)| format!("{major}.{minor}"));
         let convert =
             format!("etchd rollback --to={version} --data-dir=\"$DATA_DIR\" --wal-dir=\"$WAL_DIR\"");
@@ -114,7 +123,7 @@ impl<'a> Steps<'a> {
         Step {
             text: format!(
                 "Roll back {}, to {}.{outage} FLAGS holds the member's original etcd flags. DATA_DIR is its \
-                 data directory, and WAL_DIR is its --wal-dir or empty.",
+                 data directory, and WAL_DIR is its --wal-dir or empty.{explanation}",
                 self.described(voter),
                 self.fitting_etcd(),
             ),

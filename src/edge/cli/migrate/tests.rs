@@ -150,7 +150,7 @@ fn no_member_is_named_while_something_is_wrong_or_missing() {
             "ehhs",
             |facts| answer(facts, 2).report.as_mut().unwrap().keeps_cluster_version = false,
             1,
-            "m3 runs without",
+            "m3 will upgrade the cluster version",
         ),
         (
             "hhh",

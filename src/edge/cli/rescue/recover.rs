@@ -12,7 +12,9 @@ use etchd_consensus::cluster::{Member, context};
 use etchd_consensus::raft::{ConfChange, ConfChangeKind, MemberId};
 use etchd_consensus::wal;
 use etchd_member::recovery::{self, Found, recover_error, replace_state};
-use etchd_platform::disk::{DataDirectory, DiskOptions, MEMBER, OWN, Relocation, Syncs, own_folder};
+use etchd_platform::disk::{
+    DataDirectory, DiskOptions, MEMBER, OWN, Relocation, Syncs, is_inside, own_folder,
+};
 use etchd_platform::os::clock::Clock;
 use etchd_state::apply::Applier;
 use etchd_state::auth::Auth;
@@ -255,7 +257,7 @@ fn wrong_owner(folder: &Path, log: &Path) -> Option<String> {
     let owner = (owner.uid(), owner.gid());
     let mut files = fs::read_dir(log).ok()?.filter_map(|file| file.ok()?.metadata().ok());
     let is_wrong = files.any(|file| file.uid() != owner.0);
-    let places = [Some(folder), Some(log).filter(|log| !log.starts_with(folder))];
+    let places = [Some(folder), Some(log).filter(|log| !is_inside(log, folder))];
     let places: Vec<String> =
         places.iter().flatten().map(|place| quoted(&place.display().to_string())).collect();
     is_wrong.then(|| format!("chown -R {}:{} {}", owner.0, owner.1, places.join(" ")))

@@ -5,18 +5,23 @@ use std::path::Path;
 
 use super::database::Database;
 use super::{Resting, lease_ttl_min, with_progress};
+use etchd_consensus::cluster::releases;
 use etchd_consensus::raft;
 use etchd_consensus::wal::{self, Identity, Outcome};
+use etchd_member::config::arguments::from_arguments;
+use etchd_member::housekeeping::quota;
 use etchd_member::import::{StartFlags, etcd_cluster_version, refusal_in};
 use etchd_member::recovery::{self, data_error, raft_error, recover_error};
 use etchd_member::start::StartError;
 use etchd_platform::disk::{
-    DataDirectory, DiskError, EtcdFiles, RollbackDirectory, has_data_of_etcd, has_former_layout, has_note,
-    is_in_use, is_mirrored, is_rolling_back, own_folder,
+    DataDirectory, DiskError, EtcdFiles, Layout, RollbackDirectory, has_data_of_etcd, has_former_layout,
+    has_note, is_in_use, is_mirrored, is_rolling_back, own_folder,
 };
 use etchd_platform::os::clock::Clock;
 use etchd_sequencer::etcd::rollback::{Refusal, Rollback, Version};
+use etchd_sequencer::etcd::snapshot::defragmented_bytes;
 use etchd_state::apply::Applier;
+use etchd_state::apply::alarms::kind;
 use etchd_stdx::text::visible;
 use etchd_tool::command_line::CommandLine;
 use etchd_tool::output::{complain, print};
@@ -24,6 +29,16 @@ use etchd_tool::output::{complain, print};
 /// A defragmentation writes a checkpoint, which leaves no doubt about what is committed.
 const SETTLE: &str = "Start etchd, wait until it is healthy and /version is right, run `etcdctl defrag` on this \
     member, and stop it again.";
+
+/// The etcd that is going to run on the data.
+struct Successor<'a> {
+    version: Version,
+    /// The version as it was given, perhaps with a patch number.
+    release: &'a str,
+    /// Its quota, if that is not the server's. `None` in it is no quota.
+    quota: Option<Option<u64>>,
+    allows_older_etcd: bool,
+}
 
 /// Runs the command and returns the exit code: 0 if the directory is in etcd's format, and 1 if not.
 ///
@@ -34,8 +49,17 @@ pub fn run(line: &CommandLine) -> Result<i32, String> {
     // As for the server, an empty path means that the flag is not set.
     let path = |flag| line.value(flag).filter(|value| !value.is_empty()).map(Path::new);
     let data_dir = path("data-dir").ok_or("--data-dir is required")?;
-    let target = parse_target(line.text("to")?.ok_or("--to is required, as in --to 3.6")?)?;
-    Ok(match roll_back(data_dir, path("wal-dir"), target) {
+    let to = line.text("to")?.ok_or("--to is required, as in --to 3.6.18")?;
+    let quota = line
+        .text("quota-backend-bytes")?
+        .map(|bytes| from_arguments(&[format!("--quota-backend-bytes={bytes}")]));
+    let successor = Successor {
+        version: parse_target(to)?,
+        release: to.strip_prefix('v').unwrap_or(to),
+        quota: quota.transpose()?.map(|config| config.sequencer.quota_bytes),
+        allows_older_etcd: line.is_set("allow-older-etcd")?,
+    };
+    Ok(match roll_back(&Layout::resolve(data_dir, path("wal-dir")), &successor) {
         Ok(report) => print(&report),
         Err(problem) => {
             complain(&format!("etchd rollback: {problem}"));
@@ -56,8 +80,9 @@ fn parse_target(text: &str) -> Result<Version, String> {
     target.ok_or_else(|| format!("--to: {text:?} is not an etcd version from {oldest} to {newest}"))
 }
 
-fn roll_back(data_dir: &Path, wal_dir: Option<&Path>, target: Version) -> Result<String, String> {
-    let directory = RollbackDirectory::lock(data_dir, wal_dir).map_err(disk_problem)?;
+fn roll_back(layout: &Layout, successor: &Successor<'_>) -> Result<String, String> {
+    let (data_dir, target) = (&*layout.data_dir, successor.version);
+    let directory = RollbackDirectory::lock(layout).map_err(disk_problem)?;
     let shown = |path: &Path| visible(path.as_os_str().as_encoded_bytes());
     let mut rows = if is_rolling_back(data_dir) {
         if !directory.has_staged_wal() {
@@ -69,14 +94,15 @@ fn roll_back(data_dir: &Path, wal_dir: Option<&Path>, target: Version) -> Result
         }
         vec![("resumed", "an interrupted rollback".to_owned())]
     } else if has_data_of_etcd(data_dir) && !has_note(data_dir) && is_missing(&own_folder(data_dir)) {
-        verify(data_dir, wal_dir, target)?;
+        verify(layout, target)?;
         directory.clean_up().map_err(disk_problem)?;
         return Ok(format!("{} already contains etcd data\n", shown(data_dir)));
     } else {
-        convert(&directory, &open(data_dir, wal_dir)?.data, target)?
+        let quota = successor.quota.unwrap_or_else(|| quota::of_last_start(data_dir));
+        convert(&directory, &open(layout)?.data, successor, quota)?
     };
     directory.finish().map_err(disk_problem)?;
-    verify(data_dir, wal_dir, target)?;
+    verify(layout, target)?;
     rows.extend(directory.backups().iter().map(|path| ("backup", shown(path))));
     rows.push(("next", "start etcd without etchd's own flags, such as --keep-cluster-version".to_owned()));
     rows.push(("then", "delete the backup once the member is healthy".to_owned()));
@@ -84,8 +110,8 @@ fn roll_back(data_dir: &Path, wal_dir: Option<&Path>, target: Version) -> Result
 }
 
 /// Reads etcd's files back. An earlier run may have written them with other flags.
-fn verify(data_dir: &Path, wal_dir: Option<&Path>, target: Version) -> Result<(), String> {
-    match etcd_cluster_version(data_dir, wal_dir).map(|version| Version::parse(&version?)) {
+fn verify(Layout { data_dir, etcd_wal_dir, .. }: &Layout, target: Version) -> Result<(), String> {
+    match etcd_cluster_version(data_dir, Some(etcd_wal_dir)).map(|version| Version::parse(&version?)) {
         Ok(Some(cluster)) if cluster > target => Err(format!(
             "the data is in etcd's format, but etcd {target} cannot start with its cluster version. Start etcd \
              {cluster}, and use etcd's own downgrade."
@@ -102,8 +128,9 @@ fn is_missing(path: &Path) -> bool {
 }
 
 /// Opens a directory that has nothing but etchd's current layout.
-fn open(data_dir: &Path, wal_dir: Option<&Path>) -> Result<Resting, String> {
-    let resting = Resting::open(data_dir, wal_dir)?;
+fn open(layout: &Layout) -> Result<Resting, String> {
+    let data_dir = &layout.data_dir;
+    let resting = Resting::open(data_dir, layout.wal_dir.as_deref())?;
     if has_former_layout(data_dir) {
         return Err(
             "the data is not in member/etchd. If --data-dir is the server's, start this etchd release once, \
@@ -118,11 +145,11 @@ fn open(data_dir: &Path, wal_dir: Option<&Path>) -> Result<Resting, String> {
     // etcd would find no WAL of its own in the server's directory, and delete etchd's.
     if let Some(other) = resting.data.other_log().map_err(disk_problem)? {
         return Err(format!(
-            "the server last used the WAL in {other:?}, so pass the same --wal-dir as it has. To convert copies \
-             of both directories, do that on another machine."
+            "the server last used the WAL in {other:?}, so pass the same --wal-dir as it has. If this data \
+             directory is a copy, that would convert the original's WAL: convert copies on another machine."
         ));
     }
-    match refusal_in(data_dir, wal_dir, StartFlags::default()) {
+    match refusal_in(layout, StartFlags::default()) {
         Some(problem) => Err(format!("{problem}. Start etchd to see how to resolve this.")),
         None => Ok(resting),
     }
@@ -160,13 +187,26 @@ fn read(data: &DataDirectory) -> Result<(Identity, Applier, raft::Start), String
 fn convert(
     directory: &RollbackDirectory,
     data: &DataDirectory,
-    target: Version,
+    successor: &Successor<'_>,
+    quota: Option<u64>,
 ) -> Result<Vec<(&'static str, String)>, String> {
+    let target = successor.version;
     let (identity, mut state, log) = read(data)?;
     let rollback = Rollback::new(identity, &mut state, log).map_err(|error| error.to_string())?;
     rollback.check(target).map_err(|refusal| explain_refusal(refusal, target))?;
     let view = &rollback.view;
+    check_rules(&rollback, successor)?;
     let mut database = Database::measure(view);
+    // Values can take twice their size in etcd's pages.
+    let unapplied: u64 = rollback.tail.iter().map(|entry| 2 * entry.payload.len() as u64).sum();
+    let needed = database.bytes.max(defragmented_bytes(view)) + unapplied;
+    if let Some(quota) = quota.filter(|quota| *quota <= needed) {
+        return Err(format!(
+            "cannot roll back: after a defragmentation, etcd's database would take {needed} bytes, which exceeds the quota \
+             of {quota}. etcd would raise the NOSPACE alarm, which stops writes on all members. Nothing was changed.\n\
+             Start etchd and compact, or give etcd a higher --quota-backend-bytes and pass the same flag to this command."
+        ));
+    }
     let files = EtcdFiles {
         database_bytes: database.bytes,
         write_database: &mut |file| with_progress(|on_progress| database.write(file, |_| (), on_progress)),
@@ -187,9 +227,30 @@ fn convert(
             "database",
             format!("revision {revision}, keys {keys}, leases {leases}, users {}", view.auth.users().count()),
         ),
-        ("quota", format!("etcd's --quota-backend-bytes must be well above {}", database.bytes)),
+        ("quota", format!("etcd's --quota-backend-bytes must be well above {needed}")),
         ("WAL", format!("applied index {}, unapplied entries {}", view.applied.0, rollback.tail.len())),
     ])
+}
+
+/// Refuses an etcd release that would diverge from the other members.
+fn check_rules(Rollback { identity, view, .. }: &Rollback, successor: &Successor<'_>) -> Result<(), String> {
+    let (has_users, release) = (view.auth.is_enabled(), successor.release);
+    let has_others = view.members.iter().any(|member| member.id != identity.member_id);
+    let matters =
+        has_others && (has_users || view.alarms.has(kind::NO_SPACE)) && !successor.allows_older_etcd;
+    let Some(rules) = releases::other_rules(&[release], has_users).filter(|_| matters) else { return Ok(()) };
+    Err(if release.split('.').count() < 3 {
+        format!(
+            "cannot roll back: with authentication or a NOSPACE alarm, etcd releases before {} can diverge from the other \
+             members. Nothing was changed.\nPass the full version to --to, with its patch number.",
+            releases::fitting(has_users)
+        )
+    } else {
+        format!(
+            "cannot roll back: {rules} Nothing was changed.\nUse such a release. If your clients send no such requests, \
+             pass --allow-older-etcd."
+        )
+    })
 }
 
 fn explain(error: StartError) -> String {
@@ -229,7 +290,7 @@ fn explain_refusal(refusal: Refusal, target: Version) -> String {
         Refusal::ClusterOlder(cluster) => (
             format!("the cluster version is {cluster}, and etcd does not support skipping a minor version"),
             format!(
-                "Use --to {cluster}, or first restart all members as etchd without --keep-cluster-version."
+                "Use --to {cluster}, or first restart all members as etchd with --keep-cluster-version=false."
             ),
         ),
         Refusal::OtherDowngrade(other) => (
@@ -265,7 +326,7 @@ mod tests {
         for (arguments, text) in [
             ("--to 3.6", "--data-dir is required"),
             ("--to 3.6 --data-dir=", "--data-dir is required"),
-            ("--data-dir d", "--to is required, as in --to 3.6"),
+            ("--data-dir d", "--to is required, as in --to 3.6.18"),
             ("--data-dir d --to 3.4.37", "--to: \"3.4.37\" is not an etcd version from 3.5 to 3.7"),
             ("--data-dir d --to 0.5.0", "--to: \"0.5.0\" is not an etcd version from 3.5 to 3.7"),
             ("--data-dir d --to 3.8", "--to: \"3.8\" is not an etcd version from 3.5 to 3.7"),

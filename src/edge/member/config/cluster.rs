@@ -29,6 +29,8 @@ pub struct Cluster {
     pub discovery: Option<Discovery>,
     /// Whether the member continues as the only one of its cluster (`--force-new-cluster`).
     pub force_new_cluster: bool,
+    /// Whether etchd may enter a cluster whose etcd members could diverge from it (`--allow-older-etcd`).
+    pub allows_older_etcd: bool,
     /// When a connection to another member is considered dead.
     pub timeouts: Timeouts,
 }
@@ -65,6 +67,7 @@ impl Cluster {
             bootstrap,
             discovery,
             force_new_cluster: options.bool("force-new-cluster"),
+            allows_older_etcd: options.bool("allow-older-etcd"),
             timeouts: timeouts(options, notices),
         }
     }

@@ -268,6 +268,11 @@ pub const COMMANDS: &[Command] = &[
                 "Directory for the new WAL, if the server will run with --wal-dir. It must not already \
                  contain a WAL.",
             ),
+            Word(
+                "--v2-deprecation",
+                "STAGE",
+                "With write-only-drop-data, import etcd data that has v2 keys without them.",
+            ),
             Word("--source-wal-dir", "DIR", "WAL directory of SOURCE, if etcd ran with --wal-dir."),
             Word(
                 "--skip-hash-check",
@@ -305,7 +310,7 @@ pub const COMMANDS: &[Command] = &[
         rows: &[
             Text(
                 "etcd then starts with its usual flags and rejoins the cluster as the same member. Roll back \
-                 one member at a time. If that etcd version could not start, or disk space is short, the \
+                 one member at a time. If that etcd version could not start or take writes, or disk space is short, the \
                  command exits with 1 and changes nothing. If it is interrupted, run it again with the same \
                  flags.",
             ),
@@ -316,6 +321,17 @@ pub const COMMANDS: &[Command] = &[
                 "Data directory to convert. etchd's files are kept in member/rolled-back.",
             ),
             Word("--wal-dir", "DIR", "WAL directory, if the server runs with --wal-dir."),
+            Word(
+                "--quota-backend-bytes",
+                "BYTES",
+                "The quota that etcd will run with, which the data has to fit. Defaults to the server's.",
+            ),
+            Word(
+                "--allow-older-etcd",
+                "",
+                "Convert although authentication or a NOSPACE alarm is on and that etcd version then applies \
+                 requests that the other members reject.",
+            ),
         ],
     },
     Command {
@@ -377,8 +393,9 @@ pub const COMMANDS: &[Command] = &[
         rows: &[
             Text(
                 "Settings take the same values as the corresponding server flags. Changes last until the \
-                 server restarts and reverts to its flags. While authentication is disabled, a server \
-                 accepts changes only from its own machine.",
+                 server restarts and reverts to its flags, but a raised quota stays while the data needs it. \
+                 While authentication is disabled, a server accepts changes \
+                 only from its own machine.",
             ),
             Word("log-level", "debug|info|warn|error|fatal", "Minimum log level."),
             Word(

@@ -248,6 +248,15 @@ fn section(place: &str, map: &Map, contents: &mut Contents, unknown: &mut Vec<St
                 let text = setting(&name, flag, value).ok().flatten();
                 contents.misplaced.extend(text.map(|text| (path(), (flag, text))));
             }
+            let is_near = |known: &str| strsim::osa_distance(known, &deeper.replace('_', "-")) <= 1;
+            if let (Yaml::Map(map), Some((meant, _))) =
+                (value, NESTED.iter().find(|(known, _)| is_near(known)))
+            {
+                let mut inner = Contents::default();
+                // etcd ignores the map, so a wrong type in it is no error.
+                drop(section(meant, map, &mut inner, &mut Vec::new()));
+                contents.misplaced.extend(inner.settings.into_iter().map(|setting| (path(), setting)));
+            }
             unknown.push(path());
         }
     }

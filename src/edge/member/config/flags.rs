@@ -621,7 +621,7 @@ pub const FLAGS: &[Flag] = &[
         "client-crl-file",
         Path,
         "",
-        "Certificate revocation list (CRL, in DER format) for client certificates. Reloaded when the file \
+        "Certificate revocation list (CRL, in DER or PEM) for client certificates. Reloaded when the file \
          changes.",
     ),
     works(
@@ -692,7 +692,7 @@ pub const FLAGS: &[Flag] = &[
         "peer-crl-file",
         Path,
         "",
-        "Certificate revocation list (CRL, in DER format) for peer certificates.",
+        "Certificate revocation list (CRL, in DER or PEM) for peer certificates.",
     ),
     works(
         Security,
@@ -1066,9 +1066,25 @@ pub const FLAGS: &[Flag] = &[
         Etchd,
         "keep-cluster-version",
         Bool,
+        "true",
+        "Keep the cluster version, so that rollback to an older etcd remains possible. Unless this is set, the \
+         version still follows the remaining etcd members. If false, it rises to etchd's own. The leader's value counts.",
+    ),
+    works(
+        Etchd,
+        "allow-older-etcd",
+        Bool,
         "false",
-        "Do not raise the cluster version when the last older member is replaced, so that rollback to an \
-         older etcd remains possible. Set this flag on every member.",
+        "Take over or join a member although authentication or a NOSPACE alarm is on and the cluster's etcd \
+         version then applies requests that etchd rejects.",
+    ),
+    works(
+        Etchd,
+        "placeholder-file",
+        Bool,
+        "false",
+        "Make the placeholder member/snap/db a file instead of a directory, for installers that test for a file, \
+         such as k0s. Copying it then succeeds, although it is no backup.",
     ),
     works(
         Etchd,
@@ -1099,7 +1115,8 @@ pub const FLAGS: &[Flag] = &[
         Path,
         "",
         "YAML configuration file. When set, other flags and environment variables do not configure the \
-         server, except --shadow and --keep-cluster-version if the file omits them.",
+         server, except these if the file omits them: --shadow, --keep-cluster-version, --allow-older-etcd, \
+         --placeholder-file, --client-crl-file and --peer-crl-file.",
     ),
     // The flags from here on have older or newer names.
     gone("discovery", Text, "", "URL for the v2 discovery protocol."),
@@ -1158,7 +1175,7 @@ pub const FLAGS: &[Flag] = &[
         "v2-deprecation",
         SomeOf(&["write-only", "write-only-skip-check", "write-only-drop-data", "gone"]),
         "write-only",
-        "With write-only-drop-data or write-only-skip-check, take over etcd data even if it has v2 keys, \
+        "With write-only-drop-data or write-only-skip-check, take over etcd data or join a cluster even if it has v2 keys, \
          which are dropped.",
     ),
     ignored(

@@ -33,7 +33,10 @@ pub(super) fn is_stricter(name: &str, ignored: &Options, effective: &Options) ->
         "cert-file" => side_has_tls && is_missing() && effective.bool(&of_side("auto-tls")),
         // Any other CRL may revoke more.
         "client-crl-file" | "crl-file" => {
-            side_has_tls && !ignored.text(name).is_empty() && ignored.text(name) != effective.text(name)
+            let file = |options: &Options| {
+                std::fs::canonicalize(options.text(name)).unwrap_or_else(|_| options.text(name).into())
+            };
+            side_has_tls && !ignored.text(name).is_empty() && file(ignored) != file(effective)
         }
         "client-cert-allowed-cn"
         | "client-cert-allowed-hostname"

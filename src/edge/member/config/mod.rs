@@ -104,7 +104,7 @@ impl Config {
         let mut found = Findings::default();
         let log = log::read(options, &mut found);
         let storage = Storage::new(options, &mut found.notices);
-        let security = Security::new(options, &storage.data_dir, &mut found.notices);
+        let security = Security::new(options, &storage.layout.data_dir, &mut found.notices);
         let security = found.accept(security);
         let credentials = Credentials::new(options, &mut found.notices);
         let credentials = found.accept(credentials);

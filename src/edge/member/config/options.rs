@@ -115,7 +115,7 @@ pub enum OptionsError {
 pub enum Notice {
     /// The variable `ETCD_VERSION` is set.
     SpecialVariable(String),
-    /// A variable without a flag, as `NAME=value`.
+    /// The name of a variable without a flag. Its value may be a secret, such as `ETCD_ROOT_PASSWORD`.
     UnknownVariable(String),
     /// A variable that was used.
     UsedVariable {
@@ -144,8 +144,7 @@ impl Notice {
                 tracing::warn!(key = "ETCD_VERSION", %value, "cannot set special environment variable");
             }
             Notice::UnknownVariable(variable) => {
-                let name = if log::is_for_people() { variable.split('=').next() } else { None };
-                let what_to_do = name.and_then(hints::for_variable);
+                let what_to_do = log::is_for_people().then(|| hints::for_variable(variable)).flatten();
                 tracing::warn!(environment_variable = %variable, what_to_do, "unrecognized environment variable");
             }
             Notice::UsedVariable { variable, value } => {
@@ -373,9 +372,16 @@ pub fn parse_into(
 
 /// Flags that say what the program does, and are no settings of the server.
 const OF_THE_COMMAND: [&str; 4] = ["check", "config-file", "version", "write-out"];
-/// Flags that count beside a configuration file. `etchd migrate` adds the first two to the command line of an
-/// etcd, and etcd has no documented key for the others.
-const BESIDE_FILE: [&str; 4] = ["shadow", "keep-cluster-version", "client-crl-file", "peer-crl-file"];
+/// Flags that count beside a configuration file. Operators add the first four to the command line of an etcd whose
+/// file an installer generates, and etcd has no documented key for the others.
+const BESIDE_FILE: [&str; 6] = [
+    "shadow",
+    "keep-cluster-version",
+    "allow-older-etcd",
+    "placeholder-file",
+    "client-crl-file",
+    "peer-crl-file",
+];
 
 /// Adds those flags or their variables to the settings of a file that lacks them. etcd ignores everything
 /// beside a file, so only etchd's other flags get a warning. Returns the texts about invalid values, and about
@@ -557,7 +563,7 @@ fn read_environment(
         }
         used.push(variable);
     }
-    for (variable, value) in environment {
+    for (variable, _) in environment {
         if used.contains(variable) || KNOWN_VARIABLES.contains(&variable.as_str()) {
             continue;
         }
@@ -568,7 +574,7 @@ fn read_environment(
             });
         }
         if variable.starts_with("ETCD_") {
-            notices.push(Notice::UnknownVariable(format!("{variable}={value}")));
+            notices.push(Notice::UnknownVariable(variable.clone()));
         }
     }
     Ok(errors)
@@ -817,7 +823,7 @@ mod tests {
             }
         }
         let variable = [("ETCD_CHECK", "true")];
-        assert_eq!(serve(&[], &variable).1, [Notice::UnknownVariable("ETCD_CHECK=true".to_owned())]);
+        assert_eq!(serve(&[], &variable).1, [Notice::UnknownVariable("ETCD_CHECK".to_owned())]);
     }
 
     /// Flags and variables have no effect beside a file.
@@ -1013,9 +1019,9 @@ mod tests {
         assert_eq!(options.text("name"), "x");
         assert!(!options.is_set("wal-dir"), "an empty variable is not set");
         let used = Notice::UsedVariable { variable: "ETCD_NAME".to_owned(), value: "x".to_owned() };
-        assert_eq!(notices, [used, Notice::UnknownVariable("ETCD_WAL_DIR=".to_owned())]);
+        assert_eq!(notices, [used, Notice::UnknownVariable("ETCD_WAL_DIR".to_owned())]);
         let (_, notices) = serve(&[], &[("ETCD_PORT", "tcp://10.0.0.1:2379"), ("ETCD_VERIFY", "all")]);
-        assert_eq!(notices, [Notice::UnknownVariable("ETCD_PORT=tcp://10.0.0.1:2379".to_owned())]);
+        assert_eq!(notices, [Notice::UnknownVariable("ETCD_PORT".to_owned())]);
     }
 
     #[test]
@@ -1081,7 +1087,7 @@ mod tests {
     #[test]
     fn variables_of_older_releases_stop_nobody() {
         let variables = [("ETCD_DEBUG", "1"), ("ETCD_DISCOVERY", "http://x"), ("ETCD_ENABLE_V2", "true")];
-        let unknown = variables.map(|(name, value)| Notice::UnknownVariable(format!("{name}={value}")));
+        let unknown = variables.map(|(name, _)| Notice::UnknownVariable(name.to_owned()));
         assert_eq!(serve(&[], &variables).1, unknown);
         let (options, notices) = serve(&[], &[("ETCD_EXPERIMENTAL_WATCH_PROGRESS_NOTIFY_INTERVAL", "soon")]);
         assert!(!options.is_set("watch-progress-notify-interval"));

@@ -7,7 +7,7 @@ use super::error::Findings;
 use super::options::{Notice, Options};
 use super::values::parse_duration;
 use etchd_consensus::raft;
-use etchd_sequencer::node::{self, AutoCompaction, ClusterPolicy, CorruptionChecks};
+use etchd_sequencer::node::{self, AutoCompaction, ClusterPolicy, CorruptionChecks, VersionPolicy};
 use etchd_state::lease::CHECKPOINT_INTERVAL;
 use etchd_stdx::limits::mvcc::{QUOTA_BYTES_ADVISED_MAX, QUOTA_BYTES_DEFAULT};
 use etchd_stdx::limits::raft::CATCH_UP_ENTRIES;
@@ -39,8 +39,8 @@ pub struct Sequencer {
     pub snapshot_catchup_entries: u64,
     /// Whether the remaining times of leases are replicated (the feature gate `LeaseCheckpoint`).
     pub keeps_lease_times: bool,
-    /// Whether the cluster's version stays when all members are newer (`--keep-cluster-version`).
-    pub keeps_version: bool,
+    /// When the cluster's version rises (`--keep-cluster-version`).
+    pub version_policy: VersionPolicy,
     /// Whether a member that joins as a learner asks for its vote (`--auto-promote`).
     pub auto_promote: bool,
     /// With `--learner-serves`: the value of `--learner-max-age`, or the longest time for no limit.
@@ -83,7 +83,14 @@ impl Sequencer {
                 entries => entries,
             },
             keeps_lease_times: options.is_on("LeaseCheckpoint", "experimental-enable-lease-checkpoint"),
-            keeps_version: options.bool("keep-cluster-version"),
+            version_policy: match (
+                options.bool("keep-cluster-version"),
+                options.is_set("keep-cluster-version"),
+            ) {
+                (false, _) => VersionPolicy::Raise,
+                (true, false) => VersionPolicy::FollowEtcd,
+                (true, true) => VersionPolicy::Keep,
+            },
             auto_promote: options.bool("auto-promote") && options.text("initial-cluster-state") == "existing",
             shadow: shadow(options, found),
             learner_age_max: learner_age_max(options, found),
@@ -126,7 +133,7 @@ impl Sequencer {
             snapshot_catchup_entries: _,
             pre_vote: _,
             keeps_lease_times: _,
-            keeps_version: _,
+            version_policy: _,
             auto_promote: _,
             shadow: _,
             learner_age_max: _,
@@ -155,7 +162,7 @@ impl Sequencer {
             corruption_checks: CorruptionChecks { at_start, ..self.corruption_checks },
             asks_for_vote: self.auto_promote,
             notes_lease_times: self.keeps_lease_times.then_some(CHECKPOINT_INTERVAL),
-            keeps_version: self.keeps_version,
+            version_policy: self.version_policy,
             learner_age_max: self.learner_age_max,
             disarms: self.disarms,
             leaves_others,

@@ -45,7 +45,7 @@ impl Config {
             ("advertise-client-urls", self.addresses.advertise_client_urls.join(",").into()),
             ("auto-compaction-retention", retention),
             ("cors", origins.into()),
-            ("data-dir", self.storage.data_dir.display().to_string().into()),
+            ("data-dir", self.storage.layout.data_dir.display().to_string().into()),
             ("discovery-user", user.split(':').next().unwrap_or_default().into()),
             ("initial-advertise-peer-urls", self.addresses.advertise_peer_urls.join(",").into()),
             ("log-level", level.into()),

@@ -3,18 +3,16 @@
 use std::path::PathBuf;
 
 use super::options::{Notice, Options};
-use etchd_platform::disk::{DiskOptions, Syncs, separate_log};
+use etchd_platform::disk::{DiskOptions, Layout, PlaceholderKind, Syncs};
 use etchd_stdx::limits::memory::LIMIT_BYTES_MIN;
 
 /// The settings of the files.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Storage {
-    /// The data directory (`--data-dir`), by default `<name>.etcd`.
-    pub data_dir: PathBuf,
-    /// The directory of the log. With `None`, the log is in the data directory.
-    pub wal_dir: Option<PathBuf>,
-    /// The value of `--wal-dir`, where an etcd with the same flags has its log.
-    pub wal_dir_of_etcd: Option<PathBuf>,
+    /// The data directory (`--data-dir`, by default `<name>.etcd`) and the WAL directory (`--wal-dir`).
+    pub layout: Layout,
+    /// What `member/snap/db` is (`--placeholder-file`).
+    pub placeholder: PlaceholderKind,
     /// Whether the disk is not synced (`--unsafe-no-fsync`).
     pub no_fsync: bool,
     /// Whether the log is also written in etcd's format (`--mirror-wal`).
@@ -41,12 +39,14 @@ impl Storage {
             text if text.is_empty() => PathBuf::from(format!("{}.etcd", options.text("name"))),
             text => PathBuf::from(text),
         };
-        let wal_dir_of_etcd =
-            Some(options.text("wal-dir")).filter(|text| !text.is_empty()).map(PathBuf::from);
+        let wal_dir = Some(options.text("wal-dir")).filter(|text| !text.is_empty()).map(PathBuf::from);
         Storage {
-            wal_dir: separate_log(&data_dir, wal_dir_of_etcd.as_deref()),
-            wal_dir_of_etcd,
-            data_dir,
+            layout: Layout::resolve(&data_dir, wal_dir.as_deref()),
+            placeholder: if options.bool("placeholder-file") {
+                PlaceholderKind::File
+            } else {
+                PlaceholderKind::Directory
+            },
             no_fsync: options.bool("unsafe-no-fsync"),
             mirror_wal: options.bool("mirror-wal"),
             drops_v2_keys: matches!(
@@ -61,6 +61,7 @@ impl Storage {
     /// The configuration of the data directory.
     pub fn disk(&self) -> DiskOptions {
         let syncs = if self.no_fsync { Syncs::Off } else { Syncs::On };
-        DiskOptions { data_dir: self.data_dir.clone(), wal_dir: self.wal_dir.clone(), syncs }
+        let Layout { data_dir, wal_dir, .. } = self.layout.clone();
+        DiskOptions { data_dir, wal_dir, syncs }
     }
 }

@@ -43,8 +43,8 @@ fn bootstrap_error(line: &str) -> String {
 fn no_flags_at_all() {
     let config = config("");
     assert_eq!(config.cluster.name, "default");
-    assert_eq!(config.storage.data_dir, PathBuf::from("default.etcd"));
-    assert_eq!(config.storage.wal_dir, None);
+    assert_eq!(config.storage.layout.data_dir, PathBuf::from("default.etcd"));
+    assert_eq!(config.storage.layout.wal_dir, None);
     let target = ListenTarget::Tcp("127.0.0.1:2379".parse().unwrap());
     assert_eq!(
         config.addresses.listen_client,
@@ -267,7 +267,7 @@ fn counts_of_zero_stand_for_the_defaults_as_in_etcd() {
 #[test]
 fn only_a_name() {
     let config = config("--name x --initial-advertise-peer-urls http://localhost:2380");
-    assert_eq!(config.storage.data_dir, PathBuf::from("x.etcd"));
+    assert_eq!(config.storage.layout.data_dir, PathBuf::from("x.etcd"));
     assert_eq!(config.cluster.bootstrap.unwrap().member_id, 10276657743932975437);
 }
 
@@ -538,6 +538,7 @@ fn an_ignored_setting_that_is_stricter_prevents_the_start() {
         ("peer-transport-security: {client_cert_auht: true}", "", "client-cert-auth under peer-"),
         ("client-transport-security: {tls-min-version: TLS1.3}", "", "tls-min-version at the top level"),
         ("allowed-cn: [a]", "", "allowed-cn under"),
+        ("client_transport_security: {client-cert-auth: true}", "", "client-cert-auth under client-"),
         ("", "--client-cert-auth", "client-cert-auth under client-"),
         (
             "client-transport-security: {client-cert-auth: true}",

@@ -190,6 +190,12 @@ fn tls_members(config: &Config) -> Result<Option<tls::Members>, StartError> {
     tls::Members::new(&peers.settings, peers.generated.is_some()).map(Some).map_err(unusable_files)
 }
 
+/// The same settings, for a check that must not generate a certificate. `None` also if they are unusable.
+pub(crate) fn existing_tls_members(config: &Config) -> Option<tls::Members> {
+    let peers = config.security.peers.as_ref()?;
+    tls::Members::new(&peers.settings, peers.generated.is_some()).ok()
+}
+
 fn unusable_suites(what: String) -> StartError {
     StartError::Other { what, advice: "correct --cipher-suites, or remove it to use the defaults".to_owned() }
 }

@@ -8,7 +8,6 @@
 
 mod convert;
 mod options;
-mod original;
 mod received;
 mod rke2;
 mod source;
@@ -28,15 +27,17 @@ pub use self::convert::Converter;
 use self::options::Request;
 pub use self::received::{has_received, prepare_received};
 use self::source::Opened;
-pub use self::take_over::{StartFlags, etcd_cluster_version};
+pub use self::take_over::{StartFlags, etcd_cluster_version, refusal_by_peers};
+pub(crate) use self::take_over::{etcd_member_count, is_takeover_due};
+pub(crate) use self::take_over::{has_v2_keys, is_interrupted};
 use self::target::Origin;
 use crate::config::Config;
 use crate::entrance::while_unready;
 use crate::recovery::data_error;
 use crate::start::{StartError, shell_word};
 use etchd_platform::disk::{
-    DiskError, Relocated, Relocation, advice_on, keep_etcd_out, lock_for_take_over, outlives_member,
-    outlives_snap,
+    DiskError, Layout, PlaceholderKind, Relocated, Relocation, advice_on, is_inside, outlives_member,
+    write_placeholder,
 };
 use etchd_platform::log;
 use etchd_platform::os::system;
@@ -52,8 +53,7 @@ use etchd_tool::command_line::CommandLine;
 /// The obstacle, and what to do about it.
 pub fn prepare_data_dir(config: &Config, is_listening: bool) -> Result<(), StartError> {
     received::take_received(config)?;
-    let data_dir = &config.storage.data_dir;
-    let _lock = lock_for_take_over(data_dir);
+    let data_dir = &config.storage.layout.data_dir;
     if outlives_member(data_dir) {
         tracing::warn!(
             data_dir = %data_dir.display(),
@@ -61,15 +61,8 @@ pub fn prepare_data_dir(config: &Config, is_listening: bool) -> Result<(), Start
             "the member directory is missing, but the etchd directory contains data from an earlier release; continuing with that data"
         );
     }
-    if outlives_snap(data_dir) {
-        tracing::warn!(
-            data_dir = %data_dir.display(),
-            what_to_do = "if you deleted snap and wal to start without data, stop this server and delete the whole member directory",
-            "member/snap is missing, but member/etchd contains data; continuing with that data"
-        );
-    }
     rke2::check(data_dir)?;
-    let is_imported = take_over::take_over(config)?;
+    take_over::take_over(config)?;
     let Some(relocation) = Relocation::begin(data_dir).map_err(data_error)? else { return Ok(()) };
     let relocated = if relocation.is_long() && !is_listening {
         while_unready(config, "the data is being moved", || relocation.carry_out())?
@@ -77,8 +70,6 @@ pub fn prepare_data_dir(config: &Config, is_listening: bool) -> Result<(), Start
         relocation.carry_out()
     };
     match relocated.map_err(data_error)? {
-        // Data that was just imported from etcd has no backups that refer to the former place.
-        Relocated::Moved if is_imported => {}
         Relocated::Moved => tracing::warn!(
             data_dir = %data_dir.display(),
             what_to_do = "update backups and scripts that refer to the etchd subdirectory to use member or the whole data directory",
@@ -112,9 +103,10 @@ pub fn run(line: &CommandLine) -> Result<i32, String> {
 
 /// Returns why a start would refuse the data of an etcd in this directory, the lack of it, or a state that
 /// another member has sent.
-pub fn refusal_in(data_dir: &Path, wal_dir: Option<&Path>, flags: StartFlags) -> Option<String> {
+pub fn refusal_in(layout: &Layout, flags: StartFlags) -> Option<String> {
+    let data_dir = &layout.data_dir;
     rke2::refusal(data_dir)
-        .or_else(|| take_over::refusal(data_dir, wal_dir, flags))
+        .or_else(|| take_over::refusal(layout, flags))
         .or_else(|| received::refusal(data_dir))
         .map(|failure| failure.what)
 }
@@ -154,10 +146,9 @@ const DAMAGED_ADVICE: &str = "Nothing was changed. Try another member's data dir
 fn carry_out(request: &Request) -> Result<String, Failure> {
     let target = target::Target::prepare(&request.data_dir, request.wal_dir.clone())?;
     let opened = source::open(&request.source, request.log.as_deref())?;
-    let absolute = |path| std::path::absolute(path).map_err(failed("find", path));
     for (flag, place) in [("--data-dir", Some(&request.data_dir)), ("--wal-dir", request.wal_dir.as_ref())] {
         if let Some(place) = place
-            && absolute(place)?.starts_with(absolute(&request.source)?)
+            && is_inside(place, &request.source)
         {
             let what = format!("{} is inside {}", place.display(), request.source.display());
             return Err(Failure::new(
@@ -169,14 +160,8 @@ fn carry_out(request: &Request) -> Result<String, Failure> {
     let chown = chown_command(request);
     let report = import_to(&target, request, &opened)?;
     target.clear()?;
-    keep_etcd_out(&request.data_dir);
-    let relocated =
-        Relocation::begin(&request.data_dir).and_then(|found| found.map(Relocation::carry_out).transpose());
-    if let Some(Relocated::Stays(reason)) = relocated.map_err(|error| Failure::new(error, ""))? {
-        eprintln!(
-            "the data is in the etchd subdirectory rather than under member, so move the data directory only as a whole: {reason}"
-        );
-    }
+    write_placeholder(&request.data_dir, PlaceholderKind::Directory)
+        .map_err(failed("write the placeholder member/snap/db in", &request.data_dir))?;
     if let Some(command) = chown {
         eprintln!(
             "the directory and the new files have different owners. If the server runs as the directory's owner, run: {command}"
@@ -230,12 +215,22 @@ fn begin_import<'a>(request: &Request, opened: &'a Opened) -> Result<Import<'a>,
             "{segment} ends in a partial record at byte {offset}: the rest was never acknowledged and is ignored"
         );
     }
-    if source.has_v2_keys {
-        tracing::warn!("the etcd data has v2 keys, which are not imported");
-    }
+    check_v2_keys(&source, request.drops_v2_keys)?;
     let import_as = request.import_as.clone();
     let options = import::Options { import_as, revision_bump: request.revision_bump, pages: system::PAGES };
     Import::new(source, options).map_err(refused(&request.source))
+}
+
+fn check_v2_keys(source: &Source<'_>, drops_v2_keys: bool) -> Result<(), Failure> {
+    if source.has_v2_keys && !drops_v2_keys {
+        return Err(Failure::new(
+            "the etcd data has v2 keys or recent v2 writes, which etchd would drop; \
+             --v2-deprecation=write-only-drop-data allows that",
+            "Nothing was changed, so etcd can start here again. Move these keys and their clients to the v3 \
+             API before you set that flag",
+        ));
+    }
+    Ok(())
 }
 
 /// Explains why a source was not imported, or not completely.

@@ -20,6 +20,8 @@ pub(super) struct Request {
     pub import_as: ImportAs,
     pub skips_hash_check: bool,
     pub revision_bump: Revision,
+    /// True if `--v2-deprecation` allows dropping v2 keys.
+    pub drops_v2_keys: bool,
 }
 
 /// Flags that the server also has. The server's own parser checks them.
@@ -49,7 +51,9 @@ pub(super) fn parse(line: &CommandLine) -> Result<Request, String> {
             "--force-new-cluster keeps the member's identity, so it cannot be combined with flags that define a new cluster".to_owned()
         );
     }
-    for_server.extend(line.text("wal-dir")?.map(|value| format!("--wal-dir={value}")));
+    for name in ["wal-dir", "v2-deprecation"] {
+        for_server.extend(line.text(name)?.map(|value| format!("--{name}={value}")));
+    }
     let config = from_arguments(&for_server)?;
     let import_as = if is_new || source.is_file() {
         let Bootstrap { member_id, members, .. } =
@@ -72,11 +76,12 @@ pub(super) fn parse(line: &CommandLine) -> Result<Request, String> {
     Ok(Request {
         source,
         log: line.value("source-wal-dir").map(PathBuf::from),
-        data_dir: config.storage.data_dir,
-        wal_dir: config.storage.wal_dir,
+        data_dir: config.storage.layout.data_dir,
+        wal_dir: config.storage.layout.wal_dir,
         import_as,
         skips_hash_check: line.is_set("skip-hash-check")?,
         revision_bump,
+        drops_v2_keys: config.storage.drops_v2_keys,
     })
 }
 

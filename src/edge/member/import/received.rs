@@ -39,7 +39,7 @@ const FREE_POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// # Errors
 /// The obstacle, and what to do about it.
 pub(super) fn take_received(config: &Config) -> Result<(), StartError> {
-    let files = Files::new(&config.storage.data_dir, config.storage.wal_dir.clone());
+    let files = Files::new(&config.storage.layout.data_dir, config.storage.layout.wal_dir.clone());
     Ok(install_received(&files)?)
 }
 
@@ -55,7 +55,7 @@ pub(super) fn refusal(data_dir: &Path) -> Option<Failure> {
 
 /// True if the next start takes a state that another member has sent.
 pub fn has_received(config: &Config) -> bool {
-    let files = Files::new(&config.storage.data_dir, config.storage.wal_dir.clone());
+    let files = Files::new(&config.storage.layout.data_dir, config.storage.layout.wal_dir.clone());
     // An unreadable mark stops the start itself, which says why.
     matches!(files.mark(), Ok(Some(_)))
 }
@@ -68,12 +68,12 @@ pub fn prepare_received(config: &Config) -> Option<Loaded> {
     if memory.used.saturating_add(WORKING_BYTES) > memory.hard_limit {
         return None;
     }
-    Files::new(&config.storage.data_dir, config.storage.wal_dir.clone()).prepare().unwrap_or_else(
-        |Failure { what, .. }| {
+    Files::new(&config.storage.layout.data_dir, config.storage.layout.wal_dir.clone())
+        .prepare()
+        .unwrap_or_else(|Failure { what, .. }| {
             tracing::debug!(error = what, "failed to prepare the snapshot received from a peer");
             None
-        },
-    )
+        })
 }
 
 /// The folders in the data directory that a start has to consider.

@@ -11,7 +11,7 @@ use bytes::Bytes;
 
 use super::{DAMAGED_ADVICE, Failure, failed};
 use crate::start::shell_word;
-use etchd_platform::disk::{has_note, own_folder};
+use etchd_platform::disk::{default_wal_dir, has_note, own_folder, snap_dir};
 use etchd_platform::os::system::{self, MappedFile};
 use etchd_sequencer::etcd::bolt::{Database, TransactionId};
 use etchd_sequencer::etcd::source::{Files, check_snapshot};
@@ -79,7 +79,7 @@ pub(super) fn state_of_member(data_dir: &Path) -> Result<String, Failure> {
 }
 
 fn database_of(data_dir: &Path) -> PathBuf {
-    data_dir.join("member").join("snap").join("db")
+    snap_dir(data_dir).join("db")
 }
 
 /// Opens a source. `log` is the directory of its log if that is elsewhere.
@@ -96,7 +96,6 @@ pub(super) fn open(path: &Path, log: Option<&Path>) -> Result<Opened, Failure> {
         let what = format!("{} is a pipe or a device, which can't be read more than once", path.display());
         return Err(Failure::new(what, "Save the snapshot to a file and import the file."));
     }
-    let snap = path.join("member").join("snap");
     let database = database_of(path);
     let is_there = database.try_exists().map_err(|error| {
         Failure::new(
@@ -111,12 +110,19 @@ pub(super) fn open(path: &Path, log: Option<&Path>) -> Result<Opened, Failure> {
         };
         return Err(Failure::new(format!("{}: no etcd data found", path.display()), advice));
     }
+    let log = log.map_or_else(|| default_wal_dir(path), Path::to_owned);
+    open_member(&snap_dir(path), &log).map(Opened::Member)
+}
+
+/// Opens the files in etcd's `snap` and WAL directories.
+pub(super) fn open_member(snap: &Path, log: &Path) -> Result<MemberFiles, Failure> {
+    let database = snap.join("db");
     let lock = File::open(&database).map_err(failed("open", &database))?;
     if !system::try_lock_shared(lock.as_fd()).map_err(failed("lock", &database))? {
-        let what = format!("{}: in use by a running etcd", path.display());
+        let what = format!("{}: in use by a running etcd", database.display());
         return Err(Failure::new(what, "Stop etcd, or import a snapshot: etcdctl snapshot save FILE"));
     }
-    let names = names(&snap)?;
+    let names = names(snap)?;
     // The newest snapshots come first, because their names begin with the term.
     let snapshots: Vec<(u64, &String)> =
         names.iter().rev().filter_map(|name| Some((cut_of(name)?, name))).collect();
@@ -124,16 +130,16 @@ pub(super) fn open(path: &Path, log: Option<&Path>) -> Result<Opened, Failure> {
     let received = received.map(|(index, name)| Ok((LogIndex(index), map(&snap.join(name))?)));
     let read = |name: &String| fs::read(snap.join(name)).map_err(failed("read", &snap.join(name)));
     let oldest = snapshots.iter().map(|(index, _)| *index).min().unwrap_or(0);
-    Ok(Opened::Member(MemberFiles {
+    Ok(MemberFiles {
         database: map(&database)?,
         received: received.collect::<Result<_, Failure>>()?,
         snapshots: snapshots
             .iter()
             .map(|(_, name)| read(name).map(Bytes::from))
             .collect::<Result<_, Failure>>()?,
-        log: log_of(path, log, oldest)?,
+        log: log_of(&database, log, oldest)?,
         _lock: lock,
-    }))
+    })
 }
 
 /// The program that has made this archive. A database begins with zeros.
@@ -155,16 +161,14 @@ fn cut_of(name: &str) -> Option<u64> {
     hex16(term).and(hex16(index))
 }
 
-/// Returns the log of a data directory, or the one in the `named` directory.
-fn log_of(data_dir: &Path, named: Option<&Path>, oldest: u64) -> Result<Vec<Segment>, Failure> {
-    let log = named.map_or_else(|| data_dir.join("member").join("wal"), Path::to_owned);
-    let segments = if log.exists() { segments(&log, oldest)? } else { Vec::new() };
+/// Returns the WAL that belongs to a database.
+fn log_of(database: &Path, log: &Path, oldest: u64) -> Result<Vec<Segment>, Failure> {
+    let segments = if log.exists() { segments(log, oldest)? } else { Vec::new() };
     if !segments.is_empty() {
         return Ok(segments);
     }
-    let database = database_of(data_dir);
     let import = format!("etchd import {} --data-dir NEW", shell_word(&database.to_string_lossy()));
-    if check_snapshot(&map(&database)?).is_ok() {
+    if check_snapshot(&map(database)?).is_ok() {
         let what = format!("{} is a snapshot, which must be restored rather than copied", database.display());
         return Err(Failure::new(what, &format!("Run `{import}`, and start with that directory.")));
     }

@@ -1,35 +1,37 @@
 //! Takes over the data directory of an etcd when a server is started on it, so that an operator only has to
 //! replace the binary.
 //!
-//! The directory goes through these stages:
+//! `member`, or the volume in it that has the database, goes through these stages:
 //!
 //! ```text
-//! member/                                       etcd's data
-//! member/, unfinished-import/                   it is being read; after a kill, the next start continues
-//! member/, unfinished-import/source, etchd/     everything is written and durable
-//! the same, but member/ has the placeholder     etcd's data is unchanged in imported/member/
-//! member/etchd/                                 etchd's data is in its place (`disk::relocate`)
+//! stage                                          etcd       etchd's next start
+//! unfinished-takeover/ is being written          starts     continues, unless etcd has written since
+//! unfinished-takeover/etchd/ is complete         starts     begins again
+//! the placeholder has replaced snap/db           refuses    continues
+//! etcd's other files are in imported/            refuses    continues
+//! etchd/ has its name                            refuses    serves
 //! ```
 //!
-//! All of this happens before the first request is served. The file `source` says which state of etcd's data
-//! etchd has. If etcd's data is found beside etchd's in another state, or at a later time, somebody has put
-//! it there, and only the operator knows which of the two is valid.
+//! Every check comes before the first change. If etcd's files are found beside etchd's, somebody has put them
+//! there, and only the operator knows which of the two is valid.
 
 use std::fs;
 use std::os::unix::fs::MetadataExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use super::options::Request;
-use super::original::keep;
 use super::source::{self, Opened};
 use super::target::{Target, imported_state};
-use super::{DAMAGED_ADVICE, Failure, begin_import, import_to, refused};
+use super::{DAMAGED_ADVICE, Failure, begin_import, failed, import_to, refused};
 use crate::config::Config;
-use crate::entrance::while_unready;
-use crate::start::{ROLLBACK_ADVICE, StartError};
+use crate::entrance::{self, while_unready};
+use crate::mixing;
+use crate::start::{ROLLBACK_ADVICE, StartError, shell_word};
 use etchd_platform::disk::{
-    DiskError, MEMBER, has_data_of_etcd, has_former_layout, has_note, is_mirrored, is_rolling_back,
-    own_folder, two_states,
+    DiskError, Layout, MEMBER, OWN, UNFINISHED_TAKEOVER, files_of_etcd, has_data_of_etcd,
+    has_database_of_etcd, has_former_layout, has_note, has_segments, home, is_mirrored, is_rolling_back,
+    lock_for_take_over, move_directory, outdated_wal, outlives_placeholder, overwritten_by_older_copy,
+    own_folder, remove_if_there, retire_etcd_files, snap_dir, sync_parent, two_states, wals_of_etcd,
 };
 use etchd_platform::os::memory;
 use etchd_sequencer::etcd::import::ImportAs;
@@ -37,33 +39,94 @@ use etchd_sequencer::etcd::source::Source;
 use etchd_sequencer::node::MemoryUse;
 use etchd_stdx::limits::memory::EMPTY_MEMBER_BYTES;
 
-/// Takes over the data of an etcd, if the directory has any that was not taken over yet. Returns true if it
-/// has.
+/// Where a takeover keeps the data once it is complete.
+fn staged(data_dir: &Path) -> PathBuf {
+    home(data_dir).join(UNFINISHED_TAKEOVER).join(OWN)
+}
+
+/// True if etcd's database has left, and the data that was imported from it still lacks its name.
+pub(crate) fn is_interrupted(data_dir: &Path) -> bool {
+    staged(data_dir).exists() && !has_database_of_etcd(data_dir)
+}
+
+/// True if a start would import etcd's data.
+pub(crate) fn is_takeover_due(data_dir: &Path) -> bool {
+    has_data_of_etcd(data_dir) && !own_folder(data_dir).exists() && !is_interrupted(data_dir)
+}
+
+/// Takes over the data of an etcd, if the directory has any that was not taken over yet.
 ///
 /// # Errors
 /// The obstacle, and what to do about it.
-pub(super) fn take_over(config: &Config) -> Result<bool, StartError> {
-    if is_mirrored(&config.storage.data_dir) {
-        return Ok(false);
+pub(super) fn take_over(config: &Config) -> Result<(), StartError> {
+    let layout = &config.storage.layout;
+    let data_dir = &layout.data_dir;
+    if is_mirrored(data_dir) {
+        return Ok(());
     }
-    if let Some(failure) = conflict(&config.storage.data_dir) {
-        return Err(failure.into());
+    let has_work = || has_data_of_etcd(data_dir) || is_interrupted(data_dir);
+    let _lock = has_work().then(|| lock_for_take_over(data_dir));
+    if let Some(Failure { what, advice }) = conflict(layout) {
+        return Err(StartError::Preflight { what, advice });
     }
-    if !has_data_of_etcd(&config.storage.data_dir) {
-        return Ok(false);
+    if !has_work() {
+        return Ok(());
     }
-    if !own_folder(&config.storage.data_dir).exists() {
-        // If an etcd still runs with this data, its lock reveals that now. Later only its addresses would.
-        let opened = open(&config.storage.data_dir, config.storage.wal_dir_of_etcd.as_deref())?;
-        let why = "the etcd data is being imported";
-        while_unready(config, why, || import(config, &opened))??;
-    }
-    let kept = keep(&config.storage.data_dir)?;
+    // A release that has got this far with the former layout may not have looked for v2 keys.
+    let is_expendable = !own_folder(data_dir).exists();
+    let finish = || {
+        let kept =
+            retire_etcd_files(layout, is_expendable).map_err(failed("move etcd's files in", data_dir))?;
+        let own = own_folder(data_dir);
+        move_directory(&staged(data_dir), &own)
+            .and_then(|()| sync_parent(&own))
+            .map_err(failed("name", &own))?;
+        Ok(kept)
+    };
+    let kept = if is_takeover_due(data_dir) {
+        // If an etcd still runs with this data, its lock reveals that now. Later only its addresses would. The
+        // lock is held until the database has left.
+        let opened = open(layout)?;
+        while_unready(config, "the etcd data is being imported", || {
+            check(&opened, StartFlags::of(config))?;
+            check_peers(config, &opened)?;
+            let kept = import(config, &opened).and_then(|()| finish());
+            if kept.is_err() && has_database_of_etcd(data_dir) {
+                // etcd can still start, and may need the space.
+                drop(remove_if_there(&staged(data_dir)));
+            }
+            Ok::<_, StartError>(kept?)
+        })??
+    } else {
+        finish()?
+    };
     tracing::info!(
-        "the original etcd data is kept in {}; to roll back without losing later writes, use `etchd rollback`",
+        "the original etcd data is kept in {} until a compaction has passed it, and then for a week at most; to roll \
+         back without losing later writes, use `etchd rollback`",
         kept.display()
     );
-    Ok(true)
+    Ok(())
+}
+
+/// Opens the data that a start would take over. A running etcd locks its files, and other checks report those that
+/// cannot be read.
+fn open_if_due(layout: &Layout) -> Option<Opened> {
+    is_takeover_due(&layout.data_dir).then(|| open(layout))?.ok()
+}
+
+/// Returns why the other members would make a start refuse to take over this directory.
+pub fn refusal_by_peers(config: &Config) -> Option<StartError> {
+    check_peers(config, &open_if_due(&config.storage.layout)?).err()
+}
+
+/// The size of the cluster, if a start would take over one of its members.
+pub(crate) fn etcd_member_count(layout: &Layout) -> Option<usize> {
+    Some(read(&open_if_due(layout)?)?.tables.membership.members.len())
+}
+
+fn check_peers(config: &Config, opened: &Opened) -> Result<(), StartError> {
+    let Some(Source { member: Some(own), tables, .. }) = read(opened) else { return Ok(()) };
+    mixing::check_takeover(config, own.member.0, &tables, entrance::existing_tls_members(config).as_ref())
 }
 
 /// The flags of a start that decide whether it accepts a data directory.
@@ -99,26 +162,25 @@ impl StartFlags {
             import_as: if self.leaves_others { ImportAs::ItselfAlone } else { ImportAs::ItselfInPlace },
             skips_hash_check: false,
             revision_bump: 0,
+            drops_v2_keys: self.drops_v2_keys,
         }
     }
 }
 
 /// Returns why a start would refuse a directory before it reads etchd's own data.
-pub(super) fn refusal(data_dir: &Path, wal_dir: Option<&Path>, flags: StartFlags) -> Option<Failure> {
+pub(super) fn refusal(layout: &Layout, flags: StartFlags) -> Option<Failure> {
+    let data_dir = &layout.data_dir;
     if two_states(data_dir) {
         return Some(Failure::new(DiskError::TwoStates(data_dir.to_owned()), ""));
     }
     let read_all = || {
-        let opened = open(data_dir, wal_dir)?;
+        let opened = open(layout)?;
         check(&opened, flags)?;
         let mut import = begin_import(&flags.request(data_dir), &opened)?;
         while import.next_segment().map_err(refused(data_dir))?.is_some() {}
         Ok(())
     };
-    conflict(data_dir).or_else(|| {
-        let is_to_be_imported = !own_folder(data_dir).exists() && has_data_of_etcd(data_dir);
-        is_to_be_imported.then(read_all)?.err()
-    })
+    conflict(layout).or_else(|| is_takeover_due(data_dir).then(read_all)?.err())
 }
 
 /// Reads a stopped etcd's files, and returns their cluster version if it is decided.
@@ -131,11 +193,32 @@ pub fn etcd_cluster_version(data_dir: &Path, wal_dir: Option<&Path>) -> Result<O
     Ok(source.tables.membership.cluster_version)
 }
 
-/// Opens the data of etcd. `wal_dir` is the directory of its log if the log is not in the data directory.
-fn open(data_dir: &Path, wal_dir: Option<&Path>) -> Result<Opened, Failure> {
-    let log = fs::read_dir(data_dir.join(MEMBER).join("wal"));
-    let has_log = log.is_ok_and(|mut files| files.next().is_some());
-    source::open(data_dir, if has_log { None } else { wal_dir })
+/// Reads the files of a stopped etcd in these two directories, and returns whether they have v2 keys.
+///
+/// # Errors
+/// Why the files cannot be read.
+pub(crate) fn has_v2_keys(snap: &Path, wal: &Path) -> Result<bool, String> {
+    let member = source::open_member(snap, wal).map_err(|failure| failure.what)?;
+    Ok(Source::of_member(&member.files()).map_err(|error| error.to_string())?.has_v2_keys)
+}
+
+/// Opens the data of etcd, unless its layout cannot be taken over.
+fn open(layout: &Layout) -> Result<Opened, Failure> {
+    if let Some(database) = layout.detached_database() {
+        return Err(Failure::new(
+            format!("{} is a symlink or a mount point, so etchd cannot replace it", database.display()),
+            "Nothing was changed, so etcd can start here again. Link or mount the whole directory member/snap instead",
+        ));
+    }
+    match &wals_of_etcd(layout)[..] {
+        [] => source::open(&layout.data_dir, Some(&layout.etcd_wal_dir)),
+        [wal] => source::open(&layout.data_dir, Some(wal)),
+        [named, default, ..] => Err(Failure::new(
+            format!("both {} and {} contain a WAL of etcd", named.display(), default.display()),
+            "Nothing was changed, so etcd can start here again. Move the outdated .wal files elsewhere: those in \
+             member/wal if etcd has been running with this --wal-dir, and the others after a restore",
+        )),
+    }
 }
 
 /// Returns `None` for a source that can't be read, which the import itself reports.
@@ -161,31 +244,27 @@ pub(super) fn check_memory(
     Err(Failure::new(after.shortage("the etcd data"), &advice))
 }
 
-/// Returns what is wrong if data is missing, or if there is data of an etcd beside etchd's that was not
-/// imported.
-fn conflict(data_dir: &Path) -> Option<Failure> {
+/// Returns what is wrong if data is missing, or if files were put beside etchd's or over them.
+fn conflict(layout: &Layout) -> Option<Failure> {
+    let data_dir = &layout.data_dir;
     let (member, own) = (data_dir.join(MEMBER), own_folder(data_dir));
     if is_rolling_back(data_dir) {
         return Some(Failure::new(DiskError::UnfinishedRollback(data_dir.to_owned()), ROLLBACK_ADVICE));
     }
-    if has_note(data_dir) && !own.exists() {
-        let what = format!(
-            "{} marks this as an etchd data directory, but {} is missing",
-            member.display(),
-            own.display()
-        );
-        return Some(Failure::new(
-            what,
-            "A copy of the member directory made under an earlier release contains no data, because those releases \
-             keep it in the etchd directory next to member. If the cluster has other members, replace this member. \
-             Otherwise, restore a backup. To start without data, remove the member directory",
-        ));
-    }
-    if !has_data_of_etcd(data_dir) || !own.exists() || is_mirrored(data_dir) {
+    if is_interrupted(data_dir) {
         return None;
     }
-    // The process was killed before it had moved all of the imported data.
-    let is_partly_moved = has_note(data_dir) || !member.join("snap").exists();
+    if !own.exists() {
+        return missing_data(layout);
+    }
+    if is_mirrored(data_dir) {
+        return None;
+    }
+    if !has_data_of_etcd(data_dir) {
+        return partial_change(layout);
+    }
+    // A release that imported into the former layout was killed before it had moved all of etcd's files.
+    let is_partly_moved = has_note(data_dir) || !snap_dir(data_dir).exists();
     if let Some(imported) = imported_state(data_dir)
         && has_former_layout(data_dir)
         && (Some(imported) == source::state_of_member(data_dir).ok() || is_partly_moved)
@@ -197,14 +276,80 @@ fn conflict(data_dir: &Path) -> Option<Failure> {
         data_dir.display(),
         member.display()
     );
+    let files: Vec<String> = files_of_etcd(data_dir).iter().map(|file| file.display().to_string()).collect();
+    // An archive that is unpacked over the placeholder leaves no database.
+    let for_etcd = if has_database_of_etcd(data_dir) {
+        format!("move {} elsewhere", own.display())
+    } else {
+        format!("move {} elsewhere, and restore its files again", member.display())
+    };
     let advice = format!(
-        "Only one of them can be kept, so choose the server that accepted writes last. If that was etcd, move {} \
-         elsewhere. If it was etchd, move snap and wal out of {}. A snapshot must be restored with \
-         `etchd import`, not copied to snap/db",
-        own.display(),
-        member.display()
+        "Only one of them can be kept, so choose the server that accepted writes last. If that was etcd, {for_etcd}. \
+         If it was etchd, move these files elsewhere: {}. A snapshot must be restored with `etchd import`, not \
+         copied to snap/db",
+        files.join(", ")
     );
     Some(Failure::new(what, &advice))
+}
+
+/// Returns why a directory without etchd's data must not become a new member.
+fn missing_data(layout: &Layout) -> Option<Failure> {
+    let (data_dir, member) = (&layout.data_dir, layout.data_dir.join(MEMBER));
+    if has_note(data_dir) {
+        return Some(Failure::new(
+            format!(
+                "{} marks this as an etchd data directory, but {} is missing",
+                member.display(),
+                own_folder(data_dir).display()
+            ),
+            "A copy of the member directory made under an earlier release contains no data, because those releases \
+             keep it in the etchd directory next to member. If the cluster has other members, replace this member. \
+             Otherwise, restore a backup. To start without data, remove the member directory",
+        ));
+    }
+    let own_wal = layout.wal_dir.clone().filter(|wal| has_segments(wal));
+    let wal =
+        wals_of_etcd(layout).into_iter().chain(own_wal).next().filter(|_| !has_data_of_etcd(data_dir))?;
+    Some(Failure::new(
+        format!("{} contains a WAL, but {} has no data", wal.display(), member.display()),
+        "Nothing was changed. Check --data-dir, and that its volume is mounted. To start without data, move the WAL \
+         files elsewhere",
+    ))
+}
+
+/// Returns what is wrong if a procedure that resets or restores an etcd has reached only some of etchd's files.
+fn partial_change(layout: &Layout) -> Option<Failure> {
+    let (data_dir, member) = (&layout.data_dir, layout.data_dir.join(MEMBER));
+    if let Some(proof) = outdated_wal(layout) {
+        return Some(Failure::new(
+            format!("the WAL directory is older than {}, as {} shows", member.display(), proof.display()),
+            "Nothing was changed. Restore both directories from the same copy. If the cluster has other members, \
+             replace this member instead. If you have moved the current .log files there, delete that file",
+        ));
+    }
+    if let Some(proof) = overwritten_by_older_copy(data_dir) {
+        let what = format!(
+            "an older copy was unpacked over {}, which still has newer files, such as {}",
+            member.display(),
+            proof.display()
+        );
+        return Some(Failure::new(
+            what,
+            "Nothing was changed. Move the member directory and the files in a separate --wal-dir elsewhere, and unpack \
+             the copy again. If the cluster has other members, replace this member instead",
+        ));
+    }
+    outlives_placeholder(data_dir).then(|| {
+        let (database, own) = (snap_dir(data_dir).join("db"), own_folder(data_dir));
+        let what = format!("{} was deleted, but {} still has this member's data", database.display(), own.display());
+        let advice = format!(
+            "Nothing was changed. To start without data, delete all of {}, and the files in a separate --wal-dir. To \
+             keep the data, run `mkdir -p {}` as the server's user",
+            member.display(),
+            shell_word(&database.to_string_lossy())
+        );
+        Failure::new(what, &advice)
+    })
 }
 
 fn is_of_voter(source: &Source<'_>) -> bool {
@@ -217,14 +362,7 @@ fn check(opened: &Opened, flags: StartFlags) -> Result<(), Failure> {
     let before = memory::measure();
     let Some(source) = read(opened) else { return Ok(()) };
     check_memory(&source, opened.bytes(), before)?;
-    if source.has_v2_keys && !flags.drops_v2_keys {
-        return Err(Failure::new(
-            "the etcd data has v2 keys or recent v2 writes, which etchd would drop; \
-             --v2-deprecation=write-only-drop-data allows that",
-            "Nothing was changed, so etcd can start here again. Move these keys and their clients to the v3 \
-             API before you set that flag",
-        ));
-    }
+    super::check_v2_keys(&source, flags.drops_v2_keys)?;
     if flags.is_shadow && is_of_voter(&source) {
         let advice = "Nothing was changed, so etcd can start here again. A shadow must be a new member: etchd migrate \
                       prints the commands to add one";
@@ -234,8 +372,7 @@ fn check(opened: &Opened, flags: StartFlags) -> Result<(), Failure> {
 }
 
 fn import(config: &Config, opened: &Opened) -> Result<(), Failure> {
-    let (data_dir, flags) = (&config.storage.data_dir, StartFlags::of(config));
-    check(opened, flags)?;
+    let (data_dir, flags) = (&config.storage.layout.data_dir, StartFlags::of(config));
     let owner = |path: &Path| fs::metadata(path).map(|file| file.uid()).ok();
     if let Some(uid) = owner(&data_dir.join(MEMBER)).filter(|uid| Some(*uid) != owner("/proc/self".as_ref()))
     {
@@ -246,7 +383,9 @@ fn import(config: &Config, opened: &Opened) -> Result<(), Failure> {
         );
     }
     tracing::info!(data_dir = %data_dir.display(), "found etcd data; importing it");
-    let target = Target::in_place(data_dir, config.storage.wal_dir.clone());
+    // etcd may have run since an earlier start got this far.
+    remove_if_there(&staged(data_dir)).map_err(failed("remove", &staged(data_dir)))?;
+    let target = Target::in_place(&config.storage.layout);
     let report = import_to(&target, &flags.request(data_dir), opened)?;
     tracing::info!("imported the etcd data: {report}");
     Ok(())

@@ -7,8 +7,8 @@
 //! ```
 //!
 //! An import that is killed leaves the first two, and the next import of the same source continues after the
-//! segments in the manifest. A received state is made in the folder that has the data which it replaces. All
-//! other imports make the former layout, from which the data is then moved below `member` (`disk::layout`).
+//! segments in the manifest. All of this is in the directory that `disk::home` names, and for a takeover in
+//! `unfinished-takeover` below it.
 
 use std::fs::{self, DirBuilder, File};
 use std::io;
@@ -22,8 +22,9 @@ use super::{Failure, RESEND_ADVICE, disk_failed, failed, refused};
 use crate::recovery::Loaded;
 use etchd_consensus::wal;
 use etchd_platform::disk::{
-    DataDirectory, DiskError, DiskOptions, IMPORTED, OWN, REPLACED, Syncs, UNFINISHED_IMPORT, is_own_link,
-    is_there, sync_directory, sync_parent,
+    DataDirectory, DiskError, DiskOptions, IMPORTED, Layout, MEMBER, OWN, REPLACED, Syncs, UNFINISHED_IMPORT,
+    UNFINISHED_TAKEOVER, create_directory, has_segments, home, is_inside, is_own_link, is_there,
+    move_directory, sync_directory, sync_parent,
 };
 use etchd_platform::os::clock::Clock;
 use etchd_platform::os::memory;
@@ -39,13 +40,16 @@ const SOURCE: &str = "source";
 
 /// A directory that may become a data directory.
 pub(super) struct Target {
+    /// The directory that messages name.
+    shown: PathBuf,
+    /// The directory that gets the complete data.
     path: PathBuf,
     /// The folder in which the data is made. It is moved from there when it is complete.
     unfinished: PathBuf,
     /// The directory of the log, if that is elsewhere.
     wal_dir: Option<PathBuf>,
-    /// True if the directory existed before.
-    existed: bool,
+    /// Those of `path` and its parents that did not exist before, from the inside out.
+    missing: Vec<PathBuf>,
     /// True if the directory has data of etchd, which the new data replaces.
     replaces: bool,
 }
@@ -63,64 +67,61 @@ pub(super) struct Origin<'a> {
 }
 
 impl Target {
-    /// Checks whether new data can be made in this directory.
-    pub(crate) fn prepare(path: &Path, wal_dir: Option<PathBuf>) -> Result<Target, Failure> {
-        let unfinished = path.join(UNFINISHED_IMPORT);
-        let existed = path.exists();
-        if existed {
-            let entries = fs::read_dir(path).map_err(failed("list", path))?;
-            // What an earlier import has left does not count, nor does the folder that a new file system has.
-            // Nor does what is left when `member` is deleted, or the directory for the log.
-            let is_ignored = |entry: &fs::DirEntry| {
-                [UNFINISHED_IMPORT, IMPORTED, "lost+found"].iter().any(|name| entry.file_name() == *name)
-                    || is_own_link(&entry.path())
-                    || wal_dir.as_ref().is_some_and(|log| *log == entry.path())
-            };
-            if entries.filter_map(Result::ok).any(|entry| !is_ignored(&entry)) {
-                let what = format!("{} is not empty", path.display());
-                return Err(Failure::new(what, "Choose another --data-dir, or empty this directory."));
-            }
+    fn new(shown: &Path, path: PathBuf, wal_dir: Option<PathBuf>, replaces: bool) -> Target {
+        let is_missing = |path: &&Path| !path.as_os_str().is_empty() && !is_there(path);
+        let missing = path.ancestors().take_while(is_missing).map(Path::to_owned).collect();
+        Target {
+            shown: shown.to_owned(),
+            unfinished: path.join(UNFINISHED_IMPORT),
+            path,
+            wal_dir,
+            missing,
+            replaces,
         }
-        Ok(Target { path: path.to_owned(), unfinished, wal_dir, existed, replaces: false })
+    }
+
+    /// Checks whether new data can be made in this data directory.
+    pub(crate) fn prepare(data_dir: &Path, wal_dir: Option<PathBuf>) -> Result<Target, Failure> {
+        if data_dir.exists()
+            && let Some(found) = used_entry(data_dir, wal_dir.as_deref())?
+        {
+            let what = format!("{} is not empty: it contains {}", data_dir.display(), found.display());
+            return Err(Failure::new(what, "Choose another --data-dir, or empty this directory."));
+        }
+        Ok(Target::new(data_dir, home(data_dir), wal_dir, false))
     }
 
     /// Returns the target for an import into the directory of the source itself.
-    pub(crate) fn in_place(path: &Path, wal_dir: Option<PathBuf>) -> Target {
-        let unfinished = path.join(UNFINISHED_IMPORT);
-        Target { path: path.to_owned(), unfinished, wal_dir, existed: true, replaces: false }
+    pub(crate) fn in_place(Layout { data_dir, wal_dir, .. }: &Layout) -> Target {
+        Target::new(data_dir, home(data_dir).join(UNFINISHED_TAKEOVER), wal_dir.clone(), false)
     }
 
     /// Returns the target for an import that replaces the data of etchd in this folder.
     pub(crate) fn replacing(path: &Path, wal_dir: Option<PathBuf>) -> Target {
-        let unfinished = path.join(UNFINISHED_IMPORT);
-        Target { path: path.to_owned(), unfinished, wal_dir, existed: true, replaces: true }
+        Target::new(path, path.to_owned(), wal_dir, true)
     }
 
     /// Imports, and returns a description of what was done.
     pub(crate) fn fill(&self, import: Import<'_>, origin: Origin<'_>) -> Result<String, Failure> {
-        let made = DirBuilder::new().recursive(true).mode(0o700).create(&self.path);
-        made.map_err(failed("create", &self.path))?;
-        let (data_dir, wal_dir) = (self.unfinished.clone(), self.wal_dir.clone());
-        // Another import may be running there. Its files are not touched.
-        let data = DataDirectory::open_unfinished(&DiskOptions { data_dir, wal_dir, syncs: Syncs::On })
-            .map_err(disk_failed)?;
-        let has_begun = self.unfinished.join(SOURCE).exists();
         if let Some(wal_dir) = self.wal_dir.as_ref()
-            && !has_begun
+            && !self.unfinished.join(SOURCE).exists()
             && !self.replaces
-            && !data.log().segments().map_err(disk_failed)?.is_empty()
+            && has_segments(wal_dir)
         {
             let what = format!("{} contains the WAL of another etchd data directory", wal_dir.display());
             return Err(Failure::new(what, "Move its .log files elsewhere, or choose another --wal-dir"));
         }
+        create_directory(&self.path).map_err(failed("create", &self.path))?;
+        let (data_dir, wal_dir) = (self.unfinished.clone(), self.wal_dir.clone());
+        // Another import may be running there. Its files are not touched.
+        let data = DataDirectory::open_unfinished(&DiskOptions { data_dir, wal_dir, syncs: Syncs::On })
+            .map_err(disk_failed)?;
         let filled = self.fill_locked(import, origin, &data);
         if filled.is_err() && !self.replaces && !self.path.join(OWN).exists() {
             // Only the first error is reported. The next import removes what can't be removed now.
             drop(steps::remove_log(&data));
             drop(fs::remove_dir_all(&self.unfinished));
-            if !self.existed {
-                drop(fs::remove_dir(&self.path));
-            }
+            self.missing.iter().for_each(|directory| drop(fs::remove_dir(directory)));
         }
         filled
     }
@@ -158,11 +159,14 @@ impl Target {
         let filled = steps::create_log(wal::Config::standard(), &imported, data, Clock.entropy_u64());
         let filled = filled.map_err(disk_failed)?;
         steps::write_checkpoint(&Writer::unthrottled(data), &imported).map_err(disk_failed)?;
+        if self.wal_dir.is_some() && !self.replaces {
+            data.note_imported_log().map_err(disk_failed)?;
+        }
         if origin.has_checked_members {
             data.note_checked_members().map_err(disk_failed)?;
         }
         self.name(&self.unfinished)?;
-        Ok(format!("{} is {filled}", self.path.display()))
+        Ok(format!("{} is {filled}", self.shown.display()))
     }
 
     /// Completes a snapshot that was converted in `folder` with its WAL, and moves it to its final place.
@@ -177,7 +181,7 @@ impl Target {
         let made = DirBuilder::new().recursive(true).mode(0o700).create(&self.unfinished);
         made.and_then(|()| sync_directory(&self.path)).map_err(failed("create", &self.unfinished))?;
         self.name(folder)?;
-        Ok(format!("{} is {filled}", self.path.display()))
+        Ok(format!("{} is {filled}", self.shown.display()))
     }
 
     /// Copies all records, except for those that an earlier import of the same source has written.
@@ -233,7 +237,7 @@ impl Target {
         }
         let what = format!(
             "importing the etcd data in {} needs {} MiB of free space, but only {} MiB is available",
-            self.path.display(),
+            self.shown.display(),
             needed >> 20,
             available >> 20
         );
@@ -250,17 +254,17 @@ impl Target {
     fn name(&self, folder: &Path) -> Result<(), Failure> {
         let (made, name) = (folder.join(OWN), self.path.join(OWN));
         let former = self.unfinished.join(REPLACED);
-        if self.replaces && name.exists() {
-            fs::rename(&name, &former).map_err(failed("move", &name))?;
+        if self.replaces && !is_own_link(&name) {
+            move_directory(&name, &former).map_err(failed("move", &name))?;
         }
         if is_own_link(&name) {
             fs::remove_file(&name).map_err(failed("remove", &name))?;
         }
         let kept = former.join(IMPORTED);
         if kept.exists() {
-            fs::rename(&kept, made.join(IMPORTED)).map_err(failed("move", &kept))?;
+            move_directory(&kept, &made.join(IMPORTED)).map_err(failed("move", &kept))?;
         }
-        fs::rename(made, &name).map_err(failed("name", &name))?;
+        move_directory(&made, &name).map_err(failed("name", &name))?;
         sync_directory(&self.path).map_err(failed("sync", &self.path))?;
         sync_parent(&self.path).map_err(failed("sync the parent directory of", &self.path))
     }
@@ -274,6 +278,26 @@ impl Target {
     pub(crate) fn clear(&self) -> Result<(), Failure> {
         fs::remove_dir_all(&self.unfinished).map_err(failed("remove", &self.unfinished))
     }
+}
+
+/// Returns something in a directory other than what an earlier import has left, what a new file system has, what
+/// is left when `member` is deleted, the WAL directory, and the links and mount points of etcd's layout.
+fn used_entry(directory: &Path, wal_dir: Option<&Path>) -> Result<Option<PathBuf>, Failure> {
+    for entry in fs::read_dir(directory).map_err(failed("list", directory))?.flatten() {
+        let (path, name) = (entry.path(), entry.file_name().to_string_lossy().into_owned());
+        let is_ignored = [UNFINISHED_IMPORT, "lost+found"].contains(&&*name)
+            || name.split('.').next() == Some(IMPORTED)
+            || is_own_link(&path)
+            || wal_dir.is_some_and(|wal_dir| is_inside(&path, wal_dir) && is_inside(wal_dir, &path));
+        if is_ignored {
+            continue;
+        }
+        let is_of_layout = [MEMBER, "snap", "wal"].contains(&&*name) && path.is_dir();
+        if let Some(found) = if is_of_layout { used_entry(&path, wal_dir)? } else { Some(path) } {
+            return Ok(Some(found));
+        }
+    }
+    Ok(None)
 }
 
 /// Returns the state of the source whose import is complete, if the directory still records it.

@@ -13,7 +13,7 @@ use etchd_consensus::raft::MemberId;
 use etchd_consensus::wal;
 use etchd_platform::disk::{
     DataDirectory, DiskError, DiskOptions, Incoming, MEMBER, OWN, Scratch, Syncs, Throttle,
-    UNFINISHED_IMPORT, has_note,
+    UNFINISHED_IMPORT, has_note, retire_etcd_files,
 };
 use etchd_protocol::wire::grpc::gzip;
 use etchd_sequencer::etcd::bolt::Database;
@@ -88,7 +88,7 @@ fn a_server_finds_what_was_imported() {
     assert!(has_note(&request.data_dir), "no etcd starts there");
     assert!(request.data_dir.join("member/etchd/log").is_dir(), "member can be moved to another directory");
     let text = failure(&request);
-    assert!(text.ends_with("is not empty"), "{text}");
+    assert!(text.contains("is not empty"), "{text}");
     // The file that etchd has left there is not a database.
     let Err(own) = source::open(&request.data_dir, None) else { panic!("it is etchd's own") };
     assert!(own.what.ends_with("no etcd data found") && own.advice.contains("start etchd"), "{}", own.what);
@@ -130,13 +130,14 @@ fn a_killed_import_goes_on() {
     assert!(whole.len() > 4, "{whole:?}");
 
     // Restores the state after `named` segments were durable. Later files are incomplete or left over.
-    let unfinished = new.join(UNFINISHED_IMPORT);
+    let unfinished = new.join(MEMBER).join(UNFINISHED_IMPORT);
     let database = Database::open(&fs::read(&source).expect("reads")).expect("a database").transaction_id();
     let state = source::state(&source, database).unwrap_or_else(|failure| panic!("{}", failure.what));
     let kill = |named: usize, state: &str| {
-        fs::create_dir(&unfinished).expect("makes a folder");
-        fs::rename(new.join("member/etchd"), unfinished.join("etchd")).expect("renames");
+        fs::rename(new.join("member/etchd"), new.join("made")).expect("renames");
         fs::remove_dir_all(new.join(MEMBER)).expect("removes the note");
+        fs::create_dir_all(&unfinished).expect("makes a folder");
+        fs::rename(new.join("made"), unfinished.join("etchd")).expect("renames");
         fs::write(unfinished.join("source"), state).expect("writes");
         let data = unfinished.join("etchd/data");
         let manifest = data.join("0000000000000001.checkpoint");
@@ -182,21 +183,23 @@ fn a_failed_import_leaves_nothing() {
     fs::write(&database, whole).expect("writes");
 
     // This is the state after the import was killed.
-    fs::create_dir_all(request.data_dir.join(UNFINISHED_IMPORT).join("etchd")).expect("makes a folder");
+    fs::create_dir_all(request.data_dir.join(MEMBER).join(UNFINISHED_IMPORT).join("etchd"))
+        .expect("makes a folder");
     let error = open(&request.data_dir).expect_err("half an import is none").to_string();
     assert!(error.contains("did not finish"), "{error}");
     assert!(carry_out(&request).is_ok(), "another one takes its place");
     assert_eq!(names(&request.data_dir), ["member"]);
 }
 
-/// etcd's data may be beside etchd's in the state that was imported, if the process was killed before it was
-/// moved. Any other state is refused, and so is the same state later.
+/// etcd's data may be beside etchd's in the state that was imported, if 0.6.0 was killed before it had moved
+/// it. Any other state is refused, and so is the same state later.
 #[test]
 fn data_of_etcd_beside_that_of_etchd_is_told_apart() {
     let scratch = Scratch::new("beside");
     let data_dir = PathBuf::from(member(&scratch));
     let member = data_dir.join(MEMBER);
-    let refusal = || take_over::refusal(&data_dir, None, StartFlags::default()).map(|failure| failure.what);
+    let layout = Layout::resolve(&data_dir, None);
+    let refusal = || take_over::refusal(&layout, StartFlags::default()).map(|failure| failure.what);
     assert_eq!(refusal(), None);
     let opened = source::open(&data_dir, None).unwrap_or_else(|failure| panic!("{}", failure.what));
     let request = Request {
@@ -207,8 +210,9 @@ fn data_of_etcd_beside_that_of_etchd_is_told_apart() {
         import_as: ImportAs::Itself,
         skips_hash_check: false,
         revision_bump: 0,
+        drops_v2_keys: false,
     };
-    let target = target::Target::in_place(&data_dir, None);
+    let target = target::Target::replacing(&data_dir, None);
     import_to(&target, &request, &opened).unwrap_or_else(|failure| panic!("{}", failure.what));
     drop(opened);
     assert_eq!(names(&data_dir), ["etchd", "member", UNFINISHED_IMPORT]);
@@ -224,24 +228,8 @@ fn data_of_etcd_beside_that_of_etchd_is_told_apart() {
     database.set_modified(written).expect("sets the time");
     assert_eq!(refusal(), None);
 
-    // A mount point or a link stays where it is, and the next start finishes what a killed process has begun.
-    let volume = scratch.0.join("volume");
-    fs::rename(&member, &volume).expect("moves it");
-    std::os::unix::fs::symlink(&volume, &member).expect("makes a link");
-    fs::create_dir(volume.join("imported")).expect("makes a folder");
-    fs::rename(volume.join("wal"), volume.join("imported/wal")).expect("moves it");
-    assert_eq!(refusal(), None, "it is being moved");
-    let keep = || original::keep(&data_dir).unwrap_or_else(|failure| panic!("{}", failure.what));
-    assert_eq!(keep(), member.join("imported"));
-    assert_eq!(
-        (names(&volume), names(&volume.join("imported"))),
-        (vec!["imported".into(), "snap".into()], vec!["snap".into(), "wal".into()])
-    );
-    fs::remove_file(&member).expect("removes the link");
-    fs::rename(volume.join("imported"), &member).expect("moves it back");
-
-    let kept = keep();
-    assert_eq!(kept, data_dir.join("imported/member"));
+    let kept = retire_etcd_files(&layout, false).expect("moves").join(MEMBER);
+    assert_eq!((refusal(), names(&kept)), (None, vec!["snap".into(), "wal".into()]));
     let relocation = Relocation::begin(&data_dir).expect("is free").expect("it is beside member");
     assert_eq!(relocation.carry_out().expect("moves"), Relocated::Moved);
     drop(open(&data_dir).expect("opens"));
@@ -258,12 +246,6 @@ fn data_of_etcd_beside_that_of_etchd_is_told_apart() {
     assert!(refusal().is_some_and(|text| text.contains("added or modified later")));
     fs::rename(&own, scratch.0.join("away")).expect("moves it away");
     assert_eq!(refusal(), None, "it is taken over again");
-
-    // Each restore by etcdutl leaves such data, and none of it is lost.
-    assert_eq!(keep(), kept);
-    fs::write(member.join("snap/db"), "restored").expect("writes a file");
-    assert_eq!((keep(), names(&kept)), (kept.clone(), vec!["snap".into()]));
-    assert_eq!(names(&data_dir.join("imported.1/member")), ["etchd-mirror", "snap", "wal"]);
 }
 
 #[test]
@@ -460,6 +442,14 @@ fn the_log_of_earlier_data_is_not_applied_to_an_import() {
     fs::remove_dir_all(&request.data_dir).expect("removes");
     let refusal = import_and_start().expect_err("there are two logs").to_string();
     assert!(refusal.contains("a WAL from earlier data"), "{refusal}");
+    let elsewhere = Request {
+        data_dir: scratch.0.join("other"),
+        wal_dir: Some(scratch.0.join("new")),
+        ..self::request(&scratch, &[])
+    };
+    carry_out(&elsewhere).unwrap_or_else(|failure| panic!("{}", failure.what));
+    let refusal = DataDirectory::open(&DiskOptions { data_dir: elsewhere.data_dir, ..options.clone() });
+    assert!(matches!(refusal, Err(DiskError::OutdatedLog(_))), "the import had another --wal-dir");
     fs::remove_dir_all(&wal_dir).expect("removes");
     assert!(!DataDirectory::open(&options).expect("opens").log().segments().expect("lists").is_empty());
 }

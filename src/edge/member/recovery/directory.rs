@@ -8,6 +8,7 @@ use super::{DataStore, Found, Loaded, Log, RecoverError, create};
 use crate::config::Config;
 use crate::start::{DAMAGED_ADVICE, ROLLBACK_ADVICE, StartError, WRONG_LIST_ADVICE};
 use bytes::Bytes;
+use etchd_consensus::cluster::Member;
 use etchd_consensus::cluster::change::apply_change;
 use etchd_consensus::raft::{self, ConfChange, EntryKind, StartRefused};
 use etchd_consensus::wal::{self, Identity, Refused};
@@ -20,6 +21,7 @@ use etchd_platform::os::{mapped, memory};
 use etchd_sequencer::node::MemoryUse;
 use etchd_state::checkpoint::{DamageKind, Manifest, Restore, Restored};
 use etchd_stdx::append::PageSource;
+use etchd_stdx::types::LogIndex;
 use etchd_stdx::workers::Workers;
 use etchd_store::files::FileName;
 use etchd_store::mvcc::ScannedSegment;
@@ -224,6 +226,23 @@ pub fn check_learners(restored: &Restored, learners_max: usize) -> Result<(), St
     })
 }
 
+/// The members and the removed members after the WAL's entries up to `last`.
+pub(super) fn members_at(
+    restored: &Restored,
+    start: &raft::Start,
+    last: LogIndex,
+) -> (Vec<Member>, Vec<u64>) {
+    let (mut members, mut removed) =
+        (restored.replicated.members.to_vec(), restored.replicated.removed_members.ids.clone());
+    let is_change = |entry: &&raft::Entry| entry.kind == EntryKind::ConfChange && entry.index > start.applied;
+    let entries = start.entries.iter().filter(is_change).take_while(|entry| entry.index <= last);
+    for change in entries.filter_map(|entry| ConfChange::decode(&entry.payload)) {
+        // A change that is not valid has no effect.
+        _ = apply_change(&mut members, &mut removed, &change, usize::MAX);
+    }
+    (members, removed)
+}
+
 /// Refuses to go on alone with the data of a member that is not in its own list after the last entry of its
 /// log, as `etchd recover` does. It would take writes, and never start again.
 ///
@@ -234,16 +253,7 @@ pub fn check_own_membership(
     start: &raft::Start,
     identity: wal::Identity,
 ) -> Result<(), StartError> {
-    let (mut members, mut removed) =
-        (restored.replicated.members.to_vec(), restored.replicated.removed_members.ids.clone());
-    let entries = start
-        .entries
-        .iter()
-        .filter(|entry| entry.kind == EntryKind::ConfChange && entry.index > start.applied);
-    for change in entries.filter_map(|entry| ConfChange::decode(&entry.payload)) {
-        // A change that is not valid has no effect.
-        _ = apply_change(&mut members, &mut removed, &change, usize::MAX);
-    }
+    let (members, removed) = members_at(restored, start, LogIndex(u64::MAX));
     if members.is_empty() || members.iter().any(|member| member.id == identity.member_id) {
         return Ok(());
     }

@@ -547,6 +547,30 @@ impl Log {
         has_others(&self.restored, self.start.as_ref())
     }
 
+    /// The members according to the whole WAL, and according to its committed part: the cluster may have kept
+    /// or dropped the rest.
+    fn possible_members(&self) -> impl Iterator<Item = Member> {
+        let lasts = self
+            .start
+            .iter()
+            .flat_map(|start| [LogIndex(u64::MAX), start.hard_state.commit].map(|last| (start, last)));
+        lasts.flat_map(|(start, last)| directory::members_at(&self.restored, start, last).0)
+    }
+
+    /// The other members that the cluster may have.
+    pub(crate) fn other_members(&self) -> Vec<Member> {
+        let mut others: Vec<Member> =
+            self.possible_members().filter(|it| it.id != self.identity.member_id).collect();
+        others.sort_by_key(|member| (member.id, member.is_learner));
+        others.dedup_by_key(|member| member.id);
+        others
+    }
+
+    /// True if this member has a vote, whatever becomes of the uncommitted entries.
+    pub(crate) fn is_voter(&self) -> bool {
+        self.possible_members().filter(|it| it.id == self.identity.member_id && !it.is_learner).count() == 2
+    }
+
     /// See [`may_have_wrong_members`].
     pub fn may_have_wrong_members(&self) -> bool {
         may_have_wrong_members(&self.restored, self.start.as_ref())

@@ -21,7 +21,7 @@ pub(crate) fn start(config: &Config) {
         git_sha = super::program::build(),
         etchd_version = env!("CARGO_PKG_VERSION"),
         name = %config.cluster.name,
-        data_dir = %config.storage.data_dir.display(),
+        data_dir = %config.storage.layout.data_dir.display(),
         shards = config.threads.shards,
         shards_reason = config.threads.shards_reason,
         snapshot_count = config.sequencer.snapshot_count,
@@ -166,7 +166,7 @@ pub(crate) fn ready(config: &Config, addresses: &[String]) {
 }
 
 fn data_dir(config: &Config) -> String {
-    let given = &config.storage.data_dir;
+    let given = &config.storage.layout.data_dir;
     std::path::absolute(given).as_ref().unwrap_or(given).display().to_string()
 }
 

@@ -77,11 +77,14 @@ fn judge(config: &Config) -> Report {
     let is_new = data == Data::New;
     if is_new {
         check_members(config, &mut report);
+        let checked =
+            super::join::check_etcd_members(config, entrance::existing_tls_members(config).as_ref());
+        report.problems.extend(checked.err().map(|error| error.to_string()));
     }
     if let Some(warning) = crate::shortage::quota_warning(config.sequencer.quota_bytes, memory::measure()) {
         report.add(WARNING, warning);
     }
-    let is_running = is_in_use(&config.storage.data_dir);
+    let is_running = is_in_use(&config.storage.layout.data_dir);
     if is_running {
         report
             .add("server", "a running server is using this data directory; stop it before you start another");
@@ -150,10 +153,12 @@ enum Data {
 
 fn check_tls(config: &Config, data: Data, report: &mut Report) {
     let begins_alone = |bootstrap: &Bootstrap| !bootstrap.joins && bootstrap.members.len() == 1;
-    let is_alone = config.cluster.force_new_cluster
-        || data == Data::New && config.cluster.bootstrap.as_ref().is_ok_and(begins_alone);
+    let is_alone = || match data {
+        Data::New => config.cluster.bootstrap.as_ref().is_ok_and(begins_alone),
+        _ => tls_preflight::is_alone(config),
+    };
     for Obstacle { what, advice, scope } in tls_preflight::takeover_obstacles(config) {
-        if scope == Scope::Peers && is_alone {
+        if scope == Scope::Peers && is_alone() {
             report.add(WARNING, format!("{what}; {advice}"));
         } else {
             report.problems.push(format!("{what}; {advice}"));
@@ -167,24 +172,26 @@ fn check_tls(config: &Config, data: Data, report: &mut Report) {
 
 /// Looks at the data directory.
 fn check_data(config: &Config, report: &mut Report) -> Data {
-    let (folder, log) = (&config.storage.data_dir, config.storage.wal_dir_of_etcd.as_deref());
-    let (text, needed, data) = match examine(folder, log, StartFlags::of(config), &mut String::new()) {
-        Err(problem) => {
-            report.problems.push(problem);
-            return Data::Other;
-        }
-        Ok(Found::Own(verdict)) => (verdict, 0, Data::Other),
-        Ok(Found::Unchecked) => {
-            report.add(WARNING, format!("the data was {UNCHECKED}"));
-            ("not checked".to_owned(), 0, Data::Other)
-        }
-        Ok(Found::OfEtcd) => {
-            let bytes = bytes_below(&folder.join(MEMBER));
-            let text = format!("etcd data, {} MiB: startup imports it and keeps the original", bytes >> 20);
-            (text, bytes, Data::Takeover)
-        }
-        Ok(Found::Nothing) => ("none yet: startup creates a new member".to_owned(), 0, Data::New),
-    };
+    let (folder, log) = (&config.storage.layout.data_dir, config.storage.layout.wal_dir.as_deref());
+    let (text, needed, data) =
+        match examine(&config.storage.layout, StartFlags::of(config), &mut String::new()) {
+            Err(problem) => {
+                report.problems.push(problem);
+                return Data::Other;
+            }
+            Ok(Found::Own(verdict)) => (verdict, 0, Data::Other),
+            Ok(Found::Unchecked) => {
+                report.add(WARNING, format!("the data was {UNCHECKED}"));
+                ("not checked".to_owned(), 0, Data::Other)
+            }
+            Ok(Found::OfEtcd) => {
+                let bytes = bytes_below(&folder.join(MEMBER));
+                let text =
+                    format!("etcd data, {} MiB: startup imports it and keeps the original", bytes >> 20);
+                (text, bytes, Data::Takeover)
+            }
+            Ok(Found::Nothing) => ("none yet: startup creates a new member".to_owned(), 0, Data::New),
+        };
     let is_new = data == Data::New;
     report.add("data", format!("{}: {text}", folder.display()));
     if has_former_layout(folder) {
@@ -194,7 +201,13 @@ fn check_data(config: &Config, report: &mut Report) -> Data {
                              to the etchd subdirectory",
         );
     }
-    if config.cluster.force_new_cluster && !is_new {
+    report.problems.extend(crate::import::refusal_by_peers(config).map(|error| error.to_string()));
+    if super::forced::is_repeated(config) {
+        report.add(
+            WARNING,
+            "--force-new-cluster was set at the last start, too: it is ignored unless the only other voter is down",
+        );
+    } else if config.cluster.force_new_cluster && !is_new {
         report.add(
             WARNING,
             "--force-new-cluster: this member keeps its data, and all other members are dropped from the cluster; stop \

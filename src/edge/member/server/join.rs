@@ -2,8 +2,6 @@
 //!
 //! It comes before anything else is served, so these requests simply wait for their answers.
 
-use std::io::{self, ErrorKind, Read, Write};
-use std::net::TcpStream;
 use std::thread::sleep;
 use std::time::Duration;
 
@@ -14,26 +12,42 @@ use crate::config::security::Tls;
 use crate::config::{Bootstrap, Config, first_address, have_same_urls};
 use crate::discovery;
 use crate::entrance::Entrance;
+use crate::mixing;
+use crate::peer_client::{SHORT_TIMEOUT, get, not_a_member, request};
 use crate::start::StartError;
 use etchd_consensus::cluster::context::decode_list;
 use etchd_consensus::cluster::joining::{Incompatible, Versions, check_versions};
 use etchd_consensus::cluster::{ETCD_CLUSTER_VERSION, Member, urls};
-use etchd_consensus::peers::DialFailed;
+use etchd_platform::disk::may_have_data;
 use etchd_platform::log::progress::Waiting;
-use etchd_platform::net::{Deadline, DeadlineStream, dial, reason};
 use etchd_platform::os::clock::Clock;
 use etchd_platform::tls::{Failure, Members};
-use etchd_protocol::wire::http1::{Response, take_response};
-use etchd_stdx::limits::peers::FRAME_BYTES_MAX;
+use etchd_protocol::wire::http1::Response;
 
 /// A member that does not answer is given up after this, as by etcd.
 const TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The timeout if the cluster may not exist yet.
-const TIMEOUT_OF_NEW: Duration = Duration::from_secs(1);
-
 /// How long a member that has lost its data waits for the others to elect a leader, in election timeouts.
 const ELECTIONS_AWAITED: u32 = 6;
+
+/// Checks the etcd members of the cluster that a member without data is about to join. This comes before the
+/// data directory is created, so that etcd can still start there.
+///
+/// # Errors
+/// See [`mixing::check_join`].
+pub(super) fn check_etcd_members(config: &Config, secure: Option<&Members>) -> Result<(), StartError> {
+    let Ok(bootstrap) = &config.cluster.bootstrap else { return Ok(()) };
+    if !bootstrap.joins || may_have_data(&config.storage.layout.data_dir) {
+        return Ok(());
+    }
+    let find = |url: &String| {
+        let (_, members) = ask(url, secure, SHORT_TIMEOUT).ok()?;
+        Some((find_own(bootstrap, &members).ok()?, members))
+    };
+    // The join itself reports a cluster that cannot be found.
+    let found = urls_of_others(bootstrap).into_iter().find_map(find);
+    found.map_or(Ok(()), |(own, members)| mixing::check_join(config, own, &members, secure))
+}
 
 /// Finds the members of the cluster, for a member without data.
 ///
@@ -76,7 +90,7 @@ pub(super) fn discover_members(config: &mut Config, entrance: &mut Entrance) -> 
 /// # Errors
 /// Returns an error if another member knows this one.
 fn check_new(bootstrap: &Bootstrap, secure: Option<&Members>) -> Result<(), StartError> {
-    let found = urls_of_others(bootstrap).iter().find_map(|url| ask(url, secure, TIMEOUT_OF_NEW).ok());
+    let found = urls_of_others(bootstrap).iter().find_map(|url| ask(url, secure, SHORT_TIMEOUT).ok());
     if found.is_some_and(|(_, members)| has_started(bootstrap.member_id, &members)) {
         return Err(bootstrapped(
             bootstrap.member_id,
@@ -97,7 +111,7 @@ fn check_return(found: &Bootstrap, secure: Option<&Members>, election: Duration)
     // Only the leader knows that a lease does not exist. An empty request names the lease 0, which never
     // does.
     let leads = |url: &&String| {
-        let answer = request("POST", url, "/leases", secure, TIMEOUT_OF_NEW);
+        let answer = request("POST", url, "/leases", secure, SHORT_TIMEOUT);
         answer.is_ok_and(|(head, body)| head.status == 404 && body.starts_with(b"lease not found"))
     };
     let until = Clock.now() + election * ELECTIONS_AWAITED;
@@ -226,111 +240,4 @@ fn decode_cluster(response: &Response, members: &[u8]) -> Option<(u64, Vec<Membe
     let cluster = std::str::from_utf8(response.field("x-etcd-cluster-id")?).ok()?;
     let cluster = u64::from_str_radix(cluster, 16).ok()?;
     Some((cluster, decode_list(members)?))
-}
-
-/// Requests a path from a member. An answer without the status 200 is a failure.
-fn get(
-    url: &str,
-    path: &str,
-    secure: Option<&Members>,
-    timeout: Duration,
-) -> Result<(Response, Vec<u8>), Failure> {
-    let (head, body) = request("GET", url, path, secure, timeout)?;
-    if head.status == 200 { Ok((head, body)) } else { Err(not_a_member()) }
-}
-
-/// Sends a request without a body to a member, and returns the head and the body of the answer.
-fn request(
-    method: &str,
-    url: &str,
-    path: &str,
-    secure: Option<&Members>,
-    timeout: Duration,
-) -> Result<(Response, Vec<u8>), Failure> {
-    let socket = dial(url, timeout).map_err(|why| match why {
-        DialFailed::Refused => "connection refused".to_owned(),
-        _ => "the host is unknown or does not respond".to_owned(),
-    })?;
-    // The functions that are called here work for Unix sockets, too.
-    let mut stream = DeadlineStream { stream: TcpStream::from(socket), end: Deadline::after(timeout) };
-    let (host, is_secure) = (urls::authority(url), urls::is_secure(url));
-    let request = format!("{method} {path} HTTP/1.1\r\nHost: {host}\r\nConnection: close\r\n\r\n");
-    let mut tunnel = match secure.filter(|_| is_secure) {
-        Some(secure) => Some(secure.connect(url)?),
-        None if is_secure => {
-            return Err(advised(
-                "this member has no peer certificate",
-                "set --peer-cert-file, --peer-key-file and --peer-trusted-ca-file",
-            ));
-        }
-        None => None,
-    };
-    let first = tunnel.as_mut().map_or(Some(request.clone().into_bytes()), |tunnel| tunnel.records(false));
-    stream.write_all(&first.unwrap_or_default()).map_err(broken)?;
-    let (mut input, mut content, mut head) = (Vec::new(), Vec::new(), None);
-    // The connection may stay open behind the answer.
-    let response = loop {
-        let mut part = [0; 4_096];
-        let length = stream.read(&mut part).map_err(broken)?;
-        if length == 0 {
-            return Err(broken(ErrorKind::UnexpectedEof.into()));
-        }
-        // Only silence ends the wait, because TLS needs several round trips on a slow link.
-        stream.end = Deadline::after(timeout);
-        match &mut tunnel {
-            None => input.extend_from_slice(&part[..length]),
-            Some(tunnel) => {
-                // All that was sent before has left: this thread waited for it.
-                tunnel.sent();
-                let received = tunnel.receive(&part[..length]).map_err(|failure| {
-                    // The alert puts the reason into the other member's log, if that still listens.
-                    drop(stream.write_all(&tunnel.records(false).unwrap_or_default()));
-                    Failure { advice: failure.advice.or_else(|| Some(TLS_ADVICE.to_owned())), ..failure }
-                })?;
-                received.records.iter().try_for_each(|records| stream.write_all(records)).map_err(broken)?;
-                if received.has_opened {
-                    tunnel.sent();
-                    stream
-                        .write_all(&tunnel.write(request.as_bytes())?.unwrap_or_default())
-                        .map_err(broken)?;
-                }
-                input.extend(received.plain);
-            }
-        }
-        if head.is_none() {
-            head = take_response(&mut input).map_err(|_| not_a_member())?;
-        }
-        let Some((_, body)) = &mut head else { continue };
-        let room = FRAME_BYTES_MAX - content.len();
-        if body.take(&mut input, room, |part| content.extend_from_slice(part)).map_err(|_| not_a_member())? {
-            break head.take().expect("it has come").0;
-        }
-    };
-    Ok((response, content))
-}
-
-const TLS_ADVICE: &str = "the peers are reachable, but TLS fails (see the preceding warnings): compare this member's \
-                          --peer-cert-file and --peer-trusted-ca-file with theirs";
-
-fn advised(error: &str, advice: &str) -> Failure {
-    Failure { error: error.to_owned(), advice: Some(advice.to_owned()) }
-}
-
-fn not_a_member() -> Failure {
-    advised(
-        "the response is not from a peer endpoint",
-        "--initial-cluster must list the members' peer URLs, with the scheme that `etcdctl member list` shows",
-    )
-}
-
-/// The failure of a connection that was made. A member ends it without an alert if it refuses a certificate
-/// after the handshake.
-fn broken(error: io::Error) -> Failure {
-    match error.kind() {
-        ErrorKind::UnexpectedEof | ErrorKind::ConnectionReset | ErrorKind::BrokenPipe => advised(
-            "the connection was closed without a response",
-            "the peers are reachable, but close the connection: look for `rejected connection on peer endpoint` in their logs",
-        ),
-        _ => reason(&error).into(),
-    }
 }

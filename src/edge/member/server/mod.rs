@@ -7,6 +7,7 @@
 
 mod announce;
 mod check;
+mod forced;
 mod join;
 mod program;
 mod shadow;
@@ -24,6 +25,8 @@ use crate::config::flags::{GATES, Gate};
 use crate::config::threads::receive_buffers_max;
 use crate::config::{Config, Listen};
 use crate::entrance::{self, Entrance, connections_max};
+use crate::housekeeping::Housekeeping;
+use crate::housekeeping::quota::QuotaNote;
 use crate::import;
 use crate::recovery::{self, Loaded, Log, data_error, log_is_gone, raft_error};
 use crate::shard::assemble::{Wiring, assemble};
@@ -36,7 +39,7 @@ use etchd_consensus::cluster::ETCD_VERSION;
 use etchd_consensus::peers;
 use etchd_consensus::raft::{self, MemberId, Raft};
 use etchd_consensus::wal::Identity;
-use etchd_platform::disk::{DataDirectory, Mirror, is_in_use, keep_etcd_out};
+use etchd_platform::disk::{DataDirectory, Mirror, advance_generation, is_in_use, write_placeholder};
 use etchd_platform::io::Waker;
 use etchd_platform::log::progress::{Progress, Unit, Waiting};
 use etchd_platform::net::{ListenAddress, Listener};
@@ -68,6 +71,8 @@ const TURN_NANOSECONDS: u64 = 100_000;
 /// What stays the same when the member restarts within this process.
 struct Process {
     config: Config,
+    /// True if the process was started with `--force-new-cluster`, even once `config` no longer has it.
+    was_forced: bool,
     connections_max: u64,
     /// The processors for the cores, if they are to be pinned.
     cpus: Vec<usize>,
@@ -130,10 +135,9 @@ pub fn serve(config: Config) -> Result<Stop, StartError> {
     if config.addresses.shares_ports {
         await_predecessor(&config);
     }
-    let is_takeover = etchd_platform::disk::has_data_of_etcd(&config.storage.data_dir)
-        && !etchd_platform::disk::own_folder(&config.storage.data_dir).exists();
-    crate::tls_preflight::check_start(&config, is_takeover)?;
+    crate::tls_preflight::check_start(&config)?;
     let mut process = Process {
+        was_forced: config.cluster.force_new_cluster,
         config,
         connections_max,
         cpus,
@@ -184,11 +188,11 @@ pub fn serve(config: Config) -> Result<Stop, StartError> {
 /// is started on purpose before its predecessor stops.
 fn await_predecessor(config: &Config) {
     const WHAT: &str = "waiting for the server that is using the data directory to exit";
-    if is_in_use(&config.storage.data_dir) {
-        tracing::warn!(data_dir = %config.storage.data_dir.display(), "{WHAT}");
+    if is_in_use(&config.storage.layout.data_dir) {
+        tracing::warn!(data_dir = %config.storage.layout.data_dir.display(), "{WHAT}");
         let _waiting = Waiting::begin(WHAT);
         // Each check waits for the lock for a moment.
-        while is_in_use(&config.storage.data_dir) {}
+        while is_in_use(&config.storage.layout.data_dir) {}
     }
 }
 
@@ -234,12 +238,13 @@ fn serve_by<I: HostIo>(
         None => Entrance::open(&config, *connections_max)?,
     };
     let opened = entrance.insert(opened);
+    join::check_etcd_members(&config, opened.members.as_ref())?;
     let mut data = open_data(&config)?;
     data.set_converter(process.converter.clone());
     let has_none = data.log().segments().map_err(data_error)?.is_empty();
     if has_none {
         if let Some(former) = data.former_log().map_err(data_error)? {
-            return Err(log_is_gone(&config.storage.data_dir, data.log(), &former));
+            return Err(log_is_gone(&config.storage.layout.data_dir, data.log(), &former));
         }
         discover_members(&mut config, opened)?;
     }
@@ -247,6 +252,13 @@ fn serve_by<I: HostIo>(
         tracing::warn!("{warning}");
     }
     let log = recovery::open(&config, &data, loaded)?;
+    forced::check_upgrade(&config, &log, opened.members.as_ref())?;
+    note_generation(&config);
+    if !process.was_forced {
+        forced::forget(&config)?;
+    } else if forced::is_left_over(&config, &log, opened.members.as_ref()) {
+        config.cluster.force_new_cluster = false;
+    }
     let joins = config.cluster.bootstrap.as_ref().is_ok_and(|bootstrap| bootstrap.joins);
     if !has_none && log.is_new() && (joins || config.cluster.discovery.is_some()) {
         // An earlier start came no further than to make the log, and what it had found is forgotten.
@@ -262,7 +274,7 @@ fn serve_by<I: HostIo>(
         note_checked_members(&data);
     }
     if config.storage.mirror_wal {
-        let mirror = Mirror::open(&config.storage.data_dir, log.identity, log.last_index());
+        let mirror = Mirror::open(&config.storage.layout.data_dir, log.identity, log.last_index());
         data.set_mirror(mirror.map_err(data_error)?);
     }
     // This has to come before the other threads are started, because they inherit it.
@@ -307,10 +319,25 @@ fn pin_error(error: std::io::Error) -> StartError {
 
 fn open_data(config: &Config) -> Result<DataDirectory, StartError> {
     let data = DataDirectory::open(&config.storage.disk()).map_err(data_error)?;
-    if !config.storage.mirror_wal {
-        keep_etcd_out(&config.storage.data_dir);
+    let data_dir = &config.storage.layout.data_dir;
+    if !config.storage.mirror_wal
+        && let Err(error) = write_placeholder(data_dir, config.storage.placeholder)
+    {
+        // A member with data has to start on a full disk, so that data can be deleted.
+        if data.former_log().map_err(data_error)?.is_none() {
+            let (doing, path) = ("write the placeholder member/snap/db in", data_dir.clone());
+            return Err(StartError::Data { doing, path, error });
+        }
+        tracing::warn!(data_dir = %data_dir.display(), %error, "cannot update the placeholder member/snap/db");
     }
     Ok(data)
+}
+
+/// Makes every earlier copy of the data directory recognizable as an older one.
+fn note_generation(config: &Config) {
+    if let Err(error) = advance_generation(&config.storage.layout, Clock.unix_millis()) {
+        tracing::warn!(%error, "failed to update the generation of the data directory");
+    }
 }
 
 /// True if the member is to go on without the others that it had.
@@ -320,7 +347,7 @@ fn leaves_others(config: &Config, log: &Log) -> bool {
 
 /// The files of the member, for the code that runs after the first core has taken them.
 fn files(config: &Config) -> DataDirectory {
-    DataDirectory::unlocked(&config.storage.data_dir, config.storage.wal_dir.as_deref())
+    DataDirectory::unlocked(&config.storage.layout.data_dir, config.storage.layout.wal_dir.as_deref())
 }
 
 /// Spares later starts the confirmation of the membership. Without the note they only ask again, so its
@@ -420,10 +447,13 @@ fn run_member<I: HostIo>(
     let identity = log.identity;
     let ids = RequestIds::new(identity.member_id, Clock.unix_millis());
     let mut seeds = Prng::new(Clock.entropy_u64());
+    let quota = QuotaNote::new(&config);
+    let settings = node::Settings { quota_bytes: quota.at_start(), ..config.settings() };
+    let housekeeping = Housekeeping::new(&config, log.restored.store.revision());
     let node_config = config.sequencer.node(node::Config {
         name: config.cluster.name.clone(),
         client_urls: config.addresses.advertise_client_urls.clone(),
-        settings: unsaved.as_ref().map_or(config.settings(), |unsaved| unsaved.settings),
+        settings: unsaved.as_ref().map_or(settings, |unsaved| unsaved.settings),
         token_ttl: config.credentials.token_ttl,
         ..node::Config::standard(identity.member_id)
     });
@@ -452,6 +482,8 @@ fn run_member<I: HostIo>(
     core.sequencer().node.set_policy(config.sequencer.policy(has_data, leaves_others));
     core.sequencer().keeps_listeners = entrance::held::are_wanted(&config);
     core.sequencer().folders = (&files(&config)).into();
+    core.sequencer().housekeeping = Some(housekeeping);
+    let is_first_run = unsaved.is_none();
     if let Some(unsaved) = unsaved {
         core.sequencer().node.keep_tokens(unsaved.tokens);
     }
@@ -473,6 +505,13 @@ fn run_member<I: HostIo>(
         // The loop must not wait for the disk. Without a thread, only the note is missing.
         let data = files(&config);
         drop(thread::Builder::new().spawn(move || note_checked_members(&data)));
+    }
+    if process.was_forced {
+        forced::record(&config);
+    }
+    if is_first_run {
+        let node = &mut core.sequencer().node;
+        node.set_quota(quota.settle(node.status().data_bytes()));
     }
     announce::published(&config, &identity);
     // Reading and replaying the data needed more memory than serving does.
@@ -498,6 +537,10 @@ fn run_member<I: HostIo>(
         announce::Bound { clients: &client_addresses, peers: &peer_addresses, monitoring: &monitored };
     announce::summary(&config, &bound, begins_cluster);
     let stopped = core.run();
+    if matches!(stopped, Stopped::Asked) {
+        // This covers the copies that were made while the member ran.
+        note_generation(&config);
+    }
     if matches!(stopped, Stopped::Asked)
         && core.sequencer().keeps_listeners
         && core.sequencer().node.status().stops_alone()

@@ -173,7 +173,7 @@ fn start(
     }
     notices.iter().for_each(Notice::log);
     announce::start(&config);
-    let has_data = may_have_data(&config.storage.data_dir);
+    let has_data = may_have_data(&config.storage.layout.data_dir);
     match serve(config) {
         Ok(Stop::Finished) => Exit::Code(0),
         Ok(Stop::Signal(signal)) => Exit::Signal(signal),

@@ -5,7 +5,7 @@ use std::io;
 use crate::config::Config;
 use crate::import;
 use crate::start::StartError;
-use etchd_platform::disk::VerdictFile;
+use etchd_platform::disk::{Note, NoteFile};
 use etchd_platform::os::clock::Clock;
 use etchd_sequencer::node::ShadowConfig;
 use etchd_state::shadow::Verdict;
@@ -16,7 +16,7 @@ use etchd_state::shadow::Verdict;
 /// The verdict can't be read.
 pub(super) fn start(config: &Config) -> Result<Option<(ShadowConfig, Verdict)>, StartError> {
     let Some((delay, present_interval)) = config.sequencer.shadow else { return Ok(None) };
-    let verdict = read(&VerdictFile::new(&config.storage.data_dir))?;
+    let verdict = read(&Note::Verdict.file(&config.storage.layout.data_dir))?;
     tracing::info!(
         "this member is a shadow: it compares its data with the other members' data and changes nothing"
     );
@@ -39,7 +39,7 @@ pub(super) fn note_snapshot(config: &Config) -> Result<(), StartError> {
     if config.sequencer.shadow.is_none() || !import::has_received(config) {
         return Ok(());
     }
-    let file = VerdictFile::new(&config.storage.data_dir);
+    let file = Note::Verdict.file(&config.storage.layout.data_dir);
     let before = read(&file)?;
     if before.equal == 0 {
         return Ok(());
@@ -50,7 +50,7 @@ pub(super) fn note_snapshot(config: &Config) -> Result<(), StartError> {
     file.write(&before.after_snapshot(Clock.unix_time().as_secs()).text()).map_err(failed("write", &file))
 }
 
-fn read(file: &VerdictFile) -> Result<Verdict, StartError> {
+fn read(file: &NoteFile) -> Result<Verdict, StartError> {
     let Some(text) = file.read().map_err(failed("read", file))? else { return Ok(Verdict::default()) };
     Verdict::parse(&text).ok_or_else(|| StartError::Other {
         what: format!(
@@ -62,7 +62,7 @@ fn read(file: &VerdictFile) -> Result<Verdict, StartError> {
     })
 }
 
-fn failed(doing: &'static str, file: &VerdictFile) -> impl FnOnce(io::Error) -> StartError {
+fn failed(doing: &'static str, file: &NoteFile) -> impl FnOnce(io::Error) -> StartError {
     let path = file.path().to_owned();
     move |error| StartError::Data { doing, path, error }
 }

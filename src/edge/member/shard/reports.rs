@@ -149,6 +149,7 @@ fn log_finding(own: &HistoryHash, finding: Finding) {
 pub(super) fn log(report: &Report, own: &Identity, folders: &Folders, compacting: Duration) {
     let (own, cluster) = (format!("{:x}", own.member_id), format!("{:x}", own.cluster_id));
     match report {
+        Report::Defragmenting => tracing::info!("starting defragment"),
         Report::Checkpointed { applied } => tracing::info!(snapshot_index = applied.0, "saved snapshot"),
         Report::Compacted { revision, hash, bytes, bytes_in_use } => tracing::info!(
             compact_revision = revision,

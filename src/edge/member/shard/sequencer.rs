@@ -7,6 +7,7 @@ use super::placement::FIRST;
 use super::reports::{self, Folders, Leaderless};
 use super::slot::mark_interested;
 use super::{ShardSlot, Stopped};
+use crate::housekeeping::{Housekeeping, MemberEvent};
 use crate::status::metrics::DiskCounts;
 use etchd_consensus::wal::BatchBuffer;
 use etchd_platform::io::{AlignedBuffer, FileError, Io};
@@ -49,6 +50,8 @@ pub struct Sequencer {
     memory: Option<Gauge>,
     /// Where the member's files are, for the log.
     pub(crate) folders: Folders,
+    /// `None` for a member without a real data directory.
+    pub(crate) housekeeping: Option<Housekeeping>,
     /// True if a lone member keeps its listeners open when it stops, because systemd holds them for the next
     /// start.
     pub(crate) keeps_listeners: bool,
@@ -97,6 +100,7 @@ impl Sequencer {
             links,
             memory,
             folders: Folders::default(),
+            housekeeping: None,
             keeps_listeners: false,
             is_removed: false,
             owes_commits: false,
@@ -240,6 +244,7 @@ impl Sequencer {
                     if compact_revision != self.compacted.0 {
                         self.compacted = (compact_revision, self.publisher.epoch());
                         self.compacted_at = io.now();
+                        self.notify(MemberEvent::Compacted(compact_revision));
                     }
                 }
                 Effect::Report(report) => {
@@ -253,6 +258,15 @@ impl Sequencer {
                         }
                         self.disk.compaction_milliseconds.observe(compacting.as_secs_f64() * 1_000.0);
                         self.disk.last_compaction_time = io.unix_time().as_secs();
+                    }
+                    match &report {
+                        Report::Defragmenting => self.notify(MemberEvent::Defragmenting),
+                        Report::SettingsChanged(change)
+                            if change.before.quota_bytes != change.after.quota_bytes =>
+                        {
+                            self.notify(MemberEvent::QuotaChanged(change.after.quota_bytes));
+                        }
+                        _ => {}
                     }
                     self.leaderless.note(&report, io.now());
                     reports::log(&report, &self.node.identity(), &self.folders, compacting);
@@ -284,6 +298,10 @@ impl Sequencer {
             }
         }
         has_replied
+    }
+
+    fn notify(&mut self, event: MemberEvent) {
+        self.housekeeping.iter_mut().for_each(|housekeeping| housekeeping.handle(event));
     }
 
     pub(super) fn links(&mut self) -> &mut Links {

@@ -11,14 +11,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::incoming::{Convert, Incoming};
-use super::layout::{
-    CHECKPOINTS, MEMBER, OWN, UNFINISHED_IMPORT, home, is_there, own_folder, remove_if_there,
-};
+use super::layout::{CHECKPOINTS, Layout, OWN, UNFINISHED_IMPORT, UNFINISHED_TAKEOVER, home, own_folder};
 use super::lock::{LOCK, lock_member, take_lock};
+use super::paths::{is_there, remove_if_there};
+use super::placeholder;
 use super::relocate::{name_link, remove_leftovers};
 use super::rollback::{discard_staged, is_rolling_back};
-use super::segments::{LogFiles, segment_number};
-use super::{DataFiles, Mirror, ReceivedFiles, VerdictFile, has_data_of_etcd, has_note, imported_log};
+use super::segments::LogFiles;
+use super::{DataFiles, Mirror, Note, NoteFile, ReceivedFiles, has_data_of_etcd, has_note, imported_log};
 use crate::io::FileError;
 use etchd_stdx::limits::log::LOCK_RETRY_MILLISECONDS;
 use etchd_store::files::FileName;
@@ -28,7 +28,7 @@ use etchd_store::files::FileName;
 pub struct DiskOptions {
     /// The data directory, `--data-dir`.
     pub data_dir: PathBuf,
-    /// `--wal-dir`: the directory of the log's files, in the place of `<data>/member/etchd/log`.
+    /// The directory of the log's files, in the place of `<data>/member/etchd/log`: [`Layout::wal_dir`].
     pub wal_dir: Option<PathBuf>,
     /// `Off` with `--unsafe-no-fsync`.
     pub syncs: Syncs,
@@ -45,6 +45,8 @@ pub enum Syncs {
 
 /// Name of the file that [`DataDirectory::former_log`] reads.
 const LOG_NOTE: &str = "log-path";
+/// The file that names the directory in which an import has written the WAL, if that is a separate one.
+const IMPORTED_LOG_NOTE: &str = "imported-log-path";
 /// Name of the file that [`DataDirectory::has_checked_members`] looks for.
 const MEMBERS_NOTE: &str = "members-checked";
 
@@ -57,7 +59,7 @@ pub struct DataDirectory {
     files: DataFiles,
     received: ReceivedFiles,
     converter: Option<Arc<dyn Convert>>,
-    pub(super) verdict: VerdictFile,
+    pub(super) verdict: NoteFile,
     /// The file that says where the log is, once there is one.
     log_note: PathBuf,
     mirror: Option<Mirror>,
@@ -161,15 +163,10 @@ impl Error for DiskError {
     }
 }
 
-/// Returns the directory of etchd's log if `--wal-dir` gives it one. A directory below `member` names the
-/// place of etcd's log in the data directory, where other files count as etcd's and a take-over moves them.
-/// It is used only if it has etchd's log already.
-pub fn separate_log(data_dir: &Path, wal_dir: Option<&Path>) -> Option<PathBuf> {
-    let (wal_dir, absolute) = (wal_dir?, |path: &Path| std::path::absolute(path).unwrap_or_default());
-    let is_segment = |entry: fs::DirEntry| entry.file_name().to_str().and_then(segment_number).is_some();
-    let is_separate = !absolute(wal_dir).starts_with(absolute(&data_dir.join(MEMBER)))
-        || fs::read_dir(wal_dir).is_ok_and(|entries| entries.flatten().any(is_segment));
-    is_separate.then(|| wal_dir.to_owned())
+/// Returns true if `member/snap/db` was deleted from a directory that has been served. With etcd, deleting `snap`
+/// and `wal` deletes the data.
+pub fn outlives_placeholder(data_dir: &Path) -> bool {
+    placeholder::is_deleted(data_dir) && is_there(&own_folder(data_dir).join(LOG_NOTE))
 }
 
 /// Returns true if the directory has data of etcd or etchd, or cannot be read. A member that has failed to
@@ -221,7 +218,8 @@ impl DataDirectory {
                 error,
             })?;
         }
-        for unfinished in places.map(|place| place.join(UNFINISHED_IMPORT)) {
+        let imports = places.map(|place| place.join(UNFINISHED_IMPORT));
+        for unfinished in imports.into_iter().chain([home.join(UNFINISHED_TAKEOVER)]) {
             if unfinished.exists() {
                 // The import is complete: the data has its final name, and etcd's own data was moved away.
                 let removed = remove_if_there(&unfinished).and_then(|()| sync_parent(&unfinished));
@@ -251,12 +249,9 @@ impl DataDirectory {
 
     /// Returns a directory that is only read. It is neither created nor locked.
     pub fn unlocked(data_dir: &Path, wal_dir: Option<&Path>) -> DataDirectory {
-        let options = DiskOptions {
-            data_dir: data_dir.to_owned(),
-            wal_dir: separate_log(data_dir, wal_dir),
-            syncs: Syncs::On,
-        };
-        let mut data = DataDirectory::at(&home(data_dir), &options);
+        let Layout { data_dir, wal_dir, .. } = Layout::resolve(data_dir, wal_dir);
+        let options = DiskOptions { data_dir, wal_dir, syncs: Syncs::On };
+        let mut data = DataDirectory::at(&home(&options.data_dir), &options);
         if let Some(imported) = data.imported_log() {
             data.log = imported;
         }
@@ -285,14 +280,33 @@ impl DataDirectory {
     /// # Errors
     /// [`DiskError::OutdatedLog`].
     pub fn refuse_outdated_log(&self) -> Result<(), DiskError> {
-        if self.is_fresh_import()
-            && let Some(inner) = self.unserved_log()
-            && imported_log::are_two(&inner, &self.log)
-            && !imported_log::is_due(&inner, &self.log)
-        {
+        let Some(mut imported) = self.unserved_log().filter(|_| self.is_fresh_import()) else {
+            return Ok(());
+        };
+        if let Some(path) = read_path(&self.log_note.with_file_name(IMPORTED_LOG_NOTE))? {
+            imported.path = path;
+        }
+        if imported_log::are_two(&imported, &self.log) && !imported_log::is_due(&imported, &self.log) {
             return Err(DiskError::OutdatedLog(self.log.path.clone()));
         }
         Ok(())
+    }
+
+    /// Records that an import has written this WAL, for [`DataDirectory::refuse_outdated_log`].
+    ///
+    /// # Errors
+    /// The disk is full or has failed.
+    pub fn note_imported_log(&self) -> Result<(), DiskError> {
+        self.write_log_path(&self.log_note.with_file_name(IMPORTED_LOG_NOTE))
+    }
+
+    fn write_log_path(&self, note: &Path) -> Result<(), DiskError> {
+        let path = std::path::absolute(self.log.path()).unwrap_or_else(|_| self.log.path().to_owned());
+        if read_path(note)?.as_ref() == Some(&path) {
+            return Ok(());
+        }
+        let failed = |error| DiskError::Failed { action: "write", path: note.to_owned(), error };
+        write_note(note, &format!("{}\n", path.display())).map_err(failed)
     }
 
     fn at(home: &Path, options: &DiskOptions) -> DataDirectory {
@@ -304,7 +318,7 @@ impl DataDirectory {
             files: DataFiles::new(own.join(CHECKPOINTS), options.syncs),
             received: ReceivedFiles::new(&options.data_dir),
             converter: None,
-            verdict: VerdictFile::new(&options.data_dir),
+            verdict: Note::Verdict.file(&options.data_dir),
             log_note: own.join(LOG_NOTE),
             mirror: None,
             warnings: Vec::new(),
@@ -337,10 +351,7 @@ impl DataDirectory {
     /// not complete without that log, and before the first checkpoint nothing else would reveal that the log
     /// is missing.
     pub fn former_log(&self) -> Result<Option<PathBuf>, DiskError> {
-        let note = read_note(&self.log_note);
-        let note =
-            note.map_err(|error| DiskError::Failed { action: "read", path: self.log_note.clone(), error });
-        Ok(note?.map(|text| PathBuf::from(text.trim_end())))
+        read_path(&self.log_note)
     }
 
     /// Returns where the server last had its WAL, if that is another directory and still has one.
@@ -354,15 +365,7 @@ impl DataDirectory {
 
     /// Notes the place of the log. From here on the directory is not served without that log.
     pub fn note_log(&self) -> Result<(), DiskError> {
-        let path = std::path::absolute(self.log.path()).unwrap_or_else(|_| self.log.path().to_owned());
-        if self.former_log()?.as_ref() == Some(&path) {
-            return Ok(());
-        }
-        write_note(&self.log_note, &format!("{}\n", path.display())).map_err(|error| DiskError::Failed {
-            action: "write",
-            path: self.log_note.clone(),
-            error,
-        })
+        self.write_log_path(&self.log_note)
     }
 
     /// Returns true if the list of members in this data is known to be right about who votes.
@@ -486,6 +489,15 @@ pub(super) fn write_note(path: &Path, text: &str) -> io::Result<()> {
     file.sync_all()?;
     fs::rename(&unfinished, path)?;
     sync_parent(path)
+}
+
+fn read_path(note: &Path) -> Result<Option<PathBuf>, DiskError> {
+    let text = read_note(note).map_err(|error| DiskError::Failed {
+        action: "read",
+        path: note.to_owned(),
+        error,
+    })?;
+    Ok(text.map(|text| PathBuf::from(text.trim_end())))
 }
 
 /// Reads a text file, or returns `None` if it does not exist.
@@ -616,13 +628,13 @@ mod tests {
 
     #[test]
     fn the_data_of_etcd_is_refused_and_left_alone() {
-        for name in ["snap", "wal"] {
+        for (name, file) in [("snap", "db"), ("wal", "0.wal")] {
             let scratch = Scratch::new("foreign");
             let options = scratch.options();
             let folder = options.data_dir.join("member").join(name);
             fs::create_dir_all(&folder).expect("makes etcd's directories");
             assert!(!has_data_of_etcd(&options.data_dir), "an empty folder is no data");
-            fs::write(folder.join("a"), "").expect("writes a file");
+            fs::write(folder.join(file), "").expect("writes a file");
             let error = DataDirectory::open(&options).expect_err("is etcd's").to_string();
             assert!(error.contains("etchd import") && error.contains("unchanged"), "{error}");
             let entries = fs::read_dir(&options.data_dir).expect("lists").count();

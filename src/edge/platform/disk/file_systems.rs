@@ -1,7 +1,7 @@
 //! What each type of file system is known to support. Types are the magic numbers of `fstatfs`.
 
-/// Also ext2 and ext3.
-const EXT4: i64 = 0xEF53;
+use crate::os::system::EXT4;
+
 const XFS: i64 = 0x5846_5342;
 pub(super) const BTRFS: i64 = 0x9123_683E;
 const F2FS: i64 = 0xF2F5_2010;

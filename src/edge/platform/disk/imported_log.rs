@@ -8,6 +8,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
 use super::directory::{sync_directory, sync_parent};
+use super::paths::{is_inside, move_directory};
 use super::segments::LogFiles;
 
 /// True if `source` has a log, and `target` is another place with no segments but copies of it.
@@ -16,11 +17,10 @@ pub(super) fn is_due(source: &LogFiles, target: &LogFiles) -> bool {
         let [original, copy] = [source, target].map(|log| log.segment_path(number));
         Ok(identity(&original)? != identity(&copy)? && fs::read(&original)? == fs::read(&copy)?)
     };
-    let is_inside = || Some(target.path.canonicalize().ok()?.starts_with(source.path.canonicalize().ok()?));
     let has_only_copies =
         |segments: Vec<(u64, u64)>| segments.iter().all(|(number, _)| is_copy(*number).unwrap_or(false));
     has_segments(source)
-        && is_inside() != Some(true)
+        && !is_inside(&target.path, &source.path)
         && (!target.path.exists() || target.segments().is_ok_and(has_only_copies))
 }
 
@@ -48,7 +48,7 @@ pub(super) fn carry_out(source: &LogFiles, target: &LogFiles) -> io::Result<()> 
     }
     sync_directory(&target.path)?;
     let moved = source.path.with_extension("moved");
-    fs::rename(&source.path, &moved)?;
+    move_directory(&source.path, &moved)?;
     sync_parent(&moved)?;
     fs::remove_dir_all(moved)
 }

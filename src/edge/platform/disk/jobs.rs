@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use super::directory::no_space;
 use super::throttle::{Pacer, Throttle};
-use super::{DataDirectory, DataFiles, Incoming, LogFiles, VerdictFile};
+use super::{DataDirectory, DataFiles, Incoming, LogFiles, NoteFile};
 use crate::io::{FileError, Waker};
 use crate::os::clock::Clock;
 use etchd_stdx::limits::files::{JOBS_MAX, THREADS};
@@ -97,7 +97,7 @@ fn carry_out(
     log: &LogFiles,
     files: &DataFiles,
     incoming: &Mutex<Incoming>,
-    verdict: &VerdictFile,
+    verdict: &NoteFile,
     writes: &mut Vec<Duration>,
 ) -> Result<(), FileError> {
     match job {

@@ -1,25 +1,34 @@
-//! Where etchd's files are in a data directory.
+//! Where etchd's files are in a data directory. Every command takes its paths from here.
 //!
 //! ```text
-//! member/etchd/                 the lock, the log and the checkpoints
-//! member/received-snapshot/     these three exist while the state of another member is installed
+//! member/etchd/                 the lock, the WAL and the checkpoints
+//! member/received-snapshot/     these exist while a snapshot is installed, or etcd's data is imported
 //! member/unfinished-import/
+//! member/unfinished-takeover/
 //! member/to-be-removed/
 //! etchd -> member/etchd         a symlink for releases up to 0.3; new directories have none
 //! imported/member/              the data of the etcd that was taken over
 //! ```
 //!
-//! Runbooks copy, replace or delete `member`, so everything that a member serves has to lie below it. The
-//! *former layout* has the first four folders in the data directory itself. Earlier releases and imports
-//! write it, and `relocate` ends it.
+//! Runbooks copy, replace or delete `member`, so everything that a member serves has to lie below it. If
+//! `member/snap` or `member/wal` is a symlink or a mount point, it may be all that outlives a container. etchd's
+//! directories are then in `member/snap`, and its WAL is in `member/wal`, where etcd would have its own.
+//!
+//! The *former layout* of releases up to 0.3 has etchd's directories in the data directory itself, and
+//! `relocate` ends it.
 
 use std::fs;
 use std::io;
 use std::os::unix::fs::{MetadataExt, symlink};
-use std::path::{Path, PathBuf};
+use std::path::{Path, PathBuf, absolute};
+
+use super::paths::{is_apart, is_mount_point, is_there};
+use super::segments::has_segments;
 
 /// etcd's folder in its data directory.
 pub const MEMBER: &str = "member";
+/// The name of etcd's database in `member/snap`.
+pub(super) const DATABASE: &str = "db";
 /// The folder with the lock, the log and the checkpoints.
 pub const OWN: &str = "etchd";
 /// The folder in it with the checkpoints.
@@ -29,6 +38,8 @@ pub const IMPORTED: &str = "imported";
 /// A folder that an import creates in the directory that it fills, and that stays there until the import is
 /// complete.
 pub const UNFINISHED_IMPORT: &str = "unfinished-import";
+/// The directory in which a takeover keeps the imported data until etcd's files have left.
+pub const UNFINISHED_TAKEOVER: &str = "unfinished-takeover";
 /// The data that an import has replaced. It is in the folder of the unfinished import.
 pub const REPLACED: &str = "former";
 /// The folder for the state that another member sends.
@@ -42,10 +53,71 @@ pub(super) const UNFINISHED_ROLLBACK: &str = "unfinished-rollback";
 /// The directory in `member` and in a separate WAL directory that keeps the files which a rollback replaced.
 pub(super) const ROLLED_BACK: &str = "rolled-back";
 
-/// Returns the folder that has etchd's folders, or will have them: `member`, or the data directory itself in
-/// the former layout.
+/// A data directory with its WAL directories.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Layout {
+    /// The value of `--data-dir`.
+    pub data_dir: PathBuf,
+    /// Where an etcd with the same flags has its WAL.
+    pub etcd_wal_dir: PathBuf,
+    /// Where etchd has its WAL, unless that is in its own directory.
+    pub wal_dir: Option<PathBuf>,
+}
+
+impl Layout {
+    /// Looks at the directories without changing them. `flag` is the value of `--wal-dir`.
+    pub fn resolve(data_dir: &Path, flag: Option<&Path>) -> Layout {
+        let member = data_dir.join(MEMBER);
+        let wal = flag.map_or_else(|| default_wal_dir(data_dir), Path::to_owned);
+        let is_named_outside =
+            absolute(&wal).is_ok_and(|wal| !wal.starts_with(absolute(&member).unwrap_or_default()));
+        // A WAL that exists stays where it is, unless the operator names a directory outside `member`.
+        let is_separate = if has_segments(&own_folder(data_dir).join("log")) {
+            is_named_outside && is_apart(&wal, &member) || flag.is_some() && has_segments(&wal)
+        } else {
+            is_apart(&wal, &member) || has_segments(&wal)
+        };
+        Layout { data_dir: data_dir.to_owned(), wal_dir: is_separate.then(|| wal.clone()), etcd_wal_dir: wal }
+    }
+
+    /// The directories that can have etcd's WAL. `etcdutl` restores to `member/wal` unless it gets `--wal-dir`.
+    pub(super) fn etcd_wal_dirs(&self) -> Vec<PathBuf> {
+        let default = default_wal_dir(&self.data_dir);
+        let other = Some(default).filter(|default| !is_same(default, &self.etcd_wal_dir));
+        std::iter::once(self.etcd_wal_dir.clone()).chain(other).collect()
+    }
+
+    /// The database, if it is a symlink or a mount point. No placeholder could take its place for good.
+    pub fn detached_database(&self) -> Option<PathBuf> {
+        let snap = snap_dir(&self.data_dir);
+        Some(snap.join(DATABASE)).filter(|database| database.is_symlink() || is_mount_point(database, &snap))
+    }
+}
+
+/// Returns `member/snap`.
+pub fn snap_dir(data_dir: &Path) -> PathBuf {
+    data_dir.join(MEMBER).join("snap")
+}
+
+/// Returns `member/wal`.
+pub fn default_wal_dir(data_dir: &Path) -> PathBuf {
+    data_dir.join(MEMBER).join("wal")
+}
+
+/// The directories that [`home`] chooses from in the current layout. A volume comes before what is around it.
+pub(super) fn homes(data_dir: &Path) -> [PathBuf; 2] {
+    [snap_dir(data_dir), data_dir.join(MEMBER)]
+}
+
+/// Returns the directory that has etchd's directories, or will have them.
 pub fn home(data_dir: &Path) -> PathBuf {
-    if has_former_layout(data_dir) { data_dir.to_owned() } else { data_dir.join(MEMBER) }
+    if has_former_layout(data_dir) {
+        return data_dir.to_owned();
+    }
+    let [snap, member] = homes(data_dir);
+    // While a snapshot is installed, etchd's own directory is missing for a moment.
+    let is_used = |home: &Path| is_there(&home.join(OWN)) || is_there(&home.join(RECEIVED));
+    if is_used(&snap) || !is_used(&member) && is_apart(&snap, &member) { snap } else { member }
 }
 
 /// Returns the folder with the lock, the log and the checkpoints. It need not exist.
@@ -65,11 +137,6 @@ pub fn has_former_layout(data_dir: &Path) -> bool {
         !folder.is_symlink() && folder.join(RECEIVED_MARK).exists() && has_member
     };
     is_data || is_received()
-}
-
-/// Returns true if something has this name, even a link that leads nowhere.
-pub fn is_there(path: &Path) -> bool {
-    fs::symlink_metadata(path).is_ok()
 }
 
 fn is_same(one: &Path, other: &Path) -> bool {
@@ -92,19 +159,34 @@ pub(super) fn make_link(path: &Path) -> io::Result<()> {
     symlink(link_target(), path)
 }
 
-/// Removes a file, a link or a folder with its content, if it is there.
-pub(super) fn remove_if_there(path: &Path) -> io::Result<()> {
-    match fs::symlink_metadata(path) {
-        Ok(metadata) if metadata.is_dir() => fs::remove_dir_all(path),
-        Ok(_) => fs::remove_file(path),
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-        Err(error) => Err(error),
-    }
-}
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::disk::Scratch;
 
-/// Frees a name by giving what has it the first free name of `NAME.1`, `NAME.2` and so on. Returns that name.
-pub fn set_aside(path: &Path) -> io::Result<PathBuf> {
-    let mut names = (1_u64..).map(|number| path.with_extension(number.to_string()));
-    let aside = names.find(|name| !is_there(name)).expect("numbers do not end");
-    fs::rename(path, &aside).map(|()| aside)
+    #[test]
+    fn new_data_goes_where_etcd_would_keep_it_and_existing_data_stays() {
+        let scratch = Scratch::new("layout");
+        let (data, path) = (scratch.0.join("data"), |name: &str| scratch.0.join(name));
+        let create = |name| fs::create_dir_all(path(name)).expect("creates");
+        let resolve =
+            |flag: Option<&str>| (home(&data), Layout::resolve(&data, flag.map(path).as_deref()).wal_dir);
+        assert_eq!(resolve(None), (path("data/member"), None));
+        assert_eq!(resolve(Some("wal")).1, Some(path("wal")));
+        ["data/member", "snap", "wal"].into_iter().for_each(create);
+        symlink(&data, path("link")).expect("links");
+        assert_eq!(resolve(Some("link/member/wal")).1, None);
+
+        for name in ["snap", "wal"] {
+            symlink(path(name), data.join(MEMBER).join(name)).expect("links");
+        }
+        assert_eq!(resolve(None), (path("data/member/snap"), Some(path("data/member/wal"))));
+        // 0.6.0 wrote beside the links.
+        create("data/member/etchd/log");
+        fs::write(path("data/member/etchd/log/0000000000000001.log"), "").expect("writes");
+        assert_eq!(resolve(None), (path("data/member"), None));
+        assert_eq!(resolve(Some("data/member/wal")).1, None);
+        create("snap/etchd");
+        assert_eq!(resolve(None).0, path("data/member/snap"));
+    }
 }

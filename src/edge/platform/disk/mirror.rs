@@ -26,7 +26,7 @@ use etchd_sequencer::etcd::wal::{Log, Segment, SegmentName};
 use etchd_sequencer::etcd::wal_writer::Writer;
 use etchd_stdx::types::LogIndex;
 
-/// Name of the note. Older releases only check whether it exists; `foreign` writes one with another text.
+/// Name of the note. `placeholder` writes one with another text.
 pub(super) const MIRROR_NOTE: &str = "etchd-mirror";
 const NOTE_TEXT: &str = "\
 wal/ holds a copy of etchd's log in etcd's format, made by --mirror-wal. Etchd itself does not need it.
@@ -47,7 +47,7 @@ pub struct Mirror {
 /// Returns true if the folder looks like the data of an etcd but is a mirror.
 pub fn is_mirrored(data_dir: &Path) -> bool {
     let note = read_note(&data_dir.join("member").join(MIRROR_NOTE));
-    note.is_ok_and(|text| text.is_some_and(|text| text.starts_with("wal/ holds a copy")))
+    note.is_ok_and(|text| text.is_some_and(|text| text.starts_with("wal/ holds a copy of etchd")))
 }
 
 impl Mirror {

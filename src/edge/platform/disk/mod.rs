@@ -17,6 +17,8 @@ mod file_systems;
 mod files;
 mod flush;
 mod foreign;
+mod generation;
+mod imported;
 mod imported_log;
 mod incoming;
 mod inline_writes;
@@ -25,6 +27,9 @@ mod layout;
 mod loading;
 mod lock;
 mod mirror;
+mod notes;
+mod paths;
+mod placeholder;
 mod received;
 mod relocate;
 mod rollback;
@@ -32,33 +37,36 @@ mod rollback;
 mod scratch;
 mod segments;
 mod throttle;
-mod verdict;
 mod writes;
 
 pub use directory::{DataDirectory, DiskError, DiskOptions, Syncs};
-pub use directory::{advice_on, may_have_data, separate_log, sync_directory, sync_parent};
+pub use directory::{advice_on, may_have_data, outlives_placeholder, sync_directory, sync_parent};
 pub use discarded::Discarded;
 pub use files::DataFiles;
 pub(crate) use flush::Durability;
 pub use foreign::{
-    discard_note, has_data_of_etcd, has_note, keep_etcd_out, lock_for_take_over, move_leaving_note,
+    files_of_etcd, has_data_of_etcd, has_database_of_etcd, has_wal_of_etcd, lock_for_take_over, wals_of_etcd,
 };
+pub use generation::{advance_generation, has_generation, outdated_wal, overwritten_by_older_copy};
+pub use imported::{OldCopy, delete_wal_of_etcd, retire_etcd_files};
 pub use incoming::{Convert, Incoming, Transient};
 pub(crate) use jobs::FileThreads;
 pub use layout::{
-    IMPORTED, MEMBER, OWN, REPLACED, UNFINISHED_IMPORT, has_former_layout, home, is_own_link, is_there,
-    own_folder, set_aside,
+    IMPORTED, Layout, MEMBER, OWN, REPLACED, UNFINISHED_IMPORT, UNFINISHED_TAKEOVER, default_wal_dir,
+    has_former_layout, home, is_own_link, own_folder, snap_dir,
 };
 pub use loading::{load_workers, while_loading};
 pub use lock::{is_in_use, share_lock};
 pub use mirror::{Mirror, is_mirrored};
+pub use notes::{Note, NoteFile};
+pub use paths::{create_directory, is_inside, is_there, move_directory, remove_if_there};
+pub use placeholder::{PlaceholderKind, has_note, write_placeholder};
 pub use received::ReceivedFiles;
-pub use relocate::{Relocated, Relocation, bytes_below, outlives_member, outlives_snap, two_states};
+pub use relocate::{Relocated, Relocation, bytes_below, outlives_member, two_states};
 pub use rollback::{EtcdFiles, RollbackDirectory, is_rolling_back};
 #[cfg(any(test, feature = "testing"))]
 pub use scratch::Scratch;
-pub use segments::LogFiles;
 pub(crate) use segments::SegmentFile;
+pub use segments::{LogFiles, has_segments};
 pub use throttle::Throttle;
-pub use verdict::VerdictFile;
 pub(crate) use writes::{Left, LogWrites};

@@ -30,12 +30,10 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use super::directory::sync_directory;
-use super::foreign::{has_earlier_note, has_note, write_notes};
-use super::layout::{
-    DISCARDED, IMPORTED, MEMBER, OWN, RECEIVED, has_former_layout, is_there, make_link, remove_if_there,
-    set_aside,
-};
+use super::layout::{DISCARDED, IMPORTED, MEMBER, OWN, RECEIVED, has_former_layout, make_link};
 use super::lock::{LOCK, take_lock};
+use super::paths::{is_apart, is_there, move_directory, remove_if_there, set_aside};
+use super::placeholder::{PlaceholderKind, has_earlier_note, has_note, write_placeholder};
 use super::{DataDirectory, DiskError};
 use crate::os::system;
 use etchd_stdx::limits::files::ROOM_AGAIN_BYTES;
@@ -160,7 +158,7 @@ impl Relocation {
         remove_if_there(&unfinished)?;
         if is_there(&self.to) {
             // A folder that is half removed would look like another state.
-            fs::rename(&self.to, &unfinished)?;
+            move_directory(&self.to, &unfinished)?;
             sync_directory(&self.member)?;
         }
         remove_if_there(&unfinished)
@@ -168,14 +166,13 @@ impl Relocation {
 
     /// Does everything that leaves the data where it is.
     fn prepare(&self, on_step: OnStep<'_>) -> io::Result<()> {
-        let own_device = device(&self.data_dir)?;
         // An operator who put the data on a separate disk may have left `member` on a small or temporary one.
         for folder in [self.from.clone(), self.from.join("log"), self.from.join("data")] {
-            if folder.is_symlink() || device(&folder).is_ok_and(|device| device != own_device) {
+            if folder.is_symlink() || is_apart(&folder, &self.data_dir) {
                 return Err(io::Error::other(format!("{} is a symlink or a mount point", folder.display())));
             }
         }
-        write_notes(&self.data_dir)?;
+        write_placeholder(&self.data_dir, PlaceholderKind::Directory)?;
         on_step("the note is rewritten");
         let (imported, kept) = (self.from.join(IMPORTED), self.data_dir.join(IMPORTED));
         // Earlier releases leave an empty folder if the data of etcd stays in `member`.
@@ -183,7 +180,7 @@ impl Relocation {
             if is_there(&kept) {
                 set_aside(&kept)?;
             }
-            fs::rename(&imported, &kept)?;
+            move_directory(&imported, &kept)?;
             sync_directory(&self.data_dir)?;
             sync_directory(&self.from)?;
             on_step("the data of etcd is outside");
@@ -244,13 +241,6 @@ pub fn two_states(data_dir: &Path) -> bool {
 /// data.
 pub fn outlives_member(data_dir: &Path) -> bool {
     has_former_layout(data_dir) && !has_note(data_dir) && !is_there(&data_dir.join(MEMBER))
-}
-
-/// Returns true if `member/snap` is gone although there is data. Deleting `snap` and `wal` deletes only the
-/// data of etcd.
-pub fn outlives_snap(data_dir: &Path) -> bool {
-    let member = data_dir.join(MEMBER);
-    member.join(OWN).exists() && !member.join("snap").exists()
 }
 
 /// Gives the symlink its final name, if a move has created one.

@@ -19,20 +19,21 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use super::directory::{ignore_failed_cleanup, sync_directory, sync_parent};
-use super::foreign::{has_note, write_notes};
+use super::generation;
 use super::layout::{
-    DISCARDED, MEMBER, OWN, RECEIVED, ROLLED_BACK, UNFINISHED_IMPORT, UNFINISHED_ROLLBACK, is_own_link,
-    is_there, remove_if_there, set_aside,
+    DATABASE, DISCARDED, Layout, MEMBER, OWN, RECEIVED, ROLLED_BACK, UNFINISHED_IMPORT, UNFINISHED_ROLLBACK,
+    UNFINISHED_TAKEOVER, default_wal_dir, home, homes, is_own_link, own_folder, snap_dir,
 };
 use super::lock::{LOCK, lock_member};
 use super::mirror::MIRROR_NOTE;
+use super::paths::{is_there, move_directory, partial, remove_if_there, replace, set_aside};
+use super::placeholder::{PlaceholderKind, has_note, write_placeholder};
 use super::segments::segment_number;
-use super::{DiskError, VerdictFile};
+use super::{DiskError, Note};
 use crate::os::system;
 use etchd_sequencer::etcd::wal::SegmentName;
 use etchd_stdx::limits::log::LOCK_RETRY_MILLISECONDS;
 
-const DATABASE: &str = "db";
 /// What etcd needs to get going: one WAL file of 64 MB, and the next one, which it preallocates.
 const WAL_ROOM_BYTES: u64 = 128 << 20;
 /// bbolt grows its file in steps of this size.
@@ -40,14 +41,15 @@ const DATABASE_ROOM_BYTES: u64 = 16 << 20;
 
 /// True if neither server can start until a rollback is run again.
 pub fn is_rolling_back(data_dir: &Path) -> bool {
-    let member = data_dir.join(MEMBER);
-    is_there(&member.join(ROLLED_BACK))
-        && is_there(&member.join("snap").join(UNFINISHED_ROLLBACK).join(DATABASE))
+    let has_begun = |retired: PathBuf| is_there(&partial(&retired)) || is_there(&retired);
+    // Once the two are swapped, the placeholder directory has the name of the staged database.
+    snap_dir(data_dir).join(UNFINISHED_ROLLBACK).join(DATABASE).is_file()
+        && homes(data_dir).iter().any(|home| has_begun(home.join(ROLLED_BACK)))
 }
 
 /// Removes staged files, which are outdated once etchd has run again.
 pub(super) fn discard_staged(data_dir: &Path, wal_dir: Option<&Path>) -> io::Result<()> {
-    let [snap, wal] = ["snap", "wal"].map(|name| data_dir.join(MEMBER).join(name));
+    let [snap, wal] = [snap_dir(data_dir), default_wal_dir(data_dir)];
     for parent in [&*snap, &*wal].into_iter().chain(wal_dir) {
         let staged = parent.join(UNFINISHED_ROLLBACK);
         if is_there(&staged) {
@@ -80,24 +82,24 @@ pub struct RollbackDirectory {
 }
 
 impl RollbackDirectory {
-    /// Locks a directory without changing it. `wal_dir` is etcd's `--wal-dir`.
+    /// Locks a directory without changing it.
     ///
     /// # Errors
     /// Another process is converting or opening the directory.
-    pub fn lock(data_dir: &Path, wal_dir: Option<&Path>) -> Result<RollbackDirectory, DiskError> {
-        let member = data_dir.join(MEMBER);
+    pub fn lock(layout: &Layout) -> Result<RollbackDirectory, DiskError> {
+        let data_dir = &layout.data_dir;
         Ok(RollbackDirectory {
             _lock: lock_member(data_dir, Duration::from_millis(LOCK_RETRY_MILLISECONDS))?,
             data_dir: data_dir.to_owned(),
-            snap: member.join("snap"),
-            wal: wal_dir.map_or_else(|| member.join("wal"), Path::to_owned),
-            member,
+            member: data_dir.join(MEMBER),
+            snap: snap_dir(data_dir),
+            wal: layout.etcd_wal_dir.clone(),
         })
     }
 
     /// The directories that keep the replaced files.
     pub fn backups(&self) -> Vec<PathBuf> {
-        [&self.member, &self.wal]
+        [&self.member, &self.snap, &self.wal]
             .into_iter()
             .map(|parent| parent.join(ROLLED_BACK))
             .filter(|path| is_there(path))
@@ -109,12 +111,12 @@ impl RollbackDirectory {
     /// # Errors
     /// Space is short or the disk has failed. etchd can still start, unless [`is_rolling_back`] is true.
     pub fn prepare(&self, files: EtcdFiles<'_>) -> Result<(), DiskError> {
-        let (own, retired) = (self.member.join(OWN), self.member.join(ROLLED_BACK));
+        let home = home(&self.data_dir);
         self.clean_up()?;
         self.check_space(&files).map_err(failed("write etcd's files to", &self.data_dir))?;
         let staged = self.stage(files).map_err(failed("write etcd's files to", &self.data_dir));
-        let done = staged.and_then(|()| fs::rename(&own, &retired).map_err(failed("move", &own)));
-        if done.is_err() && is_there(&own) {
+        let done = staged.and_then(|()| retire(&home));
+        if done.is_err() && !is_rolling_back(&self.data_dir) {
             ignore_failed_cleanup(discard_staged(&self.data_dir, Some(&self.wal)));
         }
         done
@@ -145,12 +147,12 @@ impl RollbackDirectory {
         for earlier in self.backups() {
             set_aside(&earlier)?;
         }
-        sync_directory(&self.member)?;
-        let owner = Owner::of(&self.member.join(OWN))?;
+        sync_directory(&home(&self.data_dir))?;
+        let owner = Owner::of(&own_folder(&self.data_dir))?;
         let [snap, wal] = [&self.snap, &self.wal].map(|parent| parent.join(UNFINISHED_ROLLBACK));
         [&self.snap, &self.wal, &snap, &wal].into_iter().try_for_each(|path| owner.create_directory(path))?;
         if !has_note(&self.data_dir) {
-            write_notes(&self.data_dir)?;
+            write_placeholder(&self.data_dir, PlaceholderKind::Directory)?;
         }
         owner.create_file(&wal.join(SegmentName::FIRST.to_string()), |file| file.write_all(&files.wal))?;
         owner.create_file(&snap.join(&files.snap.0), |file| file.write_all(&files.snap.1))?;
@@ -167,7 +169,10 @@ impl RollbackDirectory {
     /// # Errors
     /// The disk has failed.
     pub fn finish(&self) -> Result<(), DiskError> {
-        sync_directory(&self.member).map_err(failed("sync", &self.member))?;
+        for home in homes(&self.data_dir) {
+            retire(&home)?;
+            sync_directory(&home).map_err(failed("sync", &home))?;
+        }
         self.install_wal().map_err(failed("install the WAL in", &self.wal))?;
         self.remove_markers().map_err(failed("clean up", &self.data_dir))?;
         self.install_database().map_err(failed("install the database in", &self.snap))?;
@@ -185,7 +190,11 @@ impl RollbackDirectory {
     fn install_wal(&self) -> io::Result<()> {
         let (staged, backup) = (self.wal.join(UNFINISHED_ROLLBACK), self.wal.join(ROLLED_BACK));
         // A separate directory has etchd's WAL, and etcd's from before the takeover.
-        let is_old = |name: &str| name == LOCK || segment_number(name).is_some() || name.ends_with(".wal");
+        let is_old = |name: &str| {
+            [LOCK, generation::FILE].contains(&name)
+                || segment_number(name).is_some()
+                || name.ends_with(".wal")
+        };
         if !names(&staged, |_| true)?.is_empty() && !names(&self.wal, is_old)?.is_empty() {
             Owner::of(&staged)?.create_directory(&backup)?;
             move_files(&self.wal, &backup, is_old)?;
@@ -194,12 +203,12 @@ impl RollbackDirectory {
     }
 
     fn remove_markers(&self) -> io::Result<()> {
-        let mut paths =
-            [MIRROR_NOTE, RECEIVED, UNFINISHED_IMPORT, DISCARDED].map(|name| self.member.join(name)).to_vec();
-        paths.extend([
-            VerdictFile::new(&self.data_dir).path().to_owned(),
-            self.data_dir.join(UNFINISHED_IMPORT),
-        ]);
+        let mut paths = vec![self.member.join(MIRROR_NOTE), self.data_dir.join(UNFINISHED_IMPORT)];
+        for home in homes(&self.data_dir) {
+            let directories = [RECEIVED, UNFINISHED_IMPORT, UNFINISHED_TAKEOVER, DISCARDED];
+            paths
+                .extend(directories.into_iter().chain(Note::ALL.map(Note::name)).map(|name| home.join(name)));
+        }
         paths.extend(Some(self.data_dir.join(OWN)).filter(|link| is_own_link(link)));
         paths.iter().try_for_each(|path| remove_if_there(path))?;
         sync_directory(&self.member)?;
@@ -209,8 +218,14 @@ impl RollbackDirectory {
     fn install_database(&self) -> io::Result<()> {
         let staged = self.snap.join(UNFINISHED_ROLLBACK);
         move_files(&staged, &self.snap, |name| name != DATABASE)?;
-        move_files(&staged, &self.snap, |_| true)
+        replace(&staged.join(DATABASE), &self.snap.join(DATABASE))
     }
+}
+
+/// Moves etchd's directory to where no server looks for it, or finishes such a move.
+fn retire(home: &Path) -> Result<(), DiskError> {
+    let own = home.join(OWN);
+    move_directory(&own, &home.join(ROLLED_BACK)).map_err(failed("move", &own))
 }
 
 /// The server's user, group and directory mode. New files get them even if root runs the rollback.

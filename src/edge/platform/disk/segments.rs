@@ -10,6 +10,7 @@ use std::sync::Arc;
 use super::bulk::{BulkFile, PageCache, refuses_direct, sync_together};
 use super::directory::{DiskError, Syncs, ignore_failed_cleanup, no_space};
 use super::file_systems::{BTRFS, HONOURS_DSYNC};
+use super::paths::entries;
 use super::throttle::Throttle;
 use crate::io::FileError;
 use crate::os::buffer::AlignedBuffer;
@@ -288,6 +289,11 @@ pub(super) fn keep_room_for_writes(file: &File) -> io::Result<()> {
         tracing::warn!(%error, "cannot disable btrfs copy-on-write for the WAL: a full disk will stop this server");
     }
     Ok(())
+}
+
+/// True if the directory has segments of a WAL.
+pub fn has_segments(directory: &Path) -> bool {
+    !entries(directory, |name| segment_number(name).is_some()).is_empty()
 }
 
 /// Parses the number in a name of the form `%016x.log`.

@@ -302,7 +302,7 @@ pub(crate) fn exchange(one: &Path, other: &Path) -> io::Result<bool> {
         Err(error)
             if matches!(
                 error.raw_os_error(),
-                Some(libc::EINVAL | libc::EOPNOTSUPP | libc::ENOSYS | libc::EPERM)
+                Some(libc::EINVAL | libc::EOPNOTSUPP | libc::ENOSYS | libc::EPERM | libc::EXDEV)
             ) =>
         {
             Ok(false)
@@ -353,7 +353,7 @@ pub(crate) fn forget_cached(file: BorrowedFd<'_>) -> io::Result<()> {
     }
 }
 
-/// Returns the bytes that an ordinary user may still allocate on the file system of a file.
+/// Returns the bytes that this process may still allocate on the file system of a file.
 pub fn available_bytes(file: BorrowedFd<'_>) -> io::Result<u64> {
     let mut status = std::mem::MaybeUninit::<libc::statvfs>::zeroed();
     // SAFETY: the kernel writes its answer into `status`, which is large enough for it.
@@ -365,7 +365,27 @@ pub fn available_bytes(file: BorrowedFd<'_>) -> io::Result<u64> {
         // there is space.
         return Ok(u64::MAX);
     }
-    Ok(status.f_bavail.saturating_mul(status.f_frsize))
+    let mut blocks = status.f_bavail;
+    if status.f_bfree > blocks && is_real_root() && file_system_kind(file)? == EXT4 {
+        // ext4 reserves blocks for root, and up to 4,096 more for itself. Other file systems, such as btrfs,
+        // count blocks as free that nobody can use.
+        blocks = blocks.max(status.f_bfree.saturating_sub((status.f_blocks / 50).min(4_096)));
+    }
+    Ok(blocks.saturating_mul(status.f_frsize))
+}
+
+/// The magic number of ext4, and of ext2 and ext3.
+pub(crate) const EXT4: i64 = 0xEF53;
+
+/// True for root, unless it is another user outside of its user namespace.
+fn is_real_root() -> bool {
+    static IS: OnceLock<bool> = OnceLock::new();
+    *IS.get_or_init(|| {
+        let map = std::fs::read_to_string("/proc/self/uid_map").unwrap_or_default();
+        // SAFETY: the call takes no pointers.
+        let user = unsafe { libc::geteuid() };
+        user == 0 && map.split_whitespace().take(2).all(|id| id == "0")
+    })
 }
 
 /// Returns the kind of a file's file system, which is one of the kernel's `*_MAGIC` numbers.

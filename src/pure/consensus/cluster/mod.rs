@@ -9,6 +9,7 @@ pub mod context;
 pub mod joining;
 pub mod records;
 pub mod registry;
+pub mod releases;
 mod removed_members;
 pub mod survivors;
 pub mod urls;

@@ -28,6 +28,8 @@ pub struct Traits {
     pub lock_rules: LockRules,
     /// True if the member has `--avoid-leading`.
     pub avoids_leading: bool,
+    /// True while a stream lasts that began without etchd's headers.
+    pub is_etcd: bool,
 }
 
 /// What the calls of Lock and Campaign do at a member, on which the clean-up of other calls relies. Each

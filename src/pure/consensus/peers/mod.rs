@@ -193,7 +193,12 @@ impl Peers {
 
     /// Returns what another member has said about itself.
     pub fn traits(&self, id: MemberId) -> Traits {
-        self.core.members.known.get(&id).map_or_else(Traits::default, |peer| peer.traits)
+        // Without a stream, etchd may have replaced that etcd by now.
+        let current = |peer: &members::Peer| Traits {
+            is_etcd: peer.traits.is_etcd && peer.connected_since.is_some(),
+            ..peer.traits
+        };
+        self.core.members.known.get(&id).map_or_else(Traits::default, current)
     }
 
     /// Returns the counters of each member that this one has ever known, and whether the member is connected

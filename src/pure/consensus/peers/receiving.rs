@@ -104,7 +104,8 @@ fn traits_of(head: &Response) -> Traits {
         Some(b"1") => LockRules::Marks,
         Some(_) => LockRules::EntersAgain,
     };
-    Traits { lock_rules, avoids_leading: head.field("x-etchd-avoids-leading").is_some() }
+    let avoids_leading = head.field("x-etchd-avoids-leading").is_some();
+    Traits { lock_rules, avoids_leading, is_etcd: lock_rules == LockRules::OfEtcd }
 }
 
 impl Inbound {

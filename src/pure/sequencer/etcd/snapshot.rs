@@ -12,7 +12,7 @@
 
 use std::sync::Arc;
 
-use super::bolt::{Plan, Writer};
+use super::bolt::{Defragmented, Plan, Writer};
 use super::membership::Membership;
 use super::schema::{Auth, BUCKETS, Downgrade, Lease, Pair, RevisionKey, Tables};
 use crate::node::View;
@@ -93,6 +93,18 @@ impl Snapshot {
             }
         }
         taken
+    }
+}
+
+/// The size that the database of `view` will have once etcd has defragmented it. This walks all records at once.
+pub fn defragmented_bytes(view: &View) -> u64 {
+    let (mut pairs, mut size) = (Pairs::new(view), Defragmented::default());
+    loop {
+        match pairs.next(&view.kv, &mut Work::new(u32::MAX)) {
+            Step::Done(Next::Pair(key, value)) => size.pair(key.as_ref().len(), value.as_ref().len()),
+            Step::Done(Next::End) => return size.file_bytes(),
+            Step::More | Step::Done(Next::EndOfBucket(_)) => {}
+        }
     }
 }
 

@@ -88,8 +88,8 @@ pub struct ClusterPolicy {
     /// Gate `LeaseCheckpoint`: the interval at which the remaining time of long leases is written to the log,
     /// so that the next leader goes on with it. `None` turns this off.
     pub notes_lease_times: Option<Duration>,
-    /// `--keep-cluster-version`: while this member leads, the cluster's version does not rise.
-    pub keeps_version: bool,
+    /// `--keep-cluster-version`: when the cluster's version rises while this member leads.
+    pub version_policy: VersionPolicy,
     /// With `--learner-serves`: the age of its data from which a learner sends its watchers away.
     pub learner_age_max: Option<Duration>,
     /// `--auto-disarm`: the member ends its own alarm NOSPACE when the data has stayed well below the quota.
@@ -108,12 +108,23 @@ impl Default for ClusterPolicy {
             corruption_checks: CorruptionChecks::default(),
             asks_for_vote: false,
             notes_lease_times: None,
-            keeps_version: false,
+            version_policy: VersionPolicy::FollowEtcd,
             learner_age_max: None,
             disarms: false,
             leaves_others: false,
         }
     }
+}
+
+/// When the cluster's version rises to the lowest version of its members. An older etcd cannot return afterwards.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum VersionPolicy {
+    /// Never.
+    Keep,
+    /// Only where it would without etchd: while a voter runs etcd, and when a downgrade is cancelled.
+    FollowEtcd,
+    /// As soon as all members are newer.
+    Raise,
 }
 
 /// When members compare their data.

@@ -71,6 +71,10 @@ pub struct Core {
     pub(super) others_wrote_at: Option<Monotonic>,
     /// What all voters are known to do for calls of Lock and Campaign.
     pub(super) lock_rules: LockRules,
+    /// True if another voter is known to run etcd.
+    pub(super) has_etcd_voter: bool,
+    /// True if this member has seen a downgrade lower the cluster's version from its own.
+    pub(super) was_downgraded: bool,
     /// For each of the other members, the time since which it has been heard without a break. Members that
     /// are away are not in the list.
     pub(super) connected: Vec<(MemberId, Monotonic)>,
@@ -176,6 +180,11 @@ impl Core {
             self.report(Report::SettingsChanged(Box::new(SettingsChanged { before, after: settings, by })));
         }
         settings.auto_compaction != before.auto_compaction
+    }
+
+    /// The size of the data, as the quota counts it.
+    pub fn data_bytes(&self) -> u64 {
+        self.applier.store().bytes().total
     }
 
     /// The settings that apply now.

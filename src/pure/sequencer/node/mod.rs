@@ -62,7 +62,7 @@ use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 
 pub use apply_times::Applies;
-pub use config::{ClusterPolicy, Config, CorruptionChecks, ShadowConfig};
+pub use config::{ClusterPolicy, Config, CorruptionChecks, ShadowConfig, VersionPolicy};
 pub use core::Core;
 pub use counters::Counters;
 pub use effects::{Effect, Event};
@@ -187,6 +187,8 @@ impl Node {
                 committed: VecDeque::new(),
                 others_wrote_at: None,
                 lock_rules: LockRules::EntersAgain,
+                has_etcd_voter: false,
+                was_downgraded: false,
                 connected: Vec::new(),
                 reported_to,
                 applied,
@@ -249,6 +251,12 @@ impl Node {
         }
     }
 
+    /// Sets the quota before the member serves its first client.
+    pub fn set_quota(&mut self, quota_bytes: Option<u64>) {
+        self.core.is_view_outdated |=
+            std::mem::replace(&mut self.core.config.settings.quota_bytes, quota_bytes) != quota_bytes;
+    }
+
     /// Takes the simple tokens of a member that is about to restart from a leader's snapshot.
     pub fn take_tokens(&mut self) -> KeptTokens {
         self.tokens.take(&self.core)
@@ -300,7 +308,10 @@ impl Node {
                 self.ask_leader(Recipient::Client(ticket), Question::Promote { member: learner, token });
             }
             Ask::MoveLeader(to) => self.hand_over.move_leader(core, ticket, to),
-            Ask::Defragment => self.storage.cleaner.defragment(ticket),
+            Ask::Defragment => {
+                core.report(Report::Defragmenting);
+                self.storage.cleaner.defragment(ticket);
+            }
             Ask::ChangeSettings(change) => {
                 if core.change_settings(*change) {
                     self.auto_compactor.begin(core);
@@ -436,6 +447,7 @@ impl Node {
                 let rules =
                     voters.iter().map(|(_, traits)| traits.lock_rules).fold(LockRules::EntersAgain, Ord::min);
                 core.is_view_outdated |= std::mem::replace(&mut core.lock_rules, rules) != rules;
+                core.has_etcd_voter = voters.iter().any(|(_, traits)| traits.is_etcd);
                 let avoiders = voters.into_iter().filter(|(_, traits)| traits.avoids_leading);
                 self.hand_over.avoiders = avoiders.map(|(id, _)| id).collect();
             }
@@ -671,7 +683,7 @@ impl Node {
             marks: core.applier.marks().clone(),
             lock_rules: core.lock_rules,
             verdict: self.shadow.as_ref().map(|shadow| Arc::clone(shadow.verdict())),
-            keeps_version: core.policy.keeps_version,
+            keeps_version: core.policy.version_policy != VersionPolicy::Raise,
         }
     }
 

@@ -186,6 +186,8 @@ pub enum Report {
         /// The duration.
         took: Duration,
     },
+    /// A client has requested a defragmentation.
+    Defragmenting,
     /// The space that a compaction has freed is available again.
     Compacted {
         /// Below this revision, only versions that are still needed by readers are left.

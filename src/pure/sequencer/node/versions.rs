@@ -1,17 +1,19 @@
 //! The cluster's version, which is the lowest version of its members. The leader decides it.
 //!
 //! A member that is older than the cluster's version ends. The version is therefore raised only when every
-//! member has reported its own, and not with `--keep-cluster-version`. A requested downgrade lowers it by one
+//! member has reported its own, and as far as [`VersionPolicy`] allows. A requested downgrade lowers it by one
 //! minor version, so that older members can replace newer ones. The downgrade is over when all members have
 //! been replaced.
 
 use std::sync::Arc;
 use std::time::Duration;
 
+use super::config::VersionPolicy;
 use super::core::Core;
 use super::fatal_error::FatalError;
 use super::messages::Asker;
 use super::reports::Report;
+use etchd_consensus::cluster::joining::is_too_old;
 use etchd_consensus::cluster::{major_minor, version_text};
 use etchd_consensus::peers::Question;
 use etchd_consensus::raft::MemberId;
@@ -88,9 +90,24 @@ pub(super) fn decide(core: &mut Core, others: &[(MemberId, MajorMinor)]) -> Opti
             let above = (major, minor + 1);
             (decided == Some(above) && (have_all || least == above)).then_some(target)
         }
-        None => decided.is_none_or(|decided| decided < least && !core.policy.keeps_version).then_some(least),
+        None => decided
+            .is_none_or(|decided| decided < least && may_rise(core, !others.is_empty()))
+            .then_some(least),
     };
     next.map(|version| Operation::ClusterVersionSet(version_text(version)))
+}
+
+fn may_rise(core: &Core, has_others: bool) -> bool {
+    match core.policy.version_policy {
+        VersionPolicy::Keep => false,
+        VersionPolicy::Raise => true,
+        // No member could join a cluster that is too old, and none can roll back to its version.
+        VersionPolicy::FollowEtcd => {
+            has_others && core.has_etcd_voter
+                || core.was_downgraded
+                || core.applier.cluster_version().is_some_and(|version| is_too_old(version))
+        }
+    }
 }
 
 /// Handles the beginning or the end of a downgrade. A member that is alone decides the next version at once.
@@ -116,6 +133,12 @@ pub(super) fn changed(core: &mut Core, index: LogIndex, from: Option<Arc<str>>) 
 /// contain the downgrade that has allowed this member to replace a newer one.
 pub(super) fn check_own(core: &mut Core) {
     let own = major_minor(&core.config.cluster_version);
+    // Replayed entries do not count, because their downgrade may have ended long ago.
+    if core.is_ready() {
+        let decided = core.applier.cluster_version().and_then(|version| major_minor(version));
+        let target = core.applier.downgrade_target().and_then(|version| major_minor(version));
+        core.was_downgraded = target == decided && target.map(|(major, minor)| (major, minor + 1)) == own;
+    }
     if let Some(cluster) = core.applier.cluster_version()
         && core.is_ready()
         && own < major_minor(cluster)

@@ -86,7 +86,7 @@ pub struct View {
     pub lock_rules: LockRules,
     /// What the member has found, if it was started as a shadow.
     pub verdict: Option<Arc<Verdict>>,
-    /// True with `--keep-cluster-version`.
+    /// False with `--keep-cluster-version=false`.
     pub keeps_version: bool,
 }
 

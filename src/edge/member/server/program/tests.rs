@@ -62,7 +62,7 @@ fn exit_codes_of_the_server() {
 fn the_server_gets_flags_and_variables() {
     let (_, config) = run_line("--data-dir d", &[("ETCD_NAME", "x")], Ok(Stop::Finished));
     let config = config.unwrap();
-    assert_eq!((config.cluster.name.as_str(), config.storage.data_dir.to_str()), ("x", Some("d")));
+    assert_eq!((config.cluster.name.as_str(), config.storage.layout.data_dir.to_str()), ("x", Some("d")));
 }
 
 #[test]

@@ -7,7 +7,7 @@ use etchd_stdx::skip::skip;
 
 use super::*;
 use crate::disk::layout::{RECEIVED_MARK, is_own_link, own_folder};
-use crate::disk::{DataDirectory, DiskOptions, Scratch, Syncs, keep_etcd_out};
+use crate::disk::{DataDirectory, DiskOptions, Scratch, Syncs};
 
 const EARLIER_NOTE: &str = "The data here belongs to etchd and lies in the folder etchd, beside member.";
 const SEGMENT: &str = "log/0000000000000001.log";
@@ -40,7 +40,7 @@ fn whole() -> Option<[String; 2]> {
 fn start(data_dir: &Path) -> Result<Option<Relocated>, DiskError> {
     let relocated = Relocation::begin(data_dir)?.map(Relocation::carry_out).transpose()?;
     DataDirectory::open(&DiskOptions { data_dir: data_dir.to_owned(), wal_dir: None, syncs: Syncs::On })?;
-    keep_etcd_out(data_dir);
+    write_placeholder(data_dir, PlaceholderKind::Directory).expect("writes");
     Ok(relocated)
 }
 
@@ -172,6 +172,7 @@ fn data_in_both_places_is_told_apart() {
     assert_eq!(served_from(&moved), whole(), "nothing was changed");
 
     // An earlier release has put the state of its leader in the place of the link.
+    fs::remove_dir_all(data_dir.join("member/snap/db")).expect("removes");
     write(&data_dir.join("member/snap/db"), EARLIER_NOTE);
     assert!(!two_states(data_dir));
     start(data_dir).expect("goes on with that");

@@ -394,6 +394,10 @@ impl Drop for Ring {
             }
             self.queue.enter(Wait::AtMost(Duration::from_millis(10)));
         }
+        if self.queue.in_flight() == 0 && self.log.is_some() {
+            // No write needs the lock any more, and it would keep the volume busy after the process has exited.
+            drop(self.queue.unregister_files());
+        }
         if self.queue.in_flight() == 0 && self.queue.unregister_buffer_ring(receive::GROUP).is_ok() {
             return;
         }

@@ -138,6 +138,11 @@ impl Queue {
         self.ring.submitter().register_files(files)
     }
 
+    /// Lets go of those files at once. The kernel would do so only some time after the ring was closed.
+    pub(super) fn unregister_files(&self) -> io::Result<()> {
+        self.ring.submitter().unregister_files()
+    }
+
     /// Registers a ring of provided buffers.
     ///
     /// # Safety

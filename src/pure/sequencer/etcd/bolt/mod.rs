@@ -17,12 +17,14 @@
 //!
 //! All numbers are little-endian.
 
+mod defragmented;
 mod layout;
 mod read;
 #[cfg(test)]
 mod tests;
 mod write;
 
+pub use defragmented::Defragmented;
 pub use layout::{Layout, Plan};
 pub use read::{Database, Error, PageError, Pair, Pairs, TransactionId, announced_bytes};
 pub use write::Writer;

@@ -227,6 +227,29 @@ fn a_member_older_than_its_cluster_ends_unless_that_has_come_down_since() {
 }
 
 #[test]
+fn the_cluster_version_rises_only_as_the_policy_allows() {
+    use crate::node::VersionPolicy::{FollowEtcd, Keep, Raise};
+    let (alone, other) = (&[][..], &[(MemberId(8), (3, 6))][..]);
+    for (policy, current, others, has_etcd_voter, expected) in [
+        (FollowEtcd, "3.5.0", alone, false, None),
+        (FollowEtcd, "3.5.0", other, false, None),
+        (FollowEtcd, "3.5.0", other, true, Some("3.6.0")),
+        (FollowEtcd, "3.4.0", alone, false, Some("3.7.0")),
+        (Keep, "3.5.0", other, true, None),
+        (Raise, "3.5.0", alone, false, Some("3.7.0")),
+    ] {
+        let mut desk = desk();
+        desk.node.core.policy.version_policy = Keep;
+        desk.propose(1, Operation::ClusterVersionSet(current.to_owned()));
+        desk.settle();
+        let core = &mut desk.node.core;
+        (core.policy.version_policy, core.has_etcd_voter) = (policy, has_etcd_voter);
+        let expected = expected.map(|version| Operation::ClusterVersionSet(version.to_owned()));
+        assert_eq!(versions::decide(core, others), expected, "{policy:?} from {current}");
+    }
+}
+
+#[test]
 fn a_downgrade_is_over_when_the_last_member_has_come_down() {
     let set = |enabled, ver: &str| Operation::DowngradeInfoSet(DowngradeInfoSet { enabled, ver: ver.into() });
     let mut desk = desk();

@@ -1,0 +1,100 @@
+//! Deletes the copies of the data that takeovers have left, so that a purged value leaves the disk as with etcd.
+//!
+//! Once compaction has reached the revision that the copies end with, they go at the next defragmentation, or
+//! a week after this release first saw them.
+
+use std::time::Duration;
+
+use super::two_numbers;
+use crate::config::Config;
+use crate::import::has_v2_keys;
+use etchd_platform::disk::{Layout, Note, OldCopy, delete_wal_of_etcd, has_wal_of_etcd, is_mirrored};
+use etchd_platform::os::clock::Clock;
+use etchd_stdx::types::Revision;
+
+const KEPT_FOR: Duration = Duration::from_secs(7 * 24 * 3_600);
+
+/// The old copies in one data directory.
+pub(super) struct Expiry {
+    layout: Layout,
+    drops_v2_keys: bool,
+    /// The member's revision when the copies were first seen.
+    revision: Revision,
+    /// The Unix time from which they may go.
+    due: i64,
+    /// The member's compact revision.
+    pub(super) compacted: Revision,
+}
+
+fn unix_seconds(later: Duration) -> i64 {
+    i64::try_from((Clock.unix_time() + later).as_secs()).unwrap_or(i64::MAX)
+}
+
+impl Expiry {
+    /// Returns `None` if there is no copy.
+    pub(super) fn find(config: &Config, revision: Revision) -> Option<Expiry> {
+        let layout = config.storage.layout.clone();
+        let note = Note::Expiry.file(&layout.data_dir);
+        if OldCopy::find(&layout).is_empty() {
+            // A takeover removes the note, too.
+            drop(note.remove());
+            return None;
+        }
+        let recorded = note.read().ok().flatten().and_then(|text| two_numbers(&text));
+        let (revision, due) = recorded.unwrap_or((revision, unix_seconds(KEPT_FOR)));
+        let expiry =
+            Expiry { layout, drops_v2_keys: config.storage.drops_v2_keys, revision, due, compacted: -1 };
+        if recorded.is_none() {
+            expiry.record();
+        }
+        Some(expiry)
+    }
+
+    fn record(&self) {
+        let note = Note::Expiry.file(&self.layout.data_dir);
+        if let Err(error) = note.write(&format!("{} {}\n", self.revision, self.due)) {
+            tracing::warn!(%error, file = %note.path().display(), "failed to record when imported data expires");
+        }
+    }
+
+    /// Ends the week. This is recorded, so that the next start finishes a deletion that a stop interrupts.
+    pub(super) fn defragment(&mut self) {
+        if self.compacted >= self.revision {
+            self.due = 0;
+            self.record();
+        }
+    }
+
+    pub(super) fn is_due(&self) -> bool {
+        self.compacted >= self.revision && unix_seconds(Duration::ZERO) >= self.due
+    }
+
+    pub(super) fn delete(self) {
+        for copy in OldCopy::find(&self.layout) {
+            let directory = copy.path.display();
+            match self.delete_copy(&copy) {
+                Ok(()) => tracing::info!(%directory, "deleted an outdated copy of the data"),
+                Err(reason) => tracing::warn!(
+                    %directory,
+                    reason,
+                    what_to_do = "delete it yourself once you no longer need it: it may have values that were purged",
+                    "keeping an outdated copy of the data"
+                ),
+            }
+        }
+    }
+
+    fn delete_copy(&self, copy: &OldCopy) -> Result<(), String> {
+        let Some(member) = &copy.unchecked else { return copy.delete().map_err(|error| error.to_string()) };
+        // Earlier releases left etcd's WAL in a separate WAL directory. It belongs to the last takeover.
+        let is_last = copy.path.extension().is_none() && !is_mirrored(&self.layout.data_dir);
+        let separate =
+            self.layout.wal_dir.as_ref().filter(|_| is_last && !has_wal_of_etcd(&member.join("wal")));
+        let wal = separate.cloned().unwrap_or_else(|| member.join("wal"));
+        if !self.drops_v2_keys && has_v2_keys(&member.join("snap"), &wal)? {
+            return Err("it has v2 keys, which etchd has not imported".to_owned());
+        }
+        let deleted = copy.delete().and_then(|()| separate.map_or(Ok(()), |wal| delete_wal_of_etcd(wal)));
+        deleted.map_err(|error| error.to_string())
+    }
+}

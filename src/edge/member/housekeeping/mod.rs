@@ -1,0 +1,88 @@
+//! Rare changes to the data directory that a running member makes outside of its event loops.
+//!
+//! Owns: the notes about the quota and about old copies of the data, and the thread that writes them.
+//! Always true: the event loop never waits for it. A failure is logged, and the member keeps serving.
+//! Not here: which directories are old copies (`platform::disk`).
+
+mod expiry;
+pub mod quota;
+
+use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
+use std::thread;
+use std::time::Duration;
+
+use self::expiry::Expiry;
+use self::quota::QuotaNote;
+use crate::config::Config;
+use etchd_stdx::types::Revision;
+
+/// How often the clock is compared with the end of the week for which old copies are kept.
+const INTERVAL: Duration = Duration::from_secs(3_600);
+
+/// What has happened in the member.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum MemberEvent {
+    /// The compact revision is this one.
+    Compacted(Revision),
+    /// A client has requested a defragmentation.
+    Defragmenting,
+    /// An operator has set this quota.
+    QuotaChanged(Option<u64>),
+}
+
+/// Passes events to the thread, which ends when this is dropped. Most members never need it.
+pub(crate) struct Housekeeping {
+    events: Sender<MemberEvent>,
+    /// The thread's state, until it is started.
+    idle: Option<Worker>,
+}
+
+struct Worker {
+    events: Receiver<MemberEvent>,
+    quota: QuotaNote,
+    expiry: Option<Expiry>,
+}
+
+impl Housekeeping {
+    /// Looks for old copies of the data. `revision` is that of the checkpoint from which the member starts.
+    pub(crate) fn new(config: &Config, revision: Revision) -> Housekeeping {
+        let (sender, events) = channel();
+        let worker = Worker { events, quota: QuotaNote::new(config), expiry: Expiry::find(config, revision) };
+        Housekeeping { events: sender, idle: Some(worker) }
+    }
+
+    pub(crate) fn handle(&mut self, event: MemberEvent) {
+        let is_needed =
+            |worker: &mut Worker| worker.expiry.is_some() || matches!(event, MemberEvent::QuotaChanged(_));
+        if let Some(worker) = self.idle.take_if(is_needed)
+            && let Err(error) = thread::Builder::new().name("etchd-upkeep".to_owned()).spawn(|| worker.run())
+        {
+            tracing::warn!(%error, "cannot start the thread that records the quota and deletes imported data");
+        }
+        if self.idle.is_none() {
+            // This fails only without the thread, which was logged.
+            _ = self.events.send(event);
+        }
+    }
+}
+
+impl Worker {
+    fn run(mut self) {
+        loop {
+            match (self.events.recv_timeout(INTERVAL), &mut self.expiry) {
+                (Err(RecvTimeoutError::Disconnected), _) => return,
+                (Ok(MemberEvent::QuotaChanged(quota)), _) => self.quota.record(quota),
+                (Ok(MemberEvent::Compacted(revision)), Some(expiry)) => expiry.compacted = revision,
+                (Ok(MemberEvent::Defragmenting), Some(expiry)) => expiry.defragment(),
+                _ => {}
+            }
+            self.expiry.take_if(|expiry| expiry.is_due()).into_iter().for_each(Expiry::delete);
+        }
+    }
+}
+
+/// Parses a note of two numbers.
+fn two_numbers<T: std::str::FromStr>(text: &str) -> Option<(T, T)> {
+    let (first, second) = text.trim_end().split_once(' ')?;
+    Some((first.parse().ok()?, second.parse().ok()?))
+}

@@ -1,0 +1,99 @@
+//! Remembers the quota of the flags for `etchd rollback`, and one that `etchd set` has raised for the next start.
+
+use std::path::Path;
+
+use super::two_numbers;
+use crate::config::Config;
+use etchd_platform::disk::{Note, NoteFile};
+use etchd_stdx::limits::mvcc::QUOTA_BYTES_DEFAULT;
+
+/// The note has this for no quota.
+const UNLIMITED: u64 = u64::MAX;
+
+/// The note of a server.
+pub(crate) struct QuotaNote {
+    file: NoteFile,
+    of_flag: u64,
+}
+
+/// The quota of the last start's flags, and the one that was in effect. Without a note, both are the default.
+fn read(file: &NoteFile) -> (u64, u64) {
+    let found = file.read().ok().flatten().and_then(|text| two_numbers(&text));
+    found.unwrap_or((QUOTA_BYTES_DEFAULT, QUOTA_BYTES_DEFAULT))
+}
+
+fn limit(bytes: u64) -> Option<u64> {
+    Some(bytes).filter(|bytes| *bytes != UNLIMITED)
+}
+
+/// The `--quota-backend-bytes` that the server last ran with. `None` is no quota.
+pub fn of_last_start(data_dir: &Path) -> Option<u64> {
+    limit(read(&Note::Quota.file(data_dir)).0)
+}
+
+impl QuotaNote {
+    pub(crate) fn new(config: &Config) -> QuotaNote {
+        let file = Note::Quota.file(&config.storage.layout.data_dir);
+        QuotaNote { file, of_flag: config.sequencer.quota_bytes.unwrap_or(UNLIMITED) }
+    }
+
+    /// The quota to start with: a raised one as long as the flag is unchanged.
+    pub(crate) fn at_start(&self) -> Option<u64> {
+        let (of_flag, in_effect) = read(&self.file);
+        limit(if of_flag == self.of_flag { in_effect.max(of_flag) } else { self.of_flag })
+    }
+
+    /// The quota to serve with, once the WAL is replayed and the data has this size. Just below the flag's quota,
+    /// the next few writes would raise the alarm.
+    pub(crate) fn settle(&self, data_bytes: u64) -> Option<u64> {
+        let is_needed = data_bytes >= self.of_flag / 10 * 9;
+        let quota = if is_needed { self.at_start() } else { limit(self.of_flag) };
+        if quota != limit(self.of_flag) {
+            tracing::warn!(
+                quota_size_bytes = quota,
+                flag_bytes = self.of_flag,
+                data_bytes,
+                what_to_do = "raise --quota-backend-bytes, or delete and compact data",
+                "keeping the quota that was raised at runtime, because the data still needs it"
+            );
+        }
+        self.record(quota);
+        quota
+    }
+
+    /// Records the quota that is in effect.
+    pub(super) fn record(&self, quota: Option<u64>) {
+        let (of_flag, raised) = (self.of_flag, quota.unwrap_or(UNLIMITED).max(self.of_flag));
+        if read(&self.file) != (of_flag, raised)
+            && let Err(error) = self.file.write(&format!("{of_flag} {raised}\n"))
+        {
+            tracing::warn!(%error, file = %self.file.path().display(), "failed to record the quota");
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use etchd_platform::disk::Scratch;
+
+    #[test]
+    fn a_raised_quota_lasts_while_the_flag_is_unchanged_and_the_data_needs_it() {
+        let scratch = Scratch::new("quota");
+        std::fs::create_dir(scratch.0.join("member")).expect("creates");
+        let with_flag = |of_flag| QuotaNote { file: Note::Quota.file(&scratch.0), of_flag };
+        assert_eq!(of_last_start(&scratch.0), Some(QUOTA_BYTES_DEFAULT));
+        for (set, flag, data_bytes, expected) in [
+            (Some(200), 100, 120, Some(200)),
+            (Some(200), 100, 90, Some(200)),
+            (None, 100, 120, None),
+            (Some(200), 100, 89, Some(100)),
+            (Some(200), 110, 120, Some(110)),
+            (Some(50), 100, 95, Some(100)),
+        ] {
+            with_flag(100).record(set);
+            assert_eq!(with_flag(flag).settle(data_bytes), expected);
+            assert_eq!((with_flag(flag).at_start(), of_last_start(&scratch.0)), (expected, Some(flag)));
+        }
+    }
+}

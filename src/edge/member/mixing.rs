@@ -1,0 +1,205 @@
+//! Checks that etchd can share a cluster with its etcd members, before it takes one over or joins them.
+//!
+//! These are the checks of `etchd migrate` that protect data. Always true: a peer that does not respond blocks
+//! nothing, and neither does a cluster in which a voter runs etchd, where the risk ends sooner if the migration
+//! goes on.
+
+use serde_json::Value as Json;
+
+use crate::config::Config;
+use crate::peer_client::{SHORT_TIMEOUT, get, request};
+use crate::start::StartError;
+use etchd_consensus::cluster::Member;
+use etchd_consensus::cluster::releases::other_rules;
+use etchd_platform::grpc_client::{Access, Connection};
+use etchd_platform::tls::{self, Members};
+use etchd_sequencer::etcd::schema::Tables;
+use etchd_state::api::codec;
+use etchd_state::api::requests::RangeRequest;
+use etchd_state::api::status::{PERMISSION_DENIED, USER_EMPTY};
+use etchd_state::apply::alarms::kind;
+use etchd_tool::messages::{AuthStatusResponse, Message as _, StatusResponse};
+
+/// What makes older etcd releases diverge from etchd.
+#[derive(Clone, Copy)]
+struct Conditions {
+    has_users: bool,
+    has_no_space: bool,
+}
+
+/// The other members that respond, all of which run etcd, with their versions.
+struct EtcdPeers<'a>(Vec<(&'a Member, String)>);
+
+impl<'a> EtcdPeers<'a> {
+    /// Finds none if a voter runs etchd.
+    fn find(others: impl Iterator<Item = &'a Member>, secure: Option<&Members>) -> EtcdPeers<'a> {
+        let mut found = Vec::new();
+        for member in others {
+            let response =
+                member.peer_urls.iter().find_map(|url| get(url, "/version", secure, SHORT_TIMEOUT).ok());
+            let Some((head, body)) = response else { continue };
+            // The body is the same from both. Go's HTTP server dates each response, and no etchd release does.
+            if head.field("date").is_some() {
+                let versions = serde_json::from_slice::<Json>(&body).unwrap_or_default();
+                found.extend(versions["etcdserver"].as_str().map(|version| (member, version.to_owned())));
+            } else if !member.is_learner {
+                return EtcdPeers(Vec::new());
+            }
+        }
+        EtcdPeers(found)
+    }
+
+    fn other_rules(&self, has_users: bool) -> Option<String> {
+        other_rules(&self.0.iter().map(|(_, version)| version.as_str()).collect::<Vec<_>>(), has_users)
+    }
+
+    fn check_rules(&self, Conditions { has_users, has_no_space }: Conditions) -> Result<(), StartError> {
+        let Some(rules) = self.other_rules(has_users).filter(|_| has_users || has_no_space) else {
+            return Ok(());
+        };
+        let condition = if has_users { "authentication is enabled" } else { "the NOSPACE alarm is active" };
+        Err(StartError::Preflight {
+            what: format!("{condition}, and {rules}"),
+            advice: "nothing was changed, so start etcd here and upgrade all members first. If your clients send no \
+                     such requests, start etchd with --allow-older-etcd"
+                .to_owned(),
+        })
+    }
+}
+
+/// True if anything responds at one of the member's peer URLs.
+pub(crate) fn responds(member: &Member, secure: Option<&Members>) -> bool {
+    member.peer_urls.iter().any(|url| request("GET", url, "/version", secure, SHORT_TIMEOUT).is_ok())
+}
+
+/// Checks a `--force-new-cluster` that may be left over from a server that kept no record of it.
+///
+/// # Errors
+/// The other members have a quorum of their own.
+pub(crate) fn check_forced_start<'a>(
+    others: impl Iterator<Item = &'a Member>,
+    is_voter: bool,
+    secure: Option<&Members>,
+) -> Result<(), StartError> {
+    let voters: Vec<&Member> = others.filter(|member| !member.is_learner).collect();
+    let running = voters.iter().filter(|member| responds(member, secure)).count();
+    if 2 * running <= voters.len() + usize::from(is_voter) {
+        return Ok(());
+    }
+    Err(StartError::Preflight {
+        what: format!(
+            "--force-new-cluster is set, but {running} other voters are running, which is a quorum"
+        ),
+        advice: "remove the flag, which would split the cluster. To leave the others anyway, stop them first"
+            .to_owned(),
+    })
+}
+
+/// Checks the cluster of the etcd member `own`, whose database has these tables.
+///
+/// # Errors
+/// The reason why the member must stay with etcd.
+pub(crate) fn check_takeover(
+    config: &Config,
+    own: u64,
+    tables: &Tables,
+    secure: Option<&Members>,
+) -> Result<(), StartError> {
+    let has_no_space = tables.alarms.iter().any(|alarm| alarm.alarm == kind::NO_SPACE);
+    let conditions = Conditions { has_users: tables.auth.is_enabled, has_no_space };
+    let checks_rules = !config.cluster.allows_older_etcd && (conditions.has_users || has_no_space);
+    let may_downgrade = tables.downgrade.as_ref().is_some_and(|downgrade| downgrade.is_enabled);
+    let others = || tables.membership.members.iter().filter(|member| member.id != own);
+    if config.cluster.force_new_cluster {
+        let is_voter = tables.membership.members.iter().any(|member| member.id == own && !member.is_learner);
+        return check_forced_start(others(), is_voter, secure);
+    }
+    if !checks_rules && !may_downgrade || others().all(|it| it.is_learner) {
+        return Ok(());
+    }
+    let peers = EtcdPeers::find(others(), secure);
+    let is_downgrading = |url: &String| {
+        get(url, "/downgrade/enabled", secure, SHORT_TIMEOUT).is_ok_and(|(_, body)| body.starts_with(b"true"))
+    };
+    if may_downgrade && peers.0.iter().flat_map(|(member, _)| &member.peer_urls).any(is_downgrading) {
+        return Err(StartError::Preflight {
+            what: "the cluster is being downgraded, which cannot finish while a member runs etchd".to_owned(),
+            advice: "nothing was changed, so start etcd here. Then finish the downgrade, or run `etcdctl downgrade cancel`"
+                .to_owned(),
+        });
+    }
+    if checks_rules { peers.check_rules(conditions) } else { Ok(()) }
+}
+
+/// Checks the cluster that the new member `own` is about to join. Without data, it has to ask as a client.
+///
+/// # Errors
+/// The reason why it must not join.
+pub(crate) fn check_join(
+    config: &Config,
+    own: u64,
+    members: &[Member],
+    secure: Option<&Members>,
+) -> Result<(), StartError> {
+    // A shadow changes nothing, and is there to find differences.
+    if config.sequencer.shadow.is_some() {
+        return Ok(());
+    }
+    let peers = EtcdPeers::find(members.iter().filter(|member| member.id != own), secure);
+    let urls = || peers.0.iter().flat_map(|(member, _)| &member.client_urls);
+    if !config.storage.drops_v2_keys && urls().any(|url| has_v2_keys(url, secure)) {
+        return Err(StartError::Preflight {
+            what: "the cluster has v2 keys, which this member would drop; --v2-deprecation=write-only-drop-data allows that"
+                .to_owned(),
+            advice: "move these keys and their clients to the v3 API before you set that flag".to_owned(),
+        });
+    }
+    if config.cluster.allows_older_etcd || peers.other_rules(true).is_none() {
+        return Ok(());
+    }
+    // The server's own certificates are the only credentials that it has. Either may be valid for clients.
+    let certificates = [&config.security.clients, &config.security.peers].into_iter().flatten();
+    let identities = certificates.map(|tls| tls.settings.outgoing.clone()).chain([Default::default()]);
+    let mut attempts =
+        identities.flat_map(|identity| urls().map(move |url| conditions_at(url, identity.clone())));
+    attempts.find_map(|found| found).map_or(Ok(()), |conditions| peers.check_rules(conditions))
+}
+
+/// True if a member serves the v2 API, and has keys in it.
+fn has_v2_keys(client_url: &str, secure: Option<&Members>) -> bool {
+    get(client_url, "/v2/keys", secure, SHORT_TIMEOUT).is_ok_and(|(_, body)| {
+        serde_json::from_slice::<Json>(&body).is_ok_and(|root| root["node"]["nodes"].is_array())
+    })
+}
+
+/// Returns `None` if the member does not respond to this client.
+fn conditions_at(client_url: &str, identity: [std::path::PathBuf; 2]) -> Option<Conditions> {
+    // Nothing secret is sent, and a forged response can only stop this start or leave it unchecked.
+    let security = tls::ClientSettings { identity, authorities: None, trusts_all: true };
+    let tls = tls::Client::new(&security).ok()?;
+    let access = Access {
+        dial_timeout: SHORT_TIMEOUT,
+        request_timeout: SHORT_TIMEOUT,
+        login: None,
+        security,
+        is_secure: false,
+    };
+    let mut connection = Connection::open(&access, &tls, client_url).ok()?;
+    // This needs no quorum, which a cluster lacks until its second voter has started.
+    let read =
+        RangeRequest { key: b"\0"[..].into(), serializable: true, count_only: true, ..Default::default() };
+    let read = connection.call("/etcdserverpb.KV/Range", &codec::encode(&read)).ok()?;
+    if read.is_err_and(|error| {
+        [USER_EMPTY, PERMISSION_DENIED].iter().any(|status| error.text == *status.message)
+    }) {
+        return Some(Conditions { has_users: true, has_no_space: false });
+    }
+    let mut call = |path| connection.call(path, &[]).ok()?.ok();
+    let status = StatusResponse::decode(&call("/etcdserverpb.Maintenance/Status")?[..]).ok()?;
+    // The certificate may name a user who can read everything.
+    let auth = call("/etcdserverpb.Auth/AuthStatus").and_then(|it| AuthStatusResponse::decode(&it[..]).ok());
+    Some(Conditions {
+        has_users: auth.is_some_and(|auth| auth.enabled),
+        has_no_space: status.errors.iter().any(|error| error.contains("alarm:NOSPACE")),
+    })
+}

@@ -1,0 +1,101 @@
+//! Notices an older copy of a member that was unpacked over its newer data.
+//!
+//! Unpacking overwrites files with equal names and leaves the others. So one number is kept twice, in the file
+//! `generation` and in the name of the empty file `generation-NUMBER`, and it rises at every start and stop. A
+//! separate WAL directory has the file, too.
+//!
+//! Always true: the number is durable first in the WAL directory, then in the file, and then in the name. So only
+//! an older copy leaves one behind the next.
+
+use std::fs::{self, File};
+use std::io;
+use std::path::{Path, PathBuf};
+
+use super::directory::{sync_directory, write_note};
+use super::layout::{Layout, own_folder};
+use super::paths::entries;
+use super::placeholder::has_earlier_marker;
+
+pub(super) const FILE: &str = "generation";
+
+fn names(own: &Path) -> Vec<(u64, PathBuf)> {
+    let number = |path: &Path| path.file_name()?.to_str()?.strip_prefix("generation-")?.parse().ok();
+    entries(own, |_| true).into_iter().filter_map(|path| Some((number(&path)?, path))).collect()
+}
+
+fn read(own: &Path) -> Option<u64> {
+    fs::read_to_string(own.join(FILE)).ok()?.trim_end().parse().ok()
+}
+
+/// Returns the file that proves that an older copy has overwritten a part of the data.
+pub fn overwritten_by_older_copy(data_dir: &Path) -> Option<PathBuf> {
+    let own = own_folder(data_dir);
+    // The names are read first, because a running server may raise the number meanwhile.
+    let (newest, proof) = names(&own).into_iter().max()?;
+    // A copy from a release without the number brings only its marker.
+    (has_earlier_marker(data_dir) || read(&own).is_some_and(|number| number < newest)).then_some(proof)
+}
+
+/// Returns the file that proves that the separate WAL directory is older than the rest of the data.
+pub fn outdated_wal(layout: &Layout) -> Option<PathBuf> {
+    let wal_dir = layout.wal_dir.as_ref()?;
+    // A running server may raise the number between these two reads.
+    let of_data = read(&own_folder(&layout.data_dir))?;
+    (read(wal_dir)? < of_data).then(|| wal_dir.join(FILE))
+}
+
+/// False if no release after 0.6.0 has served this data.
+pub fn has_generation(data_dir: &Path) -> bool {
+    read(&own_folder(data_dir)).is_some()
+}
+
+/// Raises the number. The caller holds the lock. The number follows the clock where it can, so that data which a
+/// restore or a snapshot has replaced counts as older, too.
+///
+/// # Errors
+/// The disk is full or has failed. The directory is valid anyway.
+pub fn advance_generation(Layout { data_dir, wal_dir, .. }: &Layout, unix_millis: u64) -> io::Result<()> {
+    if has_earlier_marker(data_dir) {
+        return Ok(());
+    }
+    let own = own_folder(data_dir);
+    let old = names(&own);
+    let last = old.iter().map(|(number, _)| *number).chain(read(&own)).max().unwrap_or(0);
+    let next = last.saturating_add(1).max(unix_millis);
+    for directory in wal_dir.iter().chain([&own]) {
+        write_note(&directory.join(FILE), &format!("{next}\n"))?;
+    }
+    File::create(own.join(format!("{FILE}-{next}")))?;
+    old.iter().filter(|(number, _)| *number != next).try_for_each(|(_, path)| fs::remove_file(path))?;
+    sync_directory(&own)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::disk::Scratch;
+
+    #[test]
+    fn only_an_older_copy_is_noticed_even_if_the_clock_goes_back() {
+        let scratch = Scratch::new("generation");
+        let (data_dir, own) = (&scratch.0, own_folder(&scratch.0));
+        fs::create_dir_all(&own).expect("creates");
+        let layout = Layout::resolve(data_dir, None);
+        let run_and_pack = |unix_millis| {
+            advance_generation(&layout, unix_millis).expect("writes");
+            assert_eq!((overwritten_by_older_copy(data_dir), names(&own).len()), (None, 1));
+            let files = entries(&own, |_| true).into_iter();
+            files.map(|path| (fs::read(&path).expect("reads"), path)).collect::<Vec<_>>()
+        };
+        let unpack = |files: &[(Vec<u8>, PathBuf)]| {
+            files.iter().try_for_each(|(content, path)| fs::write(path, content)).expect("writes");
+            overwritten_by_older_copy(data_dir)
+        };
+        let (older, newer) = (run_and_pack(1_000), run_and_pack(5));
+        assert_eq!(unpack(&older), Some(own.join("generation-1001")));
+        assert_eq!(unpack(&newer), None);
+        run_and_pack(2_000);
+        fs::write(data_dir.join("member/etchd-mirror"), "No data of etcd is in this folder").expect("writes");
+        assert_eq!(overwritten_by_older_copy(data_dir), Some(own.join("generation-2000")));
+    }
+}

@@ -1,0 +1,235 @@
+//! The directories called `imported`, which keep etcd's files for a while after a takeover.
+//!
+//! ```text
+//! imported/member/{snap,wal}/                 usually
+//! member/imported/{snap,wal}/                 if `member` is a symlink or a mount point
+//! member/snap/imported/, WAL_DIR/imported/    the files of such a directory, which cannot leave it
+//! ```
+//!
+//! Always true: only files are moved, because a directory may be a mount point or in the lower layer of an
+//! overlay. The database goes first and leaves the placeholder, so etcd finds all of its data or does not start.
+
+use std::fs::{self, File};
+use std::io;
+use std::path::{Path, PathBuf};
+
+use super::directory::{sync_directory, sync_parent};
+use super::foreign::{has_database_of_etcd, is_of_etcd};
+use super::layout::{DATABASE, IMPORTED, Layout, MEMBER, ROLLED_BACK, snap_dir};
+use super::notes::Note;
+use super::paths::{create_directory, entries, is_apart, is_there, remove_if_there, set_aside};
+use super::placeholder::{self, PlaceholderKind, is_placeholder, write_placeholder};
+use crate::os::system;
+
+/// An empty file that allows the deletion of its directory.
+const EXPENDABLE: &str = "expendable";
+
+/// Where the files of one of etcd's directories go.
+struct Destination {
+    from: PathBuf,
+    /// The directory called `imported`.
+    root: PathBuf,
+    to: PathBuf,
+}
+
+/// The destination of `snap`, followed by those of the WAL directories.
+fn destinations(layout: &Layout) -> Vec<Destination> {
+    let (data_dir, member) = (&layout.data_dir, layout.data_dir.join(MEMBER));
+    let outside = data_dir.join(IMPORTED);
+    let (root, base) = if is_apart(&member, data_dir) || is_apart(&outside, data_dir) {
+        (member.join(IMPORTED), member.join(IMPORTED))
+    } else {
+        (outside.clone(), outside.join(MEMBER))
+    };
+    let destination = |(from, name): (PathBuf, &str)| {
+        if is_apart(&from, &member) {
+            Destination { root: from.join(IMPORTED), to: from.join(IMPORTED), from }
+        } else {
+            Destination { root: root.clone(), to: base.join(name), from }
+        }
+    };
+    let wals = layout.etcd_wal_dirs().into_iter().map(|wal| (wal, "wal"));
+    std::iter::once((snap_dir(data_dir), "snap")).chain(wals).map(destination).collect()
+}
+
+/// Moves etcd's files to where no etcd looks for them, and returns the directory that has the database. Those
+/// of an earlier takeover are renamed. `is_expendable` is false if they may have v2 keys that nobody gave up.
+///
+/// # Errors
+/// The disk has failed. Another call continues.
+pub fn retire_etcd_files(layout: &Layout, is_expendable: bool) -> io::Result<PathBuf> {
+    let all = destinations(layout);
+    let snap = &all[0];
+    if has_database_of_etcd(&layout.data_dir) {
+        let (database, kept) = (snap.from.join(DATABASE), snap.to.join(DATABASE));
+        if is_placeholder(&kept) {
+            // An interrupted takeover has prepared it. Only empty directories are removed after it.
+            remove_if_there(&kept)?;
+        }
+        for directory in snap.to.ancestors().take_while(|directory| directory.starts_with(&snap.root)) {
+            drop(fs::remove_dir(directory));
+        }
+        for earlier in all.iter().map(|it| &it.root).filter(|root| is_there(root)) {
+            set_aside(earlier)?;
+            sync_parent(earlier)?;
+        }
+        Note::ALL.iter().try_for_each(|note| note.file(&layout.data_dir).remove())?;
+        placeholder::create(&kept)?;
+        if !system::exchange(&database, &kept)? {
+            remove_if_there(&kept)?;
+            fs::rename(&database, &kept)?;
+        }
+        sync_parent(&kept)?;
+    }
+    write_placeholder(&layout.data_dir, PlaceholderKind::Directory)?;
+    sync_directory(&snap.from)?;
+    for Destination { from, root, to } in &all {
+        let files = entries(from, is_of_etcd);
+        if !files.is_empty() {
+            create_directory(to)?;
+            files
+                .iter()
+                .try_for_each(|file| fs::rename(file, to.join(file.file_name().expect("is an entry"))))?;
+            sync_directory(to)?;
+            sync_directory(from)?;
+        }
+        if is_expendable && is_there(root) {
+            mark_expendable(root)?;
+        }
+    }
+    Ok(snap.root.clone())
+}
+
+fn mark_expendable(root: &Path) -> io::Result<()> {
+    if !is_there(&root.join(EXPENDABLE)) {
+        File::create_new(root.join(EXPENDABLE))?;
+    }
+    sync_directory(root)
+}
+
+/// A directory with an outdated copy of this member's data.
+#[derive(Debug)]
+pub struct OldCopy {
+    /// The directory.
+    pub path: PathBuf,
+    /// The directory with `snap` and `wal`, if an earlier release has left them and they may have v2 keys.
+    pub unchecked: Option<PathBuf>,
+}
+
+impl OldCopy {
+    /// Finds what takeovers have left, and what rollbacks before them have left. Symlinks and mount points are
+    /// the operator's, and so is a directory that only has such a name.
+    pub fn find(layout: &Layout) -> Vec<OldCopy> {
+        let is_named = |name: &str, stem: &str| {
+            let suffix = name.strip_prefix(stem).map(|suffix| suffix.strip_suffix(".part").unwrap_or(suffix));
+            suffix.is_some_and(|it| {
+                it.is_empty() || it.strip_prefix('.').is_some_and(|it| it.parse::<u64>().is_ok())
+            })
+        };
+        let mut parents = vec![layout.data_dir.join(MEMBER), snap_dir(&layout.data_dir)];
+        parents.extend(layout.etcd_wal_dirs());
+        let rolled_back =
+            parents.iter().flat_map(|parent| entries(parent, |name| is_named(name, ROLLED_BACK)));
+        let mut copies: Vec<OldCopy> = rolled_back.map(|path| OldCopy { path, unchecked: None }).collect();
+        parents.push(layout.data_dir.clone());
+        for path in parents.iter().flat_map(|parent| entries(parent, |name| is_named(name, IMPORTED))) {
+            let mut members = [path.join(MEMBER), path.clone()].into_iter();
+            if is_there(&path.join(EXPENDABLE)) {
+                copies.push(OldCopy { path, unchecked: None });
+            } else if let Some(member) = members.find(|member| member.join("snap").join(DATABASE).is_file()) {
+                copies.push(OldCopy { path, unchecked: Some(member) });
+            }
+        }
+        copies.retain(|copy| is_own_directory(&copy.path));
+        copies
+    }
+
+    /// Deletes the directory. It follows no symlink, and fails at a mount point without entering it.
+    ///
+    /// # Errors
+    /// A file cannot be removed. [`OldCopy::find`] still finds the rest.
+    pub fn delete(&self) -> io::Result<()> {
+        mark_expendable(&self.path)?;
+        entries(&self.path, |name| name != EXPENDABLE).iter().try_for_each(|path| remove_tree(path))?;
+        remove_tree(&self.path)?;
+        sync_parent(&self.path)
+    }
+}
+
+/// Deletes etcd's WAL files in a separate WAL directory, where releases up to 0.6.0 have left them.
+///
+/// # Errors
+/// A file cannot be removed.
+pub fn delete_wal_of_etcd(directory: &Path) -> io::Result<()> {
+    entries(directory, is_of_etcd).iter().try_for_each(fs::remove_file)
+}
+
+fn is_own_directory(path: &Path) -> bool {
+    path.is_dir() && !path.is_symlink() && path.parent().is_some_and(|parent| !is_apart(path, parent))
+}
+
+fn remove_tree(path: &Path) -> io::Result<()> {
+    if !is_own_directory(path) {
+        return fs::remove_file(path);
+    }
+    entries(path, |_| true).iter().try_for_each(|path| remove_tree(path))?;
+    fs::remove_dir(path)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::fs::symlink;
+
+    use super::*;
+    use crate::disk::{Scratch, has_data_of_etcd, has_note};
+
+    fn write(path: &Path) {
+        create_directory(path.parent().expect("has one"))
+            .and_then(|()| fs::write(path, "etcd's"))
+            .expect("writes");
+    }
+
+    #[test]
+    fn files_stay_on_their_volume_and_no_earlier_copy_is_overwritten() {
+        let scratch = Scratch::new("imported");
+        let (data, disk) = (scratch.0.join("data"), scratch.0.join("disk"));
+        [&data.join(MEMBER), &disk].into_iter().try_for_each(|path| create_directory(path)).expect("creates");
+        symlink(&disk, data.join("member/wal")).expect("links");
+        let layout = Layout::resolve(&data, None);
+        for _ in 0..2 {
+            remove_if_there(&data.join("member/snap/db")).expect("removes");
+            ["snap/db", "snap/1-1.snap", "wal/0.wal"]
+                .iter()
+                .for_each(|name| write(&data.join(MEMBER).join(name)));
+            for _ in 0..2 {
+                assert_eq!(retire_etcd_files(&layout, true).expect("moves"), data.join(IMPORTED));
+            }
+            assert!(has_note(&data) && !has_data_of_etcd(&data));
+        }
+        for root in ["imported", "imported.1"] {
+            let snap = data.join(root).join("member/snap");
+            assert!(
+                [snap.join("db"), snap.join("1-1.snap"), disk.join(root).join("0.wal")]
+                    .iter()
+                    .all(|it| it.is_file())
+            );
+        }
+        assert_eq!(OldCopy::find(&layout).len(), 4);
+    }
+
+    #[test]
+    fn only_copies_are_deleted_and_no_symlink_is_followed() {
+        let scratch = Scratch::new("imported");
+        let (data, disk) = (scratch.0.join("data"), scratch.0.join("disk"));
+        let others =
+            [data.join("imported.2/photo"), data.join("imported.old/member/snap/db"), disk.join("snap/db")];
+        others.iter().for_each(|path| write(path));
+        write(&data.join("imported/member/snap/db"));
+        symlink(&disk, data.join("imported/member/wal")).expect("links");
+        symlink(&disk, data.join("imported.1")).expect("links");
+        let [copy] = &OldCopy::find(&Layout::resolve(&data, None))[..] else { panic!("there is one copy") };
+        assert_eq!(copy.unchecked, Some(data.join("imported/member")));
+        copy.delete().expect("deletes");
+        assert!(!is_there(&data.join(IMPORTED)) && others.iter().all(|path| path.is_file()));
+    }
+}

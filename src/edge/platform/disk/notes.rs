@@ -1,0 +1,67 @@
+//! Small text files about a member. They lie beside etchd's own directory, which a snapshot from the leader
+//! replaces.
+
+use std::io;
+use std::path::{Path, PathBuf};
+
+use super::directory::{read_note, sync_parent, write_note};
+use super::layout::home;
+use super::paths::{is_there, remove_if_there};
+
+/// What a file says. `schema/disk/directory.md` has the formats.
+#[derive(Clone, Copy, Debug)]
+pub enum Note {
+    /// The verdict of a shadow.
+    Verdict,
+    /// The last start had `--force-new-cluster`.
+    ForcedStart,
+    /// The quota of the flags, and one that `etchd set` has raised.
+    Quota,
+    /// When old copies of the data are deleted.
+    Expiry,
+}
+
+impl Note {
+    /// The notes that describe one stretch of running etchd. A rollback or a takeover ends it.
+    pub(super) const ALL: [Note; 4] = [Note::Verdict, Note::ForcedStart, Note::Quota, Note::Expiry];
+
+    pub(super) fn name(self) -> &'static str {
+        match self {
+            Note::Verdict => "shadow.json",
+            Note::ForcedStart => "forced-new-cluster",
+            Note::Quota => "quota",
+            Note::Expiry => "imported-expiry",
+        }
+    }
+
+    /// The file in this data directory. It need not exist.
+    pub fn file(self, data_dir: &Path) -> NoteFile {
+        NoteFile(home(data_dir).join(self.name()))
+    }
+}
+
+/// The file of a [`Note`]. Clones refer to the same one.
+#[derive(Clone, Debug)]
+pub struct NoteFile(PathBuf);
+
+impl NoteFile {
+    /// Returns the path of the file.
+    pub fn path(&self) -> &Path {
+        &self.0
+    }
+
+    /// Returns its text, or `None` if there is no such file.
+    pub fn read(&self) -> io::Result<Option<String>> {
+        read_note(&self.0)
+    }
+
+    /// Replaces its text durably.
+    pub fn write(&self, text: &str) -> io::Result<()> {
+        write_note(&self.0, text)
+    }
+
+    /// Removes it durably, if it exists.
+    pub fn remove(&self) -> io::Result<()> {
+        if is_there(&self.0) { remove_if_there(&self.0).and_then(|()| sync_parent(&self.0)) } else { Ok(()) }
+    }
+}

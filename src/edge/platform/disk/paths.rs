@@ -1,0 +1,186 @@
+//! Compares and moves paths that may be symlinks, mount points, or in the lower layer of an overlay.
+
+use std::fs::{self, DirBuilder, OpenOptions};
+use std::io::{self, ErrorKind};
+use std::os::fd::AsRawFd;
+use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt};
+use std::path::{Path, PathBuf};
+
+use super::directory::{sync_directory, sync_parent};
+use crate::os::system;
+
+/// Returns true if something has this name, even a link that leads nowhere.
+pub fn is_there(path: &Path) -> bool {
+    fs::symlink_metadata(path).is_ok()
+}
+
+/// The absolute path without symlinks, as far as it exists.
+fn resolved(path: &Path) -> PathBuf {
+    let path = std::path::absolute(path).unwrap_or_else(|_| path.to_owned());
+    let real = |known: &Path| Some(known.canonicalize().ok()?.join(path.strip_prefix(known).ok()?));
+    // An empty rest leaves a trailing slash, with which a file cannot be opened.
+    path.ancestors().find_map(real).unwrap_or_else(|| path.clone()).components().collect()
+}
+
+/// True if `path` is `directory` or below it once symlinks are resolved. Neither needs to exist.
+pub fn is_inside(path: &Path, directory: &Path) -> bool {
+    resolved(path).starts_with(resolved(directory))
+}
+
+/// Identifies the mount that has `path`, or would have it. Bind mounts differ only in the mount ID, and btrfs
+/// subvolumes only in the device.
+fn mount_of(path: &Path) -> Option<(u64, Option<u64>)> {
+    let open = |path| OpenOptions::new().read(true).custom_flags(libc::O_PATH).open(path).ok();
+    let path = resolved(path);
+    let file = path.ancestors().find_map(open)?;
+    let info = fs::read_to_string(format!("/proc/self/fdinfo/{}", file.as_raw_fd())).unwrap_or_default();
+    Some((file.metadata().ok()?.dev(), system::field(&info, "mnt_id:")))
+}
+
+/// True if a symlink or a mount point takes `path` out of the storage of `directory`. Either may then outlive
+/// the other, and no rename works between them.
+pub(super) fn is_apart(path: &Path, directory: &Path) -> bool {
+    path.is_symlink() && !path.exists()
+        || !is_inside(path, directory)
+        || mount_of(path) != mount_of(directory)
+}
+
+/// True if a file in `directory` is a mount point. The device says nothing here: on overlayfs it is the layer's.
+pub(super) fn is_mount_point(file: &Path, directory: &Path) -> bool {
+    mount_of(file).map(|(_, id)| id) != mount_of(directory).map(|(_, id)| id)
+}
+
+/// The entries of a directory whose names match. A directory that cannot be read has none.
+pub(super) fn entries(directory: &Path, matches: impl Fn(&str) -> bool) -> Vec<PathBuf> {
+    let all = fs::read_dir(directory).into_iter().flatten().flatten();
+    let mut found: Vec<PathBuf> =
+        all.filter(|entry| matches(&entry.file_name().to_string_lossy())).map(|entry| entry.path()).collect();
+    found.sort_unstable();
+    found
+}
+
+/// Creates a private directory with its missing parents, durably.
+pub fn create_directory(path: &Path) -> io::Result<()> {
+    if path.is_dir() || path.as_os_str().is_empty() {
+        return Ok(());
+    }
+    path.parent().map_or(Ok(()), create_directory)?;
+    DirBuilder::new().mode(0o700).create(path)?;
+    sync_parent(path)
+}
+
+/// Removes a file, a link or a directory with its content, if it is there.
+pub fn remove_if_there(path: &Path) -> io::Result<()> {
+    match fs::symlink_metadata(path) {
+        Ok(metadata) if metadata.is_dir() => fs::remove_dir_all(path),
+        Ok(_) => fs::remove_file(path),
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
+        Err(error) => Err(error),
+    }
+}
+
+fn with_suffix(path: &Path, suffix: &str) -> PathBuf {
+    let mut name = path.as_os_str().to_owned();
+    name.push(suffix);
+    name.into()
+}
+
+/// Where [`move_directory`] collects the files until it has them all.
+pub(super) fn partial(target: &Path) -> PathBuf {
+    with_suffix(target, ".part")
+}
+
+/// Renames a directory, if it exists. overlayfs cannot rename one from a lower layer, so its files are then
+/// moved one by one. `to` appears only when it is complete, and another call finishes an interrupted move.
+pub fn move_directory(from: &Path, to: &Path) -> io::Result<()> {
+    let partial = partial(to);
+    if !is_there(&partial) {
+        match fs::rename(from, to) {
+            Err(error) if error.kind() == ErrorKind::CrossesDevices => {}
+            Err(_) if !is_there(from) => return Ok(()),
+            renamed => return renamed,
+        }
+    }
+    if is_there(from) {
+        move_content(from, &partial)?;
+    }
+    fs::rename(&partial, to)
+}
+
+fn move_content(from: &Path, to: &Path) -> io::Result<()> {
+    create_directory(to)?;
+    for entry in fs::read_dir(from)?.collect::<io::Result<Vec<_>>>()? {
+        let (source, target) = (entry.path(), to.join(entry.file_name()));
+        if entry.file_type()?.is_dir() {
+            move_content(&source, &target)
+        } else {
+            fs::rename(source, target)
+        }?;
+    }
+    sync_directory(to)?;
+    fs::remove_dir(from)?;
+    sync_parent(from)
+}
+
+/// Frees a directory's name by giving it the first free one of `NAME.1`, `NAME.2` and so on, which is returned.
+pub(super) fn set_aside(path: &Path) -> io::Result<PathBuf> {
+    let mut names = (1_u64..).map(|number| with_suffix(path, &format!(".{number}")));
+    let aside = names.find(|name| !is_there(name)).expect("numbers do not end");
+    move_directory(path, &aside).map(|()| aside)
+}
+
+/// Puts `new` in the place of `path`, where one may be a file and the other a directory. `path` is missing for
+/// a moment only if the file system cannot swap the two.
+pub(super) fn replace(new: &Path, path: &Path) -> io::Result<()> {
+    if is_there(path) && new.is_dir() != path.is_dir() {
+        if system::exchange(new, path)? {
+            sync_parent(path)?;
+            return remove_if_there(new);
+        }
+        remove_if_there(path)?;
+    }
+    fs::rename(new, path)?;
+    sync_parent(path)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::fs::symlink;
+
+    use super::*;
+    use crate::disk::Scratch;
+
+    #[test]
+    fn paths_are_compared_after_their_symlinks_are_resolved() {
+        let scratch = Scratch::new("paths");
+        let path = |name| scratch.0.join(name);
+        for directory in ["data/member/wal", "disk"] {
+            create_directory(&path(directory)).expect("creates");
+        }
+        for (link, target) in [("link", "data"), ("data/member/snap", "disk"), ("data/gone", "unmounted")] {
+            symlink(path(target), path(link)).expect("links");
+        }
+        let member = path("data/member");
+        assert!(!is_apart(&path("link/member/wal"), &member) && !is_apart(&path("link/member/new"), &member));
+        assert!(is_apart(&path("data/member/snap"), &member) && is_apart(&path("data/gone"), &path("data")));
+        assert!(
+            is_inside(Path::new("/proc"), Path::new("/")) && is_apart(Path::new("/proc"), Path::new("/"))
+        );
+    }
+
+    #[test]
+    fn an_interrupted_move_is_finished() {
+        let scratch = Scratch::new("paths");
+        let (from, to) = (scratch.0.join("from"), scratch.0.join("to"));
+        for file in [from.join("inner/left"), partial(&to).join("inner/moved")] {
+            create_directory(file.parent().expect("has one"))
+                .and_then(|()| fs::write(file, ""))
+                .expect("writes");
+        }
+        for _ in 0..2 {
+            move_directory(&from, &to).expect("moves");
+            assert_eq!(entries(&scratch.0, |_| true), std::slice::from_ref(&to));
+            assert_eq!(entries(&to.join("inner"), |_| true), [to.join("inner/left"), to.join("inner/moved")]);
+        }
+    }
+}

@@ -1,0 +1,100 @@
+//! Requests that older etcd releases apply and etchd rejects, so that members diverge without an alarm.
+//!
+//! `docs/older-etcd-versions.md` has the same changes with their sources.
+
+use super::major_minor;
+use etchd_stdx::text::visible;
+
+/// The minor versions of etcd 3 with which etchd forms a cluster.
+const MINORS: [u64; 3] = [5, 6, 7];
+
+/// A change in the history of etcd.
+pub struct Change {
+    /// The first patch release that has it, for 3.5, 3.6 and 3.7.
+    pub since: [u64; 3],
+    /// True if it matters only while authentication is on.
+    pub needs_users: bool,
+    /// What a release without it does. The subject of the sentence is that release.
+    pub text: &'static str,
+}
+
+/// Without these changes, etcd applies a request that etchd refuses.
+const RULES: [Change; 5] = [
+    Change { since: [8, 0, 0], needs_users: true, text: "grants permissions for empty ranges" },
+    Change { since: [28, 9, 0], needs_users: true, text: "skips permission checks in a nested transaction" },
+    Change {
+        since: [30, 11, 0],
+        needs_users: true,
+        text: "skips permission checks for prev_kv and for the lease of a put in a transaction",
+    },
+    Change {
+        since: [33, 14, 1],
+        needs_users: false,
+        text: "applies puts in a nested transaction during a NOSPACE alarm",
+    },
+    Change {
+        since: [36, 0, 0],
+        needs_users: true,
+        text: "skips permission checks after it has raised an alarm",
+    },
+];
+
+impl Change {
+    /// True if this etcd version lacks the change, and that matters with or without authentication.
+    pub fn is_missing_in(&self, version: &str, has_users: bool) -> bool {
+        release(version).is_some_and(|(minor, patch)| patch < self.since[minor]) && self.matters(has_users)
+    }
+
+    fn matters(&self, has_users: bool) -> bool {
+        !self.needs_users || has_users
+    }
+}
+
+/// The position of a version in [`MINORS`], and its patch number. A version without one may be any patch.
+fn release(version: &str) -> Option<(usize, u64)> {
+    let minor = MINORS.iter().position(|minor| major_minor(version) == Some((3, *minor)))?;
+    Some((minor, version.split(['.', '-', '+']).nth(2).and_then(|patch| patch.parse().ok()).unwrap_or(0)))
+}
+
+/// The first releases that apply requests as etchd does, such as `3.5.33, 3.6.14 or 3.7.1`.
+pub fn fitting(has_users: bool) -> String {
+    let first = |minor: usize| {
+        let patches = RULES.iter().filter(|rule| rule.matters(has_users)).map(|rule| rule.since[minor]);
+        format!("3.{}.{}", MINORS[minor], patches.max().unwrap_or(0))
+    };
+    format!("{}, {} or {}", first(0), first(1), first(2))
+}
+
+/// Says which requests one of these etcd versions would apply although etchd rejects them, if there are any.
+pub fn other_rules(versions: &[&str], has_users: bool) -> Option<String> {
+    let lacks = |rule: &Change| versions.iter().find(|version| rule.is_missing_in(version, has_users));
+    let version = RULES.iter().find_map(lacks)?;
+    let texts: Vec<&str> = RULES.iter().filter(|rule| lacks(rule).is_some()).map(|rule| rule.text).collect();
+    Some(format!(
+        "etcd {} applies requests that etchd rejects, so members can diverge without an alarm: it {}. The first \
+         releases without these bugs are {}.",
+        visible(version),
+        texts.join("; it "),
+        fitting(has_users)
+    ))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_release_fits_from_the_last_rule_that_matters() {
+        for (version, without_users, with_users) in [
+            ("3.5.32", false, false),
+            ("3.5.33", true, false),
+            ("3.5.36", true, true),
+            ("3.6", false, false),
+            ("3.6.14-0", true, true),
+            ("3.8.0", true, true),
+        ] {
+            let fits = |has_users| other_rules(&["3.7.4", version], has_users).is_none();
+            assert_eq!((fits(false), fits(true)), (without_users, with_users), "{version}");
+        }
+    }
+}
