@@ -273,7 +273,9 @@ impl Server {
                 }
                 Effect::Send(_)
                 | Effect::SendSnapshot(_)
-                | Effect::Restore(_)
+                | Effect::AcceptSnapshot(_)
+                | Effect::InstallSnapshot { .. }
+                | Effect::Free(_)
                 | Effect::Ask { .. }
                 | Effect::WithdrawQuestions
                 | Effect::Answer(..) => unreachable!("it is alone"),

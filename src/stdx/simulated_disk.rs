@@ -314,7 +314,7 @@ impl SimDisk {
         Ok(())
     }
 
-    /// Renames a folder; no other folder may have the new name. The name of a folder is a prefix of the names
+    /// Moves all files of a folder to another one at once. The name of a folder is a prefix of the names
     /// of its files and ends with a slash. Files without such a prefix are in the folder with the empty name.
     pub fn rename_folder(&mut self, source: &str, target: &str) {
         self.change_names(NameChange::RenameFolder(source.to_owned(), target.to_owned()));

@@ -658,9 +658,7 @@ def absence(server, megabytes=300):
 
 
 def probes(server, megabytes=120):
-    """A member that gets a large snapshot restarts with it within the same process. Probes have to find it alive
-    meanwhile, and what an operator has set stays.
-    """
+    """Probes find a member alive while it installs a large snapshot, and what an operator has set stays."""
     with Cluster(server, server, server) as cluster:
         leader = cluster.await_leader()
         late = next(member for member in cluster.members if member is not leader)
@@ -690,9 +688,7 @@ def probes(server, megabytes=120):
         print(f"{len(times)} probes, {len(failed)} failed, the longest took {max(times) * 1e3:.0f} ms", flush=True)
         assert "installed a snapshot from a peer" in late.log(), "it got the log"
         assert f"quota-backend-bytes={3 << 30}" in subprocess.check_output(settings, text=True)
-        refused = [failure for failure in failed if isinstance(getattr(failure[1], "reason", None), ConnectionRefusedError)]
-        # A few requests may arrive exactly when the old server closes its connections, or when the new one takes over.
-        assert not refused and len(failed) < 3, f"{failed[0]} to {failed[-1]}"
+        assert not failed, f"{failed[0]} to {failed[-1]}"
         cluster.check_equal()
 
 

@@ -34,7 +34,7 @@ fn core<I: HostIo>(data: PathBuf, stop: Arc<AtomicBool>) -> Loop<I> {
     let data = DataDirectory::open(&options).expect("opens the data directory");
     let config = wal::Config::standard();
     let Found::Nothing(none, restored) =
-        recovery::recover(config, &data, None, 1, &mut |_, _, _| {}).expect("reads nothing")
+        recovery::recover(config, &data, 1, &mut |_, _, _| {}).expect("reads nothing")
     else {
         panic!("a log in nothing")
     };

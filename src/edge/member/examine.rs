@@ -12,7 +12,7 @@ use crate::start::DAMAGED_ADVICE;
 use etchd_consensus::raft::StartRefused;
 use etchd_consensus::wal::Outcome;
 use etchd_platform::disk::{
-    DataDirectory, DiskError, Layout, has_data_of_etcd, has_former_layout, own_folder,
+    DataDirectory, DiskError, Layout, ReceivedFiles, has_data_of_etcd, has_former_layout, own_folder,
 };
 use etchd_platform::log::progress::{Progress, Unit};
 use etchd_state::checkpoint::{DamageKind, Manifest, Restore, Restored};
@@ -42,6 +42,10 @@ pub fn examine(layout: &Layout, flags: StartFlags, report: &mut String) -> Resul
     let folder = &layout.data_dir;
     if let Some(problem) = import::refusal_in(layout, flags) {
         return Err(problem);
+    }
+    // Until the install is finished, the checkpoint and the WAL do not belong together.
+    if ReceivedFiles::new(folder).mark().is_ok_and(|mark| mark.is_some()) {
+        return Ok(Found::Own("a snapshot from a peer is being installed: startup finishes that".to_owned()));
     }
     if own_folder(folder).exists() {
         if has_former_layout(folder) {

@@ -71,29 +71,26 @@
 //!
 //! # Installing a snapshot from the leader
 //!
-//! A member that is too far behind receives the whole state instead of entries. It keeps its old state until
-//! the new state is complete, then restarts in-process.
+//! A member that is too far behind receives the whole state instead of entries, and installs it while it runs.
 //!
 //! 1. The leader builds an etcd-format database from a view, slice by slice, and sends it
 //!    (`edge/member/shard/snapshots.rs`, `pure/consensus/peers/snapshots.rs`).
 //! 2. The member receives it while continuing to serve (`etcd/received.rs` issues the jobs, and
 //!    `edge/platform/disk/incoming.rs` executes them). If it fits in memory, it is converted to a checkpoint
-//!    in `member/received-snapshot` (`edge/member/import/convert.rs`). Otherwise it is stored there as it is,
+//!    in `member/received-snapshot` (`edge/member/import/installer.rs`). Otherwise it is stored there as it is,
 //!    unless the disk could never hold both forms (decision 0033).
-//! 3. Once the snapshot is complete and durable, Raft receives the message. If Raft accepts it, the node
-//!    freezes its state (`node/install.rs`). Readers still see the old state, keepalives are forwarded, and
-//!    other requests wait.
-//! 4. A marker with the member's term and vote is written to the directory. From now on, the next startup
-//!    uses the new state, even after a crash.
-//! 5. A thread imports a stored database next to the old data (`edge/member/import/received.rs`). If both
-//!    states fit, reads are served from the old state until the new one is in memory. If the disk is too
-//!    small for that, the next step deletes the old records and then imports.
-//! 6. Clients are disconnected and the event loop exits. The listeners stay open, so new clients wait. The
-//!    in-process restart replaces the old data, removes the marker, and resumes serving (`install_received`
-//!    in `etcd/received.rs`, `edge/member/server/mod.rs`). If it still has to load the new state,
-//!    `edge/member/entrance/unready.rs` tells clients so.
+//! 3. Once the snapshot is complete and durable, Raft receives the message. If Raft accepts it, the node stops
+//!    applying (`node/install.rs`). Readers still see the old state, and writes wait.
+//! 4. A marker commits the member to the snapshot, and the WAL is replaced (`accept_received`). From here the
+//!    member acknowledges the snapshot, votes and appends.
+//! 5. A thread converts a stored database, replaces the checkpoint and loads it (`install_received`,
+//!    `edge/member/import/received.rs`). If memory or disk is too small for both states, the node first drops
+//!    the old one and publishes views without data.
+//! 6. The node swaps the state (`Node::replace_state`). Each shard moves its reads, watchers and lock waiters
+//!    to the new store (`pure/clients/front/generations.rs`).
 //!
-//! Killing the process at any step leaves either the old state or the new one.
+//! Killing the process at any step leaves either the old state or the new one, and loses no vote or
+//! acknowledged entry.
 #![deny(unsafe_code)]
 
 pub mod etcd;

@@ -247,8 +247,14 @@ pub enum ReceiveJob {
     Finish(String),
     /// Frees the memory and the files of a state that will not be marked.
     Discard,
-    /// Marks the state as complete, so that the next start uses it. The text is stored in the mark.
-    Mark(String),
+    /// Writes the marker with this text, so that the next start uses the state, and replaces the WAL by an
+    /// empty one that follows it.
+    Accept(String),
+    /// Makes the accepted state the member's checkpoint, and loads it.
+    Install {
+        /// True if the old state is still in memory. The job then stops before any step that does not fit.
+        has_old_state: bool,
+    },
 }
 
 /// There is no space on the disk, and nothing of the job's file is left. Any other error stops the process.

@@ -23,7 +23,7 @@ use etchd_state::usage::ProcessorWaits;
 use etchd_stdx::fetch::Fetch;
 use etchd_stdx::simulated_disk::{DiskError, SECTOR_BYTES};
 use etchd_stdx::time::Monotonic;
-use etchd_store::files::{FileJob, FileName, JobToken};
+use etchd_store::files::{FileJob, FileName, JobToken, ReceiveJob};
 
 /// The longest time that a turn of the event loop takes.
 const TURN_COST: Time = MILLI / 20;
@@ -195,7 +195,7 @@ impl FileIo for SimIo {
                 world.check_map(process.member, *name, image);
             }
             let most = 5 * world.plan.disk_delay;
-            let delay = world.delay(MILLI / 2, most);
+            let delay = world.delay(MILLI / 2, most) + world.install_time(&job);
             world.after(delay, Event::FileJob { process, token, job });
         });
     }
@@ -324,6 +324,10 @@ impl World {
         if machine.life != process.life {
             return;
         }
+        if let FileJob::Receive(job @ (ReceiveJob::Accept(_) | ReceiveJob::Install { .. })) = job {
+            machine.install_job = Some((process, job));
+            return;
+        }
         let FileJob::Write { files, .. } = job else {
             if let FileJob::Map { name, image } = &job {
                 self.map(process.member, *name, image);
@@ -373,7 +377,7 @@ impl World {
         }
     }
 
-    fn file_done(&mut self, process: Process, token: JobToken, done: Result<(), DiskError>) {
+    pub(super) fn file_done(&mut self, process: Process, token: JobToken, done: Result<(), DiskError>) {
         self.machines[process.member].file_jobs -= 1;
         self.note(9, &[u8::from(done.is_ok())]);
         let result = done.map_err(|error| match error {

@@ -15,14 +15,14 @@ use super::operator::MemberConfig;
 use super::{Death, LogWrite, SECOND};
 use crate::history::Time;
 use etchd_consensus::cluster::Member;
-use etchd_member::recovery::Loaded;
 use etchd_platform::io::Completion;
+use etchd_sequencer::etcd::received::SharedOutputs;
 use etchd_state::shadow::Verdict;
 use etchd_stdx::fetch::cold::Cache;
 use etchd_stdx::simulated_disk::{DiskError, SimDisk};
 use etchd_stdx::slab::Slab;
 use etchd_stdx::time::Monotonic;
-use etchd_store::files::{Batch, FileJob, RESERVE};
+use etchd_store::files::{Batch, FileJob, RESERVE, ReceiveJob};
 
 /// One life of a member's process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -85,8 +85,6 @@ pub(super) struct Machine {
     pub(super) next_memory_limit: Option<u64>,
     /// The time since which clients have kept too much compacted data alive.
     pub(super) pinned_since: Option<Time>,
-    /// A real member keeps these only through a snapshot install. Here any restart delays them, for C15.
-    pub(super) unfinished_withdrawals: etchd_clients::front::UnfinishedWithdrawals,
     /// The pages of mapped files.
     pub(super) page_cache: Arc<Cache>,
     /// The number of fetches from them that are under way, including those of earlier lives.
@@ -116,9 +114,13 @@ pub(super) struct Machine {
     pub(super) on_disk: (u64, u64),
     /// The damaged places: the file, the offset, and the bytes that were there before.
     pub(super) rotten: Vec<(String, usize, Vec<u8>)>,
-    /// A snapshot that is being received into memory, and the state that was converted from one.
+    /// A snapshot that is being received into memory.
     pub(super) snapshot_in_memory: Option<Vec<u8>>,
-    pub(super) converted: Option<Loaded>,
+    /// A job of an install that is due, and what such jobs have produced in this life.
+    pub(super) install_job: Option<(Process, ReceiveJob)>,
+    pub(super) outputs: SharedOutputs,
+    /// When the last such job ran.
+    pub(super) installed_at: Time,
     /// The content of the file in which a shadow keeps its verdict.
     pub(super) verdict: Verdict,
     /// The life and the applied index of the view that was last examined.
@@ -164,7 +166,6 @@ impl Machine {
             memory_needed: 0,
             next_memory_limit: None,
             pinned_since: None,
-            unfinished_withdrawals: Default::default(),
             page_cache: Arc::default(),
             fetches: 0,
             is_reading: false,
@@ -180,7 +181,9 @@ impl Machine {
             on_disk: (0, 0),
             rotten: Vec::new(),
             snapshot_in_memory: None,
-            converted: None,
+            install_job: None,
+            installed_at: 0,
+            outputs: SharedOutputs::default(),
             verdict: Verdict::default(),
             seen_applied: (usize::MAX, 0),
             wall_ahead: 0,

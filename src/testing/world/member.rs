@@ -25,7 +25,7 @@ use etchd_consensus::raft::{self, Message, MessageKind, Role};
 use etchd_member::shard::Stopped;
 use etchd_protocol::session::Bound;
 use etchd_protocol::wire::h2::frame::HEAD_BYTES;
-use etchd_sequencer::node::{self, View};
+use etchd_sequencer::node::{self, Install, View};
 use etchd_state::api::requests::CompactionRequest;
 use etchd_state::apply::alarms::kind;
 use etchd_stdx::limits;
@@ -45,6 +45,8 @@ pub(super) struct Member {
     least: Revision,
     /// The position behind the last record that was examined.
     observed: LogCursor,
+    /// The generation of the store to which that position belongs.
+    generation: u32,
     /// The index in `GroundTruth::lives` of the period in which the member leads, if it leads.
     leads: Option<usize>,
     /// True if the member could already expire leases in that period.
@@ -68,6 +70,7 @@ impl Member {
             is_ready: false,
             least: 0,
             observed,
+            generation: 0,
             leads: None,
             expires_leases: false,
             serves_as_leader: false,
@@ -79,6 +82,7 @@ impl Member {
     /// Starts the process if it is due, and ends a process that was killed.
     pub(super) fn start_or_end(&mut self, world: &Rc<RefCell<World>>) {
         if self.cores.is_some() {
+            super::received::run_install_job(world, self.number);
             if world.borrow().machines[self.number].is_dead() {
                 self.end(world);
             }
@@ -176,10 +180,16 @@ impl Member {
         if is_shadow {
             world.borrow_mut().see_verdict(cores.views().enter().load());
         }
-        if is_shadow && world.borrow().injected_bug == Some(InjectedBug::M37) {
+        let (generation, install) = {
+            let views = cores.views().enter();
+            (views.load().generation, views.load().install)
+        };
+        if install == Install::NoData {
+            // The view has no state to examine.
+        } else if is_shadow && world.borrow().injected_bug == Some(InjectedBug::M37) {
             // The shadow has to find the difference by itself.
             self.is_ready = cores.is_ready();
-        } else if !self.is_ready && cores.is_ready() {
+        } else if !self.is_ready && cores.is_ready() || self.is_ready && generation != self.generation {
             self.becomes_ready(&mut world.borrow_mut());
         } else if self.is_ready && turned.is_ok() && core == FIRST {
             self.observe(&mut world.borrow_mut());
@@ -269,7 +279,7 @@ impl Member {
     /// Checker C27: the list of members equals Raft's configuration. C6 compares the lists of all members.
     fn see_votes(&mut self, world: &mut World) {
         let node = self.cores.as_mut().expect("it runs").node();
-        if !self.is_ready || node.is_replaced() {
+        if !self.is_ready || node.status().is_installing() {
             return;
         }
         let members = Arc::clone(node.status().members());
@@ -286,12 +296,21 @@ impl Member {
         }
     }
 
-    /// Checker C24: at the end of a run the member has no call left that waits, and has all its credits.
+    /// Checker C24: at the end of a run the member has no call left that waits, has all its credits, and
+    /// has freed the states that snapshots have replaced.
     pub(super) fn check_leftovers(&mut self, world: &mut World) {
         let Some(cores) = self.cores.as_mut() else { return };
         // A member that was paused may still be cleaning up after its clients.
         if world.machines[self.number].paused_until >= world.truth.settled {
             return;
+        }
+        if cores.node().testing().replaced_states > 0
+            && world.now > world.machines[self.number].installed_at + 10 * SECOND
+        {
+            world.violation(
+                "C24",
+                format!("member {} keeps a state that a snapshot has replaced", self.number),
+            );
         }
         for front in cores.fronts() {
             let (calls, credits) = (front.waiting_calls(), front.queues().requests);
@@ -333,14 +352,14 @@ impl Member {
         }
     }
 
-    /// Compares everything that the first view of a life shows with what was published before, and records
-    /// what is new.
+    /// Compares everything that the first view of a life or of a snapshot shows with what was published before,
+    /// and records what is new.
     fn becomes_ready(&mut self, world: &mut World) {
         self.is_ready = true;
         let views = self.cores.as_mut().expect("it runs").views().enter();
         let view = views.load();
         let mut found: BTreeMap<Revision, Vec<Change>> = BTreeMap::new();
-        self.observed = LogCursor::default();
+        (self.observed, self.generation) = (LogCursor::default(), view.generation);
         take_records(view, &mut self.observed, |revision, change| {
             found.entry(revision).or_default().push(change);
         });
@@ -433,6 +452,8 @@ fn inject_bug(world: &Rc<RefCell<World>>, member: usize, cores: &mut Cores) {
         applies_anything: world.injected_bug == Some(InjectedBug::M53),
         reserves_nothing: world.injected_bug == Some(InjectedBug::M54),
         keeps_any_log: world.injected_bug == Some(InjectedBug::M55),
+        denies_skipped_proposals: world.injected_bug == Some(InjectedBug::M82),
+        keeps_void_tokens: world.injected_bug == Some(InjectedBug::M83),
     });
 }
 

@@ -657,10 +657,15 @@ impl Plan {
                 self.crowd(Fault::PowerCut);
                 self.disk_delay = 60 * MILLI;
             }
-            Some(InjectedBug::M27 | InjectedBug::M45) => {
+            Some(InjectedBug::M27 | InjectedBug::M45 | InjectedBug::M81) => {
                 self.log_bytes_kept = 1 << 10;
                 self.down_time = 8 * SECOND;
                 self.expect_fault(Fault::Kill);
+            }
+            Some(InjectedBug::M80 | InjectedBug::M82 | InjectedBug::M83) => {
+                self.log_bytes_kept = 1 << 10;
+                self.compact_every = 20;
+                self.crowd(Fault::Part);
             }
             Some(InjectedBug::M67) => {
                 self.log_bytes_kept = 1 << 10;

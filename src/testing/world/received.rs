@@ -1,27 +1,29 @@
-//! The snapshot that another member sends, on the disk of a machine: it is stored there, and the next start
-//! installs it.
+//! The snapshot that another member sends, on the disk of a machine: it is stored there, and then
+//! installed by the running member or by its next start.
 //!
 //! The server's own code decides about the steps and their order (`sequencer::etcd::received`,
 //! `member::import::steps`). Here the steps are carried out on the simulated disk, and the power may fail
 //! between any two of them.
 
-use std::cell::{Cell, RefCell};
+use std::cell::RefCell;
 use std::sync::Arc;
 
 use super::machine::Machine;
-use super::start::{NotStarted, Store};
-use super::{Phase, World};
+use super::start::{NotStarted, Store, wal_config};
+use super::{Death, MILLI, Phase, SECOND, World};
+use crate::history::Time;
 use crate::injected_bug::InjectedBug;
 use etchd_consensus::cluster::Member;
 use etchd_consensus::wal;
 use etchd_member::import::steps::{self, CheckpointFiles, ImportStore, StepError};
-use etchd_member::recovery::{DataStore, Loaded};
+use etchd_member::recovery::{DataStore, RecoverError};
 use etchd_sequencer::etcd::import::{Import, Imported};
 use etchd_sequencer::etcd::received::{self, InstallMark, Replace};
 use etchd_sequencer::etcd::source::Source;
 use etchd_stdx::append::AppendBuf;
 use etchd_stdx::simulated_disk::{DiskError, Faults};
-use etchd_store::files::{Batch, Content, FileName, ReceiveJob};
+use etchd_stdx::types::{LogIndex, Term};
+use etchd_store::files::{Batch, Content, FileJob, FileName, JobToken, ReceiveJob};
 
 /// The folder of the member's own data, which a snapshot may replace.
 pub(super) const OWN: &str = "";
@@ -30,8 +32,6 @@ const RECEIVED: &str = "received-snapshot/";
 const DATABASE: &str = "received-snapshot/db";
 const MARK: &str = "received-snapshot/ready";
 const CONVERTED: &str = "received-snapshot/etchd/";
-const MADE: &str = "unfinished-import/";
-const FORMER: &str = "former/";
 
 impl World {
     /// Stores the snapshot that another member sends.
@@ -48,14 +48,27 @@ impl World {
             ReceiveJob::Add(parts) => machine.add_to_snapshot(&parts.concat()),
             ReceiveJob::Finish(mark) => self.finish_snapshot(member, &mark),
             ReceiveJob::Discard => machine.discard_snapshot(),
-            ReceiveJob::Mark(text) => return machine.mark_snapshot(&text),
+            ReceiveJob::Accept(_) | ReceiveJob::Install { .. } => {
+                unreachable!("they have steps of their own")
+            }
         };
         done.inspect_err(|_| _ = self.machines[member].discard_snapshot())
     }
 
+    /// The further time that a job takes if it installs a snapshot. Some installs outlast an election.
+    pub(super) fn install_time(&mut self, job: &FileJob) -> Time {
+        let is_install = matches!(job, FileJob::Receive(ReceiveJob::Install { .. }));
+        let most = (self.truth.calm.saturating_sub(self.now) / 2).min(6 * SECOND);
+        if is_install && self.phase == Phase::Faults && self.prng.chance(1, 2) {
+            self.prng.below(most + MILLI)
+        } else {
+            0
+        }
+    }
+
     /// Random disk faults would rarely hit the few syncs of a snapshot.
     fn fail_coming_sync(&mut self, member: usize, job: &ReceiveJob) {
-        if matches!(job, ReceiveJob::Finish(_) | ReceiveJob::Mark(_)) {
+        if matches!(job, ReceiveJob::Finish(_) | ReceiveJob::Accept(_) | ReceiveJob::Install { .. }) {
             let disk = &mut self.machines[member].disk;
             let fail_sync = Some(disk.counts().1 + 1 + self.prng.below(3));
             disk.set_faults(Faults { fail_sync, ..Faults::default() });
@@ -82,7 +95,8 @@ impl World {
         })?;
         steps::write_checkpoint(&files, &imported)?;
         let loaded = steps::load_images::<Store<'_>>(&imported, images, self.prng.next_u64());
-        self.machines[member].converted = Some(loaded.expect("it was just converted"));
+        self.machines[member].outputs.lock().state = Some(loaded.expect("it was just converted"));
+        self.counts.restored_from_memory += 1;
         Ok(())
     }
 
@@ -117,7 +131,7 @@ impl Machine {
 
     fn discard_snapshot(&mut self) -> Result<(), DiskError> {
         assert!(!self.is_marked(), "a marked snapshot is the member's state");
-        (self.snapshot_in_memory, self.converted) = (None, None);
+        (self.snapshot_in_memory, self.outputs.lock().state) = (None, None);
         self.remove_folder(CONVERTED)?;
         self.remove_folder(RECEIVED)
     }
@@ -127,10 +141,7 @@ impl Machine {
         self.write_file(unfinished, text.as_bytes())?;
         self.disk.sync(unfinished)?;
         self.disk.rename(unfinished, MARK)?;
-        self.disk.sync_directory()?;
-        // The mark has the term, so that the member may answer heartbeats while it installs the snapshot.
-        self.on_disk.0 = InstallMark::parse(text).map_or(0, |mark| mark.term.0).max(self.on_disk.0);
-        Ok(())
+        self.disk.sync_directory()
     }
 
     fn remove_folder(&mut self, folder: &str) -> Result<(), DiskError> {
@@ -141,10 +152,6 @@ impl Machine {
     /// True if the next start installs a snapshot.
     pub(super) fn is_marked(&self) -> bool {
         self.disk.read(MARK).is_ok()
-    }
-
-    fn has_folder(&self, folder: &str) -> bool {
-        self.disk.names_in(folder).next().is_some()
     }
 }
 
@@ -209,27 +216,91 @@ impl CheckpointFiles for Converted<'_> {
     }
 }
 
-/// Installs the snapshot that another member has sent, if there is one. The state is returned if it was
-/// already read into memory.
-pub(super) fn take(own: Store<'_>, config: wal::Config, salt: u64) -> Result<Option<Loaded>, NotStarted> {
-    let (loaded, folder) = {
-        let machine = &mut own.world.borrow_mut().machines[own.member];
-        // A real member has it only after an in-process restart.
-        let loaded = machine.converted.take().filter(|_| salt.is_multiple_of(2));
-        (Cell::new(loaded), if machine.has_folder(CONVERTED) { CONVERTED } else { MADE })
-    };
-    let files = Files { own, made: Store { folder, ..own }, config, salt, loaded };
-    received::install_received(&files)?;
-    Ok(files.loaded.take())
+/// Finishes an install that the last life has left, if there is one.
+pub(super) fn take(own: Store<'_>, salt: u64) -> Result<(), NotStarted> {
+    received::install_received(&Files { own, salt, makes_room: salt.is_multiple_of(3) })
 }
 
-/// The files that a start finds on the disk.
+/// Carries out the job of a running member's install, if one is due. The process may die at any step.
+pub(super) fn run_install_job(shared: &RefCell<World>, member: usize) {
+    let mut world = shared.borrow_mut();
+    let Some((process, job)) = world.machines[member].install_job.take() else { return };
+    if !world.machines[member].lives(process) {
+        return;
+    }
+    if world.phase == Phase::Faults && world.plan.has_deaths() && world.machines[member].dying.is_none() {
+        let (death, steps) =
+            ([Death::Kill, Death::PowerCut][world.prng.below(2) as usize], world.prng.below(24));
+        match world.prng.below(16) {
+            0 | 1 => world.machines[member].fuse = Some((steps as u32, death)),
+            2 => world.fail_coming_sync(member, &job),
+            _ => {}
+        }
+    }
+    let (salt, outputs) = (world.prng.next_u64(), world.machines[member].outputs.clone());
+    let is_tight = world.plan.limits.is_some() || world.prng.chance(1, 2);
+    if world.machines[member].verdict.equal > 0 && world.is_shadow(member) {
+        world.violation(
+            "C18",
+            format!("member {member} keeps its verdict about data that a snapshot replaces"),
+        );
+    }
+    drop(world);
+    let own = Store { world: shared, member, folder: OWN };
+    let files = |makes_room| Files { own, salt, makes_room };
+    let is_loaded = outputs.lock().state.is_some();
+    let done = match job {
+        ReceiveJob::Accept(mark) => {
+            let mark = InstallMark::parse(&mark).expect("it was just written");
+            received::accept_received(&files(false), mark).map(|writer| outputs.lock().wal = Some(writer))
+        }
+        ReceiveJob::Install { .. } if is_loaded => received::install_received(&files(false)),
+        // The old state may be in the way of the conversion, or only of loading.
+        ReceiveJob::Install { has_old_state: true } if is_tight && salt.is_multiple_of(2) => Ok(()),
+        ReceiveJob::Install { has_old_state } => {
+            received::install_received(&files(!has_old_state && salt.is_multiple_of(3))).and_then(|()| {
+                outputs.lock().state = steps::load(&own, salt, |_, _| !(has_old_state && is_tight))?;
+                Ok(())
+            })
+        }
+        _ => unreachable!("the world carries it out"),
+    };
+    let world = &mut *shared.borrow_mut();
+    if let Some(state) = &mut outputs.lock().state {
+        state.store.set_segment_bytes(world.plan.record_segment_bytes);
+    }
+    if let Err(NotStarted::Refused(what)) = &done {
+        world.refused(member, what);
+    }
+    (world.machines[member].fuse, world.machines[member].installed_at) = (None, world.now);
+    world.file_done(process, JobToken::Received, done.map_err(|_| DiskError::Io));
+}
+
+/// The files of a member.
 struct Files<'a> {
     own: Store<'a>,
-    made: Store<'a>,
-    config: wal::Config,
     salt: u64,
-    loaded: Cell<Option<Loaded>>,
+    /// True if a conversion deletes the old records first.
+    makes_room: bool,
+}
+
+impl<'a> Files<'a> {
+    fn converted_store(&self) -> Store<'a> {
+        Store { folder: CONVERTED, ..self.own }
+    }
+
+    fn has_bug(&self, bug: InjectedBug) -> bool {
+        self.own.world.borrow().injected_bug == Some(bug)
+    }
+}
+
+impl From<RecoverError<DiskError>> for NotStarted {
+    fn from(error: RecoverError<DiskError>) -> NotStarted {
+        match error {
+            RecoverError::Store(_) => NotStarted::Disk,
+            refused => NotStarted::Refused(format!("{refused:?}")),
+        }
+    }
 }
 
 impl From<DiskError> for NotStarted {
@@ -260,48 +331,59 @@ impl Replace for Files<'_> {
         text.map(|text| InstallMark::parse(&text).ok_or_else(|| unreadable(&text))).transpose()
     }
 
-    fn is_replaced(&self) -> Result<bool, NotStarted> {
-        Ok(self.own.step(|machine| Ok(machine.has_folder(FORMER) && machine.has_folder(OWN)))?)
+    fn write_mark(&self, mark: &InstallMark) -> Result<(), NotStarted> {
+        let mark =
+            InstallMark { keeps_wal: mark.keeps_wal && !self.has_bug(InjectedBug::M81), ..mark.clone() };
+        Ok(self.own.step(|machine| machine.mark_snapshot(&mark.to_string()))?)
     }
 
     fn sync_mark(&self) -> Result<(), NotStarted> {
         Ok(self.own.step(|machine| machine.disk.sync_directory())?)
     }
 
-    fn make_room(&self, _: &InstallMark) -> Result<(), NotStarted> {
-        if self.made.folder == MADE && self.salt.is_multiple_of(3) {
-            steps::remove_records(&self.own)?;
-            self.own.world.borrow_mut().counts.restored_in_place += 1;
-        }
-        Ok(())
-    }
-
-    fn replace(&self, mark: InstallMark) -> Result<(), NotStarted> {
-        if self.made.folder == CONVERTED {
-            steps::adopt(self.config, &mark, &self.made, self.salt)?;
-            self.own.world.borrow_mut().counts.restored_from_memory += 1;
-        } else {
-            let database = self.own.step(|machine| machine.disk.read(DATABASE).map(<[u8]>::to_vec))?;
-            let mut import = import(&database, mark, self.own.world.borrow().injected_bug)?;
-            steps::resume(&mut import, &self.made, true)?;
-            let (imported, _) = copy(import, &self.made, 0)?;
-            steps::create_log(self.config, &imported, &self.made, self.salt)?;
-            steps::write_checkpoint(&self.made, &imported)?;
-            if self.salt.is_multiple_of(2) {
-                self.loaded.set(steps::load(&imported, &self.made, self.salt).ok());
-            }
-        }
+    fn reset_wal(&self, mark: &InstallMark, position: (Term, LogIndex)) -> Result<wal::Writer, NotStarted> {
+        let config = wal_config(&self.own.world.borrow());
         self.own.step(|machine| {
-            if machine.has_folder(OWN) {
-                machine.disk.rename_folder(OWN, FORMER);
-            }
-            // These described the old log.
+            // These describe the old WAL.
             machine.last_write = None;
-            machine.rotten = Vec::new();
+            machine.rotten.retain(|(name, ..)| !name.ends_with(".log"));
             Ok(())
         })?;
+        let writer = steps::reset_log(config, &self.own, mark, position, self.salt)?;
+        self.own.world.borrow_mut().machines[self.own.member].on_disk = (mark.term.0, position.1.0);
+        Ok(writer)
+    }
+
+    fn convert(&self, mark: &InstallMark) -> Result<(), NotStarted> {
+        let database = self.own.step(|machine| Ok(machine.disk.read(DATABASE).ok().map(<[u8]>::to_vec)))?;
+        if let Some(database) = database {
+            if self.makes_room {
+                steps::remove_records(&self.own)?;
+                self.own.world.borrow_mut().counts.restored_in_place += 1;
+            }
+            let mut import = import(&database, mark.clone(), self.own.world.borrow().injected_bug)?;
+            steps::resume(&mut import, &self.converted_store(), true)?;
+            let (imported, _) = copy(import, &self.converted_store(), 0)?;
+            steps::write_checkpoint(&self.converted_store(), &imported)?;
+            self.own.step(|machine| machine.disk.remove(DATABASE))?;
+        }
+        Ok(self.own.step(|machine| machine.disk.sync_directory())?)
+    }
+
+    fn converted(&self) -> Result<Option<(Term, LogIndex)>, NotStarted> {
+        Ok(steps::position(&self.converted_store())?)
+    }
+
+    fn replace_checkpoint(&self, _: &InstallMark) -> Result<(), NotStarted> {
         self.own.step(|machine| {
-            machine.disk.rename_folder(self.made.folder, OWN);
+            let is_of_wal = |name: &str| name.contains(".log");
+            machine.rotten.retain(|(name, ..)| is_of_wal(name));
+            let old: Vec<_> =
+                machine.disk.names_in(OWN).filter(|name| !is_of_wal(name)).map(str::to_owned).collect();
+            old.iter().try_for_each(|name| machine.disk.remove(name))
+        })?;
+        self.own.step(|machine| {
+            machine.disk.rename_folder(CONVERTED, OWN);
             Ok(())
         })?;
         self.own.step(|machine| machine.disk.sync_directory())?;
@@ -315,7 +397,7 @@ impl Replace for Files<'_> {
     }
 
     fn clear(&self) -> Result<(), NotStarted> {
-        let folders = [FORMER, MADE, CONVERTED, RECEIVED];
+        let folders = [CONVERTED, RECEIVED];
         Ok(self.own.step(|machine| folders.iter().try_for_each(|folder| machine.remove_folder(folder)))?)
     }
 }

@@ -51,7 +51,8 @@ impl World {
         let verdict = Verdict::parse(text).expect("it was just written");
         let before = std::mem::replace(&mut self.machines[machine].verdict, verdict);
         self.counts.equal_shadows += verdict.equal.saturating_sub(before.equal);
-        if verdict.different < before.different || verdict.equal < before.equal {
+        let is_reset = verdict.equal == 0 && verdict.snapshot_time > 0;
+        if verdict.different < before.different || verdict.equal < before.equal && !is_reset {
             self.violation("C18", format!("the verdict {before:?} was replaced by {verdict:?}"));
         }
     }

@@ -24,11 +24,12 @@ use etchd_consensus::cluster::{self, Member};
 use etchd_consensus::peers;
 use etchd_consensus::raft::{self, MemberId};
 use etchd_consensus::wal::{self, Identity, WalBugs};
-use etchd_member::recovery::{self, DataStore, Found, Loaded, Log, RecoverError};
+use etchd_member::recovery::{self, DataStore, Found, Log, RecoverError};
 use etchd_member::shard::Links;
 use etchd_member::shard::assemble::{Wiring, assemble};
 use etchd_platform::tls;
 use etchd_protocol::wire::h2::connection::SendLimits;
+use etchd_sequencer::etcd::received::SharedOutputs;
 use etchd_sequencer::node::{self, AutoCompaction, ClusterPolicy, CorruptionChecks, MemoryUse};
 use etchd_state::api::log_payload::RequestIds;
 use etchd_state::auth::ROOT;
@@ -208,7 +209,7 @@ impl DataStore for Store<'_> {
     }
 }
 
-fn wal_config(world: &World) -> wal::Config {
+pub(super) fn wal_config(world: &World) -> wal::Config {
     let injected_bugs = WalBugs {
         skip_sync_every: if world.injected_bug == Some(InjectedBug::M1) { 3 } else { 0 },
         cut_at_damage: world.injected_bug == Some(InjectedBug::M16),
@@ -259,9 +260,7 @@ pub(super) fn start(
         let fails = world.plan.read_errors && world.has_faults() && world.later.chance(1, 4);
         let unreadable = fails.then(|| u32::try_from(world.later.below(12)).expect("few"));
         let machine = &mut world.machines[number];
-        if machine.is_marked() {
-            machine.verdict = machine.verdict.after_snapshot(1);
-        }
+        machine.outputs = SharedOutputs::default();
         machine.unreadable = unreadable;
         machine.dying = None;
         machine.fuse = fuse;
@@ -274,11 +273,10 @@ pub(super) fn start(
     let member_config = world.borrow().machines[number].member_config.clone().expect("it runs a member");
     let first: Vec<u64> = first_members(plan.members).iter().map(|member| member.id).collect();
     let identity = Identity { cluster_id: cluster::cluster_id(&first), member_id: member_config.id };
-    let loaded = match plan.has_others() {
-        true => received::take(store, config, seeds.next_u64())?,
-        false => None,
-    };
-    let mut log = recover(config, &store, loaded, identity, &mut seeds)?;
+    if plan.has_others() {
+        received::take(store, seeds.next_u64())?;
+    }
+    let mut log = recover(config, &store, identity, &mut seeds)?;
     world.borrow_mut().machines[number].rotten.clear();
     let (flags, election_timeout) = (plan.flags_of(number), Duration::from_nanos(plan.election));
     let avoids_leading = flags.avoids_leading && options.injected_bug != Some(InjectedBug::M43);
@@ -341,7 +339,6 @@ pub(super) fn start(
     let mut front = front_config(&world.borrow(), identity, ids, &mut seeds);
     front.lease_ttl_seconds_min =
         if options.injected_bug == Some(InjectedBug::M71) { 0 } else { node_config.ttl_seconds_min };
-    front.unfinished_withdrawals = world.borrow().machines[number].unfinished_withdrawals.clone();
     let asked = {
         let machine = &mut world.borrow_mut().machines[number];
         machine.running = true;
@@ -351,14 +348,12 @@ pub(super) fn start(
     wiring.has_to_stop = Some(Box::new(move || asked.load(Ordering::Relaxed)));
     if plan.has_others() {
         let told = if is_new && member_config.joins { &member_config.cluster[..] } else { &[] };
-        wiring.links.insert(links(identity, number, told, &plan)).set_stream_bytes_max(plan.flow.stream);
+        let outputs = world.borrow().machines[number].outputs.clone();
+        wiring
+            .links
+            .insert(links(identity, number, told, &plan, outputs))
+            .set_stream_bytes_max(plan.flow.stream);
         wiring.peer_listeners = 1;
-        // These turns stand for the time that the start from a received snapshot takes to prepare.
-        let mut turns = seeds.below(10);
-        wiring.may_restart = Some(Box::new(move || {
-            turns = turns.saturating_sub(1);
-            turns == 0
-        }));
     }
     let mut cores = Cores::new(world, number, assemble(log, raft, node_config, front, wiring));
     for front in cores.fronts() {
@@ -421,7 +416,7 @@ pub(super) fn start(
 }
 
 /// To the other members.
-fn links(identity: Identity, number: usize, told: &[Member], plan: &Plan) -> Links {
+fn links(identity: Identity, number: usize, told: &[Member], plan: &Plan, outputs: SharedOutputs) -> Links {
     let timeout = Duration::from_nanos(plan.flags_of(number).link_timeout);
     let config = peers::Config {
         member: MemberId(identity.member_id),
@@ -432,7 +427,7 @@ fn links(identity: Identity, number: usize, told: &[Member], plan: &Plan) -> Lin
         timeouts: peers::Timeouts { read: timeout, write: timeout },
         avoids_leading: plan.flags_of(number).avoids_leading,
     };
-    let mut links = Links::new(config, None, tls::Clients::default(), None);
+    let mut links = Links::new(config, None, tls::Clients::default(), None, outputs);
     links.add_told(told);
     links
 }
@@ -440,11 +435,10 @@ fn links(identity: Identity, number: usize, told: &[Member], plan: &Plan) -> Lin
 fn recover(
     config: wal::Config,
     store: &Store<'_>,
-    loaded: Option<Loaded>,
     identity: Identity,
     seeds: &mut Prng,
 ) -> Result<Log, NotStarted> {
-    match recovery::recover(config, store, loaded, seeds.next_u64(), &mut |_, _, _| {}) {
+    match recovery::recover(config, store, seeds.next_u64(), &mut |_, _, _| {}) {
         Ok(Found::Log(log)) => Ok(*log),
         Ok(Found::Nothing(none, restored)) => {
             let salt = seeds.next_u64();
@@ -489,6 +483,7 @@ fn front_config(world: &World, identity: Identity, ids: RequestIds, seeds: &mut 
         Some(InjectedBug::M59) => Some(WatchBug::Hasty),
         Some(InjectedBug::M63) => Some(WatchBug::HeaderAhead),
         Some(InjectedBug::M64) => Some(WatchBug::SilentCancel),
+        Some(InjectedBug::M80) => Some(WatchBug::SkipsGap),
         _ => None,
     };
     front::Config {

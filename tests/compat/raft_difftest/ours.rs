@@ -58,6 +58,7 @@ impl Member {
                 outcome.appended.extend(order.entries);
                 let persisted = Persisted { ticket: order.ticket, term: self.last.0, index: self.last.1 };
                 self.raft.handle_persisted(persisted).expect("the disk has what it was given");
+                order.snapshot.iter().for_each(|meta| self.raft.handle_snapshot_applied(meta.index));
             }
             Effect::Send { message, .. } | Effect::SendSnapshot { message, .. } => outcome.sent.push(message),
             Effect::Apply { entries } => entries.iter().for_each(|entry| self.apply(entry)),

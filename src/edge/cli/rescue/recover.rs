@@ -226,7 +226,7 @@ fn leave_others(
     let options = DiskOptions { data_dir: folder.to_owned(), wal_dir, syncs: Syncs::On };
     let data = DataDirectory::open(&options).map_err(|error| error.to_string())?;
     let found = with_progress(|on_progress| {
-        recovery::recover(wal::Config::standard(), &data, None, Clock.entropy_u64(), on_progress)
+        recovery::recover(wal::Config::standard(), &data, Clock.entropy_u64(), on_progress)
     });
     let Found::Log(log) = found.map_err(|error| recover_error(error, &data).to_string())? else {
         return Err(format!("{} no longer has a WAL", folder.display()));

@@ -355,9 +355,11 @@ pub fn parse_into(
         notices.extend(contents.warnings.into_iter().map(Notice::Adjusted));
         let (mut settings, mut errors) = read_settings(contents.settings);
         errors.extend(take_beside_file(&mut settings, options, &variable, &mut notices));
-        errors.extend(contents.misplaced.iter().filter_map(|(key, (flag, text))| {
-            is_stricter(flag, read(flag, text).ok()?, &settings)
-                .then(|| too_weak(&format!("{key} has no effect in the configuration file"), flag))
+        let is_needed =
+            |flag: &_, text: &_| read(flag, text).is_ok_and(|value| is_stricter(flag, value, &settings));
+        let needed = contents.misplaced.iter().filter(|(_, (flag, text))| is_needed(flag, text));
+        errors.extend(needed.map(|(key, (flag, _))| {
+            too_weak(&format!("{key} has no effect in the configuration file"), flag)
         }));
         *options = settings;
         errors

@@ -38,8 +38,6 @@ pub(crate) struct Entrance {
     /// `None`: tokens are simple ones.
     pub jwt: Option<Arc<Jwt>>,
     pub connections_max: u64,
-    /// The listeners for other members that are still open from before a restart within this process.
-    pub kept: Vec<Listener>,
     /// Answers monitoring until it is dropped. `None` if no address is for monitoring alone.
     pub monitoring: Option<StandIn>,
     /// Answers all other clients until it is dropped. With `None`, clients wait until the server is ready.
@@ -50,43 +48,19 @@ pub(crate) struct Entrance {
 const STARTING: &str = "the member is starting";
 
 impl Entrance {
-    /// Binds the addresses and reads the files. From now on monitoring is answered, and clients wait.
-    pub(crate) fn open(config: &Config, connections_max: u64) -> Result<Entrance, StartError> {
-        Entrance::open_with(config, connections_max, Vec::new(), None)
-    }
-
-    /// Continues to listen on the same addresses after a restart within this process. Clients have to wait if
-    /// the member will serve `soon`. Otherwise they are told why nobody serves them.
-    pub(crate) fn resume(
+    /// Binds the addresses and reads the files. From now on monitoring is answered. Clients are told the
+    /// `refusal` if there is one, and wait otherwise.
+    pub(crate) fn open(
         config: &Config,
         connections_max: u64,
-        kept: Vec<Listener>,
-        soon: bool,
-    ) -> Result<Entrance, StartError> {
-        let why = "the member is installing a snapshot from a peer";
-        Entrance::open_with(config, connections_max, kept, (!soon).then_some(why))
-    }
-
-    fn open_with(
-        config: &Config,
-        connections_max: u64,
-        mut kept: Vec<Listener>,
         refusal: Option<&'static str>,
     ) -> Result<Entrance, StartError> {
         let targets = config.addresses.listen_client.iter().map(|listen| &listen.target);
-        let listeners = listen(targets, CLIENT_ADDRESS, config.addresses.shares_ports, &mut kept)?;
+        let listeners = listen(targets, CLIENT_ADDRESS, config.addresses.shares_ports)?;
         let members = tls_members(config)?;
         let (server, jwt) = (tls_server(config)?, jwt(config)?);
-        let mut entrance = Entrance {
-            listeners,
-            server,
-            members,
-            jwt,
-            connections_max,
-            kept,
-            monitoring: None,
-            refusing: None,
-        };
+        let mut entrance =
+            Entrance { listeners, server, members, jwt, connections_max, monitoring: None, refusing: None };
         let is_monitoring = |serves| serves == Serves::Metrics;
         let why = refusal.unwrap_or(STARTING);
         entrance.monitoring = StandIn::start(&entrance, config, why, is_monitoring)?;
@@ -116,18 +90,15 @@ pub fn connections_max(config: &Config) -> Result<u64, StartError> {
     net::connections_max(limit, reserved).ok_or(StartError::FewDescriptors { limit, reserved })
 }
 
-/// Binds addresses, unless their listeners were kept open. Waits for a while if an address is in use. With
+/// Binds addresses, unless systemd has kept their listeners open. Waits for a while if an address is in use. With
 /// `shares_ports`, other processes may listen there, too.
 pub(crate) fn listen<'a>(
     targets: impl Iterator<Item = &'a ListenTarget>,
     flags: &'static str,
     shares_ports: bool,
-    kept: &mut Vec<Listener>,
 ) -> Result<Vec<Listener>, StartError> {
-    let mut bind = |address: &ListenAddress| {
-        let place = kept.iter().position(|kept| kept.address() == address);
-        let open = place.map(|place| kept.swap_remove(place)).or_else(|| held::take(address));
-        open.map_or_else(|| bind_patiently(address, shares_ports), Ok)
+    let bind = |address: &ListenAddress| {
+        held::take(address).map_or_else(|| bind_patiently(address, shares_ports), Ok)
     };
     let mut listeners = Vec::new();
     for target in targets {

@@ -41,7 +41,7 @@ pub(crate) fn while_unready<T>(
     work: impl FnOnce() -> T,
 ) -> Result<T, StartError> {
     // The limit for connections to a ready server has no effect here, because `UNREADY_CLIENTS_MAX` is lower.
-    let _entrance = Entrance::open_with(config, 0, Vec::new(), Some(why))?;
+    let _entrance = Entrance::open(config, 0, Some(why))?;
     Ok(work())
 }
 

@@ -6,7 +6,7 @@
 //! Always true: the source is only read. The new directory gets its name only when all of it is durable.
 //! Not here: etcd's formats (`sequencer::etcd`), and what a checkpoint is (`state::checkpoint`).
 
-mod convert;
+mod installer;
 mod options;
 mod received;
 mod rke2;
@@ -23,9 +23,9 @@ use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
-pub use self::convert::Converter;
+pub use self::installer::Installer;
 use self::options::Request;
-pub use self::received::{has_received, prepare_received};
+pub use self::received::has_received;
 use self::source::Opened;
 pub use self::take_over::{StartFlags, etcd_cluster_version, refusal_by_peers};
 pub(crate) use self::take_over::{etcd_member_count, is_takeover_due};
@@ -52,7 +52,7 @@ use etchd_tool::command_line::CommandLine;
 /// # Errors
 /// The obstacle, and what to do about it.
 pub fn prepare_data_dir(config: &Config, is_listening: bool) -> Result<(), StartError> {
-    received::take_received(config)?;
+    received::take_received(&config.storage.disk())?;
     let data_dir = &config.storage.layout.data_dir;
     if outlives_member(data_dir) {
         tracing::warn!(
@@ -140,7 +140,8 @@ fn disk_failed(error: DiskError) -> Failure {
     Failure::new(error, "")
 }
 
-const RESEND_ADVICE: &str = "Remove that directory: the leader will send the snapshot again.";
+const REPLACE_ADVICE: &str =
+    "Remove this member from the cluster, delete its data directory, and add it again.";
 const DAMAGED_ADVICE: &str = "Nothing was changed. Try another member's data directory, or a snapshot.";
 
 fn carry_out(request: &Request) -> Result<String, Failure> {
@@ -186,8 +187,7 @@ fn chown_command(request: &Request) -> Option<String> {
 fn import_to(target: &target::Target, request: &Request, opened: &Opened) -> Result<String, Failure> {
     let import = begin_import(request, opened)?;
     let state = source::state(&request.source, import.transaction_id())?;
-    let origin =
-        Origin { path: &request.source, state: &state, bytes: opened.bytes(), has_checked_members: true };
+    let origin = Origin { path: &request.source, state: &state, bytes: opened.bytes() };
     target.fill(import, origin)
 }
 

@@ -1,201 +1,225 @@
-//! Installs the snapshot of another member. A member that lacks too much of the log receives the whole state,
-//! and starts again with that.
+//! Replaces a member's files by the snapshot of another member, while it runs or at startup.
 //!
-//! The folder `member`, or a data directory with the former layout, goes through these stages:
+//! `received-snapshot`, beside `etchd`, goes through these stages:
 //!
 //! ```text
-//! etchd/, received-snapshot/                        the snapshot is arriving, or never arrived completely
-//! etchd/, received-snapshot/ready                   it is complete and valid
-//! etchd/, ..., unfinished-import/etchd/             it is being converted, unless `convert.rs` has done that
-//! ..., unfinished-import/former/, etchd/            the new state is in the place of the old one
-//! received-snapshot/ without ready, ..., etchd/     the new state is the member's own
-//! to-be-removed/, etchd/                            the rest is removed while the member serves clients
+//! db                         the snapshot is arriving, or never arrived completely
+//! db, ready                  Raft has accepted it; etchd/log is being replaced
+//! db, ready, etchd/data/     it is being converted
+//! ready, etchd/data/         it is converted
+//! ready                      it has replaced the member's etchd/data
 //! ```
+//!
+//! A snapshot that is converted on arrival has `etchd/data` instead of `db` from the beginning.
 
 use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::thread::sleep;
 use std::time::Duration;
 
 use super::source::{self, Opened};
-use super::target::{Origin, Target};
-use super::{Failure, RESEND_ADVICE, disk_failed, failed, refused, steps};
+use super::target::step_failed;
+use super::writer::{Writer, copy};
+use super::{Failure, REPLACE_ADVICE, disk_failed, failed, steps};
 use crate::config::Config;
-use crate::recovery::Loaded;
+use crate::recovery::data_error;
 use crate::start::StartError;
-use etchd_platform::disk::{DataDirectory, Discarded, ReceivedFiles, home, sync_directory};
-use etchd_platform::os::{memory, system};
+use etchd_consensus::wal;
+use etchd_platform::disk::{
+    DataDirectory, DiskOptions, ReceivedFiles, Syncs, Throttle, is_in_use, sync_directory,
+};
+use etchd_platform::os::clock::Clock;
+use etchd_platform::os::system;
 use etchd_sequencer::etcd::import::Import;
 use etchd_sequencer::etcd::received::{InstallMark, Replace, install_received};
 use etchd_sequencer::etcd::source::Source;
-use etchd_stdx::limits::import::WORKING_BYTES;
+use etchd_stdx::append::PageSource;
+use etchd_stdx::limits::import::{ROOM_BYTES, STEP_BYTES};
+use etchd_stdx::types::{LogIndex, Term};
+use etchd_store::files::Content;
 
 /// How often and at what interval free space is polled after the old records were deleted.
 const FREE_POLLS: u32 = 600;
 const FREE_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Imports the state that another member has sent, if there is one.
+/// Finishes an install that the last process left, if there is one.
 ///
 /// # Errors
 /// The obstacle, and what to do about it.
-pub(super) fn take_received(config: &Config) -> Result<(), StartError> {
-    let files = Files::new(&config.storage.layout.data_dir, config.storage.layout.wal_dir.clone());
-    Ok(install_received(&files)?)
+pub(super) fn take_received(options: &DiskOptions) -> Result<(), StartError> {
+    let received = ReceivedFiles::new(&options.data_dir);
+    if read_mark(&received)?.is_none() {
+        // A running server may be receiving there. The lock stops this start a little later.
+        if received.folder().exists() && is_in_use(&options.data_dir) {
+            return Ok(());
+        }
+        return Ok(received.clear().map_err(failed("remove", received.folder()))?);
+    }
+    received.resolve_exchange().map_err(failed("resume the install in", received.folder()))?;
+    let data = DataDirectory::open(options).map_err(data_error)?;
+    Ok(install_received(&Files { data: &data, throttle: Throttle::default() })?)
 }
 
 /// Returns why a start would refuse the state that another member has sent.
 pub(super) fn refusal(data_dir: &Path) -> Option<Failure> {
-    let files = Files::new(data_dir, None);
-    let mark = files.mark().transpose()?;
-    if files.target.has_replaced() || files.received.is_converted() {
-        return None;
-    }
-    mark.and_then(|mark| files.import(mark, |_, _| Ok(()))).err()
+    let received = ReceivedFiles::new(data_dir);
+    let mark = read_mark(&received).transpose()?;
+    mark.and_then(|mark| with_import(&received, mark, |_| Ok(()))).err()
 }
 
 /// True if the next start takes a state that another member has sent.
 pub fn has_received(config: &Config) -> bool {
-    let files = Files::new(&config.storage.layout.data_dir, config.storage.layout.wal_dir.clone());
-    // An unreadable mark stops the start itself, which says why.
-    matches!(files.mark(), Ok(Some(_)))
+    // An unreadable marker stops the start itself, which says why.
+    matches!(read_mark(&ReceivedFiles::new(&config.storage.layout.data_dir)), Ok(Some(_)))
 }
 
-/// Does most of the import before the restart, while this member still serves its former state. This only
-/// saves time: if something goes wrong here, the start meets the same problem and reports it.
-pub fn prepare_received(config: &Config) -> Option<Loaded> {
-    // The former state may fill the memory, and only the restart frees it.
-    let memory = memory::measure();
-    if memory.used.saturating_add(WORKING_BYTES) > memory.hard_limit {
-        return None;
-    }
-    Files::new(&config.storage.layout.data_dir, config.storage.layout.wal_dir.clone())
-        .prepare()
-        .unwrap_or_else(|Failure { what, .. }| {
-            tracing::debug!(error = what, "failed to prepare the snapshot received from a peer");
-            None
-        })
+fn read_mark(received: &ReceivedFiles) -> Result<Option<InstallMark>, Failure> {
+    let folder = received.folder();
+    let cannot_read = |error| {
+        // Usually the folder does not exist, and the data directory belongs to another user.
+        let parent = folder.ancestors().skip(1).find(|parent| parent.exists());
+        let parent = parent.filter(|parent| fs::read_dir(parent).is_err());
+        failed("read", parent.unwrap_or(folder))(error)
+    };
+    let Some(text) = received.mark().map_err(cannot_read)? else { return Ok(None) };
+    let unreadable =
+        || Failure::new(format!("{}: cannot parse the marker file", folder.display()), REPLACE_ADVICE);
+    InstallMark::parse(&text).ok_or_else(unreadable).map(Some)
 }
 
-/// The folders in the data directory that a start has to consider.
-pub(super) struct Files {
-    pub(super) received: ReceivedFiles,
-    old: DataDirectory,
-    target: Target,
-    discarded: Discarded,
+/// Begins to convert a received database.
+pub(super) fn import_of(
+    database: &[u8],
+    mark: InstallMark,
+    pages: PageSource,
+) -> Result<Import<'_>, Failure> {
+    mark.import(Source::of_database(database).map_err(corrupt)?, pages).map_err(corrupt)
 }
 
-impl Files {
-    pub(super) fn new(data_dir: &Path, wal_dir: Option<PathBuf>) -> Files {
-        let home = home(data_dir);
-        Files {
-            received: ReceivedFiles::new(data_dir),
-            old: DataDirectory::unlocked(data_dir, None),
-            target: Target::replacing(&home, wal_dir),
-            discarded: Discarded::new(&home),
-        }
-    }
-
-    /// Imports the state beside the member's own one, as far as the latter can stay unchanged.
-    pub(super) fn prepare(&self) -> Result<Option<Loaded>, Failure> {
-        let Some(mark) = self.mark()?.filter(|_| !self.received.is_converted()) else { return Ok(None) };
-        self.import(mark, |import, origin| self.target.begin(import, origin))
-    }
-
-    /// Imports the database that was received.
-    fn import<T>(
-        &self,
-        mark: InstallMark,
-        import_to: impl FnOnce(Import<'_>, Origin<'_>) -> Result<T, Failure>,
-    ) -> Result<T, Failure> {
-        let path = self.received.database();
-        let Opened::Database(opened) = source::open(&path, None)? else { unreachable!("it is a file") };
-        let source = Source::of_database(&opened)
-            .map_err(|error| Failure::new(format!("{}: {error}", path.display()), RESEND_ADVICE))?;
-        let has_checked_members = mark.message.is_some();
-        let import = mark.import(source, system::PAGES).map_err(refused(&path))?;
-        let state = source::state(&path, import.transaction_id())?;
-        import_to(
-            import,
-            Origin { path: &path, state: &state, bytes: opened.len() as u64, has_checked_members },
-        )
-    }
+/// Reads all records of a received database.
+pub(super) fn check_records(database: &[u8], mark: InstallMark) -> Result<(), Failure> {
+    let mut import = import_of(database, mark, system::PAGES)?;
+    while import.next_segment().map_err(corrupt)?.is_some() {}
+    Ok(())
 }
 
-impl Replace for Files {
-    type Error = Failure;
+fn corrupt(error: impl std::fmt::Display) -> Failure {
+    Failure::new(format!("the snapshot received from a peer is unusable: {error}"), REPLACE_ADVICE)
+}
 
-    fn mark(&self) -> Result<Option<InstallMark>, Failure> {
-        let folder = self.received.folder();
-        let cannot_read = |error| {
-            // Usually the folder does not exist, and the data directory belongs to another user.
-            let parent = folder.ancestors().skip(1).find(|parent| parent.exists());
-            let parent = parent.filter(|parent| fs::read_dir(parent).is_err());
-            failed("read", parent.unwrap_or(folder))(error)
-        };
-        let Some(text) = self.received.mark().map_err(cannot_read)? else { return Ok(None) };
-        let unreadable =
-            || Failure::new(format!("{}: cannot parse the marker file", folder.display()), RESEND_ADVICE);
-        InstallMark::parse(&text).ok_or_else(unreadable).map(Some)
+/// Passes the import of the database to `convert`, unless the database is gone.
+fn with_import(
+    received: &ReceivedFiles,
+    mark: InstallMark,
+    convert: impl FnOnce(Import<'_>) -> Result<(), Failure>,
+) -> Result<(), Failure> {
+    let path = received.database();
+    if !path.try_exists().map_err(failed("read", &path))? {
+        return Ok(());
+    }
+    let Opened::Database(database) = source::open(&path, None)? else { unreachable!("it is a file") };
+    convert(import_of(&database, mark, system::PAGES)?)
+}
+
+/// The files of a member whose data directory is locked.
+pub(super) struct Files<'a> {
+    pub(super) data: &'a DataDirectory,
+    pub(super) throttle: Throttle,
+}
+
+impl Files<'_> {
+    fn received(&self) -> &ReceivedFiles {
+        self.data.received()
     }
 
-    fn is_replaced(&self) -> Result<bool, Failure> {
-        Ok(self.target.has_replaced())
+    /// Opens the directory of the converted checkpoint, and creates it if necessary.
+    pub(super) fn open_converted(&self) -> Result<DataDirectory, Failure> {
+        let options =
+            DiskOptions { data_dir: self.received().folder().to_owned(), wal_dir: None, syncs: Syncs::On };
+        DataDirectory::open_unfinished(&options).map_err(disk_failed)
     }
 
-    fn sync_mark(&self) -> Result<(), Failure> {
-        sync_directory(self.received.folder()).map_err(failed("sync", self.received.folder()))
-    }
-
-    fn make_room(&self, mark: &InstallMark) -> Result<(), Failure> {
-        let folder = self.received.folder();
-        let missing = || self.received.missing_bytes().map_err(failed("measure", folder));
-        // If even that would not be enough, the old state is kept, and the import reports the lack of space.
-        if self.received.is_converted() || !(1..=self.received.reclaimable_bytes()).contains(&missing()?) {
+    /// Deletes the records of the old state if the conversion needs their disk space.
+    fn make_room(&self) -> Result<(), Failure> {
+        let missing = || self.received().missing_bytes().map_err(failed("measure", self.received().folder()));
+        if missing()? == 0 || self.received().reclaimable_bytes() == 0 {
             return Ok(());
         }
-        // A corrupt snapshot must not cost the old state.
-        self.import(mark.clone(), |mut import, origin| {
-            while import.next_segment().map_err(refused(origin.path))?.is_some() {}
-            Ok(())
-        })?;
         tracing::warn!(
             "deleting this member's outdated data to make room for the snapshot received from a peer"
         );
-        steps::remove_records(&self.old).map_err(disk_failed)?;
+        steps::remove_records(self.data).map_err(disk_failed)?;
         // The files may still be mapped for a moment, and some file systems free blocks in the background.
-        let old = self.old.files().path();
+        let old = self.data.files().path();
         for _ in 0..FREE_POLLS {
             sync_directory(old).map_err(failed("sync", old))?;
-            if missing()? == 0 {
+            // The new WAL may have taken some of the space that is kept for it.
+            if missing()? <= ROOM_BYTES / 2 {
                 break;
             }
             sleep(FREE_POLL_INTERVAL);
         }
         Ok(())
     }
+}
 
-    fn replace(&self, mark: InstallMark) -> Result<(), Failure> {
-        let report = if self.received.is_converted() {
-            self.target.adopt(self.received.folder(), &mark)?
-        } else {
-            self.import(mark, |import, origin| self.target.fill(import, origin))?
-        };
-        tracing::info!("installed a snapshot from a peer: {report}");
+impl Replace for Files<'_> {
+    type Error = Failure;
+
+    fn mark(&self) -> Result<Option<InstallMark>, Failure> {
+        read_mark(self.received())
+    }
+
+    fn write_mark(&self, mark: &InstallMark) -> Result<(), Failure> {
+        let received = self.received();
+        received.set_mark(&mark.to_string()).map_err(failed("write the marker file in", received.folder()))
+    }
+
+    fn sync_mark(&self) -> Result<(), Failure> {
+        sync_directory(self.received().folder()).map_err(failed("sync", self.received().folder()))
+    }
+
+    fn reset_wal(&self, mark: &InstallMark, position: (Term, LogIndex)) -> Result<wal::Writer, Failure> {
+        steps::reset_log(wal::Config::standard(), self.data, mark, position, Clock.entropy_u64())
+            .map_err(disk_failed)
+    }
+
+    fn convert(&self, mark: &InstallMark) -> Result<(), Failure> {
+        let path = self.received().database();
+        with_import(self.received(), mark.clone(), |mut import| {
+            let data = self.open_converted()?;
+            steps::resume(&mut import, &data, true).map_err(step_failed(&path))?;
+            self.make_room()?;
+            let writer = Writer { data: &data, throttle: self.throttle.clone() };
+            // Loading reads these files.
+            copy(&mut import, &path, &writer, STEP_BYTES, Content::Image, |_| Ok(()))?;
+            steps::write_checkpoint(&writer, &import.finish()).map_err(disk_failed)
+        })?;
+        self.received().discard_database().map_err(failed("remove", &path))
+    }
+
+    fn converted(&self) -> Result<Option<(Term, LogIndex)>, Failure> {
+        steps::position(&self.open_converted()?).map_err(step_failed(self.received().folder()))
+    }
+
+    fn replace_checkpoint(&self, mark: &InstallMark) -> Result<(), Failure> {
+        // Without the message, the members are those of the database, where etcd 3.5 has voters as learners.
+        match (mark.message.is_some(), self.data.has_checked_members()) {
+            (true, false) => self.data.note_checked_members().map_err(disk_failed)?,
+            (false, true) => self.data.forget_checked_members().map_err(disk_failed)?,
+            _ => {}
+        }
+        let replaced = self.received().replace_checkpoints(steps::MANIFEST);
+        replaced.map_err(failed("replace", self.data.files().path()))?;
+        tracing::info!(index = mark.position().map(|(_, index)| index.0), "installed a snapshot from a peer");
         Ok(())
     }
 
     fn unmark(&self) -> Result<(), Failure> {
-        self.received.unmark().map_err(failed("remove the marker file in", self.received.folder()))
+        self.received().unmark().map_err(failed("remove the marker file in", self.received().folder()))
     }
 
     fn clear(&self) -> Result<(), Failure> {
-        let discard = |folder: &Path| self.discarded.add(folder).map_err(failed("remove", folder));
-        // An import that was never marked belongs to another source.
-        if self.target.has_replaced() {
-            discard(self.target.unfinished())?;
-        }
-        discard(self.received.folder())?;
-        self.discarded.remove();
-        Ok(())
+        self.received().clear().map_err(failed("remove", self.received().folder()))
     }
 }

@@ -4,18 +4,18 @@
 use std::fmt;
 use std::sync::Arc;
 
-use crate::recovery::{self, DataStore, Loaded, RecoverError};
-use etchd_consensus::wal::{self, Identity};
+use crate::recovery::{self, DataStore, RecoverError};
+use etchd_consensus::wal::{self, Identity, NoLog, Writer};
 use etchd_sequencer::etcd::import::{self, Import, Imported};
 use etchd_sequencer::etcd::received::InstallMark;
-use etchd_state::checkpoint::{Damage, Manifest, Replicated, check_segment};
+use etchd_state::checkpoint::{Damage, Manifest, Restored, check_segment};
 use etchd_stdx::append::{AppendBuf, Appender};
-use etchd_stdx::types::Revision;
+use etchd_stdx::types::{LogIndex, Revision, Term};
 use etchd_store::files::{Batch, Content, FileName, next_batch};
 use etchd_store::mvcc::{CheckedImage, SealedSegment};
 
 /// The manifest of the only checkpoint that an import makes.
-const MANIFEST: FileName = FileName::Manifest(1);
+pub(super) const MANIFEST: FileName = FileName::Manifest(1);
 const STATE: FileName = FileName::State(1);
 
 /// The checkpoint files of a directory that is being filled. The work of each call is done when it returns.
@@ -170,17 +170,16 @@ fn single(name: FileName, bytes: Vec<u8>) -> Batch {
     vec![(name, Content::Encoded(Box::new(|| bytes)))]
 }
 
-/// Reads what was written, for the start that follows. All segments have to be there. `hash_seed`
-/// is the key of private hash maps.
+/// Loads the checkpoint of an installed snapshot; see [`recovery::read_checkpoint`].
 ///
 /// # Errors
 /// The store failed, or a file is damaged.
-pub fn load<S: ImportStore>(
-    Imported { manifest, replicated, .. }: &Imported,
+pub fn load<S: DataStore>(
     store: &S,
     hash_seed: u64,
-) -> Result<Loaded, RecoverError<S::Error>> {
-    Loaded::read(store, (MANIFEST, manifest.encode()), replicated.encode(), hash_seed)
+    fits: impl FnOnce(u64, u64) -> bool,
+) -> Result<Option<Restored>, RecoverError<S::Error>> {
+    recovery::read_checkpoint(store, MANIFEST, hash_seed, fits)
 }
 
 /// Like [`load`], from the segments that are still in memory. Their pages have to be `S::PAGES`.
@@ -191,8 +190,8 @@ pub fn load_images<S: DataStore>(
     Imported { manifest, replicated, .. }: &Imported,
     images: Vec<Arc<AppendBuf>>,
     hash_seed: u64,
-) -> Result<Loaded, Damage> {
-    Loaded::from_images::<S>(images, (MANIFEST, manifest.encode()), replicated.encode(), hash_seed)
+) -> Result<Restored, Damage> {
+    recovery::restore_images::<S>(images, &(MANIFEST, manifest.encode()), &replicated.encode(), hash_seed)
 }
 
 /// Completes the checkpoint once all segments are written.
@@ -220,23 +219,35 @@ pub fn create_log<S: ImportStore>(
     Ok(Filled { identity, revision, leases, entries: entries.len() })
 }
 
-/// Gives a converted snapshot a new WAL with the term and vote of its mark. The checkpoint is the only copy
-/// of the snapshot, so it is only read, and this step can be repeated after a crash.
+/// The position of a converted snapshot, if the store has its manifest.
 ///
 /// # Errors
-/// The store failed, or the checkpoint is corrupt.
-pub fn adopt<S: ImportStore>(
+/// The store failed, or the manifest is corrupt.
+pub fn position<S: DataStore>(store: &S) -> Result<Option<(Term, LogIndex)>, StepError<S::Error>> {
+    if !store.names().map_err(StepError::Store)?.contains(&MANIFEST) {
+        return Ok(None);
+    }
+    let manifest = Manifest::decode(&store.read(MANIFEST).map_err(StepError::Store)?);
+    Ok(Some(manifest.map_err(|_| StepError::Corrupt(MANIFEST))?.applied))
+}
+
+/// Replaces the WAL by an empty one that follows a snapshot at `position`. `salt` is random.
+///
+/// # Errors
+/// The store failed.
+pub fn reset_log<S: ImportStore>(
     config: wal::Config,
-    mark: &InstallMark,
     store: &S,
+    mark: &InstallMark,
+    position: (Term, LogIndex),
     salt: u64,
-) -> Result<Filled, StepError<S::Error>> {
-    let read = |name| store.read(name).map_err(StepError::Store);
-    let manifest = Manifest::decode(&read(MANIFEST)?).map_err(|_| StepError::Corrupt(MANIFEST))?;
-    let replicated = Replicated::decode(&read(STATE)?).map_err(|_| StepError::Corrupt(STATE))?;
-    let hard_state = mark.hard_state(manifest.applied);
-    let imported = Imported { manifest, replicated, hard_state, entries: Vec::new() };
-    remove_log(store).and_then(|()| create_log(config, &imported, store, salt)).map_err(StepError::Store)
+) -> Result<Writer, S::Error> {
+    let last = store.segments()?.iter().map(|(number, _)| *number).max().unwrap_or(0);
+    remove_log(store)?;
+    let hard_state = mark.hard_state(position);
+    let (fresh, resume) =
+        NoLog::after_segment(last).create_after(&config, salt, mark.identity, hard_state, position, &[]);
+    recovery::write_fresh(config, store, &fresh, resume)
 }
 
 /// Frees the space of a state that a marked snapshot replaces. Its manifest stays, so that it can never be
@@ -250,7 +261,7 @@ pub fn remove_records<S: ImportStore>(store: &S) -> Result<(), S::Error> {
 }
 
 /// Replaces the former manifest. Everything that the new one names is durable.
-pub(super) fn write_manifest<S: CheckpointFiles>(store: &S, manifest: &Manifest) -> Result<(), S::Error> {
+fn write_manifest<S: CheckpointFiles>(store: &S, manifest: &Manifest) -> Result<(), S::Error> {
     let unfinished = FileName::Unfinished(MANIFEST.number());
     store.write(single(unfinished, manifest.encode()))?;
     store.sync_names()?;

@@ -10,28 +10,23 @@
 //! segments in the manifest. All of this is in the directory that `disk::home` names, and for a takeover in
 //! `unfinished-takeover` below it.
 
-use std::fs::{self, DirBuilder, File};
+use std::fs::{self, File};
 use std::io;
 use std::os::fd::AsFd;
-use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
 use super::steps::{self, StepError};
 use super::writer::{Writer, copy};
-use super::{Failure, RESEND_ADVICE, disk_failed, failed, refused};
-use crate::recovery::Loaded;
+use super::{Failure, REPLACE_ADVICE, disk_failed, failed, refused};
 use etchd_consensus::wal;
 use etchd_platform::disk::{
-    DataDirectory, DiskError, DiskOptions, IMPORTED, Layout, MEMBER, OWN, REPLACED, Syncs, UNFINISHED_IMPORT,
+    DataDirectory, DiskError, DiskOptions, IMPORTED, Layout, MEMBER, OWN, Syncs, UNFINISHED_IMPORT,
     UNFINISHED_TAKEOVER, create_directory, has_segments, home, is_inside, is_own_link, is_there,
     move_directory, sync_directory, sync_parent,
 };
 use etchd_platform::os::clock::Clock;
-use etchd_platform::os::memory;
 use etchd_platform::os::system;
 use etchd_sequencer::etcd::import::Import;
-use etchd_sequencer::etcd::received::InstallMark;
-use etchd_sequencer::node::memory_to_hold;
 use etchd_stdx::limits::import::{ROOM_BYTES, STEP_BYTES};
 use etchd_store::files::Content;
 
@@ -50,8 +45,6 @@ pub(super) struct Target {
     wal_dir: Option<PathBuf>,
     /// Those of `path` and its parents that did not exist before, from the inside out.
     missing: Vec<PathBuf>,
-    /// True if the directory has data of etchd, which the new data replaces.
-    replaces: bool,
 }
 
 /// The source of the import.
@@ -62,22 +55,13 @@ pub(super) struct Origin<'a> {
     pub state: &'a str,
     /// Size of the source's database in bytes.
     pub bytes: u64,
-    /// False if the members are those of a received database, without its message.
-    pub has_checked_members: bool,
 }
 
 impl Target {
-    fn new(shown: &Path, path: PathBuf, wal_dir: Option<PathBuf>, replaces: bool) -> Target {
+    pub(super) fn new(shown: &Path, path: PathBuf, wal_dir: Option<PathBuf>) -> Target {
         let is_missing = |path: &&Path| !path.as_os_str().is_empty() && !is_there(path);
         let missing = path.ancestors().take_while(is_missing).map(Path::to_owned).collect();
-        Target {
-            shown: shown.to_owned(),
-            unfinished: path.join(UNFINISHED_IMPORT),
-            path,
-            wal_dir,
-            missing,
-            replaces,
-        }
+        Target { shown: shown.to_owned(), unfinished: path.join(UNFINISHED_IMPORT), path, wal_dir, missing }
     }
 
     /// Checks whether new data can be made in this data directory.
@@ -88,24 +72,18 @@ impl Target {
             let what = format!("{} is not empty: it contains {}", data_dir.display(), found.display());
             return Err(Failure::new(what, "Choose another --data-dir, or empty this directory."));
         }
-        Ok(Target::new(data_dir, home(data_dir), wal_dir, false))
+        Ok(Target::new(data_dir, home(data_dir), wal_dir))
     }
 
     /// Returns the target for an import into the directory of the source itself.
     pub(crate) fn in_place(Layout { data_dir, wal_dir, .. }: &Layout) -> Target {
-        Target::new(data_dir, home(data_dir).join(UNFINISHED_TAKEOVER), wal_dir.clone(), false)
-    }
-
-    /// Returns the target for an import that replaces the data of etchd in this folder.
-    pub(crate) fn replacing(path: &Path, wal_dir: Option<PathBuf>) -> Target {
-        Target::new(path, path.to_owned(), wal_dir, true)
+        Target::new(data_dir, home(data_dir).join(UNFINISHED_TAKEOVER), wal_dir.clone())
     }
 
     /// Imports, and returns a description of what was done.
     pub(crate) fn fill(&self, import: Import<'_>, origin: Origin<'_>) -> Result<String, Failure> {
         if let Some(wal_dir) = self.wal_dir.as_ref()
             && !self.unfinished.join(SOURCE).exists()
-            && !self.replaces
             && has_segments(wal_dir)
         {
             let what = format!("{} contains the WAL of another etchd data directory", wal_dir.display());
@@ -117,35 +95,13 @@ impl Target {
         let data = DataDirectory::open_unfinished(&DiskOptions { data_dir, wal_dir, syncs: Syncs::On })
             .map_err(disk_failed)?;
         let filled = self.fill_locked(import, origin, &data);
-        if filled.is_err() && !self.replaces && !self.path.join(OWN).exists() {
+        if filled.is_err() && !self.path.join(OWN).exists() {
             // Only the first error is reported. The next import removes what can't be removed now.
             drop(steps::remove_log(&data));
             drop(fs::remove_dir_all(&self.unfinished));
             self.missing.iter().for_each(|directory| drop(fs::remove_dir(directory)));
         }
         filled
-    }
-
-    /// Does the long part of [`Target::fill`] in advance, while the former data is still in use. Returns the
-    /// data that the start needs, or `None` if there is not enough memory for it beside the former data.
-    pub(crate) fn begin(
-        &self,
-        mut import: Import<'_>,
-        origin: Origin<'_>,
-    ) -> Result<Option<Loaded>, Failure> {
-        // If the log's directory is elsewhere, it is still in use.
-        let options = DiskOptions { data_dir: self.unfinished.clone(), wal_dir: None, syncs: Syncs::On };
-        let data = DataDirectory::open_unfinished(&options).map_err(disk_failed)?;
-        self.copy(&mut import, origin, &data)?;
-        let imported = import.finish();
-        // Otherwise the start would convert the records since the last step again, while nobody is served.
-        steps::write_manifest(&Writer::unthrottled(&data), &imported.manifest).map_err(disk_failed)?;
-        let records = imported.manifest.segments.iter().map(|segment| segment.bytes).sum();
-        if memory::available() < memory_to_hold(records, imported.manifest.marks.keys) {
-            return Ok(None);
-        }
-        // If a file is damaged, the start finds and reports that.
-        Ok(steps::load(&imported, &data, Clock.entropy_u64()).ok())
     }
 
     fn fill_locked(
@@ -159,28 +115,11 @@ impl Target {
         let filled = steps::create_log(wal::Config::standard(), &imported, data, Clock.entropy_u64());
         let filled = filled.map_err(disk_failed)?;
         steps::write_checkpoint(&Writer::unthrottled(data), &imported).map_err(disk_failed)?;
-        if self.wal_dir.is_some() && !self.replaces {
+        if self.wal_dir.is_some() {
             data.note_imported_log().map_err(disk_failed)?;
         }
-        if origin.has_checked_members {
-            data.note_checked_members().map_err(disk_failed)?;
-        }
-        self.name(&self.unfinished)?;
-        Ok(format!("{} is {filled}", self.shown.display()))
-    }
-
-    /// Completes a snapshot that was converted in `folder` with its WAL, and moves it to its final place.
-    /// Returns a description of what was done.
-    pub(crate) fn adopt(&self, folder: &Path, mark: &InstallMark) -> Result<String, Failure> {
-        let options =
-            DiskOptions { data_dir: folder.to_owned(), wal_dir: self.wal_dir.clone(), syncs: Syncs::On };
-        let data = DataDirectory::open_unfinished(&options).map_err(disk_failed)?;
-        let filled = steps::adopt(wal::Config::standard(), mark, &data, Clock.entropy_u64());
-        let filled = filled.map_err(step_failed(folder))?;
         data.note_checked_members().map_err(disk_failed)?;
-        let made = DirBuilder::new().recursive(true).mode(0o700).create(&self.unfinished);
-        made.and_then(|()| sync_directory(&self.path)).map_err(failed("create", &self.unfinished))?;
-        self.name(folder)?;
+        self.name()?;
         Ok(format!("{} is {filled}", self.shown.display()))
     }
 
@@ -244,34 +183,16 @@ impl Target {
         Err(Failure::new(what, "Free up disk space; nothing was changed"))
     }
 
-    /// Returns true if the new data is in its place and the replaced data still exists.
-    pub(crate) fn has_replaced(&self) -> bool {
-        is_there(&self.unfinished.join(REPLACED)) && self.path.join(OWN).exists()
-    }
-
-    /// Moves the data in `folder` to its final place. The file that identifies the source stays, because the
-    /// source may be moved only after this.
-    fn name(&self, folder: &Path) -> Result<(), Failure> {
-        let (made, name) = (folder.join(OWN), self.path.join(OWN));
-        let former = self.unfinished.join(REPLACED);
-        if self.replaces && !is_own_link(&name) {
-            move_directory(&name, &former).map_err(failed("move", &name))?;
-        }
+    /// Moves the data to its final place. The file that identifies the source stays, because the source may be
+    /// moved only after this.
+    fn name(&self) -> Result<(), Failure> {
+        let (made, name) = (self.unfinished.join(OWN), self.path.join(OWN));
         if is_own_link(&name) {
             fs::remove_file(&name).map_err(failed("remove", &name))?;
-        }
-        let kept = former.join(IMPORTED);
-        if kept.exists() {
-            move_directory(&kept, &made.join(IMPORTED)).map_err(failed("move", &kept))?;
         }
         move_directory(&made, &name).map_err(failed("name", &name))?;
         sync_directory(&self.path).map_err(failed("sync", &self.path))?;
         sync_parent(&self.path).map_err(failed("sync the parent directory of", &self.path))
-    }
-
-    /// Returns the folder in which the data was made. Other files may still be there.
-    pub(crate) fn unfinished(&self) -> &Path {
-        &self.unfinished
     }
 
     /// Removes the files that are left beside the data.
@@ -305,13 +226,13 @@ pub(super) fn imported_state(path: &Path) -> Option<String> {
     fs::read_to_string(path.join(UNFINISHED_IMPORT).join(SOURCE)).ok()
 }
 
-fn step_failed(path: &Path) -> impl FnOnce(StepError<DiskError>) -> Failure {
+pub(super) fn step_failed(path: &Path) -> impl FnOnce(StepError<DiskError>) -> Failure {
     let path = path.to_owned();
     move |error| match error {
         StepError::Store(error) => disk_failed(error),
         StepError::Source(error) => refused(&path)(error),
         StepError::Corrupt(name) => {
-            Failure::new(format!("{}: {name} is corrupt", path.display()), RESEND_ADVICE)
+            Failure::new(format!("{}: {name} is corrupt", path.display()), REPLACE_ADVICE)
         }
     }
 }

@@ -9,20 +9,22 @@ use std::time::SystemTime;
 use super::options::Request;
 use super::*;
 use crate::recovery::{self, Found};
-use etchd_consensus::raft::MemberId;
+use etchd_consensus::raft::{HardState, MemberId, Ticket};
 use etchd_consensus::wal;
 use etchd_platform::disk::{
-    DataDirectory, DiskError, DiskOptions, Incoming, MEMBER, OWN, Scratch, Syncs, Throttle,
+    DataDirectory, DiskError, DiskOptions, Incoming, Install, MEMBER, OWN, Scratch, Syncs, Throttle,
     UNFINISHED_IMPORT, has_note, retire_etcd_files,
 };
 use etchd_protocol::wire::grpc::gzip;
 use etchd_sequencer::etcd::bolt::Database;
 use etchd_sequencer::etcd::import::ImportAs;
-use etchd_sequencer::etcd::received::{InstallMark, Replace, install_received};
+use etchd_sequencer::etcd::received::{InstallMark, Replace, SharedOutputs};
 use etchd_sequencer::etcd::samples::long_database;
+use etchd_sequencer::etcd::snap::Snapshot;
+use etchd_sequencer::etcd::wal::SnapshotMetadata;
 use etchd_sequencer::node::MemoryUse;
 use etchd_state::checkpoint::Manifest;
-use etchd_stdx::types::Term;
+use etchd_stdx::types::{LogIndex, Term};
 use etchd_store::files::{FileName, ReceiveJob};
 
 /// Makes the data directory that an etcd 3.7.3 has left, in a scratch directory.
@@ -77,7 +79,7 @@ fn a_server_finds_what_was_imported() {
     let mode = fs::metadata(&request.data_dir).expect("it is there").permissions().mode();
     assert_eq!(mode & 0o777, 0o700, "for the server's user alone");
     let data = open(&request.data_dir).expect("opens");
-    let found = recovery::recover(wal::Config::standard(), &data, None, 1, &mut |_, _, _| ()).expect("whole");
+    let found = recovery::recover(wal::Config::standard(), &data, 1, &mut |_, _, _| ()).expect("whole");
     let Found::Log(log) = found else { panic!("it is no new member") };
     assert!(log.identity.cluster_id == 0x1c45_a069_f3a1_d796 && !log.is_new());
     drop(data);
@@ -162,7 +164,7 @@ fn a_killed_import_goes_on() {
     );
     let data = open(new).expect("opens");
     assert!(matches!(
-        recovery::recover(wal::Config::standard(), &data, None, 1, &mut |_, _, _| ()),
+        recovery::recover(wal::Config::standard(), &data, 1, &mut |_, _, _| ()),
         Ok(Found::Log(_))
     ));
 }
@@ -212,7 +214,7 @@ fn data_of_etcd_beside_that_of_etchd_is_told_apart() {
         revision_bump: 0,
         drops_v2_keys: false,
     };
-    let target = target::Target::replacing(&data_dir, None);
+    let target = target::Target::new(&data_dir, data_dir.clone(), None);
     import_to(&target, &request, &opened).unwrap_or_else(|failure| panic!("{}", failure.what));
     drop(opened);
     assert_eq!(names(&data_dir), ["etchd", "member", UNFINISHED_IMPORT]);
@@ -263,125 +265,152 @@ fn data_of_etcd_is_compared_with_the_memory() {
     );
 }
 
-fn receive(files: &received::Files, converter: Option<&Arc<Converter>>, mark: &InstallMark) {
-    let mut incoming = Incoming::new(files.received.clone(), converter.map(|it| it.clone() as _));
-    let before_raft = InstallMark { term: Term(0), vote: MemberId(0), ..mark.clone() };
-    for job in [
-        ReceiveJob::Begin { follows_failure: false },
-        ReceiveJob::Add(vec![long_database(1).into()]),
-        ReceiveJob::Finish(before_raft.to_string()),
-        ReceiveJob::Mark(mark.to_string()),
-    ] {
-        incoming.carry_out(job, &Throttle::default()).expect("there is room");
-    }
+const POSITION: (Term, LogIndex) = (Term(9), LogIndex(1 << 20));
+
+fn install_mark() -> InstallMark {
+    let metadata =
+        SnapshotMetadata { term: POSITION.0, index: POSITION.1, conf_state: Some(Default::default()) };
+    let (identity, message) =
+        (wal::Identity { cluster_id: 7, member_id: 8 }, Snapshot { metadata, membership: None });
+    InstallMark { identity, term: Term(9), vote: MemberId(3), message: Some(message), keeps_wal: false }
 }
 
-#[test]
-fn a_snapshot_in_memory_is_written_once_and_keeps_the_term_and_vote() {
-    for (has_wal_dir, is_killed_between_renames) in
-        [(false, false), (true, false), (false, true), (true, true)]
-    {
-        let scratch = Scratch::new("converted");
+/// A member that has received a snapshot, which Raft has not seen yet.
+struct Receiving {
+    options: DiskOptions,
+    data: DataDirectory,
+    incoming: Incoming,
+    outputs: SharedOutputs,
+}
+
+impl Receiving {
+    fn new(scratch: &Scratch, has_wal_dir: bool, is_in_memory: bool) -> Receiving {
         let (data_dir, wal_dir) = (scratch.0.join("data"), has_wal_dir.then(|| scratch.0.join("wal")));
-        let options = DiskOptions { data_dir: data_dir.clone(), wal_dir: wal_dir.clone(), syncs: Syncs::On };
-        let old = DataDirectory::open(&options).expect("opens");
-        old.log().create_segment(5, 4_096).expect("creates");
-        let (files, converter) = (received::Files::new(&data_dir, wal_dir), Arc::default());
-        let identity = wal::Identity { cluster_id: 7, member_id: 8 };
-        let mark = InstallMark { identity, term: Term(9), vote: MemberId(3), message: None };
-        receive(&files, Some(&converter), &mark);
-        drop(old);
-        assert!(!files.received.database().exists() && received::refusal(&data_dir).is_none());
-        let written = records(files.received.folder());
-        if is_killed_between_renames {
-            files.replace(mark.clone()).unwrap_or_else(|failure| panic!("{}", failure.what));
-            fs::rename(data_dir.join(MEMBER).join(OWN), files.received.folder().join(OWN)).expect("moves");
-        }
-        install_received(&files).unwrap_or_else(|failure| panic!("{}", failure.what));
-        assert_eq!(records(&data_dir), written);
-
-        let (data, config) = (DataDirectory::open(&options).expect("opens"), wal::Config::standard());
-        let (restored, log) = recovery::read(config, &data, 1, &mut |_, _, _| ()).expect("whole");
-        let wal::Outcome::Log(log) = log else { panic!("it has a WAL") };
-        assert_eq!(
-            (log.identity, log.hard_state.term, log.hard_state.vote),
-            (identity, mark.term, mark.vote)
-        );
-        // The restart does not read the files back, so it does not notice this.
-        fs::write(data.files().path().join(&written[0].0), "damaged").expect("is there");
-        let found = recovery::recover(config, &data, converter.take(), 1, &mut |_, _, _| ()).expect("loaded");
-        assert!(matches!(found, Found::Log(log) if log.restored.store.bytes() == restored.store.bytes()));
+        let options = DiskOptions { data_dir, wal_dir, syncs: Syncs::On };
+        let (data, outputs) = (DataDirectory::open(&options).expect("opens"), SharedOutputs::default());
+        data.log().create_segment(5, 4_096).expect("creates");
+        let incoming =
+            Incoming::new(data.received().clone(), Arc::new(Installer::new(&data, outputs.clone())));
+        let mut receiving = Receiving { options, data, incoming, outputs };
+        // A database that is longer than it has announced goes to a file.
+        let database = [long_database(1), vec![0; usize::from(!is_in_memory)]].concat();
+        receiving.run(ReceiveJob::Begin { follows_failure: false });
+        receiving.run(ReceiveJob::Add(vec![database.into()]));
+        receiving.run(ReceiveJob::Finish(install_mark().to_string()));
+        assert_eq!(receiving.data.received().database().exists(), !is_in_memory);
+        receiving
     }
-}
 
-/// A start that installs another member's state may be killed at any of these points. The next start then
-/// finishes the work.
-#[test]
-fn a_start_that_was_killed_takes_the_received_state_once() {
-    let scratch = Scratch::new("received");
-    let data_dir = scratch.0.join("data");
-    drop(open(&data_dir).expect("opens"));
-    let (files, home) = (received::Files::new(&data_dir, None), data_dir.join(MEMBER));
-    let identity = wal::Identity { cluster_id: 7, member_id: 8 };
-    let mark = InstallMark { identity, term: Term(9), vote: MemberId(8), message: None };
-    let send = || receive(&files, None, &mark);
-    let is_taken = || {
-        install_received(&files).unwrap_or_else(|failure| panic!("{}", failure.what));
-        // The rest is removed while the member serves clients.
-        while names(&home) == ["etchd", "to-be-removed"] {
+    fn run(&mut self, job: ReceiveJob) {
+        self.incoming.carry_out(job, &Throttle::default()).expect("there is room");
+    }
+
+    fn files(&self) -> received::Files<'_> {
+        received::Files { data: &self.data, throttle: Throttle::default() }
+    }
+
+    /// Accepts the snapshot, and then votes in term 10.
+    fn accept_and_vote(&mut self) {
+        self.run(ReceiveJob::Accept(install_mark().to_string()));
+        let (mut writer, mut batch) = (self.outputs.lock().wal.take().expect("the job sets it"), Vec::new());
+        writer.append(
+            Ticket(1),
+            Some(HardState { term: Term(10), vote: MemberId(4), commit: POSITION.1 }),
+            vec![],
+        );
+        let write = writer.poll_write(&mut batch).expect("the vote is pending");
+        assert_eq!(write.segment, 6, "no number is used twice");
+        self.data.log().write_synced(write.segment, write.offset, &batch).expect("writes");
+    }
+
+    /// Kills the member and starts it. Returns its term and vote.
+    fn restart(self) -> (u64, u64) {
+        let Receiving { options, data, .. } = self;
+        drop(data);
+        assert!(received::refusal(&options.data_dir).is_none());
+        received::take_received(&options).expect("installs");
+        let home = options.data_dir.join(MEMBER);
+        while names(&home).iter().any(|name| name == "to-be-removed") {
             thread::yield_now();
         }
+        let data = DataDirectory::open(&options).expect("opens");
         assert_eq!(names(&home), ["etchd"]);
-        assert_eq!(names(&data_dir), ["member"]);
-        let data = open(&data_dir).expect("opens");
-        let found =
-            recovery::recover(wal::Config::standard(), &data, None, 1, &mut |_, _, _| ()).expect("whole");
-        matches!(found, Found::Log(log) if log.identity == identity)
-    };
-    let replace = || files.replace(mark.clone()).unwrap_or_else(|failure| panic!("{}", failure.what));
-    send();
-    assert!(is_taken(), "nobody was killed");
-
-    send();
-    let (data, before) = (open(&data_dir).expect("opens"), records(&data_dir));
-    files.prepare().unwrap_or_else(|failure| panic!("{}", failure.what));
-    assert_eq!(records(&data_dir), before, "it still serves that");
-    let prepared = records(&home.join(UNFINISHED_IMPORT));
-    drop(data);
-    assert!(is_taken(), "it was prepared");
-    assert_eq!(records(&data_dir), prepared, "no segment is written twice");
-
-    // The best proof that data was read earlier is that it can't be read any more.
-    for (has_changed, is_read) in [(false, false), (true, true)] {
-        send();
-        let loaded = files.prepare().unwrap_or_else(|failure| panic!("{}", failure.what));
-        install_received(&files).unwrap_or_else(|failure| panic!("{}", failure.what));
-        let path = data_dir.join("member/etchd/data");
-        fs::write(path.join(&records(&data_dir)[0].0), "damaged").expect("is there");
-        if has_changed {
-            fs::write(path.join(FileName::State(9).to_string()), "").expect("makes a file");
-        }
-        let data = open(&data_dir).expect("opens");
-        let found = recovery::recover(wal::Config::standard(), &data, loaded, 1, &mut |_, _, _| ());
-        assert_eq!(found.is_err(), is_read, "has something changed: {has_changed}");
+        let (restored, log) =
+            recovery::read(wal::Config::standard(), &data, 1, &mut |_, _, _| ()).expect("whole");
+        let wal::Outcome::Log(log) = log else { panic!("it has a WAL") };
+        assert_eq!((restored.applied, log.identity), (POSITION, install_mark().identity));
+        assert!(restored.store.live_keys() > 0 && data.has_checked_members());
+        (log.hard_state.term.0, log.hard_state.vote.0)
     }
+}
 
-    send();
-    replace();
-    let before = records(&data_dir);
-    assert!(is_taken(), "killed before the mark was gone");
-    assert_eq!(records(&data_dir), before, "it is not taken again");
+#[test]
+fn a_running_member_installs_a_snapshot_and_keeps_its_later_vote() {
+    for (has_wal_dir, is_in_memory) in [(false, false), (true, false), (false, true), (true, true)] {
+        let scratch = Scratch::new("installed");
+        let mut member = Receiving::new(&scratch, has_wal_dir, is_in_memory);
+        let written = is_in_memory.then(|| records(member.data.received().folder()));
+        member.accept_and_vote();
+        member.run(ReceiveJob::Install { has_old_state: true });
+        assert_eq!(member.outputs.lock().state.take().expect("it fits").applied, POSITION);
+        assert!(written.is_none_or(|written| written == records(&member.options.data_dir)), "written once");
+        assert_eq!(member.restart(), (10, 4));
+    }
+}
 
-    send();
-    let (own, unfinished) = (home.join(OWN), home.join(UNFINISHED_IMPORT));
-    fs::create_dir(&unfinished).expect("makes a folder");
-    fs::rename(&own, unfinished.join("former")).expect("moves it");
-    assert!(is_taken(), "killed when the old state had lost its name");
+#[test]
+fn a_start_finishes_an_install_that_was_killed_at_any_step() {
+    for (steps, is_in_memory) in (0..6).flat_map(|steps| [(steps, false), (steps, true)]) {
+        let scratch = Scratch::new("killed");
+        let (mut member, mark) = (Receiving::new(&scratch, false, is_in_memory), install_mark());
+        let check = |done: Result<(), Failure>| done.unwrap_or_else(|failure| panic!("{}", failure.what));
+        if steps < 2 {
+            check(member.files().write_mark(&mark));
+            (0..steps).for_each(|_| steps::remove_log(&member.data).expect("removes"));
+            assert_eq!(member.restart(), (9, 3), "the marker has the vote");
+            continue;
+        }
+        member.accept_and_vote();
+        let files = member.files();
+        let later: [&dyn Fn() -> Result<(), Failure>; 3] =
+            [&|| files.convert(&mark), &|| files.replace_checkpoint(&mark), &|| files.unmark()];
+        later[..steps - 2].iter().for_each(|step| check(step()));
+        assert_eq!(member.restart(), (10, 4), "after {steps} steps");
+    }
+}
 
-    send();
-    replace();
-    files.unmark().unwrap_or_else(|failure| panic!("{}", failure.what));
-    assert!(is_taken(), "killed before the rest was gone");
+#[test]
+fn a_start_finishes_an_install_in_which_0_6_0_had_moved_the_old_directory() {
+    let scratch = Scratch::new("former");
+    let member = Receiving::new(&scratch, false, false);
+    member.data.received().set_mark(&install_mark().to_string()).expect("marks");
+    let home = member.options.data_dir.join(MEMBER);
+    fs::create_dir(home.join(UNFINISHED_IMPORT)).expect("makes a folder");
+    fs::rename(home.join(OWN), home.join(UNFINISHED_IMPORT).join("former")).expect("moves it");
+    assert_eq!(member.restart(), (9, 3));
+}
+
+#[test]
+fn a_checkpoint_directory_on_another_volume_gets_a_copy() {
+    let scratch = Scratch::new("apart");
+    let mut member = Receiving::new(&scratch, false, true);
+    let (link, volume) = (member.data.files().path().to_owned(), scratch.0.join("volume"));
+    fs::rename(&link, &volume).expect("moves it");
+    std::os::unix::fs::symlink(&volume, &link).expect("links");
+    fs::write(volume.join(FileName::Manifest(9).to_string()), "outdated").expect("writes");
+    member.accept_and_vote();
+    assert_eq!(member.restart(), (10, 4));
+    assert!(link.is_symlink());
+}
+
+#[test]
+fn a_database_beyond_its_message_is_rejected_before_raft_sees_it() {
+    let scratch = Scratch::new("beyond");
+    let installer = Installer::new(&open(&scratch.0.join("data")).expect("opens"), SharedOutputs::default());
+    let mut mark = install_mark();
+    mark.message.as_mut().expect("it has one").metadata.index = LogIndex(0);
+    let refusal = installer.check(&long_database(1), &mark.to_string()).expect_err("it is ahead").to_string();
+    assert!(refusal.contains("its message announces 0"), "{refusal}");
 }
 
 #[test]

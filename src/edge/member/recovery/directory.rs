@@ -4,7 +4,7 @@ use std::panic::resume_unwind;
 use std::path::{Path, PathBuf};
 use std::thread;
 
-use super::{DataStore, Found, Loaded, Log, RecoverError, create};
+use super::{DataStore, Found, Log, RecoverError, create};
 use crate::config::Config;
 use crate::start::{DAMAGED_ADVICE, ROLLBACK_ADVICE, StartError, WRONG_LIST_ADVICE};
 use bytes::Bytes;
@@ -139,12 +139,12 @@ impl DataStore for DataDirectory {
 ///
 /// # Errors
 /// Returns the reason why the data can't be used, or why no new member can be created.
-pub fn open(config: &Config, data: &DataDirectory, loaded: Option<Loaded>) -> Result<Log, StartError> {
+pub fn open(config: &Config, data: &DataDirectory) -> Result<Log, StartError> {
     check_memory(data)?;
     let wal_config = wal::Config::standard();
     let mut progress = Progress::of(Unit::Bytes);
     let mut on_progress = |what, done, total| progress.note(what, done, total);
-    let found = super::recover(wal_config, data, loaded, Clock.entropy_u64(), &mut on_progress);
+    let found = super::recover(wal_config, data, Clock.entropy_u64(), &mut on_progress);
     progress.end();
     match found.map_err(|error| recover_error(error, data))? {
         Found::Log(log) => Ok(*log),

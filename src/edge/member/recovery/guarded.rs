@@ -38,7 +38,7 @@ pub fn read_if_memory_allows(
     if memory::free_if_shared().is_none() {
         return read(config, data, hash_seed, on_progress).map(Some);
     }
-    match read_with(config, &guarded, guarded.memory(), None, hash_seed, on_progress) {
+    match read_with(config, &guarded, guarded.memory(), hash_seed, on_progress) {
         Err(RecoverError::Store(DiskError::Failed { error, .. }))
             if error.kind() == ErrorKind::OutOfMemory =>
         {

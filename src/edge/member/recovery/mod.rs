@@ -140,60 +140,50 @@ pub enum Found {
     Log(Box<Log>),
 }
 
-/// A checkpoint that was read before the start that goes on from it.
-pub struct Loaded {
-    manifest: (FileName, Vec<u8>),
-    state: Vec<u8>,
-    /// The files that belong to the checkpoint.
-    files: Vec<FileName>,
-    restored: Box<Restored>,
+/// Builds the state of a checkpoint whose segments are in memory. `hash_seed` keys private hash maps.
+///
+/// # Errors
+/// Returns the damage of a segment.
+pub fn restore_images<S: DataStore>(
+    images: Vec<Arc<AppendBuf>>,
+    manifest: &(FileName, Vec<u8>),
+    state: &[u8],
+    hash_seed: u64,
+) -> Result<Restored, Damage> {
+    let mut restore = begin_restore::<S>(manifest, state, hash_seed)?;
+    let (files, workers) = (restore.files(), S::workers(restore.bytes()));
+    let scanned = workers.map(images.into_iter().enumerate(), |(nth, image)| restore.scan(nth).finish(image));
+    scanned.into_iter().try_for_each(|segment| restore.add_segment(segment))?;
+    Ok(restore.finish(&files, workers))
 }
 
-impl Loaded {
-    /// Reads the records of a checkpoint. Its manifest and state may not be written yet. `hash_seed` is the
-    /// seed of the private hash maps.
-    ///
-    /// # Errors
-    /// Returns the error of an operation, or the damage of a file.
-    pub fn read<S: DataStore>(
-        store: &S,
-        manifest: (FileName, Vec<u8>),
-        state: Vec<u8>,
-        hash_seed: u64,
-    ) -> Result<Loaded, RecoverError<S::Error>> {
-        let restore = begin_restore::<S>(&manifest, &state, hash_seed).map_err(RecoverError::Checkpoint)?;
-        let files = restore.files();
-        let restored = Box::new(load(store, restore, &files, &mut |_, _, _| ())?);
-        Ok(Loaded { manifest, state, files, restored })
+/// Reads the checkpoint of this manifest without the WAL, unless `fits` rejects its record bytes and its
+/// number of keys.
+///
+/// # Errors
+/// Returns the error of an operation, or the damage of a file.
+pub fn read_checkpoint<S: DataStore>(
+    store: &S,
+    manifest: FileName,
+    hash_seed: u64,
+    fits: impl FnOnce(u64, u64) -> bool,
+) -> Result<Option<Restored>, RecoverError<S::Error>> {
+    let restore = read_manifest(store, manifest, hash_seed)?;
+    if !fits(restore.bytes(), restore.keys()) {
+        return Ok(None);
     }
+    let names = store.names().map_err(RecoverError::Store)?;
+    load(store, restore, &names, &mut |_, _, _| ()).map(Some)
+}
 
-    /// Like [`Loaded::read`], with the contents of the manifest's segments in `images`.
-    ///
-    /// # Errors
-    /// Returns the damage of a segment.
-    pub fn from_images<S: DataStore>(
-        images: Vec<Arc<AppendBuf>>,
-        manifest: (FileName, Vec<u8>),
-        state: Vec<u8>,
-        hash_seed: u64,
-    ) -> Result<Loaded, Damage> {
-        let mut restore = begin_restore::<S>(&manifest, &state, hash_seed)?;
-        let (files, workers) = (restore.files(), S::workers(restore.bytes()));
-        let scanned =
-            workers.map(images.into_iter().enumerate(), |(nth, image)| restore.scan(nth).finish(image));
-        scanned.into_iter().try_for_each(|segment| restore.add_segment(segment))?;
-        let restored = Box::new(restore.finish(&files, workers));
-        Ok(Loaded { manifest, state, files, restored })
-    }
-
-    /// Returns the checkpoint if the data directory contains exactly its files.
-    fn of<S: DataStore>(self, store: &S, names: &[FileName]) -> Result<Option<Restored>, S::Error> {
-        let Loaded { manifest: (name, manifest), state, files, restored } = self;
-        let are_same = files.len() == names.len() && files.iter().all(|file| names.contains(file));
-        let is_current =
-            are_same && store.read(name)? == manifest && store.read(FileName::State(name.number()))? == state;
-        Ok(is_current.then_some(*restored))
-    }
+fn read_manifest<S: DataStore>(
+    store: &S,
+    manifest: FileName,
+    hash_seed: u64,
+) -> Result<Restore, RecoverError<S::Error>> {
+    let read = |name| store.read(name).map_err(RecoverError::Store);
+    let (manifest, state) = ((manifest, read(manifest)?), read(FileName::State(manifest.number()))?);
+    begin_restore::<S>(&manifest, &state, hash_seed).map_err(RecoverError::Checkpoint)
 }
 
 /// A function that gets the progress of a start: the current work, how much of it is done, and how much there
@@ -210,7 +200,7 @@ pub fn read<S: DataStore>(
     hash_seed: u64,
     on_progress: OnProgress<'_>,
 ) -> Result<(Restored, Outcome), RecoverError<S::Error>> {
-    read_with(config, store, None, None, hash_seed, on_progress)
+    read_with(config, store, None, hash_seed, on_progress)
 }
 
 /// Like [`read`], but needs no more memory than a server's startup. It may create unnamed temporary files.
@@ -223,7 +213,7 @@ pub fn read_within_memory<S: DataStore>(
     hash_seed: u64,
     on_progress: OnProgress<'_>,
 ) -> Result<(Restored, Outcome), RecoverError<S::Error>> {
-    read_with(config, store, store.memory(), None, hash_seed, on_progress)
+    read_with(config, store, store.memory(), hash_seed, on_progress)
 }
 
 /// If `memory` may be too little for the checkpoint beside the log, the entries that the checkpoint contains
@@ -232,25 +222,19 @@ fn read_with<S: DataStore>(
     config: wal::Config,
     store: &S,
     memory: Option<MemoryUse>,
-    loaded: Option<Loaded>,
     hash_seed: u64,
     on_progress: OnProgress<'_>,
 ) -> Result<(Restored, Outcome), RecoverError<S::Error>> {
     let names = store.names().map_err(RecoverError::Store)?;
-    let loaded = loaded.map(|loaded| loaded.of(store, &names)).transpose().map_err(RecoverError::Store)?;
-    let with_log = |restored: Restored, on_progress| {
-        let payloads = Payloads::after(LogIndex(0), room_for_replay(memory));
-        let log = read_log(config, store, restored.log, Some(payloads), on_progress);
-        (restored, log)
-    };
-    let (restored, log) = match (loaded.flatten(), Restore::newest(&names)) {
-        (Some(restored), _) => with_log(restored, on_progress),
-        (None, None) => with_log(Restored::empty(hash_seed, S::PAGES, &names), on_progress),
-        (None, Some(newest)) => {
-            let read = |name| store.read(name).map_err(RecoverError::Store);
-            let (manifest, state) = ((newest, read(newest)?), read(FileName::State(newest.number()))?);
-            let restore =
-                begin_restore::<S>(&manifest, &state, hash_seed).map_err(RecoverError::Checkpoint)?;
+    let (restored, log) = match Restore::newest(&names) {
+        None => {
+            let restored = Restored::empty(hash_seed, S::PAGES, &names);
+            let payloads = Payloads::after(LogIndex(0), room_for_replay(memory));
+            let log = read_log(config, store, restored.log, Some(payloads), on_progress);
+            (restored, log)
+        }
+        Some(newest) => {
+            let restore = read_manifest(store, newest, hash_seed)?;
             let start = restore.log();
             let log_bytes =
                 store.segments().map_err(RecoverError::Store)?.iter().map(|(_, bytes)| bytes).sum();
@@ -334,20 +318,18 @@ fn fits_checkpoint<E>(outcome: Outcome, restored: &Restored) -> Result<Outcome, 
     }
 }
 
-/// Reads the newest checkpoint, unless it was `loaded` before, and the log after it. Then gives the log a
-/// fresh segment to continue in, if the disk has room for one. `hash_seed` is the seed of the private hash
-/// maps.
+/// Reads the newest checkpoint and the log after it. Then gives the log a fresh segment to continue in, if
+/// the disk has room for one. `hash_seed` is the seed of the private hash maps.
 ///
 /// # Errors
 /// Returns the error of an operation, or the reason why the data cannot be used. Nothing was changed then.
 pub fn recover<S: DataStore>(
     config: wal::Config,
     store: &S,
-    loaded: Option<Loaded>,
     hash_seed: u64,
     on_progress: OnProgress<'_>,
 ) -> Result<Found, RecoverError<S::Error>> {
-    let (restored, outcome) = read_with(config, store, store.memory(), loaded, hash_seed, on_progress)?;
+    let (restored, outcome) = read_with(config, store, store.memory(), hash_seed, on_progress)?;
     let recovered = match outcome {
         Outcome::NoLog(none) => return Ok(Found::Nothing(none, Box::new(restored))),
         Outcome::Log(recovered) => recovered,
@@ -490,7 +472,7 @@ pub fn create_after<S: DataStore>(
 }
 
 /// Carries out the writes that recovery requires before any other.
-fn write_fresh<S: DataStore>(
+pub(crate) fn write_fresh<S: DataStore>(
     config: wal::Config,
     store: &S,
     fresh: &FreshSegment,

@@ -13,10 +13,8 @@ mod program;
 mod shadow;
 mod threads;
 
-use std::cell::Cell;
-use std::sync::mpsc::{Receiver, TryRecvError, channel};
-use std::sync::{Arc, Mutex};
-use std::thread::{self, JoinHandle};
+use std::sync::Arc;
+use std::thread;
 
 use self::join::discover_members;
 pub use self::program::{EXIT_LOG_FAILED, Exit, run, run_with};
@@ -28,10 +26,11 @@ use crate::entrance::{self, Entrance, connections_max};
 use crate::housekeeping::Housekeeping;
 use crate::housekeeping::quota::QuotaNote;
 use crate::import;
-use crate::recovery::{self, Loaded, Log, data_error, log_is_gone, raft_error};
+use crate::recovery::{self, Log, data_error, log_is_gone, raft_error};
 use crate::shard::assemble::{Wiring, assemble};
-use crate::shard::{Condition, Links, Loop, Stopped};
+use crate::shard::{Links, Loop, Stopped};
 use crate::start::{DAMAGED_ADVICE, PEER_ADDRESS, StartError, Stop, WRONG_LIST_ADVICE};
+use crate::status::http::NO_DATA;
 use crate::status::metrics::Feature;
 use crate::traces;
 use etchd_clients::front::{self, Serves};
@@ -56,6 +55,7 @@ use etchd_platform::reactor::pick::{self, Kind, Preference};
 use etchd_platform::reactor::ring::{Features, Ring};
 use etchd_platform::tls;
 use etchd_protocol::session;
+use etchd_sequencer::etcd::received::SharedOutputs;
 use etchd_sequencer::node::{self, FatalError};
 use etchd_state::api::log_payload::RequestIds;
 use etchd_state::credentials::jwt::Jwt;
@@ -68,41 +68,12 @@ use etchd_stdx::types::LogIndex;
 /// for long.
 const TURN_NANOSECONDS: u64 = 100_000;
 
-/// What stays the same when the member restarts within this process.
+/// What is known before the data directory is opened.
 struct Process {
     config: Config,
-    /// True if the process was started with `--force-new-cluster`, even once `config` no longer has it.
-    was_forced: bool,
     connections_max: u64,
     /// The processors for the cores, if they are to be pinned.
     cpus: Vec<usize>,
-    /// What the last run has left, until the next one takes it.
-    unsaved: Cell<Option<Box<Unsaved>>>,
-    unfinished_withdrawals: front::UnfinishedWithdrawals,
-    converter: Arc<import::Converter>,
-}
-
-/// What a member has only in memory, and must not lose by a restart that no operator has asked for.
-struct Unsaved {
-    tokens: node::KeptTokens,
-    /// They differ from the flags after `etchd set`.
-    settings: node::Settings,
-}
-
-/// How a run of the member has ended.
-enum Ended {
-    /// The process ends, too.
-    Stopped(Stop),
-    /// The member has received the state of another one, and restarts with that state within this process.
-    Restored(Kept),
-}
-
-/// What a member keeps for its restart within this process.
-struct Kept {
-    listeners: Vec<Listener>,
-    /// The received state, if it was already read.
-    loaded: Option<Loaded>,
-    unsaved: Box<Unsaved>,
 }
 
 /// Runs a server until it is told to stop.
@@ -136,52 +107,14 @@ pub fn serve(config: Config) -> Result<Stop, StartError> {
         await_predecessor(&config);
     }
     crate::tls_preflight::check_start(&config)?;
-    let mut process = Process {
-        was_forced: config.cluster.force_new_cluster,
-        config,
-        connections_max,
-        cpus,
-        unsaved: Cell::new(None),
-        unfinished_withdrawals: Default::default(),
-        converter: Arc::default(),
-    };
-    let (mut entrance, mut loaded) = (None, None);
-    if import::has_received(&process.config) {
-        // Reading a large state takes long, so clients are told the reason.
-        entrance = Some(Entrance::resume(&process.config, connections_max, Vec::new(), false)?);
-    }
-    loop {
-        shadow::note_snapshot(&process.config)?;
-        import::prepare_data_dir(&process.config, entrance.is_some())?;
-        match run_until_restart(&mut process, entrance, loaded)? {
-            Ended::Stopped(stop) => {
-                traces::finish();
-                return Ok(stop);
-            }
-            Ended::Restored(kept) => {
-                if let Some(signal) = signals::received() {
-                    return Ok(Stop::Signal(signal));
-                }
-                // Other threads read the new state, and can't use what the allocator has kept of the former
-                // one.
-                system::return_freed_memory();
-                loaded = process.converter.take().or(kept.loaded);
-                // The snapshot came from a member that has joined since, and that must not be removed.
-                process.config.cluster.force_new_cluster = false;
-                process.unsaved.set(Some(kept.unsaved));
-                entrance = Some(Entrance::resume(
-                    &process.config,
-                    connections_max,
-                    kept.listeners,
-                    loaded.is_some(),
-                )?);
-            }
-        }
-        if !process.cpus.is_empty() {
-            // The thread may be pinned to one processor, which new threads would inherit.
-            system::run_thread_on(&process.cpus).map_err(pin_error)?;
-        }
-    }
+    // Finishing an install takes long, so clients are told the reason.
+    let entrance =
+        import::has_received(&config).then(|| Entrance::open(&config, connections_max, Some(NO_DATA)));
+    let entrance = entrance.transpose()?;
+    import::prepare_data_dir(&config, entrance.is_some())?;
+    let stop = choose_io_and_serve(&Process { config, connections_max, cpus }, entrance)?;
+    traces::finish();
+    Ok(stop)
 }
 
 /// Waits until no other server has the data directory, as etcd does. With `--socket-reuse-port` a successor
@@ -197,11 +130,7 @@ fn await_predecessor(config: &Config) {
 }
 
 /// Serves from what is in the data directory.
-fn run_until_restart(
-    process: &mut Process,
-    mut entrance: Option<Entrance>,
-    loaded: Option<Loaded>,
-) -> Result<Ended, StartError> {
+fn choose_io_and_serve(process: &Process, mut entrance: Option<Entrance>) -> Result<Stop, StartError> {
     let preference = process.config.threads.io;
     let choice =
         pick::choose(preference, Features::probe).map_err(|error| StartError::SetUp(Kind::Uring, error))?;
@@ -209,16 +138,13 @@ fn run_until_restart(
         tracing::warn!("{warning}");
     }
     if choice.kind == Kind::Epoll {
-        return serve_by::<Epoll>(Kind::Epoll, process, &mut entrance, loaded);
+        return serve_by::<Epoll>(Kind::Epoll, process, &mut entrance);
     }
-    match serve_by::<Ring>(Kind::Uring, process, &mut entrance, loaded) {
+    match serve_by::<Ring>(Kind::Uring, process, &mut entrance) {
         // The limits allow one ring and not one for each core, or not all that is registered with it.
         Err(StartError::SetUp(_, error)) if preference == Preference::Auto => {
             tracing::warn!("{}", pick::falls_back(&error));
-            // A restart within this process keeps this choice, and with it the listeners and the state that
-            // was read.
-            process.config.threads.io = Preference::Epoll;
-            serve_by::<Epoll>(Kind::Epoll, process, &mut entrance, None)
+            serve_by::<Epoll>(Kind::Epoll, process, &mut entrance)
         }
         other => other,
     }
@@ -229,18 +155,18 @@ fn serve_by<I: HostIo>(
     kind: Kind,
     process: &Process,
     entrance: &mut Option<Entrance>,
-    loaded: Option<Loaded>,
-) -> Result<Ended, StartError> {
+) -> Result<Stop, StartError> {
     let Process { connections_max, cpus, .. } = process;
     let mut config = process.config.clone();
     let opened = match entrance.take() {
         Some(opened) => opened,
-        None => Entrance::open(&config, *connections_max)?,
+        None => Entrance::open(&config, *connections_max, None)?,
     };
     let opened = entrance.insert(opened);
     join::check_etcd_members(&config, opened.members.as_ref())?;
     let mut data = open_data(&config)?;
-    data.set_converter(process.converter.clone());
+    let outputs = SharedOutputs::default();
+    data.set_installer(Arc::new(import::Installer::new(&data, outputs.clone())));
     let has_none = data.log().segments().map_err(data_error)?.is_empty();
     if has_none {
         if let Some(former) = data.former_log().map_err(data_error)? {
@@ -251,10 +177,10 @@ fn serve_by<I: HostIo>(
     for warning in data.warnings() {
         tracing::warn!("{warning}");
     }
-    let log = recovery::open(&config, &data, loaded)?;
+    let log = recovery::open(&config, &data)?;
     forced::check_upgrade(&config, &log, opened.members.as_ref())?;
     note_generation(&config);
-    if !process.was_forced {
+    if !config.cluster.force_new_cluster {
         forced::forget(&config)?;
     } else if forced::is_left_over(&config, &log, opened.members.as_ref()) {
         config.cluster.force_new_cluster = false;
@@ -289,7 +215,7 @@ fn serve_by<I: HostIo>(
         .map_err(|error| StartError::SetUp(kind, error))?;
     announce::io(kind, &io.fast_paths());
     let opened = entrance.take().expect("it was opened above");
-    run_member(config, log, io, threads, opened, process)
+    run_member(config, log, io, threads, opened, outputs, process)
 }
 
 /// The processors for the cores, if the threads are to be pinned. There must be at least as many processors
@@ -394,12 +320,12 @@ fn links(
     secure: Option<tls::Members>,
     jwt: Option<Arc<Jwt>>,
     waker: Waker,
-    mut kept: Vec<Listener>,
+    outputs: SharedOutputs,
 ) -> Result<(Links, Vec<Listener>), StartError> {
     let bootstrap = config.cluster.bootstrap.as_ref().ok();
     let targets = config.addresses.listen_peers(&config.security).map_err(StartError::Bootstrap)?;
     let addresses = targets.iter().map(|(target, _)| target);
-    let listeners = entrance::listen(addresses, PEER_ADDRESS, config.addresses.shares_ports, &mut kept)?;
+    let listeners = entrance::listen(addresses, PEER_ADDRESS, config.addresses.shares_ports)?;
     let spoken = targets.iter().map(|(_, spoken)| *spoken).collect();
     let peers = peers::Config {
         member: MemberId(log.identity.member_id),
@@ -417,7 +343,7 @@ fn links(
         }
         None => tls::Clients::default(),
     };
-    let mut links = Links::new(peers, secure, accepted, jwt);
+    let mut links = Links::new(peers, secure, accepted, jwt, outputs);
     // Only a new member has asked its peers for their IDs. IDs derived from the flags may belong to nobody,
     // and would be dialled forever.
     if let Some(bootstrap) = bootstrap.filter(|bootstrap| bootstrap.joins && log.is_new()) {
@@ -432,14 +358,13 @@ fn run_member<I: HostIo>(
     io: I,
     threads: CoreThreads,
     entrance: Entrance,
+    outputs: SharedOutputs,
     process: &Process,
-) -> Result<Ended, StartError> {
-    let (cpu, unsaved) = (process.cpus.first().copied(), process.unsaved.take());
+) -> Result<Stop, StartError> {
+    let cpu = process.cpus.first().copied();
     let secure = entrance.handshakes(&config)?;
-    let Entrance { mut listeners, members, jwt, connections_max, kept, monitoring, refusing, .. } = entrance;
-    // Only a member that has served before has kept listeners.
-    let goes_on = !kept.is_empty();
-    let (links, peer_listeners) = links(&config, &log, members, jwt.clone(), io.waker(), kept)?;
+    let Entrance { mut listeners, members, jwt, connections_max, monitoring, refusing, .. } = entrance;
+    let (links, peer_listeners) = links(&config, &log, members, jwt.clone(), io.waker(), outputs)?;
     let (has_data, leaves_others) = (!log.is_new(), leaves_others(&config, &log));
     let begins_cluster =
         !has_data && config.cluster.bootstrap.as_ref().is_ok_and(|bootstrap| !bootstrap.joins);
@@ -453,13 +378,11 @@ fn run_member<I: HostIo>(
     let node_config = config.sequencer.node(node::Config {
         name: config.cluster.name.clone(),
         client_urls: config.addresses.advertise_client_urls.clone(),
-        settings: unsaved.as_ref().map_or(settings, |unsaved| unsaved.settings),
+        settings,
         token_ttl: config.credentials.token_ttl,
         ..node::Config::standard(identity.member_id)
     });
-    let mut front_config = front_config(&config, identity, ids, jwt, &mut seeds);
-    front_config.unfinished_withdrawals = process.unfinished_withdrawals.clone();
-    let loaded = Arc::default();
+    let front_config = front_config(&config, identity, ids, jwt, &mut seeds);
     let feature =
         |(gate, is_on): (&Gate, &bool)| Feature { name: gate.name, stage: gate.stage_name(), is_on: *is_on };
     let wiring = Wiring {
@@ -469,13 +392,12 @@ fn run_member<I: HostIo>(
         links: Some(links),
         peer_listeners: peer_listeners.len(),
         has_to_stop: Some(Box::new(|| signals::received().map(announce::stop).is_some())),
-        may_restart: Some(prepared(config.clone(), io.waker(), Arc::clone(&loaded))),
         polls: config.threads.polls,
         measures_memory: true,
         features: GATES.iter().zip(&config.gates).map(feature).collect(),
         certificate_ends: tls::CertificateEnds::watch(used_certificates(&config)),
     };
-    let (mut core, others) = threads.assign(io, assemble(log, raft, node_config, front_config, wiring));
+    let mut core = threads.assign(io, assemble(log, raft, node_config, front_config, wiring));
     if let Some((shadow, verdict)) = shadow::start(&config)? {
         core.sequencer().node.start_shadow(shadow, verdict);
     }
@@ -483,10 +405,6 @@ fn run_member<I: HostIo>(
     core.sequencer().keeps_listeners = entrance::held::are_wanted(&config);
     core.sequencer().folders = (&files(&config)).into();
     core.sequencer().housekeeping = Some(housekeeping);
-    let is_first_run = unsaved.is_none();
-    if let Some(unsaved) = unsaved {
-        core.sequencer().node.keep_tokens(unsaved.tokens);
-    }
     let peer_addresses = addresses(&peer_listeners);
     core.io().listen(peer_listeners);
     // As with etcd, monitoring is served from now on. Clients are served when the member has replayed its log
@@ -498,21 +416,19 @@ fn run_member<I: HostIo>(
     let monitored = addresses(&listeners);
     core.io().listen(listeners);
     announce::listening(&config, identity.member_id, &monitored);
-    if let Some(stopped) = become_ready(&config, identity, &mut core, goes_on)? {
-        return Ok(ended(stopped, core, others, client_listeners, &loaded));
+    if let Some(stopped) = become_ready(&config, identity, &mut core)? {
+        return Ok(ended(stopped, core));
     }
     if core.sequencer().node.status().has_confirmed_members() {
         // The loop must not wait for the disk. Without a thread, only the note is missing.
         let data = files(&config);
         drop(thread::Builder::new().spawn(move || note_checked_members(&data)));
     }
-    if process.was_forced {
+    if process.config.cluster.force_new_cluster {
         forced::record(&config);
     }
-    if is_first_run {
-        let node = &mut core.sequencer().node;
-        node.set_quota(quota.settle(node.status().data_bytes()));
-    }
+    let node = &mut core.sequencer().node;
+    node.set_quota(quota.settle(node.status().data_bytes()));
     announce::published(&config, &identity);
     // Reading and replaying the data needed more memory than serving does.
     system::return_freed_memory();
@@ -548,16 +464,15 @@ fn run_member<I: HostIo>(
         // The listeners for other members come first.
         entrance::held::hand_over(core.io().take_listeners().into_iter().skip(peer_addresses.len()));
     }
-    Ok(ended(stopped, core, others, Vec::new(), &loaded))
+    Ok(ended(stopped, core))
 }
 
 /// Runs the member until it has replayed its log and the cluster knows its addresses. Returns the reason if
-/// the loop ends before. `goes_on` is true for a restart within this process.
+/// the loop ends before.
 fn become_ready<I: HostIo>(
     config: &Config,
     identity: Identity,
     core: &mut Loop<I>,
-    goes_on: bool,
 ) -> Result<Option<Stopped>, StartError> {
     let mut busy = true;
     let mut progress = Progress::of(Unit::Entries);
@@ -598,7 +513,7 @@ fn become_ready<I: HostIo>(
         busy = match core.turn(busy) {
             Ok(busy) => busy,
             // As in etcd, the start fails. Later starts usually fail, too.
-            Err(Stopped::Removed) if !goes_on => {
+            Err(Stopped::Removed) => {
                 return Err(StartError::Other {
                     what: REMOVED.to_owned(),
                     advice: REMOVED_ADVICE.to_owned(),
@@ -631,63 +546,19 @@ fn addresses(listeners: &[Listener]) -> Vec<String> {
     listeners.iter().map(address).collect()
 }
 
-/// The returned function begins to prepare the restart when it is first called, and returns true when the
-/// preparation has ended. The result is then in `loaded`.
-fn prepared(config: Config, waker: Waker, loaded: Arc<Mutex<Option<Loaded>>>) -> Condition {
-    let (mut over, mut is_over): (Option<Receiver<Option<Loaded>>>, _) = (None, false);
-    Box::new(move || {
-        let over = over.get_or_insert_with(|| {
-            let (give, over) = channel();
-            let (config, waker) = (config.clone(), waker.clone());
-            thread::spawn(move || {
-                // Sending fails only if the server stops, and nobody waits for the result then.
-                drop(give.send(import::prepare_received(&config)));
-                waker.wake();
-            });
-            over
-        });
-        match over.try_recv() {
-            Ok(found) => {
-                *loaded.lock().expect("only this thread locks it") = found;
-                is_over = true;
-            }
-            Err(error) => is_over |= error == TryRecvError::Disconnected,
-        }
-        is_over
-    })
-}
-
 /// These are etcd's texts.
 const REMOVED: &str = "the member has been permanently removed from the cluster";
 const REMOVED_ADVICE: &str = "remove this member's data directory; to rejoin, add it to the cluster as a new member \
                               and start it with initial-cluster-state 'existing', which must be set in the \
                               configuration file if you use one";
 
-/// Ends a run. Before a restart within this process, everything that belonged to the run has to be gone,
-/// except for the listeners: those in use, and `listeners`.
-fn ended<I: HostIo>(
-    stopped: Stopped,
-    mut core: Loop<I>,
-    others: Vec<JoinHandle<()>>,
-    mut listeners: Vec<Listener>,
-    loaded: &Mutex<Option<Loaded>>,
-) -> Ended {
-    Ended::Stopped(match stopped {
-        Stopped::Restored => {
-            listeners.extend(core.io().take_listeners());
-            let node = &mut core.sequencer().node;
-            let unsaved =
-                Box::new(Unsaved { tokens: node.take_tokens(), settings: *node.status().settings() });
-            drop(core);
-            for other in others {
-                other.join().expect("a core's thread that panics ends the process");
-            }
-            return Ended::Restored(Kept {
-                listeners,
-                loaded: loaded.lock().expect("only this thread locks it").take(),
-                unsaved,
-            });
-        }
+/// Says how the process ends after its first core has stopped.
+fn ended<I: HostIo>(stopped: Stopped, mut core: Loop<I>) -> Stop {
+    if core.sequencer().node.status().is_installing() {
+        // Dropping it would wait for the thread that loads the snapshot. The next start finishes the install.
+        std::mem::forget(core);
+    }
+    match stopped {
         Stopped::Asked => signals::received().map_or(Stop::Finished, Stop::Signal),
         Stopped::Removed => {
             tracing::error!(error = REMOVED, what_to_do = REMOVED_ADVICE, "server error");
@@ -699,7 +570,12 @@ fn ended<I: HostIo>(
             advice: "no write was acknowledged after the failure; check the disk, then restart the server"
                 .to_owned(),
         },
-    })
+        Stopped::InstallFailed(error) => Stop::LogFailed {
+            what: format!("failed to install a snapshot from a peer: {error}"),
+            advice: "check the disk and its free space, then restart the server, which resumes the install"
+                .to_owned(),
+        },
+    }
 }
 
 /// Applies `--memory-bytes` and `--memory-mlock` to the process.

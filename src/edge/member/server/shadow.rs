@@ -1,9 +1,8 @@
-//! The start of a shadow: its verdict is read from its file, and follows a snapshot from the leader.
+//! The start of a shadow: its verdict is read from its file.
 
 use std::io;
 
 use crate::config::Config;
-use crate::import;
 use crate::start::StartError;
 use etchd_platform::disk::{Note, NoteFile};
 use etchd_platform::os::clock::Clock;
@@ -28,26 +27,6 @@ pub(super) fn start(config: &Config) -> Result<Option<(ShadowConfig, Verdict)>, 
         );
     }
     Ok(Some((ShadowConfig { delay, present_interval, began: (Clock.now(), Clock.unix_time()) }, verdict)))
-}
-
-/// Ends the agreement so far if the leader's snapshot is about to replace the data. This comes first, so that
-/// no kill leaves the new data with the verdict about the old.
-///
-/// # Errors
-/// The verdict can't be read or written.
-pub(super) fn note_snapshot(config: &Config) -> Result<(), StartError> {
-    if config.sequencer.shadow.is_none() || !import::has_received(config) {
-        return Ok(());
-    }
-    let file = Note::Verdict.file(&config.storage.layout.data_dir);
-    let before = read(&file)?;
-    if before.equal == 0 {
-        return Ok(());
-    }
-    tracing::warn!(
-        "a snapshot from the leader is replacing the shadow's data, so the comparison count is reset"
-    );
-    file.write(&before.after_snapshot(Clock.unix_time().as_secs()).text()).map_err(failed("write", &file))
 }
 
 fn read(file: &NoteFile) -> Result<Verdict, StartError> {

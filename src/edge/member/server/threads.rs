@@ -5,7 +5,7 @@
 
 use std::os::fd::OwnedFd;
 use std::sync::mpsc;
-use std::thread::{self, JoinHandle};
+use std::thread;
 
 use crate::config::threads::{Threads, receive_buffers_max};
 use crate::shard::{CoreParts, Loop};
@@ -21,7 +21,6 @@ pub(crate) struct CoreThreads {
 }
 
 struct Other {
-    thread: JoinHandle<()>,
     waker: Waker,
     parts: mpsc::Sender<(CoreParts<OwnedFd>, Vec<Waker>)>,
 }
@@ -67,12 +66,12 @@ impl CoreThreads {
             let (parts, received) = mpsc::channel();
             let body = move || run_core::<I>(cpu, receive_buffers, &say, &received);
             let spawned = thread::Builder::new().name(format!("shard-{core}")).spawn(body);
-            let thread = spawned.map_err(|error| StartError::Other {
+            spawned.map_err(|error| StartError::Other {
                 what: format!("cannot start thread {core} of {cores}: {error}"),
                 advice: "lower --shards, or raise the process limit".to_owned(),
             })?;
             match ready.recv().expect("a thread says whether it is ready") {
-                Ready::Yes(waker) => others.push(Other { thread, waker, parts }),
+                Ready::Yes(waker) => others.push(Other { waker, parts }),
                 Ready::No(Failed::Pin(error)) => return Err(super::pin_error(error)),
                 Ready::No(Failed::SetUp(error)) => return Err(StartError::SetUp(kind, error)),
             }
@@ -80,13 +79,8 @@ impl CoreThreads {
         Ok(CoreThreads { others })
     }
 
-    /// Passes each core its parts. Returns the loop of the first core and the other threads, which end after
-    /// that loop.
-    pub(crate) fn assign<I: HostIo>(
-        self,
-        io: I,
-        parts: Vec<CoreParts<OwnedFd>>,
-    ) -> (Loop<I>, Vec<JoinHandle<()>>) {
+    /// Passes each core its parts. Returns the loop of the first core.
+    pub(crate) fn assign<I: HostIo>(self, io: I, parts: Vec<CoreParts<OwnedFd>>) -> Loop<I> {
         let wakers = std::iter::once(io.waker()).chain(self.others.iter().map(|other| other.waker.clone()));
         let wakers: Vec<Waker> = wakers.collect();
         let mut parts = parts.into_iter();
@@ -94,7 +88,7 @@ impl CoreThreads {
         for (other, parts) in self.others.iter().zip(parts) {
             other.parts.send((parts, wakers.clone())).expect("the thread waits for its parts");
         }
-        (Loop::new(io, first, wakers), self.others.into_iter().map(|other| other.thread).collect())
+        Loop::new(io, first, wakers)
     }
 }
 

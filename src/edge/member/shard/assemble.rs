@@ -8,7 +8,6 @@ use super::first::{Condition, FirstCore};
 use super::http::Http;
 use super::placement::{self, Acceptor, FIRST};
 use super::reports::ForeignClients;
-use super::restart::Restart;
 use super::{Links, Role, Sequencer, Shard, ShardSlot};
 use crate::recovery::Log;
 use crate::status::metrics::Feature;
@@ -53,9 +52,6 @@ pub struct Wiring {
     pub peer_listeners: usize,
     /// Asked each time the first core was woken.
     pub has_to_stop: Option<Condition>,
-    /// Asked in each turn after the member has received the state of another one. Until it is true, clients
-    /// read the former state.
-    pub may_restart: Option<Condition>,
     /// The feature gates, for the metrics.
     pub features: Vec<Feature>,
     /// The times at which certificates end, for the metrics.
@@ -130,7 +126,6 @@ pub fn assemble<S: Send>(
         gathering: Gathering::default(),
         slots,
         has_to_stop: wiring.has_to_stop,
-        restart: Restart::new(wiring.may_restart),
         features: wiring.features,
         certificate_ends: wiring.certificate_ends,
     };

@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use super::control::{Gathering, Line, ToFirst, ToOther};
 use super::placement::{Acceptor, FIRST};
-use super::restart::Restart;
 use super::{Links, Sequencer, ShardSlot};
 use crate::status::metrics::{Feature, ShardCounts, Sources};
 use etchd_platform::tls;
@@ -40,7 +39,6 @@ pub struct FirstCore<S> {
     /// The numbers that all shards announce.
     pub(super) slots: Arc<[ShardSlot]>,
     pub(super) has_to_stop: Option<Condition>,
-    pub(super) restart: Restart,
     pub(super) features: Vec<Feature>,
     pub(super) certificate_ends: Arc<tls::CertificateEnds>,
 }
@@ -125,7 +123,7 @@ impl<S> FirstCore<S> {
             shards,
             view,
             counters: node.status().counters().clone(),
-            is_replaced: node.is_replaced(),
+            is_installing: node.status().is_installing(),
             raft: node.status().raft_status(),
             disk: disk.clone(),
             peers: links.as_ref().map(Links::counts).unwrap_or_default(),

@@ -13,7 +13,7 @@ use etchd_platform::io::Waker;
 use etchd_platform::os::clock::Clock;
 use etchd_platform::profile::Recording;
 use etchd_protocol::session::{Bound, HttpRequest};
-use etchd_sequencer::node::View;
+use etchd_sequencer::node::{Install, View};
 use etchd_state::apply::alarms::kind;
 use etchd_state::usage::Board;
 use etchd_stdx::time::Monotonic;
@@ -85,6 +85,9 @@ impl Http {
                 // The state of a member without others is always the newest.
                 Step::NeedsRead(waiting) if view.local_read_ok => {
                     self.send(front, &asker, now, &waiting.finish(Ok(())));
+                }
+                Step::NeedsRead(waiting) if view.install == Install::NoData => {
+                    self.send(front, &asker, now, &waiting.finish(Err(http::NO_DATA)));
                 }
                 Step::NeedsRead(waiting) => {
                     front.begin_read_index();
@@ -182,6 +185,7 @@ fn respond(request: &HttpRequest, serves: Serves, view: &View) -> Step {
         alarms: view.shown_alarms(0, kind::NONE).iter().map(|alarm| http::Alarm::of(alarm.alarm)).collect(),
         has_leader: view.leader != 0,
         is_learner: view.refuses_clients(),
+        has_no_data: view.install == Install::NoData,
         is_stale_learner: view.fresh_at.is_some() && view.is_left_behind,
     };
     decide(request, serves, &status)

@@ -24,6 +24,7 @@ use etchd_consensus::wal::Identity;
 use etchd_platform::io::{ConnId, DialError, FileError, Io, SendPieces};
 use etchd_platform::log::repeats::Repeats;
 use etchd_platform::tls::{Clients, Event, Failure, Members, Received, Tunnel};
+use etchd_sequencer::etcd::received::SharedOutputs;
 use etchd_sequencer::node::{Asker, Event as NodeEvent, Node};
 use etchd_state::credentials::jwt::Jwt;
 use etchd_stdx::slab::Key;
@@ -72,12 +73,14 @@ pub struct Links {
 pub(super) struct Removed;
 
 impl Links {
-    /// `secure` is for connections with TLS to other members, and `accepted` for those from them.
+    /// `secure` is for connections with TLS to other members, and `accepted` for those from them. `outputs`
+    /// has the results of the jobs that install a snapshot.
     pub fn new(
         config: peers::Config,
         secure: Option<Members>,
         accepted: Clients,
         jwt: Option<Arc<Jwt>>,
+        outputs: SharedOutputs,
     ) -> Links {
         let identity = Identity { cluster_id: config.cluster, member_id: config.member.0 };
         Links {
@@ -95,7 +98,7 @@ impl Links {
             failures: Repeats::default(),
             reachability: Reachability::default(),
             identity,
-            snapshots: Snapshots::default(),
+            snapshots: Snapshots::new(outputs),
             members: Arc::default(),
             leaving: Vec::new(),
             pieces: SendPieces::default(),
@@ -327,8 +330,13 @@ impl Links {
     }
 
     /// Handles the end of a step in storing a received snapshot.
-    pub(super) fn received(&mut self, node: &mut Node, result: Result<(), FileError>, now: Monotonic) {
-        self.snapshots.handle_stored(result, &mut self.peers, node, now);
+    pub(super) fn received(
+        &mut self,
+        node: &mut Node,
+        result: Result<(), FileError>,
+        now: Monotonic,
+    ) -> std::io::Result<()> {
+        self.snapshots.handle_stored(result, &mut self.peers, node, now)
     }
 
     /// The counters about the other members.
@@ -394,17 +402,21 @@ impl Links {
         }
         let bytes = self.peers.forwarding_room(leader);
         node.handle_event(NodeEvent::ForwardingRoom(bytes), now);
-        bytes > 0 && node.status().holds_proposals() && !node.is_replaced()
+        bytes > 0 && node.status().holds_proposals()
     }
 
     /// Begins to connect to new members, and ends the connections to removed ones after a while.
     fn follow_members(&mut self, node: &Node, now: Monotonic) {
         let has_left = self.leaving.first().is_some_and(|(until, _)| *until <= now);
-        if Arc::ptr_eq(&self.members, node.status().members()) && !has_left {
+        // A member that only the snapshot names may need this one's vote.
+        let announced = self.snapshots.members.as_ref().filter(|_| node.status().is_installing());
+        let members = announced.map_or(node.status().members(), |(members, _)| members);
+        if Arc::ptr_eq(&self.members, members) && !has_left {
             return;
         }
-        let before = std::mem::replace(&mut self.members, Arc::clone(node.status().members()));
-        let mut removed = node.status().removed_members();
+        let before = std::mem::replace(&mut self.members, Arc::clone(members));
+        let mut removed =
+            announced.map_or_else(|| node.status().removed_members(), |(_, removed)| removed.clone());
         self.leaving.retain(|(until, _)| *until > now);
         let gone = before.iter().filter(|member| removed.contains(&MemberId(member.id)));
         self.leaving.extend(gone.map(|member| (now + LEAVING, contact(member))));

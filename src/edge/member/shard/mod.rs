@@ -18,7 +18,6 @@ mod load;
 mod placement;
 mod reachability;
 mod reports;
-mod restart;
 mod scrape;
 mod secure;
 mod sequencer;
@@ -50,7 +49,6 @@ use self::http::Http;
 use self::load::Load;
 use self::placement::FIRST;
 use self::reports::ForeignClients;
-use self::restart::{DRAIN_BEFORE_RESTART, Step};
 use crate::status::metrics::ShardCounts;
 use crate::traces;
 use etchd_clients::front::{Front, Outgoing, Peer, Records};
@@ -116,12 +114,12 @@ pub enum Stopped {
     Asked,
     /// The other members report that this one was removed from the cluster.
     Removed,
-    /// The member has received its state from another one, and restarts with that state.
-    Restored,
     /// The member cannot continue, because of its data or its version.
     Unfit(FatalError),
     /// A write to the log failed. The exit code is 74.
     LogFailed(std::io::Error),
+    /// A snapshot that Raft has accepted could not be installed. The exit code is 74.
+    InstallFailed(std::io::Error),
 }
 
 /// The event loop of one core, with a shard, the sequencer, or both.
@@ -282,7 +280,7 @@ impl<I: Io> Loop<I> {
         if self.is_drained(now) {
             return Err(Stopped::Asked);
         }
-        busy |= self.end_turn_of_first(now)?;
+        busy |= self.end_turn_of_first()?;
         self.wake_others();
         if !busy {
             self.note_timeouts(agenda, now);
@@ -320,10 +318,8 @@ impl<I: Io> Loop<I> {
         busy
     }
 
-    /// Ends the loop if the member has to stop or to restart. Returns true if the first core has more to do
-    /// at once.
-    fn end_turn_of_first(&mut self, now: Monotonic) -> Result<bool, Stopped> {
-        let has_clients = self.has_clients();
+    /// Ends the loop if the member has to stop. Returns true if the first core has more to do at once.
+    fn end_turn_of_first(&mut self) -> Result<bool, Stopped> {
         let Role::First(first) = &mut self.role else { return Ok(false) };
         if first.sequencer.is_removed {
             return Err(Stopped::Removed);
@@ -331,20 +327,7 @@ impl<I: Io> Loop<I> {
         if let Some(unfit) = first.sequencer.node.status().fatal_error() {
             return Err(Stopped::Unfit(unfit.clone()));
         }
-        if let Some(due) = first.sequencer.links.as_mut().and_then(|links| links.snapshots.restart_at.take())
-        {
-            first.restart.begin(due);
-        }
-        match first.restart.turn(has_clients, now) {
-            Step::Serve => Ok(first.sequencer.has_requests()),
-            Step::Part => {
-                first.sequencer.node.handle_event(Event::Restarting, now);
-                self.io.keep_listeners();
-                self.send_clients_away(now, Stop { within: DRAIN_BEFORE_RESTART, is_alone: false });
-                Ok(true)
-            }
-            Step::End => Err(Stopped::Restored),
-        }
+        Ok(first.sequencer.has_requests())
     }
 
     /// Asks the parts that have had this turn when they need the next one.
@@ -358,7 +341,7 @@ impl<I: Io> Loop<I> {
         {
             let node = if agenda.sequencer { first.sequencer.next_timeout(now) } else { self.sequencer_due };
             let links = first.sequencer.links.as_ref().map(Links::next_timeout);
-            self.sequencer_due = [node, links, first.restart.next_timeout()].into_iter().flatten().min();
+            self.sequencer_due = [node, links].into_iter().flatten().min();
         }
     }
 
@@ -485,23 +468,14 @@ impl<I: Io> Loop<I> {
         }
     }
 
+    /// Asks the clients of all cores to end their connections.
     fn begin_to_stop(&mut self, now: Monotonic, stop: Stop) {
         self.stop_by = Some(now + stop.within);
-        if let Role::First(first) = &mut self.role {
-            first.sequencer.node.handle_event(Event::Stopping, now);
-            if first.restart.is_draining() {
-                return;
-            }
-        }
-        self.send_clients_away(now, stop);
-    }
-
-    /// Asks the clients of all cores to end their connections.
-    fn send_clients_away(&mut self, now: Monotonic, stop: Stop) {
         if let Some(shard) = &mut self.shard {
             shard.front.drain(stop.is_alone, now);
         }
         if let Role::First(first) = &mut self.role {
+            first.sequencer.node.handle_event(Event::Stopping, now);
             first.stop_others(stop, &mut self.to_wake);
         }
     }

@@ -234,6 +234,15 @@ pub(super) fn log(report: &Report, own: &Identity, folders: &Folders, compacting
             }
         }
         Report::DroppedV2Key => log_dropped_v2_keys(),
+        Report::ShadowReset => tracing::warn!(
+            "a snapshot from the leader is replacing the shadow's data, so the comparison count is reset"
+        ),
+        Report::DroppingOldState => tracing::warn!(
+            "the snapshot from a peer does not fit beside this member's outdated data, so reads fail until it is loaded"
+        ),
+        Report::SnapshotApplied { index, revision } => {
+            tracing::info!(incoming_leader_snapshot_index = index.0, revision, "applied snapshot");
+        }
         Report::Downgraded(version) => {
             tracing::info!(cluster_version = version, "the cluster has been downgraded");
         }

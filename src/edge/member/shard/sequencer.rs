@@ -16,7 +16,7 @@ use etchd_platform::os::clock::Clock;
 use etchd_platform::os::heap;
 use etchd_platform::os::memory::Gauge;
 use etchd_platform::os::system;
-use etchd_sequencer::node::{Effect, Event, FromSequencer, Node, Report, ToSequencer, View};
+use etchd_sequencer::node::{Effect, Event, FromSequencer, Install, Node, Report, ToSequencer, View};
 use etchd_stdx::limits;
 use etchd_stdx::mesh::{Publisher, Receiver, Sender};
 use etchd_stdx::time::Monotonic;
@@ -38,6 +38,7 @@ struct Watched {
     auth_revision: u64,
     has_leader: bool,
     is_left_behind: bool,
+    install: (u32, Install),
 }
 
 /// Runs the node, and connects it to the shards, the disk and other members.
@@ -216,7 +217,8 @@ impl Sequencer {
         // A shard whose clients have all stalled has no other reason to look at what they pin.
         let orphans = self.node.orphans_created();
         let has_new_orphans = std::mem::replace(&mut self.orphans_announced, orphans) != orphans;
-        if has_new_orphans || (new.has_leader, new.is_left_behind) != (old.has_leader, old.is_left_behind) {
+        let concerns_all = |it: Watched| (it.has_leader, it.is_left_behind, it.install);
+        if has_new_orphans || concerns_all(new) != concerns_all(old) {
             to_wake.fill(true);
         } else if (new.revision, new.auth_revision) != (old.revision, old.auth_revision) {
             mark_interested(slots, to_wake);
@@ -237,6 +239,7 @@ impl Sequencer {
                         auth_revision: view.auth.revision(),
                         has_leader: view.leader != 0,
                         is_left_behind: view.is_left_behind,
+                        install: (view.generation, view.install),
                     };
                     self.publisher.publish(*view);
                     // The shard of this core sees every view, because no thread has to be woken for that.
@@ -273,10 +276,17 @@ impl Sequencer {
                 }
                 Effect::Send(message) => self.links().send(message),
                 Effect::SendSnapshot(message) => self.links().snapshots.wanted.push(message),
-                Effect::Restore(hard_state) => {
+                Effect::AcceptSnapshot(hard_state) => {
                     let identity = self.node.identity();
-                    self.links().snapshots.restore(identity, hard_state);
+                    self.links().snapshots.accept(identity, hard_state);
                 }
+                Effect::InstallSnapshot { has_old_state } => {
+                    self.links().snapshots.receiver.install(has_old_state)
+                }
+                Effect::Free(garbage) => background::run(|| {
+                    garbage.free();
+                    system::return_freed_memory();
+                }),
                 Effect::Answer(request, answer) => self.links().answer(request, &answer, io.now()),
                 Effect::Ask { member, asker, question } => {
                     self.links().ask(member, asker, question, io.now())
@@ -351,10 +361,8 @@ impl Sequencer {
         now: Monotonic,
     ) -> Result<(), Stopped> {
         if token == JobToken::Received {
-            // Whatever has failed, this member still has its own state.
             let links = self.links.as_mut().expect("they have asked for it");
-            links.received(&mut self.node, result, now);
-            return Ok(());
+            return links.received(&mut self.node, result, now).map_err(Stopped::InstallFailed);
         }
         let result = match result {
             Ok(()) => Ok(()),

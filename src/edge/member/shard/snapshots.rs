@@ -5,14 +5,15 @@
 
 use std::collections::BTreeMap;
 use std::io;
-use std::time::Duration;
+use std::sync::Arc;
 
+use etchd_consensus::cluster::Member;
 use etchd_consensus::peers::{ConnectionId, Peers, SnapshotEvent};
 use etchd_consensus::raft::{HardState, MemberId, Message, SnapshotMeta};
 use etchd_consensus::wal::Identity;
 use etchd_platform::io::{FileError, FileIo};
 use etchd_platform::log::repeats::Repeats;
-use etchd_sequencer::etcd::received::{InstallMark, JobResult, Receiver};
+use etchd_sequencer::etcd::received::{InstallMark, JobResult, Receiver, SharedOutputs};
 use etchd_sequencer::etcd::snap::{self, encode_store};
 use etchd_sequencer::etcd::snapshot::{Parts, Snapshot};
 use etchd_sequencer::etcd::wal::SnapshotMetadata;
@@ -24,9 +25,6 @@ use etchd_stdx::time::Monotonic;
 use etchd_stdx::types::Revision;
 use etchd_stdx::work::Work;
 
-/// The time between the answer to the sender of a snapshot and the restart with that snapshot.
-const RESTART_DELAY: Duration = Duration::from_millis(50);
-
 /// The snapshots that are under way in both directions.
 #[derive(Default)]
 pub(super) struct Snapshots {
@@ -37,15 +35,21 @@ pub(super) struct Snapshots {
     incoming: Option<(ConnectionId, Message)>,
     /// What the message of the last snapshot says about its database.
     described: Option<snap::Snapshot>,
+    /// The members and the removed members that it names, if any.
+    pub(super) members: Option<(Arc<Vec<Member>>, Vec<MemberId>)>,
+    /// The bytes of its database that have arrived.
+    bytes: u64,
     pub(super) receiver: Receiver,
-    /// The time from which on this member restarts with a received snapshot, after Raft has accepted it. The
-    /// loop takes it.
-    pub(super) restart_at: Option<Monotonic>,
+    outputs: SharedOutputs,
     /// Counts refused snapshots, so that the log does not repeat each one.
     failures: Repeats,
 }
 
 impl Snapshots {
+    pub(super) fn new(outputs: SharedOutputs) -> Snapshots {
+        Snapshots { outputs, ..Snapshots::default() }
+    }
+
     /// Handles an event of a transfer. Returns true if the node has something to do then.
     pub(super) fn handle(
         &mut self,
@@ -68,7 +72,10 @@ impl Snapshots {
             SnapshotEvent::Begins { connection, message, data } => {
                 self.begin_incoming(peers, node, connection, message, &data, now)
             }
-            SnapshotEvent::Part { connection, bytes } if comes_by(connection) => self.receiver.add(bytes),
+            SnapshotEvent::Part { connection, bytes } if comes_by(connection) => {
+                self.bytes += bytes.len() as u64;
+                self.receiver.add(bytes);
+            }
             SnapshotEvent::Ends(connection) if comes_by(connection) => {
                 self.receiver.end(&self.mark(node.identity(), HardState::default()));
             }
@@ -87,13 +94,13 @@ impl Snapshots {
         self.outgoing.values().map(|outgoing| outgoing.pinned).min()
     }
 
-    /// Notes that Raft has accepted the received snapshot, so that the next start uses it.
-    pub(super) fn restore(&mut self, identity: Identity, hard_state: HardState) {
-        self.receiver.mark(&self.mark(identity, hard_state));
+    /// Commits this member to the received snapshot, which Raft has accepted.
+    pub(super) fn accept(&mut self, identity: Identity, hard_state: HardState) {
+        self.receiver.accept(&self.mark(identity, hard_state));
     }
 
     fn mark(&self, identity: Identity, HardState { term, vote, .. }: HardState) -> InstallMark {
-        InstallMark { identity, term, vote, message: self.described.clone() }
+        InstallMark { identity, term, vote, message: self.described.clone(), keeps_wal: false }
     }
 
     /// Continues with snapshots that are sent. Returns true if there is more to do at once.
@@ -123,22 +130,31 @@ impl Snapshots {
     }
 
     /// Handles the end of a step in storing a received snapshot.
+    ///
+    /// # Errors
+    /// A step failed after Raft had accepted the snapshot, so the member cannot return to its old state.
     pub(super) fn handle_stored(
         &mut self,
         result: Result<(), FileError>,
         peers: &mut Peers,
         node: &mut Node,
         now: Monotonic,
-    ) {
-        let Some(news) = self.receiver.handle_done(result) else { return };
+    ) -> io::Result<()> {
+        let Some(news) = self.receiver.handle_done(result) else { return Ok(()) };
         let (connection, taken) = match (news, self.incoming.take()) {
             (Ok(JobResult::Kept(bytes)), Some((connection, message))) => {
                 self.incoming = Some((connection, message));
-                return peers.handle_snapshot_kept(now, connection, bytes);
+                peers.handle_snapshot_kept(now, connection, bytes);
+                return Ok(());
             }
             (Ok(_), Some((connection, message))) => {
-                let taken = node.handle_message(message);
-                if !node.is_replaced() {
+                let taken = node.handle_snapshot(message, self.bytes, now);
+                if node.status().is_installing() {
+                    // They read the old state, and this member no longer leads.
+                    self.wanted.clear();
+                    self.outgoing.clear();
+                    peers.abort_snapshots(now);
+                } else {
                     self.receiver.give_up();
                 }
                 (connection, taken.map_err(|refused| format!("{refused:?}")))
@@ -149,18 +165,16 @@ impl Snapshots {
                 }
                 (connection, Err(io::Error::from(error).to_string()))
             }
-            (marked, None) => {
-                match marked {
-                    Ok(_) => node.handle_event(Event::RestoreSaved, now),
-                    // Nothing that depends on the snapshot was acknowledged. This member may restart with its
-                    // former state, and is sent the snapshot again.
-                    Err(error) => {
-                        tracing::error!(error = %io::Error::from(error), "failed to save the snapshot received from a peer");
+            (done, None) => {
+                let mut outputs = self.outputs.lock();
+                let event = match done? {
+                    JobResult::Accepted => {
+                        Event::WalReplaced(Box::new(outputs.wal.take().expect("the job sets it")))
                     }
-                }
-                // The delay gives the sender of the snapshot time to receive its answer.
-                self.restart_at = Some(now + RESTART_DELAY);
-                return;
+                    _ => Event::SnapshotLoaded(outputs.state.take().map(Box::new)),
+                };
+                node.handle_event(event, now);
+                return Ok(());
             }
         };
         if let Err(error) = &taken
@@ -170,6 +184,7 @@ impl Snapshots {
             tracing::error!(error, repeated, "failed to receive a snapshot from a peer");
         }
         peers.answer_snapshot(now, connection, taken.as_ref().copied().map_err(String::as_str));
+        Ok(())
     }
 
     /// Begins to receive a snapshot. An earlier one that is incomplete is given up, because its sender is no
@@ -183,8 +198,8 @@ impl Snapshots {
         store: &[u8],
         now: Monotonic,
     ) {
-        if node.is_replaced() {
-            return peers.answer_snapshot(now, connection, Err("another snapshot was taken"));
+        if node.status().is_installing() {
+            return peers.answer_snapshot(now, connection, Err("another snapshot is being installed"));
         }
         // A conversion can outlast the sender's timeout. Starting over at each retry would never finish.
         if self.receiver.is_finishing() {
@@ -198,6 +213,10 @@ impl Snapshots {
                 metadata: SnapshotMetadata { index, term, conf_state: Some(conf_state) },
                 membership: snap::decode_store(store),
             });
+        let membership = self.described.as_ref().and_then(|described| described.membership.as_ref());
+        self.members = membership
+            .map(|it| (Arc::new(it.members.clone()), it.removed.iter().copied().map(MemberId).collect()));
+        self.bytes = 0;
         if let Some((former, _)) = self.incoming.replace((connection, message)) {
             peers.answer_snapshot(now, former, Err("another snapshot comes"));
         }

@@ -62,7 +62,12 @@ pub struct Status {
     pub is_learner: bool,
     /// True if it is one that does, and its data is too old.
     pub is_stale_learner: bool,
+    /// True if the member has dropped its data to load a snapshot.
+    pub has_no_data: bool,
 }
+
+/// Why a read fails while the member has no data.
+pub const NO_DATA: &str = "the member is installing a snapshot from a peer";
 
 /// The next step for a request.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -304,6 +309,8 @@ fn checks_response(
             NON_LEARNER if status.is_stale_learner => Some("this learner's data is too old"),
             NON_LEARNER => status.is_learner.then_some("not supported for learner"),
             LINEARIZABLE_READ => read.err(),
+            // A restart would only make the install begin again, so liveness passes.
+            SERIALIZABLE_READ if status.has_no_data && kind == READYZ => Some(NO_DATA),
             // A serializable read only needs memory, so a server that answers can do it.
             _ => None,
         };

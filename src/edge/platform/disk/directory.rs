@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::incoming::{Convert, Incoming};
+use super::incoming::{Incoming, Install};
 use super::layout::{CHECKPOINTS, Layout, OWN, UNFINISHED_IMPORT, UNFINISHED_TAKEOVER, home, own_folder};
 use super::lock::{LOCK, lock_member, take_lock};
 use super::paths::{is_there, remove_if_there};
@@ -58,7 +58,7 @@ pub struct DataDirectory {
     log: LogFiles,
     files: DataFiles,
     received: ReceivedFiles,
-    converter: Option<Arc<dyn Convert>>,
+    installer: Option<Arc<dyn Install>>,
     pub(super) verdict: NoteFile,
     /// The file that says where the log is, once there is one.
     log_note: PathBuf,
@@ -317,7 +317,7 @@ impl DataDirectory {
             log: LogFiles { path, syncs: options.syncs, refuses_direct: false, assumed_kind: None },
             files: DataFiles::new(own.join(CHECKPOINTS), options.syncs),
             received: ReceivedFiles::new(&options.data_dir),
-            converter: None,
+            installer: None,
             verdict: Note::Verdict.file(&options.data_dir),
             log_note: own.join(LOG_NOTE),
             mirror: None,
@@ -373,10 +373,17 @@ impl DataDirectory {
         self.log_note.with_file_name(MEMBERS_NOTE).exists()
     }
 
-    /// Notes that. The note belongs to this data, and goes with it when a snapshot replaces it.
+    /// Notes that.
     pub fn note_checked_members(&self) -> Result<(), DiskError> {
         let path = self.log_note.with_file_name(MEMBERS_NOTE);
         write_note(&path, "").map_err(|error| DiskError::Failed { action: "write", path, error })
+    }
+
+    /// Removes that note durably.
+    pub fn forget_checked_members(&self) -> Result<(), DiskError> {
+        let path = self.log_note.with_file_name(MEMBERS_NOTE);
+        let removed = remove_if_there(&path).and_then(|()| sync_parent(&path));
+        removed.map_err(|error| DiskError::Failed { action: "remove", path, error })
     }
 
     /// Returns the log's files.
@@ -389,14 +396,34 @@ impl DataDirectory {
         &self.files
     }
 
-    /// Lets snapshots from peers be converted without keeping their database on disk.
-    pub fn set_converter(&mut self, converter: Arc<dyn Convert>) {
-        self.converter = Some(converter);
+    /// Returns the folder for snapshots from peers.
+    pub fn received(&self) -> &ReceivedFiles {
+        &self.received
     }
 
-    /// Returns a receiver for snapshots from peers.
-    pub(super) fn incoming(&self) -> Incoming {
-        Incoming::new(self.received.clone(), self.converter.clone())
+    /// Returns the same directory for another thread, without the locks.
+    pub fn share(&self) -> DataDirectory {
+        DataDirectory {
+            locks: Vec::new(),
+            log: self.log.clone(),
+            files: self.files.clone(),
+            received: self.received.clone(),
+            installer: None,
+            verdict: self.verdict.clone(),
+            log_note: self.log_note.clone(),
+            mirror: None,
+            warnings: Vec::new(),
+        }
+    }
+
+    /// Lets the file I/O threads install snapshots from peers.
+    pub fn set_installer(&mut self, installer: Arc<dyn Install>) {
+        self.installer = Some(installer);
+    }
+
+    /// Returns a receiver for snapshots from peers, if they can be installed.
+    pub(super) fn incoming(&self) -> Option<Incoming> {
+        Some(Incoming::new(self.received.clone(), self.installer.clone()?))
     }
 
     /// Returns a function that makes an error about a file of a checkpoint.

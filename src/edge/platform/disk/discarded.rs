@@ -8,25 +8,26 @@ use std::path::{Path, PathBuf};
 use std::thread;
 
 use super::layout::DISCARDED;
+use super::paths::remove_if_there;
 
 /// The folder for discarded folders.
-pub struct Discarded {
+pub(super) struct Discarded {
     folder: PathBuf,
 }
 
 impl Discarded {
     /// The folder in `home`, which has the folders of etchd. It need not exist.
-    pub fn new(home: &Path) -> Discarded {
+    pub(super) fn new(home: &Path) -> Discarded {
         Discarded { folder: home.join(DISCARDED) }
     }
 
-    /// Moves a folder here if it exists. Its content may be removed at once.
-    pub fn add(&self, folder: &Path) -> io::Result<()> {
+    /// Moves a folder or a file here if it exists. Its content may be removed at once.
+    pub(super) fn add(&self, folder: &Path) -> io::Result<()> {
         if !folder.exists() {
             return Ok(());
         }
         // A full disk may have no space for another folder.
-        self.take(folder).or_else(|_| fs::remove_dir_all(folder))
+        self.take(folder).or_else(|_| remove_if_there(folder))
     }
 
     fn take(&self, folder: &Path) -> io::Result<()> {
@@ -38,7 +39,7 @@ impl Discarded {
 
     /// Removes the whole content on a thread of its own. If the process ends before that is done, the next
     /// start removes the rest.
-    pub fn remove(&self) {
+    pub(super) fn remove(&self) {
         let folder = self.folder.clone();
         if folder.exists() {
             thread::spawn(move || {
@@ -55,7 +56,7 @@ impl Discarded {
 /// Removes everything in the folder. Another thread may be removing the same files.
 fn remove_content(folder: &Path) -> io::Result<()> {
     for entry in fs::read_dir(folder)? {
-        match fs::remove_dir_all(entry?.path()) {
+        match remove_if_there(&entry?.path()) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
             _ => {}
         }

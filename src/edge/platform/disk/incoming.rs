@@ -8,7 +8,6 @@ use std::io;
 use std::mem;
 use std::ops::Range;
 use std::os::fd::AsFd;
-use std::path::Path;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -60,21 +59,39 @@ impl Transient {
     }
 }
 
-/// Turns a database into a checkpoint.
-pub trait Convert: Send + Sync {
-    /// Writes a durable checkpoint below `folder`. `mark` is the text of [`ReceiveJob::Finish`].
+/// The steps that turn a received database into the member's state. `mark` is the text of the job.
+pub trait Install: Send + Sync {
+    /// Checks a database that is converted only after Raft has accepted it, when the old WAL is gone.
+    ///
+    /// # Errors
+    /// The database is corrupt.
+    fn check(&self, database: &[u8], mark: &str) -> io::Result<()>;
+
+    /// Writes a durable checkpoint beside the member's own.
     ///
     /// # Errors
     /// The database is corrupt, or a write or sync failed.
-    fn convert(&self, database: Transient, mark: &str, folder: &Path, throttle: &Throttle) -> io::Result<()>;
+    fn convert(&self, database: Transient, mark: &str, throttle: &Throttle) -> io::Result<()>;
 
     /// Frees the memory that the last conversion has kept.
     fn discard(&self);
+
+    /// Carries out [`ReceiveJob::Accept`].
+    ///
+    /// # Errors
+    /// The disk is full or has failed.
+    fn accept(&self, mark: &str) -> io::Result<()>;
+
+    /// Carries out [`ReceiveJob::Install`].
+    ///
+    /// # Errors
+    /// The database is corrupt, or the disk is full or has failed.
+    fn install(&self, has_old_state: bool, throttle: &Throttle) -> io::Result<()>;
 }
 
-impl std::fmt::Debug for dyn Convert {
+impl std::fmt::Debug for dyn Install {
     fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        formatter.write_str("Convert")
+        formatter.write_str("Install")
     }
 }
 
@@ -91,36 +108,39 @@ enum Buffer {
 /// Carries out the [`ReceiveJob`]s of one snapshot at a time.
 pub struct Incoming {
     files: ReceivedFiles,
-    converter: Option<Arc<dyn Convert>>,
+    installer: Arc<dyn Install>,
     buffer: Buffer,
     /// The memory limit that was too low for the last database, or 0.
     outgrown: u64,
 }
 
 impl Incoming {
-    /// Without a converter, every snapshot goes to a file.
-    pub fn new(files: ReceivedFiles, converter: Option<Arc<dyn Convert>>) -> Incoming {
-        Incoming { files, converter, buffer: Buffer::Empty, outgrown: 0 }
+    /// Receives into the folder `files`.
+    pub fn new(files: ReceivedFiles, installer: Arc<dyn Install>) -> Incoming {
+        Incoming { files, installer, buffer: Buffer::Empty, outgrown: 0 }
     }
 
     /// Does a job, and returns when it is complete.
     ///
     /// # Errors
-    /// The snapshot is corrupt or does not fit, or the disk failed. It is discarded, unless it may be marked.
+    /// The snapshot is corrupt or does not fit, or the disk failed. It is discarded, unless Raft has accepted it.
     pub fn carry_out(&mut self, job: ReceiveJob, throttle: &Throttle) -> Result<(), FileError> {
         let done = match job {
             ReceiveJob::Begin { follows_failure } => self.begin(follows_failure),
             ReceiveJob::Add(parts) => self.add(&parts, throttle),
             ReceiveJob::Finish(mark) => self.finish(&mark, throttle),
             ReceiveJob::Discard => self.discard(),
-            ReceiveJob::Mark(text) => return self.files.set_mark(&text).map_err(no_space),
+            ReceiveJob::Accept(mark) => return self.installer.accept(&mark).map_err(FileError::Failed),
+            ReceiveJob::Install { has_old_state } => {
+                return self.installer.install(has_old_state, throttle).map_err(FileError::Failed);
+            }
         };
         done.inspect_err(|_| ignore_failed_cleanup(self.discard())).map_err(no_space)
     }
 
     fn discard(&mut self) -> io::Result<()> {
         self.buffer = Buffer::Empty;
-        self.converter.iter().for_each(|converter| converter.discard());
+        self.installer.discard();
         self.files.remove()
     }
 
@@ -168,7 +188,6 @@ impl Incoming {
             self.files.require_room(bytes.saturating_add(SNAPSHOT_ROOM_BYTES))?;
             let mut database = Vec::new();
             if memory::measure().can_spare(bytes.saturating_add(WORKING_BYTES))
-                && self.converter.is_some()
                 && usize::try_from(bytes).is_ok_and(|bytes| database.try_reserve_exact(bytes).is_ok())
             {
                 return Ok(Buffer::Memory(database));
@@ -184,11 +203,10 @@ impl Incoming {
                 self.check(&database, memory::measure())?;
                 Some(Transient::Memory(database))
             }
-            Buffer::File(file) => self.finish_file(file)?,
+            Buffer::File(file) => self.finish_file(file, mark)?,
         };
         if let Some(database) = transient {
-            let converter = self.converter.as_ref().ok_or(io::ErrorKind::StorageFull)?;
-            converter.convert(database, mark, self.files.folder(), throttle)?;
+            self.installer.convert(database, mark, throttle)?;
             // Without space for its WAL, the member could not start.
             self.files.require_room(SNAPSHOT_ROOM_BYTES / 2)?;
         }
@@ -197,13 +215,13 @@ impl Incoming {
     }
 
     /// Makes the file durable. Returns the database if the disk could never hold it next to its conversion.
-    fn finish_file(&mut self, file: BulkFile) -> io::Result<Option<Transient>> {
+    fn finish_file(&mut self, file: BulkFile, mark: &str) -> io::Result<Option<Transient>> {
         sync_together(&[file])?;
         let file = File::options().read(true).write(true).open(self.files.database())?;
         let database = MappedFile::new(file.as_fd())?;
         self.check(&database, memory::measure())?;
         if self.files.missing_bytes()? <= self.files.reclaimable_bytes() {
-            return Ok(None);
+            return self.installer.check(&database, mark).map(|()| None);
         }
         // No startup may ever find a database with holes.
         fs::remove_file(self.files.database())?;
@@ -235,8 +253,13 @@ mod tests {
     use crate::disk::{MEMBER, Scratch};
     use etchd_sequencer::etcd::samples::long_database;
 
-    impl Convert for Mutex<Vec<u8>> {
-        fn convert(&self, database: Transient, _: &str, _: &Path, _: &Throttle) -> io::Result<()> {
+    /// Keeps the database that it is to convert.
+    impl Install for Mutex<Vec<u8>> {
+        fn check(&self, _: &[u8], _: &str) -> io::Result<()> {
+            Ok(())
+        }
+
+        fn convert(&self, database: Transient, _: &str, _: &Throttle) -> io::Result<()> {
             *self.lock().unwrap() = database.bytes().to_vec();
             Ok(())
         }
@@ -244,13 +267,21 @@ mod tests {
         fn discard(&self) {
             self.lock().unwrap().clear();
         }
+
+        fn accept(&self, _: &str) -> io::Result<()> {
+            Err(io::ErrorKind::Unsupported.into())
+        }
+
+        fn install(&self, _: bool, _: &Throttle) -> io::Result<()> {
+            Err(io::ErrorKind::Unsupported.into())
+        }
     }
 
-    fn incoming(converter: Option<Arc<dyn Convert>>) -> (Scratch, Incoming) {
+    fn incoming(converted: Arc<Mutex<Vec<u8>>>) -> (Scratch, Incoming) {
         let scratch = Scratch::new("received");
         fs::create_dir(scratch.0.join(MEMBER)).expect("makes a folder");
         let files = ReceivedFiles::new(&scratch.0);
-        (scratch, Incoming::new(files, converter))
+        (scratch, Incoming::new(files, converted))
     }
 
     fn receive(incoming: &mut Incoming, database: &[u8]) -> Result<(), FileError> {
@@ -264,7 +295,7 @@ mod tests {
 
     #[test]
     fn a_state_beyond_the_memory_is_refused() {
-        let ((_scratch, mut incoming), database) = (incoming(None), long_database(1));
+        let ((_scratch, mut incoming), database) = (incoming(Arc::default()), long_database(1));
         let mut check = |limit: usize, budget| {
             incoming
                 .check(&database, MemoryUse::within(limit as u64, 0, budget))
@@ -281,7 +312,7 @@ mod tests {
 
     #[test]
     fn after_a_state_beyond_the_memory_the_next_is_refused_unseen_until_the_limit_rises() {
-        let ((_scratch, mut incoming), limit) = (incoming(None), memory::measure().limit);
+        let ((_scratch, mut incoming), limit) = (incoming(Arc::default()), memory::measure().limit);
         let mut begins = |outgrown, follows_failure| {
             incoming.outgrown = outgrown;
             incoming.begin(follows_failure).is_ok()
@@ -292,7 +323,7 @@ mod tests {
     #[test]
     fn a_database_stays_in_memory_unless_it_is_longer_than_announced() {
         let (converted, mut database) = (Arc::new(Mutex::new(Vec::new())), long_database(1));
-        let (_scratch, mut incoming) = incoming(Some(converted.clone()));
+        let (_scratch, mut incoming) = incoming(converted.clone());
         receive(&mut incoming, &database).expect("it fits");
         assert!(*converted.lock().unwrap() == database && !incoming.files.database().exists());
         database.push(1);
@@ -303,7 +334,7 @@ mod tests {
 
     #[test]
     fn an_unreadable_database_is_rejected_and_removed() {
-        let (_scratch, mut incoming) = incoming(Some(Arc::new(Mutex::new(Vec::new()))));
+        let (_scratch, mut incoming) = incoming(Arc::default());
         for database in [&long_database(1)[..20_000], &[7; 20_000]] {
             assert!(receive(&mut incoming, database).is_err() && !incoming.files.folder().exists());
         }
@@ -311,7 +342,8 @@ mod tests {
 
     #[test]
     fn what_comes_is_kept_and_marked() {
-        let ((scratch, mut incoming), database) = (incoming(None), long_database(1));
+        let ((scratch, mut incoming), mut database) = (incoming(Arc::default()), long_database(1));
+        database.push(0);
         let received = incoming.files.clone();
         for _ in 0..2 {
             receive(&mut incoming, &database).expect("it fits");
@@ -319,7 +351,7 @@ mod tests {
             assert_eq!(received.mark().expect("can be looked for"), None);
         }
         crate::disk::layout::make_link(&scratch.0.join(crate::disk::OWN)).expect("links");
-        incoming.carry_out(ReceiveJob::Mark("mine".to_owned()), &Throttle::default()).expect("marks");
+        received.set_mark("mine").expect("marks");
         assert_eq!(received.mark().expect("is there"), Some("mine".to_owned()));
         let former = scratch.0.join(RECEIVED);
         assert!(former.join(RECEIVED_MARK).exists() && received.folder().starts_with(scratch.0.join(MEMBER)));

@@ -96,7 +96,7 @@ fn carry_out(
     throttle: &Throttle,
     log: &LogFiles,
     files: &DataFiles,
-    incoming: &Mutex<Incoming>,
+    incoming: &Mutex<Option<Incoming>>,
     verdict: &NoteFile,
     writes: &mut Vec<Duration>,
 ) -> Result<(), FileError> {
@@ -122,7 +122,11 @@ fn carry_out(
         }
         FileJob::Remove { name, .. } => files.remove_throttled(name, throttle),
         FileJob::Receive(job) => {
-            incoming.lock().unwrap_or_else(PoisonError::into_inner).carry_out(job, throttle)
+            let mut incoming = incoming.lock().unwrap_or_else(PoisonError::into_inner);
+            incoming
+                .as_mut()
+                .ok_or(FileError::Failed(io::ErrorKind::Unsupported.into()))?
+                .carry_out(job, throttle)
         }
         FileJob::WriteVerdict(text) => verdict.write(&text).map_err(no_space),
     }

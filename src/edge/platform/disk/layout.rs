@@ -40,8 +40,8 @@ pub const IMPORTED: &str = "imported";
 pub const UNFINISHED_IMPORT: &str = "unfinished-import";
 /// The directory in which a takeover keeps the imported data until etcd's files have left.
 pub const UNFINISHED_TAKEOVER: &str = "unfinished-takeover";
-/// The data that an import has replaced. It is in the folder of the unfinished import.
-pub const REPLACED: &str = "former";
+/// Where releases up to 0.6 keep the data that a snapshot replaces, in the folder of the unfinished import.
+pub(super) const REPLACED: &str = "former";
 /// The folder for the state that another member sends.
 pub(super) const RECEIVED: &str = "received-snapshot";
 /// The file in that folder which marks the state as complete and valid, and says which member it is for.
@@ -115,7 +115,7 @@ pub fn home(data_dir: &Path) -> PathBuf {
         return data_dir.to_owned();
     }
     let [snap, member] = homes(data_dir);
-    // While a snapshot is installed, etchd's own directory is missing for a moment.
+    // A release up to 0.6 that was killed while it installed a snapshot can leave no `etchd` directory.
     let is_used = |home: &Path| is_there(&home.join(OWN)) || is_there(&home.join(RECEIVED));
     if is_used(&snap) || !is_used(&member) && is_apart(&snap, &member) { snap } else { member }
 }

@@ -41,7 +41,7 @@ mod writes;
 
 pub use directory::{DataDirectory, DiskError, DiskOptions, Syncs};
 pub use directory::{advice_on, may_have_data, outlives_placeholder, sync_directory, sync_parent};
-pub use discarded::Discarded;
+use discarded::Discarded;
 pub use files::DataFiles;
 pub(crate) use flush::Durability;
 pub use foreign::{
@@ -49,10 +49,10 @@ pub use foreign::{
 };
 pub use generation::{advance_generation, has_generation, outdated_wal, overwritten_by_older_copy};
 pub use imported::{OldCopy, delete_wal_of_etcd, retire_etcd_files};
-pub use incoming::{Convert, Incoming, Transient};
+pub use incoming::{Incoming, Install, Transient};
 pub(crate) use jobs::FileThreads;
 pub use layout::{
-    IMPORTED, Layout, MEMBER, OWN, REPLACED, UNFINISHED_IMPORT, UNFINISHED_TAKEOVER, default_wal_dir,
+    IMPORTED, Layout, MEMBER, OWN, UNFINISHED_IMPORT, UNFINISHED_TAKEOVER, default_wal_dir,
     has_former_layout, home, is_own_link, own_folder, snap_dir,
 };
 pub use loading::{load_workers, while_loading};

@@ -6,10 +6,12 @@ use std::os::fd::AsFd;
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, symlink};
 use std::path::{Path, PathBuf};
 
+use super::Discarded;
 use super::directory::{read_note, sync_directory, sync_parent, write_note};
 use super::layout::{
-    CHECKPOINTS, MEMBER, OWN, RECEIVED, RECEIVED_MARK as MARK, UNFINISHED_IMPORT, home, is_own_link,
+    CHECKPOINTS, MEMBER, OWN, RECEIVED, RECEIVED_MARK as MARK, REPLACED, UNFINISHED_IMPORT, home, is_own_link,
 };
+use super::paths::{entries, is_apart, is_there};
 use crate::os::system;
 use etchd_stdx::limits::import::ROOM_BYTES;
 use etchd_store::files::FileName;
@@ -41,10 +43,58 @@ impl ReceivedFiles {
         self.folder.join(DATABASE)
     }
 
-    /// True if the folder has a converted checkpoint instead of the database. Only the mark proves that it is
-    /// complete.
-    pub fn is_converted(&self) -> bool {
-        self.folder.join(OWN).exists()
+    /// Removes the database durably, once it is converted.
+    pub fn discard_database(&self) -> io::Result<()> {
+        self.discarded().add(&self.database())?;
+        sync_directory(&self.folder)
+    }
+
+    /// Replaces the member's checkpoints by the converted one. Its `manifest` stays here until that is complete.
+    pub fn replace_checkpoints(&self, manifest: FileName) -> io::Result<()> {
+        let [converted, own] = [&self.folder, self.home()].map(|home| home.join(OWN).join(CHECKPOINTS));
+        if !is_apart(&own, self.home()) {
+            self.discarded().add(&own)?;
+            fs::rename(&converted, &own)?;
+            return sync_parent(&own).and_then(|()| sync_parent(&converted));
+        }
+        // No rename leads to another volume.
+        let is_checkpoint = |name: &str| FileName::parse(name).is_some();
+        entries(&own, is_checkpoint).iter().try_for_each(fs::remove_file)?;
+        for source in entries(&converted, is_checkpoint) {
+            let target = own.join(source.file_name().expect("it is an entry"));
+            fs::copy(source, &target)?;
+            File::open(target)?.sync_all()?;
+        }
+        sync_directory(&own)?;
+        fs::remove_file(converted.join(manifest.to_string()))?;
+        sync_directory(&converted)
+    }
+
+    /// Resolves an install in which a release up to 0.6 was killed while it exchanged etchd's whole directory.
+    pub fn resolve_exchange(&self) -> io::Result<()> {
+        let own = self.folder.with_file_name(OWN);
+        let former = self.folder.with_file_name(UNFINISHED_IMPORT).join(REPLACED);
+        match (is_there(&former), own.exists()) {
+            (true, true) => self.unmark(),
+            (true, false) => fs::rename(&former, &own).and_then(|()| sync_parent(&own)),
+            (false, _) => Ok(()),
+        }
+    }
+
+    /// Removes the folder and what it has replaced, mostly in the background.
+    pub fn clear(&self) -> io::Result<()> {
+        let discarded = self.discarded();
+        discarded.add(&self.folder)?;
+        discarded.remove();
+        Ok(())
+    }
+
+    fn home(&self) -> &Path {
+        self.folder.parent().expect("the folder is in a directory")
+    }
+
+    fn discarded(&self) -> Discarded {
+        Discarded::new(self.home())
     }
 
     pub(super) fn create(&self) -> io::Result<()> {
@@ -72,7 +122,7 @@ impl ReceivedFiles {
     /// # Errors
     /// The database is missing, or free space can't be measured.
     pub fn missing_bytes(&self) -> io::Result<u64> {
-        let converted = self.record_bytes(&self.folder.with_file_name(UNFINISHED_IMPORT).join(OWN));
+        let converted = self.record_bytes(&self.folder.join(OWN));
         let needed = fs::metadata(self.database())?.len().saturating_sub(converted) + ROOM_BYTES;
         Ok(needed.saturating_sub(self.available_bytes()?))
     }
@@ -93,7 +143,8 @@ impl ReceivedFiles {
         fs::read_dir(own.join(CHECKPOINTS)).into_iter().flatten().flatten().filter_map(bytes).sum()
     }
 
-    pub(super) fn set_mark(&self, text: &str) -> io::Result<()> {
+    /// Writes the marker atomically and durably.
+    pub fn set_mark(&self, text: &str) -> io::Result<()> {
         // From here on the old state does not count, so a release that follows the symlink to it has to find
         // the new one, too.
         if is_own_link(&self.former.with_file_name(OWN))

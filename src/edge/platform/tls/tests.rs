@@ -424,7 +424,7 @@ fn a_removed_ca_stays_while_the_own_certificate_needs_it() {
     let own = next.issue("server", Form::Server);
     files.write("server.pem", &own.certificate);
     files.write("server.key", &own.key);
-    // A restart within the process does not turn the added CA into one from the start.
+    // A second use of the settings does not turn the added CA into one from the start.
     let server = Arc::new(Server::new(&settings).expect("the files are good"));
     let mut shard = Shard::of(&server, Security::Tls);
     let (mut now, shown) = (Clock.now(), next.issue("me", Form::Client));

@@ -83,8 +83,8 @@ impl Bundle {
     }
 }
 
-/// The CAs that this process loaded first. Clones share them, so that a member that restarts within the process
-/// does not mistake a CA that was added later for one of them.
+/// The CAs that this process loaded first. Clones share them, because the checks before a start read them too,
+/// and the file may be a pipe.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct StartupCas(Arc<OnceLock<Vec<CertificateDer<'static>>>>);
 

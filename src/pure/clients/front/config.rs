@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use super::http_policy::Access;
 pub use super::http_policy::Serves;
-use super::locks::withdrawal::UnfinishedWithdrawals;
 use super::peer::Peer;
 use crate::watch::HubConfig;
 use etchd_consensus::cluster::{ETCD_CLUSTER_VERSION, ETCD_VERSION};
@@ -81,8 +80,6 @@ pub struct Config {
     pub connections_max: usize,
     /// The bytes of memory that the process may have.
     pub memory_limit: u64,
-    /// Shared with the shards that have run before in this process, and with those that will.
-    pub unfinished_withdrawals: UnfinishedWithdrawals,
 }
 
 impl Config {
@@ -126,7 +123,6 @@ impl Config {
             ids,
             connections_max: usize::MAX,
             memory_limit: u64::MAX,
-            unfinished_withdrawals: Default::default(),
         }
     }
 

@@ -11,6 +11,7 @@ use super::calls::early_reads::EarlyReads;
 use super::calls::{Call, Calls, Origin, State};
 use super::config::{Config, Serves};
 use super::connections::connection::Connection;
+use super::generations::Generations;
 use super::identity::Authenticator;
 use super::leaderless::Leaderless;
 use super::locks::contender::Contender;
@@ -20,11 +21,10 @@ use super::record::Recorder;
 use super::schedule::Scheduler;
 use super::sequencer::SequencerLink;
 use super::watches::Watches;
-use etchd_consensus::peers::LockRules;
 use etchd_protocol::session::{HttpRequest, Pressure, StreamId};
 use etchd_sequencer::node::{Ask, Proposal, Refusal, Reply, View};
 use etchd_state::api::log_payload::{self, Header};
-use etchd_state::api::rpcs::{Priority, Rpc};
+use etchd_state::api::rpcs::Priority;
 use etchd_state::api::status::{self, Status};
 use etchd_state::apply::Outcome;
 use etchd_state::credentials::JobQueue;
@@ -75,8 +75,7 @@ pub(super) struct Context {
     /// empty except while bytes that have just arrived are handled.
     pub(super) found_ahead: VecDeque<(StreamId, Version)>,
     pub(super) leaderless: Leaderless,
-    /// Withdrawals from before a restart, which wait until the other members are known.
-    pub(super) inherited: Vec<Withdrawal>,
+    pub(super) generations: Generations,
     /// True if requests of some connections wait for a leader.
     pub(super) wants_leader: bool,
     /// True if a client has cancelled a call or has gone since `abandoned` has last looked for its proposals.
@@ -139,7 +138,7 @@ impl Context {
             steps: VecDeque::new(),
             found_ahead: VecDeque::new(),
             leaderless: Leaderless::No,
-            inherited: config.unfinished_withdrawals.take(),
+            generations: Generations::default(),
             wants_leader: false,
             has_abandoned: false,
             has_abandoned_renewals: false,
@@ -313,47 +312,13 @@ impl Context {
             created: contender.created,
             until: self.withdrawal_deadline(),
         };
-        self.begin_withdrawal(origin, withdrawal);
+        let call = self.calls.insert(Call::new(origin, State::Withdrawal(Box::new(withdrawal))));
+        self.steps.push_back(call);
     }
 
     fn withdrawal_deadline(&self) -> Monotonic {
         let election_timeout = self.config.leaderless_max / LEADERLESS_ELECTIONS_MAX;
         self.now + election_timeout.max(Duration::from_secs(1)) * WITHDRAWAL_SECONDS
-    }
-
-    /// Begins the inherited withdrawals, once all voters are known to mark the keys of repeated calls.
-    #[cold]
-    pub(super) fn resume_withdrawals(&mut self, view: &View) {
-        if view.leader == 0 || view.lock_rules == LockRules::OfEtcd {
-            return;
-        }
-        let nobody = Key::from_u64(u64::MAX);
-        let origin = Origin {
-            connection: nobody,
-            client: nobody,
-            stream: StreamId(0),
-            rpc: Rpc::Lock,
-            begun: self.now,
-        };
-        for withdrawal in std::mem::take(&mut self.inherited) {
-            self.begin_withdrawal(origin, Withdrawal { until: self.withdrawal_deadline(), ..withdrawal });
-        }
-    }
-
-    /// Leaves a copy of each withdrawal to the next start, because a shard that stops awaits no replies.
-    pub(super) fn save_withdrawals(&self) {
-        let begun = self.calls.iter().filter_map(|(_, call)| match &call.state {
-            State::Withdrawal(withdrawal) => Some(&**withdrawal),
-            _ => None,
-        });
-        begun
-            .chain(&self.inherited)
-            .for_each(|withdrawal| self.config.unfinished_withdrawals.add(withdrawal));
-    }
-
-    fn begin_withdrawal(&mut self, origin: Origin, withdrawal: Withdrawal) {
-        let call = self.calls.insert(Call::new(origin, State::Withdrawal(Box::new(withdrawal))));
-        self.steps.push_back(call);
     }
 
     /// Proposes the withdrawal of a call that was just given up, so that it comes before the client's next
@@ -383,7 +348,7 @@ impl Context {
                     txn.success[0].clone(),
                 )
             }),
-            Some(LockBug::LeavesSharedKey) => withdrawal.txn(LockRules::Marks),
+            Some(LockBug::LeavesSharedKey) => withdrawal.txn(etchd_consensus::peers::LockRules::Marks),
             _ => txn,
         };
         let Some(txn) = txn else {
@@ -416,9 +381,6 @@ impl Context {
                     contender.note_entry(txn);
                 }
                 self.withdraw(call.origin, contender);
-            }
-            State::Withdrawal(withdrawal) if matches!(reply, Reply::Refused(Refusal::NotHere)) => {
-                self.config.unfinished_withdrawals.add(withdrawal);
             }
             State::Withdrawal(withdrawal) => {
                 // The lease of the key may live for long, and others would wait for its end.

@@ -27,6 +27,7 @@ mod drain;
 mod events;
 mod fan_out;
 mod gateway;
+mod generations;
 mod headroom;
 mod http_policy;
 mod identity;
@@ -85,7 +86,6 @@ pub use context::HttpOrigin;
 #[cfg(any(test, feature = "testing"))]
 pub use context::LockBug;
 pub use http_policy::{Access, Allowed, AllowedOrigin, NotServed};
-pub use locks::withdrawal::UnfinishedWithdrawals;
 pub use peer::Peer;
 pub use record::access_log::AccessLine;
 pub use record::counters::{ClientCount, Counters, Durations, RpcCounts, SlowRequests, seconds};
@@ -190,6 +190,10 @@ impl Front {
     /// is left.
     pub fn turn(&mut self, view: &View, now: Monotonic) -> bool {
         self.set_time(now);
+        self.follow(view);
+        if let Some(late) = self.context.generations.turn(&self.context.calls, now) {
+            self.end_streams(late, &status::LOST_IN_SNAPSHOT);
+        }
         self.context.recorder.counters.slow_after = view.settings.slow_request;
         let room = view.room_for_requests / self.context.config.shards;
         self.context.sequencer.set_room(room);
@@ -233,9 +237,6 @@ impl Front {
             self.end_streams(ending, &status);
         }
         self.context.early_reads.handle_timeout(now, &mut self.context.steps);
-        if !self.context.inherited.is_empty() {
-            self.context.resume_withdrawals(view);
-        }
         while let Some(call) = self.context.next_step(view) {
             self.visit(call.origin.connection, |context, connection| {
                 run::resume(&mut ConnectionScope { context, connection, view }, call);
@@ -270,6 +271,15 @@ impl Front {
             }
         }
         self.context.watches.has_work(view)
+    }
+
+    /// Adapts to a snapshot install. Every method that takes a view calls this before it uses the view.
+    #[inline]
+    fn follow(&mut self, view: &View) {
+        if self.context.generations.is_behind(view) {
+            let ending = generations::follow(&mut self.context, view);
+            self.end_streams(ending, &status::LOST_IN_SNAPSHOT);
+        }
     }
 
     /// Drops a response that holds too much memory or disk space.
@@ -325,6 +335,7 @@ impl Front {
     /// Does one turn of the long reads. Each gets a slice, one after the other, until the turn's work is used
     /// up.
     pub fn read(&mut self, view: &View) {
+        self.follow(view);
         let mut left = self.context.scheduler.take_read_units();
         while left > 0 {
             let Context { calls, scheduler, .. } = &mut self.context;
@@ -346,11 +357,10 @@ impl Front {
         let due = [
             self.connections.next_timeout(),
             self.drain.and_then(|drain| drain.check_at),
-            self.context.watches.hub.next_timeout(),
+            self.context.watches.hub.next_timeout().filter(|_| !self.context.generations.has_no_data()),
+            self.context.generations.next_timeout(),
             self.context.leaderless.next_timeout(),
             self.pinned.next_timeout(),
-            // No shard is woken when the rules for locks become known.
-            (!self.context.inherited.is_empty()).then(|| self.context.now + Duration::from_secs(1)),
             self.context.early_reads.next_timeout(),
             self.context.recorder.meter.next_timeout(),
             self.context.scheduler.next_timeout(self.context.calls.listing_clients()),
@@ -384,7 +394,6 @@ impl Front {
         let calls = self.context.calls.iter();
         let streams = calls.filter(|(_, call)| call.is_endless()).map(|(key, _)| key).collect();
         self.end_streams(streams, &status::STOPPED);
-        self.context.save_withdrawals();
     }
 
     /// True when no connection is left, and nothing that has to be done for those that were there.
@@ -416,6 +425,7 @@ impl Front {
     /// Handles bytes of a client.
     pub fn handle_bytes(&mut self, key: Key, bytes: &[u8], view: &View, now: Monotonic) {
         self.set_time(now);
+        self.follow(view);
         self.context.recorder.counters.received_bytes += bytes.len() as u64;
         let shared = self.connections.shared_bytes();
         self.visit(key, |context, connection| {
@@ -433,6 +443,7 @@ impl Front {
     /// connection has to be closed now. Otherwise [`Outgoing::Close`] follows.
     pub fn handle_closed(&mut self, key: Key, at_once: bool, view: &View, now: Monotonic) -> bool {
         self.set_time(now);
+        self.follow(view);
         let mut close = false;
         self.visit(key, |context, connection| {
             connection.ended = true;
@@ -449,6 +460,7 @@ impl Front {
     /// Handles the end of a send.
     pub fn handle_sent(&mut self, key: Key, view: &View, now: Monotonic) {
         self.set_time(now);
+        self.follow(view);
         let shared = self.connections.shared_bytes();
         self.visit(key, |context, connection| {
             connection.is_sending = false;
@@ -471,6 +483,7 @@ impl Front {
     pub fn handle_replies<'v>(&mut self, replies: impl Iterator<Item = (FromSequencer, &'v View)>) {
         let mut visited = None;
         for (message, view) in replies {
+            self.follow(view);
             let Some(key) = SequencerLink::call_of(message.ticket) else {
                 self.context.sequencer.handle_reply(&message.reply);
                 continue;
@@ -506,6 +519,7 @@ impl Front {
         now: Monotonic,
     ) {
         self.set_time(now);
+        self.follow(view);
         self.context.credential_jobs.done(job, &result);
         // The client may have gone meanwhile.
         let Some(call) = self.context.calls.remove(Key::from_u64(job)) else { return };
@@ -616,6 +630,7 @@ impl Front {
         view: &View,
         now: Monotonic,
     ) {
+        self.follow(view);
         self.visit(origin.connection, |context, connection| {
             let scope = &mut ConnectionScope { context, connection, view };
             gateway::begin(scope, origin.stream, request, fields, now);

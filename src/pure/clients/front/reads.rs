@@ -42,7 +42,10 @@ pub(super) fn begin(to: &mut Responder<'_>, state: State, meta: Meta, message: &
 pub(super) fn resume(scope: &mut ConnectionScope<'_>, mut call: Call, work: &mut Work) {
     scope.connection.calls.remove(&call.origin.stream);
     let unsent_bytes = scope.connection.session.unsent_bytes();
-    let slice = services::read(&mut scope.responder(call.origin), &mut call, work);
+    let former = scope.context.generations.view_for(&call);
+    let mut to = scope.responder(call.origin);
+    to.view = former.as_deref().unwrap_or(to.view);
+    let slice = services::read(&mut to, &mut call, work);
     scope.context.scheduler.has_read(call.origin.client, call.origin.rpc.row().class, work.used());
     scope.context.recorder.has_read(&call, scope.connection, unsent_bytes, work.used());
     match slice {

@@ -23,7 +23,7 @@ use super::record::Readings;
 use super::request::{ConnectionScope, Next, Request};
 use super::services::{self, Freshness, Handler, auth, lease};
 use etchd_protocol::session::Meta;
-use etchd_sequencer::node::{Ask, FromSequencer, Reply, View};
+use etchd_sequencer::node::{Ask, FromSequencer, Install, Reply, View};
 use etchd_state::api::status::{self, Status};
 use etchd_state::credentials::CredentialResult;
 use etchd_stdx::limits;
@@ -120,7 +120,9 @@ fn call_handler(request: &mut Request<'_>) {
     let (Handler::Call(handle) | Handler::Read(handle, _)) = services::handler(request.origin().rpc) else {
         unreachable!("streams of requests do not come here")
     };
-    let result = handle(request);
+    let lacks_data = request.view().install == Install::NoData
+        && services::reads_keys(request.origin().rpc, request.message, request.config().txn_ops_max);
+    let result = if lacks_data { Err(status::NOT_HERE) } else { handle(request) };
     let (meta, message) = (std::mem::take(&mut request.meta), request.message);
     let to = request.without_admission();
     match result.map(|handled| handled.next()) {

@@ -75,12 +75,13 @@ fn config() -> Config {
         ids: RequestIds::new(2, 0),
         connections_max: usize::MAX,
         memory_limit: u64::MAX,
-        unfinished_withdrawals: Default::default(),
     }
 }
 
 fn view(store: &mut Store) -> View {
     View {
+        generation: 0,
+        install: Default::default(),
         kv: store.view(),
         leases: LeaseTable::default(),
         members: Arc::default(),

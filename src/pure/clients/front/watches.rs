@@ -10,7 +10,7 @@ use super::connections::registry::Connections;
 use super::fan_out::{FanOut, Lane};
 use super::permitted::Permitted;
 use crate::watch::{Hub, HubConfig, Ready, StreamKey};
-use etchd_sequencer::node::View;
+use etchd_sequencer::node::{Install, View};
 use etchd_stdx::limits;
 use etchd_stdx::prng::Prng;
 use etchd_stdx::slab::Key;
@@ -58,6 +58,9 @@ impl Watches {
 
     /// Reads a part of what is new in the key space, and does everything that is due.
     pub(super) fn turn(&mut self, view: &View, now: Monotonic) {
+        if view.install == Install::NoData {
+            return;
+        }
         let mut work = Work::new(limits::slice::WATCH_UNITS);
         self.permitted.check(&mut self.hub, view, &mut work);
         if self.permitted.is_checking() || self.fan_out.has_urgent() {
@@ -84,6 +87,7 @@ impl Watches {
 
     /// True if the next turn has something to do for watchers.
     pub(super) fn has_work(&self, view: &View) -> bool {
-        self.hub.has_work(&view.kv) || self.permitted.is_checking() || !self.fan_out.is_empty()
+        let reads = self.hub.has_work(&view.kv) || self.permitted.is_checking();
+        reads && view.install != Install::NoData || !self.fan_out.is_empty()
     }
 }

@@ -56,6 +56,8 @@ pub(super) struct Flow {
     members: Vec<u32>,
     /// The records that a sweep has delivered since it was last empty.
     turn_records: usize,
+    /// The next watcher that the head checks while it stands before compacted revisions.
+    checked: u32,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -115,6 +117,7 @@ impl Flow {
             matched: Vec::new(),
             members: Vec::new(),
             turn_records: 0,
+            checked: 0,
         }
     }
 
@@ -161,6 +164,36 @@ impl Flow {
         self.ahead.clear();
     }
 
+    /// Forgets what was read ahead in a store that was replaced. The revision under way is finished from its
+    /// records.
+    pub(crate) fn store_replaced(&mut self, history_from: Revision) {
+        if !self.is_inside() {
+            self.records.clear();
+        }
+        self.ahead.clear();
+        self.cursor = LogCursor::at(self.next_for_joiners());
+        self.shows_previous &= self.next > history_from;
+        self.checked = 0;
+    }
+
+    /// Checks one watcher of the head, whose next revisions a snapshot lacks. After the last one, the head
+    /// continues with the first revision that exists.
+    #[cold]
+    fn cross_gap(&mut self, registry: &mut Registry) {
+        let (number, first) = (self.checked, registry.history_from);
+        if number >= registry.watchers.len() {
+            return self.seek(first);
+        }
+        self.checked += 1;
+        let watcher = &registry.watchers[number];
+        // The watchers of a closed stream are about to be removed.
+        let is_open = registry.streams.get(watcher.stream.0).is_some();
+        if watcher.place == Place::Synced && watcher.next_revision < first && is_open {
+            self.leave(registry, number);
+            registry.cancel_compacted(number, first);
+        }
+    }
+
     /// Delivers revisions as the head, up to that of the view.
     pub(crate) fn run_head(&mut self, registry: &mut Registry, view: &KvView, work: &mut Work) -> Step<()> {
         while self.next <= view.revision() {
@@ -170,6 +203,11 @@ impl Flow {
             if !self.is_inside() && registry.synced_count == 0 {
                 self.seek(view.revision() + 1);
                 break;
+            }
+            if self.next < registry.history_from && !self.is_inside() {
+                work.charge(1);
+                self.cross_gap(registry);
+                continue;
             }
             if self.skip_unwatched(registry, view, work) {
                 continue;
@@ -297,8 +335,8 @@ impl Flow {
                             return Step::More;
                         }
                         self.next = revision;
-                        self.shows_previous =
-                            self.place == Place::Synced || revision > view.compact_revision();
+                        let is_pinned = self.place == Place::Synced && revision > registry.history_from;
+                        self.shows_previous = is_pinned || revision > view.compact_revision();
                         self.phase = Phase::Matching { record: 0 };
                     }
                     Step::Done(None) => {

@@ -317,6 +317,17 @@ impl Hub {
         self.eager.has_read(key, view.revision())
     }
 
+    /// Continues in another store. Watchers get the revisions in between, or are cancelled if the store has
+    /// compacted those. A store that does not `have_data` must not be pumped.
+    pub fn store_replaced(&mut self, view: &KvView, have_data: bool) {
+        if have_data && !self.registry.has_bug(super::WatchBug::SkipsGap) {
+            self.registry.history_from = view.compact_revision();
+        }
+        for flow in [&mut self.head, &mut self.near, &mut self.far, &mut self.resumed] {
+            flow.store_replaced(self.registry.history_from);
+        }
+    }
+
     /// The number of revisions of the view that synced watchers do not have yet.
     pub fn revisions_behind(&self, view: &KvView) -> usize {
         usize::try_from(view.revision() - self.head.delivered()).unwrap_or(0)

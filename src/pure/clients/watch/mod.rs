@@ -166,4 +166,6 @@ pub enum WatchBug {
     HeaderAhead,
     /// M64: the stream stays open after a cancellation that etcd would not have made.
     SilentCancel,
+    /// M80: synced watchers skip the revisions that a snapshot has compacted.
+    SkipsGap,
 }

@@ -148,6 +148,8 @@ pub(super) struct Registry {
     pub answerable: Vec<StreamKey>,
     /// Streams that have to end, each when the head has delivered this revision.
     pub ending: VecDeque<(StreamKey, Revision)>,
+    /// The compact revision of the last snapshot. No pin has kept the history below it.
+    pub history_from: Revision,
     pub synced_count: usize,
     pub behind_count: usize,
     pub events_sent: u64,
@@ -178,6 +180,7 @@ impl Registry {
             ready: VecDeque::new(),
             answerable: Vec::new(),
             ending: VecDeque::new(),
+            history_from: -1,
             synced_count: 0,
             behind_count: 0,
             events_sent: 0,

@@ -267,6 +267,11 @@ impl Peers {
         self.snapshots.send_part(&mut self.core, to, part);
     }
 
+    /// Aborts all snapshots that are being sent.
+    pub fn abort_snapshots(&mut self, now: Monotonic) {
+        self.close(now, self.snapshots.connections());
+    }
+
     /// Notes that this many bytes of a snapshot were written to disk. The transfer continues once all bytes
     /// that the node was given are written.
     pub fn handle_snapshot_kept(&mut self, now: Monotonic, connection: ConnectionId, bytes: usize) {

@@ -38,6 +38,10 @@ impl SnapshotSender {
         self.failures.remove(&member);
     }
 
+    pub(super) fn connections(&self) -> Vec<ConnectionId> {
+        self.under_way.values().copied().collect()
+    }
+
     pub(super) fn begin(&mut self, core: &mut Core, now: Monotonic, message: &Message, data: &[u8]) -> bool {
         assert!(message.snapshot.is_some(), "a snapshot says what it covers");
         if !core.members.known.contains_key(&message.to) || self.under_way.contains_key(&message.to) {

@@ -52,6 +52,8 @@ pub struct Raft {
     /// overridden.
     pub(super) snapshot: Option<SnapshotMeta>,
     pub(super) overrides: Option<LogIndex>,
+    /// Index of the accepted snapshot whose state the driver has not installed yet.
+    pub(super) installing: Option<LogIndex>,
     /// Index of the last entry that was handed out to be applied.
     pub(super) applying: LogIndex,
     /// Entries up to this index may be applied before they are on this member's disk.
@@ -282,6 +284,7 @@ impl Raft {
             given: last,
             snapshot: None,
             overrides: None,
+            installing: None,
             applying: applied,
             early_to: LogIndex(0),
             uncommitted_bytes: 0,
@@ -546,10 +549,10 @@ impl Raft {
         self.engine.raft_log.store.conf()
     }
 
-    /// Returns true between the message that announces a snapshot and the [`Persist`](super::Persist) that
-    /// contains it.
-    pub fn is_replaced(&self) -> bool {
-        self.snapshot.is_some()
+    /// Returns true from the acceptance of a snapshot until [`Raft::handle_snapshot_applied`]. The member
+    /// votes and appends meanwhile, but applies nothing and does not campaign.
+    pub fn is_installing(&self) -> bool {
+        self.installing.is_some()
     }
 
     /// Returns the index of the last committed entry.

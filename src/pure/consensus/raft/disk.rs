@@ -60,7 +60,7 @@ pub(super) struct Write {
 pub(super) struct Settled {
     /// Entries up to this index stay on disk, whatever the open orders do.
     pub(super) to: LogIndex,
-    /// Index of the snapshot that has now taken effect.
+    /// Index of the snapshot that has now become durable.
     pub(super) snapshot: Option<LogIndex>,
 }
 

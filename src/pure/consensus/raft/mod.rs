@@ -17,7 +17,8 @@
 //! | a change of members is requested (likewise) | [`Raft::propose_conf_change`] |
 //! | a linearizable read began | [`Raft::read_index`] |
 //! | the disk is sure to take what it was given | [`Raft::allow_applying_early`] |
-//! | more is on disk, or a snapshot took effect | [`Raft::handle_persisted`] |
+//! | more is on disk | [`Raft::handle_persisted`] |
+//! | the state of a snapshot is installed | [`Raft::handle_snapshot_applied`] |
 //! | an applied entry changed the members | [`Raft::apply_conf_change`] |
 //! | an entry was applied (after the call above, if any) | [`Raft::handle_applied`] |
 //! | leadership is to be transferred | [`Raft::transfer_leader`] |

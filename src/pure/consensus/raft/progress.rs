@@ -18,7 +18,7 @@ const FORGOTTEN_BYTES: usize = 256 << 10;
 
 impl Raft {
     /// Reports that the disk has all tickets up to `persisted.ticket`, and entries up to `persisted.index`. A
-    /// ticket with a snapshot may be reported only when the snapshot's state is also the one that is served.
+    /// ticket with a snapshot may be reported as soon as a restart would continue from that snapshot.
     ///
     /// # Errors
     /// The report goes back, or names something that the disk was never given. The driver is faulty in that
@@ -30,8 +30,6 @@ impl Raft {
         let settled = self.disk.report(persisted, self.elections.now())?;
         if let Some(index) = settled.snapshot {
             self.engine.on_persist_snap(index.0);
-            self.engine.raft_log.store.set_applied(index);
-            self.engine.commit_apply(index.0);
         }
         // Entries that the next order will override do not count either.
         let to = self.overrides.map_or(settled.to, |first| settled.to.min(LogIndex(first.0 - 1)));
@@ -45,6 +43,16 @@ impl Raft {
         }
         self.settle();
         Ok(())
+    }
+
+    /// Reports that the state of the snapshot at `index`, which is persisted, has replaced the former one.
+    pub fn handle_snapshot_applied(&mut self, index: LogIndex) {
+        self.installing.take_if(|newest| *newest == index);
+        // The membership now comes from a leader, and not from a flag or an earlier release.
+        (self.config.doubts_members, self.config.forces_sole_vote) = (false, false);
+        self.engine.raft_log.store.set_applied(index);
+        self.engine.commit_apply(index.0);
+        self.settle();
     }
 
     /// Reports that entries up to `index` were applied.
@@ -277,6 +285,7 @@ impl Raft {
             // Everything that the disk has is obsolete.
             self.early_to = LogIndex(0);
             self.overrides = Some(LogIndex(1));
+            self.installing = Some(meta.index);
             self.snapshot = Some(meta);
         }
         let Some(first) = log.unstable_entries().first().map(|entry| LogIndex(entry.index)) else { return };
@@ -329,10 +338,8 @@ impl Raft {
     /// Returns the index up to which entries may be applied.
     fn applicable(&self) -> LogIndex {
         let (log, persisted) = (&self.engine.raft_log.store, self.persisted());
-        // Entries after a snapshot wait until it is installed. A member that is alone drops what it hands
-        // out.
-        let may_be_early = log.before().1 <= persisted && !self.is_alone();
-        let to = self.committed().min(if may_be_early { persisted.max(self.early_to) } else { persisted });
+        // A member that is alone drops what it hands out.
+        let to = self.committed().min(if self.is_alone() { persisted } else { persisted.max(self.early_to) });
         let (durable_commit, _) = self.recorded_commits();
         log.change_after(durable_commit).map_or(to, |change| to.min(LogIndex(change.0 - 1)))
     }
@@ -340,7 +347,7 @@ impl Raft {
     fn collect_apply(&mut self) {
         let (is_alone, to) = (self.is_alone(), self.applicable());
         let log = &mut self.engine.raft_log;
-        if self.applying < to {
+        if self.applying < to && self.installing.is_none() {
             // Entries that were kept for a removed member go first, in slices.
             let entries = if is_alone && log.store.before().1 == self.applying {
                 log.store.take(to)

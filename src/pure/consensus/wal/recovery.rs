@@ -188,6 +188,12 @@ impl NoLog {
     /// The state of an empty directory.
     pub const EMPTY: NoLog = NoLog { number: 1, unused: Vec::new() };
 
+    /// A directory whose segments were removed. The new log continues their numbers, so that no open file
+    /// is mistaken for one of its segments.
+    pub fn after_segment(last: u64) -> NoLog {
+        NoLog { number: last + 1, unused: Vec::new() }
+    }
+
     /// Makes the log of a new member. `salt` is random, which keeps a client's payload from looking like a
     /// batch. Pass the second value to [`Writer::resume`](super::Writer::resume) once the first is on disk.
     pub fn create(&self, config: &Config, salt: u64, identity: Identity) -> (FreshSegment, Resume) {

@@ -1,19 +1,19 @@
-//! Replaces this member's state by a database that another member has sent.
+//! Stores a database that another member sends, and replaces this member's files by it.
 //!
 //! ```text
 //! Begin, Add .., Finish    the database is received and made durable, converted already if memory allows
-//! Mark                     Raft has accepted it: from now on the next start uses it
-//! install_received         at a start: import it if necessary, replace the state, and then remove the mark
+//! Accept                   Raft has accepted it: write the marker, replace the WAL, mark that WAL as kept
+//! Install                  convert it if necessary, replace the checkpoint, remove the marker, load it
 //! ```
 //!
-//! Owns: which file job is next, and the order of the steps at a start.
+//! Owns: which file job is next, and the order of their steps. Startup runs [`install_received`], too.
 //! Always true: there is one job at a time. Whenever the process is killed, the next start finds either this
-//! member's old state or the new one, and it never imports a database again after the member has gone on
-//! from it.
+//! member's old state or the new one, with every vote and entry that the member has acknowledged.
 //! Not here: how the database is sent (`consensus::peers`), and what files are.
 
 use std::collections::VecDeque;
 use std::fmt;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
 
@@ -23,6 +23,7 @@ use super::source::{Identity, Source};
 use super::wal::SnapshotMetadata;
 use etchd_consensus::raft::{ConfState, HardState, MemberId};
 use etchd_consensus::wal;
+use etchd_state::checkpoint::Restored;
 use etchd_stdx::append::PageSource;
 use etchd_stdx::types::{LogIndex, Term};
 use etchd_store::files::ReceiveJob;
@@ -31,6 +32,10 @@ use etchd_store::files::ReceiveJob;
 /// risen. They take about half a minute. The next one is received, because the store may have shrunk.
 const SNAPSHOTS_REFUSED_UNSEEN_MAX: u32 = 12;
 
+/// The first line of a marker whose WAL already follows the snapshot. Releases up to 0.6 cannot parse it, which
+/// keeps them from resetting that WAL.
+const KEEP_WAL: &str = "keep-wal\n";
+
 /// The result of a job.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum JobResult {
@@ -38,8 +43,30 @@ pub enum JobResult {
     Kept(usize),
     /// The whole database is durable.
     Durable,
-    /// The next start will use the database.
-    Marked,
+    /// The next start will use the database, and [`Outputs::wal`] is set.
+    Accepted,
+    /// [`Outputs::state`] is set, unless the old state is in the way.
+    Installed,
+}
+
+/// What the jobs produce for the sequencer.
+#[derive(Default)]
+pub struct Outputs {
+    /// The writer of the new WAL.
+    pub wal: Option<wal::Writer>,
+    /// The new state, once it is in memory.
+    pub state: Option<Restored>,
+}
+
+/// Passes [`Outputs`] from the thread of a job to the event loop, which locks it only between jobs.
+#[derive(Clone, Default)]
+pub struct SharedOutputs(Arc<Mutex<Outputs>>);
+
+impl SharedOutputs {
+    /// Gives access to the outputs.
+    pub fn lock(&self) -> MutexGuard<'_, Outputs> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
 }
 
 /// Has one database at a time written to disk. After every call, the caller has to carry out the job of
@@ -81,9 +108,14 @@ impl Receiver {
         self.outcome == Some(JobResult::Durable)
     }
 
-    /// Makes the next start use the database.
-    pub fn mark(&mut self, mark: &InstallMark) {
-        self.jobs.push_back(ReceiveJob::Mark(mark.to_string()));
+    /// Makes the next start use the database, and replaces the WAL.
+    pub fn accept(&mut self, mark: &InstallMark) {
+        self.jobs.push_back(ReceiveJob::Accept(mark.to_string()));
+    }
+
+    /// Installs the accepted database.
+    pub fn install(&mut self, has_old_state: bool) {
+        self.jobs.push_back(ReceiveJob::Install { has_old_state });
     }
 
     /// Gives up the database, because the rest of it does not come or is not needed.
@@ -110,7 +142,8 @@ impl Receiver {
             ReceiveJob::Add(parts) => Some(JobResult::Kept(parts.iter().map(Bytes::len).sum())),
             ReceiveJob::Finish(_) => Some(JobResult::Durable),
             ReceiveJob::Discard => None,
-            ReceiveJob::Mark(_) => Some(JobResult::Marked),
+            ReceiveJob::Accept(_) => Some(JobResult::Accepted),
+            ReceiveJob::Install { .. } => Some(JobResult::Installed),
         };
         Some(job)
     }
@@ -142,12 +175,15 @@ pub struct InstallMark {
     /// What the message says about the database, in which etcd 3.5 does not keep the members current. The
     /// marks of releases up to 0.4 lack it.
     pub message: Option<Snapshot>,
+    /// True if the WAL follows the snapshot, and may have later votes and entries.
+    pub keeps_wal: bool,
 }
 
 impl fmt::Display for InstallMark {
     /// `schema/disk/directory.md` has the format.
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         let wal::Identity { cluster_id, member_id } = self.identity;
+        formatter.write_str(if self.keeps_wal { KEEP_WAL } else { "" })?;
         writeln!(formatter, "{cluster_id} {member_id} {} {}", self.term.0, self.vote.0)?;
         let Some(Snapshot { metadata, membership }) = &self.message else { return Ok(()) };
         writeln!(formatter, "{} {}", metadata.term.0, metadata.index.0)?;
@@ -168,7 +204,8 @@ impl InstallMark {
         let numbers =
             |line: &str| line.split_whitespace().map(|word| word.parse().ok()).collect::<Option<Vec<u64>>>();
         let ids = |line| Some(numbers(line)?.into_iter().map(MemberId).collect());
-        let lines: Vec<&str> = text.lines().collect();
+        let keeps_wal = text.starts_with(KEEP_WAL);
+        let lines: Vec<&str> = text.lines().skip(usize::from(keeps_wal)).collect();
         let [cluster_id, member_id, term, vote] = numbers(lines.first()?)?[..] else { return None };
         let message = match lines[1..] {
             [] => None,
@@ -182,12 +219,30 @@ impl InstallMark {
             _ => return None,
         };
         let identity = wal::Identity { cluster_id, member_id };
-        Some(InstallMark { identity, term: Term(term), vote: MemberId(vote), message })
+        Some(InstallMark { identity, term: Term(term), vote: MemberId(vote), message, keeps_wal })
     }
 
     /// The hard state with which the member continues after the snapshot's last entry.
     pub fn hard_state(&self, (term, index): (Term, LogIndex)) -> HardState {
         HardState { term: self.term.max(term), vote: self.vote, commit: index }
+    }
+
+    /// The position of the snapshot according to its message.
+    pub fn position(&self) -> Option<(Term, LogIndex)> {
+        self.message.as_ref().map(|message| (message.metadata.term, message.metadata.index))
+    }
+
+    /// Checks that a database can follow the WAL that [`accept_received`] creates.
+    ///
+    /// # Errors
+    /// The database contains entries beyond its message, which would be applied twice.
+    pub fn check_position(&self, source: &Source<'_>) -> Result<(), String> {
+        match (source.applied.1, self.position()) {
+            (LogIndex(found), Some((_, LogIndex(announced)))) if found > announced => {
+                Err(format!("the database is at index {found}, but its message announces {announced}"))
+            }
+            _ => Ok(()),
+        }
     }
 
     /// Starts the import that makes the state in a database this member's own.
@@ -198,7 +253,9 @@ impl InstallMark {
         if let Some(message) = &self.message {
             source.tables.membership = message.members_or(source.tables.membership);
             // Raft has accepted this position. The database of an etcd before 3.5.3 can name an earlier one.
-            source.applied = source.applied.max((message.metadata.term, message.metadata.index));
+            if source.applied.1 <= message.metadata.index {
+                source.applied = (message.metadata.term, message.metadata.index);
+            }
         }
         let wal::Identity { cluster_id: cluster, member_id } = self.identity;
         let hard_state = self.hard_state(source.applied);
@@ -207,48 +264,68 @@ impl InstallMark {
     }
 }
 
-/// The files of a member that starts. Each call has completed its work when it returns.
+/// A member's files. Each call has completed its work when it returns, and can be repeated after a crash.
 pub trait Replace {
     /// Why a call failed.
     type Error;
 
-    /// Reads the mark, if there is a database to be used.
+    /// Reads the marker, if there is a snapshot to be used.
     fn mark(&self) -> Result<Option<InstallMark>, Self::Error>;
 
-    /// True if the new state has replaced the old one, which still exists beside it.
-    fn is_replaced(&self) -> Result<bool, Self::Error>;
+    /// Writes the marker atomically and durably.
+    fn write_mark(&self, mark: &InstallMark) -> Result<(), Self::Error>;
 
-    /// Makes the mark durable. The process may have been killed just before it did that.
+    /// Makes the marker durable. The process may have been killed just before it did that.
     fn sync_mark(&self) -> Result<(), Self::Error>;
 
-    /// Deletes the records of the old state if the import needs their disk space.
-    fn make_room(&self, mark: &InstallMark) -> Result<(), Self::Error>;
+    /// Replaces the WAL by an empty one that follows `position`, with the marker's term and vote.
+    fn reset_wal(&self, mark: &InstallMark, position: (Term, LogIndex)) -> Result<wal::Writer, Self::Error>;
 
-    /// Imports the database beside the old state unless it is converted already, gives it a durable WAL, and
-    /// exchanges the two states. An earlier start may have tried it already.
-    fn replace(&self, mark: InstallMark) -> Result<(), Self::Error>;
+    /// Converts the database to a checkpoint beside the member's own and removes it, unless it is gone already.
+    /// Deletes the old records first if that needs their disk space.
+    fn convert(&self, mark: &InstallMark) -> Result<(), Self::Error>;
 
-    /// Removes the mark durably.
+    /// The position of the converted checkpoint, unless it has already replaced the member's own.
+    fn converted(&self) -> Result<Option<(Term, LogIndex)>, Self::Error>;
+
+    /// Replaces the member's checkpoint by the converted one.
+    fn replace_checkpoint(&self, mark: &InstallMark) -> Result<(), Self::Error>;
+
+    /// Removes the marker durably.
     fn unmark(&self) -> Result<(), Self::Error>;
 
     /// Removes everything that is left of the old state and of received databases.
     fn clear(&self) -> Result<(), Self::Error>;
 }
 
-/// Replaces the state by one that another member has sent, if there is one. It has to be called before a
-/// start reads the member's own state.
+/// Commits the member to a snapshot that Raft has accepted, and returns the writer of the new WAL. No WAL
+/// write may be in flight.
+///
+/// # Errors
+/// The error of a call. The member has to stop, because its old WAL may be gone.
+pub fn accept_received<R: Replace>(files: &R, mark: InstallMark) -> Result<wal::Writer, R::Error> {
+    // While there is no whole WAL, only the marker has the term and the vote.
+    files.write_mark(&mark)?;
+    let writer = files.reset_wal(&mark, mark.position().expect("a running member has the message"))?;
+    files.write_mark(&InstallMark { keeps_wal: true, ..mark })?;
+    Ok(writer)
+}
+
+/// Replaces the member's checkpoint by an accepted snapshot, if there is one. Startup has to call this before
+/// it reads the member's data.
 ///
 /// # Errors
 /// The error of a call. The next start tries again.
 pub fn install_received<R: Replace>(files: &R) -> Result<(), R::Error> {
     if let Some(mark) = files.mark()? {
-        if !files.is_replaced()? {
-            files.sync_mark()?;
-            files.make_room(&mark)?;
-            files.replace(mark)?;
+        files.sync_mark()?;
+        files.convert(&mark)?;
+        if let Some(position) = files.converted()? {
+            if !mark.keeps_wal {
+                files.reset_wal(&mark, position)?;
+            }
+            files.replace_checkpoint(&mark)?;
         }
-        // The mark has to be removed before the files that tell the two states apart, and before the member
-        // adds anything to the new state.
         files.unmark()?;
     }
     files.clear()
@@ -267,6 +344,7 @@ mod tests {
         term: Term(0),
         vote: MemberId(0),
         message: None,
+        keeps_wal: false,
     };
 
     #[test]
@@ -329,15 +407,17 @@ mod tests {
     #[test]
     fn a_member_remembers_itself() {
         let identity = wal::Identity { cluster_id: u64::MAX, member_id: 2 };
-        let mark = InstallMark { identity, term: Term(3), vote: MemberId(0), message: None };
+        let mark = InstallMark { identity, term: Term(3), vote: MemberId(0), ..MARK };
         assert_eq!(InstallMark::parse("18446744073709551615 2 3 0\n"), Some(mark.clone()), "of 0.4");
         let conf_state = Some(ConfState { voters: vec![MemberId(2), MemberId(5)], learners: Vec::new() });
         let metadata = SnapshotMetadata { index: LogIndex(9), term: Term(3), conf_state };
         let members = vec![Member { id: 2, name: "two\nlines".to_owned(), ..Member::default() }];
         for membership in [None, Some(Membership { members, removed: vec![7], cluster_version: None })] {
             let message = Some(Snapshot { metadata: metadata.clone(), membership });
-            let mark = InstallMark { message, ..mark.clone() };
-            assert_eq!(InstallMark::parse(&mark.to_string()), Some(mark));
+            for keeps_wal in [false, true] {
+                let mark = InstallMark { message: message.clone(), keeps_wal, ..mark.clone() };
+                assert_eq!(InstallMark::parse(&mark.to_string()), Some(mark));
+            }
         }
         for other in ["", "1 2 3", "1 2 3 x", "1 2 3 4 5", "1 2 3 4\n5 6\n", "1 2 3 4\n5 6\n1\n\n{\n"] {
             assert_eq!(InstallMark::parse(other), None, "{other:?}");

@@ -554,7 +554,13 @@ fn the_members_of_a_received_database_are_those_of_its_message() {
         let metadata = wal::SnapshotMetadata { index: LogIndex(99), term: Term(7), conf_state };
         let (identity, message) =
             (Identity { cluster_id: 8, member_id: 3 }, Snapshot { metadata, membership });
-        let mark = InstallMark { identity, term: Term(7), vote: MemberId(0), message: Some(message) };
+        let mark = InstallMark {
+            identity,
+            term: Term(7),
+            vote: MemberId(0),
+            message: Some(message),
+            keeps_wal: false,
+        };
         mark.import(source, PageSource::HEAP).unwrap().finish()
     };
     let Imported { manifest, replicated, .. } = installed(Some(told));

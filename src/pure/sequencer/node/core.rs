@@ -90,6 +90,8 @@ pub struct Core {
     /// Replies that are sent after the next view was published.
     pub(super) replies: Vec<FromSequencer>,
     pub(super) effects: VecDeque<Effect>,
+    /// The number of file jobs in flight.
+    pub(super) file_jobs: usize,
     pub(super) counters: Counters,
     #[cfg(any(test, feature = "testing"))]
     pub(super) bugs: InjectedBugs,
@@ -145,6 +147,11 @@ impl Core {
     /// True if proposals wait because Raft had no leader or no room for them.
     pub fn holds_proposals(&self) -> bool {
         self.requests.are_held()
+    }
+
+    /// True from the moment Raft accepts a leader's snapshot until its state is served.
+    pub fn is_installing(&self) -> bool {
+        self.raft.is_installing()
     }
 
     /// True if a leader is known.
@@ -280,6 +287,7 @@ impl Core {
     }
 
     pub(super) fn start_job(&mut self, token: JobToken, job: FileJob) {
+        self.file_jobs += 1;
         self.effects.push_back(Effect::File(token, job));
     }
 

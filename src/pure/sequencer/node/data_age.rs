@@ -30,14 +30,14 @@ pub(super) struct DataAge {
 }
 
 impl DataAge {
-    /// The next question, if questions may be `asked`, or the moment at which the data gets too old.
-    pub(crate) fn next_timeout(&self, core: &Core, asks: bool) -> Option<Monotonic> {
+    /// The next question, or the moment at which the data gets too old.
+    pub(crate) fn next_timeout(&self, core: &Core) -> Option<Monotonic> {
         let too_old_at = (self.fresh_at? + core.policy.learner_age_max?, !self.is_too_old);
-        let times = [too_old_at, (self.ask_at, asks && self.open < OPEN_MAX)];
+        let times = [too_old_at, (self.ask_at, self.open < OPEN_MAX)];
         times.into_iter().filter(|(at, counts)| *counts && *at < Monotonic(u64::MAX)).map(|(at, _)| at).min()
     }
 
-    /// Asks if that is due, and judges the age. Nothing can be asked while a snapshot is installed.
+    /// Asks through `read_index` if that is due, and judges the age.
     pub(crate) fn turn(&mut self, core: &mut Core, read_index: Option<&mut ReadIndex>) {
         let Some(limit) = core.policy.learner_age_max else { return };
         let began = *self.began.get_or_insert(core.now);

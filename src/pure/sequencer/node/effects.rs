@@ -9,6 +9,9 @@ use super::reports::Report;
 use super::view::View;
 use etchd_consensus::peers::{self, Answer, CallFailed, PeerRequest, Question};
 use etchd_consensus::raft::{HardState, MemberId, Message};
+use etchd_consensus::wal::Writer;
+use etchd_state::apply::Applier;
+use etchd_state::checkpoint::Restored;
 use etchd_state::lease::Lease;
 use etchd_stdx::fetch::Fetch;
 use etchd_stdx::time::Monotonic;
@@ -49,10 +52,10 @@ pub enum Event {
     /// The leader's snapshot, which ends with this entry, could not be stored. The disk or the memory may
     /// have no room for it.
     SnapshotRefused(LogIndex),
-    /// [`Effect::Restore`] was carried out, so that the next start knows the term and the vote in any case.
-    RestoreSaved,
-    /// The server is about to restart from the leader's snapshot.
-    Restarting,
+    /// [`Effect::AcceptSnapshot`] was carried out, and this is the writer of the new WAL.
+    WalReplaced(Box<Writer>),
+    /// [`Effect::InstallSnapshot`] was carried out. There is no state if it does not fit beside the old one.
+    SnapshotLoaded(Option<Box<Restored>>),
     /// A file of the last checkpoint is damaged, as the text describes.
     FileDamaged(FileName, String),
     /// A file that was looked for is not there. The job ends as usual.
@@ -89,9 +92,16 @@ pub enum Effect {
     Send(Message),
     /// Send the state that `Node::state_for` returns to a member that lacks too much of the log.
     SendSnapshot(Message),
-    /// Save the term and the vote for the next start, because the leader's snapshot has arrived and replaces
-    /// the state of this member.
-    Restore(HardState),
+    /// Make the next start use the received snapshot with this term and vote, replace the WAL, and answer with
+    /// [`Event::WalReplaced`].
+    AcceptSnapshot(HardState),
+    /// Install and load that snapshot, and answer with [`Event::SnapshotLoaded`].
+    InstallSnapshot {
+        /// True if the old state is still in memory.
+        has_old_state: bool,
+    },
+    /// Call [`Garbage::free`] on another thread.
+    Free(Box<Garbage>),
     /// Ask another member, and answer with [`Event::Answered`].
     Ask {
         /// The member to ask.
@@ -109,4 +119,19 @@ pub enum Effect {
     Replies(Vec<FromSequencer>),
     /// Write something into the operator's log.
     Report(Report),
+}
+
+/// A state that a snapshot has replaced.
+pub struct Garbage {
+    pub(super) state: Applier,
+    /// The node notices when this is dropped.
+    pub(super) token: Arc<()>,
+}
+
+impl Garbage {
+    /// Frees the state, in time proportional to its keys.
+    pub fn free(self) {
+        self.state.discard();
+        drop(self.token);
+    }
 }

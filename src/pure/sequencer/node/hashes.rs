@@ -10,6 +10,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use super::core::Core;
+use super::effects::Effect;
 use etchd_consensus::peers::{Answer, PeerRequest};
 use etchd_stdx::types::Revision;
 use etchd_stdx::work::{Step, Work};
@@ -68,6 +69,17 @@ impl Hashes {
     /// Requests the hash of a revision. 0 stands for the current revision.
     pub(super) fn ask(&mut self, requester: Requester, revision: Revision) {
         self.asked.push_back((requester, revision));
+    }
+
+    /// Gives up everything that refers to the store, which a snapshot replaces. This member's own requests
+    /// begin again with the new one.
+    pub(super) fn begin_install(&mut self, core: &mut Core) {
+        for (requester, revision) in std::mem::take(self).asked {
+            match requester {
+                Requester::Member(request) => core.effects.push_back(Effect::Answer(request, outdated())),
+                Requester::Comparison | Requester::Shadow => self.ask(requester, revision),
+            }
+        }
     }
 
     /// True while a hash is being computed, or waits for that.
@@ -136,4 +148,10 @@ pub(super) fn answer(found: Found, present: Revision) -> Answer {
         Err(OutOfReach::Compacted) => refused("mvcc: required revision has been compacted"),
         Err(OutOfReach::Future) => refused("mvcc: required revision is a future revision"),
     }
+}
+
+/// The answer during a snapshot install. The old state is no longer that of the cluster: if a compaction has
+/// left no key, the member that compares hashes may find another one, as with etcd.
+pub(super) fn outdated() -> Answer {
+    answer(Err(OutOfReach::Compacted), 0)
 }

@@ -1,72 +1,179 @@
-//! Replaces the state of this member by a leader's snapshot.
+//! The stages in which a leader's snapshot replaces the state of this member while it keeps running.
 //!
-//! The loop receives the snapshot and restarts the server from it, within the same process. Until then
-//! requests wait, as in etcd, which installs a snapshot while it serves. When the restart is near, requests
-//! are refused, and clients send them again. Heartbeats are answered, so that a leader that needs this
-//! member's vote does not step down. Keepalives are forwarded, because leases would expire meanwhile.
+//! ```text
+//! Draining --> ReplacingWal --> Loading -----------------------> Loaded --> the node swaps the state
+//!                                  \--> Releasing --> Loading --/           (if both states do not fit)
+//! ```
+//!
+//! Always true: Raft gets all messages and ticks. Nothing is applied, cleaned or checkpointed, so every view
+//! of the old state shows the same keys.
+//! Not here: the files (`etcd::received`), and the swap itself (`Node::replace_state`).
+
+use std::sync::{Arc, Weak};
+use std::time::Duration;
 
 use super::core::Core;
-use super::effects::Effect;
-use super::messages::{Ask, Refusal, Ticket};
-use etchd_consensus::raft::{MemberId, Message, MessageKind};
-use etchd_stdx::types::Term;
+use super::effects::{Effect, Garbage};
+use super::reports::Report;
+use super::storage::Storage;
+use super::view::Install;
+use etchd_consensus::raft::HardState;
+use etchd_consensus::wal::Writer;
+use etchd_state::apply::Applier;
+use etchd_state::checkpoint::Restored;
+use etchd_stdx::time::Monotonic;
 
-/// An installation. While a node has one, it only shows its former state and does not change it.
-#[derive(Debug, Default)]
-pub(super) struct SnapshotInstall {
-    /// Requests for which nothing was done yet.
-    waiting: Vec<Ticket>,
-    /// True once the term and the vote are on disk for the next start, so that the leader may get answers
-    /// from this member.
-    pub(super) is_saved: bool,
-    is_restarting: bool,
-    /// A leader that was elected after the snapshot arrived. Raft gets no messages until the restart.
-    later_leader: Option<(Term, MemberId)>,
+/// Neither shards nor the background thread report when they let go of a state, so it is polled.
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
+/// How long loading waits for unread responses to give up the old state's segments.
+const ORPHANS_WAIT_MAX: Duration = Duration::from_secs(3);
+
+/// The progress of an install, and the states that installs have replaced.
+#[derive(Default)]
+pub(super) struct Installer {
+    stage: Option<Stage>,
+    /// The number of stores that were replaced.
+    generation: u32,
+    has_no_data: bool,
+    /// Replaced states that still have views. Freeing one now would leave that work to a shard.
+    replaced: Vec<Applier>,
+    /// Alive until the background thread has freed the last replaced state.
+    freeing: Option<Weak<()>>,
 }
 
-impl SnapshotInstall {
-    /// True for requests that need neither this member's log nor its new state.
-    pub(super) fn may_serve(&self, ask: &Ask) -> bool {
-        match ask {
-            Ask::Leases | Ask::GiveUp(_) | Ask::TokensUsed(_) => true,
-            Ask::KeepAlive(_) | Ask::TimeToLive { .. } => !self.is_restarting,
-            Ask::Propose(_) | Ask::ReadIndex | Ask::ChangeMembers(_) => false,
-            Ask::Promote { .. } | Ask::MoveLeader(_) | Ask::Defragment | Ask::ChangeSettings(_) => false,
+enum Stage {
+    /// Waits until no write, file job or partly applied entry uses the old files.
+    Draining(HardState),
+    ReplacingWal,
+    Loading,
+    /// Waits until the old state's memory is free. The time is set once only orphans are left of it.
+    Releasing(Option<Monotonic>),
+    /// Waits until Raft knows that the snapshot is durable.
+    Loaded(Box<Restored>),
+}
+
+impl Installer {
+    /// Begins to install the snapshot that Raft has accepted with this hard state.
+    pub(super) fn begin(&mut self, core: &mut Core, hard_state: HardState) {
+        assert!(self.stage.is_none(), "further snapshots are rejected during an install");
+        self.stage = Some(Stage::Draining(hard_state));
+        core.is_view_outdated = true;
+    }
+
+    /// The store's generation and the progress of the install, for views.
+    pub(super) fn shown(&self) -> (u32, Install) {
+        let install = match self.stage {
+            None => Install::None,
+            Some(_) if self.has_no_data => Install::NoData,
+            Some(_) => Install::OldData,
+        };
+        (self.generation, install)
+    }
+
+    /// True while file jobs that end still belong to the old WAL or checkpoint.
+    pub(super) fn is_draining(&self) -> bool {
+        matches!(self.stage, Some(Stage::Draining(_)))
+    }
+
+    pub(super) fn next_timeout(&self, core: &Core) -> Option<Monotonic> {
+        let polls = self.is_freeing() || matches!(self.stage, Some(Stage::Releasing(_)));
+        polls.then(|| core.now + POLL_INTERVAL)
+    }
+
+    fn is_freeing(&self) -> bool {
+        !self.replaced.is_empty() || self.freeing.is_some()
+    }
+
+    pub(super) fn wal_replaced(&mut self, core: &mut Core, storage: &mut Storage, writer: Writer) {
+        storage.wal_replaced(core, writer);
+        self.load(core);
+    }
+
+    fn load(&mut self, core: &mut Core) {
+        self.stage = Some(Stage::Loading);
+        core.effects.push_back(Effect::InstallSnapshot { has_old_state: !self.has_no_data });
+    }
+
+    /// Takes the new state, or makes room for it if it did not fit.
+    pub(super) fn loaded(&mut self, core: &mut Core, storage: &mut Storage, state: Option<Box<Restored>>) {
+        if let Some(state) = state {
+            self.stage = Some(Stage::Loaded(state));
+            return;
+        }
+        assert!(!self.has_no_data, "nothing else is in the way");
+        core.report(Report::DroppingOldState);
+        let mut replicated = core.applier.replicated();
+        // Only the permission check of a keepalive needs the keys of leases.
+        if !replicated.auth.is_enabled() {
+            replicated.leases = replicated.leases.without_keys();
+        }
+        let old = core.applier.replace(core.applier.store().placeholder(), replicated);
+        storage.memory.store_replaced(core);
+        self.retire(core, old);
+        self.has_no_data = true;
+        self.stage = Some(Stage::Releasing(None));
+    }
+
+    /// Keeps a state that was replaced until its last view is gone.
+    pub(super) fn retire(&mut self, core: &mut Core, old: Applier) {
+        self.generation += 1;
+        self.replaced.push(old);
+        core.is_view_outdated = true;
+    }
+
+    /// Advances the install. Returns the new state once it has to replace the current one.
+    #[inline]
+    pub(super) fn turn(&mut self, core: &mut Core, storage: &Storage) -> Option<Box<Restored>> {
+        if self.is_freeing() {
+            self.free_replaced(core);
+        }
+        let is_freeing = self.is_freeing();
+        match self.stage.as_mut()? {
+            Stage::Draining(hard_state) => {
+                if core.file_jobs == 0 && storage.log.writing_since().is_none() && !core.applier.is_busy() {
+                    core.effects.push_back(Effect::AcceptSnapshot(*hard_state));
+                    self.stage = Some(Stage::ReplacingWal);
+                }
+            }
+            Stage::Releasing(until) if !is_freeing => {
+                let orphans = core.applier.store().orphans();
+                let are_few = storage.permanent_memory().is_none_or(|memory| {
+                    orphans.bytes(false) + orphans.bytes(true) <= memory.orphans_beside_load()
+                });
+                if are_few || *until.get_or_insert(core.now + ORPHANS_WAIT_MAX) <= core.now {
+                    self.load(core);
+                }
+            }
+            Stage::Loaded(state) if state.applied.1 <= core.raft.persisted() => {
+                let Some(Stage::Loaded(state)) = self.stage.take() else {
+                    unreachable!("it was just matched")
+                };
+                self.has_no_data = false;
+                return Some(state);
+            }
+            Stage::ReplacingWal | Stage::Loading | Stage::Releasing(_) | Stage::Loaded(_) => {}
+        }
+        None
+    }
+
+    #[cold]
+    fn free_replaced(&mut self, core: &mut Core) {
+        self.freeing.take_if(|freeing| freeing.strong_count() == 0);
+        if self.freeing.is_none()
+            && let Some(unused) = self.replaced.iter_mut().position(|old| !old.store_mut().has_views())
+        {
+            let token = Arc::new(());
+            self.freeing = Some(Arc::downgrade(&token));
+            core.effects.push_back(Effect::Free(Box::new(Garbage {
+                state: self.replaced.swap_remove(unused),
+                token,
+            })));
         }
     }
 
-    /// The current leader, if it is not the one that Raft knows.
-    pub(super) fn leader(&self) -> Option<MemberId> {
-        self.later_leader.map(|(_, leader)| leader)
-    }
-
-    /// Keeps a request for which nothing was done yet, or refuses it if the restart is near.
-    pub(super) fn hold(&mut self, core: &mut Core, ticket: Ticket) {
-        if self.is_restarting { core.refuse(ticket, Refusal::NotHere) } else { self.waiting.push(ticket) }
-    }
-
-    /// Begins the restart. The clients of waiting requests are told to send them again.
-    pub(super) fn restart(&mut self, core: &mut Core) {
-        self.is_restarting = true;
-        self.waiting.drain(..).for_each(|ticket| core.refuse(ticket, Refusal::NotHere));
-    }
-
-    /// Answers a heartbeat, and returns true if it is the first of a new leader. Other members repeat all
-    /// other messages after the restart.
-    pub(super) fn handle_heartbeat(&mut self, core: &mut Core, message: &Message) -> bool {
-        let Message { kind, from, to, term, ref context, .. } = *message;
-        if kind != MessageKind::Heartbeat {
-            return false;
-        }
-        if self.is_saved && term == core.raft.term() {
-            let (kind, context) = (MessageKind::HeartbeatResponse, context.clone());
-            let answer = Message { kind, from: to, to: from, term, context, ..Message::default() };
-            core.effects.push_back(Effect::Send(answer));
-        }
-        let is_new = term > self.later_leader.map_or(core.raft.term(), |(known, _)| known);
-        if is_new {
-            self.later_leader = Some((term, from));
-        }
-        is_new
+    /// The replaced states that are still in memory.
+    #[cfg(any(test, feature = "testing"))]
+    pub(super) fn replaced(&self) -> usize {
+        self.replaced.len()
     }
 }

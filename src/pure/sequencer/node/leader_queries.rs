@@ -18,7 +18,6 @@ use super::pending_revokes::PendingRevokes;
 use super::read_index::{ReadIndex, Reader};
 use super::requests::Waiter;
 use etchd_consensus::peers::{self, Answer, CallFailed, LeaseLeft, Question};
-use etchd_consensus::raft::MemberId;
 use etchd_state::api::requests::{LeaseCheckpoint, Operation};
 use etchd_state::api::status;
 use etchd_state::lease::Renewal;
@@ -129,7 +128,6 @@ impl LeaderQueries {
         leases: &mut Leases,
         reads: &mut ReadIndex,
         membership: &mut Membership,
-        leader_id: Option<MemberId>,
     ) -> bool {
         while let Some(late) = self.asked.first_entry().filter(|first| first.get().until <= core.now) {
             give_up(core, &late.remove());
@@ -139,7 +137,7 @@ impl LeaderQueries {
         }
         let listing = Work::new(LEASE_LIST_UNITS);
         let mut leader = Leader { leases, reads, membership, revokes: &mut self.revokes, listing };
-        let other = leader_id.filter(|found| *found != core.own_id());
+        let other = core.leader().filter(|found| *found != core.own_id());
         for mut waiting in std::mem::take(&mut self.waiting) {
             if leader.answer(core, &waiting) {
                 continue;

@@ -232,6 +232,13 @@ impl Membership {
         }
     }
 
+    /// Stops repeating changes that a leader already has, because a snapshot may contain them. That snapshot
+    /// comes from a member which must not be removed as a former one.
+    pub(super) fn begin_install(&mut self) {
+        self.wanted.retain(|wanted| wanted.given.is_none());
+        self.former = None;
+    }
+
     /// Continues as the only member of the cluster, even if the cluster has others. Raft already knows that
     /// no other member has a vote.
     pub(super) fn leave_others(&mut self, core: &Core) {

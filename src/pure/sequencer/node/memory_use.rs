@@ -93,6 +93,11 @@ impl MemoryUse {
         if self.budget.is_some() { left.max(self.margin()) / 2 } else { u64::MAX }
     }
 
+    /// The bytes of a dropped state that unread responses may keep while a snapshot is loaded.
+    pub fn orphans_beside_load(self) -> u64 {
+        self.margin() / 4
+    }
+
     /// True if less than the margin is left.
     pub fn is_short(self) -> bool {
         self.needed() > self.limit

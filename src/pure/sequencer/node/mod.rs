@@ -65,7 +65,7 @@ pub use apply_times::Applies;
 pub use config::{ClusterPolicy, Config, CorruptionChecks, ShadowConfig, VersionPolicy};
 pub use core::Core;
 pub use counters::Counters;
-pub use effects::{Effect, Event};
+pub use effects::{Effect, Event, Garbage};
 pub use fatal_error::FatalError;
 #[cfg(any(test, feature = "testing"))]
 pub use injected_bugs::InjectedBugs;
@@ -78,8 +78,7 @@ pub use settings::{
 pub use stages::Stages;
 #[cfg(any(test, feature = "testing"))]
 pub use testing::{Held, Queues, Testing};
-pub use tokens::KeptTokens;
-pub use view::View;
+pub use view::{Install, View};
 
 use apply::{Apply, Next};
 use auto_compaction::AutoCompactor;
@@ -89,7 +88,7 @@ use data_age::DataAge;
 use foreign_leader::ForeignLeader;
 use hand_over::HandOver;
 use hashes::{Hashes, Requester};
-use install::SnapshotInstall;
+use install::Installer;
 use leader_queries::LeaderQueries;
 use leases::Leases;
 use list_check::ListCheck;
@@ -126,7 +125,7 @@ use etchd_stdx::time::Monotonic;
 use etchd_stdx::types::{LogIndex, Revision, Term};
 use etchd_stdx::work::Work;
 use etchd_store::files::{JobToken, NoSpace};
-use etchd_store::mvcc::{KvView, OutOfReach};
+use etchd_store::mvcc::KvView;
 
 /// Units for the view that is published before an entry that may take long, such as a revoke. They include
 /// the nodes of the index and of the table of leases that the entry has to copy, because the view shares
@@ -158,8 +157,7 @@ pub struct Node {
     auto_compactor: AutoCompactor,
     tokens: Tokens,
     reported_alarms: ReportedAlarms,
-    /// `None` while the member serves. Each entry point of the loop asks for this once.
-    install: Option<SnapshotInstall>,
+    installer: Installer,
     timeline: Timeline,
 }
 
@@ -202,6 +200,7 @@ impl Node {
                 fatal_error: None,
                 replies: Vec::new(),
                 effects: VecDeque::new(),
+                file_jobs: 0,
                 counters: Counters::default(),
                 #[cfg(any(test, feature = "testing"))]
                 bugs: InjectedBugs::NONE,
@@ -227,7 +226,7 @@ impl Node {
             cleaning_wait: Wait::default(),
             auto_compactor: AutoCompactor::off(),
             reported_alarms: ReportedAlarms::new(alarms),
-            install: None,
+            installer: Installer::default(),
             timeline: Timeline::default(),
         }
     }
@@ -257,16 +256,6 @@ impl Node {
             std::mem::replace(&mut self.core.config.settings.quota_bytes, quota_bytes) != quota_bytes;
     }
 
-    /// Takes the simple tokens of a member that is about to restart from a leader's snapshot.
-    pub fn take_tokens(&mut self) -> KeptTokens {
-        self.tokens.take(&self.core)
-    }
-
-    /// Hands those tokens to the restarted member. This has to be called before the first turn.
-    pub fn keep_tokens(&mut self, kept: KeptTokens) {
-        self.tokens.keep(&self.core, kept);
-    }
-
     /// The member's knowledge of itself and its cluster.
     pub fn status(&self) -> &Core {
         &self.core
@@ -277,11 +266,6 @@ impl Node {
         self.core.now = now;
         let ToSequencer { ticket, ask } = request;
         let core = &mut self.core;
-        if let Some(install) = self.install.as_mut()
-            && !install.may_serve(&ask)
-        {
-            return install.hold(core, ticket);
-        }
         match ask {
             Ask::Propose(proposal) => self.storage.propose(core, ticket, proposal),
             Ask::ReadIndex if self.storage.is_left_behind(core) => core.refuse(ticket, Refusal::NotHere),
@@ -294,6 +278,8 @@ impl Node {
                 self.ask_leader(Recipient::Client(ticket), question);
             }
             Ask::Leases => self.leases.ask_for_ids(ticket),
+            // The checks of a change need the current members.
+            Ask::ChangeMembers(_) if core.is_installing() => core.refuse(ticket, Refusal::NotHere),
             Ask::ChangeMembers(change) => self.membership.change(core, change, Waiter::Client(ticket)),
             Ask::GiveUp(tickets) => {
                 tickets.iter().for_each(|of| self.membership.give_up(core, *of));
@@ -333,12 +319,6 @@ impl Node {
         let core = &mut self.core;
         #[cfg(any(test, feature = "testing"))]
         core.message_log.note_received(&message);
-        if let Some(install) = &mut self.install {
-            if install.handle_heartbeat(core, &message) {
-                self.leader_queries.leader_changed(core);
-            }
-            return Ok(());
-        }
         if self.membership.take_forwarded(core, &message) {
             return Ok(());
         }
@@ -366,6 +346,25 @@ impl Node {
             core.fatal_error = Some(FatalError::LogLost { acknowledged, last: core.raft.last_index() });
         }
         taken
+    }
+
+    /// Handles the message of a snapshot that is durable and has `bytes`. If Raft accepts it, the install
+    /// begins (see [`Core::is_installing`]).
+    ///
+    /// # Errors
+    /// Returns an error if the message was not accepted.
+    pub fn handle_snapshot(
+        &mut self,
+        message: Message,
+        bytes: u64,
+        now: Monotonic,
+    ) -> Result<(), MessageRefused> {
+        self.core.now = now;
+        self.handle_message(message)?;
+        if self.core.is_installing() {
+            self.begin_install(self.core.raft.hard_state(), bytes);
+        }
+        Ok(())
     }
 
     /// Answers another member. Returns `None` if the answer follows later as an [`Effect::Answer`] that names
@@ -399,6 +398,7 @@ impl Node {
                     text: "etchd: a shadow shows no hash".to_owned(),
                 });
             }
+            Question::HashKv { .. } if core.is_installing() => return Some(hashes::outdated()),
             Question::HashKv { revision } => self.hashes.ask(Requester::Member(request), *revision),
             Question::Clock | Question::Members | Question::Versions | Question::IsDowngradeEnabled => {
                 return Some(leader_queries::answer_at_once(core, question));
@@ -462,9 +462,12 @@ impl Node {
                 core.raft.handle_snapshot_sent(member, has_arrived)
             }
             Event::SnapshotRefused(index) => self.storage.refused_snapshot = index,
-            Event::RestoreSaved => self.install.iter_mut().for_each(|install| install.is_saved = true),
-            Event::Restarting => self.install.get_or_insert_default().restart(core),
-            Event::FileDamaged(name, damage) => self.storage.file_damaged(core, name, damage),
+            Event::WalReplaced(writer) => self.installer.wal_replaced(core, &mut self.storage, *writer),
+            Event::SnapshotLoaded(state) => self.installer.loaded(core, &mut self.storage, state),
+            Event::FileDamaged(name, damage) => {
+                core.file_jobs -= 1;
+                self.storage.file_damaged(core, name, damage);
+            }
             Event::FileMissing(name) => self.storage.file_missing(core, name),
             Event::Blocked(time) => self.leases.did_not_listen(time, now),
             Event::KeepAlivesHeld(are_held) => self.leases.are_keepalives_held = are_held,
@@ -505,8 +508,10 @@ impl Node {
     /// Handles the result of a file job. Errors other than a full disk end the process.
     pub fn handle_file_done(&mut self, token: JobToken, result: Result<(), NoSpace>, now: Monotonic) {
         self.core.now = now;
+        self.core.file_jobs -= 1;
         match self.shadow.as_mut() {
             Some(shadow) if token == JobToken::Verdict => shadow.written(&mut self.core, result),
+            _ if self.installer.is_draining() => {}
             _ => self.storage.file_done(&mut self.core, token, result),
         }
     }
@@ -538,17 +543,20 @@ impl Node {
     pub fn turn(&mut self, now: Monotonic) -> bool {
         self.core.now = now;
         let lists_wait = self.leases.list_ids(&mut self.core);
-        self.data_age.turn(&mut self.core, self.install.is_none().then_some(&mut self.read_index));
-        if self.install.is_some() {
-            // Readers still see what is committed, and keepalives reach the leader. Nothing else begins.
-            self.apply_entries();
-            self.turn_leader_queries();
-            self.flush();
-            return self.may_apply() || lists_wait;
-        }
+        self.data_age.turn(&mut self.core, Some(&mut self.read_index));
         self.do_what_is_due();
-        let still_serves = self.feed_raft();
+        self.feed_raft();
         self.apply_entries();
+        if let Some(state) = self.installer.turn(&mut self.core, &self.storage) {
+            self.replace_state(*state);
+            self.flush();
+            // The next turn begins with a measurement of the memory.
+            return true;
+        }
+        if self.core.is_installing() {
+            self.flush();
+            return self.may_apply() || self.read_index.is_round_due(&self.core) || lists_wait;
+        }
         // A list that an earlier release has stored can be wrong for another reason.
         if !self.list_check.is_pending(&self.core) {
             foreign_leader::check_history(&mut self.core);
@@ -556,10 +564,8 @@ impl Node {
         self.reported_alarms.turn(&mut self.core);
         // The results of applying, such as an election or proposals of this member, do not have to wait for
         // another event.
-        if still_serves {
-            self.hand_over.retry_take_over(&mut self.core);
-            self.feed_raft();
-        }
+        self.hand_over.retry_take_over(&mut self.core);
+        self.feed_raft();
         while let Some(readers) = self.read_index.take_applied(self.core.applied) {
             readers.for_each(|reader| self.answer_read(reader));
         }
@@ -608,31 +614,31 @@ impl Node {
             auto_compactor,
             tokens,
             reported_alarms: _,
-            install,
+            installer,
             timeline: _,
         } = self;
-        if install.is_some() {
-            return data_age.next_timeout(core, false).into_iter().chain(leader_queries.next_timeout()).min();
-        }
-        let timeouts = [
+        let always = [
             core.requests.timeouts.next_timeout(),
             storage.next_timeout(core),
             group_commit::waits_until(core, storage.log.writing_since()),
             raft_clock.next_timeout(),
             read_index.next_timeout(),
-            data_age.next_timeout(core, true),
+            data_age.next_timeout(core),
             leases.next_timeout(core),
             leader_queries.next_timeout(),
-            membership.next_timeout(core),
             hand_over.next_timeout(),
+            tokens.next_timeout(),
+            installer.next_timeout(core),
+        ];
+        let of_state = [
+            membership.next_timeout(core),
             list_check.next_timeout(),
             versions.next_timeout(),
             corruption.next_timeout(),
             shadow.as_ref().and_then(|shadow| shadow.next_timeout(core)),
             auto_compactor.next_timeout(),
-            tokens.next_timeout(),
         ];
-        timeouts.into_iter().flatten().min()
+        always.into_iter().chain(of_state.into_iter().filter(|_| !core.is_installing())).flatten().min()
     }
 
     /// The next effect. Effects have to be carried out in this order.
@@ -651,8 +657,11 @@ impl Node {
         let core = &mut self.core;
         assert!(!core.applier.is_busy(), "nothing is published inside an entry");
         let bytes = core.applier.store().bytes();
+        let (generation, install) = self.installer.shown();
         View {
             kv: core.applier.store_mut().view(),
+            generation,
+            install,
             leases: core.applier.leases().clone(),
             members: core.applier.members().clone(),
             cluster_version: core.applier.cluster_version().cloned(),
@@ -714,7 +723,10 @@ impl Node {
     #[inline]
     pub fn wants_cleaning(&self, oldest_pinned: Option<Revision>) -> bool {
         let is_wanted = self.hashes.is_taking() || self.storage.wants_cleaning(&self.core, oldest_pinned);
-        is_wanted && !self.core.applier.is_busy() && self.cleaning_wait.is_over()
+        is_wanted
+            && !self.core.applier.is_busy()
+            && self.cleaning_wait.is_over()
+            && !self.core.is_installing()
     }
 
     /// Grows whenever a reader keeps a segment alive that cleaning has replaced.
@@ -747,9 +759,6 @@ impl Node {
         core.fetch(work, &mut self.cleaning_wait);
         match found {
             Some((Requester::Member(request), found)) => {
-                // This state is no longer that of the cluster. If a compaction has left no key, a member that
-                // compares hashes may find another one, as with etcd.
-                let found = if self.install.is_some() { Err(OutOfReach::Compacted) } else { found };
                 let answer = hashes::answer(found, core.applier.store().revision());
                 core.effects.push_back(Effect::Answer(request, answer));
             }
@@ -777,18 +786,14 @@ impl Node {
     pub fn is_idle(&self, now: Monotonic) -> bool {
         let is_writing = self.shadow.as_ref().is_some_and(|shadow| shadow.is_writing());
         let has_work = !self.core.requests.is_empty() || self.apply.is_running() || is_writing;
-        !has_work && !self.hand_over.delays_stop(&self.core, now) && !self.storage.checkpoints.delays_stop()
+        !has_work
+            && !self.hand_over.delays_stop(&self.core, now)
+            && (self.core.is_installing() || !self.storage.checkpoints.delays_stop())
     }
 
     /// True if this member was removed from the cluster, and the others have had time to learn of it.
     pub fn is_removed(&self, now: Monotonic) -> bool {
         self.membership.has_left(now)
-    }
-
-    /// True once a leader's snapshot has replaced the state of this member, which then does nothing more with
-    /// its old state.
-    pub fn is_replaced(&self) -> bool {
-        self.install.is_some() || self.core.raft.is_replaced()
     }
 
     /// The methods with which tests change and observe the member.
@@ -804,7 +809,7 @@ impl Node {
         Testing {
             core: &mut self.core,
             holds_applies: &mut self.apply.is_held,
-            is_replaced: self.install.is_some(),
+            replaced_states: self.installer.replaced(),
             is_blocked: self.storage.memory.is_blocking(),
             waiting_bytes: self.storage.admission.waiting_bytes,
             expires_leases: self.leases.deadlines.is_some(),
@@ -824,14 +829,38 @@ impl Node {
         }
         self.leases.turn(core);
         self.tokens.turn(core);
-        self.auto_compactor.turn(core);
         self.storage.log.turn(core);
         self.storage.release_held(core, &mut self.hand_over);
-        self.list_check.turn(core, &mut self.read_index);
         if self.raft_clock.turn(core) {
             self.hand_over.tick(core, self.storage.memory.is_exhausted());
         }
         core.raft.resume();
+        self.give_up_requests(self.core.now, Core::refuse);
+        if self.core.stop == Stop::Finishing
+            && (!hand_over::may_commit(&self.core) || self.core.is_installing())
+        {
+            self.leader_queries.give_up_all(&mut self.core);
+            self.give_up_all();
+        }
+        self.turn_leader_queries();
+        if !self.core.is_installing() {
+            self.do_what_needs_state();
+        }
+        let core = &mut self.core;
+        self.hand_over.end_calls(core, core.now);
+        let late = self.read_index.turn(core, self.storage.log.writing_since());
+        self.give_up_reads(late, Core::refuse);
+        if self.storage.has_stopped_applying(&self.core) && !self.core.is_installing() {
+            let readers = self.read_index.take_all();
+            self.give_up_reads(readers, |core, ticket, _| core.refuse(ticket, Refusal::NotHere));
+        }
+    }
+
+    /// The due work that pauses while a snapshot is installed, because it would act on the outdated state.
+    fn do_what_needs_state(&mut self) {
+        let core = &mut self.core;
+        self.auto_compactor.turn(core);
+        self.list_check.turn(core, &mut self.read_index);
         // A leader has to apply the first entry of its term before. It may have published itself to the
         // leader before it, with whom that was lost.
         let may_publish = !core.leads() || core.applied_term == core.raft.term();
@@ -844,31 +873,18 @@ impl Node {
         {
             self.give_up_requests(until, Core::refuse);
         }
-        self.give_up_requests(self.core.now, Core::refuse);
-        if self.core.stop == Stop::Finishing && !hand_over::may_commit(&self.core) {
-            self.leader_queries.give_up_all(&mut self.core);
-            self.give_up_all(|core, ticket, _| core.refuse(ticket, Refusal::Stopped));
-        }
-        self.turn_leader_queries();
         let core = &mut self.core;
         self.membership.turn(core, &mut self.hand_over);
-        self.hand_over.end_calls(core, core.now);
         self.membership.ask_for_vote(core, &mut self.read_index, self.storage.is_unfit_to_vote(core));
         self.versions.turn(core);
         self.corruption.turn(core, &mut self.hashes);
         if let Some(shadow) = &mut self.shadow {
             shadow.turn(core, &mut self.hashes);
         }
-        let late = self.read_index.turn(core, self.storage.log.writing_since());
-        self.give_up_reads(late, Core::refuse);
-        if self.storage.has_stopped_applying(&self.core) {
-            let readers = self.read_index.take_all();
-            self.give_up_reads(readers, |core, ticket, _| core.refuse(ticket, Refusal::NotHere));
-        }
     }
 
-    /// Passes new requests to Raft, and carries out the results. Returns false if Raft has taken a snapshot.
-    fn feed_raft(&mut self) -> bool {
+    /// Passes new requests to Raft, and carries out the results.
+    fn feed_raft(&mut self) {
         self.leases.propose_revokes(&mut self.core);
         if group_commit::waits_until(&self.core, self.storage.log.writing_since()).is_none() {
             self.core.requests.propose(&mut self.core.raft);
@@ -876,10 +892,6 @@ impl Node {
         while let Some(effect) = self.core.raft.poll_effect() {
             let core = &mut self.core;
             match effect {
-                RaftEffect::Persist(persist) if persist.snapshot.is_some() => {
-                    self.begin_install(persist.hard_state);
-                    return false;
-                }
                 RaftEffect::Persist(persist) => self.storage.log.append(core, persist),
                 // All proposals of a member that does not lead pass here, whoever has made them.
                 RaftEffect::Send { message, .. }
@@ -906,7 +918,6 @@ impl Node {
             }
         }
         self.storage.request_segments(&mut self.core);
-        true
     }
 
     fn leader_changed(&mut self, term: Term, leader: Option<MemberId>) {
@@ -924,33 +935,84 @@ impl Node {
         self.hand_over.leader_changed(leader.is_some(), core.now);
         let late = self.read_index.turn(core, self.storage.log.writing_since());
         self.give_up_reads(late, Core::refuse);
-        self.redirect_leader_queries();
-    }
-
-    /// Sends the questions that have waited for the former leader to the current one.
-    fn redirect_leader_queries(&mut self) {
         self.leader_queries.leader_changed(&mut self.core);
         for (ticket, lease) in self.leases.leader_changed(&self.core) {
             self.ask_leader(Recipient::Client(ticket), Question::RenewLease(lease));
         }
     }
 
-    /// Begins to replace the state of this member by a leader's snapshot. Everything that waits for the
-    /// cluster is given up.
-    fn begin_install(&mut self, hard_state: HardState) {
-        let mut install = SnapshotInstall::default();
+    /// Stops all work on the old state. Requests keep waiting: those whose entries follow the snapshot
+    /// complete, and the others time out, because the snapshot may contain them.
+    fn begin_install(&mut self, hard_state: HardState, snapshot_bytes: u64) {
+        let core = &mut self.core;
+        core.committed.clear();
         self.outbox.clear();
-        self.core.effects.push_back(Effect::Restore(hard_state));
-        self.give_up_all(|core, ticket, _| install.hold(core, ticket));
-        self.install = Some(install);
-        // The snapshot may be the first message of a new leader, and Raft's effects are no longer polled.
-        self.redirect_leader_queries();
+        self.storage.begin_install(snapshot_bytes);
+        self.membership.begin_install();
+        self.hashes.begin_install(core);
+        self.shadow.iter_mut().for_each(|shadow| shadow.begin_install(core));
+        self.installer.begin(core, hard_state);
+        while core.bugs().denies_skipped_proposals
+            && let Some((waiter, _)) = core.requests.take_late(core.now + core.request_timeout())
+        {
+            if let Waiter::Client(ticket) = waiter {
+                core.refuse(ticket, Refusal::NotProposed);
+            }
+        }
     }
 
-    /// Gives up all requests and reads. `refuse` gets those for which nothing was done.
-    fn give_up_all(&mut self, mut refuse: impl FnMut(&mut Core, Ticket, Refusal)) {
+    /// Continues with the state of the leader's snapshot.
+    fn replace_state(&mut self, state: Restored) {
+        // This names every part, so that the compiler reports a new one that is missing.
+        let Node {
+            core,
+            apply: _,
+            storage,
+            raft_clock: _,
+            outbox: _,
+            read_index: _,
+            data_age: _,
+            leases: _,
+            leader_queries: _,
+            membership: _,
+            list_check,
+            foreign_leader: _,
+            hand_over: _,
+            versions: _,
+            corruption: _,
+            shadow: _,
+            hashes: _,
+            cleaning_wait: _,
+            auto_compactor: _,
+            tokens,
+            reported_alarms,
+            installer,
+            timeline: _,
+        } = self;
+        let Restored { store, replicated, applied: (term, index), checkpointer, .. } = state;
+        let old = core.applier.replace(store, replicated);
+        (core.applied_term, core.applied) = (term, index);
+        core.raft.handle_snapshot_applied(index);
+        assert!(!core.is_installing(), "the checkpoint is at the position that Raft has accepted");
+        core.report(Report::SnapshotApplied { index, revision: core.applier.store().revision() });
+        // The snapshot may contain this member's entries about itself, whose waiters would only time out.
+        if core.is_publishing() {
+            core.requests.forget_published();
+            core.startup = Startup::Replaying;
+        }
+        storage.state_replaced(core, checkpointer);
+        *list_check = ListCheck::default();
+        tokens.state_replaced(core, old.auth());
+        reported_alarms.state_replaced(core);
+        versions::changed(core, index, old.cluster_version().cloned());
+        installer.retire(core, old);
+    }
+
+    /// Gives up all requests and reads, because the server stops.
+    fn give_up_all(&mut self) {
+        let refuse = |core: &mut Core, ticket, _| core.refuse(ticket, Refusal::Stopped);
         let until = self.core.now + self.core.request_timeout();
-        self.give_up_requests(until, &mut refuse);
+        self.give_up_requests(until, refuse);
         self.hand_over.end_calls(&mut self.core, until);
         let readers = self.read_index.take_all();
         self.give_up_reads(readers, refuse);
@@ -958,9 +1020,8 @@ impl Node {
 
     /// Returns true if another turn has to follow at once.
     fn turn_leader_queries(&mut self) -> bool {
-        let Node { core, leader_queries, leases, read_index, membership, install, .. } = self;
-        let leader = install.as_ref().and_then(SnapshotInstall::leader).or(core.leader());
-        leader_queries.turn(core, leases, read_index, membership, leader)
+        let Node { core, leader_queries, leases, read_index, membership, .. } = self;
+        leader_queries.turn(core, leases, read_index, membership)
     }
 
     fn ask_leader(&mut self, recipient: Recipient, question: Question) {

@@ -43,6 +43,12 @@ impl ReportedAlarms {
         ended.into_iter().for_each(|alarm| core.report(Report::AlarmDisarmed(alarm)));
     }
 
+    /// Reports the alarms that a snapshot has changed, and gives up the search in the former store.
+    pub(super) fn state_replaced(&mut self, core: &mut Core) {
+        self.largest = None;
+        self.changed(core, core.applied);
+    }
+
     /// Reports once, when the member has caught up, the alarms that are still active since before the start.
     pub(super) fn report_old(&mut self, core: &mut Core) {
         let old = std::mem::take(&mut self.old);

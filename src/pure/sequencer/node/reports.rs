@@ -94,6 +94,17 @@ pub enum Report {
     Downgraded(String),
     /// A client has set a key through the v2 API of an etcd member.
     DroppedV2Key,
+    /// The old state is dropped, because the leader's snapshot does not fit beside it.
+    DroppingOldState,
+    /// The leader's snapshot ends a shadow's agreement so far.
+    ShadowReset,
+    /// The member serves the state of the leader's snapshot.
+    SnapshotApplied {
+        /// The snapshot's last entry.
+        index: LogIndex,
+        /// Its revision.
+        revision: Revision,
+    },
     /// The data was compared with that of other members.
     DataCompared {
         /// The part of the data that was compared.

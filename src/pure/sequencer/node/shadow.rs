@@ -84,6 +84,8 @@ struct Running {
     lists: Vec<(MemberId, Vec<Member>)>,
     /// Until when the shadow may catch up with the answers, once all of them are there.
     until: Option<Monotonic>,
+    /// True if a snapshot has replaced the data that was hashed.
+    is_outdated: bool,
 }
 
 impl Running {
@@ -91,6 +93,7 @@ impl Running {
     fn finding(&self, core: &Core) -> Finding {
         let has_other_list = |(_, list): &&(MemberId, Vec<Member>)| !are_same_members(list, core.members());
         match (judge(self.own, &self.answers), self.lists.iter().find(has_other_list)) {
+            (Finding::Equal { .. }, _) if self.is_outdated => Finding::Unknown,
             (Finding::Equal { .. }, _) if core.applier.store().revision() < self.present => {
                 Finding::Behind { revision: self.present }
             }
@@ -187,6 +190,28 @@ impl Shadow {
         }
     }
 
+    /// Ends the agreement so far, because the leader's snapshot is about to replace the data. The install waits
+    /// for the write, so that no kill leaves the new data with the verdict about the old.
+    pub(super) fn begin_install(&mut self, core: &mut Core) {
+        self.compactions.clear();
+        self.running.iter_mut().for_each(|running| running.is_outdated = true);
+        if matches!(self.present, Present::Hashed(_)) {
+            self.present = Present::Paused(core.now, core.now + self.config.delay);
+        }
+        self.equal_at = None;
+        if self.verdict.equal > 0 {
+            core.report(Report::ShadowReset);
+            self.verdict = Arc::new(self.verdict.after_snapshot(self.unix_seconds(core)));
+            self.write_at = Some(core.now);
+            self.write(core);
+        }
+    }
+
+    fn unix_seconds(&self, core: &Core) -> u64 {
+        let (began, began_unix) = self.config.began;
+        (began_unix + core.now.since(began)).as_secs()
+    }
+
     /// Takes the hash of the present data. A follower learns what is committed with the next heartbeat at the
     /// latest.
     pub(super) fn present_hashed(&mut self, core: &Core, hash: HistoryHash, has_keys: bool) {
@@ -215,8 +240,17 @@ impl Shadow {
             (voters, spared) = voters.into_iter().partition(|id| *id == chosen);
         }
         let (answers, lists) = (Vec::new(), Vec::new());
-        self.running =
-            Some(Running { own, is_of_present, spared, awaited: 0, answers, present: 0, lists, until: None });
+        self.running = Some(Running {
+            own,
+            is_of_present,
+            spared,
+            awaited: 0,
+            answers,
+            present: 0,
+            lists,
+            until: None,
+            is_outdated: false,
+        });
         self.ask(core, voters);
     }
 
@@ -290,9 +324,8 @@ impl Shadow {
     }
 
     fn record(&mut self, core: &Core, own: HistoryHash, finding: Finding) {
+        let time = self.unix_seconds(core);
         let (verdict, revision) = (Arc::make_mut(&mut self.verdict), own.revision.unsigned_abs());
-        let (began, began_unix) = self.config.began;
-        let time = (began_unix + core.now.since(began)).as_secs();
         match finding {
             Finding::Equal { members } => {
                 let covered_from = verdict.equal_revision.max(own.compact_revision.max(0).unsigned_abs());

@@ -12,8 +12,8 @@ use etchd_state::api::requests::Operation;
 pub struct Testing<'a> {
     pub(super) core: &'a mut Core,
     pub(super) holds_applies: &'a mut bool,
-    /// True if a leader's snapshot has replaced the state of the member.
-    pub(super) is_replaced: bool,
+    /// The number of states that snapshots have replaced, and that are still in memory.
+    pub replaced_states: usize,
     /// True while this member keeps the deadlines of leases.
     pub(super) expires_leases: bool,
     /// True while the next entry waits for memory.
@@ -91,7 +91,7 @@ impl<'a> Testing<'a> {
     /// Delivers one of the last messages a second time.
     pub fn repeat_message(self, nth: usize) {
         let received = &self.core.message_log.received;
-        if !received.is_empty() && !self.is_replaced {
+        if !received.is_empty() {
             let message = received[nth % received.len()].clone();
             // By now the message may be refused.
             let _ = self.core.raft.handle_message(message.from, message);

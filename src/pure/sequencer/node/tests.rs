@@ -10,7 +10,7 @@ use etchd_consensus::peers::{self, LeaseLeft};
 use etchd_consensus::raft::{self, ConfChange, ConfChangeKind, Entry, EntryKind, MessageKind};
 use etchd_consensus::wal::{self, Identity, Outcome as WalOutcome, Recovery, RecoveryStart};
 use etchd_state::api::log_payload;
-use etchd_state::api::requests::{AlarmRequest, AuthOperation, AuthRoleAddRequest, Secret};
+use etchd_state::api::requests::{AlarmRequest, Secret};
 use etchd_state::api::requests::{
     CompactionRequest, DeleteRangeRequest, InternalRequest, LeaseGrantRequest, PutRequest,
 };
@@ -24,6 +24,7 @@ use etchd_store::files::{FileJob, FileName};
 
 mod files;
 mod hand_overs;
+mod install;
 mod keepalives;
 mod lists;
 mod majority;
@@ -58,6 +59,8 @@ struct Desk {
     asked: Vec<(u64, Revision)>,
     /// The members to which keepalives were forwarded.
     renewed_at: Vec<u64>,
+    /// `None` for the job that replaces the WAL, and `has_old_state` for those that load a snapshot.
+    install_jobs: Vec<Option<bool>>,
     /// The entries that were forwarded to a leader.
     forwarded: Vec<Entry>,
     /// Messages to other members, which are recorded once another member has led.
@@ -158,6 +161,7 @@ fn desk_with_raft(
         answers: Vec::new(),
         asked: Vec::new(),
         renewed_at: Vec::new(),
+        install_jobs: Vec::new(),
         forwarded: Vec::new(),
         sent: Vec::new(),
         heartbeat_context: Bytes::new(),
@@ -196,7 +200,9 @@ impl Desk {
                     }
                 }
                 Effect::SendSnapshot(message) => self.sent.push(message.kind),
-                Effect::Restore(_) => {}
+                Effect::AcceptSnapshot(_) => self.install_jobs.push(None),
+                Effect::InstallSnapshot { has_old_state } => self.install_jobs.push(Some(has_old_state)),
+                Effect::Free(garbage) => garbage.free(),
                 Effect::Ask { member, question: Question::RenewLease(_), .. } => {
                     self.renewed_at.push(member.0)
                 }
@@ -925,21 +931,6 @@ fn a_member_that_catches_up_takes_the_tokens_that_are_new_to_it() {
         tokens.auth_applied(core, LogIndex(index), &mut login);
     }
     assert_eq!(["t.4", "t.5"].map(|token| tokens.table().find(token).is_some()), [false, true]);
-}
-
-#[test]
-fn tokens_outlive_a_snapshot_of_the_leader_unless_users_have_changed() {
-    for have_changed in [false, true] {
-        let (mut old, mut new) = (desk(), desk());
-        let mut login = AuthAnswer::Authenticated { user: "anna".into(), token: Secret("t".to_owned()) };
-        old.node.tokens.auth_applied(&old.node.core, LogIndex(6), &mut login);
-        if have_changed {
-            new.propose(1, Operation::Auth(AuthOperation::RoleAdd(AuthRoleAddRequest { name: "r".into() })));
-            new.settle();
-        }
-        new.node.keep_tokens(old.node.take_tokens());
-        assert_eq!(new.node.view().tokens.find("t.5").is_none(), have_changed);
-    }
 }
 
 /// The answer waits for a round of heartbeats, which waits for the disks of the others.

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use super::core::Core;
 use etchd_state::api::responses::AuthAnswer;
-use etchd_state::auth::{Caller, rules};
+use etchd_state::auth::{Auth, Caller, User, rules};
 use etchd_state::credentials::{SimpleTokens, TokenTable};
 use etchd_stdx::time::Monotonic;
 use etchd_stdx::types::LogIndex;
@@ -12,29 +12,21 @@ use etchd_stdx::types::LogIndex;
 /// The tokens that are valid on this member.
 pub(super) struct Tokens(SimpleTokens);
 
-/// The tokens of a member that restarts within its process from the state of another one.
-pub struct KeptTokens {
-    tokens: SimpleTokens,
-    /// The revision of users and roles for which they are valid.
-    auth_revision: u64,
-}
-
 impl Tokens {
     pub(super) fn new(tokens: SimpleTokens) -> Tokens {
         Tokens(tokens)
     }
 
-    /// Gives all tokens away, for the next run of this member.
-    pub(super) fn take(&mut self, core: &Core) -> KeptTokens {
-        let tokens = std::mem::replace(&mut self.0, SimpleTokens::new(core.config.token_ttl));
-        KeptTokens { tokens, auth_revision: core.applier.auth().revision() }
-    }
-
-    /// Takes over the tokens of the last run, unless the entries that this member has skipped have changed
-    /// users or roles. Such a change may have ended some of them.
-    pub(super) fn keep(&mut self, core: &Core, kept: KeptTokens) {
-        if kept.auth_revision == core.applier.auth().revision() {
-            self.0 = kept.tokens;
+    /// Ends the tokens that the entries which a snapshot skips would have ended. `before` is the former state.
+    pub(super) fn state_replaced(&mut self, core: &Core, before: &Auth) {
+        let auth = core.applier.auth();
+        if !auth.is_enabled() {
+            return self.0.end_all();
+        }
+        // Password hashes are salted, so a user who was deleted and added again has another one.
+        let is_void = |user: &&User| auth.user(&user.name).is_none_or(|now| now.password != user.password);
+        if !core.bugs().keeps_void_tokens {
+            before.users().filter(is_void).for_each(|user| self.0.end_all_of(&user.name));
         }
     }
 

@@ -18,11 +18,27 @@ use etchd_stdx::time::Monotonic;
 use etchd_stdx::types::{LogIndex, Term};
 use etchd_store::mvcc::{HistoryHash, KvView};
 
+/// What a view's keys are while a snapshot from the leader is being installed.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Install {
+    /// No snapshot is being installed.
+    #[default]
+    None,
+    /// The keys are the last ones of their generation.
+    OldData,
+    /// The keys were dropped to make room. The store is an empty placeholder, which must not be read.
+    NoData,
+}
+
 /// The state after the entry `applied`, from which all shards read. It is immutable and can be shared.
 #[derive(Clone)]
 pub struct View {
     /// The key space.
     pub kv: KvView,
+    /// Changes when another store replaces the key space. Walks and cursors are valid in one generation only.
+    pub generation: u32,
+    /// The progress of a snapshot install.
+    pub install: Install,
     /// The leases.
     pub leases: LeaseTable,
     /// The members, sorted by id.
@@ -101,6 +117,8 @@ impl View {
         let bytes = state.store().bytes();
         View {
             kv: state.store_mut().view(),
+            generation: 0,
+            install: Install::None,
             leases: state.leases().clone(),
             members: state.members().clone(),
             cluster_version: state.cluster_version().cloned(),

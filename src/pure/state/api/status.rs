@@ -215,6 +215,9 @@ pub const CONTEXT_DEADLINE: Status = Status::new(Code::DeadlineExceeded, "contex
 /// clients know this text, which is one of their own, and try even a write at another member when they
 /// see it.
 pub const NOT_HERE: Status = Status::new(Code::Unavailable, "there is no connection available");
+/// The request had begun on a state that the leader's snapshot has replaced.
+pub const LOST_IN_SNAPSHOT: Status =
+    Status::new(Code::Unavailable, "etchd: a snapshot from the leader has replaced this member's data");
 /// A client has waited for a lock until its own key was gone, because its lease has ended.
 pub const SESSION_EXPIRED: Status = Status::new(Code::Unknown, "mutex: session is expired");
 /// A client wants to proclaim something, but does not lead the election any more.

@@ -110,6 +110,21 @@ impl Applier {
         self
     }
 
+    /// Continues with another state, and returns the former one.
+    pub fn replace(&mut self, mut store: Store, replicated: Replicated) -> Applier {
+        assert!(!self.is_busy(), "the state is replaced between entries");
+        store.adopt_orphans(&self.store);
+        let new = Applier::new(store, replicated, self.ttl_seconds_min);
+        #[cfg(any(test, feature = "testing"))]
+        let new = new.with_delete_order(self.delete_order_seed);
+        std::mem::replace(self, new)
+    }
+
+    /// Frees a state that was replaced; see [`Store::discard`].
+    pub fn discard(self) {
+        self.store.discard();
+    }
+
     /// Takes the last revoked lease that has so many keys that freeing them would take longer than a slice.
     pub fn take_revoked(&mut self) -> Option<Arc<Lease>> {
         self.revoked.take()

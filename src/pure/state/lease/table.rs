@@ -94,6 +94,14 @@ impl LeaseTable {
         self.leases.iter_from(|other| *other < id).next().map(|(_, lease)| lease)
     }
 
+    /// The same leases with no keys attached.
+    #[must_use]
+    pub fn without_keys(&self) -> LeaseTable {
+        let mut table = LeaseTable::default();
+        self.iter().for_each(|lease| table.grant(lease.id, lease.ttl));
+        table
+    }
+
     /// Adds a lease. The caller has checked that the id is free.
     pub fn grant(&mut self, id: LeaseId, ttl: i64) {
         assert!(id != 0, "id 0 means no lease");

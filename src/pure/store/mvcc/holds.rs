@@ -92,6 +92,10 @@ impl Holds {
         &mut self.unreachable_nodes
     }
 
+    pub(crate) fn has_views(&mut self) -> bool {
+        self.generations.iter_mut().any(|generation| Arc::get_mut(&mut generation.hold).is_none())
+    }
+
     /// Takes the garbage that no view can reach. Dropping it frees it.
     pub(crate) fn take_unreachable(&mut self) -> Vec<Garbage> {
         self.collect();

@@ -24,7 +24,7 @@ use super::load::{Cut, Marks};
 use super::page_counts::Pages;
 use super::records::{Change, RecordRef, keys_up_to};
 use super::segments::Log;
-use super::versions::{EntryRef, Garbage};
+use super::versions::{EntryRef, Garbage, disown_if_shared};
 use super::view::KvView;
 use super::{Addr, Bytes, KeyRange, Version, range};
 
@@ -388,6 +388,32 @@ impl Store {
     #[inline]
     pub fn orphans(&self) -> &Orphans {
         &self.log.orphans
+    }
+
+    /// An empty store with the same revisions, which stands in while another one is loaded.
+    pub fn placeholder(&self) -> Store {
+        let mut empty = Store::in_pages(0, PageSource::HEAP);
+        (empty.revision, empty.compact_revision) = (self.revision, self.compact_revision);
+        empty
+    }
+
+    /// Counts the orphans of the store that this one replaces, including future ones, as its own.
+    pub fn adopt_orphans(&mut self, replaced: &Store) {
+        self.log.orphans = Arc::clone(&replaced.log.orphans);
+    }
+
+    /// True while a view of this store exists.
+    pub fn has_views(&mut self) -> bool {
+        self.holds.has_views()
+    }
+
+    /// Frees a store that was replaced, in time proportional to its keys. Segments that readers still refer
+    /// to become orphans.
+    pub fn discard(self) {
+        let segments: Vec<_> = self.segments().map(|(_, image)| Arc::clone(image)).collect();
+        let orphans = Arc::clone(&self.log.orphans);
+        drop(self);
+        segments.into_iter().for_each(|segment| disown_if_shared(segment, &orphans));
     }
 
     /// Takes the memory that was cut off and that no view can reach any more. Dropping it frees it. Readers

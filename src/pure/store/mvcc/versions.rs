@@ -729,10 +729,15 @@ impl Drop for Garbage {
                 // left that existed before (fact 2). So no address of this segment is looked up any more. The
                 // store uses the number again only after it finds the place free.
                 let segment = unsafe { directory.take(*number) };
-                if let Some(segment) = segment.filter(|segment| Arc::strong_count(segment) > 1) {
-                    segment.disown(orphans, segment.len() - crate::revfile::HEADER_BYTES);
-                }
+                segment.into_iter().for_each(|segment| disown_if_shared(segment, orphans));
             }
         }
+    }
+}
+
+/// Drops the store's last reference to a segment. If a reader has another one, the segment is an orphan.
+pub(super) fn disown_if_shared(segment: Arc<AppendBuf>, orphans: &Arc<Orphans>) {
+    if Arc::strong_count(&segment) > 1 {
+        segment.disown(orphans, segment.len() - crate::revfile::HEADER_BYTES);
     }
 }

@@ -100,7 +100,7 @@ pub struct Sources {
     /// The counters of the sequencer.
     pub counters: Counters,
     /// True while a snapshot of the leader takes the place of this member's state.
-    pub is_replaced: bool,
+    pub is_installing: bool,
     /// What the member knows of its Raft group.
     pub raft: RaftStatus,
     /// The measurements of the disk.
@@ -248,7 +248,7 @@ fn server(families: &mut Families, now: &Sources) {
     families.gauge(
         "etcd_server_snapshot_apply_in_progress_total",
         "1 while this member installs a snapshot from the leader.",
-        flag(now.is_replaced),
+        flag(now.is_installing),
     );
     families.add(
         "etcd_server_feature_enabled",
@@ -794,7 +794,7 @@ mod tests {
             shards,
             view,
             counters: node.status().counters().clone(),
-            is_replaced: false,
+            is_installing: false,
             raft: node.status().raft_status(),
             disk,
             peers: peers.into(),

@@ -203,6 +203,8 @@ pub(crate) struct Call {
     /// True if other long answers of the connection come first. This answer is then sent now if it is short,
     /// and waits otherwise.
     pub has_no_turn: bool,
+    /// True if a snapshot has replaced the store since the call began.
+    pub began_in_former_store: bool,
     /// The bytes for which the connection's account was charged.
     pub charged_bytes: usize,
     /// The weight of the call among the long answers that the connection is being sent.
@@ -393,6 +395,7 @@ impl Call {
             reserved_bytes: 0,
             request_bytes: 0,
             has_no_turn: false,
+            began_in_former_store: false,
             charged_bytes: 0,
             weight: 0,
             prefix: None,

@@ -52,6 +52,8 @@ pub(crate) struct Contender {
     pub has_rivals: bool,
     /// True if the client has gone while the sequencer still has to answer.
     pub is_abandoned: bool,
+    /// True if a snapshot lacks the key, so that this member cannot know why it was deleted.
+    pub is_lost_in_gap: bool,
 }
 
 /// The current step of a contender.
@@ -84,6 +86,7 @@ impl Contender {
             is_creator: false,
             has_rivals: false,
             is_abandoned: false,
+            is_lost_in_gap: false,
         }
     }
 

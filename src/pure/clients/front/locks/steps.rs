@@ -11,7 +11,7 @@ use super::{election, lock};
 use crate::front::calls::{Call, Origin, Slice, State};
 use crate::front::request::{ConnectionScope, Request, Responder};
 use crate::watch::WatchCreate;
-use etchd_sequencer::node::{Ask, Reply};
+use etchd_sequencer::node::{Ask, Install, Reply};
 use etchd_state::api::rpcs::Rpc;
 use etchd_state::api::status::{self, Code, Status};
 use etchd_state::apply::Outcome;
@@ -144,6 +144,9 @@ pub(crate) fn wake(scope: &mut ConnectionScope<'_>, key: Key) {
 
 /// Answers a contender that has no older rival, if its own key still exists.
 fn own(to: &mut Responder<'_>, mut contender: Box<Contender>) {
+    if to.view.install == Install::NoData {
+        return fail(to, &mut contender, status::LOST_IN_SNAPSHOT);
+    }
     let key = contender.key();
     // The user may have lost the permission during a long wait.
     let admission = contender.admission.as_ref().expect("a contender with a key was admitted");
@@ -166,7 +169,14 @@ fn own(to: &mut Responder<'_>, mut contender: Box<Contender>) {
 
 /// Ends the request of a contender whose key is gone, most likely with its lease.
 fn lose(to: &mut Responder<'_>, contender: &mut Contender) {
-    to.end(&if to.origin.rpc == Rpc::Lock { status::SESSION_EXPIRED } else { status::ELECTION_NOT_LEADER });
+    to.end(&match to.origin.rpc {
+        // The key may have been withdrawn or unlocked. Only the client can know whether to try again.
+        _ if contender.is_lost_in_gap && to.view.leases.get(contender.lease).is_some() => {
+            status::LOST_IN_SNAPSHOT
+        }
+        Rpc::Lock => status::SESSION_EXPIRED,
+        _ => status::ELECTION_NOT_LEADER,
+    });
     to.context.leave_line(contender);
 }
 

@@ -103,6 +103,14 @@ impl WaitingLines {
         }
     }
 
+    /// Makes all lines list their keys again, because their cursors belong to a store that was replaced.
+    pub(crate) fn store_replaced(&mut self) {
+        for line in self.by_name.values_mut() {
+            line.clear(&mut self.room);
+            *line = Line { waiters: line.waiters, ..Line::default() };
+        }
+    }
+
     /// Looks for the newest key in the view that is older than `created`, for a slice.
     pub(crate) fn key_ahead(
         &mut self,

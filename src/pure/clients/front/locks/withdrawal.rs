@@ -11,7 +11,6 @@
 //! Decision 0020 has the reasons.
 
 use std::collections::BTreeSet;
-use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
 
@@ -26,9 +25,6 @@ use etchd_stdx::types::Revision;
 /// Keys of which a shard remembers that their creators hold them. A call that is repeated for an older one
 /// marks it.
 const TOLD_KEYS_MAX: usize = 4_096;
-
-/// Withdrawals that are kept for the next start. Further keys stay until their leases end.
-const UNFINISHED_MAX: usize = 65_536;
 
 /// The number on the wire for a compare that holds if its left side is the greater one.
 const GREATER: i32 = 1;
@@ -89,24 +85,6 @@ impl Withdrawal {
             failure: vec![RequestOp::DeleteRange(delete)],
         };
         if_created(&self.key, self.created, RequestOp::Txn(unless_first))
-    }
-}
-
-/// Withdrawals that the member may not have finished when it restarts from a leader's snapshot. That restart
-/// ends all waiting calls, whose keys would then become holders that nobody releases.
-#[derive(Clone, Debug, Default)]
-pub struct UnfinishedWithdrawals(Arc<Mutex<Vec<Withdrawal>>>);
-
-impl UnfinishedWithdrawals {
-    pub(crate) fn add(&self, withdrawal: &Withdrawal) {
-        let mut all = self.0.lock().expect("a panic ends the process");
-        if all.len() < UNFINISHED_MAX {
-            all.push(Withdrawal { is_as_in_etcd: false, ..withdrawal.clone() });
-        }
-    }
-
-    pub(crate) fn take(&self) -> Vec<Withdrawal> {
-        std::mem::take(&mut self.0.lock().expect("a panic ends the process"))
     }
 }
 

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use etchd_protocol::session::StreamId;
-use etchd_sequencer::node::View;
+use etchd_sequencer::node::{Install, View};
 use etchd_stdx::limits::mvcc::QUOTA_BYTES_DEFAULT;
 use etchd_stdx::limits::pinned::{GRACE_SECONDS, URGENT_GRACE_MILLISECONDS};
 use etchd_stdx::orphans::Orphan;
@@ -105,7 +105,11 @@ impl Budget {
             // A single response pins no more than the store had.
             _ => view.settings.quota_bytes.unwrap_or(view.db_bytes.max(QUOTA_BYTES_DEFAULT)),
         };
-        let is_tight = view.spare_memory < view.room_for_requests as u64;
+        // A member without data waits for this space before it loads its snapshot.
+        let beside_load =
+            view.memory.filter(|_| view.install == Install::NoData && resource != Resource::Memory);
+        let limit = beside_load.map_or(limit, |memory| memory.orphans_beside_load() / 2);
+        let is_tight = view.spare_memory < view.room_for_requests as u64 || beside_load.is_some();
         // The member is not full yet if the memory has gone only just now.
         let patience = match is_tight && view.full_memory.is_none() {
             true => Duration::from_millis(URGENT_GRACE_MILLISECONDS),

@@ -29,7 +29,7 @@ use super::locks::contest::{self, without_code};
 use super::locks::{election, lock, steps};
 use super::request::{ConnectionScope, HandlerResult, Request, Responder};
 use etchd_protocol::session::Meta;
-use etchd_sequencer::node::Reply;
+use etchd_sequencer::node::{Install, Reply};
 use etchd_state::api::requests::{AuthOperation, EmptyRequest};
 use etchd_state::api::responses::{Empty, HeaderOnly};
 use etchd_state::api::rpcs::Rpc;
@@ -123,6 +123,19 @@ pub(crate) fn handler(rpc: Rpc) -> Handler {
     }
 }
 
+/// True if the handler of a request reads the key space.
+pub(crate) fn reads_keys(rpc: Rpc, message: &Bytes, ops_max: usize) -> bool {
+    match rpc {
+        Rpc::Txn => {
+            kv::freshness_of_txn(message, ops_max) == Freshness::Linearizable
+                || kv::is_serializable_read(message, ops_max)
+        }
+        Rpc::Range | Rpc::RangeStream | Rpc::ElectionLeader | Rpc::Observe => true,
+        Rpc::Hash | Rpc::HashKV | Rpc::Snapshot | Rpc::UsageSize => true,
+        _ => false,
+    }
+}
+
 /// Answers a call with the reply of the sequencer.
 pub(crate) fn answer(to: &mut Responder<'_>, state: &mut State, reply: Reply) {
     match (state, reply) {
@@ -180,6 +193,8 @@ pub(crate) fn read(to: &mut Responder<'_>, call: &mut Call, work: &mut Work) -> 
         State::Size(walk) => usage::read_size(to, walk, work),
         State::RangeStream(read) => kv::read_range_stream(to, read, work),
         State::Snapshot(read) => maintenance::read_snapshot(to, read, work),
+        // They are queued again when the member has data.
+        State::Contender(_) | State::Observer(_) if to.view.install == Install::NoData => Slice::NoRoom,
         State::Contender(_) => steps::search(to, call, work),
         State::Observer(_) => election::read(to, call, work),
         State::Waiting { .. }

@@ -310,6 +310,7 @@ impl Cluster {
         let Some(member) = self.members.get_mut(&id).filter(|member| member.raft.is_some()) else { return };
         let disk = &mut member.disk;
         let Some(order) = disk.queue.front_mut() else { return };
+        let installed = order.snapshot.as_ref().map(|meta| meta.index);
         match part.filter(|part| *part < order.entries.len() && order.snapshot.is_none()) {
             Some(part) => {
                 let mut first = order.clone();
@@ -334,6 +335,9 @@ impl Cluster {
             let persisted = Persisted { ticket: disk.done, term, index };
             let reported = member.raft.as_mut().unwrap().handle_persisted(persisted);
             assert!(reported.is_ok() || bug.is_some(), "{reported:?}: {persisted:?}");
+            installed
+                .into_iter()
+                .for_each(|index| member.raft.as_mut().unwrap().handle_snapshot_applied(index));
         }
         self.release_held(id);
         self.drain(id);

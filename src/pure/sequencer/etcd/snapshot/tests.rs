@@ -18,6 +18,8 @@ fn view(store: &mut Store, leases: &LeaseTable) -> View {
         is_learner,
     };
     View {
+        generation: 0,
+        install: Default::default(),
         kv: store.view(),
         leases: leases.clone(),
         members: Arc::new(vec![member(3, true), member(7, false)]),

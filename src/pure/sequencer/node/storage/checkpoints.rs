@@ -84,6 +84,17 @@ impl Checkpoints {
         }
     }
 
+    /// Forgets the positions in the old WAL.
+    pub(super) fn wal_replaced(&mut self, core: &Core) {
+        (self.begun_at, self.applied) = (Lsn(0), core.applied);
+        self.durable = (self.begun_at, self.applied);
+    }
+
+    /// Takes over the waiting clients from the checkpoints of a state that was replaced.
+    pub(super) fn inherit(&mut self, former: Checkpoints) {
+        self.waiting.extend(former.served.into_iter().chain(former.waiting));
+    }
+
     /// Requests a checkpoint of the current state or a later one. The client gets its reply when the
     /// checkpoint has ended.
     pub(super) fn wait(&mut self, ticket: Ticket) {

@@ -53,6 +53,12 @@ impl Cleaner {
         }
     }
 
+    /// Takes over the waiting clients from the cleaner of a store that was replaced.
+    pub(super) fn inherit(&mut self, former: Cleaner) {
+        (self.compactions, self.defragments) = (former.compactions, former.defragments);
+        self.room_demanded = former.room_demanded;
+    }
+
     /// Lets the client of a physical compaction wait until everything below `revision` is removed that no
     /// reader needs.
     pub(super) fn wait(&mut self, ticket: Ticket, outcome: Outcome, revision: Revision) {

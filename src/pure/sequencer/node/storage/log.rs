@@ -26,11 +26,31 @@ pub(crate) struct Log {
     idle_since: Option<Monotonic>,
     /// The time at which a segment that had no room is requested again.
     retry_segment_at: Option<Monotonic>,
+    /// Set while a snapshot replaces the WAL: what Raft wants in the new one. The old one gets no more writes.
+    queued: Option<Vec<Persist>>,
 }
 
 impl Log {
     pub(super) fn new(writer: Writer) -> Log {
-        Log { writer, writing_since: None, written_at: None, idle_since: None, retry_segment_at: None }
+        Log {
+            writer,
+            writing_since: None,
+            written_at: None,
+            idle_since: None,
+            retry_segment_at: None,
+            queued: None,
+        }
+    }
+
+    /// Stops writing to this WAL, which a snapshot replaces.
+    pub(super) fn close(&mut self) {
+        self.queued = Some(Vec::new());
+    }
+
+    /// Continues in the WAL that follows the snapshot.
+    pub(super) fn replace(&mut self, core: &mut Core, writer: Writer) {
+        let queued = std::mem::replace(self, Log::new(writer)).queued.expect("the old WAL was closed");
+        queued.into_iter().for_each(|persist| self.append(core, persist));
     }
 
     /// Does what is due.
@@ -54,6 +74,9 @@ impl Log {
     /// Adds what Raft wants to have on the disk. While the disk is not far behind, a slow write holds up no
     /// client.
     pub(crate) fn append(&mut self, core: &mut Core, persist: Persist) {
+        if let Some(queued) = &mut self.queued {
+            return queued.push(persist);
+        }
         self.writer.append(persist.ticket, Some(persist.hard_state), persist.entries);
         // A checkpoint waits for the entries that were applied, so these must not wait for the room that a
         // checkpoint makes.
@@ -65,6 +88,9 @@ impl Log {
     /// Requests the segments that the log is going to need. `owed` gives the bytes that a new one has to
     /// leave free.
     pub(super) fn request_segments(&mut self, core: &mut Core, owed: impl Fn(&Core, &Log) -> u64) {
+        if self.queued.is_some() {
+            return;
+        }
         while let Some(need) = self.writer.poll_segment() {
             let NeedSegment { number, bytes, recycled } = need;
             let leaves = if recycled.is_none() { owed(core, self) } else { 0 };
@@ -102,6 +128,9 @@ impl Log {
 
     /// The next write. Returns `None` if there is nothing to write, or if another write has not ended.
     pub(crate) fn poll_write(&mut self, buffer: &mut impl BatchBuffer, now: Monotonic) -> Option<WriteBatch> {
+        if self.queued.is_some() {
+            return None;
+        }
         let write = self.writer.poll_write(buffer)?;
         self.writing_since = Some(now);
         Some(write)

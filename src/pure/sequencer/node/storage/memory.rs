@@ -153,6 +153,10 @@ pub(crate) struct Memory {
     is_cleaner_ahead: bool,
     /// True if something else has happened that calls for a measurement.
     pub(super) is_outdated: bool,
+    /// The size of the last snapshot that Raft has accepted.
+    snapshot_bytes: u64,
+    /// True if the last measurement was of another store.
+    is_store_replaced: bool,
 }
 
 /// What the other parts of the storage know at a measurement.
@@ -202,6 +206,21 @@ impl Memory {
         self.room = None;
     }
 
+    /// Forgets the entry that waits for room, because a snapshot of this size replaces it.
+    pub(super) fn begin_install(&mut self, snapshot_bytes: u64) {
+        (self.blocked, self.snapshot_bytes, self.is_outdated) = (None, snapshot_bytes, true);
+    }
+
+    pub(super) fn snapshot_bytes(&self) -> u64 {
+        self.snapshot_bytes
+    }
+
+    /// Bases the budget on another store until the next measurement, which is due at once.
+    pub(crate) fn store_replaced(&mut self, core: &Core) {
+        self.room.iter_mut().for_each(|room| room.grown_bytes_before = core.applier.store().grown_bytes());
+        (self.auth_size, self.is_store_replaced, self.is_outdated) = (None, true, true);
+    }
+
     /// True if a measurement is due.
     pub(super) fn is_due(&self, core: &Core, written: u64, now: Monotonic) -> bool {
         self.room.as_ref().is_none_or(|room| {
@@ -243,11 +262,13 @@ impl Memory {
             replay_backlog: if can_replay_wait { around.checkpoints.undurable_bytes(core) } else { 0 },
             is_starting: !core.is_ready(),
             is_single_member: core.raft.is_alone(),
-            previous: self.room.as_ref().map(|Room { budget, .. }| Previous {
-                data: budget.data,
-                overhead: budget.overhead,
-                age: core.now.since(self.marks.at),
-            }),
+            previous: self.room.as_ref().filter(|_| !self.is_store_replaced).map(
+                |Room { budget, .. }| Previous {
+                    data: budget.data,
+                    overhead: budget.overhead,
+                    age: core.now.since(self.marks.at),
+                },
+            ),
         }
     }
 
@@ -260,7 +281,7 @@ impl Memory {
             .take_if(|blocked| blocked.is_obsolete(core) || blocked.bytes <= room.for_entry(blocked.step));
         let Circumstances { log, checkpoints, is_cleaning, written, .. } = around;
         self.marks = Marks { at: core.now, written, next_file: store.next_file(), is_ready: core.is_ready() };
-        self.is_outdated = false;
+        (self.is_outdated, self.is_store_replaced) = (false, false);
 
         let (in_memory, backlog_max) = (usage.records_in_memory, budget.backlog_max);
         let trigger = CHECKPOINT_TRIGGER_SHARE.of(backlog_max);
@@ -313,6 +334,10 @@ impl Memory {
     /// Gives the store and Raft their parts of the budget.
     fn set_limits(&self, core: &mut Core, budget: &Budget) {
         let log_max = if core.bugs().keeps_any_log { u64::MAX } else { budget.log_max(self.is_exhausted()) };
+        let log_max = match core.is_installing() {
+            true => log_max.min(budget.log_max_beside_snapshot(self.snapshot_bytes)),
+            false => log_max,
+        };
         core.applier.store_mut().set_copy_bytes_max(budget.transient_max);
         core.raft.set_log_room(usize::try_from(log_max).unwrap_or(usize::MAX));
         core.raft.set_catch_up_room(usize::try_from(budget.catch_up_max(log_max)).unwrap_or(usize::MAX));

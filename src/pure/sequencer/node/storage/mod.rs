@@ -25,6 +25,8 @@ mod quota;
 mod reserve;
 mod scrubber;
 
+use std::mem::replace;
+
 use admission::{Admission, Prospects, Request, Verdict};
 use appends::Appends;
 use checkpoints::Checkpoints;
@@ -129,9 +131,62 @@ impl Storage {
         }
     }
 
+    /// Stops using the WAL and the checkpoints, which a snapshot of this size replaces.
+    pub(super) fn begin_install(&mut self, snapshot_bytes: u64) {
+        self.log.close();
+        self.memory.begin_install(snapshot_bytes);
+        self.appends = Appends::default();
+        self.refused_snapshot = LogIndex(0);
+    }
+
+    /// Continues in the WAL that follows the snapshot.
+    pub(super) fn wal_replaced(&mut self, core: &mut Core, writer: Writer) {
+        self.log.replace(core, writer);
+        self.checkpoints.wal_replaced(core);
+    }
+
+    /// Continues with the snapshot's checkpoint, whose state the core now has.
+    pub(super) fn state_replaced(&mut self, core: &Core, checkpointer: Checkpointer) {
+        // This names every part, so that the compiler reports a new one that is missing.
+        let Storage {
+            log: _,
+            checkpoints,
+            reserve,
+            quota: _,
+            disarm,
+            cleaner,
+            scrubber,
+            memory,
+            admission: _,
+            appends: _,
+            eviction,
+            refused_snapshot: _,
+            reported_full: _,
+            shown_left_behind: _,
+        } = self;
+        let store = core.applier.store();
+        let former =
+            replace(checkpoints, Checkpoints::new(checkpointer, Lsn(0), core.applied, store.bytes().total));
+        checkpoints.inherit(former);
+        let former = replace(cleaner, Cleaner::new(store.cleaned_to()));
+        cleaner.inherit(former);
+        // The reserve was among the old checkpoint's files.
+        *reserve = Reserve::Wanted;
+        (*disarm, *scrubber, *eviction) = Default::default();
+        memory.store_replaced(core);
+    }
+
     /// Decides whether a request may be written. The quota and the reserve matter only if the request adds
     /// data, so that its `cost` is above 0. `is_behind_held` is true if earlier requests wait for memory.
     fn may_write(&self, core: &Core, proposal: &Proposal, is_behind_held: bool) -> MayWrite {
+        // What a request needs depends on the new state.
+        if core.is_installing() {
+            return if core.stop == Stop::No {
+                MayWrite::AfterOthers
+            } else {
+                MayWrite::Failed(Refusal::Stopped)
+            };
+        }
         // The clients of a member that is alone can't go to another one.
         let no_room = if core.is_alone { Refusal::NoSpace } else { Refusal::NotHere };
         if proposal.cost > 0 {
@@ -191,7 +246,10 @@ impl Storage {
     pub(super) fn is_left_behind(&self, core: &Core) -> bool {
         let wal = &self.log.writer;
         let is_wal_full = if core.bugs().forgets_full_wal { wal.room() == 0 } else { wal.is_full() };
-        !core.is_alone && !core.leads() && (is_wal_full || self.has_stopped_applying(core))
+        !core.is_alone
+            && !core.leads()
+            && !core.is_installing()
+            && (is_wal_full || self.has_stopped_applying(core))
     }
 
     /// True if there is no room for the next entry, or for the snapshot that replaces it.
@@ -319,7 +377,7 @@ impl Storage {
             is_cleaning: self.cleaner.is_at_work(),
             waiting_bytes: self.admission.waiting_bytes,
         };
-        if self.memory.measured(core, memory, around) {
+        if self.memory.measured(core, memory, around) && !core.is_installing() {
             self.eviction.move_oldest(core, &self.checkpoints);
         }
         self.eviction.report(core, memory.budget.unwrap_or(memory.limit));
@@ -327,7 +385,10 @@ impl Storage {
 
     /// Requests the segments that the log is going to need.
     pub(super) fn request_segments(&mut self, core: &mut Core) {
-        self.log.request_segments(core, |core, log| self.checkpoints.owed_bytes(core, log));
+        self.log.request_segments(core, |core, log| match core.is_installing() {
+            true => self.memory.snapshot_bytes(),
+            false => self.checkpoints.owed_bytes(core, log),
+        });
     }
 
     /// True if nothing may be added because the disk has no room.
@@ -465,16 +526,14 @@ impl Storage {
             reported_full: _,
             shown_left_behind: _,
         } = self;
-        let timeouts = [
-            log.next_timeout(),
+        let always = [log.next_timeout(), memory.next_timeout(), admission.next_timeout(core)];
+        let of_state = [
             checkpoints.next_timeout(),
             reserve.next_timeout(self.lacks_room()),
             scrubber.next_timeout(),
             disarm.check_at,
-            memory.next_timeout(),
-            admission.next_timeout(core),
         ];
-        timeouts.into_iter().flatten().min()
+        always.into_iter().chain(of_state.into_iter().filter(|_| !core.is_installing())).flatten().min()
     }
 
     /// Tells the operator once when the disk has become full, not each time that something has no room.
@@ -528,7 +587,7 @@ impl Storage {
             }
             JobToken::Received | JobToken::Verdict => unreachable!("another part has asked for it"),
         };
-        if has_room == Err(NoSpace) {
+        if has_room == Err(NoSpace) && !core.is_installing() {
             self.reserve.spend(core);
         }
     }

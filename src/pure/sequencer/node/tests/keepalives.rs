@@ -3,18 +3,15 @@
 use super::*;
 use etchd_state::api::requests::LeaseCheckpoint;
 
-fn message(kind: MessageKind, from: u64, term: Term) -> Message {
+pub(super) fn message(kind: MessageKind, from: u64, term: Term) -> Message {
     Message { kind, from: MemberId(from), to: MemberId(MEMBER), term, ..Message::default() }
 }
 
 #[test]
 fn a_member_that_installs_a_snapshot_forwards_keepalives_to_the_current_leader() {
     let mut desk = majority::leader();
-    let conf_state = desk.node.core.raft.conf_state().clone();
-    let snapshot = Some(SnapshotMeta { conf_state, index: LogIndex(100), term: Term(5) });
-    desk.node.handle_message(Message { snapshot, ..message(MessageKind::Snapshot, 8, Term(5)) }).unwrap();
+    install::accept(&mut desk);
     desk.settle();
-    assert!(desk.node.is_replaced());
     desk.ask(1, Ask::KeepAlive(5));
     desk.settle();
     desk.node.handle_message(message(MessageKind::Heartbeat, 9, Term(6))).unwrap();

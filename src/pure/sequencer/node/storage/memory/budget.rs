@@ -198,6 +198,13 @@ impl Budget {
         self.log_spare + if is_exhausted { 0 } else { self.of_margin(LOG_MIN) }
     }
 
+    /// The limit of the log while a snapshot of this size is installed. No measurement shows what the loaded
+    /// state is still going to take.
+    pub(super) fn log_max_beside_snapshot(&self, snapshot_bytes: u64) -> u64 {
+        let left = self.headroom.saturating_sub(SNAPSHOT_FACTOR.saturating_mul(snapshot_bytes));
+        LOG_SHARE.of(left).max(self.of_margin(LOG_BESIDE_SNAPSHOT_MIN))
+    }
+
     /// The part of `log_max` that may be kept for lagging members.
     pub(super) fn catch_up_max(&self, log_max: u64) -> u64 {
         self.catch_up_useful.min(CATCH_UP_LOG_SHARE.of(log_max))

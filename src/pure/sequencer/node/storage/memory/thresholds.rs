@@ -41,6 +41,8 @@ pub(super) const RECEIVE_RESERVE: Fraction = Fraction(1, 16);
 pub(super) const IN_FLIGHT_BASE_MIN: Fraction = Fraction(1, 2);
 /// Minimum size of the in-memory Raft log while the member follows or leads.
 pub(super) const LOG_MIN: Fraction = Fraction(1, 8);
+/// Minimum of the limit for that log while a snapshot is installed.
+pub(super) const LOG_BESIDE_SNAPSHOT_MIN: Fraction = Fraction(1, 2);
 /// Minimum of the writes that may wait for a checkpoint.
 pub(super) const BACKLOG_MIN: Fraction = Fraction(1, 16);
 /// A response of up to this size is always built.
@@ -84,3 +86,6 @@ pub(super) const CATCH_UP_DATA_SHARE: Fraction = Fraction(1, 2);
 
 /// One more version of every key takes at most this many times the memory of the keys.
 pub(super) const NEW_VERSIONS_FACTOR: u64 = 3;
+
+/// A snapshot of short keys takes up to this multiple of its size in memory.
+pub(super) const SNAPSHOT_FACTOR: u64 = 4;

@@ -1,0 +1,149 @@
+//! The jobs with which a running member installs a snapshot, on a file I/O thread.
+//!
+//! A snapshot whose database is not kept on disk is converted before Raft sees it, in place of the database's
+//! fsync (decision 0033). Any other is converted after Raft has accepted it.
+
+use std::io;
+use std::sync::Arc;
+
+use super::received::{Files, check_records, import_of};
+use super::writer::{Writer, copy};
+use super::{Failure, disk_failed, failed, steps};
+use crate::recovery::{DataStore, recover_error};
+use etchd_platform::disk::{DataDirectory, Install, Throttle, Transient, while_loading};
+use etchd_platform::os::clock::Clock;
+use etchd_platform::os::{memory, system};
+use etchd_sequencer::etcd::received::{InstallMark, SharedOutputs, accept_received, install_received};
+use etchd_sequencer::etcd::source::Source;
+use etchd_sequencer::node::memory_to_hold;
+use etchd_state::checkpoint::Restored;
+use etchd_stdx::limits::import::WORKING_BYTES;
+use etchd_store::files::Content;
+
+/// Installs snapshots in the data directory of a running member.
+pub struct Installer {
+    data: DataDirectory,
+    outputs: SharedOutputs,
+}
+
+impl Installer {
+    /// The new WAL and the new state go to `outputs`.
+    pub fn new(data: &DataDirectory, outputs: SharedOutputs) -> Installer {
+        Installer { data: data.share(), outputs }
+    }
+
+    fn files(&self, throttle: &Throttle) -> Files<'_> {
+        Files { data: &self.data, throttle: throttle.clone() }
+    }
+
+    /// Returns the converted state if it fits in memory beside the old one.
+    fn convert_and_load(
+        &self,
+        database: Transient,
+        mark: InstallMark,
+        throttle: &Throttle,
+    ) -> Result<Option<Restored>, Failure> {
+        let (bytes, mut before) = (database.bytes().len() as u64, memory::measure());
+        before.used = before.used.saturating_sub(bytes);
+        let keeps_images = matches!(database, Transient::Memory(_)) && !before.is_tight_for_start(bytes, 0);
+        let pages = if keeps_images { DataDirectory::PAGES } else { system::PAGES };
+        let mut import = import_of(database.bytes(), mark, pages)?;
+        let (folder, data) = (self.data.received().folder(), self.files(throttle).open_converted()?);
+        let (writer, mut images) = (Writer { data: &data, throttle: throttle.clone() }, Vec::new());
+        let content = |image| {
+            if !keeps_images {
+                // Loading reads these files.
+                return Content::Image(image);
+            }
+            images.push(Arc::clone(&image));
+            Content::Uncached(image)
+        };
+        let release = |ranges: &_| database.release(ranges).map_err(failed("free disk space in", folder));
+        // Nothing can be resumed without the database, so no progress is recorded.
+        while_loading(bytes, || copy(&mut import, folder, &writer, usize::MAX, content, release))?;
+        let imported = import.finish();
+        drop(database);
+        steps::write_checkpoint(&writer, &imported).map_err(disk_failed)?;
+        let records = images.iter().map(|image| image.len() as u64).sum();
+        if !keeps_images || before.is_tight_for_start(records, imported.manifest.marks.keys) {
+            return Ok(None);
+        }
+        let loaded = steps::load_images::<DataDirectory>(&imported, images, Clock.entropy_u64());
+        loaded.map(Some).map_err(|damage| Failure::new(format!("{}: {}", damage.file, damage.kind), ""))
+    }
+
+    /// True if the conversion needs memory or disk space that the old state holds.
+    fn needs_old_space(&self) -> io::Result<bool> {
+        let received = self.data.received();
+        Ok(received.database().exists() && (!has_working_memory() || received.missing_bytes()? > 0))
+    }
+}
+
+impl Install for Installer {
+    fn check(&self, database: &[u8], mark: &str) -> io::Result<()> {
+        let mark = checked_mark(database, mark)?;
+        // The old state may fill the memory until Raft has accepted the snapshot.
+        if has_working_memory() {
+            check_records(database, mark)?;
+        }
+        Ok(())
+    }
+
+    fn convert(&self, database: Transient, mark: &str, throttle: &Throttle) -> io::Result<()> {
+        let mark = checked_mark(database.bytes(), mark)?;
+        let state = self.convert_and_load(database, mark, throttle)?;
+        self.outputs.lock().state = state;
+        Ok(())
+    }
+
+    fn discard(&self) {
+        let state = self.outputs.lock().state.take();
+        drop(state);
+    }
+
+    fn accept(&self, mark: &str) -> io::Result<()> {
+        let writer = accept_received(&self.files(&Throttle::default()), parse(mark)?)?;
+        self.outputs.lock().wal = Some(writer);
+        Ok(())
+    }
+
+    fn install(&self, has_old_state: bool, throttle: &Throttle) -> io::Result<()> {
+        if has_old_state && self.needs_old_space()? {
+            return Ok(());
+        }
+        install_received(&self.files(throttle))?;
+        if self.outputs.lock().state.is_none() {
+            // The loading threads cannot use what the allocator has kept for others.
+            system::return_freed_memory();
+            let fits = |records, keys| !has_old_state || memory_to_hold(records, keys) <= memory::available();
+            let state = steps::load(&self.data, Clock.entropy_u64(), fits);
+            let state =
+                state.map_err(|error| io::Error::other(recover_error(error, &self.data).to_string()))?;
+            self.outputs.lock().state = state;
+        }
+        Ok(())
+    }
+}
+
+impl From<Failure> for io::Error {
+    fn from(failure: Failure) -> io::Error {
+        io::Error::other(failure.what)
+    }
+}
+
+fn has_working_memory() -> bool {
+    let memory = memory::measure();
+    memory.used.saturating_add(WORKING_BYTES) <= memory.hard_limit
+}
+
+fn parse(mark: &str) -> io::Result<InstallMark> {
+    InstallMark::parse(mark).ok_or_else(|| io::Error::other("its member list is invalid"))
+}
+
+/// Parses the marker, and checks that the database belongs to it.
+fn checked_mark(database: &[u8], mark: &str) -> io::Result<InstallMark> {
+    let source = Source::of_database(database).map_err(|error| io::Error::other(error.to_string()))?;
+    let mark = parse(mark)?;
+    mark.check_position(&source).map_err(io::Error::other)?;
+    Ok(mark)
+}

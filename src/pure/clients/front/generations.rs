@@ -1,0 +1,134 @@
+//! Moves a shard's clients to another store when a snapshot from the leader replaces the member's state.
+//!
+//! Owns: the last view of the former store, while long reads finish on it.
+//! Always true: no walk or cursor of one store is used with another, and nothing reads the placeholder that a
+//! member without data publishes.
+//! Not here: what the watchers get (`watch::Hub::store_replaced`).
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::calls::{Call, Calls, State};
+use super::context::Context;
+use super::locks::{contender, observer};
+use etchd_sequencer::node::{Install, View};
+use etchd_stdx::slab::Key;
+use etchd_stdx::time::Monotonic;
+
+/// How long reads may keep the former store in memory.
+const GRACE: Duration = Duration::from_secs(5);
+/// How often the shard checks whether they have ended.
+const CHECK_INTERVAL: Duration = Duration::from_millis(100);
+
+/// The store that the shard's calls refer to, and the one before it.
+#[derive(Default)]
+pub(super) struct Generations {
+    seen: (u32, Install),
+    /// A view of the current store, taken once it has stopped changing.
+    frozen: Option<Arc<View>>,
+    former: Option<Former>,
+}
+
+struct Former {
+    view: Arc<View>,
+    check_at: Monotonic,
+    until: Monotonic,
+}
+
+impl Generations {
+    /// True if [`follow`] has to be called before the view is used.
+    #[inline]
+    pub(super) fn is_behind(&self, view: &View) -> bool {
+        self.seen != (view.generation, view.install)
+    }
+
+    /// True while the member has dropped its data to load a snapshot.
+    pub(super) fn has_no_data(&self) -> bool {
+        self.seen.1 == Install::NoData
+    }
+
+    /// The view in which a read has to continue, if that is not the newest one.
+    #[inline]
+    pub(super) fn view_for(&self, call: &Call) -> Option<Arc<View>> {
+        self.former.as_ref().filter(|_| reads_former(call)).map(|former| Arc::clone(&former.view))
+    }
+
+    pub(super) fn next_timeout(&self) -> Option<Monotonic> {
+        self.former.as_ref().map(|former| former.check_at)
+    }
+
+    /// Releases the former store once no read needs it or their time is over. Returns the reads to end.
+    #[inline]
+    pub(super) fn turn(&mut self, calls: &Calls, now: Monotonic) -> Option<Vec<Key>> {
+        let former = self.former.as_mut().filter(|former| former.check_at <= now)?;
+        former.check_at = now + CHECK_INTERVAL;
+        let reads = former_reads(calls);
+        self.former.take_if(|former| reads.is_empty() || former.until <= now).map(|_| reads)
+    }
+}
+
+/// Adapts all calls to a view of another generation or install stage. Returns the reads that cannot continue.
+#[cold]
+pub(super) fn follow(context: &mut Context, view: &View) -> Vec<Key> {
+    let Context { generations, calls, now, .. } = context;
+    let (generation, _) = std::mem::replace(&mut generations.seen, (view.generation, view.install));
+    let frozen = (view.install == Install::OldData).then(|| Arc::new(view.clone()));
+    let frozen = std::mem::replace(&mut generations.frozen, frozen);
+    if generation == view.generation {
+        return Vec::new();
+    }
+    let mut ending = former_reads(calls);
+    let keys: Vec<Key> = calls.iter().map(|(key, _)| key).collect();
+    for key in keys {
+        if move_call(calls.get_mut(key).expect("it was just listed"), view) {
+            calls.read_in_turn(key);
+        }
+    }
+    // A member without data needs the memory of the former store at once.
+    generations.former = frozen.filter(|_| view.install != Install::NoData).map(|view| Former {
+        view,
+        check_at: *now,
+        until: *now + GRACE,
+    });
+    if generations.former.is_none() {
+        ending = former_reads(calls);
+    }
+    context.waiting_lines.store_replaced();
+    context.watches.hub.store_replaced(&view.kv, view.install != Install::NoData);
+    ending
+}
+
+/// Detaches a call from the former store. Returns true if it has to search again.
+fn move_call(call: &mut Call, view: &View) -> bool {
+    call.began_in_former_store = true;
+    match &mut call.state {
+        State::Contender(contender) => {
+            contender.is_lost_in_gap = contender.created > 0 && !contender.has_key(&view.kv);
+            let contender::Stage::Searching(walk) = &mut contender.stage else { return false };
+            *walk = None;
+        }
+        State::Observer(observer) => {
+            let observer::Stage::Searching(walk) = &mut observer.stage else { return false };
+            *walk = None;
+        }
+        _ => return false,
+    }
+    true
+}
+
+fn reads_former(call: &Call) -> bool {
+    call.began_in_former_store
+        && matches!(
+            call.state,
+            State::Range { .. }
+                | State::Txn { .. }
+                | State::Hash { .. }
+                | State::Size(_)
+                | State::RangeStream(_)
+                | State::Snapshot(_)
+        )
+}
+
+fn former_reads(calls: &Calls) -> Vec<Key> {
+    calls.iter().filter(|(_, call)| reads_former(call)).map(|(key, _)| key).collect()
+}

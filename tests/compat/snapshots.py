@@ -1,0 +1,99 @@
+#!/usr/bin/env python3
+"""Sends snapshots in every direction between this server, the last release and etcd.
+
+Usage: snapshots.py --server PATH
+"""
+
+import argparse
+import itertools
+import os
+import pathlib
+import shutil
+import subprocess
+import time
+
+import upgrade
+from harness import servers
+from harness.clusters import PATIENCE, Cluster, field
+
+# With these flags, a leader soon drops the entries that a follower lacks.
+ETCD_FLAGS = ["--snapshot-count=100", "--snapshot-catchup-entries=5"]
+ETCHD_FLAGS = ["--memory-bytes=64MiB"]
+
+
+def cluster_of(*binaries):
+    cluster = Cluster(*binaries, flags=["--unsafe-no-fsync"])
+    for member in cluster.members:
+        member.extra += ETCD_FLAGS if servers.is_etcd(member.binary) else ETCHD_FLAGS
+    return cluster
+
+
+def leave_behind(cluster, leader, follower):
+    """Kills the follower, and writes until the leader can serve it only with a snapshot."""
+    cluster.let_lead(leader)
+    follower.kill()
+    # The leader keeps its log for a silent member for two election timeouts.
+    time.sleep(2.5)
+    with leader.channel() as channel:
+        put = channel.unary_unary("/etcdserverpb.KV/Put")
+        for number in range(700):
+            put(field(1, b"%s %d" % (follower.name.encode(), number % 20)) + field(2, bytes(50_000)), PATIENCE)
+    cluster.ctl("compact", str(leader.status()["header"]["revision"] - 10), endpoints=[leader])
+
+
+def installs(member):
+    return member.log().count("restored mvcc store" if servers.is_etcd(member.binary) else "installed a snapshot")
+
+
+def exchange(server, released):
+    with cluster_of(server, released, servers.ETCD) as cluster:
+        for leader, follower in itertools.permutations(cluster.members, 2):
+            leave_behind(cluster, leader, follower)
+            before = installs(follower)
+            follower.again()
+            cluster.check_equal()
+            assert installs(follower) > before, f"{follower.binary} needed no snapshot"
+            assert cluster.await_leader() is leader, "another member may have sent it"
+            print(f"{leader.binary} to {follower.binary}", flush=True)
+
+
+def refusal(command):
+    done = subprocess.run(command, capture_output=True, text=True, timeout=PATIENCE, check=False)
+    assert done.returncode > 0, done.stderr
+    return done.stderr
+
+
+def downgrade(server, released):
+    """The last release must not start from an install whose WAL is already replaced, even if its advice is followed."""
+    with cluster_of(server, server, server) as cluster:
+        leader, follower, _ = cluster.members
+        cluster.ctl("put", "old", "state")
+        cluster.ctl("defrag", endpoints=[follower])
+        leave_behind(cluster, leader, follower)
+        received = pathlib.Path(follower.data, "member", "received-snapshot")
+        # Without memory the snapshot goes to a file, which is renamed as soon as it is converted.
+        kill = ["strace", "-f", "-o/dev/null", f"-P{received / 'db'}", "-etrace=rename", "-einject=rename:signal=KILL"]
+        subprocess.run([*kill, *follower.command, "--memory-bytes=1"], capture_output=True, timeout=PATIENCE, check=False)
+        assert (received / "ready").read_text().startswith("keep-wal\n")
+
+        assert "cannot parse the marker file" in refusal([released, *follower.command[1:]])
+        copy = shutil.copytree(follower.data, f"{cluster.folder}/copy", ignore=shutil.ignore_patterns(received.name))
+        assert "WAL" in refusal([released, *follower.command[1:], f"--data-dir={copy}"])
+
+        checked = subprocess.run([*follower.command, "--check"], capture_output=True, text=True, check=True)
+        assert "startup finishes that" in " ".join(checked.stdout.split()), checked.stdout
+        follower.again()
+        cluster.check_equal()
+
+
+def main():
+    parser = argparse.ArgumentParser(description=__doc__.split("\n", maxsplit=1)[0])
+    parser.add_argument("--server", required=True, type=os.path.abspath)
+    server, released = parser.parse_args().server, upgrade.build()
+    downgrade(server, released)
+    exchange(server, released)
+    print("snapshots: installed in all 6 directions, and the last release refuses an unfinished install")
+
+
+if __name__ == "__main__":
+    main()
