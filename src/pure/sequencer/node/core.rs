@@ -318,8 +318,16 @@ impl Core {
 
     /// Does the same, and reserves so many bytes of memory until then.
     pub(super) fn wait_with_reserve(&mut self, id: u64, waiter: Waiter, bytes: u64) {
-        let timeout = (!self.is_alone).then(|| self.request_timeout());
-        self.requests.wait(id, waiter, bytes, timeout);
+        let deadline = (!self.is_alone).then(|| self.now + self.request_timeout());
+        self.requests.wait(id, waiter, bytes, deadline);
+    }
+
+    /// Updates `is_alone`. Requests that a single member has accepted can get lost once it has a peer.
+    pub(super) fn update_is_alone(&mut self) {
+        let is_alone = self.is_whole_cluster();
+        if std::mem::replace(&mut self.is_alone, is_alone) && !is_alone {
+            self.requests.set_deadlines(self.now + self.request_timeout());
+        }
     }
 
     /// The bytes of memory that entries of the log take. Those of a member that is alone leave Raft when they
@@ -390,7 +398,7 @@ impl Core {
 
     /// Why a proposal was not applied in time.
     pub(super) fn timeout_refusal(&self) -> Refusal {
-        let lost_leader = self.requests.timeouts.lost_leader_within(self.request_timeout());
+        let lost_leader = self.requests.timeouts.lost_leader_within(self.request_timeout(), self.now);
         if lost_leader && self.stop == Stop::No { Refusal::LeaderFailed } else { self.late_refusal() }
     }
 }

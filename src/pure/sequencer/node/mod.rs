@@ -822,8 +822,7 @@ impl Node {
 impl Node {
     fn do_what_is_due(&mut self) {
         let core = &mut self.core;
-        core.is_alone = core.is_whole_cluster();
-        core.requests.timeouts.begin_turn(core.now);
+        core.update_is_alone();
         if let Some(began) = self.storage.log.writing_since() {
             self.leases.note_write(core, began);
         }

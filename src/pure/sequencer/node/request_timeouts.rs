@@ -1,7 +1,7 @@
 //! Decides when requests are given up that wait for their entries.
 //!
 //! Requests can get lost between members, so in a cluster each has a timeout. A member that is alone needs no
-//! timeouts, and therefore has no timer.
+//! timeouts, and therefore has no timer. Its requests get theirs when another member joins.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -11,8 +11,6 @@ use etchd_stdx::time::Monotonic;
 /// The timeouts of waiting requests.
 #[derive(Default)]
 pub(super) struct RequestTimeouts {
-    /// The beginning of the last turn, from which timeouts are counted.
-    turn_began: Monotonic,
     /// The ids of requests in the order of the times at which they are given up.
     queue: VecDeque<(Monotonic, u64)>,
     /// The time at which a leader was last lost. Requests that were sent before may be lost, too.
@@ -23,12 +21,9 @@ pub(super) struct RequestTimeouts {
 }
 
 impl RequestTimeouts {
-    pub(super) fn begin_turn(&mut self, now: Monotonic) {
-        self.turn_began = now;
-    }
-
-    pub(super) fn add(&mut self, id: u64, timeout: Duration) {
-        self.queue.push_back((self.turn_began + timeout, id));
+    /// Adds a deadline, which must not be earlier than the ones before it.
+    pub(super) fn add(&mut self, id: u64, deadline: Monotonic) {
+        self.queue.push_back((deadline, id));
     }
 
     /// The next request whose time ends at `until` or earlier. It may have been applied meanwhile.
@@ -61,8 +56,8 @@ impl RequestTimeouts {
         self.unsettled_since.take_if(|since| is_settled && *since + transit <= now)
     }
 
-    /// True if a leader was lost within this time before the present turn.
-    pub(super) fn lost_leader_within(&self, time: Duration) -> bool {
-        self.leader_lost.is_some_and(|lost| self.turn_began.since(lost) < time)
+    /// True if a leader was lost within this time before `now`.
+    pub(super) fn lost_leader_within(&self, time: Duration, now: Monotonic) -> bool {
+        self.leader_lost.is_some_and(|lost| now.since(lost) < time)
     }
 }

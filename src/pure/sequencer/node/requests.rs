@@ -2,7 +2,6 @@
 
 use std::collections::VecDeque;
 use std::hash::{BuildHasherDefault, Hasher};
-use std::time::Duration;
 
 use bytes::Bytes;
 use hashbrown::HashMap;
@@ -96,18 +95,25 @@ impl Requests {
         self.queue.push_back((id, payload));
     }
 
-    /// Registers the waiter of a request. `timeout` is `None` for a request that can't get lost: if a member
+    /// Registers the waiter of a request. `deadline` is `None` for a request that can't get lost: if a member
     /// is alone, everything in its log is applied in the end.
     ///
     /// # Panics
     /// Panics if another request with this id has a waiter.
-    pub(super) fn wait(&mut self, id: u64, waiter: Waiter, reserved_bytes: u64, timeout: Option<Duration>) {
+    pub(super) fn wait(&mut self, id: u64, waiter: Waiter, reserved_bytes: u64, deadline: Option<Monotonic>) {
         self.reserved_bytes += reserved_bytes;
         let earlier = self.waiters.insert(id, (waiter, reserved_bytes));
         assert!(earlier.is_none(), "the id {id:x} of a request was given twice");
-        if let Some(timeout) = timeout {
-            self.timeouts.add(id, timeout);
+        if let Some(deadline) = deadline {
+            self.timeouts.add(id, deadline);
         }
+    }
+
+    /// Gives every waiter this deadline, unless it has an earlier one.
+    pub(super) fn set_deadlines(&mut self, deadline: Monotonic) {
+        let mut ids: Vec<u64> = self.waiters.keys().copied().collect();
+        ids.sort_unstable();
+        ids.into_iter().for_each(|id| self.timeouts.add(id, deadline));
     }
 
     pub(super) fn waiter(&self, id: u64) -> Option<&Waiter> {

@@ -33,6 +33,8 @@ mod policies;
 mod refusals;
 mod room;
 mod shadow;
+mod stale;
+mod timeouts;
 mod told;
 
 const PEER_REQUEST: PeerRequest = PeerRequest { connection: peers::ConnectionId(1), number: 0 };
