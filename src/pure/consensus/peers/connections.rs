@@ -69,7 +69,13 @@ impl Connection {
     }
 
     /// Returns when the connection needs attention. `served` is the deadline of a request that is read on it.
-    pub(super) fn due_at(&self, config: &Config, served: Option<Monotonic>) -> Option<Monotonic> {
+    /// No deadline ends before `earliest`.
+    pub(super) fn due_at(
+        &self,
+        config: &Config,
+        served: Option<Monotonic>,
+        earliest: Monotonic,
+    ) -> Option<Monotonic> {
         let limit = match &self.role {
             // etcd has the same limit.
             _ if !self.is_open => Some(config.election_timeout + Duration::from_secs(1)),
@@ -82,11 +88,11 @@ impl Connection {
         let heard = match &self.role {
             Role::Serving => served,
             Role::Sending(_) if written.is_some() => None,
-            Role::Sending(_) => Some(self.output.written_at + heartbeat),
+            Role::Sending(_) => return Some(self.output.written_at + heartbeat),
             Role::Receiving(_) => Some(self.heard_at + config.timeouts.read),
             Role::Calling(call) => Some(call.until),
         };
-        written.into_iter().chain(heard).min()
+        written.into_iter().chain(heard).min().map(|deadline| deadline.max(earliest))
     }
 }
 

@@ -56,6 +56,7 @@ mod http;
 mod members;
 mod news;
 mod output;
+mod pauses;
 mod probes;
 mod questions;
 mod receiving;
@@ -77,6 +78,7 @@ use calls::{Call, Purpose};
 use connections::{Connection, Connections, Next, Role};
 use core::Core;
 use members::Members;
+use pauses::PauseDetector;
 use probes::Prober;
 use receiving::Receiver;
 use sending::{Sender, keep_last_responses};
@@ -107,6 +109,7 @@ pub struct Peers {
     snapshots: SnapshotSender,
     /// Serves the posts, questions and snapshots of others, on each connection that they have opened.
     served: BTreeMap<ConnectionId, Serving>,
+    pauses: PauseDetector,
 }
 
 /// The length of the longest queue of each kind.
@@ -142,6 +145,7 @@ impl Peers {
             prober: Prober::default(),
             snapshots: SnapshotSender::default(),
             served: BTreeMap::new(),
+            pauses: PauseDetector::default(),
         }
     }
 
@@ -372,6 +376,7 @@ impl Peers {
     /// Does what is due: closes connections that were silent for too long, sends heartbeats, and opens
     /// connections.
     pub fn handle_timeout(&mut self, now: Monotonic) {
+        self.pauses.observe(now, self.core.next_timeout);
         if now < self.core.next_timeout {
             return;
         }
@@ -510,7 +515,7 @@ impl Peers {
 
     fn due_at(&self, connection: ConnectionId) -> Option<Monotonic> {
         let served = self.served.get(&connection).and_then(|serving| serving.due_at(&self.core));
-        self.core.connections.all[&connection].due_at(&self.core.config, served)
+        self.core.connections.all[&connection].due_at(&self.core.config, served, self.pauses.grace_until)
     }
 }
 

@@ -145,6 +145,21 @@ fn silent_streams_stay() {
     assert!(network.told.iter().all(Vec::is_empty));
 }
 
+#[test]
+fn streams_survive_a_pause_of_all_members_unless_they_stay_silent() {
+    for is_cut in [false, true] {
+        let mut network = Network::new(2, 3);
+        network.run(MOMENT);
+        let since = network.members[0].connected_since(id(1));
+        network.now = network.now + Duration::from_secs(8);
+        if is_cut {
+            network.cut = [(0, 1), (1, 0)].into();
+        }
+        network.run(Duration::from_secs(2));
+        assert_eq!(network.members[0].connected_since(id(1)), since.filter(|_| !is_cut));
+    }
+}
+
 /// With TLS, opening a connection takes several round trips.
 #[test]
 fn the_time_to_connect_is_no_part_of_a_round_trip() {
