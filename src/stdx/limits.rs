@@ -138,6 +138,9 @@ pub mod http2 {
     /// Bytes of our receive window for a connection. Complete messages that wait to be handled use it up.
     /// When it is closed, further messages wait at the client.
     pub const CONNECTION_WINDOW_BYTES: u32 = 2 << 20;
+    /// Bytes by which that window grows while the calls of a connection that renews leases wait. It covers the
+    /// long messages that were admitted before.
+    pub const EXTRA_WINDOW_BYTES_MAX: usize = 2 * LONG_MESSAGE_BYTES_AT_ONCE;
     /// Bytes of messages longer than a stream's window that a new connection admits at a time; one message is
     /// always admitted. The others wait for their turn, and each of them holds at most a stream's window
     /// here. So a client may start any number of them.

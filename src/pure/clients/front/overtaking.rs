@@ -7,7 +7,7 @@
 //! streams.
 //!
 //! A slow disk or a snapshot can also hold calls up for longer than a lease lasts. On a connection that renews
-//! leases, the messages of streams therefore overtake with a leader, too.
+//! leases, the messages of streams therefore overtake with a leader, too, and the window is extended for them.
 
 use bytes::Bytes;
 
@@ -32,6 +32,9 @@ pub(super) fn poll(
     now: Monotonic,
 ) -> Option<SessionEvent> {
     connection.is_read_ahead = true;
+    if connection.renews_leases {
+        connection.session.extend_window();
+    }
     let ops_max = context.config.txn_ops_max;
     let may_overtake = |route, meta: &Meta, message: &[u8]| {
         view.leader == 0

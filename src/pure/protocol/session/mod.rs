@@ -357,6 +357,14 @@ impl Session {
         }
     }
 
+    /// Lets the client go on sending short messages although waiting calls fill the connection's window. It has
+    /// to be called again after more calls have arrived.
+    pub fn extend_window(&mut self) {
+        if let Protocol::Http2(rpc) = &mut self.protocol {
+            rpc.extend_window();
+        }
+    }
+
     /// What `poll_event` will probably return, so that it can be decided whether that may go first.
     pub fn upcoming(&self) -> Upcoming {
         match &self.protocol {

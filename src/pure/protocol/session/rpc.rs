@@ -5,6 +5,7 @@ use std::mem;
 
 use bytes::Bytes;
 
+use self::backlog::Backlog;
 use self::http::Http;
 use self::long::{Long, LongMessages};
 use super::deadlines::Deadlines;
@@ -26,6 +27,7 @@ use etchd_stdx::slab::Key;
 use etchd_stdx::time::Monotonic;
 
 mod answers;
+mod backlog;
 mod http;
 mod long;
 mod overtaking;
@@ -42,8 +44,9 @@ pub(super) struct Rpc {
     held_calls: VecDeque<Pending>,
     /// The number of those, from the first on, that are known not to overtake.
     held_in_order: usize,
-    /// True if some of these events may belong to streams that have ended.
-    has_dead_events: bool,
+    /// The number of streams that have ended since their events were last dropped.
+    ended_streams: usize,
+    backlog: Backlog,
     /// Input that was received while none was parsed.
     unread: VecDeque<Vec<u8>>,
     message_bytes_max: usize,
@@ -190,7 +193,8 @@ impl Rpc {
             events: VecDeque::new(),
             held_calls: VecDeque::new(),
             held_in_order: 0,
-            has_dead_events: false,
+            ended_streams: 0,
+            backlog: Backlog::default(),
             unread: VecDeque::new(),
             message_bytes_max: config.message_bytes_max,
             http_body_bytes_max: config.http_body_bytes_max,
@@ -250,31 +254,35 @@ impl Rpc {
         self.delayed_until = self.connection.delayed_until(now);
         if self.connection.is_closed() {
             self.handle_disconnect();
+        } else if self.may_reclaim_window() {
+            self.drop_dead_events();
         }
     }
 
     /// Drops events of ended streams, which the application would never get, once there are many. They would
     /// otherwise slow down a client whose requests all come to nothing, and it would not reach the bound for
-    /// such requests.
+    /// such requests. They are also dropped once they may hold much of the connection's window.
     fn drop_dead_events(&mut self) {
         let live = self.connection.streams_live();
         let are_many =
             self.events.len() >= EVENTS_WAITING_MAX || self.held_calls.len() > 2 * live + KEPT_EVENTS;
-        if !are_many || !mem::take(&mut self.has_dead_events) {
+        if !(are_many || self.may_reclaim_window()) || mem::take(&mut self.ended_streams) == 0 {
             return;
         }
         self.held_in_order = 0;
         let Rpc { connection, events, held_calls, .. } = self;
+        let mut window_bytes = 0;
         for queue in [events, held_calls] {
             queue.retain(|pending| {
                 let is_dead = pending.needs_call() && connection.find(pending.stream).is_none();
                 if is_dead {
                     connection.account.release(MemoryPurpose::Events, pending.memory());
-                    connection.credit(pending.window_bytes() as i64);
+                    window_bytes += pending.window_bytes();
                 }
                 !is_dead
             });
         }
+        self.release_window(window_bytes);
     }
 
     pub(super) fn account(&mut self) -> &mut Account {
@@ -303,6 +311,8 @@ impl Rpc {
         self.delayed_until = self.connection.delayed_until(now);
         if self.connection.is_closed() {
             self.handle_disconnect();
+        } else if self.may_reclaim_window() {
+            self.drop_dead_events();
         }
     }
 
@@ -392,7 +402,7 @@ impl Rpc {
     #[inline(always)]
     fn take(&mut self, pending: Pending) -> Option<SessionEvent> {
         let window_bytes = pending.window_bytes();
-        self.connection.credit(window_bytes as i64);
+        self.release_window(window_bytes);
         self.connection.account.release(MemoryPurpose::Events, pending.memory());
         let Pending { message, stream, what, is_compressed, route } = pending;
         match what {
@@ -587,7 +597,7 @@ impl Rpc {
         if let Some(key) = self.connection.find(stream)
             && let Some(call) = self.connection.reset(key, code)
         {
-            self.has_dead_events = true;
+            self.ended_streams += 1;
             self.forget(&call);
         }
     }
@@ -858,7 +868,7 @@ impl Rpc {
         if call.phase == Phase::Told && call.delivered {
             self.push(stream, What::Cancelled);
         }
-        self.has_dead_events = true;
+        self.ended_streams += 1;
     }
 
     /// Resets a request because the connection or the shard holds too much memory for its clients.
@@ -918,6 +928,7 @@ impl Rpc {
     #[inline]
     fn queue(&mut self, pending: Pending) {
         self.connection.account.charge(MemoryPurpose::Events, pending.memory());
+        self.backlog.add(pending.window_bytes());
         self.events.push_back(pending);
     }
 }

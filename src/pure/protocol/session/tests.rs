@@ -1,5 +1,6 @@
 //! Tests whole conversations, from the bytes that a client sends to the answers that it sees.
 
+mod backlog;
 mod http;
 mod proxy;
 mod traffic;

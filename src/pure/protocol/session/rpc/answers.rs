@@ -174,7 +174,7 @@ impl Rpc {
         }
         let is_unfinished = call.in_parts && call.phase != Phase::Answered;
         let is_in_message = is_unfinished || self.connection.stream_unsent(key) > 0;
-        self.has_dead_events = true;
+        self.ended_streams += 1;
         if is_in_message && self.connection.has_sent_data(key) {
             let call = self.connection.reset(key, reset).expect("alive");
             self.forget(&call);

@@ -111,14 +111,15 @@ impl Rpc {
         self.connection.app_mut(key).expect("called for a live stream").rare().long = long;
     }
 
-    /// Admits long messages in the order in which they began.
-    fn admit_long(&mut self) {
+    /// Admits long messages in the order in which they began. None is admitted while the window is extended.
+    pub(super) fn admit_long(&mut self) {
         while let Some(key) = self.long.waiting.front().copied() {
             if let Some(call) = self.connection.app(key).filter(|call| call.long() == Long::Queued) {
                 let window = self.connection.stream_window(key);
                 let missing = self.missing_bytes(call, window);
                 let others = self.long.admitted_bytes;
-                if others > 0 && self.long.bytes_max().is_some_and(|most| others + missing > most) {
+                let is_full = others > 0 && self.long.bytes_max().is_some_and(|most| others + missing > most);
+                if is_full || self.backlog.is_window_extended() {
                     return;
                 }
                 let admitted = u32::try_from(missing).expect("messages stay below 4 GiB");
@@ -141,7 +142,7 @@ impl Rpc {
         // Requests that wait for the server close the connection's window, and keep its socket from being
         // read.
         let has_backlog = !self.events.is_empty() || !self.held_calls.is_empty() || self.has_unread();
-        let is_held_up = is_quiet && has_backlog;
+        let is_held_up = is_quiet && has_backlog || self.backlog.is_window_extended();
         if !mem::replace(&mut self.long.is_excused, is_held_up) && !is_held_up {
             self.long.doublings += 1;
         }

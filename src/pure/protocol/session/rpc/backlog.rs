@@ -1,0 +1,64 @@
+//! Keeps the connection's window open while complete calls wait for the application.
+//!
+//! Waiting messages hold the window, which limits their memory. But a closed window also stops the client's
+//! lease keepalives. The application can therefore have the window extended, up to a limit. Meanwhile no long
+//! message is admitted, so only short ones can reach that limit.
+
+use super::Rpc;
+use crate::wire::h2::account::Pressure;
+use etchd_stdx::limits::http2::{CONNECTION_WINDOW_BYTES, EXTRA_WINDOW_BYTES_MAX};
+
+/// Waiting messages may hold this much of the window before anything is done about it.
+const HELD_BYTES_MAX: usize = CONNECTION_WINDOW_BYTES as usize / 2;
+/// The events that may be searched for each ended stream, so that the searches take linear time in total.
+const SEARCHED_EVENTS_PER_STREAM: usize = 16;
+
+/// The share of the connection's window that waiting events account for.
+#[derive(Debug, Default)]
+pub(super) struct Backlog {
+    bytes: usize,
+    /// The part of `bytes` that was already returned to the client.
+    extension: usize,
+}
+
+impl Backlog {
+    #[inline]
+    pub(super) fn add(&mut self, bytes: usize) {
+        self.bytes += bytes;
+    }
+
+    pub(super) fn is_window_extended(&self) -> bool {
+        self.extension > 0
+    }
+}
+
+impl Rpc {
+    pub(crate) fn extend_window(&mut self) {
+        let Backlog { bytes, extension } = &mut self.backlog;
+        let wanted = bytes.saturating_sub(HELD_BYTES_MAX).min(EXTRA_WINDOW_BYTES_MAX);
+        if wanted > *extension
+            && self.connection.pressure == Pressure::default()
+            && !self.connection.is_closed()
+        {
+            self.connection.credit((wanted - std::mem::replace(extension, wanted)) as i64);
+        }
+    }
+
+    /// Returns the window of events that have left the queues. The extension is taken back first.
+    #[inline]
+    pub(super) fn release_window(&mut self, bytes: usize) {
+        let repaid = self.backlog.extension.min(bytes);
+        self.backlog.bytes -= bytes;
+        self.backlog.extension -= repaid;
+        self.connection.credit((bytes - repaid) as i64);
+        if repaid > 0 {
+            self.admit_long();
+        }
+    }
+
+    /// True if expired and cancelled calls may hold enough of the window to be worth a search.
+    pub(super) fn may_reclaim_window(&self) -> bool {
+        self.backlog.bytes > HELD_BYTES_MAX
+            && self.events.len() + self.held_calls.len() <= self.ended_streams * SEARCHED_EVENTS_PER_STREAM
+    }
+}
