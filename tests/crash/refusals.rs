@@ -82,6 +82,8 @@ fn what_is_in_use_is_refused() {
         refused(on(&scratch.0.join("other"), free_port()).args(["--listen-peer-urls", &peer_url]));
     assert_eq!(code, Some(1), "{log}");
     assert!(log.contains("address already in use") && log.contains("with --listen-peer-urls"), "{log}");
+    // This start has created its WAL. Bitnami's scripts delete the data after a fatal line.
+    assert!(!log.contains("\"level\":\"fatal\""), "{log}");
     server.connect();
     server.stop();
 }

@@ -158,7 +158,7 @@ impl StartError {
     }
 
     /// Writes the error to the log, with etcd's message for this error if it has one, and otherwise with its
-    /// message for any failed start. `has_data` is true if the directory held data before this start.
+    /// message for any failed start. `has_data` is true if the directory holds data now.
     pub fn log(&self, has_data: bool) {
         if has_data && !matches!(self, StartError::Corrupt(_)) || matches!(self, StartError::Preflight { .. })
         {

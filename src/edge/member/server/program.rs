@@ -173,7 +173,7 @@ fn start(
     }
     notices.iter().for_each(Notice::log);
     announce::start(&config);
-    let has_data = may_have_data(&config.storage.layout.data_dir);
+    let data_dir = config.storage.layout.data_dir.clone();
     match serve(config) {
         Ok(Stop::Finished) => Exit::Code(0),
         Ok(Stop::Signal(signal)) => Exit::Signal(signal),
@@ -186,7 +186,8 @@ fn start(
             Exit::Code(1)
         }
         Err(error) => {
-            error.log(has_data);
+            // A member that started empty may have stored data since.
+            error.log(may_have_data(&data_dir));
             Exit::Code(1)
         }
     }
