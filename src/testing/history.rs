@@ -151,6 +151,19 @@ pub struct Renewal {
     pub ttl: Option<i64>,
 }
 
+/// One LeaseTimeToLive call that got a response.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct TtlQuery {
+    /// The id of the lease.
+    pub lease: LeaseId,
+    /// When the client sent the request.
+    pub sent: Time,
+    /// When the response arrived.
+    pub returned: Time,
+    /// True if the response reports that the lease exists.
+    pub exists: bool,
+}
+
 /// What a call of the services Lock and Election asks for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LockRpc {
@@ -258,6 +271,8 @@ pub struct History {
     pub calls: Vec<Call>,
     /// Keepalives, in the order in which they were sent.
     pub renewals: Vec<Renewal>,
+    /// LeaseTimeToLive calls, in the order of their responses.
+    pub ttl_queries: Vec<TtlQuery>,
     /// Watches, in the order in which they were created.
     pub watches: Vec<Watch>,
     /// Calls of the services Lock and Election, in the order in which they began.
@@ -507,6 +522,8 @@ pub struct Committed {
 pub struct AppliedState {
     /// The index of the entry.
     pub applied: u64,
+    /// The term that response headers report.
+    pub term: u64,
     /// The current revision.
     pub revision: Revision,
     /// The compact revision.

@@ -1,4 +1,5 @@
 //! C7: a lease never expires early, expires soon after it is due, and can't be renewed after its end.
+//! LeaseTimeToLive reports it from its grant to its end, and at no other time.
 
 use crate::history::{Answer, GroundTruth, History, LeaseLife, Outcome, Renewal, Request, Time, Violation};
 use crate::model::Model;
@@ -25,6 +26,7 @@ pub fn check(history: &History, truth: &GroundTruth, model: &Model) -> Vec<Viola
         violations.extend(early(history, truth, life));
         violations.extend(late(history, truth, life));
         violations.extend(revived(history, life));
+        violations.extend(misreported(history, life));
         violations.extend(left_behind(truth, model, life));
     }
     violations.extend(unknown(history, truth));
@@ -129,6 +131,17 @@ fn revived(history: &History, life: &LeaseLife) -> Option<Violation> {
     })?;
     let text = format!("lease {} ended at {gone} and was renewed at {}", life.id, renewal.sent);
     Some(Violation::new("C7", text))
+}
+
+fn misreported(history: &History, life: &LeaseLife) -> Option<Violation> {
+    let query = history.ttl_queries.iter().filter(|query| query.lease == life.id).find(|query| {
+        if query.exists {
+            life.gone.is_some_and(|gone| gone <= query.sent)
+        } else {
+            life.from <= query.sent && life.gone.is_none_or(|gone| gone > query.returned)
+        }
+    })?;
+    Some(Violation::new("C7", format!("{query:?} contradicts {life:?}")))
 }
 
 /// When a lease ends, all its keys have to be deleted.

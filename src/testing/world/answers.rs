@@ -87,6 +87,17 @@ pub(super) fn lease(message: &[u8]) -> (LeaseId, i64) {
     (id, ttl)
 }
 
+/// The granted TTL in seconds from a LeaseTimeToLive response. It is 0 for a lease that does not exist.
+pub(super) fn granted_ttl(message: &[u8]) -> i64 {
+    let mut ttl = 0;
+    fields(message, |number, value| {
+        if let (4, Value::Varint(found)) = (number, value) {
+            ttl = signed(found);
+        }
+    });
+    ttl
+}
+
 fn found(message: &[u8]) -> Found {
     let mut found = Found::default();
     fields(message, |number, value| match (number, value) {

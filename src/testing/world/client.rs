@@ -30,6 +30,8 @@ pub(super) struct Client {
     pub(super) lock_calls: BTreeMap<u32, OpenCall>,
     /// The paths of the calls of operators on each stream.
     pub(super) errands: BTreeMap<u32, &'static str>,
+    /// The lease and send time of each LeaseTimeToLive query in flight, by link and stream.
+    pub(super) ttl_queries: BTreeMap<(usize, u32), (LeaseId, Time)>,
     watch_stream: Option<u32>,
     /// The open watches of the watch stream, by their ids.
     pub(super) watches: BTreeMap<i64, usize>,
@@ -82,6 +84,7 @@ impl Client {
             calls: BTreeMap::new(),
             lock_calls: BTreeMap::new(),
             errands: BTreeMap::new(),
+            ttl_queries: BTreeMap::new(),
             watch_stream: None,
             watches: BTreeMap::new(),
             next_watch_id: 1,
@@ -524,6 +527,8 @@ impl World {
             }
             call.outcome = Outcome::Answered { revision, answer };
             call.returned = now;
+        } else {
+            self.record_ttl(id, stream, message);
         }
     }
 

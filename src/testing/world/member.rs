@@ -332,6 +332,7 @@ impl Member {
         } else if self.serves_as_leader {
             world.counts.leaders += 1;
             world.leader = self.number;
+            world.revoke_at_new_leader();
         }
         match self.leads {
             None if leads => {
@@ -629,6 +630,7 @@ impl World {
     pub(super) fn see_state(&mut self, view: &View) {
         self.truth.states.push(AppliedState {
             applied: view.applied.0,
+            term: view.term.0,
             revision: view.kv.revision(),
             compact_revision: view.kv.compact_revision(),
             live_keys: view.kv.live_keys(),
@@ -683,11 +685,12 @@ impl World {
         if last != Some((seen.revision, seen.compact_revision)) {
             self.truth.seen.push(seen);
         }
-        let now = self.now;
+        let (now, mut changed) = (self.now, Vec::new());
         for life in self.truth.leases.iter_mut().filter(|life| life.gone.is_none()) {
             // Between two views a lease may end, and another one get its id.
             if view.leases.get(life.id).is_none_or(|lease| lease.ttl != life.ttl) {
                 life.gone = Some(now);
+                changed.push(life.id);
             }
         }
         for lease in view.leases.iter() {
@@ -698,7 +701,9 @@ impl World {
             }
             if !self.truth.leases.iter().any(|life| life.id == lease.id && life.gone.is_none()) {
                 self.truth.leases.push(LeaseLife { id: lease.id, ttl: lease.ttl, from: now, gone: None });
+                changed.push(lease.id);
             }
         }
+        changed.into_iter().for_each(|lease| self.query_ttl(lease));
     }
 }

@@ -38,6 +38,7 @@ mod rollback;
 mod shadow;
 mod stalled_reader;
 mod start;
+mod ttl_queries;
 mod watch_style;
 mod wire;
 mod workload;

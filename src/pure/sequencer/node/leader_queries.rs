@@ -204,8 +204,12 @@ impl Leader<'_> {
         let reply = match question {
             // A former leader could renew a lease whose revoke its successor has committed. etcd accepts that
             // for three heartbeat intervals, and saves this round. Our promise that a renewed lease was not
-            // revoked rests on it.
-            Question::RenewLease(_) if !self.reads.has_led_since(core, *came) => return false,
+            // revoked rests on it. It could also report such a lease as alive, or a new one as expired.
+            Question::RenewLease(_) | Question::LeaseTimeToLive { .. }
+                if !self.reads.has_led_since(core, *came) =>
+            {
+                return false;
+            }
             Question::RenewLease(id) => match (deadlines.renew(*id, core.lease_time()), recipient) {
                 (Renewal::Renewed(ttl), _) => {
                     core.counters.leases_renewed += 1;

@@ -670,7 +670,7 @@ impl Node {
             removed_members: core.applier.removed_members().clone(),
             applied: core.applied,
             committed: core.raft.committed(),
-            term: core.raft.term(),
+            term: core.applied_term,
             leader: core.raft.leader().map_or(0, |leader| leader.0),
             is_learner: core.raft.conf_state().learners.contains(&core.own_id()),
             serves_as_learner: core.policy.learner_age_max.is_some(),
@@ -702,10 +702,7 @@ impl Node {
         if self.core.applier.is_busy() {
             return None;
         }
-        // The term is that of the last applied entry, not the current one. With another term the log would
-        // not continue after the snapshot, and the state would be sent again and again while the leader can't
-        // commit without that member.
-        let mut view = View { term: self.core.applied_term, ..self.view() };
+        let mut view = self.view();
         if self.core.bugs().sends_no_leases {
             view.leases = Default::default();
         }

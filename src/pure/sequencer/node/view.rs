@@ -55,7 +55,8 @@ pub struct View {
     pub applied: LogIndex,
     /// The last entry that is committed.
     pub committed: LogIndex,
-    /// The current term.
+    /// The term of the entry `applied`, not Raft's current one. Clients recognize a stale member by it, as with
+    /// etcd, and the log continues from it after a snapshot.
     pub term: Term,
     /// Id of the leader, 0 if none is known.
     pub leader: u64,

@@ -1,6 +1,7 @@
 //! Pairs for checker C7.
 
 use super::*;
+use crate::history::TtlQuery;
 use etchd_state::api::requests::LeaseRevokeRequest;
 
 /// The client revokes the lease after 1.2 s.
@@ -14,7 +15,25 @@ fn renewal(sent: u64, ttl: Option<i64>) -> Renewal {
     Renewal { lease: 9, life: 0, sent, returned: sent + 5, ttl }
 }
 
+fn ttl_query(sent: u64, exists: bool) -> TtlQuery {
+    TtlQuery { lease: 9, sent, returned: sent + 5, exists }
+}
+
 pub(super) const PAIRS: &[Pair] = &[
+    pair(
+        "C7",
+        "a lease is reported as alive after its end",
+        "exists: true } contradicts",
+        |h, _| h.ttl_queries.push(ttl_query(SECOND, true)),
+        |h, _| h.ttl_queries[0] = ttl_query(9 * SECOND, true),
+    ),
+    pair(
+        "C7",
+        "a lease is reported as expired while it lives",
+        "exists: false } contradicts",
+        |h, _| h.ttl_queries.push(ttl_query(9 * SECOND, false)),
+        |h, _| h.ttl_queries[0] = ttl_query(SECOND, false),
+    ),
     pair(
         "C7",
         "a lease ends before its renewed time",

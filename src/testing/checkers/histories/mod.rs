@@ -292,7 +292,7 @@ fn base() -> (History, GroundTruth) {
         ended: 10 * SECOND,
         ..GroundTruth::default()
     };
-    (History { calls, renewals, watches: vec![watch], lock_calls: Vec::new() }, truth)
+    (History { calls, renewals, watches: vec![watch], ..History::default() }, truth)
 }
 
 fn told_event(history: &mut History, at: usize) -> &mut Event {

@@ -41,6 +41,7 @@ const PAIRS: &[(&str, &str, Edit, Edit)] = &[
     ("users can do without passwords", "auth: (false, 5)", |_| {}, |states| states[2].auth.0 = false),
     ("a user was forgotten", "auth: (true, 4)", |_| {}, |states| states[2].auth.1 = 4),
     ("an alarm was forgotten", "alarms: []", |_| {}, |states| states[2].alarms.clear()),
+    ("headers report a later term", "term: 3", |_| {}, |states| states[2].term = 3),
     ("the state of another entry", "after entry 12", |_| {}, |states| states[2].applied = 12),
 ];
 
@@ -48,6 +49,7 @@ pub(super) fn judge() -> Vec<Judged> {
     let judge = |(name, says, legal, illegal): &(&'static str, &'static str, Edit, Edit)| {
         let first = AppliedState {
             applied: 11,
+            term: 2,
             revision: 6,
             compact_revision: 3,
             live_keys: 3,

@@ -1,0 +1,56 @@
+//! LeaseTimeToLive calls that follow a grant or a revocation at once, when a deposed leader would get them
+//! wrong. Checker C7 validates the responses.
+
+use super::{Phase, World, answers};
+use crate::history::{Request, TtlQuery};
+use etchd_state::api::codec::encode;
+use etchd_state::api::requests::{LeaseRevokeRequest, LeaseTimeToLiveRequest};
+use etchd_stdx::types::LeaseId;
+
+const PATH: &str = "/etcdserverpb.Lease/LeaseTimeToLive";
+
+impl World {
+    /// Has the clients revoke a lease as soon as there is a new leader, of which the old one may not know yet.
+    pub(super) fn revoke_at_new_leader(&mut self) {
+        if !self.plan.has_errands || self.phase != Phase::Faults || !self.plan.has_others() {
+            return;
+        }
+        let is_alive =
+            |id: &LeaseId| self.truth.leases.iter().any(|life| life.id == *id && life.gone.is_none());
+        let mut leases = self.clients.iter().flat_map(|client| &client.leases).copied();
+        let Some(id) = leases.find(is_alive) else { return };
+        for client in 0..self.clients.len() {
+            if self.is_ready(client) && self.plan.guest() != Some(client) {
+                self.call(client, Request::Revoke(LeaseRevokeRequest { id }));
+                self.flush(client);
+            }
+        }
+    }
+
+    /// Has the clients query a lease that was just granted or revoked. Any of them may be at a deposed leader.
+    pub(super) fn query_ttl(&mut self, lease: LeaseId) {
+        if self.plan.has_errands && self.phase == Phase::Faults {
+            (0..self.clients.len()).for_each(|client| self.send_ttl_query(client, lease));
+        }
+    }
+
+    fn send_ttl_query(&mut self, client: usize, lease: LeaseId) {
+        let Some(link) = self.clients[client].link else { return };
+        if !self.is_ready(client) || self.plan.guest() == Some(client) {
+            return;
+        }
+        let stream = self.ask(client, PATH, &encode(&LeaseTimeToLiveRequest { id: lease, keys: false }));
+        self.clients[client].errands.insert(stream, PATH);
+        self.clients[client].ttl_queries.insert((link, stream), (lease, self.now));
+        self.flush(client);
+    }
+
+    /// Records a response, if it belongs to such a query.
+    pub(super) fn record_ttl(&mut self, client: usize, stream: u32, message: &[u8]) {
+        let client = &mut self.clients[client];
+        if let Some((lease, sent)) = client.link.and_then(|link| client.ttl_queries.remove(&(link, stream))) {
+            let exists = answers::granted_ttl(message) > 0;
+            self.history.ttl_queries.push(TtlQuery { lease, sent, returned: self.now, exists });
+        }
+    }
+}
