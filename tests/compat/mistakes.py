@@ -2,7 +2,8 @@
 """Tests operator mistakes, and restarts of idle clusters after administrative calls.
 
 A member that returns with an empty or old data directory, within reach of the leader, must follow it or stop. It must not
-acknowledge a write or serve a linearizable read on its own, nor keep deposing the leader.
+acknowledge a write or serve a linearizable read on its own, nor keep deposing the leader. If it has elected itself
+before the leader reaches it, it must reject clients from then on, unless an operator has restored it.
 
 An acknowledged administrative call must survive a restart without any later write, and a majority of the new membership
 must be able to elect a leader.
@@ -16,8 +17,11 @@ import itertools
 import json
 import os
 import shutil
+import signal
+import subprocess
 import sys
 import time
+import urllib.error
 from concurrent.futures import ThreadPoolExecutor
 
 from harness import servers
@@ -107,6 +111,89 @@ def comeback(binary, who, role, disk, flags, others=None):
         elections = term(healthy) - before
         assert servers.in_time(elections <= 1), f"it {outcome}, but caused {elections} elections"
         return f"{outcome}, {elections} elections"
+
+
+def is_ready(member):
+    try:
+        member.open("/readyz").close()
+    except urllib.error.HTTPError:
+        return False
+    return True
+
+
+def hears_leader(member):
+    """Says whether the member has ignored more messages than an election among the others takes."""
+    with member.open("/metrics") as response:
+        lines = response.read().decode().splitlines()
+    return any(line.startswith("etchd_foreign_leader_messages_total ") and float(line.split()[1]) >= 10 for line in lines)
+
+
+def elect_alone(member):
+    """Starts a member while the others are paused, and lets them continue once it serves."""
+    others = [other.process for other in member.cluster.members if other is not member]
+    for process in others:
+        process.send_signal(signal.SIGSTOP)
+    member.again()
+    insist(member, "kv/put", key=text(b"alone"))
+    for process in others:
+        process.send_signal(signal.SIGCONT)
+
+
+def split_brain(binary):
+    """The first member of a grown cluster serves alone, with data of each origin, until the real leader reaches it."""
+    with Cluster(binary, flags=FLAGS) as cluster:
+        (first,) = cluster.members
+        snapshot, record = f"{cluster.folder}/snapshot.db", f"{first.data}/member/etchd/restored"
+        cluster.ctl("user", "add", "root:secret")
+        cluster.ctl("user", "grant-role", "root", "root")
+        back_up(first)
+        cluster.join(binary, "later", FLAGS)
+        healthy = cluster.join(binary, "last", FLAGS)
+        cluster.let_lead(healthy)
+        first.kill()
+        os.rename(first.data, f"{first.data}.grown")
+        os.rename(f"{first.data}.copy", first.data)
+        elect_alone(first)
+        cluster.until("the end of its service", lambda: not put(first, b"lost", b"x"))
+        if first.process.poll() is not None and servers.is_etcd(binary):
+            return f"stops with status {first.process.poll()}"
+        assert not is_ready(first) and not call(first, "kv/range", key=text(b"alone"), serializable=True), "it still serves"
+        assert "split brain" in first.status()["errors"][0], "its status does not say why"
+        cluster.ctl("snapshot", "save", snapshot, "--user", "root:secret", endpoints=[first])
+
+        def keeps_serving(origin):
+            cluster.until("the leader's messages", lambda: hears_leader(first))
+            assert put(first, b"kept", b"x", PATIENCE) and is_ready(first), f"it does not serve after {origin}"
+            first.kill()
+
+        first.kill()
+        first.command.append("--force-new-cluster")
+        first.again()
+        insist(first, "kv/put", key=text(b"forced"))
+        keeps_serving("--force-new-cluster")
+        first.command.remove("--force-new-cluster")
+        elect_alone(first)
+        keeps_serving("a restart without that flag")
+        # These flags lead to the IDs of the original cluster.
+        naming = f"--name={first.name}", f"--initial-cluster={first.name}={first.peer}", f"--initial-advertise-peer-urls={first.peer}"
+        for restore in ([binary, "import"], [f"{servers.ORACLES}/bin/etcdutl", "snapshot", "restore"]):
+            shutil.rmtree(first.data)
+            subprocess.run([*restore, snapshot, f"--data-dir={first.data}", *naming], check=True, capture_output=True)
+            elect_alone(first)
+            keeps_serving(f"`{' '.join(restore[1:])}`")
+
+        # A recovered member has removed the others that it knows, and they exit when they reach it.
+        for other in cluster.members[1:]:
+            other.kill()
+        shutil.rmtree(first.data)
+        os.rename(f"{first.data}.grown", first.data)
+        subprocess.run([binary, "recover", first.data, "--yes", "--allow-stale-auth"], check=True, capture_output=True)
+        first.again()
+        insist(first, "kv/put", key=text(b"recovered"))
+        assert os.path.exists(record), "a recovery is not recorded"
+        cluster.ctl("member", "add", "new", f"--peer-urls={healthy.peer}", endpoints=[first])
+        cluster.until("the end of that record", lambda: not os.path.exists(record))
+        return "rejects clients, unless it was restored"
 
 
 class Administered(Cluster):
@@ -258,6 +345,7 @@ def all_cases():
         yield "-".join(how), lambda binary, how=how: comeback(binary, *how)
     # An etcd leader sends its whole log, including the time when the first member was the only voter.
     yield "first-among-etcd", lambda binary: comeback(binary, "first", "leader", "empty", "current", servers.ETCD)
+    yield "split-brain", split_brain
     yield "removal", functools.partial(administer, calls=removal, count=2, restarted="leader")
     for calls, count in ((membership, 1), (rbac, 3), (maintenance, 3)):
         # The leader stops cleanly. In the other two cases all members are killed, and all or a bare majority return.

@@ -51,6 +51,7 @@
 //! | Event delivery with filters and `prev_kv`, and catch-up for slow watchers | `watch/flow.rs` |
 //! | Rejecting new watches, and assigning watch IDs | `create` in `watch/hub.rs` |
 //! | Failing watches, other streams and waiting requests with `no leader` | `front/leaderless.rs` |
+//! | Rejecting clients in a split brain | `front/superseded.rs` |
 //! | Cancelling a watch when its user loses permission | `front/permitted.rs` |
 //! | Cancelling a watch after a compaction | `watch/flow.rs`; `watch/hub.rs` rejects new watches |
 //! | Event encoding and fragmentation | `watch/event.rs`; `queue` in `watch/flow.rs` decides when to fragment |

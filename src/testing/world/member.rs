@@ -157,7 +157,8 @@ impl Member {
             world.borrow_mut().check_pins(self.number, cores.views().enter().load(), pinned, aborted);
         }
         world.borrow_mut().machines[self.number].last_index = cores.node().testing().raft().last_index().0;
-        if world.borrow_mut().see_return(self.number, cores.node().status()) {
+        let is_superseded = cores.views().enter().load().is_superseded;
+        if world.borrow_mut().see_return(self.number, cores.node().status(), is_superseded) {
             return;
         }
         if world.borrow().plan.has_others() {

@@ -5,7 +5,7 @@
 //!
 //! Checker C29: such a member does not lead before it has caught up. It follows or stops, and does not keep
 //! deposing the leader. If it is partitioned as it starts, it can't know better. It then keeps running, ignores
-//! the leader, and counts its messages.
+//! the leader, and rejects clients while it hears that leader. No other member ever rejects them for that reason.
 
 use std::sync::Arc;
 
@@ -19,13 +19,16 @@ use etchd_consensus::cluster::Member;
 use etchd_sequencer::node::Core;
 use etchd_state::api::codec::encode;
 use etchd_state::api::requests::MoveLeaderRequest;
-use etchd_stdx::simulated_disk::SimDisk;
 
 /// The terms that may begin while one member returns, beside the transfers that the operator asks for. They
 /// cover the loss of the leader, split votes, and `--avoid-leading`.
 const TERMS_MAX: u64 = 6;
 /// A split brain is watched until so many messages were ignored.
 const IGNORED_MESSAGES: u64 = 20;
+
+/// Election timeouts for which a member keeps rejecting clients after the leader falls silent. The others may
+/// need them to elect a new one.
+const SILENT_ELECTIONS_MIN: u64 = 5;
 
 const EMPTY: &str = "returns with an empty disk";
 const OLD: &str = "returns from an old copy";
@@ -35,8 +38,9 @@ const AS_SOLE_VOTER: &str = "returns as the sole voter";
 const STOPPED: &str = "returns that stopped";
 const FOLLOWED: &str = "returns that caught up";
 const SPLIT: &str = "foreign leaders ignored";
-pub(super) const EVENTS: [&str; 8] =
-    [EMPTY, OLD, ORIGINAL_FLAGS, CURRENT_FLAGS, AS_SOLE_VOTER, STOPPED, FOLLOWED, SPLIT];
+const RESUMED: &str = "returns that served again after silence";
+pub(super) const EVENTS: [&str; 9] =
+    [EMPTY, OLD, ORIGINAL_FLAGS, CURRENT_FLAGS, AS_SOLE_VOTER, STOPPED, FOLLOWED, SPLIT, RESUMED];
 
 /// The return of one member.
 #[derive(Clone, Copy, Debug)]
@@ -48,9 +52,12 @@ pub(super) struct Return {
     /// The highest term that the others may reach.
     term_max: u64,
     pub(super) has_traffic: bool,
+    has_old_copy: bool,
     /// True if it starts a cluster of its own behind a partition.
     is_split: bool,
     has_led: bool,
+    /// When it was partitioned again, after it had stopped serving.
+    silent_since: Option<Time>,
     /// True if it has stopped since the operator last acted, who does not act again before `acts_at`.
     has_stopped: bool,
     acts_at: Time,
@@ -97,20 +104,25 @@ impl World {
         }
         self.mistakes.count(if copy.is_some() { OLD } else { EMPTY });
         self.mistakes.count(if has_current_flags { CURRENT_FLAGS } else { ORIGINAL_FLAGS });
-        let is_split = bootstraps_alone && has_quorum && self.later.chance(1, 2);
-        self.begin_return(number, copy.map(|(disk, _)| disk).unwrap_or_default(), is_split);
+        let starts_alone = bootstraps_alone || copy.as_ref().is_some_and(|(_, members)| members.len() == 1);
+        // After a split brain the member returns once more with the same disk, within reach of the leader.
+        self.begin_return(number, copy.is_some(), starts_alone && has_quorum);
         true
     }
 
-    fn begin_return(&mut self, machine: usize, disk: SimDisk, is_split: bool) {
+    fn begin_return(&mut self, machine: usize, has_old_copy: bool, is_split: bool) {
+        let copy = self.machines[machine].old_copy.clone().filter(|_| has_old_copy);
+        let disk = copy.map(|(disk, _)| disk).unwrap_or_default();
         let returning = Return {
             machine,
             lost_life: self.machines[machine].life,
             lost_index: self.frontier,
             term_max: self.machines[self.leader].known.0 + TERMS_MAX,
             has_traffic: self.later.chance(1, 2),
+            has_old_copy,
             is_split,
             has_led: false,
+            silent_since: None,
             has_stopped: false,
             acts_at: 0,
         };
@@ -177,10 +189,13 @@ impl World {
 
     /// Checks a member after a turn. Returns true if it has a history of its own, which no client and no other
     /// checker must see.
-    pub(super) fn see_return(&mut self, number: usize, status: &Core) -> bool {
+    pub(super) fn see_return(&mut self, number: usize, status: &Core, is_superseded: bool) -> bool {
+        if is_superseded && !self.return_of(number).is_some_and(|returning| returning.is_split) {
+            self.violation("C29", format!("member {number} rejects clients without a split brain"));
+        }
         let Some(returning) = self.return_of(number) else { return false };
         let had_led = std::mem::replace(&mut returning.has_led, status.leads());
-        let Return { is_split, lost_index, .. } = *returning;
+        let Return { is_split, has_old_copy, lost_index, silent_since, .. } = *returning;
         if !is_split {
             if status.leads() && self.machines[number].last_index < lost_index {
                 self.violation(
@@ -193,9 +208,23 @@ impl World {
                 "C29",
                 format!("member {number} has led alone, and then listened to another leader"),
             );
+        } else if let Some(since) = silent_since {
+            // `STEP_MAX` limits how long the member may take.
+            if !is_superseded {
+                if self.now < since + SILENT_ELECTIONS_MIN * self.plan.election {
+                    self.violation("C29", format!("member {number} serves again after a short silence"));
+                }
+                self.mistakes.count(RESUMED);
+                self.mend_network();
+                self.begin_return(number, has_old_copy, false);
+            }
         } else if status.counters().foreign_leader_messages >= IGNORED_MESSAGES {
+            if !is_superseded {
+                self.violation("C29", format!("member {number} serves clients beside the real leader"));
+            }
             self.mistakes.count(SPLIT);
-            self.begin_return(number, SimDisk::default(), false);
+            self.return_of(number).expect("it was found above").silent_since = Some(self.now);
+            self.cut_off(number, 2, FOREVER);
         } else if status.leads() && !had_led {
             self.mend_network();
         }

@@ -247,6 +247,7 @@ fn leave_others(
         }
         plan.apply(state);
     };
+    data.note_restored().map_err(|error| error.to_string())?;
     replace_state(&data, *log, lease_ttl_min(), edit).map_err(|error| error.to_string())
 }
 

@@ -166,6 +166,7 @@ impl Sequencer {
             learner_age_max: self.learner_age_max,
             disarms: self.disarms,
             leaves_others,
+            ..ClusterPolicy::default()
         }
     }
 }

@@ -1,6 +1,6 @@
 //! Rare changes to the data directory that a running member makes outside of its event loops.
 //!
-//! Owns: the notes about the quota and about old copies of the data, and the thread that writes them.
+//! Owns: the notes about the quota, a restore and old copies of the data, and the thread that writes them.
 //! Always true: the event loop never waits for it. A failure is logged, and the member keeps serving.
 //! Not here: which directories are old copies (`platform::disk`).
 
@@ -14,6 +14,7 @@ use std::time::Duration;
 use self::expiry::Expiry;
 use self::quota::QuotaNote;
 use crate::config::Config;
+use etchd_platform::disk::{DataDirectory, NoteFile};
 use etchd_stdx::types::Revision;
 
 /// How often the clock is compared with the end of the week for which old copies are kept.
@@ -28,6 +29,8 @@ pub(crate) enum MemberEvent {
     Defragmenting,
     /// An operator has set this quota.
     QuotaChanged(Option<u64>),
+    /// A restored cluster has got a second voter.
+    RestoredClusterGrew,
 }
 
 /// Passes events to the thread, which ends when this is dropped. Most members never need it.
@@ -40,6 +43,7 @@ pub(crate) struct Housekeeping {
 struct Worker {
     events: Receiver<MemberEvent>,
     quota: QuotaNote,
+    restored: NoteFile,
     expiry: Option<Expiry>,
 }
 
@@ -47,13 +51,21 @@ impl Housekeeping {
     /// Looks for old copies of the data. `revision` is that of the checkpoint from which the member starts.
     pub(crate) fn new(config: &Config, revision: Revision) -> Housekeeping {
         let (sender, events) = channel();
-        let worker = Worker { events, quota: QuotaNote::new(config), expiry: Expiry::find(config, revision) };
+        let restored = DataDirectory::unlocked(&config.storage.layout.data_dir, None).restored_note();
+        let worker = Worker {
+            events,
+            quota: QuotaNote::new(config),
+            restored,
+            expiry: Expiry::find(config, revision),
+        };
         Housekeeping { events: sender, idle: Some(worker) }
     }
 
     pub(crate) fn handle(&mut self, event: MemberEvent) {
-        let is_needed =
-            |worker: &mut Worker| worker.expiry.is_some() || matches!(event, MemberEvent::QuotaChanged(_));
+        let is_needed = |worker: &mut Worker| {
+            worker.expiry.is_some()
+                || matches!(event, MemberEvent::QuotaChanged(_) | MemberEvent::RestoredClusterGrew)
+        };
         if let Some(worker) = self.idle.take_if(is_needed)
             && let Err(error) = thread::Builder::new().name("etchd-upkeep".to_owned()).spawn(|| worker.run())
         {
@@ -72,6 +84,11 @@ impl Worker {
             match (self.events.recv_timeout(INTERVAL), &mut self.expiry) {
                 (Err(RecvTimeoutError::Disconnected), _) => return,
                 (Ok(MemberEvent::QuotaChanged(quota)), _) => self.quota.record(quota),
+                (Ok(MemberEvent::RestoredClusterGrew), _) => {
+                    if let Err(error) = self.restored.remove() {
+                        tracing::warn!(%error, "failed to remove the record of a restore; the next start retries");
+                    }
+                }
                 (Ok(MemberEvent::Compacted(revision)), Some(expiry)) => expiry.compacted = revision,
                 (Ok(MemberEvent::Defragmenting), Some(expiry)) => expiry.defragment(),
                 _ => {}

@@ -111,6 +111,9 @@ impl Target {
         data: &DataDirectory,
     ) -> Result<String, Failure> {
         self.copy(&mut import, origin, data)?;
+        if import.is_restore() {
+            data.note_restored().map_err(disk_failed)?;
+        }
         let imported = import.finish();
         let filled = steps::create_log(wal::Config::standard(), &imported, data, Clock.entropy_u64());
         let filled = filled.map_err(disk_failed)?;

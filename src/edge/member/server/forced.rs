@@ -7,7 +7,7 @@ use crate::config::Config;
 use crate::mixing::{check_forced_start, responds};
 use crate::recovery::Log;
 use crate::start::StartError;
-use etchd_platform::disk::{Note, has_generation, is_there};
+use etchd_platform::disk::{DataDirectory, Note, has_generation, is_there};
 use etchd_platform::tls::Members;
 
 /// True if the flag is set, and was set at the last start, too.
@@ -29,6 +29,26 @@ pub(super) fn check_upgrade(config: &Config, log: &Log, secure: Option<&Members>
 pub(super) fn forget(config: &Config) -> Result<(), StartError> {
     let note = Note::ForcedStart.file(&config.storage.layout.data_dir);
     note.remove().map_err(|error| StartError::Data { doing: "remove", path: note.path().to_owned(), error })
+}
+
+/// True if this start elects the member without listening for a leader. A flag that may be left over does so
+/// only if there are others to leave, because the disk may be an old copy.
+pub(super) fn skips_listening(config: &Config, log: &Log) -> bool {
+    config.cluster.force_new_cluster && !log.is_new() && (log.has_others() || !is_repeated(config))
+}
+
+/// Records that the data counts as restored if this start is forced. Returns true if it counts as restored.
+pub(super) fn settle_restored(config: &Config, data: &DataDirectory) -> bool {
+    let is_recorded = is_there(data.restored_note().path());
+    // A member on a full disk has to start, so that data can be deleted.
+    if config.cluster.force_new_cluster
+        && !is_recorded
+        && let Err(error) = data.note_restored()
+    {
+        let what_to_do = "stop the old members before you start this one without --force-new-cluster";
+        tracing::error!(%error, what_to_do, "failed to record that the data comes from a forced start");
+    }
+    is_recorded || config.cluster.force_new_cluster
 }
 
 /// Leaves the note, once the other members are gone and before a client can add one.

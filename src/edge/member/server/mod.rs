@@ -295,8 +295,8 @@ fn start_raft(config: &Config, log: &mut Log) -> Result<Raft, StartError> {
     if doubts_members {
         recovery::check_learners(&log.restored, config.sequencer.learners_max)?;
     }
-    let raft_config =
-        config.sequencer.raft(raft::Config { doubts_members, forces_sole_vote: is_forced, ..standard });
+    let forces_sole_vote = forced::skips_listening(config, log);
+    let raft_config = config.sequencer.raft(raft::Config { doubts_members, forces_sole_vote, ..standard });
     if is_forced {
         log.leave_others();
     }
@@ -401,7 +401,11 @@ fn run_member<I: HostIo>(
     if let Some((shadow, verdict)) = shadow::start(&config)? {
         core.sequencer().node.start_shadow(shadow, verdict);
     }
-    core.sequencer().node.set_policy(config.sequencer.policy(has_data, leaves_others));
+    core.sequencer().node.set_policy(node::ClusterPolicy {
+        is_forced: process.was_forced,
+        is_restored: forced::settle_restored(&config, &files(&config)),
+        ..config.sequencer.policy(has_data, leaves_others)
+    });
     core.sequencer().keeps_listeners = entrance::held::are_wanted(&config);
     core.sequencer().folders = (&files(&config)).into();
     core.sequencer().housekeeping = Some(housekeeping);

@@ -187,6 +187,7 @@ fn respond(request: &HttpRequest, serves: Serves, view: &View) -> Step {
         is_learner: view.refuses_clients(),
         has_no_data: view.install == Install::NoData,
         is_stale_learner: view.fresh_at.is_some() && view.is_left_behind,
+        is_superseded: view.is_superseded,
     };
     decide(request, serves, &status)
 }

@@ -271,7 +271,20 @@ pub(super) fn log(report: &Report, own: &Identity, folders: &Folders, compacting
             what_to_do = %format_args!("if this member does not become ready although the others have a leader, {WRONG_LIST_ADVICE}"),
             "a peer's member list differs from the list that an earlier release stored here; this member may just be lagging"
         ),
-        Report::ForeignLeader(peer) => tracing::error!(
+        Report::ForeignLeader { peer, is_superseded: true } => tracing::error!(
+            peer_id = %format_args!("{:x}", peer.0),
+            what_to_do = "if this member came back with an empty or old data directory, stop it, and only then remove and replace it: \
+                          the others do not have the writes that it has accepted. If its data is the right one, stop the old members, \
+                          or restart it with --force-new-cluster",
+            "split brain: this member is the only voter in its data, but its cluster has another leader; rejecting client requests"
+        ),
+        Report::ForeignLeaderSilent => {
+            tracing::warn!(
+                "the other leader has fallen silent; serving client requests again as the only voter"
+            )
+        }
+        Report::RestoredClusterGrew => {}
+        Report::ForeignLeader { peer, is_superseded: false } => tracing::error!(
             peer_id = %format_args!("{:x}", peer.0),
             what_to_do = "if this member came back with an empty or old data directory, stop it now and replace it: the others do \
                           not have the writes that it accepts. If you restored it on purpose, stop the old members before you restart it",

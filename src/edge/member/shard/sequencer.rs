@@ -39,6 +39,7 @@ struct Watched {
     has_leader: bool,
     is_left_behind: bool,
     install: (u32, Install),
+    is_superseded: bool,
 }
 
 /// Runs the node, and connects it to the shards, the disk and other members.
@@ -217,8 +218,8 @@ impl Sequencer {
         // A shard whose clients have all stalled has no other reason to look at what they pin.
         let orphans = self.node.orphans_created();
         let has_new_orphans = std::mem::replace(&mut self.orphans_announced, orphans) != orphans;
-        let concerns_all = |it: Watched| (it.has_leader, it.is_left_behind, it.install);
-        if has_new_orphans || concerns_all(new) != concerns_all(old) {
+        let service = |of: Watched| (of.has_leader, of.is_left_behind, of.is_superseded, of.install);
+        if has_new_orphans || service(new) != service(old) {
             to_wake.fill(true);
         } else if (new.revision, new.auth_revision) != (old.revision, old.auth_revision) {
             mark_interested(slots, to_wake);
@@ -240,6 +241,7 @@ impl Sequencer {
                         has_leader: view.leader != 0,
                         is_left_behind: view.is_left_behind,
                         install: (view.generation, view.install),
+                        is_superseded: view.is_superseded,
                     };
                     self.publisher.publish(*view);
                     // The shard of this core sees every view, because no thread has to be woken for that.
@@ -263,6 +265,7 @@ impl Sequencer {
                         self.disk.last_compaction_time = io.unix_time().as_secs();
                     }
                     match &report {
+                        Report::RestoredClusterGrew => self.notify(MemberEvent::RestoredClusterGrew),
                         Report::Defragmenting => self.notify(MemberEvent::Defragmenting),
                         Report::SettingsChanged(change)
                             if change.before.quota_bytes != change.after.quota_bytes =>

@@ -15,6 +15,7 @@ use etchd_clients::gateway;
 use etchd_consensus::cluster::versions;
 use etchd_protocol::session::{Code, HttpRequest};
 use etchd_protocol::wire::grpc::status::quote;
+use etchd_state::api::status::SPLIT_BRAIN;
 use etchd_state::apply::alarms::kind;
 use etchd_stdx::time::civil_date;
 
@@ -64,6 +65,8 @@ pub struct Status {
     pub is_stale_learner: bool,
     /// True if the member has dropped its data to load a snapshot.
     pub has_no_data: bool,
+    /// True if this member rejects clients because it hears another leader.
+    pub is_superseded: bool,
 }
 
 /// Why a read fails while the member has no data.
@@ -269,6 +272,9 @@ fn health(query: &str, status: &Status) -> Step {
     if values(query, "serializable").first().is_some_and(|value| value == "true") {
         return Step::Answer(health_response(None));
     }
+    if status.is_superseded {
+        return Step::Answer(health_response(Some(SPLIT_BRAIN.to_owned())));
+    }
     if !status.has_leader {
         return Step::Answer(health_response(Some("RAFT NO LEADER".to_owned())));
     }
@@ -308,6 +314,9 @@ fn checks_response(
             DATA_CORRUPTION => status.alarms.contains(&Alarm::Corrupt).then_some("alarm activated: CORRUPT"),
             NON_LEARNER if status.is_stale_learner => Some("this learner's data is too old"),
             NON_LEARNER => status.is_learner.then_some("not supported for learner"),
+            SERIALIZABLE_READ | LINEARIZABLE_READ if kind == READYZ && status.is_superseded => {
+                Some(SPLIT_BRAIN)
+            }
             LINEARIZABLE_READ => read.err(),
             // A restart would only make the install begin again, so liveness passes.
             SERIALIZABLE_READ if status.has_no_data && kind == READYZ => Some(NO_DATA),
@@ -517,6 +526,14 @@ mod tests {
 
     fn good() -> Status {
         Status { cluster_version: Some("3.7.0".to_owned()), has_leader: true, ..Status::default() }
+    }
+
+    #[test]
+    fn a_superseded_member_is_alive_but_not_ready() {
+        let status = Status { is_superseded: true, ..good() };
+        let targets =
+            ["/livez", "/health?serializable=true", "/health", "/readyz", "/readyz/serializable_read"];
+        assert_eq!(targets.map(|target| ask("GET", target, &status, Ok(())).0), [200, 200, 503, 503, 503]);
     }
 
     /// Returns the code, content type and body of the answer. `read` is the result of a linearizable read if

@@ -49,6 +49,8 @@ const LOG_NOTE: &str = "log-path";
 const IMPORTED_LOG_NOTE: &str = "imported-log-path";
 /// Name of the file that [`DataDirectory::has_checked_members`] looks for.
 const MEMBERS_NOTE: &str = "members-checked";
+/// Name of [`DataDirectory::restored_note`].
+const RESTORED_NOTE: &str = "restored";
 
 /// An opened and locked data directory.
 #[derive(Debug)]
@@ -384,6 +386,18 @@ impl DataDirectory {
         let path = self.log_note.with_file_name(MEMBERS_NOTE);
         let removed = remove_if_there(&path).and_then(|()| sync_parent(&path));
         removed.map_err(|error| DiskError::Failed { action: "remove", path, error })
+    }
+
+    /// The note that this data comes from a restore, a recovery or a forced start, and has had a single voter
+    /// since. It belongs to this data, and moves with it.
+    pub fn restored_note(&self) -> NoteFile {
+        NoteFile(self.log_note.with_file_name(RESTORED_NOTE))
+    }
+
+    /// Writes that note.
+    pub fn note_restored(&self) -> Result<(), DiskError> {
+        let NoteFile(path) = self.restored_note();
+        write_note(&path, "").map_err(|error| DiskError::Failed { action: "write", path, error })
     }
 
     /// Returns the log's files.

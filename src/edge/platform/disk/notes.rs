@@ -40,9 +40,9 @@ impl Note {
     }
 }
 
-/// The file of a [`Note`]. Clones refer to the same one.
+/// The file of a note. Clones refer to the same one.
 #[derive(Clone, Debug)]
-pub struct NoteFile(PathBuf);
+pub struct NoteFile(pub(super) PathBuf);
 
 impl NoteFile {
     /// Returns the path of the file.

@@ -13,6 +13,7 @@ use super::overtaking;
 use super::request::{ConnectionScope, Request};
 use super::run;
 use super::services::{self, Handler, lease};
+use super::superseded;
 use etchd_protocol::session::{HttpRequest, Meta, SessionEvent, StreamId, Texts};
 use etchd_sequencer::node::View;
 use etchd_state::api::rpcs::{Class, Kind, Rpc, ServedBy};
@@ -233,7 +234,7 @@ fn check(rpc: Rpc, meta: &Meta, view: &View, leaderless: Leaderless) -> Result<(
     if view.is_left_behind && (rpc == Rpc::Watch || rpc == Rpc::Range && meta.is_json && !view.is_learner) {
         return Err(status::NOT_HERE);
     }
-    Ok(())
+    superseded::check(rpc, view)
 }
 
 /// Begins a stream of requests.

@@ -2,7 +2,7 @@
 //!
 //! If no leader is known, this ends the streams that require one (`hasleader`), as in etcd. If the disk is
 //! full, it ends all watches and everything else that waits for events, because an etcd would exit then. So
-//! does a learner whose data is too old.
+//! does a learner whose data is too old, and at once a member that is superseded.
 //!
 //! Requests that require a leader and come while none is known get one election timeout. In that time streams
 //! begin and are treated like the existing ones, and other requests wait for a leader (see `run`). etcd
@@ -13,6 +13,7 @@
 use std::time::Duration;
 
 use super::calls::{Call, Calls, State};
+use super::superseded;
 use etchd_sequencer::node::View;
 use etchd_state::api::status::{self, Status};
 use etchd_stdx::limits::raft::LEADERLESS_ELECTIONS_MAX;
@@ -55,6 +56,10 @@ impl Leaderless {
         wait: Duration,
         now: Monotonic,
     ) -> Option<(Vec<Key>, Status)> {
+        if view.is_superseded {
+            *self = Leaderless::No;
+            return Some((superseded::endless_calls(calls), status::NOT_HERE));
+        }
         let has_leader = view.leader != 0;
         if has_leader && !view.is_left_behind {
             *self = Leaderless::No;

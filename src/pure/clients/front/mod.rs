@@ -44,6 +44,7 @@ mod run;
 mod schedule;
 mod sequencer;
 mod services;
+mod superseded;
 #[cfg(test)]
 mod tests;
 mod watches;

@@ -22,6 +22,7 @@ use super::reads;
 use super::record::Readings;
 use super::request::{ConnectionScope, Next, Request};
 use super::services::{self, Freshness, Handler, auth, lease};
+use super::superseded;
 use etchd_protocol::session::Meta;
 use etchd_sequencer::node::{Ask, FromSequencer, Install, Reply, View};
 use etchd_state::api::status::{self, Status};
@@ -122,7 +123,8 @@ fn call_handler(request: &mut Request<'_>) {
     };
     let lacks_data = request.view().install == Install::NoData
         && services::reads_keys(request.origin().rpc, request.message, request.config().txn_ops_max);
-    let result = if lacks_data { Err(status::NOT_HERE) } else { handle(request) };
+    // The request may have waited since it was checked.
+    let result = superseded::check(request.origin().rpc, request.view()).and_then(|()| if lacks_data { Err(status::NOT_HERE) } else { handle(request) });
     let (meta, message) = (std::mem::take(&mut request.meta), request.message);
     let to = request.without_admission();
     match result.map(|handled| handled.next()) {

@@ -96,6 +96,7 @@ fn view(store: &mut Store) -> View {
         leader: 2,
         is_learner: false,
         is_left_behind: false,
+        is_superseded: false,
         full_disk: None,
         memory: None,
         spare_memory: u64::MAX,
@@ -749,6 +750,21 @@ fn watches_leave_a_member_that_is_left_behind() {
     assert_eq!(world.ended(client), [1]);
     world.send(client, &watch(3));
     assert_eq!(world.ended(client), [1, 3], "it is refused");
+}
+
+#[test]
+fn a_superseded_member_ends_watches_and_rejects_new_ones_at_once() {
+    let mut world = World::new(limits::shard::SHARD_HELD_BYTES_MAX);
+    let client = world.connect();
+    world.send(client, &watch(1));
+    world.view.is_superseded = true;
+    world.settle();
+    assert_eq!(world.ended(client), [1]);
+    world.send(client, &watch(3));
+    assert_eq!(world.ended(client), [1, 3]);
+    world.view.is_superseded = false;
+    world.send(client, &watch(5));
+    assert_eq!(world.ended(client), [1, 3]);
 }
 
 /// A watch beyond the member's bound is refused, and counted for the metrics.

@@ -5,7 +5,8 @@
 //! can tell it so, and it therefore listens before it elects itself.
 //!
 //! Once it leads, its log may have diverged from theirs, and it ignores them. A deliberate restore next to
-//! the remains of the old cluster looks exactly the same, so it must neither follow nor exit.
+//! the remains of the old cluster looks exactly the same, so it must neither follow nor exit. The sequencer
+//! decides whether it goes on serving clients (`node/foreign_leader.rs`).
 
 use super::check::MessageRefused;
 use super::conf::{ConfChange, ConfChangeKind};

@@ -136,6 +136,7 @@ pub struct Import<'a> {
     pages: PageSource,
     /// True if the cluster has other members, which know what is committed.
     keeps_others: bool,
+    is_restore: bool,
 }
 
 /// A record with the pair from which it was decoded.
@@ -225,6 +226,8 @@ impl<'a> Import<'a> {
             tables.downgrade = None;
             tables.membership.cluster_version.take_if(|_| !may_keep);
         }
+        // `etcdutl snapshot restore` leaves term 1, and the first election ends it.
+        let is_restore = options.import_as == ImportAs::ItselfAlone || identity.hard_state.term <= Term(1);
         let compactions = [tables.scheduled_compaction, tables.finished_compaction];
         Ok(Import {
             records,
@@ -242,7 +245,13 @@ impl<'a> Import<'a> {
             replicated: replicated(tables),
             pages: options.pages,
             keeps_others,
+            is_restore,
         })
+    }
+
+    /// True if the result begins a new cluster from old data, instead of continuing a member.
+    pub fn is_restore(&self) -> bool {
+        self.is_restore
     }
 
     /// Identifies the state of the source's database.

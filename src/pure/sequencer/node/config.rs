@@ -97,6 +97,10 @@ pub struct ClusterPolicy {
     /// `--force-new-cluster`: this member goes on as the only one, whatever other members the cluster has.
     /// Raft has to know already that no other one has a vote.
     pub leaves_others: bool,
+    /// The process has `--force-new-cluster`, so the member serves even if it hears another leader.
+    pub is_forced: bool,
+    /// The same for data that comes from a restore, a recovery or a forced start. It ends with a second voter.
+    pub is_restored: bool,
 }
 
 impl Default for ClusterPolicy {
@@ -112,6 +116,8 @@ impl Default for ClusterPolicy {
             learner_age_max: None,
             disarms: false,
             leaves_others: false,
+            is_forced: false,
+            is_restored: false,
         }
     }
 }

@@ -1,5 +1,10 @@
-//! Tells the operator that this member leads alone while other members of the same cluster have a leader or
-//! hold elections. Raft ignores their messages (`raft/sole_voter.rs`).
+//! Handles a member that leads alone while other members of the same cluster have a leader or hold elections.
+//! Raft ignores their messages (`raft/sole_voter.rs`).
+//!
+//! A leader proves that a quorum exists without this member, so whatever it acknowledges is lost. It is then
+//! *superseded*, and rejects clients until that leader falls silent. A candidate proves nothing: it may be a
+//! leftover minority. A member that an operator has restored or forced to continue is never superseded, because
+//! it replaces the old cluster on purpose.
 //!
 //! After a restart such a member follows their leader, and has to stop if the logs have diverged.
 
@@ -8,30 +13,75 @@ use std::time::Duration;
 use super::core::Core;
 use super::fatal_error::FatalError;
 use super::reports::Report;
-use etchd_consensus::raft::MemberId;
+use etchd_consensus::raft::{MemberId, MessageKind};
 use etchd_stdx::time::Monotonic;
 use etchd_stdx::types::Term;
 
 /// The error is repeated at this interval while the messages keep coming.
 const REPORT_INTERVAL: Duration = Duration::from_secs(30);
+/// Election timeouts without a message from a leader after which the member serves again. The others may need
+/// several to elect a new leader, which then has to connect.
+const SILENT_ELECTIONS: u32 = 10;
 
-/// The rate limit of the reports.
+/// What this member has heard of another leader.
 #[derive(Default)]
 pub(super) struct ForeignLeader {
     report_at: Monotonic,
+    /// `Some` while this member is superseded.
+    silence: Option<Silence>,
+}
+
+/// The time since a leader's last message. It is counted in ticks, so that a pause of this member counts as one.
+struct Silence {
+    elections: u32,
+    next_tick: Monotonic,
 }
 
 impl ForeignLeader {
-    /// Counts a message that Raft has ignored as the sole voter.
-    pub(super) fn ignored(&mut self, core: &mut Core, from: MemberId) {
+    pub(super) fn is_superseded(&self) -> bool {
+        self.silence.is_some()
+    }
+
+    pub(super) fn next_timeout(&self) -> Option<Monotonic> {
+        self.silence.as_ref().map(|silence| silence.next_tick)
+    }
+
+    /// Handles a message that Raft has ignored as the sole voter.
+    pub(super) fn ignored(&mut self, core: &mut Core, from: MemberId, kind: MessageKind) {
         // A member that replays its log, or promotes its first learner, is the sole voter only for a moment.
         if !core.leads() || core.raft.commits_change_after(core.applied) {
             return;
         }
         core.counters.foreign_leader_messages += 1;
+        let is_from_leader = !matches!(kind, MessageKind::Vote | MessageKind::PreVote);
+        if is_from_leader && !core.policy.is_restored && !core.policy.is_forced {
+            let silence = Silence { elections: 0, next_tick: core.now + core.config.election_timeout };
+            if self.silence.replace(silence).is_none() {
+                core.is_view_outdated = true;
+                self.report_at = core.now;
+            }
+        }
         if self.report_at <= core.now {
             self.report_at = core.now + REPORT_INTERVAL;
-            core.report(Report::ForeignLeader(from));
+            core.report(Report::ForeignLeader { peer: from, is_superseded: self.is_superseded() });
+        }
+    }
+
+    pub(super) fn turn(&mut self, core: &mut Core) {
+        // Before it is ready, the member may be replaying the membership from before the restore.
+        if core.policy.is_restored && core.is_ready() && !core.raft.is_sole() {
+            core.policy.is_restored = false;
+            core.report(Report::RestoredClusterGrew);
+        }
+        let Some(silence) = self.silence.as_mut().filter(|silence| silence.next_tick <= core.now) else {
+            return;
+        };
+        silence.elections += 1;
+        silence.next_tick = core.now + core.config.election_timeout;
+        if silence.elections == SILENT_ELECTIONS {
+            self.silence = None;
+            core.is_view_outdated = true;
+            core.report(Report::ForeignLeaderSilent);
         }
     }
 }

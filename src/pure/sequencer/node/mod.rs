@@ -331,13 +331,13 @@ impl Node {
             return Err(MessageRefused::UnknownSender);
         }
         let Some(message) = self.storage.take(core, &mut self.hand_over, message) else { return Ok(()) };
-        let Message { from, commit: acknowledged, .. } = message;
-        let taken = match message.kind {
+        let Message { from, kind, commit: acknowledged, .. } = message;
+        let taken = match kind {
             MessageKind::TimeoutNow => self.hand_over.take_over(core, message),
             _ => core.raft.handle_message(from, message),
         };
         if taken == Err(MessageRefused::SoleVoter) {
-            self.foreign_leader.ignored(core, from);
+            self.foreign_leader.ignored(core, from, kind);
         }
         // Only a loss of data causes this, and never the order of events. An entry that a leader counts for
         // this member was acknowledged in the leader's own term, when it was on disk, and in that term no
@@ -604,7 +604,7 @@ impl Node {
             leader_queries,
             membership,
             list_check,
-            foreign_leader: _,
+            foreign_leader,
             hand_over,
             versions,
             corruption,
@@ -629,6 +629,7 @@ impl Node {
             hand_over.next_timeout(),
             tokens.next_timeout(),
             installer.next_timeout(core),
+            foreign_leader.next_timeout(),
         ];
         let of_state = [
             membership.next_timeout(core),
@@ -676,6 +677,7 @@ impl Node {
             serves_as_learner: core.policy.learner_age_max.is_some(),
             fresh_at: self.data_age.fresh_at,
             is_left_behind: self.storage.is_left_behind(core) || self.data_age.is_too_old,
+            is_superseded: self.foreign_leader.is_superseded(),
             full_disk: self.storage.full_disk(),
             memory: self.storage.permanent_memory(),
             spare_memory: self.storage.spare_memory(),
@@ -825,6 +827,7 @@ impl Node {
         }
         self.leases.turn(core);
         self.tokens.turn(core);
+        self.foreign_leader.turn(core);
         self.storage.log.turn(core);
         self.storage.release_held(core, &mut self.hand_over);
         if self.raft_clock.turn(core) {

@@ -81,8 +81,17 @@ pub enum Report {
         /// The member about which the lists differ.
         member: MemberId,
     },
-    /// This peer leads or campaigns in the same cluster, while this member leads as the sole voter.
-    ForeignLeader(MemberId),
+    /// A peer leads or campaigns in the same cluster, while this member leads as the sole voter.
+    ForeignLeader {
+        /// That peer.
+        peer: MemberId,
+        /// True if this member rejects clients for that reason.
+        is_superseded: bool,
+    },
+    /// That leader has fallen silent, and this member serves again.
+    ForeignLeaderSilent,
+    /// A cluster that was restored has a second voter, so its data no longer counts as restored.
+    RestoredClusterGrew,
     /// The cluster has another version.
     ClusterVersion {
         /// The former version, or `None` if this is the first one.

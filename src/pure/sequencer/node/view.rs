@@ -69,6 +69,8 @@ pub struct View {
     /// True if the other members continue without this one, because its disk is full, or because it is a
     /// learner whose data is too old.
     pub is_left_behind: bool,
+    /// True if this member leads as the sole voter, but hears the real leader of its cluster. It rejects clients.
+    pub is_superseded: bool,
     /// The disk of this member that has no room, if there is one.
     pub full_disk: Option<Disk>,
     /// The last measurement of this member's memory, without what can be evicted.
@@ -134,6 +136,7 @@ impl View {
             serves_as_learner: false,
             fresh_at: None,
             is_left_behind: false,
+            is_superseded: false,
             full_disk: None,
             memory: None,
             spare_memory: u64::MAX,

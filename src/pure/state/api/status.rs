@@ -218,6 +218,8 @@ pub const NOT_HERE: Status = Status::new(Code::Unavailable, "there is no connect
 /// The request had begun on a state that the leader's snapshot has replaced.
 pub const LOST_IN_SNAPSHOT: Status =
     Status::new(Code::Unavailable, "etchd: a snapshot from the leader has replaced this member's data");
+/// What Status and the health endpoints report while a sole voter rejects clients because it hears another leader.
+pub const SPLIT_BRAIN: &str = "split brain: the cluster has another leader";
 /// A client has waited for a lock until its own key was gone, because its lease has ended.
 pub const SESSION_EXPIRED: Status = Status::new(Code::Unknown, "mutex: session is expired");
 /// A client wants to proclaim something, but does not lead the election any more.

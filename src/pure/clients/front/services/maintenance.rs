@@ -60,6 +60,7 @@ pub(crate) fn status(request: &mut Request<'_>) -> HandlerResult {
             .chain(alarms.iter().map(ToString::to_string))
             .chain(full_disk)
             .chain(full_memory)
+            .chain(view.is_superseded.then(|| status::SPLIT_BRAIN.to_owned()))
             .collect(),
         db_size_in_use: signed(view.db_bytes_in_use.max(EMPTY_BYTES)),
         is_learner: view.is_learner,

@@ -1,0 +1,25 @@
+//! Rejects the clients of a sole voter that hears the real leader of its cluster (`View::is_superseded`).
+//!
+//! They get a status that makes them try another member. An operator can still examine the member, and save
+//! the writes that only it has.
+
+use super::calls::Calls;
+use etchd_sequencer::node::View;
+use etchd_state::api::rpcs::Rpc;
+use etchd_state::api::status::{self, Status};
+use etchd_stdx::slab::Key;
+
+/// Checks whether this member may serve an RPC. With authentication, a snapshot needs a login first.
+#[inline]
+pub(super) fn check(rpc: Rpc, view: &View) -> Result<(), Status> {
+    if view.is_superseded && !matches!(rpc, Rpc::Status | Rpc::Snapshot | Rpc::Authenticate) {
+        return Err(status::NOT_HERE);
+    }
+    Ok(())
+}
+
+/// The calls that would otherwise stay: watches, keepalive streams, lock waiters and observers.
+#[cold]
+pub(super) fn endless_calls(calls: &Calls) -> Vec<Key> {
+    calls.iter().filter(|(_, call)| call.is_endless()).map(|(key, _)| key).collect()
+}
