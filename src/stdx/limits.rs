@@ -402,6 +402,8 @@ pub mod pinned {
     pub const URGENT_GRACE_MILLISECONDS: u64 = 200;
     /// Seconds without a read after which a snapshot download counts as stalled, and is aborted sooner.
     pub const SNAPSHOT_STALL_SECONDS: u64 = 5;
+    /// Seconds without a read after which a watch stream no longer keeps compacted revisions.
+    pub const WATCH_STALL_SECONDS: u64 = 5;
 }
 
 /// Bounds on what the services Lock and Election keep.
@@ -453,6 +455,10 @@ pub mod watch {
     /// Bytes of copied events in a slice beyond which events also refer to shorter records. One revision may
     /// have more previous values than fit into the memory.
     pub const COPIED_BYTES_MAX: usize = 2 << 20;
+    /// Seconds for which a gRPC watch without permission waits for a new grant, before it is cancelled.
+    pub const DENIED_HOLD_SECONDS: u64 = 5;
+    /// Seconds that a client has to react to the cancellation of its stream's last watch, before the stream ends.
+    pub const CANCEL_GRACE_SECONDS: u64 = 1;
     /// Units that one flow of events may use before the next one has its turn.
     pub const QUANTUM_UNITS: u32 = 64;
     /// Milliseconds between two periodic progress messages, the default of

@@ -227,7 +227,7 @@ pub enum ResponseKind {
     Progress,
     /// The server has ended the watch.
     Canceled {
-        /// The compact revision that the server reports; 0 if the watch did not end because of a compaction.
+        /// The compact revision, or the first undelivered revision of a denied watch. 0 if the client asked.
         compact_revision: Revision,
     },
 }
@@ -253,6 +253,8 @@ pub struct Watch {
     pub resumed: Option<Resumption>,
     /// True after a response that etcd would not have sent, and that only the end of the stream justifies.
     pub awaits_end: bool,
+    /// True if the server has cancelled the watch for lack of permission.
+    pub is_denied: bool,
 }
 
 /// The point at which a client has replaced a watch.
@@ -412,12 +414,23 @@ pub struct Guest {
     pub grants: Vec<Permission>,
     /// When the role took effect; `None` if it never did.
     pub since: Option<Time>,
-    /// When the operator asked to take all permissions away.
+    /// When the operator first asked to take a permission away.
     pub until: Option<Time>,
-    /// A revision from which on the client has no permission.
-    pub revoked: Option<Revision>,
+    /// The permissions that the client has had, in order.
+    pub periods: Vec<AccessPeriod>,
     /// The numbers of the client's watches.
     pub watches: Vec<usize>,
+}
+
+/// A period in which the permissions of the restricted client did not change. It lasts until the next one.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct AccessPeriod {
+    /// When a view first showed it.
+    pub from: Time,
+    /// The revision of that view. Later revisions were not written in an earlier period.
+    pub revision: Revision,
+    /// The permissions, or `None` for changes that no examined view has shown one by one.
+    pub grants: Option<Vec<Permission>>,
 }
 
 /// The time in which a cluster has to serve steadily.

@@ -76,15 +76,18 @@ pub enum InjectedBug {
     M70,
     M71,
     M72,
-    M80,
-    M81,
-    M82,
-    M83,
+    M73,
+    M74,
+    M75,
+    M76,
+    M77,
+    M78,
+    M79,
 }
 
 impl InjectedBug {
     /// All injected bugs, in the order of their numbers.
-    pub const ALL: [InjectedBug; 76] = [
+    pub const ALL: [InjectedBug; 79] = [
         InjectedBug::M1,
         InjectedBug::M2,
         InjectedBug::M3,
@@ -157,10 +160,13 @@ impl InjectedBug {
         InjectedBug::M70,
         InjectedBug::M71,
         InjectedBug::M72,
-        InjectedBug::M80,
-        InjectedBug::M81,
-        InjectedBug::M82,
-        InjectedBug::M83,
+        InjectedBug::M73,
+        InjectedBug::M74,
+        InjectedBug::M75,
+        InjectedBug::M76,
+        InjectedBug::M77,
+        InjectedBug::M78,
+        InjectedBug::M79,
     ];
 
     /// The name by which a run selects this bug, such as `M1`.
@@ -183,8 +189,8 @@ impl InjectedBug {
         use InjectedBug::*;
         const OF_CLUSTERS: &[InjectedBug] = &[
             M2, M3, M5, M6, M7, M12, M14, M21, M22, M27, M29, M31, M32, M33, M36, M37, M38, M42, M43, M45,
-            M47, M48, M49, M50, M51, M52, M53, M55, M60, M61, M62, M67, M68, M69, M70, M71, M80, M81, M82,
-            M83,
+            M47, M48, M49, M50, M51, M52, M53, M55, M60, M61, M62, M67, M68, M69, M70, M71, M76, M77, M78,
+            M79,
         ];
         OF_CLUSTERS.contains(&self)
     }
@@ -283,10 +289,13 @@ impl InjectedBug {
             InjectedBug::M70 => ("M70", "C6", "a restart replays a learner's addition with a new limit"),
             InjectedBug::M71 => ("M71", "C7", "each member raises a lease's TTL to its own minimum"),
             InjectedBug::M72 => ("M72", "C19", "a backup does not record changes to users in its chain"),
-            InjectedBug::M80 => ("M80", "C3", "synced watchers skip what a snapshot has compacted"),
-            InjectedBug::M81 => ("M81", "C9", "startup resets a WAL that was written during an install"),
-            InjectedBug::M82 => ("M82", "C1", "a proposal that a snapshot contains counts as not proposed"),
-            InjectedBug::M83 => ("M83", "C17", "a deleted user's token survives a snapshot"),
+            InjectedBug::M73 => ("M73", "C35", "a denied watch ends the other watches of its stream"),
+            InjectedBug::M74 => ("M74", "C35", "a compaction cancels a watcher that keeps reading"),
+            InjectedBug::M75 => ("M75", "C4", "a held watch skips the events from before the regrant"),
+            InjectedBug::M76 => ("M76", "C3", "synced watchers skip what a snapshot has compacted"),
+            InjectedBug::M77 => ("M77", "C9", "startup resets a WAL that was written during an install"),
+            InjectedBug::M78 => ("M78", "C1", "a proposal that a snapshot contains counts as not proposed"),
+            InjectedBug::M79 => ("M79", "C17", "a deleted user's token survives a snapshot"),
             InjectedBug::M33 => {
                 ("M33", "C9", "a checkpoint is written although the log lacks its last entries")
             }

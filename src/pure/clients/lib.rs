@@ -52,7 +52,8 @@
 //! | Rejecting new watches, and assigning watch IDs | `create` in `watch/hub.rs` |
 //! | Failing watches, other streams and waiting requests with `no leader` | `front/leaderless.rs` |
 //! | Rejecting clients in a split brain | `front/superseded.rs` |
-//! | Cancelling a watch when its user loses permission | `front/permitted.rs` |
+//! | Holding, resuming or cancelling a watch whose user loses permission | `front/permitted.rs`, `watch/denied.rs` |
+//! | Keeping compacted revisions for watchers that are behind | `watch/history.rs`; `front/watch_pins.rs` limits it |
 //! | Cancelling a watch after a compaction | `watch/flow.rs`; `watch/hub.rs` rejects new watches |
 //! | Event encoding and fragmentation | `watch/event.rs`; `queue` in `watch/flow.rs` decides when to fragment |
 //! | Periodic progress notifications | `watch/hub.rs` |

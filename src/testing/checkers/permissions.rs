@@ -1,10 +1,13 @@
 //! C11: a client with restricted permissions can do what they allow, and nothing else. Its watches show
-//! nothing that is written after it has lost them. Logs and metrics never contain stored data, because
+//! nothing that is written after it has lost them, until it gets them back. Logs and metrics never contain stored data, because
 //! reading them needs no permission.
 
 use super::replay::may_be_stale;
-use crate::history::{GroundTruth, Guest, History, Outcome, Refusal, Request, ResponseKind, Time, Violation};
+use crate::history::{
+    AccessPeriod, GroundTruth, Guest, History, Outcome, Refusal, Request, ResponseKind, Violation, Watch,
+};
 use etchd_state::api::requests::{Permission, RequestOp, TxnRequest};
+use etchd_stdx::types::Revision;
 
 /// Judges the calls that the restricted client made while its role was in force.
 pub fn check(history: &History, truth: &GroundTruth) -> Vec<Violation> {
@@ -21,25 +24,44 @@ pub fn check(history: &History, truth: &GroundTruth) -> Vec<Violation> {
     let text =
         |what: &dyn std::fmt::Debug, call| format!("{what:?} came to {call:?} with {:?}", guest.grants);
     let wrong = wrong.map(|call| text(&call.request, &call.outcome));
-    wrong.chain(late_event(history, truth, guest, *since)).map(|text| Violation::new("C11", text)).collect()
+    wrong.chain(leaked_event(history, guest)).map(|text| Violation::new("C11", text)).collect()
 }
 
-/// Reports an event that the client has got although it had lost its permissions before the write. A watch
-/// that may be older than authentication is not judged.
-fn late_event(history: &History, truth: &GroundTruth, guest: &Guest, since: Time) -> Option<String> {
-    let revoked = guest.revoked?;
-    let enabled = truth.revision_at(since);
-    let watches = guest.watches.iter().map(|watch| &history.watches[*watch]);
-    let mut responses =
-        watches.filter(|watch| watch.created > Some(enabled)).flat_map(|watch| &watch.responses);
-    responses.find_map(|response| {
-        let ResponseKind::Events { events, .. } = &response.what else { return None };
-        let revision =
-            events.last().map(|event| event.kv.mod_revision).filter(|revision| *revision > revoked)?;
-        Some(format!(
-            "an event of revision {revision} came to a watch whose user has had no permission since {revoked}"
-        ))
+/// Reports an event that the client got although it has had no permission for it since the write.
+fn leaked_event(history: &History, guest: &Guest) -> Option<String> {
+    guest.watches.iter().map(|watch| &history.watches[*watch]).find_map(|watch| {
+        watch.responses.iter().find_map(|response| {
+            let ResponseKind::Events { events, .. } = &response.what else { return None };
+            let revision = events.last()?.kv.mod_revision;
+            let is_permitted = guest
+                .periods_since(revision)
+                .any(|period| period.from <= response.at && period.allows(watch).unwrap_or(true));
+            let key = &watch.request.key;
+            (!is_permitted)
+                .then(|| format!("revision {revision} came to a watch of {key:?} without permission"))
+        })
     })
+}
+
+impl AccessPeriod {
+    /// Whether the permissions cover a watch, if they are known.
+    pub fn allows(&self, watch: &Watch) -> Option<bool> {
+        let (key, range_end) = (&watch.request.key, &watch.request.range_end);
+        self.grants.as_ref().map(|grants| covers(grants, Permission::READ, key, range_end))
+    }
+}
+
+impl Guest {
+    /// The periods in which a revision may have been written, and all later ones.
+    pub fn periods_since(&self, revision: Revision) -> impl Iterator<Item = &AccessPeriod> {
+        let later = self.periods.partition_point(|period| period.revision < revision);
+        self.periods[later.saturating_sub(1)..].iter()
+    }
+
+    /// True if the client may have lacked the permission for a watch at some time.
+    pub fn was_denied(&self, watch: &Watch) -> bool {
+        self.periods_since(watch.created.unwrap_or(0)).any(|period| period.allows(watch) != Some(true))
+    }
 }
 
 /// Judges a text that operators can read. Simulated clients store keys such as `k012`, and values with a row

@@ -196,7 +196,11 @@ impl WatchChecker<'_> {
             _ => None,
         });
         let is_open = self.watch.closed.is_none() && canceled.is_none();
-        let up_to = if is_open { self.truth.revision() } else { last };
+        let up_to = match canceled {
+            Some((_, undelivered)) if self.watch.is_denied => last.max(undelivered - 1),
+            _ if is_open => self.truth.revision(),
+            _ => last,
+        };
         let mut received = events.iter();
         for change in self.wanted(up_to) {
             let main = change.kv.mod_revision;
@@ -217,7 +221,11 @@ impl WatchChecker<'_> {
             let next = start.max(last + 1);
             let compacted =
                 compact_revision > next && self.compactions(at).any(|asked| asked >= compact_revision);
-            if !compacted && (compact_revision > 0 || !self.watch.cancel_asked) {
+            let guest = self.truth.guest.as_ref().filter(|guest| guest.watches.contains(&self.number));
+            let denied = self.watch.is_denied
+                && compact_revision >= next
+                && guest.is_some_and(|guest| guest.was_denied(self.watch));
+            if !compacted && !denied && (compact_revision > 0 || !self.watch.cancel_asked) {
                 let text = format!(
                     "canceled with compact revision {compact_revision} for no reason, next was {next}"
                 );
@@ -226,7 +234,8 @@ impl WatchChecker<'_> {
         }
     }
 
-    /// Checker C31: a client that resumes skips no event, and one that ignores `canceled` loses its stream.
+    /// Checker C31: a client that resumes skips no event, and one that ignores `canceled` loses its stream
+    /// with its last watch.
     fn continuity(&self, violations: &mut Vec<Violation>) {
         if self.watch.awaits_end && self.watch.closed.is_none() {
             violations.push(self.wrong(

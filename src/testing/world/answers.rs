@@ -156,6 +156,7 @@ pub struct WatchAnswer {
     pub created: bool,
     pub canceled: bool,
     pub compact_revision: Revision,
+    pub has_cancel_reason: bool,
     pub fragment: bool,
     pub events: Vec<Event>,
 }
@@ -169,6 +170,7 @@ pub fn watch(message: &[u8]) -> WatchAnswer {
         (3, Value::Varint(flag)) => answer.created = flag != 0,
         (4, Value::Varint(flag)) => answer.canceled = flag != 0,
         (5, Value::Varint(revision)) => answer.compact_revision = signed(revision),
+        (6, Value::Bytes(_)) => answer.has_cancel_reason = true,
         (7, Value::Varint(flag)) => answer.fragment = flag != 0,
         (11, Value::Bytes(event)) => answer.events.push(watch_event(event)),
         _ => {}

@@ -1,9 +1,10 @@
 //! A simulated client: its connection, its calls and watches, and the records that it makes of them.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use super::answers;
 use super::contests::OpenCall;
+use super::streams::{Cause, PAUSE_MIN};
 use super::watch_style::WatchStyle;
 use super::wire::{ServerEvent, Wire};
 use super::{Event, MILLI, Phase, SECOND, World};
@@ -32,20 +33,26 @@ pub(super) struct Client {
     pub(super) errands: BTreeMap<u32, &'static str>,
     /// The lease and send time of each LeaseTimeToLive query in flight, by link and stream.
     pub(super) ttl_queries: BTreeMap<(usize, u32), (LeaseId, Time)>,
-    watch_stream: Option<u32>,
+    pub(super) watch_stream: Option<u32>,
     /// The open watches of the watch stream, by their ids.
     pub(super) watches: BTreeMap<i64, usize>,
     next_watch_id: i64,
     pub(super) watch_style: WatchStyle,
     /// The number of responses on the watch stream.
     watch_responses: usize,
+    /// When the last of them arrived.
+    watch_heard: Time,
+    /// The end of the last long pause between two of them.
+    pub(super) paused_until: Time,
+    /// The watches whose start was not compacted when they were created.
+    accepted: BTreeSet<usize>,
     /// The stream's watches that the member has cancelled where etcd would not have.
     interrupted: Vec<usize>,
     held: bool,
     /// True if a compaction has ended a watch of the stream. As in etcd, the stream then gets no more answers
     /// to progress requests.
     compacted: bool,
-    keepalive_stream: Option<u32>,
+    pub(super) keepalive_stream: Option<u32>,
     /// Keepalives without an answer, in the order in which they were sent.
     renewals: Vec<usize>,
     pub(super) leases: Vec<LeaseId>,
@@ -90,6 +97,9 @@ impl Client {
             next_watch_id: 1,
             watch_style: WatchStyle::of(seed, bug),
             watch_responses: 0,
+            watch_heard: 0,
+            paused_until: 0,
+            accepted: BTreeSet::new(),
             interrupted: Vec::new(),
             held: false,
             compacted: false,
@@ -347,6 +357,7 @@ impl World {
             asked_at_end: false,
             resumed: None,
             awaits_end: false,
+            is_denied: false,
         });
     }
 
@@ -461,9 +472,13 @@ impl World {
                     }
                     // The client eventually looks for another member.
                     leaves |= is_of_learner(&text) && self.clients[id].prng.chance(1, 8);
+                    self.see_stream_ends(id, &Cause::Status(text.clone()), |of| of == stream);
                     self.ended(id, stream, refusal(code, &text), code);
                 }
-                ServerEvent::Reset { stream } => self.ended(id, stream, Outcome::Unknown, u32::MAX),
+                ServerEvent::Reset { stream } => {
+                    self.see_stream_ends(id, &Cause::Reset, |of| of == stream);
+                    self.ended(id, stream, Outcome::Unknown, u32::MAX);
+                }
             }
         }
         self.flush(id);
@@ -567,6 +582,10 @@ impl World {
         let client = &mut self.clients[id];
         client.latest = client.latest.max(answer.revision);
         client.watch_responses += 1;
+        if now - std::mem::replace(&mut client.watch_heard, now) >= PAUSE_MIN {
+            client.paused_until = now;
+        }
+        let compacted = self.truth.seen.last().map_or(0, |seen| seen.compact_revision);
         let at = |revision, what| WatchResponse { at: now, revision, what };
         let guest = self.truth.guest.as_ref().filter(|guest| guest.client == id);
         if answer.created && answer.canceled && guest.is_some() {
@@ -578,7 +597,6 @@ impl World {
             client.watches.remove(&watch_id);
             return;
         }
-        let is_revoked = guest.is_some_and(|guest| guest.until.is_some());
         if answer.watch_id == -1 {
             for watch in client.watches.values() {
                 let watch = &mut self.history.watches[*watch];
@@ -597,8 +615,15 @@ impl World {
             self.violation("C3", format!("a response for watch {} that is not open", answer.watch_id));
             return;
         };
+        if answer.created {
+            // The member keeps a stream open that gets a new watch in time.
+            client.interrupted.iter().for_each(|watch| self.history.watches[*watch].awaits_end = false);
+        }
         let watch = &mut self.history.watches[number];
         if answer.created {
+            if watch.request.start_revision == 0 || watch.request.start_revision >= compacted {
+                client.accepted.insert(number);
+            }
             if watch.created.replace(answer.revision).is_some() {
                 self.violation("C3", format!("watch {} was created twice", answer.watch_id));
             }
@@ -608,21 +633,33 @@ impl World {
             client.watches.remove(&answer.watch_id);
             let compact_revision = answer.compact_revision;
             client.compacted |= compact_revision > 0;
-            self.counts.denied_watches += u64::from(is_revoked && compact_revision == 0);
+            watch.is_denied = answer.has_cancel_reason;
+            self.counts.denied_watches += u64::from(watch.is_denied);
+            self.counts.denied_beside_others += u64::from(watch.is_denied && !client.watches.is_empty());
             let is_buffered_by_etcd =
                 watch.request.start_revision == 0 && client.watch_responses < STALLED_QUEUE_MESSAGES;
-            if !watch.cancel_asked && (compact_revision == 0 || is_buffered_by_etcd) {
-                watch.awaits_end = true;
+            if !watch.cancel_asked && (watch.is_denied || is_buffered_by_etcd) {
+                watch.awaits_end = client.watches.is_empty();
                 client.interrupted.push(number);
             }
-            watch.cancel_asked |= is_revoked;
-            self.counts.compacted_watches += u64::from(compact_revision > 0);
+            let is_compacted = compact_revision > 0 && !watch.is_denied;
+            self.counts.compacted_watches += u64::from(is_compacted);
             watch.responses.push(at(answer.revision, ResponseKind::Canceled { compact_revision }));
+            // A held watch keeps no history.
+            let was_held = guest.is_some_and(|guest| guest.was_denied(watch));
+            if is_compacted && client.accepted.contains(&number) && !was_held {
+                self.see_overtaken(id, number);
+            }
         } else if answer.events.is_empty() {
             watch.responses.push(at(answer.revision, ResponseKind::Progress));
             watch.awaits_end |= !watch.request.progress_notify;
         } else {
             let (events, fragment) = (answer.events, answer.fragment);
+            let first = events[0].kv.mod_revision;
+            self.counts.events_after_compaction += u64::from(first < compacted);
+            let period = guest.and_then(|guest| guest.periods_since(first).next());
+            let was_held = period.is_some_and(|period| period.allows(watch) == Some(false));
+            self.counts.events_after_regrant += u64::from(was_held && watch.created < Some(first));
             watch.responses.push(at(answer.revision, ResponseKind::Events { events, fragment }));
             if client.watch_style == WatchStyle::OneShot
                 && !fragment
@@ -653,7 +690,10 @@ impl World {
         for (_, watch) in std::mem::take(&mut client.watches) {
             let watch = &mut self.history.watches[watch];
             watch.closed = Some(now);
-            if !watch.cancel_asked && client.prng.chance(3, 4) {
+            if !watch.cancel_asked
+                && client.watch_style != WatchStyle::NeverResumes
+                && client.prng.chance(3, 4)
+            {
                 client.resume.push(client.watch_style.resume(watch));
             }
         }

@@ -454,8 +454,8 @@ fn inject_bug(world: &Rc<RefCell<World>>, member: usize, cores: &mut Cores) {
         applies_anything: world.injected_bug == Some(InjectedBug::M53),
         reserves_nothing: world.injected_bug == Some(InjectedBug::M54),
         keeps_any_log: world.injected_bug == Some(InjectedBug::M55),
-        denies_skipped_proposals: world.injected_bug == Some(InjectedBug::M82),
-        keeps_void_tokens: world.injected_bug == Some(InjectedBug::M83),
+        denies_skipped_proposals: world.injected_bug == Some(InjectedBug::M78),
+        keeps_void_tokens: world.injected_bug == Some(InjectedBug::M79),
     });
 }
 

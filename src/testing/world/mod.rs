@@ -38,6 +38,7 @@ mod rollback;
 mod shadow;
 mod stalled_reader;
 mod start;
+mod streams;
 mod ttl_queries;
 mod watch_style;
 mod wire;
@@ -193,7 +194,7 @@ enum Event {
     /// The next cycle of a lasting condition begins.
     Recurs(conditions::Recurrence),
     /// The operator creates users, until all users of the plan exist, and may take their permissions away
-    /// later.
+    /// and give them back later.
     Users,
     /// The limit of memory of a member changes.
     LimitChanges,
@@ -258,6 +259,9 @@ struct World {
     /// The member that last became the leader.
     leader: usize,
     counts: Counts,
+    streams: streams::Streams,
+    /// Whether authentication was on in the newest view, and its revision of users and roles.
+    auth_seen: (bool, u64),
     observations: operations::Observations,
     filling: limits::Filling,
     mistakes: mistakes::Mistakes,
@@ -328,6 +332,9 @@ struct Counts {
     dials_barred: u64,
     errands: u64,
     denied_watches: u64,
+    denied_beside_others: u64,
+    events_after_regrant: u64,
+    events_after_compaction: u64,
     reopened: u64,
     cancels_ignored: u64,
     /// The most responses that one member has aborted.
@@ -419,6 +426,9 @@ impl Counts {
             ("dials barred", self.dials_barred),
             ("calls of operators", self.errands),
             ("watches denied", self.denied_watches),
+            ("watches denied beside others", self.denied_beside_others),
+            ("events delivered after a regrant", self.events_after_regrant),
+            ("events delivered after their compaction", self.events_after_compaction),
             ("watches reopened after a response", self.reopened),
             ("cancellations ignored", self.cancels_ignored),
             ("turns", self.turns),
@@ -524,6 +534,8 @@ impl World {
             observations: Default::default(),
             filling: Default::default(),
             mistakes: Default::default(),
+            streams: Default::default(),
+            auth_seen: (false, 0),
             plan,
         };
         for member in 0..world.plan.members {
@@ -545,6 +557,9 @@ impl World {
             world.after(MILLI, Event::Client { client });
         }
         if let Some(client) = world.plan.guest() {
+            if options.injected_bug.is_none() && world.later.chance(1, 2) {
+                world.clients[client].watch_style = watch_style::WatchStyle::IgnoresCanceled;
+            }
             let grants = world.plan.grants.clone();
             world.truth.guest = Some(Guest { client, grants, ..Guest::default() });
             world.after(SECOND, Event::Users);
@@ -681,6 +696,7 @@ impl World {
                 self.truth.ended = self.now;
                 self.over = true;
                 self.check_errands();
+                self.check_streams();
                 self.dismiss_clients();
             }
         }
@@ -824,6 +840,7 @@ impl World {
         }
         machine.dying = Some(death);
         if death == Death::Stop {
+            self.streams.stopped_lives.insert(machine.life);
             machine.stop_asked.store(true, Ordering::Relaxed);
             machine.completions[FIRST].push(Completion::Woken);
         }

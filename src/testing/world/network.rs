@@ -8,6 +8,7 @@
 use std::collections::VecDeque;
 
 use super::machine::Process;
+use super::streams::Cause;
 use super::{Event, FIRST, FOREVER, MILLI, Phase, SECOND, World};
 use crate::history::Time;
 use etchd_consensus::peers::DialFailed;
@@ -761,6 +762,14 @@ impl World {
     pub(super) fn member_closes(&mut self, member: usize, conn: Key) {
         let machine = &mut self.machines[member];
         let Some((link, end)) = machine.connections.remove(conn) else { return };
+        let ends = &self.network.links[link].ends;
+        if let LinkOwner::Client(id) = ends[1 - end].owner
+            && ends.iter().all(|end| !end.is_gone && !end.is_told && !end.out.is_lost)
+            && self.clients[id].link == Some(link)
+        {
+            self.see_stream_ends(id, &Cause::ConnectionClosed, |_| true);
+        }
+        let machine = &mut self.machines[member];
         let state = &mut self.network.links[link].ends[end];
         state.conn = None;
         state.sending = false;

@@ -13,14 +13,15 @@ use super::machine::Machine;
 use super::network::peer_url;
 use super::start::first_members;
 use super::{Death, Event, Phase, SECOND, World};
-use crate::history::{Guest, Time};
+use crate::history::{AccessPeriod, Guest, Time};
 use etchd_consensus::cluster::Member;
 use etchd_sequencer::node::View;
 use etchd_state::api::codec::encode;
 use etchd_state::api::requests::{
-    AuthRoleAddRequest, AuthRoleDeleteRequest, AuthRoleGrantPermissionRequest, AuthUserAddRequest,
-    AuthUserDeleteRequest, AuthUserGrantRoleRequest, AuthUserRevokeRoleRequest, MemberAddRequest,
-    MemberPromoteRequest, MemberRemoveRequest, UserAddOptions,
+    AuthRoleAddRequest, AuthRoleDeleteRequest, AuthRoleGrantPermissionRequest,
+    AuthRoleRevokePermissionRequest, AuthUserAddRequest, AuthUserDeleteRequest, AuthUserGrantRoleRequest,
+    AuthUserRevokeRoleRequest, MemberAddRequest, MemberPromoteRequest, MemberRemoveRequest, Permission,
+    UserAddOptions,
 };
 use etchd_state::auth::{Auth, ROOT};
 use etchd_stdx::types::Revision;
@@ -146,7 +147,7 @@ impl World {
     /// Requests the users of the plan, and authentication. All requests are sent at once, and repeated until
     /// everything exists.
     pub(super) fn make_users(&mut self) {
-        let Some(Guest { since, until: None, .. }) = self.truth.guest else { return };
+        let Some(Guest { since, .. }) = self.truth.guest else { return };
         if since.is_some() && !self.plan.revokes || self.phase == Phase::Rest {
             return;
         }
@@ -155,9 +156,13 @@ impl World {
         let Some(client) = ready.into_iter().find(|client| self.plan.guest() != Some(*client)) else {
             return;
         };
-        if let Some(since) = since {
-            return self.revoke_if_due(client, since);
+        match since {
+            Some(since) => self.change_permissions(client, since),
+            None => self.grant_all(client),
         }
+    }
+
+    fn grant_all(&mut self, client: usize) {
         let user = |name: &str| {
             let options = Some(UserAddOptions { no_password: true });
             encode(&AuthUserAddRequest { name: name.to_owned(), options, ..AuthUserAddRequest::default() })
@@ -183,19 +188,30 @@ impl World {
         self.flush(client);
     }
 
-    /// Takes all permissions from the restricted client when it has had them for a while, in one of three
-    /// ways.
-    fn revoke_if_due(&mut self, client: usize, since: Time) {
+    /// Takes one or all permissions from the restricted client when it has had them for a while. In most
+    /// runs, they are given back again and again.
+    fn change_permissions(&mut self, client: usize, since: Time) {
         if self.now < since + self.plan.election || !self.later.chance(1, 4) {
             return;
         }
+        let guest = self.truth.guest.as_mut().expect("it has had permissions");
+        if guest.until.is_some() && !self.plan.regrants {
+            return;
+        }
+        guest.until.get_or_insert(self.now);
+        let granted = guest.periods.last().and_then(|period| period.grants.as_ref()).map_or(0, Vec::len);
+        if granted < guest.grants.len() && self.later.chance(3, 4) {
+            return self.grant_all(client);
+        }
+        let Permission { key, range_end, .. } =
+            guest.grants[self.later.below(guest.grants.len() as u64) as usize].clone();
         let (name, role) = (GUEST.to_owned(), GUEST.to_owned());
-        let (method, message) = match self.later.below(3) {
+        let (method, message) = match self.later.below(5) {
             0 => ("UserRevokeRole", encode(&AuthUserRevokeRoleRequest { name, role })),
             1 => ("UserDelete", encode(&AuthUserDeleteRequest { name })),
-            _ => ("RoleDelete", encode(&AuthRoleDeleteRequest { role })),
+            2 => ("RoleDelete", encode(&AuthRoleDeleteRequest { role })),
+            _ => ("RoleRevokePermission", encode(&AuthRoleRevokePermissionRequest { role, key, range_end })),
         };
-        self.truth.guest.as_mut().expect("it has had permissions").until = Some(self.now);
         self.ask(client, &format!("/etcdserverpb.Auth/{method}"), &message);
         self.flush(client);
     }
@@ -204,13 +220,22 @@ impl World {
     pub(super) fn see_users(&mut self, auth: &Auth, revision: Revision) {
         let (now, Some(guest)) = (self.now, &mut self.truth.guest) else { return };
         let has_role = auth.user(GUEST).is_some_and(|user| user.has_role(GUEST));
-        let granted = auth.role(GUEST).map_or(0, |role| role.permissions.len());
-        if auth.is_enabled() && has_role && granted == guest.grants.len() {
+        let granted = auth.role(GUEST).filter(|_| has_role).map_or(&[][..], |role| &role.permissions);
+        if auth.is_enabled() && granted.len() == guest.grants.len() {
             guest.since.get_or_insert(now);
         }
-        // A request that was long on its way may give the role back.
-        guest.revoked =
-            if guest.since.is_some() && !has_role { guest.revoked.or(Some(revision)) } else { None };
+        let seen = (auth.is_enabled(), auth.revision());
+        let before = std::mem::replace(&mut self.auth_seen, seen);
+        if before == seen {
+            return;
+        }
+        // A member that lags behind may show the states in between.
+        if seen.0 && seen.1 > before.1 + u64::from(before.0) {
+            guest.periods.push(AccessPeriod { from: now, revision, grants: None });
+        }
+        let all = Permission { perm_type: Permission::READ, key: "".into(), range_end: "\0".into() };
+        let grants = if auth.is_enabled() { granted.to_vec() } else { vec![all] };
+        guest.periods.push(AccessPeriod { from: now, revision, grants: Some(grants) });
     }
 
     /// Records the members of a view, unless a newer list is known.

@@ -164,6 +164,8 @@ pub struct Plan {
     pub grants: Vec<Permission>,
     /// True if that client watches, and loses all its permissions after a while.
     pub revokes: bool,
+    /// True if the permissions are also given back, and taken again.
+    pub regrants: bool,
     /// How long faults happen.
     pub fault_time: Time,
     /// How long clients continue to work after the last fault.
@@ -358,6 +360,7 @@ impl Plan {
             has_contests: false,
             grants: Vec::new(),
             revokes: false,
+            regrants: false,
             fault_time: (3 + prng.below(9)) * SECOND,
             calm_time: (4 + prng.below(2)) * SECOND,
             rest_time: 60 * SECOND,
@@ -496,8 +499,10 @@ impl Plan {
     /// Draws users for some clusters. They have a generator of their own, and without them the plan stays as
     /// it is.
     pub(super) fn draw_users(&mut self, prng: &mut Prng, injected_bug: Option<InjectedBug>) {
+        let needs_revocation =
+            |bug| matches!(bug, InjectedBug::M46 | InjectedBug::M64 | InjectedBug::M73 | InjectedBug::M75);
         if !injected_bug
-            .map_or_else(|| prng.chance(1, 4), |bug| bug.checker() == "C11" || bug == InjectedBug::M64)
+            .map_or_else(|| prng.chance(1, 4), |bug| bug.checker() == "C11" || needs_revocation(bug))
         {
             return;
         }
@@ -513,8 +518,8 @@ impl Plan {
                 self.grants.push(grant);
             }
         }
-        self.revokes =
-            injected_bug.map_or(prng.chance(1, 2), |bug| matches!(bug, InjectedBug::M46 | InjectedBug::M64));
+        self.revokes = injected_bug.map_or(prng.chance(3, 4), needs_revocation);
+        self.regrants = injected_bug.map_or(prng.chance(3, 4), |bug| bug == InjectedBug::M75);
     }
 
     /// Draws greedy clients for some single members. Everything else that makes a client wait is taken out.
@@ -657,12 +662,12 @@ impl Plan {
                 self.crowd(Fault::PowerCut);
                 self.disk_delay = 60 * MILLI;
             }
-            Some(InjectedBug::M27 | InjectedBug::M45 | InjectedBug::M81) => {
+            Some(InjectedBug::M27 | InjectedBug::M45 | InjectedBug::M77) => {
                 self.log_bytes_kept = 1 << 10;
                 self.down_time = 8 * SECOND;
                 self.expect_fault(Fault::Kill);
             }
-            Some(InjectedBug::M80 | InjectedBug::M82 | InjectedBug::M83) => {
+            Some(InjectedBug::M76 | InjectedBug::M78 | InjectedBug::M79) => {
                 self.log_bytes_kept = 1 << 10;
                 self.compact_every = 20;
                 self.crowd(Fault::Part);
@@ -699,6 +704,11 @@ impl Plan {
             Some(InjectedBug::M15) => {
                 self.rot = true;
                 self.expect_fault(Fault::PowerCut);
+            }
+            Some(InjectedBug::M74) => {
+                self.compact_every = 20;
+                self.queue_bytes_max = 200;
+                self.window = 2_000;
             }
             Some(InjectedBug::M23) => {
                 self.stalls = true;

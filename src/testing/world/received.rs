@@ -333,7 +333,7 @@ impl Replace for Files<'_> {
 
     fn write_mark(&self, mark: &InstallMark) -> Result<(), NotStarted> {
         let mark =
-            InstallMark { keeps_wal: mark.keeps_wal && !self.has_bug(InjectedBug::M81), ..mark.clone() };
+            InstallMark { keeps_wal: mark.keeps_wal && !self.has_bug(InjectedBug::M77), ..mark.clone() };
         Ok(self.own.step(|machine| machine.mark_snapshot(&mark.to_string()))?)
     }
 

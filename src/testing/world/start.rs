@@ -483,7 +483,10 @@ fn front_config(world: &World, identity: Identity, ids: RequestIds, seeds: &mut 
         Some(InjectedBug::M59) => Some(WatchBug::Hasty),
         Some(InjectedBug::M63) => Some(WatchBug::HeaderAhead),
         Some(InjectedBug::M64) => Some(WatchBug::SilentCancel),
-        Some(InjectedBug::M80) => Some(WatchBug::SkipsGap),
+        Some(InjectedBug::M73) => Some(WatchBug::EndsSiblings),
+        Some(InjectedBug::M74) => Some(WatchBug::Unpinned),
+        Some(InjectedBug::M75) => Some(WatchBug::SkipsHeld),
+        Some(InjectedBug::M76) => Some(WatchBug::SkipsGap),
         _ => None,
     };
     front::Config {

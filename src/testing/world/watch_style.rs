@@ -17,6 +17,8 @@ pub(super) enum WatchStyle {
     IgnoresCanceled,
     /// Once it has stopped reading, it does not read again until the faults end.
     Sleeper,
+    /// Keeps its watches for ever and never resumes one, as etcd3gw and python-etcd3 do.
+    NeverResumes,
 }
 
 impl WatchStyle {
@@ -26,8 +28,11 @@ impl WatchStyle {
         match bug {
             Some(InjectedBug::M63) => OneShot,
             Some(InjectedBug::M64) => IgnoresCanceled,
+            Some(InjectedBug::M73 | InjectedBug::M74 | InjectedBug::M75) => NeverResumes,
             Some(_) => Go,
-            None => [Go, Go, FromHeader, OneShot, IgnoresCanceled, Sleeper][(seed % 6) as usize],
+            None => {
+                [Go, Go, FromHeader, OneShot, IgnoresCanceled, Sleeper, NeverResumes][(seed % 7) as usize]
+            }
         }
     }
 

@@ -261,12 +261,17 @@ impl World {
         }
         if let Some(guest) = self.truth.guest.as_ref().filter(|guest| guest.client == id) {
             let client = &mut self.clients[id];
-            let may_watch = self.plan.revokes && guest.since.is_some() && client.watches.len() < WATCHES_MAX;
+            let may_watch = self.plan.revokes && client.watches.len() < WATCHES_MAX;
             if may_watch && client.prng.chance(1, 10) {
-                let Permission { key, range_end, .. } =
-                    guest.grants[client.prng.below(guest.grants.len() as u64) as usize].clone();
-                let request = WatchCreateRequest { key, range_end, ..client.watch_request(&self.plan) };
+                let mut request = client.watch_request(&self.plan);
+                // Any watch is accepted until authentication is enabled.
+                if guest.since.is_some() || client.prng.chance(1, 2) {
+                    Permission { key: request.key, range_end: request.range_end, .. } =
+                        guest.grants[client.prng.below(guest.grants.len() as u64) as usize].clone();
+                }
                 self.watch(id, request);
+            } else if self.plan.revokes && client.prng.chance(1, 20) {
+                self.ask_progress(id);
             } else if self.calls_waiting(id) < self.plan.calls_at_once {
                 let request = self.clients[id].guest_request(&self.plan);
                 self.call(id, request);
@@ -283,7 +288,7 @@ impl World {
                 let request = self.clients[id].watch_request(&self.plan);
                 self.watch(id, request);
             }
-            6 | 7 if watches > 0 => {
+            6 | 7 if watches > 0 && self.clients[id].watch_style != WatchStyle::NeverResumes => {
                 let client = &mut self.clients[id];
                 let nth = client.prng.below(watches as u64) as usize;
                 let watch_id = *client.watches.keys().nth(nth).expect("counted above");

@@ -47,7 +47,8 @@ fn follow(connection: &mut Connection, request: &[u8], start: Revision) -> Resul
                 "the watch has ended: {why}; use --rev={next} to resume without missing events"
             )),
         })?;
-        if answer.compact_revision != 0 {
+        // A watch that has lost its permission has a compact revision, too, but also a reason.
+        if answer.compact_revision != 0 && answer.cancel_reason.is_empty() {
             let (text, oldest) = (COMPACTED.message, answer.compact_revision);
             return Err(Failure::Final(format!("{text}; the oldest available revision is --rev={oldest}")));
         }

@@ -1051,8 +1051,8 @@ pub const FLAGS: &[Flag] = &[
         "cancel-denied-watches",
         Bool,
         "true",
-        "Cancel a watch when its user loses read permission for the watched keys. If false, the watch \
-         continues, as in etcd.",
+        "Stop a watch when its user loses read permission for the watched keys, or when authentication is \
+         enabled and it has no user. If false, the watch continues, as in etcd.",
     ),
     works(
         Etchd,

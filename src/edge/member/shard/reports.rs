@@ -479,7 +479,7 @@ pub(super) fn log_warning(warning: &Warning, now: Monotonic) {
     match warning {
         Warning::DeniedWatches { user } => tracing::warn!(
             user = &**user,
-            "canceled watches whose user lost the read permission; --cancel-denied-watches=false keeps them open, as etcd does"
+            "stopped watches whose user lacks the read permission; they are canceled unless it is granted again in time"
         ),
         Warning::Aborted { address } => {
             let Some(repeated) = REPEATS.count(String::new(), now) else { return };

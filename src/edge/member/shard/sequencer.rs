@@ -32,10 +32,12 @@ const PINNED_RETRY: Duration = Duration::from_millis(20);
 const TURNS_UNTIMED: u32 = 63;
 
 /// The parts of a view whose change gives watchers events, ends streams, or lets waiting requests begin.
-#[derive(Clone, Copy, Default)]
+#[derive(Clone, Copy, Default, PartialEq)]
 struct Watched {
     revision: Revision,
-    auth_revision: u64,
+    compact_revision: Revision,
+    /// Whether authentication is on, and the revision of users and roles.
+    auth: (bool, u64),
     has_leader: bool,
     is_left_behind: bool,
     install: (u32, Install),
@@ -218,10 +220,10 @@ impl Sequencer {
         // A shard whose clients have all stalled has no other reason to look at what they pin.
         let orphans = self.node.orphans_created();
         let has_new_orphans = std::mem::replace(&mut self.orphans_announced, orphans) != orphans;
-        let service = |of: Watched| (of.has_leader, of.is_left_behind, of.is_superseded, of.install);
-        if has_new_orphans || service(new) != service(old) {
+        // Stalled and held watchers follow no revisions, but compactions and permissions concern them.
+        if has_new_orphans || (Watched { revision: old.revision, ..new }) != old {
             to_wake.fill(true);
-        } else if (new.revision, new.auth_revision) != (old.revision, old.auth_revision) {
+        } else if new.revision != old.revision {
             mark_interested(slots, to_wake);
         }
     }
@@ -237,7 +239,8 @@ impl Sequencer {
                     let compact_revision = view.kv.compact_revision();
                     self.published = Watched {
                         revision: view.kv.revision(),
-                        auth_revision: view.auth.revision(),
+                        compact_revision,
+                        auth: (view.auth.is_enabled(), view.auth.revision()),
                         has_leader: view.leader != 0,
                         is_left_behind: view.is_left_behind,
                         install: (view.generation, view.install),

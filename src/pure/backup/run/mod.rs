@@ -233,7 +233,10 @@ impl Run {
                 self.watching.wants_fragments = true;
                 self.unwatch();
             }
-            Outcome::Watched(_, Ok(response)) if response.compact_revision > 0 => {
+            // A watch that has lost its permission has a compact revision, too, but also a reason.
+            Outcome::Watched(_, Ok(response))
+                if response.compact_revision > 0 && response.cancel_reason.is_empty() =>
+            {
                 let chain = self.chain.as_mut().expect("a watch has a chain");
                 match chain.compacted(response.compact_revision) {
                     Ok(()) => self.unwatch(),

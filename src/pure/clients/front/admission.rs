@@ -7,8 +7,6 @@
 //! Not here: the rules themselves (`pure/state/auth/rules`), and the check when an entry is applied, which
 //! decides about everything in the log.
 
-use std::sync::Arc;
-
 use bytes::Bytes;
 
 use super::identity::Identity;
@@ -58,11 +56,6 @@ impl Admission {
     /// The user for the header of a log entry.
     pub(super) fn caller(&self) -> Caller<'_> {
         self.identity.caller()
-    }
-
-    /// The user, if authentication is on.
-    pub(super) fn user(&self) -> Option<&Arc<str>> {
-        self.identity.user()
     }
 
     /// Checks whether the user may read keys that were not known when the request was admitted.

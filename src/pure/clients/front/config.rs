@@ -53,7 +53,7 @@ pub struct Config {
     pub metrics_expose_names: bool,
     /// The feature gate `PriorityRequest`: requests have the priorities of their RPCs.
     pub has_priorities: bool,
-    /// `--cancel-denied-watches`: a watch or an observer of an election ends when its user may no longer read
+    /// `--cancel-denied-watches`: a watch or an observer of an election stops when its user may no longer read
     /// its keys.
     pub cancels_denied_watches: bool,
     /// The figures about clients, which all shards of the member share.

@@ -239,12 +239,11 @@ fn check(rpc: Rpc, meta: &Meta, view: &View, leaderless: Leaderless) -> Result<(
 
 /// Begins a stream of requests.
 fn open_stream(request: &mut Request<'_>) {
-    let meta = std::mem::take(&mut request.meta);
-    let to = request.without_admission();
-    let Handler::Stream(open, _) = services::handler(to.origin.rpc) else {
+    let Handler::Stream(open, _) = services::handler(request.origin().rpc) else {
         unreachable!("only streams of requests begin without a message")
     };
-    let call = open(to, meta);
+    let call = open(request);
+    let to = request.without_admission();
     if to.context.is_draining {
         to.context.end_stream(to.connection, call, &status::STOPPED);
     }

@@ -1,7 +1,7 @@
 //! The sender of a request: the user whom its token or its connection's certificate names.
 //!
 //! Owns: the time for signed tokens, and the tokens whose use the sequencer has to be told.
-//! Always true: only [`Authenticator::identify`] makes an [`Identity`] that names a user.
+//! Always true: only the [`Authenticator`] makes an [`Identity`] that names a user.
 //! Not here: what a user may do (`admission`), and how a user logs in (`services/auth`).
 
 use std::sync::Arc;
@@ -9,7 +9,7 @@ use std::sync::Arc;
 use super::peer::Peer;
 use etchd_protocol::session::Meta;
 use etchd_sequencer::node::View;
-use etchd_state::auth::Caller;
+use etchd_state::auth::{Auth, Caller, PasswordHash};
 use etchd_state::credentials::USE_TOLD_AFTER;
 use etchd_state::credentials::jwt::Jwt;
 use etchd_stdx::time::Monotonic;
@@ -69,6 +69,39 @@ impl Identity {
     pub(super) fn caller(&self) -> Caller<'_> {
         Caller { name: self.name.as_deref().unwrap_or_default(), revision: self.revision }
     }
+}
+
+/// The user of a stream, which outlasts the token that it was opened with.
+#[derive(Clone, Debug)]
+pub(crate) struct StreamUser {
+    pub(super) name: Arc<str>,
+    /// The password behind the token. A certificate needs none.
+    password: Option<PasswordHash>,
+}
+
+impl StreamUser {
+    /// The user whom the certificate names, if the request has no token.
+    pub(super) fn of_certificate(peer: &Peer, meta: &Meta) -> Option<StreamUser> {
+        let name = certified_name(peer, meta).filter(|_| meta.token().is_none())?;
+        Some(StreamUser { name, password: None })
+    }
+
+    /// The user of a request's token, with the password that it has now.
+    pub(super) fn of_token(identity: &Identity, meta: &Meta, auth: &Auth) -> Option<StreamUser> {
+        let user = auth.user(identity.user().filter(|_| meta.token().is_some())?)?;
+        Some(StreamUser { name: Arc::clone(&user.name), password: Some(user.password.clone()) })
+    }
+
+    /// False once the user is deleted, or has another password than at its login.
+    pub(super) fn is_current(&self, auth: &Auth) -> bool {
+        let user = auth.user(&self.name);
+        user.is_some_and(|user| self.password.as_ref().is_none_or(|password| *password == user.password))
+    }
+}
+
+/// The user of a request without a token. The certificate of a gateway does not say who asked the gateway.
+fn certified_name(peer: &Peer, meta: &Meta) -> Option<Arc<str>> {
+    if meta.via_gateway { None } else { peer.common_name.clone() }
 }
 
 /// The token of a connection's last request, and the user whom it names.
@@ -142,11 +175,34 @@ impl Authenticator {
         match meta.token() {
             Some(text) => self.identify_by_token(known_token, text, view, now),
             None => {
-                // The certificate of a gateway does not say who asked the gateway.
-                let name = if meta.via_gateway { None } else { peer.common_name.clone() };
+                let name = certified_name(peer, meta);
                 let revision = if name.is_some() { view.auth.revision() } else { 0 };
                 Identity { name, revision, ..Identity::default() }
             }
+        }
+    }
+
+    /// The sender of a message on a stream that has authenticated before. Authentication has to be on.
+    pub(super) fn identify_again(
+        &mut self,
+        user: &StreamUser,
+        known_token: &mut Option<KnownToken>,
+        meta: &Meta,
+        view: &View,
+        now: Monotonic,
+    ) -> Identity {
+        if let Some(text) = meta.token().filter(|_| self.jwt.is_none()) {
+            // Each use extends a simple token, which the client may need for other requests.
+            self.identify_by_token(known_token, text, view, now);
+        }
+        if user.is_current(&view.auth) {
+            Identity {
+                name: Some(Arc::clone(&user.name)),
+                revision: view.auth.revision(),
+                ..Identity::default()
+            }
+        } else {
+            Identity { token: TokenState::Bad, ..Identity::default() }
         }
     }
 

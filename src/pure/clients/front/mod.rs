@@ -47,6 +47,7 @@ mod services;
 mod superseded;
 #[cfg(test)]
 mod tests;
+mod watch_pins;
 mod watches;
 
 use std::time::Duration;
@@ -306,6 +307,7 @@ impl Front {
     fn serve_watches(&mut self, view: &View, request_units: u32) {
         let Context { watches, calls, config, now, .. } = &mut self.context;
         watches.turn(view, *now);
+        watches.limit_pins(calls, &mut self.connections, view, *now);
         watches.queue_ready(calls, &mut self.connections);
         let behind = watches.hub.revisions_behind(&view.kv);
         watches.fan_out.begin_turn(config.hub.sends_per_turn, request_units, behind, *now);
@@ -358,7 +360,7 @@ impl Front {
         let due = [
             self.connections.next_timeout(),
             self.drain.and_then(|drain| drain.check_at),
-            self.context.watches.hub.next_timeout().filter(|_| !self.context.generations.has_no_data()),
+            self.context.watches.next_timeout().filter(|_| !self.context.generations.has_no_data()),
             self.context.generations.next_timeout(),
             self.context.leaderless.next_timeout(),
             self.pinned.next_timeout(),
@@ -654,9 +656,9 @@ impl Front {
         self.context.sequencer.poll_read_index()
     }
 
-    /// True if each new revision matters: to a watcher, or to the bound on what a snapshot download pins.
+    /// True if each new revision matters: to a watcher, or to the limit on what slow clients pin.
     pub fn follows_revisions(&self) -> bool {
-        self.has_watchers() || !self.context.calls.snapshot_pins.is_empty()
+        self.has_watchers() || self.context.watches.has_pins() || !self.context.calls.snapshot_pins.is_empty()
     }
 
     /// True if a new view may matter to a watcher.

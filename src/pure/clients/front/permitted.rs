@@ -1,82 +1,212 @@
-//! Cancels the watches whose users may no longer read their keys.
+//! Decides what happens to the watches whose users may no longer read their keys.
 //!
-//! Only watches are checked that were created for a user. The end of a token, a new password and
-//! `auth enable` therefore end none.
+//! A denied watch is held, and resumes where it stopped if the permission returns. It is cancelled when its
+//! user is deleted or gets another password, when its next revision is compacted, and on gRPC after
+//! [`DENIED_HOLD_SECONDS`], because a proxy may share it with users who are still permitted. The gateway has
+//! no such limit: some of its clients notice neither a cancellation nor the end of their stream.
+//!
+//! `auth enable` ends a stream on which no watch is permitted, so that its client logs in and resumes. The end
+//! of a token or a new password alone affects no watch.
+//! Not here: what a held watch is (`watch/denied`).
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
+use std::time::Duration;
 
+use super::identity::StreamUser;
 use crate::watch::{Hub, StreamKey};
 use etchd_sequencer::node::View;
 use etchd_state::auth::{Auth, Permissions};
+use etchd_stdx::limits::watch::DENIED_HOLD_SECONDS;
+use etchd_stdx::time::Monotonic;
+use etchd_stdx::types::Revision;
 use etchd_stdx::work::Work;
 
 /// The units of work for a look at the permissions of one user.
 const CHECK_UNITS: u32 = 2;
 
-/// The streams that have watches of a user, and what is left of their check.
+/// The client of a watch stream, or an observer of an election.
+#[derive(Clone, Debug)]
+pub(crate) struct Subscriber {
+    /// While authentication is off, this is the user whom a certificate will name once it is on.
+    pub(super) user: Option<StreamUser>,
+    /// False if authentication was off. The client may have credentials that it has not shown.
+    pub(super) is_authenticated: bool,
+}
+
+impl Subscriber {
+    pub(super) fn may_read(&self, auth: &Auth, key: &[u8], range_end: &[u8]) -> bool {
+        auth.may_read(self.user.as_ref().map_or("", |user| &user.name), key, range_end)
+    }
+
+    fn access(&self, auth: &Auth) -> Access {
+        if !auth.is_enabled() {
+            return Access::Unrestricted;
+        }
+        Access::Restricted(self.user.as_ref().and_then(|user| auth.permissions(&user.name)))
+    }
+}
+
+/// What a subscriber may read. Its watches need a check only when this changes.
+#[derive(PartialEq)]
+enum Access {
+    Unrestricted,
+    Restricted(Option<Permissions>),
+}
+
+struct StreamAccess {
+    subscriber: Subscriber,
+    is_json: bool,
+    /// The access that all its watches were checked against, unless they need a check in any case.
+    checked: Option<Access>,
+    /// When its held watches are cancelled.
+    hold_until: Option<Monotonic>,
+}
+
+/// The check of one stream.
+struct StreamCheck {
+    stream: StreamKey,
+    /// The watches that are left.
+    ids: Vec<i64>,
+    is_hold_over: bool,
+}
+
+/// The watch streams of clients, and what is left of their check.
 #[derive(Default)]
 pub(super) struct Permitted {
-    /// The user of each stream, and the permissions against which its watches were last checked.
-    users: BTreeMap<StreamKey, (Arc<str>, Option<Permissions>)>,
-    /// The revision of users and roles at which the last check began.
-    revision: u64,
-    /// The streams that the check has not reached, and the watches that are left of the one that it has.
-    streams: Vec<StreamKey>,
-    watches: Vec<(StreamKey, i64)>,
-    /// The users who have lost a watch since the last report.
+    streams: BTreeMap<StreamKey, StreamAccess>,
+    /// Whether authentication was on when the last check began, and the revision of users and roles.
+    auth: (bool, u64),
+    compact_revision: Revision,
+    /// The streams that the check has not reached, and the one that it has.
+    unchecked: Vec<StreamKey>,
+    current: Option<StreamCheck>,
+    /// The ends of holds, in order. Some are obsolete.
+    deadlines: VecDeque<(Monotonic, StreamKey)>,
+    /// The users who have had a watch denied since the last report.
     denied: BTreeSet<Arc<str>>,
 }
 
 impl Permitted {
-    /// Notes that a watch of this stream was admitted for a user.
-    pub(super) fn add(&mut self, stream: StreamKey, user: Arc<str>, auth: &Auth) {
-        let permissions = auth.permissions(&user);
-        self.users.entry(stream).or_insert((user, permissions));
+    /// Notes that a watch of this stream was admitted.
+    pub(super) fn add(&mut self, stream: StreamKey, subscriber: Subscriber, is_json: bool, auth: &Auth) {
+        let known = self.streams.entry(stream).or_insert_with(|| StreamAccess {
+            checked: Some(subscriber.access(auth)),
+            subscriber: subscriber.clone(),
+            is_json,
+            hold_until: None,
+        });
+        if !known.subscriber.is_authenticated {
+            known.subscriber = subscriber;
+        }
+        // The access may change back before the next check, which must not skip the new watch then.
+        known.checked.take_if(|checked| *checked != known.subscriber.access(auth));
     }
 
     pub(super) fn remove(&mut self, stream: StreamKey) {
-        self.users.remove(&stream);
+        self.streams.remove(&stream);
     }
 
-    /// True while a check is under way. The hub must not read further events meanwhile.
+    /// True while a check is in progress. The hub must not read further events meanwhile.
     pub(super) fn is_checking(&self) -> bool {
-        !self.streams.is_empty() || !self.watches.is_empty()
+        !self.unchecked.is_empty() || self.current.is_some()
     }
 
-    /// The next user whose watches a finished check has cancelled.
+    pub(super) fn next_timeout(&self) -> Option<Monotonic> {
+        self.deadlines.front().map(|(at, _)| *at)
+    }
+
+    /// The next user to whom a finished check has denied watches. An anonymous one has an empty name.
     pub(super) fn poll_denied(&mut self) -> Option<Arc<str>> {
         if self.denied.is_empty() || self.is_checking() { None } else { self.denied.pop_first() }
     }
 
-    /// Begins a check if users or roles have changed, and continues it for a slice.
+    /// Begins the checks that are due, and continues them for a slice.
     #[inline]
-    pub(super) fn check(&mut self, hub: &mut Hub, view: &View, work: &mut Work) {
-        if view.auth.is_enabled()
-            && std::mem::replace(&mut self.revision, view.auth.revision()) != self.revision
-        {
-            self.streams = self.users.keys().copied().collect();
+    pub(super) fn check(&mut self, hub: &mut Hub, view: &View, now: Monotonic, work: &mut Work) {
+        let auth = (view.auth.is_enabled(), view.auth.revision());
+        let before = std::mem::replace(&mut self.auth, auth);
+        if before != auth && (before.0 || auth.0) {
+            self.unchecked = self.streams.keys().copied().collect();
+        }
+        let compact_revision = view.kv.compact_revision();
+        if std::mem::replace(&mut self.compact_revision, compact_revision) != compact_revision && auth.0 {
+            let holding = self.streams.keys().copied().filter(|stream| hub.held_watches(*stream) > 0);
+            holding.collect::<Vec<_>>().into_iter().for_each(|stream| self.check_again(stream));
+        }
+        while let Some(&(_, stream)) = self.deadlines.front().filter(|(at, _)| *at <= now) {
+            self.deadlines.pop_front();
+            if hub.held_watches(stream) > 0 {
+                self.check_again(stream);
+            }
         }
         while self.is_checking() && !work.is_spent() {
             work.charge(CHECK_UNITS);
-            self.step(hub, view);
+            self.step(hub, view, now);
         }
     }
 
-    fn step(&mut self, hub: &mut Hub, view: &View) {
-        if let Some((stream, id)) = self.watches.pop() {
-            let Some((user, _)) = self.users.get(&stream) else { return };
-            if hub.cancel_unless(stream, id, &view.kv, |key, end| view.auth.may_read(user, key, end)) {
-                self.denied.insert(Arc::clone(user));
+    fn check_again(&mut self, stream: StreamKey) {
+        if let Some(access) = self.streams.get_mut(&stream) {
+            access.checked = None;
+            self.unchecked.push(stream);
+        }
+    }
+
+    fn step(&mut self, hub: &mut Hub, view: &View, now: Monotonic) {
+        let Some(check) = &mut self.current else { return self.begin_stream(hub, view, now) };
+        let (stream, is_hold_over) = (check.stream, check.is_hold_over);
+        let (Some(id), Some(access)) = (check.ids.pop(), self.streams.get_mut(&stream)) else {
+            return self.finish_stream(stream, hub, view);
+        };
+        let (auth, subscriber) = (&view.auth, &access.subscriber);
+        let may_resume =
+            || !auth.is_enabled() || subscriber.user.as_ref().is_some_and(|user| user.is_current(auth));
+        let may_read = |key: &[u8], range_end: &[u8], is_held: bool| {
+            subscriber.may_read(auth, key, range_end) && (!is_held || may_resume())
+        };
+        let Some(held) = hub.check_permission(stream, id, &view.kv, may_read) else { return };
+        let is_final =
+            !may_resume() || held.next_revision < view.kv.compact_revision() || is_hold_over && !held.is_new;
+        if held.is_new {
+            self.denied
+                .insert(subscriber.user.as_ref().map_or_else(Arc::default, |user| Arc::clone(&user.name)));
+        }
+        if is_final && subscriber.is_authenticated {
+            hub.cancel_denied(stream, id, &view.kv);
+        } else if held.is_new && !access.is_json {
+            let until = now + Duration::from_secs(DENIED_HOLD_SECONDS);
+            if access.hold_until.replace(until) != Some(until) {
+                self.deadlines.push_back((until, stream));
             }
-        } else if let Some(stream) = self.streams.pop()
-            && let Some((user, checked)) = self.users.get_mut(&stream)
-        {
-            let permissions = view.auth.permissions(user);
-            if permissions != *checked {
-                *checked = permissions;
-                self.watches.extend(hub.watches_of_user(stream).map(|id| (stream, id)));
-            }
+        }
+    }
+
+    fn begin_stream(&mut self, hub: &Hub, view: &View, now: Monotonic) {
+        let Some(stream) = self.unchecked.pop() else { return };
+        let Some(known) = self.streams.get_mut(&stream) else { return };
+        let access = Some(known.subscriber.access(&view.auth));
+        if known.checked != access {
+            known.checked = access;
+            let is_hold_over = known.hold_until.is_some_and(|until| until <= now);
+            self.current = Some(StreamCheck { stream, ids: hub.watch_ids(stream).collect(), is_hold_over });
+        }
+    }
+
+    /// Ends the check of a stream. One from before `auth enable` ends, or continues as its certificate's user.
+    fn finish_stream(&mut self, stream: StreamKey, hub: &mut Hub, view: &View) {
+        self.current = None;
+        let Some(access) = self.streams.get_mut(&stream) else { return };
+        if access.subscriber.is_authenticated || !view.auth.is_enabled() {
+            return;
+        }
+        // grpc-proxy cannot log in, and its clients would not learn that it has failed to resume their
+        // watches. It does forward the cancellation at the end of the hold.
+        let may_resume = access.is_json || !hub.may_be_proxy(stream);
+        if may_resume && hub.end_if_all_held(stream, &view.kv) {
+            self.streams.remove(&stream);
+        } else {
+            access.subscriber.is_authenticated = hub.watch_ids(stream).next().is_some();
         }
     }
 }

@@ -15,7 +15,8 @@ use super::calls::{Call, Origin, Slice, State};
 use super::config::Config;
 use super::connections::connection::Connection;
 use super::context::Context;
-use super::identity::Identity;
+use super::identity::{Identity, StreamUser};
+use super::permitted::Subscriber;
 use crate::watch::{StreamKey, WatchCreate};
 use etchd_protocol::session::{Bound, Meta, Piece, SharedBytes};
 use etchd_sequencer::node::{Ask, Proposal, View};
@@ -111,10 +112,33 @@ impl Handled {
 impl<'a> Request<'a> {
     /// A request that has just come, or one that has waited and begins anew.
     #[inline]
-    pub(super) fn new(mut responder: Responder<'a>, meta: Meta, message: &'a Bytes) -> Request<'a> {
+    pub(super) fn new(responder: Responder<'a>, meta: Meta, message: &'a Bytes) -> Request<'a> {
         let Context { authenticator, now, .. } = &mut *responder.context;
         let Connection { known_token, peer, .. } = &mut *responder.connection;
         let identity = authenticator.identify(known_token, peer, &meta, responder.view, *now);
+        Request::with_identity(responder, meta, message, identity)
+    }
+
+    /// A message of a stream that has authenticated as this user.
+    pub(super) fn of_user(
+        responder: Responder<'a>,
+        meta: Meta,
+        message: &'a Bytes,
+        user: &StreamUser,
+    ) -> Request<'a> {
+        let Context { authenticator, now, .. } = &mut *responder.context;
+        let known_token = &mut responder.connection.known_token;
+        let identity = authenticator.identify_again(user, known_token, &meta, responder.view, *now);
+        Request::with_identity(responder, meta, message, identity)
+    }
+
+    #[inline]
+    fn with_identity(
+        mut responder: Responder<'a>,
+        meta: Meta,
+        message: &'a Bytes,
+        identity: Identity,
+    ) -> Request<'a> {
         // A request without a user, such as a login, does not take a connection away from its user.
         let is_named = identity.user().is_some() || !responder.view.auth.is_enabled();
         if is_named && identity.user() != responder.connection.user.as_ref() {
@@ -168,6 +192,25 @@ impl<'a> Request<'a> {
         self.identity.is_ahead() && self.responder.origin.rpc.row().permission != Permission::Open
     }
 
+    /// The user of the request's token, if users and roles have not changed since it was issued. An older
+    /// signed token may come from a previous password. Call this before [`Request::admit`].
+    pub(super) fn logged_in_user(&self) -> Option<StreamUser> {
+        let auth = &self.responder.view.auth;
+        let is_current = self.identity.caller().revision == auth.revision();
+        StreamUser::of_token(&self.identity, &self.meta, auth).filter(|_| is_current)
+    }
+
+    /// The client whose permissions the events for this request depend on, unless they are not checked. Call
+    /// this before [`Request::admit`].
+    pub(super) fn subscriber(&self) -> Option<Subscriber> {
+        let Responder { context, connection, view, .. } = &self.responder;
+        context.config.cancels_denied_watches.then(|| Subscriber {
+            user: StreamUser::of_token(&self.identity, &self.meta, &view.auth)
+                .or_else(|| StreamUser::of_certificate(&connection.peer, &self.meta)),
+            is_authenticated: view.auth.is_enabled(),
+        })
+    }
+
     pub(super) fn config(&self) -> &Config {
         &self.responder.context.config
     }
@@ -211,11 +254,6 @@ impl<'a> DerefMut for Admitted<'_, 'a> {
 }
 
 impl Admitted<'_, '_> {
-    /// The user with whose permission a watch of this request has to end, if there is one.
-    pub(super) fn watching_user(&self) -> Option<std::sync::Arc<str>> {
-        if self.context.config.cancels_denied_watches { self.admission.user().cloned() } else { None }
-    }
-
     /// Answers a unary RPC.
     pub(super) fn answer(self, message: &impl Encode) -> Handled {
         self.responder.answer(message);

@@ -12,6 +12,8 @@
 //! A serializable read of a revision that the member lacks waits only for a limited time
 //! (`calls::early_reads`).
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 
 use super::calls::{Call, Origin, State};
@@ -173,15 +175,21 @@ fn resume_with_message(scope: &mut ConnectionScope<'_>, stream: Key, message: &B
     }
 }
 
-/// The request for one message of a stream. Each message is authorized again, because users and tokens may
-/// have changed.
+/// The request for one message of a stream. Each message is authorized again, because permissions may have
+/// changed. Only a keepalive stream authenticates once.
 fn stream_request<'a>(scope: &'a mut ConnectionScope<'_>, stream: Key, message: &'a Bytes) -> Request<'a> {
     let call = scope.context.calls.get(stream).expect("the stream is there");
     let (State::Watch { meta, .. } | State::KeepAlive { meta, .. }) = &call.state else {
         unreachable!("only streams of requests have messages")
     };
     let (meta, origin) = (meta.clone(), Origin { begun: scope.context.now, ..call.origin });
-    Request::new(scope.responder(origin), meta, message)
+    match &call.state {
+        State::KeepAlive { user: Some(user), .. } if scope.view.auth.is_enabled() => {
+            let user = Arc::clone(user);
+            Request::of_user(scope.responder(origin), meta, message, &user)
+        }
+        _ => Request::new(scope.responder(origin), meta, message),
+    }
 }
 
 fn handle_message(request: &mut Request<'_>, stream: Key) {

@@ -40,6 +40,7 @@ mod pace;
 mod pinned;
 mod shares;
 mod snapshots;
+mod streams;
 
 fn front() -> Front {
     Front::new(config())

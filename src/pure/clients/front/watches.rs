@@ -9,6 +9,7 @@ use super::calls::Calls;
 use super::connections::registry::Connections;
 use super::fan_out::{FanOut, Lane};
 use super::permitted::Permitted;
+use super::watch_pins::WatchPins;
 use crate::watch::{Hub, HubConfig, Ready, StreamKey};
 use etchd_sequencer::node::{Install, View};
 use etchd_stdx::limits;
@@ -22,6 +23,8 @@ pub(super) struct Watches {
     pub(super) hub: Hub,
     pub(super) permitted: Permitted,
     pub(super) fan_out: FanOut,
+    /// Present while watchers keep compacted revisions.
+    pins: Option<WatchPins>,
     /// Calls by the hub's names of their streams.
     calls: HashMap<u64, Key, foldhash::fast::FixedState>,
     /// Random numbers for the jitter of periodic progress notifications.
@@ -34,6 +37,7 @@ impl Watches {
             hub: Hub::new(hub),
             permitted: Permitted::default(),
             fan_out: FanOut::default(),
+            pins: None,
             calls: HashMap::with_hasher(foldhash::fast::FixedState::with_seed(seed)),
             prng: Prng::new(seed),
         }
@@ -62,7 +66,7 @@ impl Watches {
             return;
         }
         let mut work = Work::new(limits::slice::WATCH_UNITS);
-        self.permitted.check(&mut self.hub, view, &mut work);
+        self.permitted.check(&mut self.hub, view, now, &mut work);
         if self.permitted.is_checking() || self.fan_out.has_urgent() {
             return;
         }
@@ -71,6 +75,38 @@ impl Watches {
         if self.hub.next_timeout().is_some_and(|at| at <= now) {
             self.hub.handle_timeout(now, &mut work);
         }
+    }
+
+    /// Releases compacted revisions that watchers may keep no longer.
+    #[inline]
+    pub(super) fn limit_pins(
+        &mut self,
+        calls: &Calls,
+        connections: &mut Connections,
+        view: &View,
+        now: Monotonic,
+    ) {
+        if !self.hub.keeps_compacted(&view.kv) {
+            self.pins = None;
+            return;
+        }
+        let mut unsent_bytes = |stream: StreamKey| {
+            let origin = calls.get(*self.calls.get(&stream.to_u64())?)?.origin;
+            Some(connections.get_mut(origin.connection)?.session.stream_unsent(origin.stream))
+        };
+        let pins = self.pins.get_or_insert_with(|| WatchPins::new(view, now));
+        pins.check(&mut self.hub, view, now, |stream| unsent_bytes(stream).unwrap_or(0));
+    }
+
+    /// True while watchers keep compacted revisions.
+    pub(super) fn has_pins(&self) -> bool {
+        self.pins.is_some()
+    }
+
+    /// When the next turn is due if nothing else happens.
+    pub(super) fn next_timeout(&self) -> Option<Monotonic> {
+        let pins = self.pins.as_ref().map(|pins| pins.next_check);
+        [self.hub.next_timeout(), self.permitted.next_timeout(), pins].into_iter().flatten().min()
     }
 
     /// Puts the connections whose streams have new messages into the queues of the fan-out.

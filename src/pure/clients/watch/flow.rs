@@ -44,8 +44,8 @@ pub(super) struct Flow {
     /// The flow gets no slice while records are fetched for it.
     pub wait: Wait,
     phase: Phase,
-    /// True if the events of the revision under way have their previous versions. Those that were compacted
-    /// when it began are not shown, except at the head, whose pinned revision keeps them.
+    /// True if the events of the revision under way have their previous versions. They are missing only at the
+    /// first revision of the history.
     shows_previous: bool,
     events: Events,
     entries: Vec<Entry>,
@@ -56,6 +56,8 @@ pub(super) struct Flow {
     members: Vec<u32>,
     /// The records that a sweep has delivered since it was last empty.
     turn_records: usize,
+    /// The compact revision of the last snapshot. No pin has kept the history below it.
+    floor: Revision,
     /// The next watcher that the head checks while it stands before compacted revisions.
     checked: u32,
 }
@@ -117,6 +119,7 @@ impl Flow {
             matched: Vec::new(),
             members: Vec::new(),
             turn_records: 0,
+            floor: -1,
             checked: 0,
         }
     }
@@ -128,7 +131,7 @@ impl Flow {
 
     /// The first revision of which a watcher that joins now gets all events.
     pub(crate) fn next_for_joiners(&self) -> Revision {
-        self.next + i64::from(self.is_inside())
+        self.floor.max(self.next + i64::from(self.is_inside()))
     }
 
     /// True in the middle of a revision, when some watchers may have its events and others may not.
@@ -150,6 +153,10 @@ impl Flow {
         entries.map(|entry| entry.watcher).filter(|watcher| *watcher != NONE)
     }
 
+    pub(crate) fn has_members(&self) -> bool {
+        !self.members.is_empty()
+    }
+
     /// True if a sweep has no watchers and holds no records.
     pub(crate) fn is_idle(&self) -> bool {
         self.members.is_empty() && self.ahead.is_empty() && self.records.is_empty()
@@ -166,21 +173,21 @@ impl Flow {
 
     /// Forgets what was read ahead in a store that was replaced. The revision under way is finished from its
     /// records.
-    pub(crate) fn store_replaced(&mut self, history_from: Revision) {
+    pub(crate) fn store_replaced(&mut self, floor: Revision) {
         if !self.is_inside() {
             self.records.clear();
         }
         self.ahead.clear();
-        self.cursor = LogCursor::at(self.next_for_joiners());
-        self.shows_previous &= self.next > history_from;
-        self.checked = 0;
+        self.cursor = LogCursor::at(self.next + i64::from(self.is_inside()));
+        self.shows_previous &= self.next > floor;
+        (self.floor, self.checked) = (floor.max(self.floor), 0);
     }
 
     /// Checks one watcher of the head, whose next revisions a snapshot lacks. After the last one, the head
     /// continues with the first revision that exists.
     #[cold]
     fn cross_gap(&mut self, registry: &mut Registry) {
-        let (number, first) = (self.checked, registry.history_from);
+        let (number, first) = (self.checked, self.floor);
         if number >= registry.watchers.len() {
             return self.seek(first);
         }
@@ -190,7 +197,8 @@ impl Flow {
         let is_open = registry.streams.get(watcher.stream.0).is_some();
         if watcher.place == Place::Synced && watcher.next_revision < first && is_open {
             self.leave(registry, number);
-            registry.cancel_compacted(number, first);
+            let watch_id = registry.watchers[number].id;
+            registry.cancel(number, |is_last| Queued::Compacted { watch_id, compact_revision: first, is_last });
         }
     }
 
@@ -204,7 +212,7 @@ impl Flow {
                 self.seek(view.revision() + 1);
                 break;
             }
-            if self.next < registry.history_from && !self.is_inside() {
+            if self.next < self.floor && !self.is_inside() {
                 work.charge(1);
                 self.cross_gap(registry);
                 continue;
@@ -248,7 +256,7 @@ impl Flow {
                         self.seek(first);
                     }
                 }
-                if self.next < view.compact_revision() {
+                if self.next < registry.history_start {
                     self.end_slice(registry);
                     self.cancel_one(registry, view.compact_revision());
                     work.charge(1);
@@ -335,8 +343,8 @@ impl Flow {
                             return Step::More;
                         }
                         self.next = revision;
-                        let is_pinned = self.place == Place::Synced && revision > registry.history_from;
-                        self.shows_previous = is_pinned || revision > view.compact_revision();
+                        let is_pinned = self.place == Place::Synced && revision > self.floor;
+                        self.shows_previous = is_pinned || revision > registry.history_start;
                         self.phase = Phase::Matching { record: 0 };
                     }
                     Step::Done(None) => {
@@ -568,7 +576,7 @@ impl Flow {
         self.delivered().max(watcher.last_event).max(watcher.next_revision - 1)
     }
 
-    /// Queues what was gathered for a watcher that is about to be cancelled. Returns the revision up to which
+    /// Queues what was gathered for a watcher that is about to be held. Returns the revision up to which
     /// it then has all events.
     pub(crate) fn finish(&mut self, registry: &mut Registry, number: u32) -> Revision {
         if registry.watchers[number].entry != NONE {
@@ -670,7 +678,7 @@ impl Flow {
         true
     }
 
-    /// Cancels one watcher at the sweep's position, which is compacted. If there is none, the sweep ends.
+    /// Cancels one watcher at the sweep's position, whose events are gone. If there is none, the sweep ends.
     fn cancel_one(&mut self, registry: &mut Registry, compact_revision: Revision) {
         let number = match self.members.last() {
             Some(&member) => {
@@ -678,11 +686,12 @@ impl Flow {
                 member
             }
             None => match registry.waiting.first() {
-                Some(&(next, number)) if next < compact_revision => number,
-                _ => return self.seek(compact_revision),
+                Some(&(next, number)) if next < registry.history_start => number,
+                _ => return self.seek(registry.history_start),
             },
         };
-        registry.cancel_compacted(number, compact_revision);
+        let watch_id = registry.watchers[number].id;
+        registry.cancel(number, |is_last| Queued::Compacted { watch_id, compact_revision, is_last });
     }
 
     /// Moves one watcher from the sweep to the head, where the sweep has arrived.

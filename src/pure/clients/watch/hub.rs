@@ -4,7 +4,8 @@
 //! closed, and the timers of progress notifications.
 //! Takes: requests, views, work units and the time. Gives: messages, and the revisions that have to be kept.
 //! Always true: all sweeps are at or below the head. Everything runs on the one thread of the shard.
-//! Not here: how an event finds its watchers (`flow`, `index`).
+//! Not here: how an event finds its watchers (`flow`, `index`), watches without permission (`denied`), and
+//! pinned revisions (`history`).
 
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -13,6 +14,7 @@ use std::time::Duration;
 use hashbrown::hash_table;
 
 use super::eager::EagerProgress;
+use super::ending::Ending;
 use super::flow::Flow;
 use super::index::Interval;
 use super::message::{Batch, WatchMessage};
@@ -25,14 +27,13 @@ use etchd_stdx::fetch::{Fetch, Wait};
 use etchd_stdx::limits::watch::QUANTUM_UNITS;
 use etchd_stdx::prng::Prng;
 use etchd_stdx::time::Monotonic;
-use etchd_stdx::types::Revision;
 use etchd_stdx::work::{Step, Work};
 use etchd_store::mvcc::KvView;
 
 /// The watch streams of one shard.
 pub struct Hub {
-    registry: Registry,
-    head: Flow,
+    pub(super) registry: Registry,
+    pub(super) head: Flow,
     near: Flow,
     far: Flow,
     resumed: Flow,
@@ -44,6 +45,7 @@ pub struct Hub {
     /// The time of each stream's next tick.
     ticks: BTreeSet<(Monotonic, StreamKey)>,
     eager: EagerProgress,
+    ending: Ending,
 }
 
 /// A stream that has messages.
@@ -104,6 +106,7 @@ impl Hub {
             closing: VecDeque::new(),
             ticks: BTreeSet::new(),
             eager: EagerProgress::default(),
+            ending: Ending::default(),
         }
     }
 
@@ -127,6 +130,7 @@ impl Hub {
 
     /// Closes a stream, which then gives no more messages. Later slices remove its watchers.
     pub fn close_stream(&mut self, key: StreamKey) {
+        self.registry.set_pin(key, None);
         let Some(stream) = self.registry.streams.remove(key.0) else { return };
         self.ticks.remove(&(stream.tick_time, key));
         self.registry.events_pending -= stream.queued_events();
@@ -184,23 +188,19 @@ impl Hub {
         let start = request.start_revision;
         if start != 0 && start < view.compact_revision() {
             let compact_revision = view.compact_revision();
-            self.registry.push(key, Queued::Compacted { watch_id: id, compact_revision });
+            self.registry.push(key, Queued::Compacted { watch_id: id, compact_revision, is_last: false });
             if let Some(stream) = self.registry.streams.get_mut(key.0) {
                 stream.lost.insert(id);
             }
             return None;
         }
-        if self.registry.synced_count == 0 && !self.head.is_inside() {
-            // No watcher needs the revisions in between, so none of them is pinned.
-            self.head.seek(revision + 1);
-        }
+        self.prepare_for_watcher(view);
         let mut flags = Flags::default();
         flags.set(Flags::NO_PUT, request.no_put);
         flags.set(Flags::NO_DELETE, request.no_delete);
         flags.set(Flags::PREV_KV, request.prev_kv);
         flags.set(Flags::NOTIFY, request.progress_notify);
         flags.set(Flags::FRAGMENT, request.fragment);
-        flags.set(Flags::OF_USER, request.is_of_user);
         let next_revision = if start == 0 { revision + 1 } else { start };
         let is_behind = next_revision < self.head.next_for_joiners();
         flags.set(Flags::FUTURE, start != 0 && !is_behind);
@@ -222,6 +222,15 @@ impl Hub {
         Some(id)
     }
 
+    /// Brings the history and the head up to the view, before a watcher is added or resumed.
+    pub(super) fn prepare_for_watcher(&mut self, view: &KvView) {
+        self.advance_history(view);
+        if self.registry.synced_count == 0 && !self.head.is_inside() {
+            // No watcher needs the revisions in between, so none of them is pinned.
+            self.head.seek(view.revision() + 1);
+        }
+    }
+
     /// Answers a cancel request. Events that are already queued come first. A request with an unknown id gets
     /// no answer.
     pub fn cancel(&mut self, key: StreamKey, id: i64, view: &KvView) {
@@ -232,40 +241,6 @@ impl Hub {
         };
         self.registry.push(key, Queued::Canceled { watch_id: id, revision: view.revision() });
         self.remove(number);
-    }
-
-    /// The ids of a stream's watches that were created with [`WatchCreate::is_of_user`].
-    pub fn watches_of_user(&self, key: StreamKey) -> impl Iterator<Item = i64> {
-        let numbers = self.registry.streams.get(key.0).into_iter().flat_map(|stream| &stream.ids);
-        let watchers = numbers.map(|number| &self.registry.watchers[*number]);
-        watchers.filter(|watcher| watcher.flags.has(Flags::OF_USER)).map(|watcher| watcher.id)
-    }
-
-    /// Cancels a watch as denied and ends its stream, unless `may_read` accepts its key and its range end.
-    /// Events that are already queued come first. Returns true if it was cancelled.
-    pub fn cancel_unless(
-        &mut self,
-        key: StreamKey,
-        id: i64,
-        view: &KvView,
-        may_read: impl FnOnce(&[u8], &[u8]) -> bool,
-    ) -> bool {
-        let Some(number) = self.registry.streams.get(key.0).and_then(|stream| self.registry.find(stream, id))
-        else {
-            return false;
-        };
-        let (first, range_end) = self.registry.index.range_of(number);
-        if may_read(first, &range_end) {
-            return false;
-        }
-        let reached = match self.flow_of(number) {
-            (Some(flow), registry) => flow.finish(registry, number),
-            (None, registry) => registry.watchers[number].next_revision - 1,
-        };
-        self.registry.push(key, Queued::Denied { watch_id: id, revision: reached.min(view.revision()) });
-        self.remove(number);
-        self.registry.end_stream(key, view.revision());
-        true
     }
 
     /// Handles the cancel request for a watch that a compaction has already cancelled. Its id is free from
@@ -320,11 +295,11 @@ impl Hub {
     /// Continues in another store. Watchers get the revisions in between, or are cancelled if the store has
     /// compacted those. A store that does not `have_data` must not be pumped.
     pub fn store_replaced(&mut self, view: &KvView, have_data: bool) {
-        if have_data && !self.registry.has_bug(super::WatchBug::SkipsGap) {
-            self.registry.history_from = view.compact_revision();
-        }
+        let has_gap = have_data && !self.registry.has_bug(super::WatchBug::SkipsGap);
+        let floor = if has_gap { view.compact_revision() } else { -1 };
+        self.registry.history_start = self.registry.history_start.max(floor);
         for flow in [&mut self.head, &mut self.near, &mut self.far, &mut self.resumed] {
-            flow.store_replaced(self.registry.history_from);
+            flow.store_replaced(floor);
         }
     }
 
@@ -336,6 +311,7 @@ impl Hub {
     /// Delivers events for one slice of work: removes watchers of closed streams, moves the head towards the
     /// revision of the view, lets watchers that are behind catch up, and answers progress requests.
     pub fn pump(&mut self, view: &KvView, work: &mut Work) -> Step<()> {
+        self.advance_history(view);
         let result = loop {
             let used_before = work.used();
             let was_spent = work.is_spent();
@@ -370,7 +346,6 @@ impl Hub {
             sweep.end_slice(&mut self.registry);
         }
         if !self.head.is_inside() {
-            self.registry.queue_ends(self.head.delivered());
             for key in std::mem::take(&mut self.registry.answerable) {
                 if let Some(stream) = self.registry.streams.get_mut(key.0) {
                     stream.is_answerable = false;
@@ -402,7 +377,6 @@ impl Hub {
             || !self.near.is_idle() && self.near.wait.is_over()
             || (self.registry.next_resumed().is_some() || !self.resumed.is_idle())
                 && self.resumed.wait.is_over()
-            || !self.registry.ending.is_empty()
             || !self.registry.answerable.is_empty();
         // Sweeps and answers may wait for the head.
         flows_have_work && self.head.wait.is_over()
@@ -445,6 +419,9 @@ impl Hub {
         self.registry.events_sent += message.events();
         self.registry.relieve(key);
         self.registry.mark_answerable(key);
+        if let Queued::Compacted { is_last: true, .. } | Queued::Denied { is_last: true, .. } = message {
+            self.ending.add(key);
+        }
         Some(message.into_message())
     }
 
@@ -478,13 +455,15 @@ impl Hub {
 
     /// When `handle_timeout` has to be called next.
     pub fn next_timeout(&self) -> Option<Monotonic> {
-        self.ticks.first().map(|&(time, _)| time).into_iter().chain(self.eager.next_timeout()).min()
+        let tick = self.ticks.first().map(|&(time, _)| time);
+        [tick, self.eager.next_timeout(), self.ending.next_timeout()].into_iter().flatten().min()
     }
 
     /// Queues the progress notifications that are due. A watch gets a periodic one if it wants them, is
     /// synced, does not start in the future, and got no event since the last tick. Call this after `pump`.
     /// Notifications that the slice does not reach stay due.
     pub fn handle_timeout(&mut self, now: Monotonic, work: &mut Work) {
+        self.ending.handle_timeout(&mut self.registry, now);
         if self.head.is_inside() {
             return;
         }
@@ -504,17 +483,6 @@ impl Hub {
             stream.tick_time = Monotonic(time.0.saturating_add((missed + 1).saturating_mul(period_nanos)));
             self.ticks.insert((stream.tick_time, key));
         }
-    }
-
-    /// The lowest revision at which the cleaner has to keep the key space for watchers. It has the
-    /// previous versions for the next events.
-    pub fn pinned(&self) -> Option<Revision> {
-        let head = (self.registry.synced_count > 0).then(|| self.head.delivered());
-        if !self.sweeps().into_iter().any(Flow::is_inside) {
-            return head;
-        }
-        // A sweep ends the revision that it has begun, also if that is compacted meanwhile.
-        self.sweeps().into_iter().filter(|sweep| sweep.is_inside()).map(Flow::delivered).chain(head).min()
     }
 
     /// True if a new revision may matter to a watcher. Watchers that are behind do not wait for one, because
@@ -589,18 +557,18 @@ impl Hub {
         id
     }
 
-    fn sweeps(&self) -> [&Flow; 3] {
+    pub(super) fn sweeps(&self) -> [&Flow; 3] {
         [&self.near, &self.far, &self.resumed]
     }
 
     /// The flow that serves a watcher at the moment, with the registry that it works on.
-    fn flow_of(&mut self, number: u32) -> (Option<&mut Flow>, &mut Registry) {
+    pub(super) fn flow_of(&mut self, number: u32) -> (Option<&mut Flow>, &mut Registry) {
         let flow = match self.registry.watchers[number].place {
             Place::Synced => Some(&mut self.head),
             Place::Near => Some(&mut self.near),
             Place::Far => Some(&mut self.far),
             Place::Resumed => Some(&mut self.resumed),
-            Place::Waiting | Place::Blocked => None,
+            Place::Waiting | Place::Blocked | Place::Held => None,
             Place::Free => unreachable!("a watcher is taken out once"),
         };
         (flow, &mut self.registry)

@@ -38,7 +38,8 @@ pub struct WatchMessage {
     pub created: bool,
     /// True if this is the last message of the watch.
     pub canceled: bool,
-    /// The compact revision if it is the reason for the cancel, otherwise 0.
+    /// The compact revision if it is the reason for the cancel, the first undelivered revision of a denied
+    /// watch, and otherwise 0.
     pub compact_revision: Revision,
     /// The reason why a create request was refused, otherwise empty.
     pub cancel_reason: Cow<'static, str>,

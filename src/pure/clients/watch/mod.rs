@@ -6,17 +6,21 @@
 //! events of a revision come in one response, or in fragments if the client allows them. `created` comes
 //! first, and nothing comes after `canceled`. Neither a progress notification nor the header of a complete
 //! response covers a later event. A stream whose client does not read holds at most its bound and one
-//! revision. A compaction never cancels a synced watcher.
-//! Not here: connections and their flow control, permissions, and the log of revisions itself.
+//! revision. A compaction cancels only a watcher that is behind and has lost its pin (`history`). The hub ends
+//! a stream only when no permitted watch is left on it.
+//! Not here: connections and their flow control, who is permitted, and the log of revisions itself.
 //!
 //! The log of revisions is the queue between the sequencer and the shard. [`Hub::pump`] reads it up to the
 //! published view and gives each event to the streams. A watcher that gets events as they happen is *synced*,
 //! as in etcd. A watcher whose stream has no room, or that starts in the past, is *behind* (etcd:
 //! unsynced). Sweeps over older revisions serve it until it is synced again.
 
+mod denied;
 mod eager;
+mod ending;
 mod event;
 mod flow;
+mod history;
 mod hub;
 pub mod index;
 mod message;
@@ -31,6 +35,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
+pub use denied::HeldWatch;
 pub use hub::{Counts, Hub, Ready};
 pub use message::{Batch, Encoder, HeaderIds, Piece, WatchMessage};
 
@@ -78,8 +83,6 @@ pub struct WatchCreate {
     pub progress_notify: bool,
     /// True if large responses may come in fragments.
     pub fragment: bool,
-    /// True if the watch is to end when its user loses the permission (see [`Hub::watches_of_user`]).
-    pub is_of_user: bool,
 }
 
 /// The configuration of a hub.
@@ -164,8 +167,14 @@ pub enum WatchBug {
     Hasty,
     /// M63: the header of a catch-up response covers a revision that was not delivered yet.
     HeaderAhead,
-    /// M64: the stream stays open after a cancellation that etcd would not have made.
+    /// M64: the stream stays open although a cancellation that etcd would not have made took its last watch.
     SilentCancel,
-    /// M80: synced watchers skip the revisions that a snapshot has compacted.
+    /// M73: such a cancellation ends the stream although it has other watches.
+    EndsSiblings,
+    /// M74: a watcher that is behind pins no revision.
+    Unpinned,
+    /// M75: a held watcher resumes at the newest revision.
+    SkipsHeld,
+    /// M76: synced watchers skip the revisions that a snapshot has compacted.
     SkipsGap,
 }

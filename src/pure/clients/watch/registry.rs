@@ -16,7 +16,8 @@
 //!   +--------------------------------the sweep has reached the head----------------------+
 //! ```
 //!
-//! The watchers of the sweep `Resumed` also return to `Waiting` at the end of their turn.
+//! The watchers of the sweep `Resumed` also return to `Waiting` at the end of their turn. A watcher in any place
+//! becomes `Held` when it loses its permission, and continues as `Waiting` or `Synced`.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::hash::BuildHasher;
@@ -47,6 +48,8 @@ pub(super) enum Place {
     Waiting,
     /// Behind, without room in its stream.
     Blocked,
+    /// Behind, without permission for its keys.
+    Held,
     /// A free slot without a watcher.
     Free,
 }
@@ -58,7 +61,7 @@ impl Place {
             Place::Near => Class::Near,
             Place::Far => Class::Far,
             Place::Resumed => Class::Resumed,
-            Place::Waiting | Place::Blocked | Place::Free => Class::Resting,
+            Place::Waiting | Place::Blocked | Place::Held | Place::Free => Class::Resting,
         }
     }
 }
@@ -77,7 +80,8 @@ pub(super) struct Watcher {
     pub last_event: Revision,
     /// Its key in [`Registry::resumed`] while it waits. `None` if its stream has never been full.
     pub ticket: Option<NonZeroU64>,
-    /// True if it has fallen behind, since it was last synced, with fewer unread responses than etcd buffers.
+    /// True if, since it was last synced, it was held, or has fallen behind with fewer unread responses than
+    /// etcd buffers. etcd would then have delivered its events.
     pub is_behind_early: bool,
     /// The index of its entry in the present slice of its flow, or [`NONE`].
     pub entry: u32,
@@ -111,7 +115,6 @@ impl Flags {
     pub(crate) const FUTURE: Flags = Flags(32);
     /// The watcher got events since the last tick.
     pub(crate) const SENT: Flags = Flags(64);
-    pub(crate) const OF_USER: Flags = Flags(128);
 
     pub(crate) fn has(self, flag: Flags) -> bool {
         self.0 & flag.0 != 0
@@ -146,10 +149,10 @@ pub(super) struct Registry {
     pub ready: VecDeque<StreamKey>,
     /// Streams whose progress request may be answered.
     pub answerable: Vec<StreamKey>,
-    /// Streams that have to end, each when the head has delivered this revision.
-    pub ending: VecDeque<(StreamKey, Revision)>,
-    /// The compact revision of the last snapshot. No pin has kept the history below it.
-    pub history_from: Revision,
+    /// The streams with blocked watchers, by their [`Stream::pin`].
+    pub pins: BTreeSet<(Revision, StreamKey)>,
+    /// The first revision whose events certainly exist. Pins keep it below the compact revision.
+    pub history_start: Revision,
     pub synced_count: usize,
     pub behind_count: usize,
     pub events_sent: u64,
@@ -179,8 +182,8 @@ impl Registry {
             released: VecDeque::new(),
             ready: VecDeque::new(),
             answerable: Vec::new(),
-            ending: VecDeque::new(),
-            history_from: -1,
+            pins: BTreeSet::new(),
+            history_start: Revision::MIN,
             synced_count: 0,
             behind_count: 0,
             events_sent: 0,
@@ -270,7 +273,7 @@ impl Registry {
                 stream.behind += 1;
                 self.waiting.insert((next_revision, number));
             }
-            Place::Near | Place::Far | Place::Resumed | Place::Blocked | Place::Free => {
+            Place::Near | Place::Far | Place::Resumed | Place::Blocked | Place::Held | Place::Free => {
                 unreachable!("a new watcher is synced or waits")
             }
         }
@@ -279,9 +282,9 @@ impl Registry {
 
     /// Removes a watcher that has already left its sweep. The stream may be closed.
     pub(crate) fn remove(&mut self, number: u32) {
-        let Watcher { stream: key, id, next_revision, member, flags, place, .. } = self.watchers[number];
+        let Watcher { stream: key, id, next_revision, flags, place, .. } = self.watchers[number];
+        self.leave_lists(number);
         self.index.remove(number);
-        let mut moved = None;
         if let Some(stream) = self.streams.get_mut(key.0) {
             match stream.ids.find_entry(self.hasher.hash_one(id), |&other| other == number) {
                 Ok(entry) => drop(entry.remove()),
@@ -293,49 +296,47 @@ impl Registry {
             if flags.has(Flags::FUTURE) {
                 stream.future.remove(&(next_revision, number));
             }
-            if place == Place::Blocked {
-                stream.blocked.swap_remove(member as usize);
-                moved = stream.blocked.get(member as usize).copied();
-            }
             if place != Place::Synced {
                 stream.behind -= 1;
             }
-        }
-        if let Some(moved) = moved {
-            self.watchers[moved].member = member;
         }
         if place == Place::Synced {
             self.synced_count -= 1;
         } else {
             self.behind_count -= 1;
         }
-        if place == Place::Waiting {
-            self.stop_waiting(number);
-        }
         self.watchers[number].place = Place::Free;
         self.free.push(number);
         self.mark_answerable(key);
     }
 
-    /// Stops a watcher that found no room for the events of `revision`, until its stream has room. The
-    /// watcher has already left its sweep.
-    pub(crate) fn block(&mut self, number: u32, revision: Revision) {
+    /// Takes a watcher out of the waiting, blocked or held ones. The caller gives it another place.
+    fn leave_lists(&mut self, number: u32) {
+        let Watcher { stream: key, member, place, .. } = self.watchers[number];
+        match (place, self.streams.get_mut(key.0)) {
+            (Place::Waiting, _) => self.stop_waiting(number),
+            (Place::Held, Some(stream)) => stream.held -= 1,
+            (Place::Blocked, Some(stream)) => {
+                stream.blocked.swap_remove(member as usize);
+                if let Some(&moved) = stream.blocked.get(member as usize) {
+                    self.watchers[moved].member = member;
+                } else if stream.blocked.is_empty() {
+                    self.set_pin(key, None);
+                }
+            }
+            _ => {}
+        }
+    }
+
+    /// Makes a watcher one that no flow serves, and that continues at `revision`.
+    fn suspend(&mut self, number: u32, place: Place, revision: Revision) {
         let watcher = &mut self.watchers[number];
-        let was_synced = watcher.place == Place::Synced;
+        let was_synced = std::mem::replace(&mut watcher.place, place) == Place::Synced;
         let before = std::mem::replace(&mut watcher.next_revision, revision);
         assert!(before <= revision, "the next revision only grows");
-        watcher.place = Place::Blocked;
-        let is_future = watcher.flags.has(Flags::FUTURE);
-        watcher.flags.set(Flags::FUTURE, false);
-        let stream = self.streams.get_mut(watcher.stream.0).expect("a refusing stream lives");
-        watcher.member = stream.blocked.len() as u32;
-        stream.blocked.push(number);
-        watcher.is_behind_early |= stream.queued_messages() < STALLED_QUEUE_MESSAGES;
-        // If a revision takes several slices, the queue may have drained since the refusal. Then nothing else
-        // would let the watcher continue.
-        let is_free = !stream.is_congested() && stream.blocked.len() == 1;
-        let key = watcher.stream;
-        if is_future {
+        let stream = self.streams.get_mut(watcher.stream.0).expect("the caller found the stream");
+        if watcher.flags.has(Flags::FUTURE) {
+            watcher.flags.set(Flags::FUTURE, false);
             stream.future.remove(&(before, number));
         }
         if was_synced {
@@ -343,8 +344,56 @@ impl Registry {
             self.synced_count -= 1;
             self.behind_count += 1;
         }
-        self.became_unsynced += 1;
         self.index.set_class(number, Class::Resting);
+    }
+
+    /// Holds a watcher that has no permission for the events from `revision` on. It has already left its flow.
+    pub(crate) fn hold(&mut self, number: u32, revision: Revision) {
+        self.leave_lists(number);
+        self.suspend(number, Place::Held, revision);
+        let watcher = &mut self.watchers[number];
+        watcher.is_behind_early = true;
+        self.streams.get_mut(watcher.stream.0).expect("the caller found the stream").held += 1;
+    }
+
+    /// Lets a held watcher continue. The head serves those that need nothing before `head_next`.
+    pub(crate) fn resume(&mut self, number: u32, head_next: Revision) {
+        self.leave_lists(number);
+        let Watcher { stream: key, next_revision, .. } = self.watchers[number];
+        if next_revision < head_next && !self.has_bug(WatchBug::SkipsHeld) {
+            return self.wait(number, next_revision);
+        }
+        if next_revision > head_next {
+            self.watchers[number].flags.set(Flags::FUTURE, true);
+            self.streams.get_mut(key.0).expect("the caller found it").future.insert((next_revision, number));
+        }
+        self.join(number, next_revision.max(head_next));
+    }
+
+    /// Sets the revision that the cleaner keeps for a stream's blocked watchers.
+    pub(crate) fn set_pin(&mut self, key: StreamKey, pin: Option<Revision>) {
+        let Some(stream) = self.streams.get_mut(key.0).filter(|stream| stream.pin != pin) else { return };
+        if let Some(before) = std::mem::replace(&mut stream.pin, pin) {
+            self.pins.remove(&(before, key));
+        }
+        self.pins.extend(pin.map(|pin| (pin, key)));
+    }
+
+    /// Stops a watcher that found no room for the events of `revision`, until its stream has room. The
+    /// watcher has already left its sweep.
+    pub(crate) fn block(&mut self, number: u32, revision: Revision) {
+        self.suspend(number, Place::Blocked, revision);
+        let watcher = &mut self.watchers[number];
+        let stream = self.streams.get_mut(watcher.stream.0).expect("a refusing stream lives");
+        watcher.member = stream.blocked.len() as u32;
+        stream.blocked.push(number);
+        watcher.is_behind_early |= stream.queued_messages() < STALLED_QUEUE_MESSAGES;
+        // If a revision takes several slices, the queue may have drained since the refusal. Then nothing else
+        // would let the watcher continue.
+        let is_free = !stream.is_congested() && stream.blocked.len() == 1;
+        let (key, pin) = (watcher.stream, stream.pin.unwrap_or(Revision::MAX).min(revision - 1));
+        self.set_pin(key, Some(pin));
+        self.became_unsynced += 1;
         if is_free {
             self.released.push_back(key);
         }
@@ -355,6 +404,9 @@ impl Registry {
         let Some(stream) = self.streams.get_mut(key.0) else { return false };
         let Some(number) = stream.blocked.pop() else { return false };
         let more = !stream.blocked.is_empty();
+        if !more {
+            self.set_pin(key, None);
+        }
         let is_twice = self.has_bug(WatchBug::Twice);
         let watcher = &mut self.watchers[number];
         watcher.next_revision -= i64::from(is_twice);
@@ -463,42 +515,18 @@ impl Registry {
         }
     }
 
-    /// Cancels a watcher whose next revision is compacted. The watcher has already left its sweep.
-    pub(crate) fn cancel_compacted(&mut self, number: u32, compact_revision: Revision) {
-        let Watcher { stream, id, is_behind_early, .. } = self.watchers[number];
-        self.push(stream, Queued::Compacted { watch_id: id, compact_revision });
+    /// Cancels a watcher with a response that has a compact revision. The watcher has already left its sweep.
+    ///
+    /// `response` learns whether etcd would not have cancelled it and it was the last one. The stream then ends
+    /// unless the client reacts. Other watches keep the stream open, because some clients never resume them.
+    pub(crate) fn cancel(&mut self, number: u32, response: impl FnOnce(bool) -> Queued) {
+        let Watcher { stream: key, id, is_behind_early, .. } = self.watchers[number];
         self.remove(number);
-        if let Some(stream) = self.streams.get_mut(stream.0) {
-            stream.lost.insert(id);
-        }
-        if is_behind_early {
-            self.end_stream(stream, compact_revision);
-        }
-    }
-
-    /// Ends a stream after a cancellation that etcd would not have made. Several clients ignore `canceled`,
-    /// and would wait for events for ever. The stream's other watches first get as far as `revision`.
-    pub(crate) fn end_stream(&mut self, key: StreamKey, revision: Revision) {
-        if !self.has_bug(WatchBug::SilentCancel)
-            && let Some(stream) = self.streams.get_mut(key.0)
-            && !std::mem::replace(&mut stream.is_ending, true)
-        {
-            self.ending.push_back((key, revision));
-        }
-    }
-
-    /// Queues the last messages of the streams that have to end. Each synced watch gets a progress
-    /// notification, because a quiet one would otherwise resume at a revision that may be compacted.
-    pub(crate) fn queue_ends(&mut self, delivered: Revision) {
-        while let Some(&(key, _)) = self.ending.front().filter(|(_, revision)| *revision <= delivered) {
-            self.ending.pop_front();
-            let Some(stream) = self.streams.get(key.0) else { continue };
-            let watchers = stream.ids.iter().map(|&number| &self.watchers[number]);
-            let quiet =
-                watchers.filter(|watcher| watcher.is_synced_at(delivered) && watcher.last_event < delivered);
-            for watch_id in quiet.map(|watcher| watcher.id).collect::<Vec<_>>() {
-                self.push(key, Queued::Progress { watch_id, revision: delivered });
-            }
+        let Some(stream) = self.streams.get_mut(key.0) else { return };
+        stream.lost.insert(id);
+        let is_last = is_behind_early && stream.ids.is_empty() && !self.has_bug(WatchBug::SilentCancel);
+        self.push(key, response(is_last));
+        if is_behind_early && self.has_bug(WatchBug::EndsSiblings) {
             self.push(key, Queued::End);
         }
     }
@@ -528,8 +556,9 @@ impl Registry {
             self.mark_answerable(key);
             return;
         }
-        // etcd's Go client panics if a notification for all watches closely follows a denied one.
-        if stream.is_ending || stream.ids.is_empty() || stream.starts_in_future(delivered, &mut self.watchers)
+        if stream.ids.is_empty()
+            || !stream.lost.is_empty()
+            || stream.starts_in_future(delivered, &mut self.watchers)
         {
             stream.progress = None;
             return;
@@ -569,12 +598,17 @@ impl Registry {
         assert_eq!((synced, behind, waiting), (self.synced_count, self.behind_count, self.waiting.len()));
         assert!(self.resumed.values().all(|&number| self.watchers[number].place == Place::Waiting));
         let (mut pending, mut bytes) = (0, 0);
-        for (_, stream) in self.streams.iter() {
+        for (key, stream) in self.streams.iter() {
             let watchers = stream.ids.iter().map(|&number| &self.watchers[number]);
             assert_eq!(stream.behind, watchers.filter(|watcher| watcher.place != Place::Synced).count());
+            let held = stream.ids.iter().filter(|&&number| self.watchers[number].place == Place::Held);
+            assert_eq!(stream.held, held.count());
+            let is_listed = |pin| !stream.blocked.is_empty() && self.pins.contains(&(pin, StreamKey(key)));
+            assert!(stream.pin.is_none_or(is_listed));
             pending += stream.queued_events();
             bytes += stream.queued_bytes();
         }
+        assert_eq!(self.pins.len(), self.streams.iter().filter(|(_, stream)| stream.pin.is_some()).count());
         assert_eq!((pending, bytes), (self.events_pending, self.queued_bytes));
         self.index.verify();
     }

@@ -25,7 +25,7 @@ use etchd_stdx::types::Revision;
 pub(super) struct Stream {
     /// The watchers by watch id. The registry hashes and compares the ids.
     pub ids: HashTable<u32>,
-    /// The ids of watches that a compaction has cancelled. As in etcd, they stay in use until the client
+    /// The ids of watches that were cancelled with a compact revision. As in etcd, they stay in use until the client
     /// cancels them.
     pub lost: BTreeSet<i64>,
     /// Where the search for a free id continues.
@@ -41,8 +41,8 @@ pub(super) struct Stream {
     pub is_being_read: bool,
     /// True if the client had no room for the queued messages. This ends when it has taken all of them.
     pub is_stalled: bool,
-    /// True once the hub has decided to end the stream.
-    pub is_ending: bool,
+    /// The number of messages that were taken from the queue.
+    pub sent_messages: u64,
     /// The size of everything that is queued, or that sweeps have gathered for this stream, in bytes.
     queued_bytes: usize,
     /// True after an event found no room, until the queue has drained to `resume_bytes`.
@@ -50,8 +50,12 @@ pub(super) struct Stream {
     resume_bytes: usize,
     /// The watchers that fell behind because there was no room.
     pub blocked: Vec<u32>,
-    /// The number of watchers that are behind, including blocked ones.
+    /// The revision that the cleaner keeps for them, unless the pin was released.
+    pub pin: Option<Revision>,
+    /// The number of watchers that are behind, including blocked and held ones.
     pub behind: usize,
+    /// The number of watchers that are held for lack of permission.
+    pub held: usize,
     /// Watchers that start at a revision that did not exist when they were created, by that revision.
     pub future: BTreeSet<(Revision, u32)>,
     /// A progress request that waits until everything up to this revision is delivered.
@@ -70,7 +74,8 @@ pub(super) struct Stream {
     pub tick_time: Monotonic,
 }
 
-/// A queued message in a compact form.
+/// A queued message in a compact form. `is_last` marks a cancellation after which the stream may have to end
+/// (`ending`).
 #[derive(Clone)]
 pub(super) enum Queued {
     Events { watch_id: i64, revision: Revision, batch: Arc<Batch>, fragment: bool },
@@ -78,8 +83,8 @@ pub(super) enum Queued {
     Created { watch_id: i64, revision: Revision },
     Refused { revision: Revision, reason: Box<str> },
     Canceled { watch_id: i64, revision: Revision },
-    Denied { watch_id: i64, revision: Revision },
-    Compacted { watch_id: i64, compact_revision: Revision },
+    Denied { watch_id: i64, revision: Revision, next_revision: Revision, is_last: bool },
+    Compacted { watch_id: i64, compact_revision: Revision, is_last: bool },
     End,
 }
 
@@ -140,12 +145,14 @@ impl Stream {
             read_pieces: 0,
             is_being_read: false,
             is_stalled: false,
-            is_ending: false,
+            sent_messages: 0,
             queued_bytes: 0,
             congested: false,
             resume_bytes: 0,
             blocked: Vec::new(),
+            pin: None,
             behind: 0,
+            held: 0,
             future: BTreeSet::new(),
             progress: None,
             is_answerable: false,
@@ -223,6 +230,7 @@ impl Stream {
         let message = self.queue.pop_front()?;
         self.read_pieces -= message.unread_pieces().len();
         self.queued_bytes -= message.cost();
+        self.sent_messages += 1;
         if self.queue.is_empty() {
             self.is_stalled = false;
             self.queue.shrink_to(QUEUE_SLOTS_KEPT);
@@ -340,11 +348,11 @@ impl Queued {
             Queued::Canceled { watch_id, revision } => {
                 WatchMessage { watch_id, revision, canceled: true, ..empty }
             }
-            Queued::Denied { watch_id, revision } => {
+            Queued::Denied { watch_id, revision, next_revision: compact_revision, .. } => {
                 let cancel_reason = status::PERMISSION_DENIED.to_string().into();
-                WatchMessage { watch_id, revision, canceled: true, cancel_reason, ..empty }
+                WatchMessage { watch_id, revision, canceled: true, compact_revision, cancel_reason, ..empty }
             }
-            Queued::Compacted { watch_id, compact_revision } => {
+            Queued::Compacted { watch_id, compact_revision, .. } => {
                 WatchMessage { watch_id, canceled: true, compact_revision, ..empty }
             }
             Queued::End => WatchMessage { ends_stream: true, ..empty },

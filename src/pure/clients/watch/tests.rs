@@ -6,7 +6,7 @@ use std::time::Duration;
 use prost::Message;
 
 use super::*;
-use etchd_stdx::limits::watch::{STALLED_QUEUE_BYTES, STALLED_QUEUE_BYTES_PER_WATCH};
+use etchd_stdx::limits::watch::{CANCEL_GRACE_SECONDS, STALLED_QUEUE_BYTES, STALLED_QUEUE_BYTES_PER_WATCH};
 use etchd_stdx::prng::Prng;
 use etchd_stdx::time::Monotonic;
 use etchd_stdx::types::Term;
@@ -442,6 +442,8 @@ struct World {
     fragment_bytes: usize,
     queue_bytes_max: usize,
     revision_bytes_max: usize,
+    /// True if watches are held and pins are released. Otherwise no compaction may cancel an accepted watch.
+    loses_pins: bool,
 }
 
 impl World {
@@ -463,7 +465,19 @@ impl World {
         let clients = (0..1 + prng.below(4)).map(|_| Client::new(hub.open_stream(now, &mut prng))).collect();
         let mut log = Log::new();
         let view = log.store.view();
-        World { prng, log, hub, clients, view, now, fragment_bytes, queue_bytes_max, revision_bytes_max: 0 }
+        let loses_pins = !seed.is_multiple_of(3);
+        World {
+            prng,
+            log,
+            hub,
+            clients,
+            view,
+            now,
+            fragment_bytes,
+            queue_bytes_max,
+            revision_bytes_max: 0,
+            loses_pins,
+        }
     }
 
     fn key(&mut self) -> Vec<u8> {
@@ -511,7 +525,6 @@ impl World {
             _ => 0,
         };
         let request = WatchCreate {
-            is_of_user: false,
             key: key.into(),
             range_end: range_end.into(),
             start_revision,
@@ -554,15 +567,26 @@ impl World {
         self.log.compactions.insert(revision);
         // The cleaner starts only when every shard has seen the view with the new compact revision.
         self.view = self.log.store.view();
+        match self.prng.below(3) {
+            0 if self.loses_pins => self.hub.release_compacted(&self.view),
+            1 if self.loses_pins => self.hub.release_pin(self.clients[0].key),
+            _ => {}
+        }
         let up_to = self.hub.pinned().unwrap_or(i64::MAX).min(revision);
         let forced = self.prng.chance(1, 2);
         self.log.clean(up_to, forced);
     }
 
-    fn pump(&mut self, units: u32) -> Result<bool, String> {
-        let step = self.hub.pump(&self.view, &mut Work::new(units));
-        check!(step != Step::Done(()) || !self.hub.has_work(&self.view), "done, but there is work");
-        for client in &mut self.clients {
+    /// Holds or resumes a watch.
+    fn change_permission(&mut self) {
+        let key = self.clients[self.prng.below(self.clients.len() as u64) as usize].key;
+        let (id, may_read) = (self.prng.below(8) as i64, self.prng.chance(2, 3));
+        self.hub.check_permission(key, id, &self.view, |_, _, _| may_read);
+        self.note_behind();
+    }
+
+    fn note_behind(&mut self) {
+        for client in self.clients.iter_mut().filter(|_| self.loses_pins) {
             // A compaction may cancel only a watch that was behind between two slices. If its id is in use
             // again, the id stands for the watch whose answer is still in the queue.
             for id in self.hub.behind(client.key) {
@@ -572,6 +596,14 @@ impl World {
                     watch.may_be_behind = true;
                 });
             }
+        }
+    }
+
+    fn pump(&mut self, units: u32) -> Result<bool, String> {
+        let step = self.hub.pump(&self.view, &mut Work::new(units));
+        check!(step != Step::Done(()) || !self.hub.has_work(&self.view), "done, but there is work");
+        self.note_behind();
+        for client in &mut self.clients {
             let bytes = self.hub.queued_bytes(client.key);
             let answers = (client.creates.len() * 2 + client.cancels.len() + client.watches.len()) * 200;
             // Each message counts for a minimum size, which makes tiny fragments more expensive.
@@ -600,7 +632,8 @@ impl World {
     }
 
     fn act(&mut self) -> Result<(), String> {
-        match self.prng.below(20) {
+        match self.prng.below(22) {
+            20 | 21 if self.loses_pins => self.change_permission(),
             0..=6 => self.txn(),
             7 | 8 => self.create(),
             9 => self.cancel(),
@@ -646,6 +679,11 @@ impl World {
     /// Lets all clients read. Everything has to arrive.
     fn settle(&mut self) -> Result<(), String> {
         self.view = self.log.store.view();
+        for client in &self.clients {
+            for id in self.hub.watch_ids(client.key).collect::<Vec<_>>() {
+                self.hub.check_permission(client.key, id, &self.view, |_, _, _| true);
+            }
+        }
         for _ in 0..20_000 {
             let done = self.pump(500)?;
             let mut any = false;
@@ -690,7 +728,7 @@ impl World {
     }
 }
 
-/// Makes random creates, filters, ranges, cancels, stalls, compactions and progress requests, in slices of
+/// Makes random creates, filters, ranges, cancels, stalls, holds, compactions and progress requests, in slices of
 /// random length.
 #[test]
 fn every_watch_gets_what_the_history_says() {
@@ -1156,7 +1194,7 @@ fn a_thousand_stalled_streams_keep_their_bound_and_miss_nothing() {
     }
     let counts = crowd.scene.hub.counts();
     assert_eq!((counts.slow_watchers, counts.became_unsynced), (STREAMS, STREAMS as u64));
-    assert!(!crowd.scene.hub.has_watchers() && crowd.scene.hub.pinned().is_none(), "nobody waits for a put");
+    assert!(!crowd.scene.hub.has_watchers(), "nobody waits for a put");
     crowd.scene.hub.verify();
     let mut revisions = vec![Vec::new(); STREAMS];
     for _ in 0..10 {
@@ -1249,6 +1287,7 @@ fn a_stalled_stream_keeps_as_many_responses_as_in_etcd() {
         }
         let last = crowd.scene.log.revision();
         crowd.scene.log.store.compact(last);
+        crowd.scene.hub.release_compacted(&crowd.scene.log.store.view());
         crowd.scene.log.clean(last, true);
         (0..3).for_each(|_| crowd.deliver(|_| 1_000));
         assert_eq!(crowd.events, [kept], "{puts} of {bytes} bytes");
@@ -1268,7 +1307,7 @@ fn long_responses_take_only_half_of_the_budget() {
     assert!((BUDGET / 4..=BUDGET / 2).contains(&queued), "{queued}");
 }
 
-/// When a compaction overtakes a stalled stream, the client gets what was queued, then the cancel, and
+/// When a compaction overtakes a stream that has lost its pin, the client gets what was queued, then the cancel, and
 /// nothing after it.
 #[test]
 fn a_stalled_stream_behind_a_compaction_is_cancelled() {
@@ -1278,6 +1317,9 @@ fn a_stalled_stream_behind_a_compaction_is_cancelled() {
     }
     let last = crowd.scene.log.revision();
     crowd.scene.log.store.compact(last);
+    assert!(crowd.scene.hub.pinned() < Some(last));
+    crowd.scene.hub.release_pin(crowd.streams[0]);
+    assert_eq!(crowd.scene.hub.pinned(), Some(last));
     crowd.scene.log.clean(last, true);
     crowd.scene.stream = crowd.streams[0];
     let mut answers = crowd.scene.taken();
@@ -1460,27 +1502,78 @@ impl Scene {
     }
 }
 
-#[test]
-fn a_denied_watch_ends_its_stream_after_progress_for_the_others() {
-    let mut scene = Scene::new(|_| {});
-    scene.create(on("secret"));
-    scene.create(on("quiet"));
-    let view = scene.log.store.view();
-    scene.hub.create(scene.stream, &on("forbidden"), Err("denied".into()), &view);
-    assert!(scene.outline().iter().all(|(kind, ..)| *kind == "created"), "a denied create ends nothing");
-    scene.log.put("secret", b"undelivered");
-    let view = scene.log.store.view();
-    assert!(scene.hub.cancel_unless(scene.stream, 0, &view, |_, _| false));
-    scene.hub.request_progress(scene.stream, &view, Monotonic(0));
-    assert_eq!(scene.outline(), [("canceled", 0, 1), ("progress", 1, 2), ("end", -1, 0)]);
+impl Scene {
+    fn permit(&mut self, id: i64, may_read: bool) {
+        self.hub.check_permission(self.stream, id, &self.log.store.view(), |_, _, _| may_read);
+    }
+
+    /// True if the stream ends when its client has had time to react to a cancellation.
+    fn ends_later(&mut self) -> bool {
+        for seconds in [0, CANCEL_GRACE_SECONDS] {
+            assert_eq!(self.outline(), []);
+            self.hub.handle_timeout(Monotonic(0) + Duration::from_secs(seconds), &mut Work::new(100));
+        }
+        self.outline() == [("end", -1, 0)]
+    }
+
+    fn deny(&mut self, id: i64) {
+        self.permit(id, false);
+        self.hub.cancel_denied(self.stream, id, &self.log.store.view());
+    }
 }
 
 #[test]
-fn a_compaction_ends_the_stream_if_etcd_would_have_buffered_the_events() {
-    let mut scene = Scene::new(|config| config.queue_bytes_max = 1);
+fn a_held_watch_gets_nothing_and_pins_nothing_until_it_resumes() {
+    let mut scene = Scene::new(|_| {});
+    scene.create(on("secret"));
+    scene.create(on("other"));
+    scene.outline();
+    scene.permit(0, false);
+    scene.log.put("secret", b"");
+    scene.log.put("other", b"");
+    scene.hub.request_progress(scene.stream, &scene.log.store.view(), Monotonic(0));
+    assert_eq!(scene.outline(), [("events", 1, 3)]);
+    assert_eq!(scene.hub.pinned(), Some(3));
+    scene.permit(0, true);
+    assert_eq!(scene.outline(), [("events", 0, 3), ("progress", -1, 3)]);
+}
+
+#[test]
+fn a_denied_watch_ends_its_stream_only_if_no_other_is_left_and_its_client_ignores_it() {
+    let mut scene = Scene::new(|_| {});
     scene.create(on("a"));
-    (0..3).for_each(|_| _ = scene.log.put("a", b""));
-    assert_eq!(scene.outline(), [("created", 0, 1)]);
-    scene.log.store.compact(4);
-    assert_eq!(scene.outline(), [("canceled", 0, 0), ("end", -1, 0)]);
+    scene.create(on("b"));
+    scene.outline();
+    scene.deny(0);
+    assert_eq!(scene.outline(), [("canceled", 0, 1)]);
+    assert!(!scene.ends_later());
+    scene.deny(1);
+    scene.create(on("c"));
+    assert_eq!(scene.outline(), [("canceled", 1, 1), ("created", 2, 1)]);
+    assert!(!scene.ends_later());
+    scene.deny(2);
+    (0..3).for_each(|id| scene.hub.cancel(scene.stream, id, &scene.log.store.view()));
+    scene.outline();
+    assert!(!scene.ends_later());
+    scene.create(on("d"));
+    scene.deny(3);
+    assert_eq!(scene.outline(), [("created", 3, 1), ("canceled", 3, 1)]);
+    assert!(scene.ends_later());
+}
+
+#[test]
+fn a_compaction_ends_the_stream_if_etcd_would_have_buffered_the_events_of_its_last_watch() {
+    for has_sibling in [false, true] {
+        let mut scene = Scene::new(|config| config.queue_bytes_max = 1);
+        scene.create(on("a"));
+        if has_sibling {
+            scene.create(on("quiet"));
+        }
+        (0..3).for_each(|_| _ = scene.log.put("a", b""));
+        assert!(scene.outline().iter().all(|(kind, ..)| *kind == "created"));
+        scene.log.store.compact(4);
+        scene.hub.release_compacted(&scene.log.store.view());
+        assert_eq!(scene.outline(), [("canceled", 0, 0)]);
+        assert_eq!(scene.ends_later(), !has_sibling);
+    }
 }

@@ -70,9 +70,9 @@ pub struct InjectedBugs {
     pub reserves_nothing: bool,
     /// M55: the log for other members is kept whatever the limit of memory.
     pub keeps_any_log: bool,
-    /// M82: a proposal that was forwarded before a snapshot counts as not proposed.
+    /// M78: a proposal that was forwarded before a snapshot counts as not proposed.
     pub denies_skipped_proposals: bool,
-    /// M83: a token survives a snapshot in which its user is deleted or has another password.
+    /// M79: a token survives a snapshot in which its user is deleted or has another password.
     pub keeps_void_tokens: bool,
 }
 

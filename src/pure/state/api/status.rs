@@ -192,7 +192,8 @@ pub const NO_MEMORY_FOR_ANSWER: Status = Status::new(
     Code::ResourceExhausted,
     "etchd: the response does not fit into this member's memory; request fewer keys, or raise the member's memory limit",
 );
-/// Ends a watch stream after a cancellation that etcd would not have made. Clients reconnect after this code.
+/// Ends a stream that has lost its last permitted watch where etcd would have kept it. Clients reconnect after
+/// this code.
 pub const WATCH_STREAM_ENDED: Status =
     Status::new(Code::Unavailable, "etchd: a watch on this stream was canceled; open a new stream");
 /// A snapshot download keeps compacted revisions whose space other clients need.

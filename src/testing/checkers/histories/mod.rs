@@ -243,6 +243,7 @@ fn watch(start_revision: Revision, responses: Vec<WatchResponse>) -> Watch {
         asked_at_end: false,
         resumed: None,
         awaits_end: false,
+        is_denied: false,
     }
 }
 

@@ -15,6 +15,7 @@ pub(crate) mod snapshot;
 pub(crate) mod snapshot_space;
 
 use std::collections::VecDeque;
+use std::sync::Arc;
 
 use bytes::Bytes;
 
@@ -26,6 +27,7 @@ use snapshot::{Pins, SnapshotRead};
 
 use crate::front::admission::Admission;
 use crate::front::connections::watch_holding::WatchHolding;
+use crate::front::identity::StreamUser;
 use crate::front::locks::contender::{self, Contender};
 use crate::front::locks::observer::{self, Observer};
 use crate::front::locks::withdrawal::Withdrawal;
@@ -271,8 +273,8 @@ pub(crate) enum State {
     /// A watch stream, with its part of its client's watches.
     Watch { hub_stream: StreamKey, meta: Meta, watches: Box<WatchHolding> },
     /// A keepalive stream, with the number of renewals that are not answered yet. `half_closed` is true if
-    /// the client sends no more.
-    KeepAlive { unanswered: usize, half_closed: bool, meta: Meta },
+    /// the client sends no more. `user` is set once the stream's token was accepted.
+    KeepAlive { unanswered: usize, half_closed: bool, meta: Meta, user: Option<Arc<StreamUser>> },
     /// A health watch: it has sent the state once and stays open.
     Health,
     /// The call waits for the transaction that a request to Lock or Election consists of. The answer is only

@@ -71,9 +71,8 @@ pub(crate) fn observe(request: &mut Request<'_>) -> HandlerResult {
 
 fn search(request: &mut Request<'_>, LeaderRequest { name }: LeaderRequest) -> HandlerResult {
     let (first, end) = (prefix(&name), prefix_end(&name));
-    let requires_leader = request.meta.require_leader;
+    let observer = Observer::new(name, request.meta.require_leader, request.subscriber());
     let admitted = request.admit(Wanted::Keys(&first, &end))?;
-    let observer = Observer::new(name, requires_leader, admitted.watching_user());
     Ok(admitted.read(State::Observer(Box::new(observer))))
 }
 
@@ -86,8 +85,8 @@ pub(crate) fn read(to: &mut Responder<'_>, call: &mut Call, work: &mut Work) -> 
         return to.wait_for_room();
     }
     let Step::Done((leader, revision)) = observer.search(&to.view.kv, work) else { return Slice::More };
-    if observer.is_denied(&to.view.auth) {
-        to.end(&status::PERMISSION_DENIED);
+    if let Some(status) = observer.denial(&to.view.auth) {
+        to.end(&status);
         return Slice::Done;
     }
     let header = to.header(revision);
@@ -156,8 +155,8 @@ pub(crate) fn deliver(scope: &mut ConnectionScope<'_>, key: Key) {
         };
         let (origin, Stage::Watching { hub_stream, has_leader }) = (*origin, &observer.stage) else { return };
         let (hub_stream, has_leader) = (*hub_stream, *has_leader);
-        if observer.is_denied(&scope.view.auth) {
-            return scope.context.end_stream(scope.connection, key, &status::PERMISSION_DENIED);
+        if let Some(status) = observer.denial(&scope.view.auth) {
+            return scope.context.end_stream(scope.connection, key, &status);
         }
         let room = scope.connection.session.stream_room(origin.stream);
         let Some(message) = scope.context.watches.hub.poll_message(hub_stream, room) else {

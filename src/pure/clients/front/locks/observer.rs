@@ -1,12 +1,12 @@
 //! Requests for the leader of an election among clients.
 
-use std::sync::Arc;
-
 use bytes::Bytes;
 
 use super::contender::keys_of;
 use super::waiting_lines::{prefix, prefix_end};
+use crate::front::permitted::Subscriber;
 use crate::watch::StreamKey;
+use etchd_state::api::status::{self, Status};
 use etchd_state::auth::Auth;
 use etchd_stdx::types::Revision;
 use etchd_stdx::work::{Step, Work};
@@ -18,8 +18,8 @@ pub(crate) struct Observer {
     pub name: Bytes,
     /// True if the stream has to end when no leader of the cluster is known.
     pub requires_leader: bool,
-    /// The user with whose permission the stream has to end.
-    pub user: Option<Arc<str>>,
+    /// The client with whose permission the stream has to end.
+    subscriber: Option<Subscriber>,
     pub stage: Stage,
 }
 
@@ -35,15 +35,18 @@ pub(crate) enum Stage {
 }
 
 impl Observer {
-    pub(crate) fn new(name: Bytes, requires_leader: bool, user: Option<Arc<str>>) -> Observer {
-        Observer { name, requires_leader, user, stage: Stage::Searching(None) }
+    pub(crate) fn new(name: Bytes, requires_leader: bool, subscriber: Option<Subscriber>) -> Observer {
+        Observer { name, requires_leader, subscriber, stage: Stage::Searching(None) }
     }
 
-    /// True if the user may no longer read the keys of the election.
-    pub(crate) fn is_denied(&self, auth: &Auth) -> bool {
-        self.user
-            .as_ref()
-            .is_some_and(|user| !auth.may_read(user, &prefix(&self.name), &prefix_end(&self.name)))
+    /// The status that ends the call if the client may no longer read the keys of the election. A client from
+    /// before `auth enable` may retry with its credentials.
+    pub(crate) fn denial(&self, auth: &Auth) -> Option<Status> {
+        let subscriber = self.subscriber.as_ref().filter(|_| auth.is_enabled())?;
+        if subscriber.may_read(auth, &prefix(&self.name), &prefix_end(&self.name)) {
+            return None;
+        }
+        Some(if subscriber.is_authenticated { status::PERMISSION_DENIED } else { status::WATCH_STREAM_ENDED })
     }
 
     /// Looks for the oldest key, which leads. The result has the revision of the search.

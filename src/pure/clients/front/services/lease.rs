@@ -1,11 +1,12 @@
 //! The service Lease: LeaseGrant, LeaseRevoke, LeaseKeepAlive, LeaseTimeToLive and LeaseLeases, with their
 //! answers.
 
+use std::sync::Arc;
+
 use crate::front::admission::Wanted;
 use crate::front::calls::{Call, State};
 use crate::front::request::{ConnectionScope, HandlerResult, Request, Responder};
 use etchd_consensus::peers::LeaseLeft;
-use etchd_protocol::session::Meta;
 use etchd_sequencer::node::{Ask, Reply};
 use etchd_state::api::codec::{decode, decode_request};
 use etchd_state::api::requests::{
@@ -91,20 +92,31 @@ pub(crate) fn answer_leases(to: &mut Responder<'_>, ids: &[LeaseId]) {
     to.answer(&LeaseLeasesResponse { header: to.newest_header(), leases: LeaseIds(ids) });
 }
 
-/// Begins a stream of keepalives.
-pub(crate) fn open_keepalives(to: &mut Responder<'_>, meta: Meta) -> Key {
+/// Begins a stream of keepalives. It authenticates once, because some clients would open the next stream with
+/// the same expired token, and lose their leases.
+pub(crate) fn open_keepalives(request: &mut Request<'_>) -> Key {
+    let user = request.logged_in_user().map(Arc::new);
+    let meta = std::mem::take(&mut request.meta);
+    let to = request.without_admission();
     to.connection.renews_leases = true;
-    to.open_call(State::KeepAlive { unanswered: 0, half_closed: false, meta })
+    to.open_call(State::KeepAlive { unanswered: 0, half_closed: false, meta, user })
 }
 
 /// Asks for a renewal; `stream` is the call of the keepalive stream.
 pub(crate) fn keep_alive(request: &mut Request<'_>, stream: Key) -> Result<(), Status> {
     let LeaseKeepAliveRequest { id: lease } = decode(request.message).map_err(Status::undecodable_message)?;
+    // The member may not have known the token when the stream began.
+    let call = request.scope().context.calls.get(stream);
+    let lacks_user = matches!(call, Some(Call { state: State::KeepAlive { user: None, .. }, .. }));
+    let logged_in = if lacks_user { request.logged_in_user() } else { None };
     let mut admitted = request.admit(Wanted::Renewal(lease))?;
-    if let Some(Call { state: State::KeepAlive { unanswered, .. }, .. }) =
+    if let Some(Call { state: State::KeepAlive { unanswered, user, .. }, .. }) =
         admitted.context.calls.get_mut(stream)
     {
         *unanswered += 1;
+        if lacks_user {
+            *user = logged_in.map(Arc::new);
+        }
     }
     // As in etcd, the answer has the revision from before the renewal. Otherwise a client could be told that
     // its lease lived at a revision at which it was already revoked.

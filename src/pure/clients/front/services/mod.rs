@@ -28,7 +28,6 @@ use super::calls::{Call, Slice, State};
 use super::locks::contest::{self, without_code};
 use super::locks::{election, lock, steps};
 use super::request::{ConnectionScope, HandlerResult, Request, Responder};
-use etchd_protocol::session::Meta;
 use etchd_sequencer::node::{Install, Reply};
 use etchd_state::api::requests::{AuthOperation, EmptyRequest};
 use etchd_state::api::responses::{Empty, HeaderOnly};
@@ -48,7 +47,7 @@ pub(crate) enum Handler {
     Read(fn(&mut Request<'_>) -> HandlerResult, fn(&Bytes, usize) -> Freshness),
     /// The RPC has a stream of request messages. The first function creates the call of the stream, and the
     /// second one handles a message.
-    Stream(fn(&mut Responder<'_>, Meta) -> Key, fn(&mut Request<'_>, Key) -> Result<(), Status>),
+    Stream(fn(&mut Request<'_>) -> Key, fn(&mut Request<'_>, Key) -> Result<(), Status>),
 }
 
 /// The table of handlers.

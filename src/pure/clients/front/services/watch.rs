@@ -8,7 +8,7 @@ use crate::front::connections::connection::Connection;
 use crate::front::connections::watch_holding::WatchHolding;
 use crate::front::request::{ConnectionScope, Request, Responder, record_piece};
 use crate::watch::{self, Encoder, HeaderIds, StreamKey, WatchCreate, WatchMessage};
-use etchd_protocol::session::{Bound, Meta, Piece, StreamId};
+use etchd_protocol::session::{Bound, Piece, StreamId};
 use etchd_state::api::codec::decode;
 use etchd_state::api::requests::{WatchCreateRequest, WatchRequest};
 use etchd_state::api::status::{self, Status};
@@ -23,7 +23,9 @@ const COPIED_BYTES_MAX: usize = 64 * 1024;
 pub(crate) const REFILL_PARTS: usize = 8;
 
 /// Begins a stream of watches.
-pub(crate) fn open(to: &mut Responder<'_>, meta: Meta) -> Key {
+pub(crate) fn open(request: &mut Request<'_>) -> Key {
+    let meta = std::mem::take(&mut request.meta);
+    let to = request.without_admission();
     let hub_stream = to.context.watches.open(to.context.now);
     let watches = Box::new(WatchHolding::new(to.connection.memory.client()));
     let call = to.open_call(State::Watch { hub_stream, meta, watches });
@@ -83,8 +85,8 @@ fn stream_of(scope: &ConnectionScope<'_>, call: Key) -> Option<StreamKey> {
 
 /// Returns the id of the watch, if it was created.
 fn create(request: &mut Request<'_>, hub_stream: StreamKey, watch: WatchCreateRequest) -> Option<i64> {
+    let (subscriber, is_json) = (request.subscriber(), request.meta.is_json);
     let permitted = request.admit(Wanted::Watch(&watch.key, &watch.range_end));
-    let user = permitted.as_ref().ok().and_then(|admitted| admitted.watching_user());
     let is_valid = if watch.filters.has_unknown { Err(status::INVALID_WATCH_FILTER) } else { Ok(()) };
     let permitted = permitted.and(is_valid).map_err(|status| status.to_string());
     let permitted = permitted.and_then(|()| count_watch(request, &watch.key));
@@ -98,13 +100,12 @@ fn create(request: &mut Request<'_>, hub_stream: StreamKey, watch: WatchCreateRe
         prev_kv: watch.prev_kv,
         progress_notify: watch.progress_notify,
         fragment: watch.fragment,
-        is_of_user: user.is_some(),
     };
     let ConnectionScope { context, view, .. } = request.scope();
     // The hub queues the answer on the stream, whether or not the watch was created.
     let id = context.watches.hub.create(hub_stream, &create, permitted, &view.kv);
-    if let Some(user) = user {
-        context.watches.permitted.add(hub_stream, user, &view.auth);
+    if let Some(subscriber) = subscriber.filter(|_| id.is_some()) {
+        context.watches.permitted.add(hub_stream, subscriber, is_json, &view.auth);
     }
     context.recorder.counters.bounds_reached[Bound::Watches as usize] += context.watches.hub.drain_refused();
     id

@@ -99,7 +99,7 @@ fn a_token_counts_until_it_ends() {
 }
 
 #[test]
-fn a_watch_ends_with_the_permission_for_its_range_before_any_later_event() {
+fn a_watch_stops_with_the_permission_for_its_range_before_any_later_event() {
     for is_on in [true, false] {
         let (mut world, mut store) = (world(), Store::new(1));
         world.front.context.config.cancels_denied_watches = is_on;
@@ -129,6 +129,7 @@ fn a_watch_ends_with_the_permission_for_its_range_before_any_later_event() {
         world.view.auth = with_roles(2, &["anna"]);
         world.view.tokens = tokens.table().clone();
         world.settle();
+        world.wait(limits::watch::DENIED_HOLD_SECONDS);
         let sent = String::from_utf8_lossy(&world.sent[&client].0);
         assert!(sent.contains("still shown"));
         assert_eq!((sent.contains("permission denied"), sent.contains("secret")), (is_on, !is_on));

@@ -1,0 +1,66 @@
+//! Limits how long watchers that are behind keep compacted revisions.
+//!
+//! A stream loses its pin when its client stops reading. All streams lose theirs when the space is needed, at
+//! the limit for a stalled snapshot download: a watcher may never catch up, whereas a download ends.
+//! Not here: the pins themselves (`watch/history`).
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use super::calls::snapshot_space::{Space, must_abort};
+use crate::watch::{Hub, StreamKey};
+use etchd_sequencer::node::View;
+use etchd_stdx::limits::pinned::WATCH_STALL_SECONDS;
+use etchd_stdx::time::Monotonic;
+
+/// What has happened since watchers began to keep compacted revisions.
+pub(super) struct WatchPins {
+    /// The most free space that there has been.
+    most_space: Space,
+    readers: BTreeMap<StreamKey, Reader>,
+    pub(super) next_check: Monotonic,
+}
+
+struct Reader {
+    /// The messages that the hub has sent, and the bytes of them that the client has not taken. The second
+    /// number shows the progress within a large message.
+    position: (u64, usize),
+    /// The checks since that has changed. They are counted, so that a pause of the member stalls no client.
+    stalled_seconds: u64,
+}
+
+impl WatchPins {
+    pub(super) fn new(view: &View, now: Monotonic) -> WatchPins {
+        WatchPins { most_space: Space::of(view), readers: BTreeMap::new(), next_check: now }
+    }
+
+    /// Releases the pins that exceed a limit.
+    pub(super) fn check(
+        &mut self,
+        hub: &mut Hub,
+        view: &View,
+        now: Monotonic,
+        mut unsent_bytes: impl FnMut(StreamKey) -> usize,
+    ) {
+        let space = Space::of(view);
+        self.most_space.raise_to(space);
+        if must_abort(self.most_space, space, Duration::MAX) {
+            return hub.release_compacted(&view.kv);
+        }
+        if now < self.next_check {
+            return;
+        }
+        self.next_check = now + Duration::from_secs(1);
+        let before = std::mem::take(&mut self.readers);
+        for (stream, sent_messages) in hub.pinning_streams(&view.kv) {
+            let position = (sent_messages, unsent_bytes(stream));
+            let stalled = before.get(&stream).filter(|reader| reader.position == position);
+            let stalled_seconds = stalled.map_or(0, |reader| reader.stalled_seconds + 1);
+            if stalled_seconds < WATCH_STALL_SECONDS {
+                self.readers.insert(stream, Reader { position, stalled_seconds });
+            } else {
+                hub.release_pin(stream);
+            }
+        }
+    }
+}

@@ -1,0 +1,71 @@
+//! Keeps the revisions that watchers still need, also after a compaction.
+//!
+//! A watcher that is behind reads its events from the store at its client's speed, where etcd would have
+//! buffered them. It therefore pins its next revision, and is cancelled only once that may have been cleaned.
+//!
+//! Always true: the cleaner has removed nothing that a read at `Registry::history_start` needs. To keep this
+//! so, [`Hub::advance_history`] runs before anything that lowers the pin.
+//! Not here: when a pin costs too much (`front/watch_pins`).
+
+use super::StreamKey;
+use super::flow::Flow;
+use super::hub::Hub;
+use etchd_stdx::types::Revision;
+use etchd_store::mvcc::KvView;
+
+impl Hub {
+    /// The lowest revision at which the cleaner has to keep the key space for watchers. It has the
+    /// previous versions for the next events.
+    #[inline]
+    pub fn pinned(&self) -> Option<Revision> {
+        let registry = &self.registry;
+        let head = (registry.synced_count > 0).then(|| self.head.delivered());
+        if registry.behind_count == 0 && !self.sweeps().into_iter().any(Flow::is_inside) {
+            return head;
+        }
+        let sweeps = || self.sweeps().into_iter();
+        let behind = (sweeps().filter(|sweep| sweep.has_members()).map(Flow::delivered))
+            .chain(registry.waiting.first().map(|(next, _)| next - 1))
+            .chain(registry.pins.first().map(|(pinned, _)| *pinned))
+            .min()
+            .filter(|_| !registry.has_bug(super::WatchBug::Unpinned))
+            .map(|pinned| pinned.max(registry.history_start));
+        // A sweep ends the revision that it has begun, also if that is released meanwhile.
+        sweeps().filter(|sweep| sweep.is_inside()).map(Flow::delivered).chain(behind).chain(head).min()
+    }
+
+    /// Notes how far the cleaner may have come.
+    #[inline]
+    pub(super) fn advance_history(&mut self, view: &KvView) {
+        if self.registry.history_start < view.compact_revision() {
+            let cleanable = view.compact_revision().min(self.pinned().unwrap_or(Revision::MAX));
+            self.registry.history_start = self.registry.history_start.max(cleanable);
+        }
+    }
+
+    /// True if watchers that are behind may keep compacted revisions.
+    #[inline]
+    pub fn keeps_compacted(&self, view: &KvView) -> bool {
+        self.registry.behind_count > 0 && self.registry.history_start < view.compact_revision()
+    }
+
+    /// The full streams that keep compacted revisions, each with the number of messages that it has sent.
+    pub fn pinning_streams(&self, view: &KvView) -> Vec<(StreamKey, u64)> {
+        let pins = self.registry.pins.iter().take_while(|(pinned, _)| *pinned < view.compact_revision());
+        pins.filter_map(|(_, key)| Some((*key, self.registry.streams.get(key.0)?.sent_messages))).collect()
+    }
+
+    /// Releases the revisions that a full stream's watchers wait for. They are cancelled if these are gone
+    /// when the client reads again.
+    pub fn release_pin(&mut self, key: StreamKey) {
+        self.registry.set_pin(key, None);
+    }
+
+    /// Gives up all compacted revisions. Watchers that are behind and need one are cancelled.
+    pub fn release_compacted(&mut self, view: &KvView) {
+        self.registry.history_start = view.compact_revision();
+        for (key, _) in self.pinning_streams(view) {
+            self.release_pin(key);
+        }
+    }
+}
