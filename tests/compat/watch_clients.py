@@ -1,8 +1,8 @@
 #!/usr/bin/env python3
 """Checks that real clients miss no event and no lock where the server deliberately differs from etcd.
 
-Each case runs on etcd and on the server side by side. The cases with Patroni and python-etcd3 need
-`scripts/fetch-oracles old_patroni etcd3`, and the one with a full disk needs root.
+Each case runs on etcd and on the server side by side. The cases with other clients than etcdctl need
+`scripts/fetch-oracles old_patroni etcd3 watch_clients`, and the one with a full disk needs root.
 """
 
 import argparse
@@ -22,11 +22,13 @@ import types
 from harness import configs, servers
 from harness.clusters import PATIENCE, Cluster, field
 from harness.scrape import Scrape
+from harness.subscribers import Subscribers
 from harness.testbed import call, put, text
 
 USER, PASSWORD = "alice", "secret"
 SCOPE = "/service/shop/"
 LEADER_KEY = SCOPE + "leader"
+KEPT = "/kept/"
 BURST = 300
 MIB = 1 << 20
 
@@ -48,6 +50,31 @@ def enable_auth(cluster, *prefixes):
         f"user grant-role {USER} app", "auth enable",
     ):  # fmt: skip
         cluster.ctl(*command.split())
+
+
+def short_log(binary):
+    """With these flags, the leader soon drops the entries that a paused follower lacks."""
+    return ["--snapshot-count=100", "--snapshot-catchup-entries=5"] if servers.is_etcd(binary) else ["--memory-bytes=64MiB"]
+
+
+def put_many(member, keys, size, token=None):
+    metadata = [("token", token)] if token else []
+    with member.channel() as channel:
+        for key in keys:
+            request = field(1, key.encode()) + field(2, bytes(size))
+            channel.unary_unary("/etcdserverpb.KV/Put")(request, PATIENCE, metadata=metadata)
+
+
+def force_snapshot(leader, follower, token=None):
+    """Lets a follower that was paused miss so many writes that it needs a snapshot, and continues it."""
+    # More messages than etcd keeps in flight, and more bytes than etchd keeps in its log.
+    put_many(leader, ["ballast"] * 700, 50_000, token)
+    follower.process.send_signal(signal.SIGCONT)
+    login = ["--user", f"root:{PASSWORD}"] if token else []
+    cluster = leader.cluster
+    cluster.until("the follower to catch up", lambda: cluster.ctl(*login, "get", "ballast", endpoints=[follower], check=False))
+    logs = "".join(member.log() for member in cluster.members)
+    assert "sending a snapshot" in logs or "sending merged snapshot" in logs, "the follower needed no snapshot"
 
 
 def regrant(cluster, prefix):
@@ -160,7 +187,7 @@ def python_burst(binary):
 
 
 def python_regrant(binary):
-    """The client ignores `canceled`, but passes the end of its stream on to the callback. It needs TLS to log in."""
+    """The client logs in as documented, which needs TLS."""
     with cluster_of(binary, mtls=True) as cluster:
         enable_auth(cluster, "key")
         client, results = python_client(cluster.members[0], user=USER, password=PASSWORD), queue.Queue()
@@ -169,9 +196,7 @@ def python_regrant(binary):
         as_root(cluster, "put key value")
         cluster.until("an event or an error", results.qsize)
         result = results.get()
-        if isinstance(result, Exception):
-            assert result.code().name == "UNAVAILABLE", result
-            return f"got the error {result.details()!r}"
+        assert not isinstance(result, Exception), result
         assert [event.value for event in result.events] == [b"value"], result.events
     return "got the event"
 
@@ -202,7 +227,7 @@ def go_sibling(binary):
 
         def expect_event(value):
             as_root(cluster, f"put quiet {value}")
-            cluster.until(f"the event {value}", lambda: value in output() or "compacted" in output())
+            cluster.until(f"the event {value}", lambda: value in output())
             assert output().count(value) == 1, output()
 
         with interactive_watch(member) as (commands, output):
@@ -220,20 +245,147 @@ def go_sibling(binary):
             as_root(cluster, "put revoked confidential")
             expect_event("after-revocation")
             if not servers.is_etcd(binary):
+                cluster.until("the cancellation", lambda: "compacted" in output())
                 assert "confidential" not in output(), output()
-                assert streams() == 2, f"the client has opened {streams()} streams instead of 2"
-                cluster.until("the cancellation", lambda: output().count("permission denied") >= 2)
-                words = '"level":"warn"', f'"user":"{USER}"', "--cancel-denied-watches=false"
+                words = '"level":"warn"', f'"user":"{USER}"', "lacks the read permission"
                 is_warning = lambda line: all(word in line for word in words)
                 cluster.until("the warning", lambda: any(map(is_warning, member.log().splitlines())))
-            return f"the quiet watch got its event on stream {streams()}"
+                expect_event("after-cancellation")
+            assert streams() == 1, f"the client has opened {streams()} streams"
+            return "the quiet watch got its events on its first stream"
+
+
+class Audience:
+    """Patroni and the programs of `Subscribers`, which all watch one member as the restricted user."""
+
+    def __init__(self, member, patroni, programs):
+        self.cluster, self.patroni, self.programs = member.cluster, patroni, programs
+        self.token = call(member, "auth/authenticate", PATIENCE, name="root", password=PASSWORD)["token"]
+
+    def expect(self, *keys):
+        for program in self.programs:
+            self.cluster.until(f"{program.name} to get {keys[-1]}", lambda it=program: it.has(*keys) or it.has_failed())
+            assert program.has(*keys), f"{program.name}: {program.output.read_text()[-400:]}"
+
+    def expect_failover(self, leader):
+        """Checks that every watch of the scope still works."""
+        as_root(self.cluster, f"put {LEADER_KEY} {leader}")
+        as_root(self.cluster, f"put {SCOPE}{leader} value")
+        self.expect(SCOPE + leader)
+        self.cluster.until("Patroni to see the new leader", lambda: self.patroni.leader() == leader)
+
+
+@contextlib.contextmanager
+def audience_of(member):
+    member.cluster.ctl("put", LEADER_KEY, "primary")
+    enable_auth(member.cluster, SCOPE, KEPT)
+    patroni = Patroni(member, username=USER, password=PASSWORD)
+    with Subscribers(member, USER, PASSWORD, [SCOPE, KEPT]) as subscribers:
+        programs = subscribers.of_all_kinds()
+        await_watchers(member, 1 + 2 * len(programs))
+        yield Audience(member, patroni, programs)
+
+
+def clients_permission(binary):
+    """The user loses one of two prefixes, first for a moment and then for good. Only etcd keeps sending its events."""
+    with cluster_of(binary) as cluster, audience_of(cluster.members[0]) as audience:
+
+        def put_while_denied(name):
+            as_root(cluster, f"role revoke-permission app {SCOPE} --prefix")
+            put_many(cluster.members[0], [SCOPE + name, KEPT + name], 1, audience.token)
+            audience.expect(KEPT + name)
+            leaks = [program.name for program in audience.programs if program.has(SCOPE + name)]
+            assert servers.is_etcd(binary) or not leaks, f"{leaks} got an event without permission"
+
+        put_while_denied("held")
+        as_root(cluster, f"role grant-permission app readwrite {SCOPE} --prefix")
+        audience.expect(SCOPE + "held")
+        audience.expect_failover("second")
+
+        put_while_denied("secret")
+        if not servers.is_etcd(binary):
+            # A watch on the gateway is held until its revision is compacted.
+            for program in (program for program in audience.programs if program.name != "etcd3gw"):
+                cluster.until(f"{program.name} to report the cancellation", program.has_failed)
+        as_root(cluster, f"put {KEPT}last value")
+        cluster.until("the permitted watches", lambda: all(program.has(KEPT + "last") for program in audience.programs))
+        as_root(cluster, f"role grant-permission app readwrite {SCOPE} --prefix")
+        audience.programs = [program for program in audience.programs if not program.has_failed()]
+        audience.expect(SCOPE + "secret")
+        audience.expect_failover("third")
+    return "every permitted watch got its events"
+
+
+def proxy_auth_enable(binary):
+    """grpc-proxy cannot log in for its clients, and does not tell them when it fails to resume a watch."""
+    with cluster_of(binary) as cluster, Subscribers(cluster.members[0], None, PASSWORD, [KEPT]) as subscribers:
+        program = subscribers.behind_proxy()
+        # The proxy has a watch of its own, to notice the loss of the leader.
+        await_watchers(cluster.members[0], 2)
+        enable_auth(cluster, KEPT)
+        as_root(cluster, f"put {KEPT}later value")
+        cluster.until("an event or an error", lambda: program.has(KEPT + "later") or program.has_failed())
+        assert servers.is_etcd(binary) or not program.has(KEPT + "later"), "a watch without a user got an event"
+        if not program.has_failed():
+            return "the client got the event"
+        later = subscribers.through_proxy("later", "root", KEPT)
+        cluster.until("root's event", lambda: as_root(cluster, f"put {KEPT}later value") and later.has(KEPT + "later"))
+    return "the client got an error, and a later watch got its event"
+
+
+def proxy_user_deleted(binary):
+    """grpc-proxy has one stream for all users, with the token of the first. It has to open a new one."""
+    with cluster_of(binary) as cluster, Subscribers(cluster.members[0], USER, PASSWORD, [KEPT]) as subscribers:
+        (member,) = cluster.members
+        enable_auth(cluster, KEPT)
+        program = subscribers.behind_proxy()
+        await_watchers(member, 1)
+        as_root(cluster, f"user delete {USER}")
+        if servers.is_etcd(binary):
+            as_root(cluster, f"put {KEPT}later value")
+            cluster.until("the event", lambda: program.has(KEPT + "later"))
+            return "the deleted user's watch continues"
+        cluster.until("the cancellation", program.has_failed)
+        later = subscribers.through_proxy("later", "root", KEPT)
+        cluster.until("root's event", lambda: as_root(cluster, f"put {KEPT}later value") and later.has(KEPT + "later"))
+    return "a later watch got its event"
+
+
+def clients_compaction(binary):
+    """The programs pause for fewer responses than etcd buffers, and more bytes than etchd does. A compaction follows."""
+    with cluster_of(binary, flags=["--unsafe-no-fsync"]) as cluster, audience_of(cluster.members[0]) as audience:
+        keys = [f"{SCOPE}large/{number}" for number in range(100)]
+        for program in audience.programs:
+            program.process.send_signal(signal.SIGSTOP)
+        put_many(cluster.members[0], keys, 300_000, audience.token)
+        revision = json.loads(as_root(cluster, "put other value -w json"))["header"]["revision"]
+        as_root(cluster, f"compaction --physical {revision}")
+        for program in audience.programs:
+            program.process.send_signal(signal.SIGCONT)
+        audience.expect(*keys)
+        audience.expect_failover("second")
+    return f"every watch got all {len(keys)} compacted events"
+
+
+def clients_snapshot(binary):
+    """The member that the programs watch installs a snapshot."""
+    with cluster_of(binary, 3, ["--unsafe-no-fsync", *short_log(binary)]) as cluster:
+        leader = cluster.await_leader()
+        follower = next(member for member in cluster.members if member is not leader)
+        with audience_of(follower) as audience:
+            follower.process.send_signal(signal.SIGSTOP)
+            # The next events must not be in flight to the follower already.
+            put_many(leader, ["ballast"] * 700, 50_000, audience.token)
+            put_many(leader, [SCOPE + "missed", KEPT + "missed"], 1, audience.token)
+            force_snapshot(leader, follower, audience.token)
+            audience.expect(SCOPE + "missed", KEPT + "missed")
+            audience.expect_failover("second")
+    return "every watch got the events from before and after the snapshot"
 
 
 def lock_snapshot(binary):
     """A Lock call waits at a follower that installs a snapshot. It has to get the lock, or fail and leave no key."""
-    # With these flags, the leader soon drops the entries that the follower lacks.
-    flags = ["--snapshot-count=100", "--snapshot-catchup-entries=5"] if servers.is_etcd(binary) else ["--memory-bytes=64MiB"]
-    with cluster_of(binary, 3, ["--unsafe-no-fsync", *flags]) as cluster:
+    with cluster_of(binary, 3, ["--unsafe-no-fsync", *short_log(binary)]) as cluster:
         leader = cluster.await_leader()
         follower = next(member for member in cluster.members if member is not leader)
         holder, waiter, latecomer = 1, 2, 3
@@ -249,18 +401,12 @@ def lock_snapshot(binary):
         for lease in (holder, waiter, latecomer):
             ask("lease/grant", ID=lease, TTL=100 * PATIENCE)
         held = ask("lock/lock", name=text(b"lock"), lease=holder)
-        with follower.channel() as to_follower, leader.channel() as to_leader:
+        with follower.channel() as to_follower:
             waiting = to_follower.unary_unary("/v3lockpb.Lock/Lock").future(field(1, b"lock") + field(2, waiter))
             cluster.until("the waiter's key", lambda: contenders() == [holder, waiter])
             cluster.ctl("get", "lock", endpoints=[follower])
             follower.process.send_signal(signal.SIGSTOP)
-            # More messages than etcd keeps in flight, and more bytes than etchd keeps in its log.
-            for _ in range(700):
-                to_leader.unary_unary("/etcdserverpb.KV/Put")(field(1, b"ballast") + field(2, bytes(50_000)), PATIENCE)
-            follower.process.send_signal(signal.SIGCONT)
-            cluster.until("the follower to catch up", lambda: call(follower, "kv/range", key=text(b"any")))
-            logs = "".join(member.log() for member in cluster.members)
-            assert "sending a snapshot" in logs or "sending merged snapshot" in logs, "the follower needed no snapshot"
+            force_snapshot(leader, follower)
             ask("lock/unlock", key=held["key"])
             error = waiting.exception(PATIENCE)
         if not error:
@@ -292,7 +438,10 @@ def passes(case, server):
 
 
 def main():
-    every = patroni_regrant, patroni_full_disk, python_burst, python_regrant, go_sibling, lock_snapshot
+    every = (
+        patroni_regrant, patroni_full_disk, python_burst, python_regrant, go_sibling, lock_snapshot,
+        proxy_auth_enable, proxy_user_deleted, clients_permission, clients_compaction, clients_snapshot,
+    )  # fmt: skip
     cases = {case.__name__: case for case in every}
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--server", required=True, type=os.path.abspath, help="the server under test")
