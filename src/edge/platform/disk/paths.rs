@@ -95,9 +95,11 @@ pub(super) fn partial(target: &Path) -> PathBuf {
 pub fn move_directory(from: &Path, to: &Path) -> io::Result<()> {
     let partial = partial(to);
     if !is_there(&partial) {
+        if !is_there(from) {
+            return Ok(());
+        }
         match fs::rename(from, to) {
             Err(error) if error.kind() == ErrorKind::CrossesDevices => {}
-            Err(_) if !is_there(from) => return Ok(()),
             renamed => return renamed,
         }
     }
