@@ -23,7 +23,7 @@ INVALID_ENUMS = [
     ("kv/txn", {"success": [{"request_txn": {"compare": [{"key": KEY, "result": 4}], "success": [PUT]}}]}),
     ("kv/txn", {"compare": [{"key": KEY, "result": 4}]}),
     ("kv/range", {"key": KEY, "sort_order": "DOWN"}),
-    ("watch", {"create_request": {"key": KEY, "filters": ["NO_PUT"]}}),
+    *(("watch", {"create_request": {"key": KEY, "filters": [value]}}) for value in ("NO_PUT", None, True)),
     ("kv/range", {"key": KEY, "sort_target": "TIME"}),
     ("maintenance/alarm", {"action": "DISARM"}),
     ("maintenance/alarm", {"action": "ACTIVATE", "alarm": "FULL"}),
