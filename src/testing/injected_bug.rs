@@ -295,7 +295,7 @@ impl InjectedBug {
             InjectedBug::M76 => ("M76", "C3", "synced watchers skip what a snapshot has compacted"),
             InjectedBug::M77 => ("M77", "C9", "startup resets a WAL that was written during an install"),
             InjectedBug::M78 => ("M78", "C1", "a proposal that a snapshot contains counts as not proposed"),
-            InjectedBug::M79 => ("M79", "C17", "a deleted user's token survives a snapshot"),
+            InjectedBug::M79 => ("M79", "C11", "a deleted user's token survives a snapshot"),
             InjectedBug::M33 => {
                 ("M33", "C9", "a checkpoint is written although the log lacks its last entries")
             }

@@ -652,6 +652,7 @@ impl World {
             return;
         }
         self.see_state(view);
+        self.check_tokens(member, view);
         if view.alarms.has(kind::CORRUPT) {
             self.violation("C6", format!("the members say that their data differs at entry {applied}"));
         }

@@ -20,8 +20,8 @@ use etchd_state::api::codec::encode;
 use etchd_state::api::requests::{
     AuthRoleAddRequest, AuthRoleDeleteRequest, AuthRoleGrantPermissionRequest,
     AuthRoleRevokePermissionRequest, AuthUserAddRequest, AuthUserDeleteRequest, AuthUserGrantRoleRequest,
-    AuthUserRevokeRoleRequest, MemberAddRequest, MemberPromoteRequest, MemberRemoveRequest, Permission,
-    UserAddOptions,
+    AuthUserRevokeRoleRequest, AuthenticateRequest, MemberAddRequest, MemberPromoteRequest,
+    MemberRemoveRequest, Permission, Secret, UserAddOptions,
 };
 use etchd_state::auth::{Auth, ROOT};
 use etchd_stdx::types::Revision;
@@ -157,8 +157,31 @@ impl World {
             return;
         };
         match since {
-            Some(since) => self.change_permissions(client, since),
+            Some(since) => {
+                self.change_visitor(client);
+                self.change_permissions(client, since);
+            }
             None => self.grant_all(client),
+        }
+    }
+
+    /// Lets a user with a password come, log in and go, so that members have tokens to end.
+    fn change_visitor(&mut self, client: usize) {
+        let (name, password) = ("visitor".to_owned(), Secret("secret".to_owned()));
+        let (method, message) = match self.later.below(12) {
+            0 | 1 => ("UserAdd", encode(&AuthUserAddRequest { name, password, ..Default::default() })),
+            2..=4 => ("Authenticate", encode(&AuthenticateRequest { name, password })),
+            5 => ("UserDelete", encode(&AuthUserDeleteRequest { name })),
+            _ => return,
+        };
+        self.ask(client, &format!("/etcdserverpb.Auth/{method}"), &message);
+        self.flush(client);
+    }
+
+    /// Checker C11: no token outlives its user.
+    pub(super) fn check_tokens(&mut self, member: usize, view: &View) {
+        if let Some(user) = view.tokens.users().find(|user| view.auth.user(user).is_none()) {
+            self.violation("C11", format!("member {member} accepts a token of the deleted user {user}"));
         }
     }
 

@@ -98,8 +98,6 @@ impl World {
         let is =
             |status: &status::Status| matches!(&end.cause, Cause::Status(text) if *text == status.message);
         let has_lost_member = self.streams.stopped_lives.contains(&end.life) || self.counts.changes > 0;
-        // A member restarts to install a snapshot.
-        let has_lost_member = has_lost_member || self.counts.restored > 0;
         if is(&status::STOPPED) || end.cause == Cause::ConnectionClosed {
             // etcd also closes a connection whose pings get no response.
             return has_lost_member || end.cause == Cause::ConnectionClosed && self.plan.keepalive_idle > 0;

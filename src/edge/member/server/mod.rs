@@ -402,7 +402,7 @@ fn run_member<I: HostIo>(
         core.sequencer().node.start_shadow(shadow, verdict);
     }
     core.sequencer().node.set_policy(node::ClusterPolicy {
-        is_forced: process.was_forced,
+        is_forced: config.cluster.force_new_cluster,
         is_restored: forced::settle_restored(&config, &files(&config)),
         ..config.sequencer.policy(has_data, leaves_others)
     });

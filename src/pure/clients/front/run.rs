@@ -126,7 +126,8 @@ fn call_handler(request: &mut Request<'_>) {
     let lacks_data = request.view().install == Install::NoData
         && services::reads_keys(request.origin().rpc, request.message, request.config().txn_ops_max);
     // The request may have waited since it was checked.
-    let result = superseded::check(request.origin().rpc, request.view()).and_then(|()| if lacks_data { Err(status::NOT_HERE) } else { handle(request) });
+    let result = superseded::check(request.origin().rpc, request.view())
+        .and_then(|()| if lacks_data { Err(status::NOT_HERE) } else { handle(request) });
     let (meta, message) = (std::mem::take(&mut request.meta), request.message);
     let to = request.without_admission();
     match result.map(|handled| handled.next()) {

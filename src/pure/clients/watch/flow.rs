@@ -198,7 +198,11 @@ impl Flow {
         if watcher.place == Place::Synced && watcher.next_revision < first && is_open {
             self.leave(registry, number);
             let watch_id = registry.watchers[number].id;
-            registry.cancel(number, |is_last| Queued::Compacted { watch_id, compact_revision: first, is_last });
+            registry.cancel(number, |is_last| Queued::Compacted {
+                watch_id,
+                compact_revision: first,
+                is_last,
+            });
         }
     }
 

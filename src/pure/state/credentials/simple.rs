@@ -34,6 +34,12 @@ impl TokenTable {
         })
     }
 
+    /// The user of each token.
+    #[cfg(any(test, feature = "testing"))]
+    pub fn users(&self) -> impl Iterator<Item = &str> {
+        self.users.iter().map(|(_, user)| &**user)
+    }
+
     /// The number of tokens that have ended. While it does not change, every token that was found is still
     /// valid.
     pub fn ended(&self) -> u64 {
