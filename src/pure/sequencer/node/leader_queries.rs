@@ -182,6 +182,15 @@ impl LeaderQueries {
             }
             return self.waiting.push_back(Waiting { ask_at: core.now + ASK_AGAIN, ..asked });
         };
+        if matches!(reply, Reply::Renewed(0)) {
+            // The responses to earlier renewals may still be in flight. They must not report the lease as
+            // alive after this one has reported its end.
+            let earlier = self.asked.range(..number).filter(|(_, other)| other.question == asked.question);
+            for number in earlier.map(|(number, _)| *number).collect::<Vec<_>>() {
+                let earlier = self.asked.remove(&number).expect("it was just listed");
+                tell(core, earlier.recipient, &earlier.question, Reply::Renewed(0));
+            }
+        }
         match reply {
             // The client gets the list of members, and this member may not have the new list yet.
             Reply::Done => reads.add(core, Reader::Client(ticket)),
