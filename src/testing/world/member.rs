@@ -527,12 +527,13 @@ fn look_at_shard(world: &mut World, front: front::Queues, shared: &Shared) {
     // top.
     let snapshot = links.snapshot_bytes.saturating_sub(buffers * limits::shard::RECEIVE_BUFFER_BYTES);
     let proposals = limits::raft::UNCOMMITTED_BYTES_MAX;
+    let password_jobs = if world.plan.revokes { limits::credentials::JOBS_AT_ONCE as u64 } else { 0 };
     // Two streams, the posts, a probe, a snapshot, and one for each of six kinds of
     // questions.
     let attempts = 2 + limits::peers::POSTS_AT_ONCE + 1 + 1 + 6;
     let marks = [
-        // The notice of requests that were given up needs no credit.
-        ("requests to the sequencer", front.requests, credits + 1),
+        // The notice of requests that were given up needs no credit, and neither do finished password jobs.
+        ("requests to the sequencer", front.requests, credits + 1 + password_jobs),
         ("bytes of requests", front.request_bytes, request_bytes),
         ("bytes of unsent answers", front.session.unsent_bytes, unsent),
         ("bytes of output", front.session.output_bytes, limits::http2::OUTPUT_BYTES_MAX as u64),

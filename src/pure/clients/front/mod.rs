@@ -531,7 +531,8 @@ impl Front {
         });
     }
 
-    /// The next request for the sequencer. There are never more than the credits allow, and one notice.
+    /// The next request for the sequencer. Beyond the credits, there are at most one notice and the results of
+    /// the credential jobs that were running.
     pub fn poll_request(&mut self) -> Option<ToSequencer> {
         let Context { sequencer, authenticator, .. } = &mut self.context;
         sequencer.poll(&mut authenticator.tokens_used)
@@ -539,7 +540,11 @@ impl Front {
 
     /// The next job for [`Front::handle_credential_done`], with its name.
     pub fn poll_credential_job(&mut self) -> Option<(u64, CredentialJob)> {
-        let Context { calls, credential_jobs, .. } = &mut self.context;
+        let Context { calls, credential_jobs, sequencer, .. } = &mut self.context;
+        // A finished job proposes without a credit. Waiting for a free one would let other requests starve it.
+        if sequencer.is_overdrawn() {
+            return None;
+        }
         credential_jobs.pop(|token| calls.get(Key::from_u64(token)).is_some())
     }
 

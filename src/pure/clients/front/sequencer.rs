@@ -171,6 +171,11 @@ impl SequencerLink {
         free.requests > 0 && free.bytes > 0
     }
 
+    /// True if requests that need no credit have exceeded the limit.
+    pub(super) fn is_overdrawn(&self) -> bool {
+        self.outstanding.requests > self.credits + usize::from(self.is_notifying)
+    }
+
     /// How much more the shard may send.
     pub(super) fn free(&self) -> Outstanding {
         Outstanding {
