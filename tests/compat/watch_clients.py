@@ -384,7 +384,7 @@ def clients_snapshot(binary):
 
 
 def lock_snapshot(binary):
-    """A Lock call waits at a follower that installs a snapshot. It has to get the lock, or fail and leave no key."""
+    """A Lock call waits at a follower that installs a snapshot. It has to get the lock."""
     with cluster_of(binary, 3, ["--unsafe-no-fsync", *short_log(binary)]) as cluster:
         leader = cluster.await_leader()
         follower = next(member for member in cluster.members if member is not leader)
@@ -408,12 +408,11 @@ def lock_snapshot(binary):
             follower.process.send_signal(signal.SIGSTOP)
             force_snapshot(leader, follower)
             ask("lock/unlock", key=held["key"])
-            error = waiting.exception(PATIENCE)
-        if not error:
-            ask("lease/revoke", ID=waiter)
+            waiting.result(PATIENCE)
+        ask("lease/revoke", ID=waiter)
         cluster.until("the waiter's key to go", lambda: not contenders())
         ask("lock/lock", name=text(b"lock"), lease=latecomer)
-    return f"the waiter got {repr(error.details()) if error else 'the lock'}, and the next client got the lock"
+    return "the waiter got the lock, and then the next client"
 
 
 def report(case, binary):

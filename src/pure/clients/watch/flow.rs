@@ -197,7 +197,10 @@ impl Flow {
         let is_open = registry.streams.get(watcher.stream.0).is_some();
         if watcher.place == Place::Synced && watcher.next_revision < first && is_open {
             self.leave(registry, number);
-            let watch_id = registry.watchers[number].id;
+            let watcher = &mut registry.watchers[number];
+            // Patroni 4.0.6 ignores the cancellation, and recovers only if the stream ends.
+            watcher.is_behind_early = true;
+            let watch_id = watcher.id;
             registry.cancel(number, |is_last| Queued::Compacted {
                 watch_id,
                 compact_revision: first,

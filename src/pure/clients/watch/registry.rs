@@ -80,8 +80,8 @@ pub(super) struct Watcher {
     pub last_event: Revision,
     /// Its key in [`Registry::resumed`] while it waits. `None` if its stream has never been full.
     pub ticket: Option<NonZeroU64>,
-    /// True if, since it was last synced, it was held, or has fallen behind with fewer unread responses than
-    /// etcd buffers. etcd would then have delivered its events.
+    /// True if, since it was last synced, it was held, was overtaken by a snapshot, or has fallen behind with
+    /// fewer unread responses than etcd buffers. Its client then has no reason to expect a cancellation.
     pub is_behind_early: bool,
     /// The index of its entry in the present slice of its flow, or [`NONE`].
     pub entry: u32,
