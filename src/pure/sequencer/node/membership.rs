@@ -27,6 +27,8 @@ use etchd_stdx::types::{LogIndex, Term};
 const STABLE: Duration = Duration::from_secs(5);
 /// A member that was removed continues for this long, so that the others learn of the removal.
 const FAREWELL: Duration = Duration::from_secs(1);
+/// The election timeouts for which it waits for the last voter's next vote request.
+const FAREWELL_ELECTIONS: u32 = 10;
 /// A learner that got no vote asks again after this time.
 const ASK_FOR_VOTE_AGAIN: Duration = Duration::from_secs(1);
 
@@ -39,8 +41,8 @@ const NOT_FOUND: &str = "membership: ID not found";
 pub(super) struct Membership {
     /// Changes that were not applied yet. They are proposed one after the other.
     wanted: VecDeque<Wanted>,
-    /// The time at which this member was removed from the cluster.
-    removed_at: Option<Monotonic>,
+    /// When this member stops, because it was removed from the cluster.
+    leaves_at: Option<Monotonic>,
     /// Set on a member that continues without the others. Changes up to this entry have no effect in Raft.
     former: Option<LogIndex>,
     /// The next time at which this learner tries to get its vote.
@@ -65,8 +67,7 @@ impl Membership {
     pub(super) fn next_timeout(&self, core: &Core) -> Option<Monotonic> {
         let again =
             self.wanted.front().and_then(|wanted| wanted.given).map(|(_, since)| send_again_at(core, since));
-        let removed = self.removed_at.map(|at| at + FAREWELL);
-        [again, removed, self.vote_at].into_iter().flatten().min()
+        [again, self.leaves_at, self.vote_at].into_iter().flatten().min()
     }
 
     /// True until every change that this member wants has been applied or has timed out.
@@ -292,7 +293,7 @@ impl Membership {
             }
         }
         if result.is_ok() && removes_itself(core, &change) {
-            self.removed_at = Some(core.now);
+            self.leaves_at = Some(core.now + FAREWELL);
         }
         if result.is_ok() {
             report(core, entry.index, &change, former);
@@ -304,7 +305,20 @@ impl Membership {
 
     /// True if this member was removed, and the others have had time to learn of it.
     pub(super) fn has_left(&self, now: Monotonic) -> bool {
-        self.removed_at.is_some_and(|at| now.since(at) >= FAREWELL)
+        self.leaves_at.is_some_and(|at| at <= now)
+    }
+
+    /// Keeps a removed member running while the only voter that is left asks for its vote. That voter has
+    /// not learned that the removal is committed, and could never be elected alone.
+    pub(super) fn see_message(&mut self, core: &Core, message: &Message) {
+        let Some(at) = self.leaves_at.as_mut().filter(|_| core.raft.conf_state().voters.len() == 1) else {
+            return;
+        };
+        if matches!(message.kind, MessageKind::PreVote | MessageKind::Vote) {
+            *at = core.now + FAREWELL_ELECTIONS * core.config.election_timeout;
+        } else if message.commit >= core.applied {
+            *at = (*at).min(core.now + FAREWELL);
+        }
     }
 }
 

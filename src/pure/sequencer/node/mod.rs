@@ -332,6 +332,7 @@ impl Node {
         }
         let Some(message) = self.storage.take(core, &mut self.hand_over, message) else { return Ok(()) };
         let Message { from, kind, commit: acknowledged, .. } = message;
+        self.membership.see_message(core, &message);
         let taken = match kind {
             MessageKind::TimeoutNow => self.hand_over.take_over(core, message),
             _ => core.raft.handle_message(from, message),
