@@ -293,8 +293,8 @@ impl InjectedBug {
             InjectedBug::M74 => ("M74", "C35", "a compaction cancels a watcher that keeps reading"),
             InjectedBug::M75 => ("M75", "C4", "a held watch skips the events from before the regrant"),
             InjectedBug::M76 => ("M76", "C3", "synced watchers skip what a snapshot has compacted"),
-            InjectedBug::M77 => ("M77", "C9", "startup resets a WAL that was written during an install"),
-            InjectedBug::M78 => ("M78", "C1", "a proposal that a snapshot contains counts as not proposed"),
+            InjectedBug::M77 => ("M77", "C8", "startup resets a WAL that was written during an install"),
+            InjectedBug::M78 => ("M78", "C1", "a proposal that a snapshot contains is rejected"),
             InjectedBug::M79 => ("M79", "C11", "a deleted user's token survives a snapshot"),
             InjectedBug::M33 => {
                 ("M33", "C9", "a checkpoint is written although the log lacks its last entries")

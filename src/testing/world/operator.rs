@@ -165,14 +165,14 @@ impl World {
         }
     }
 
-    /// Lets a user with a password come, log in and go, so that members have tokens to end.
+    /// Adds users with a password, logs them in and deletes them, so that members have tokens to end.
     fn change_visitor(&mut self, client: usize) {
-        let (name, password) = ("visitor".to_owned(), Secret("secret".to_owned()));
-        let (method, message) = match self.later.below(12) {
-            0 | 1 => ("UserAdd", encode(&AuthUserAddRequest { name, password, ..Default::default() })),
-            2..=4 => ("Authenticate", encode(&AuthenticateRequest { name, password })),
-            5 => ("UserDelete", encode(&AuthUserDeleteRequest { name })),
-            _ => return,
+        let (turn, password) = (self.now / (SECOND / 2), Secret("secret".to_owned()));
+        let name = |age: Time| format!("visitor{}", turn.saturating_sub(age) / 3);
+        let (method, message) = match turn % 3 {
+            0 => ("UserAdd", encode(&AuthUserAddRequest { name: name(0), password, ..Default::default() })),
+            1 => ("Authenticate", encode(&AuthenticateRequest { name: name(0), password })),
+            _ => ("UserDelete", encode(&AuthUserDeleteRequest { name: name(3) })),
         };
         self.ask(client, &format!("/etcdserverpb.Auth/{method}"), &message);
         self.flush(client);

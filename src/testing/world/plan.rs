@@ -499,8 +499,12 @@ impl Plan {
     /// Draws users for some clusters. They have a generator of their own, and without them the plan stays as
     /// it is.
     pub(super) fn draw_users(&mut self, prng: &mut Prng, injected_bug: Option<InjectedBug>) {
-        let needs_revocation =
-            |bug| matches!(bug, InjectedBug::M46 | InjectedBug::M64 | InjectedBug::M73 | InjectedBug::M75);
+        let needs_revocation = |bug| {
+            matches!(
+                bug,
+                InjectedBug::M46 | InjectedBug::M64 | InjectedBug::M73 | InjectedBug::M75 | InjectedBug::M79
+            )
+        };
         if !injected_bug
             .map_or_else(|| prng.chance(1, 4), |bug| bug.checker() == "C11" || needs_revocation(bug))
         {
@@ -671,6 +675,9 @@ impl Plan {
                 self.log_bytes_kept = 1 << 10;
                 self.compact_every = 20;
                 self.crowd(Fault::Part);
+                // The requests have to outlast the partition.
+                self.call_timeout = 8 * SECOND;
+                self.checkpoint_log_bytes = 4 << 10;
             }
             Some(InjectedBug::M67) => {
                 self.log_bytes_kept = 1 << 10;

@@ -70,7 +70,7 @@ pub struct InjectedBugs {
     pub reserves_nothing: bool,
     /// M55: the log for other members is kept whatever the limit of memory.
     pub keeps_any_log: bool,
-    /// M78: a proposal that was forwarded before a snapshot counts as not proposed.
+    /// M78: a proposal that was forwarded before a snapshot is rejected, although it may be applied.
     pub denies_skipped_proposals: bool,
     /// M79: a token survives a snapshot in which its user is deleted or has another password.
     pub keeps_void_tokens: bool,

@@ -955,8 +955,8 @@ impl Node {
         while core.bugs().denies_skipped_proposals
             && let Some((waiter, _)) = core.requests.take_late(core.now + core.request_timeout())
         {
-            if let Waiter::Client(ticket) = waiter {
-                core.refuse(ticket, Refusal::NotProposed);
+            if let Waiter::Client(ticket) | Waiter::ClientAfterCleaning(ticket) = waiter {
+                core.refuse(ticket, Refusal::NoSpace);
             }
         }
     }
