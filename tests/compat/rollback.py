@@ -24,8 +24,9 @@ from harness.clusters import PATIENCE, Cluster, field
 from harness.in_place import QUICK, contents, copy, run, start, stop
 from harness.migration import Operator
 
-# Every step of a rollback ends with one of these. The question marks are for architectures that lack a call.
-SYSTEM_CALLS = ("fsync", "?rename,?renameat,?renameat2")
+# Every step of a rollback ends with one of these, each made at least this often. strace counts each call separately. The question
+# marks are for architectures that lack a call.
+SYSTEM_CALLS = {"fsync": 4, "?rename,?renameat": 3, "renameat2": 1}
 
 
 def command(options, member, version=None):
@@ -219,7 +220,7 @@ def interrupted_states(options, member):
             strace = ["strace", "-o", trace, "-e", f"trace={calls}", "-e", f"inject={calls}:{fault}:when={number}"]
             code, output = run([*strace, *command(options, member)])
             if code == 0:
-                assert number > 4 and "INJECTED" not in trace.read_text(), trace.read_text()
+                assert number > SYSTEM_CALLS[calls] and "INJECTED" not in trace.read_text(), trace.read_text()
                 break
             assert code == -signal.SIGKILL or code == 1 and "run this command again" in output, output
             if (names := sorted(pathlib.Path(member.folder).rglob("*"))) not in seen:
