@@ -387,7 +387,8 @@ impl Node {
                 self.membership.promote(core, *member, Waiter::Member(request));
             }
             Question::RenewLease(_) | Question::LeaseTimeToLive { .. } => {
-                if self.leases.deadlines.is_none() {
+                // A member that knows no others may run on an old copy of the asker's leader.
+                if self.leases.deadlines.is_none() || core.members().len() == 1 {
                     return Some(leader_queries::not_primary());
                 }
                 self.ask_leader(Recipient::Member(request), question.clone());
