@@ -47,7 +47,9 @@ def installs(member):
 
 def exchange(server, released):
     with cluster_of(server, released, servers.ETCD) as cluster:
-        for leader, follower in itertools.permutations(cluster.members, 2):
+        # etcd keeps its log for 30 seconds after it has sent a snapshot, unless it restarts as the next follower.
+        pairs = itertools.combinations(reversed(cluster.members), 2)
+        for leader, follower in itertools.chain.from_iterable(map(itertools.permutations, pairs)):
             leave_behind(cluster, leader, follower)
             before = installs(follower)
             follower.again()

@@ -19,7 +19,7 @@ use etchd_protocol::wire::grpc::gzip;
 use etchd_sequencer::etcd::bolt::Database;
 use etchd_sequencer::etcd::import::ImportAs;
 use etchd_sequencer::etcd::received::{InstallMark, Replace, SharedOutputs};
-use etchd_sequencer::etcd::samples::long_database;
+use etchd_sequencer::etcd::samples::{database_at, long_database};
 use etchd_sequencer::etcd::snap::Snapshot;
 use etchd_sequencer::etcd::wal::SnapshotMetadata;
 use etchd_sequencer::node::MemoryUse;
@@ -407,10 +407,10 @@ fn a_checkpoint_directory_on_another_volume_gets_a_copy() {
 fn a_database_beyond_its_message_is_rejected_before_raft_sees_it() {
     let scratch = Scratch::new("beyond");
     let installer = Installer::new(&open(&scratch.0.join("data")).expect("opens"), SharedOutputs::default());
-    let mut mark = install_mark();
-    mark.message.as_mut().expect("it has one").metadata.index = LogIndex(0);
-    let refusal = installer.check(&long_database(1), &mark.to_string()).expect_err("it is ahead").to_string();
-    assert!(refusal.contains("its message announces 0"), "{refusal}");
+    let mark = install_mark().to_string();
+    installer.check(&database_at(9), &mark).expect("it is at its message's index");
+    let refusal = installer.check(&database_at(10), &mark).expect_err("it is ahead").to_string();
+    assert!(refusal.contains("its message announces 9"), "{refusal}");
 }
 
 #[test]

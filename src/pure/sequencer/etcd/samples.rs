@@ -22,6 +22,12 @@ pub(super) fn database(pairs: impl Fn(&str) -> Vec<Pair>, buckets: &[&str]) -> V
     file
 }
 
+/// A database without keys that has applied the entries up to this index.
+pub fn database_at(index: u64) -> Vec<u8> {
+    let position = (b"consistent_index".to_vec(), index.to_be_bytes().to_vec());
+    database(|bucket| if bucket == "meta" { vec![position.clone()] } else { Vec::new() }, &["key", "meta"])
+}
+
 /// A database whose records fill some segments. Each transaction except the first also deletes a key.
 pub fn long_database(value: u8) -> Vec<u8> {
     let message = |key: &[u8], numbers: [i64; 3], bytes: usize| {

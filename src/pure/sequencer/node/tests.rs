@@ -975,6 +975,12 @@ fn an_idle_log_proves_its_end() {
 
 /// A file of the checkpoint that the disk has damaged is written again under another name, and the damaged
 /// file is removed.
+/// Lets a check of this file begin, and fail.
+fn find_damage(desk: &mut Desk, name: FileName, damage: String) {
+    desk.node.core.file_jobs += 1;
+    desk.node.handle_event(Event::FileDamaged(name, damage), desk.now);
+}
+
 #[test]
 fn a_damaged_file_is_written_again() {
     let mut desk = desk();
@@ -1004,7 +1010,7 @@ fn a_damaged_file_is_written_again() {
         desk.files
     );
     desk.files.clear();
-    desk.node.handle_event(Event::FileDamaged(first[0], String::new()), desk.now);
+    find_damage(&mut desk, first[0], String::new());
     desk.settle();
     let second = records(&desk);
     assert_eq!(second.len(), 1, "{:?}", desk.files);

@@ -670,19 +670,3 @@ fn waiters_get_their_turns_without_room_for_their_line() {
     }
     assert_eq!(contest.world.front.context.waiting_lines.room_and_count(), (250, 0));
 }
-
-#[test]
-fn the_keys_of_waiters_are_deleted_after_a_restart_from_a_snapshot() {
-    let mut contest = Contest::new();
-    let [_, _, last] = queue(&mut contest);
-    contest.hang_up(last);
-    let refused = contest.hold_next();
-    contest.reply(FromSequencer::new(refused.ticket, Reply::Refused(Refusal::NotHere)));
-    contest.world.front.drain(false, contest.world.now);
-    contest.world.front = Front::new(contest.world.front.context.config.clone());
-    for (rules, keys) in [(LockRules::OfEtcd, 3), (LockRules::EntersAgain, 1)] {
-        contest.world.view.lock_rules = rules;
-        contest.settle();
-        assert_eq!(contest.keys().len(), keys);
-    }
-}

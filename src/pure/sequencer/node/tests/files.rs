@@ -247,7 +247,7 @@ fn a_compaction_reads_all_records_only_if_members_compare_its_hash() {
 fn a_damaged_file_ends_the_member_if_it_is_the_only_copy() {
     let mut desk = desk_with_files();
     let (name, damage) = (FileName::Records(1), "a bit".to_owned());
-    desk.node.handle_event(Event::FileDamaged(name, damage.clone()), desk.now);
+    find_damage(&mut desk, name, damage.clone());
     assert_eq!(desk.node.status().fatal_error(), Some(&FatalError::Damaged { name, damage }));
 }
 
