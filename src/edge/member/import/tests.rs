@@ -408,9 +408,10 @@ fn a_database_beyond_its_message_is_rejected_before_raft_sees_it() {
     let scratch = Scratch::new("beyond");
     let installer = Installer::new(&open(&scratch.0.join("data")).expect("opens"), SharedOutputs::default());
     let mark = install_mark().to_string();
-    installer.check(&database_at(9), &mark).expect("it is at its message's index");
-    let refusal = installer.check(&database_at(10), &mark).expect_err("it is ahead").to_string();
-    assert!(refusal.contains("its message announces 9"), "{refusal}");
+    installer.check(&database_at(POSITION.1.0), &mark).expect("it is at its message's index");
+    let refusal =
+        installer.check(&database_at(POSITION.1.0 + 1), &mark).expect_err("it is ahead").to_string();
+    assert!(refusal.contains("its message announces 1048576"), "{refusal}");
 }
 
 #[test]
