@@ -58,7 +58,7 @@
 //! | 2 | The node releases the reserve, a 24 MiB file kept for this purpose, and retries immediately. | `node/storage/reserve.rs` |
 //! | 3 | The node rejects requests that add data. A single member returns `mvcc: database space exceeded`. A member of a larger cluster returns `Unavailable`, so that its clients fail over. Reads, deletes and compactions still work. | `node/storage/mod.rs`, `may_write` |
 //! | 4 | A log message and a metric alert the operator. The member's status, alarm list and `/health` show a local `NOSPACE` alarm, which is not replicated. | `Report::DiskFull`, `View::shown_alarms` |
-//! | 5 | A follower without space for the next entry or a snapshot cannot follow the leader. After a while it cancels its watches, and it rejects new watches and linearizable reads. | `is_left_behind` in `node/storage/mod.rs`, `pure/clients/front/leaderless.rs` |
+//! | 5 | A follower without space for the next entry or a snapshot cannot follow the leader. After a while it cancels its watches, and it rejects new watches and reads. | `is_left_behind` in `node/storage/mod.rs`, `pure/clients/front/leaderless.rs` |
 //! | 6 | Once deletes and a compaction have made files obsolete, a checkpoint removes them. Rewritten segments are written in steps that fit the free space. | `node/storage/checkpoints.rs`, `pure/state/checkpoint/writer.rs`, `pure/store/mvcc/origin.rs` |
 //! | 7 | When nothing is waiting for space and the reserve is restored, the node accepts all writes again. | `node/storage/reserve.rs` |
 //!

@@ -229,9 +229,9 @@ fn check(rpc: Rpc, meta: &Meta, view: &View, leaderless: Leaderless) -> Result<(
     if meta.require_leader && view.leader == 0 && leaderless.refuses() {
         return Err(status::NO_LEADER);
     }
-    // After a refused watch, Patroni reloads its cache with a serializable read through the gateway. It
-    // changes members only if that read fails, too.
-    if view.is_left_behind && (rpc == Rpc::Watch || rpc == Rpc::Range && meta.is_json && !view.is_learner) {
+    // After a rejected watch, Patroni reloads its cache with a serializable read, and changes members only if
+    // that fails too. A learner's reads are stale by the client's choice.
+    if view.is_left_behind && (rpc == Rpc::Watch || rpc == Rpc::Range && !view.is_learner) {
         return Err(status::NOT_HERE);
     }
     superseded::check(rpc, view)

@@ -9,7 +9,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::calls::{Call, Calls, State};
-use super::context::Context;
 use super::locks::{contender, observer};
 use etchd_sequencer::node::{Install, View};
 use etchd_stdx::slab::Key;
@@ -36,7 +35,7 @@ struct Former {
 }
 
 impl Generations {
-    /// True if [`follow`] has to be called before the view is used.
+    /// True if [`Generations::follow`] has to be called before the view is used.
     #[inline]
     pub(super) fn is_behind(&self, view: &View) -> bool {
         self.seen != (view.generation, view.install)
@@ -65,37 +64,29 @@ impl Generations {
         let reads = former_reads(calls);
         self.former.take_if(|former| reads.is_empty() || former.until <= now).map(|_| reads)
     }
-}
 
-/// Adapts all calls to a view of another generation or install stage. Returns the reads that cannot continue.
-#[cold]
-pub(super) fn follow(context: &mut Context, view: &View) -> Vec<Key> {
-    let Context { generations, calls, now, .. } = context;
-    let (generation, _) = std::mem::replace(&mut generations.seen, (view.generation, view.install));
-    let frozen = (view.install == Install::OldData).then(|| Arc::new(view.clone()));
-    let frozen = std::mem::replace(&mut generations.frozen, frozen);
-    if generation == view.generation {
-        return Vec::new();
-    }
-    let mut ending = former_reads(calls);
-    let keys: Vec<Key> = calls.iter().map(|(key, _)| key).collect();
-    for key in keys {
-        if move_call(calls.get_mut(key).expect("it was just listed"), view) {
-            calls.read_in_turn(key);
+    /// Adapts all calls to a view of another generation or install stage. If the store is another one, this
+    /// returns the reads that cannot continue.
+    #[cold]
+    pub(super) fn follow(&mut self, calls: &mut Calls, view: &View, now: Monotonic) -> Option<Vec<Key>> {
+        let (generation, _) = std::mem::replace(&mut self.seen, (view.generation, view.install));
+        let frozen = (view.install == Install::OldData).then(|| Arc::new(view.clone()));
+        let frozen = std::mem::replace(&mut self.frozen, frozen);
+        if generation == view.generation {
+            return None;
         }
+        let older = former_reads(calls);
+        let keys: Vec<Key> = calls.iter().map(|(key, _)| key).collect();
+        for key in keys {
+            if move_call(calls.get_mut(key).expect("it was just listed"), view) {
+                calls.read_in_turn(key);
+            }
+        }
+        // A member without data needs the memory of the former store at once.
+        let frozen = frozen.filter(|_| view.install != Install::NoData);
+        self.former = frozen.map(|view| Former { view, check_at: now, until: now + GRACE });
+        Some(if self.former.is_some() { older } else { former_reads(calls) })
     }
-    // A member without data needs the memory of the former store at once.
-    generations.former = frozen.filter(|_| view.install != Install::NoData).map(|view| Former {
-        view,
-        check_at: *now,
-        until: *now + GRACE,
-    });
-    if generations.former.is_none() {
-        ending = former_reads(calls);
-    }
-    context.waiting_lines.store_replaced();
-    context.watches.hub.store_replaced(&view.kv, view.install != Install::NoData);
-    ending
 }
 
 /// Detaches a call from the former store. Returns true if it has to search again.

@@ -69,7 +69,7 @@ use sequencer::SequencerLink;
 
 use crate::watch;
 use etchd_protocol::session::{Bound, HttpRequest, ResetCode, Transmit};
-use etchd_sequencer::node::{FromSequencer, Refusal, ToSequencer, View};
+use etchd_sequencer::node::{FromSequencer, Install, Refusal, ToSequencer, View};
 use etchd_state::api::status::{self, Status};
 use etchd_state::credentials::{CredentialJob, CredentialResult};
 use etchd_state::usage::{LogLoad, ProcessorWaits};
@@ -278,8 +278,12 @@ impl Front {
     /// Adapts to a snapshot install. Every method that takes a view calls this before it uses the view.
     #[inline]
     fn follow(&mut self, view: &View) {
-        if self.context.generations.is_behind(view) {
-            let ending = generations::follow(&mut self.context, view);
+        let Context { generations, calls, waiting_lines, watches, now, .. } = &mut self.context;
+        if generations.is_behind(view)
+            && let Some(ending) = generations.follow(calls, view, *now)
+        {
+            waiting_lines.store_replaced();
+            watches.hub.store_replaced(&view.kv, view.install != Install::NoData);
             self.end_streams(ending, &status::LOST_IN_SNAPSHOT);
         }
     }
@@ -306,6 +310,9 @@ impl Front {
     /// since the last call.
     fn serve_watches(&mut self, view: &View, request_units: u32) {
         let Context { watches, calls, config, now, .. } = &mut self.context;
+        if watches.permitted.is_behind(&view.auth) {
+            locks::election::follow_users(calls, &view.auth);
+        }
         watches.turn(view, *now);
         watches.limit_pins(calls, &mut self.connections, view, *now);
         watches.queue_ready(calls, &mut self.connections);

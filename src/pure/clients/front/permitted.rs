@@ -16,7 +16,7 @@ use std::time::Duration;
 use super::identity::StreamUser;
 use crate::watch::{Hub, StreamKey};
 use etchd_sequencer::node::View;
-use etchd_state::auth::{Auth, Permissions};
+use etchd_state::auth::{Auth, PasswordHash, Permissions};
 use etchd_stdx::limits::watch::DENIED_HOLD_SECONDS;
 use etchd_stdx::time::Monotonic;
 use etchd_stdx::types::Revision;
@@ -24,26 +24,54 @@ use etchd_stdx::work::Work;
 
 /// The units of work for a look at the permissions of one user.
 const CHECK_UNITS: u32 = 2;
+/// The revisions of users and roles that it takes to delete a user, add it again and give it a role.
+const RECREATION_REVISIONS: u64 = 3;
 
 /// The client of a watch stream, or an observer of an election.
 #[derive(Clone, Debug)]
 pub(crate) struct Subscriber {
     /// While authentication is off, this is the user whom a certificate will name once it is on.
-    pub(super) user: Option<StreamUser>,
+    user: Option<StreamUser>,
     /// False if authentication was off. The client may have credentials that it has not shown.
     pub(super) is_authenticated: bool,
+    /// The revision of users and roles at the last look, and the user's password then.
+    seen: (u64, Option<PasswordHash>),
+    /// True if the name may now belong to another account.
+    is_deleted: bool,
 }
 
 impl Subscriber {
+    pub(super) fn new(user: Option<StreamUser>, auth: &Auth) -> Subscriber {
+        let is_authenticated = auth.is_enabled();
+        let mut subscriber = Subscriber { user, is_authenticated, seen: (0, None), is_deleted: false };
+        subscriber.follow(auth);
+        subscriber
+    }
+
+    /// Notes whether the user was deleted since the last call. One view can skip many changes, for example
+    /// after a snapshot. A new password then counts as a deletion, because the state cannot tell them apart.
+    pub(super) fn follow(&mut self, auth: &Auth) {
+        let user = self.user.as_ref().and_then(|user| auth.user(&user.name));
+        let now = (auth.revision(), user.map(|user| user.password.clone()));
+        let (revision, password) = std::mem::replace(&mut self.seen, now);
+        let may_be_gone = user.is_none() || auth.revision() >= revision + RECREATION_REVISIONS;
+        self.is_deleted |=
+            self.is_authenticated && may_be_gone && password.is_some() && password != self.seen.1;
+    }
+
+    fn name(&self) -> &str {
+        self.user.as_ref().filter(|_| !self.is_deleted).map_or("", |user| &user.name)
+    }
+
     pub(super) fn may_read(&self, auth: &Auth, key: &[u8], range_end: &[u8]) -> bool {
-        auth.may_read(self.user.as_ref().map_or("", |user| &user.name), key, range_end)
+        auth.may_read(self.name(), key, range_end)
     }
 
     fn access(&self, auth: &Auth) -> Access {
         if !auth.is_enabled() {
             return Access::Unrestricted;
         }
-        Access::Restricted(self.user.as_ref().and_then(|user| auth.permissions(&user.name)))
+        Access::Restricted(auth.permissions(self.name()))
     }
 }
 
@@ -121,6 +149,11 @@ impl Permitted {
         if self.denied.is_empty() || self.is_checking() { None } else { self.denied.pop_first() }
     }
 
+    /// True if users or roles have changed since the last call of [`Permitted::check`].
+    pub(super) fn is_behind(&self, auth: &Auth) -> bool {
+        self.auth.1 != auth.revision()
+    }
+
     /// Begins the checks that are due, and continues them for a slice.
     #[inline]
     pub(super) fn check(&mut self, hub: &mut Hub, view: &View, now: Monotonic, work: &mut Work) {
@@ -160,8 +193,8 @@ impl Permitted {
             return self.finish_stream(stream, hub, view);
         };
         let (auth, subscriber) = (&view.auth, &access.subscriber);
-        let may_resume =
-            || !auth.is_enabled() || subscriber.user.as_ref().is_some_and(|user| user.is_current(auth));
+        let is_current = |user: &StreamUser| !subscriber.is_deleted && user.is_current(auth);
+        let may_resume = || !auth.is_enabled() || subscriber.user.as_ref().is_some_and(is_current);
         let may_read = |key: &[u8], range_end: &[u8], is_held: bool| {
             subscriber.may_read(auth, key, range_end) && (!is_held || may_resume())
         };
@@ -185,8 +218,9 @@ impl Permitted {
     fn begin_stream(&mut self, hub: &Hub, view: &View, now: Monotonic) {
         let Some(stream) = self.unchecked.pop() else { return };
         let Some(known) = self.streams.get_mut(&stream) else { return };
+        known.subscriber.follow(&view.auth);
         let access = Some(known.subscriber.access(&view.auth));
-        if known.checked != access {
+        if known.checked != access || known.subscriber.is_deleted {
             known.checked = access;
             let is_hold_over = known.hold_until.is_some_and(|until| until <= now);
             self.current = Some(StreamCheck { stream, ids: hub.watch_ids(stream).collect(), is_hold_over });
@@ -197,6 +231,8 @@ impl Permitted {
     fn finish_stream(&mut self, stream: StreamKey, hub: &mut Hub, view: &View) {
         self.current = None;
         let Some(access) = self.streams.get_mut(&stream) else { return };
+        // The deleted user's watches are cancelled. A certificate may open new ones for its successor.
+        access.subscriber.is_deleted = false;
         if access.subscriber.is_authenticated || !view.auth.is_enabled() {
             return;
         }

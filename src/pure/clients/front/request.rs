@@ -204,10 +204,10 @@ impl<'a> Request<'a> {
     /// this before [`Request::admit`].
     pub(super) fn subscriber(&self) -> Option<Subscriber> {
         let Responder { context, connection, view, .. } = &self.responder;
-        context.config.cancels_denied_watches.then(|| Subscriber {
-            user: StreamUser::of_token(&self.identity, &self.meta, &view.auth)
-                .or_else(|| StreamUser::of_certificate(&connection.peer, &self.meta)),
-            is_authenticated: view.auth.is_enabled(),
+        context.config.cancels_denied_watches.then(|| {
+            let user = StreamUser::of_token(&self.identity, &self.meta, &view.auth)
+                .or_else(|| StreamUser::of_certificate(&connection.peer, &self.meta));
+            Subscriber::new(user, &view.auth)
         })
     }
 

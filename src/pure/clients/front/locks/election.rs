@@ -7,7 +7,7 @@ use super::contest;
 use super::observer::{Observer, Stage};
 use super::waiting_lines::{prefix, prefix_end};
 use crate::front::admission::Wanted;
-use crate::front::calls::{Call, Slice, State};
+use crate::front::calls::{Call, Calls, Slice, State};
 use crate::front::request::{ConnectionScope, HandlerResult, Request, Responder};
 use crate::watch::WatchCreate;
 use etchd_state::api::codec::{decode, decode_request};
@@ -19,6 +19,7 @@ use etchd_state::api::responses::{CampaignResponse, EncodedKeyValue, LeaderRespo
 use etchd_state::api::rpcs::Rpc;
 use etchd_state::api::status::{self, Code, Status};
 use etchd_state::api::validate;
+use etchd_state::auth::Auth;
 use etchd_stdx::slab::Key;
 use etchd_stdx::types::Revision;
 use etchd_stdx::work::{Step, Work};
@@ -74,6 +75,17 @@ fn search(request: &mut Request<'_>, LeaderRequest { name }: LeaderRequest) -> H
     let observer = Observer::new(name, request.meta.require_leader, request.subscriber());
     let admitted = request.admit(Wanted::Keys(&first, &end))?;
     Ok(admitted.read(State::Observer(Box::new(observer))))
+}
+
+/// Shows a change of users to all observers, which may get their next event only after further changes.
+#[cold]
+pub(crate) fn follow_users(calls: &mut Calls, auth: &Auth) {
+    let observers = calls.iter().filter(|(_, call)| matches!(call.state, State::Observer(_)));
+    for key in observers.map(|(key, _)| key).collect::<Vec<_>>() {
+        if let Some(Call { state: State::Observer(observer), .. }) = calls.get_mut(key) {
+            observer.subscriber.iter_mut().for_each(|subscriber| subscriber.follow(auth));
+        }
+    }
 }
 
 /// Runs a slice of the search for the leader. A client that observes the election is told of the leader here,

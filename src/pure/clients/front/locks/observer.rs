@@ -19,7 +19,7 @@ pub(crate) struct Observer {
     /// True if the stream has to end when no leader of the cluster is known.
     pub requires_leader: bool,
     /// The client with whose permission the stream has to end.
-    subscriber: Option<Subscriber>,
+    pub(super) subscriber: Option<Subscriber>,
     pub stage: Stage,
 }
 
@@ -41,8 +41,9 @@ impl Observer {
 
     /// The status that ends the call if the client may no longer read the keys of the election. A client from
     /// before `auth enable` may retry with its credentials.
-    pub(crate) fn denial(&self, auth: &Auth) -> Option<Status> {
-        let subscriber = self.subscriber.as_ref().filter(|_| auth.is_enabled())?;
+    pub(crate) fn denial(&mut self, auth: &Auth) -> Option<Status> {
+        let subscriber = self.subscriber.as_mut().filter(|_| auth.is_enabled())?;
+        subscriber.follow(auth);
         if subscriber.may_read(auth, &prefix(&self.name), &prefix_end(&self.name)) {
             return None;
         }

@@ -1,7 +1,7 @@
 //! Tests of what ends a watch or keepalive stream, and what does not: changes to users, tokens and compactions.
 
 use super::*;
-use etchd_state::api::requests::{Permission, WatchCreateRequest, WatchRequest};
+use etchd_state::api::requests::{Permission, RangeRequest, WatchCreateRequest, WatchRequest};
 use etchd_state::auth::{Auth, PasswordHash, Role, User};
 use etchd_state::credentials::jwt::{Jwt, Options};
 use etchd_stdx::limits::pinned::WATCH_STALL_SECONDS;
@@ -125,6 +125,33 @@ fn a_denied_watch_resumes_after_a_regrant_and_is_cancelled_without_one() {
     assert!(fixture.has_got(DENIED) && !fixture.has_ended());
     fixture.world.wait(CANCEL_GRACE_SECONDS);
     assert!(fixture.has_ended() && !fixture.has_got("secret"));
+}
+
+#[test]
+fn a_watch_outlives_a_new_password_but_not_a_recreation_that_one_view_hides() {
+    for (hidden_revisions, is_cancelled) in [(0, false), (2, true)] {
+        let mut fixture = Fixture::logged_in();
+        fixture.open(WATCH);
+        fixture.watch("a", 0);
+        let revision = fixture.world.view.auth.revision() + hidden_revisions;
+        fixture.world.view.auth = Auth::restore(true, revision, Vec::new(), Vec::new());
+        fixture.set_user(Some("second"), &["a"]);
+        fixture.put("a", "secret");
+        assert_eq!((fixture.has_got(DENIED), fixture.has_got("secret")), (is_cancelled, !is_cancelled));
+    }
+}
+
+#[test]
+fn a_voter_that_is_left_behind_serves_no_stale_reads() {
+    for is_left_behind in [false, true] {
+        let mut fixture = Fixture::new(Peer::default());
+        fixture.put("a", "stale");
+        fixture.world.view.is_left_behind = is_left_behind;
+        let get = RangeRequest { key: "a".into(), serializable: true, ..RangeRequest::default() };
+        let range = call(1, "/etcdserverpb.KV/Range", &encode(&get));
+        fixture.world.send(fixture.client, &[hello(&[]), range].concat());
+        assert_eq!(fixture.has_got("stale"), !is_left_behind);
+    }
 }
 
 #[test]
