@@ -81,6 +81,11 @@ fn install_and_cut(room: &Path, flags: &[&str], free_bytes: u64) -> Result<(Stri
     drop(others);
     let others = [start(0, &[]), start(1, &[])];
     others.iter().for_each(Server::wait_ready);
+    // The space that the old WAL would free depends on when its segments were last recycled.
+    for segment in std::fs::read_dir(folders[2].join("member/etchd/log")).expect("the WAL is there").flatten()
+    {
+        std::fs::hard_link(segment.path(), files.path.join(segment.file_name())).expect("links");
+    }
     fill(&files.path, free_bytes + SEGMENT_BYTES_FIRST);
     files.unmount();
 
