@@ -18,7 +18,7 @@ use super::injected_bugs::MessageLog;
 use super::messages::{Asker, FromSequencer, Refusal, Reply, Ticket};
 use super::reports::Report;
 use super::requests::{Requests, Waiter};
-use super::settings::{Operator, Settings, SettingsChange, SettingsChanged};
+use super::settings::{Operator, SettingsChange, SettingsChanged};
 use super::startup::Startup;
 use etchd_consensus::cluster::Member;
 use etchd_consensus::peers::{LockRules, Question};
@@ -192,11 +192,6 @@ impl Core {
     /// The size of the data, as the quota counts it.
     pub fn data_bytes(&self) -> u64 {
         self.applier.store().bytes().total
-    }
-
-    /// The settings that apply now.
-    pub fn settings(&self) -> &Settings {
-        &self.config.settings
     }
 
     /// What this member knows of its Raft group, for debugging.
