@@ -161,7 +161,7 @@ fn tls_members(config: &Config) -> Result<Option<tls::Members>, StartError> {
     tls::Members::new(&peers.settings, peers.generated.is_some()).map(Some).map_err(unusable_files)
 }
 
-/// The same settings, for a check that must not generate a certificate. `None` also if they are unusable.
+/// Reads the peer TLS settings without generating a certificate. `None` if there are none or they are unusable.
 pub(crate) fn existing_tls_members(config: &Config) -> Option<tls::Members> {
     let peers = config.security.peers.as_ref()?;
     tls::Members::new(&peers.settings, peers.generated.is_some()).ok()

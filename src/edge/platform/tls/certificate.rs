@@ -52,7 +52,7 @@ pub(super) fn hosts(certificate: &[u8]) -> (Vec<IpAddr>, Vec<String>) {
     (addresses, parsed.dns_names().iter().map(|name| (*name).to_owned()).collect())
 }
 
-/// The same hosts as one list, for messages.
+/// A certificate's names and addresses as one list, for messages.
 pub(super) fn host_list(certificate: &Certificate<'_>) -> Vec<String> {
     let addresses = certificate.ip_addresses().iter().map(ToString::to_string);
     addresses.chain(certificate.dns_names().iter().map(|name| (*name).to_owned())).collect()

@@ -44,7 +44,7 @@ pub(super) struct Flow {
     /// The flow gets no slice while records are fetched for it.
     pub wait: Wait,
     phase: Phase,
-    /// True if the events of the revision under way have their previous versions. They are missing only at the
+    /// True if the events of the current revision have their previous versions. They are missing only at the
     /// first revision of the history.
     shows_previous: bool,
     events: Events,
@@ -171,7 +171,7 @@ impl Flow {
         self.ahead.clear();
     }
 
-    /// Forgets what was read ahead in a store that was replaced. The revision under way is finished from its
+    /// Forgets what was read ahead in a store that was replaced. The current revision is finished from its
     /// records.
     pub(crate) fn store_replaced(&mut self, floor: Revision) {
         if !self.is_inside() {

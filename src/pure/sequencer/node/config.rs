@@ -99,7 +99,8 @@ pub struct ClusterPolicy {
     pub leaves_others: bool,
     /// The process has `--force-new-cluster`, so the member serves even if it hears another leader.
     pub is_forced: bool,
-    /// The same for data that comes from a restore, a recovery or a forced start. It ends with a second voter.
+    /// The data comes from a restore, a recovery or a forced start, so the member serves even if it hears
+    /// another leader. A second voter ends this.
     pub is_restored: bool,
 }
 
@@ -125,7 +126,7 @@ impl Default for ClusterPolicy {
 /// When the cluster's version rises to the lowest version of its members. An older etcd cannot return afterwards.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum VersionPolicy {
-    /// Never.
+    /// It never rises.
     Keep,
     /// Only where it would without etchd: while a voter runs etcd, and when a downgrade is cancelled.
     FollowEtcd,

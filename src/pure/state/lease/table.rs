@@ -94,7 +94,7 @@ impl LeaseTable {
         self.leases.iter_from(|other| *other < id).next().map(|(_, lease)| lease)
     }
 
-    /// The same leases with no keys attached.
+    /// A copy of this table with no keys attached to its leases.
     #[must_use]
     pub fn without_keys(&self) -> LeaseTable {
         let mut table = LeaseTable::default();
