@@ -218,9 +218,10 @@ impl Plan {
         for time in [call_every, call_timeout, fault_every, down_time, fault_time, calm_time] {
             *time *= factor;
         }
-        // Only a small window lets clients read for longer than the calls of a cut-off member take to time
-        // out.
-        self.rest_time = (45 * self.election).max(if self.window < 65_535 { self.rest_time } else { 0 });
+        // Only a small window or slow fetches let clients read for longer than the calls of a cut-off member
+        // take to time out.
+        let reads_slowly = self.window < 65_535 || self.fetches_each_event();
+        self.rest_time = (45 * self.election).max(if reads_slowly { self.rest_time } else { 0 });
     }
 
     /// How much longer anything may take than in a near cluster with the default timeouts.

@@ -59,6 +59,8 @@ pub(super) struct Machine {
     /// The process does nothing before this time, as if it were stopped by a signal.
     pub(super) paused_until: Time,
     pub(super) stop_asked: Arc<AtomicBool>,
+    /// When the process last received bytes.
+    pub(super) received_at: Time,
     /// The completions that wait for each core.
     pub(super) completions: Vec<Vec<Completion<SimSocket>>>,
     /// The most receive buffers that one turn of a core has got.
@@ -152,6 +154,7 @@ impl Machine {
             down_until: Time::MAX,
             paused_until: 0,
             stop_asked: Arc::default(),
+            received_at: 0,
             buffers_of_turn_max: 0,
             completions: (0..cores).map(|_| Vec::new()).collect(),
             wakes: (0..cores).map(|_| Arc::default()).collect(),

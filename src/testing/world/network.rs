@@ -531,6 +531,7 @@ impl World {
                 }
                 self.look_if_sent(link, 1 - end);
                 self.note(3, &bytes);
+                self.machines[process.member].received_at = now;
                 let (core, bytes) = (self.network.links[link].ends[end].core, ReceivedBytes::copied(&bytes));
                 self.tell(process, core, Completion::Received { conn: ConnId(conn), bytes });
             }

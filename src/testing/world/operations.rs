@@ -127,8 +127,9 @@ impl World {
         match self.plan.operation {
             Operation::None => {}
             Operation::Stops => {
-                // A client that freezes during the first second is found about a second later.
-                if self.lasted(number, self.machines[number].dying == Some(Death::Stop)) > 2_500 * MILLI {
+                // A client that is still sending is not frozen. One that stops is found a second later.
+                let stopping = self.lasted(number, self.machines[number].dying == Some(Death::Stop));
+                if stopping > 2_500 * MILLI && self.now - self.machines[number].received_at > 1_200 * MILLI {
                     self.violation("C20", "the stop of a lone member waits for a frozen client".to_owned());
                 }
             }

@@ -560,6 +560,12 @@ impl Plan {
         self.has_contests = injected_bug.map_or(prng.chance(1, 3), |bug| bug.checker() == "C15");
     }
 
+    /// True if a watcher's queue holds a single event, so that it can wait for a slow fetch for each one that
+    /// it has missed.
+    pub(super) fn fetches_each_event(&self) -> bool {
+        self.fetch_delay == 50 * MILLI && self.queue_bytes_max < 1 << 10
+    }
+
     /// Draws whether the data is larger than the memory. Only a checkpoint gives segments their files.
     pub(super) fn draw_memory(&mut self, prng: &mut Prng, injected_bug: Option<InjectedBug>) {
         use InjectedBug::{M34, M35, M36};
@@ -569,8 +575,7 @@ impl Plan {
         self.memory_budget = Some([0, 0, 16 << 10, 128 << 10][prng.below(4) as usize]);
         self.fetch_delay = [MILLI, 10 * MILLI, 50 * MILLI][prng.below(3) as usize];
         self.checkpoint_log_bytes = self.checkpoint_log_bytes.min(32 << 10);
-        // A watcher whose queue holds a single event can wait for a fetch for each one that it has missed.
-        if self.fetch_delay == 50 * MILLI && self.queue_bytes_max < 1 << 10 {
+        if self.fetches_each_event() {
             self.rest_time = self.rest_time.max(240 * SECOND);
         }
         match injected_bug {
