@@ -229,9 +229,7 @@ fn check(rpc: Rpc, meta: &Meta, view: &View, leaderless: Leaderless) -> Result<(
     if meta.require_leader && view.leader == 0 && leaderless.refuses() {
         return Err(status::NO_LEADER);
     }
-    // After a rejected watch, Patroni reloads its cache with a serializable read, and changes members only if
-    // that fails too. A learner's reads are stale by the client's choice.
-    if view.is_left_behind && (rpc == Rpc::Watch || rpc == Rpc::Range && !view.is_learner) {
+    if view.is_left_behind && rpc == Rpc::Watch {
         return Err(status::NOT_HERE);
     }
     superseded::check(rpc, view)

@@ -27,6 +27,7 @@ use super::services::{self, Freshness, Handler, auth, lease};
 use super::superseded;
 use etchd_protocol::session::Meta;
 use etchd_sequencer::node::{Ask, FromSequencer, Install, Reply, View};
+use etchd_state::api::rpcs::Rpc;
 use etchd_state::api::status::{self, Status};
 use etchd_state::credentials::CredentialResult;
 use etchd_stdx::limits;
@@ -123,10 +124,16 @@ fn call_handler(request: &mut Request<'_>) {
     let (Handler::Call(handle) | Handler::Read(handle, _)) = services::handler(request.origin().rpc) else {
         unreachable!("streams of requests do not come here")
     };
-    let lacks_data = request.view().install == Install::NoData
-        && services::reads_keys(request.origin().rpc, request.message, request.config().txn_ops_max);
+    let (rpc, view) = (request.origin().rpc, request.view());
+    // After a rejected watch, Patroni reloads its cache with a serializable read, and changes members only if
+    // that fails too. A learner's reads are stale by the client's choice, and so are an operator's.
+    let is_stale = view.is_left_behind
+        && !view.is_learner
+        && !matches!(rpc, Rpc::Hash | Rpc::HashKV | Rpc::Snapshot | Rpc::UsageSize);
+    let lacks_data = (is_stale || view.install == Install::NoData)
+        && services::reads_keys(rpc, request.message, request.config().txn_ops_max);
     // The request may have waited since it was checked.
-    let result = superseded::check(request.origin().rpc, request.view())
+    let result = superseded::check(rpc, view)
         .and_then(|()| if lacks_data { Err(status::NOT_HERE) } else { handle(request) });
     let (meta, message) = (std::mem::take(&mut request.meta), request.message);
     let to = request.without_admission();

@@ -1,7 +1,9 @@
 //! Tests of what ends a watch or keepalive stream, and what does not: changes to users, tokens and compactions.
 
 use super::*;
-use etchd_state::api::requests::{Permission, RangeRequest, WatchCreateRequest, WatchRequest};
+use etchd_state::api::requests::{
+    Permission, RangeRequest, RequestOp, TxnRequest, WatchCreateRequest, WatchRequest,
+};
 use etchd_state::auth::{Auth, PasswordHash, Role, User};
 use etchd_state::credentials::jwt::{Jwt, Options};
 use etchd_stdx::limits::pinned::WATCH_STALL_SECONDS;
@@ -41,12 +43,13 @@ impl Fixture {
         fixture
     }
 
-    /// Enables authentication, and gives anna a password and keys. Without a password she is deleted.
+    /// Enables authentication, and gives anna a password and keys, or prefixes that end with a slash. Without
+    /// a password she is deleted.
     fn set_user(&mut self, password: Option<&'static str>, keys: &[&'static str]) {
         let grant = |key: &&'static str| Permission {
             perm_type: Permission::READWRITE,
             key: (*key).into(),
-            range_end: Bytes::new(),
+            range_end: key.strip_suffix('/').map(|name| format!("{name}0").into()).unwrap_or_default(),
         };
         let role = Role { name: "app".into(), permissions: keys.iter().map(grant).collect() };
         let user = password.map(|password| User {
@@ -143,14 +146,33 @@ fn a_watch_outlives_a_new_password_but_not_a_recreation_that_one_view_hides() {
 
 #[test]
 fn a_voter_that_is_left_behind_serves_no_stale_reads() {
-    for is_left_behind in [false, true] {
+    let get = RangeRequest { key: "a".into(), serializable: true, ..RangeRequest::default() };
+    let txn = TxnRequest { success: vec![RequestOp::Range(get.clone())], ..TxnRequest::default() };
+    for (rpc, message) in
+        [(Rpc::Range, encode(&get)), (Rpc::RangeStream, encode(&get)), (Rpc::Txn, encode(&txn))]
+    {
+        for is_left_behind in [false, true] {
+            let mut fixture = Fixture::new(Peer::default());
+            fixture.put("a", "stale");
+            fixture.world.view.is_left_behind = is_left_behind;
+            fixture.world.send(fixture.client, &[hello(&[]), call(1, rpc.row().path, &message)].concat());
+            fixture.world.settle();
+            assert_eq!(fixture.has_got("stale"), !is_left_behind, "{rpc:?}");
+        }
+    }
+}
+
+#[test]
+fn an_observer_does_not_outlive_the_recreation_of_its_user() {
+    for (password, is_ended) in [(Some("first"), false), (None, true)] {
         let mut fixture = Fixture::new(Peer::default());
-        fixture.put("a", "stale");
-        fixture.world.view.is_left_behind = is_left_behind;
-        let get = RangeRequest { key: "a".into(), serializable: true, ..RangeRequest::default() };
-        let range = call(1, "/etcdserverpb.KV/Range", &encode(&get));
-        fixture.world.send(fixture.client, &[hello(&[]), range].concat());
-        assert_eq!(fixture.has_got("stale"), !is_left_behind);
+        fixture.set_user(Some("first"), &["e/"]);
+        fixture.open("/v3electionpb.Election/Observe");
+        fixture.world.send(fixture.client, &data(1, true, &framed(b"\x0a\x01e")));
+        fixture.set_user(password, &["e/"]);
+        fixture.set_user(Some("first"), &["e/"]);
+        fixture.put("e/1", "secret");
+        assert_eq!((fixture.has_ended(), fixture.has_got("secret")), (is_ended, !is_ended));
     }
 }
 
