@@ -26,7 +26,8 @@ use etchd_sequencer::node::{Ask, Proposal, Refusal, Reply, View};
 use etchd_state::api::log_payload::{self, Header};
 use etchd_state::api::rpcs::Priority;
 use etchd_state::api::status::{self, Status};
-use etchd_state::apply::Outcome;
+use etchd_state::apply::{ApplyError, Outcome};
+use etchd_state::auth::AuthError;
 use etchd_state::credentials::JobQueue;
 use etchd_state::usage::{Held, Holding};
 use etchd_stdx::limits::account::LONG_ANSWERS_MAX;
@@ -383,10 +384,12 @@ impl Context {
                 self.withdraw(call.origin, contender);
             }
             State::Withdrawal(withdrawal) => {
-                // The lease of the key may live for long, and others would wait for its end.
+                // The lease of the key may live for long, and others would wait for its end. Any change to
+                // users or roles rejects the entries that are in flight.
                 let is_lost = matches!(
                     reply,
                     Reply::Refused(Refusal::TimedOut | Refusal::NotProposed | Refusal::LeaderFailed)
+                        | Reply::Applied(Outcome::Failed(ApplyError::Auth(AuthError::AuthOldRevision)))
                 );
                 if is_lost && self.now < withdrawal.until {
                     withdrawal.is_as_in_etcd = false;
