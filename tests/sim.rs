@@ -18,7 +18,7 @@ use etchd_testing::checkers::{histories, traces};
 use etchd_testing::history::{Trace, TraceEvent, Violation};
 use etchd_testing::injected_bug::InjectedBug;
 use etchd_testing::world::{
-    CHANGING_FROM, LIMITED_FROM, MISTAKES_FROM, Options, REMOVABLE_FAULTS, Report, plan, run,
+    CHANGING_FROM, CORRUPT_FROM, LIMITED_FROM, MISTAKES_FROM, Options, REMOVABLE_FAULTS, Report, plan, run,
 };
 use libtest_mimic::Trial;
 
@@ -32,6 +32,7 @@ cargo sim .. --without a,b       the same, less some kinds of trouble
 cargo sim --changes N            N seeds of clusters whose members come and go (4294967296 and on, or --from M)
 cargo sim --limits N             N seeds of members with small limits of memory (8589934592 and on, or --from M)
 cargo sim --mistakes N           N seeds with operator mistakes (17179869184 and on, or --from M)
+cargo sim --corruptions N        N seeds in which data becomes corrupt (68719476736 and on, or --from M)
 cargo sim --backups N            N seeds of a backup beside a model of a cluster, from --from on
 cargo sim --bugs                 the injected bugs, with a search for a seed that shows each
 cargo sim --bug M8 [--seed N]    one of them
@@ -50,6 +51,8 @@ const SEEDS_CHANGING: u64 = 70;
 const SEEDS_LIMITED: u64 = 60;
 /// The number of seeds for every commit in which the operator makes mistakes.
 const SEEDS_MISTAKES: u64 = 40;
+/// The number of seeds for every commit in which data becomes corrupt.
+const SEEDS_CORRUPT: u64 = 150;
 /// The number of seeds for every commit in which a backup runs.
 const SEEDS_OF_BACKUPS: u64 = 300;
 /// Seeds that once found a bug, each with a note about it.
@@ -68,6 +71,7 @@ struct Arguments {
     changes: Option<u64>,
     limits: Option<u64>,
     mistakes: Option<u64>,
+    corruptions: Option<u64>,
     backups: Option<u64>,
     from: u64,
     injected_bug: Option<InjectedBug>,
@@ -83,7 +87,7 @@ struct Arguments {
 type Test = fn(&mut Tally, &Arguments);
 
 /// The set of every commit.
-const TESTS: [(&str, Test); 8] = [
+const TESTS: [(&str, Test); 9] = [
     ("sim::histories", |tally, _| unit_histories(tally)),
     ("sim::known_seeds", |tally, _| drop(seeds(tally, &known(), 0, u64::MAX))),
     ("sim::seeds", |tally, arguments| {
@@ -100,6 +104,7 @@ const TESTS: [(&str, Test); 8] = [
     ("sim::operator_mistakes", |tally, _| {
         drop(seeds(tally, &range(MISTAKES_FROM, SEEDS_MISTAKES), 0, SEEDS_MISTAKES))
     }),
+    ("sim::corruption", |tally, _| drop(seeds(tally, &range(CORRUPT_FROM, SEEDS_CORRUPT), 0, SEEDS_CORRUPT))),
     ("sim::backups", |tally, _| seeds_of_backups(tally, &range(1, SEEDS_OF_BACKUPS))),
     ("sim::injected_bugs", |tally, _| injected_bugs(tally, &InjectedBug::ALL)),
 ];
@@ -132,6 +137,7 @@ fn parse(mut words: impl Iterator<Item = String>) -> Result<Arguments, String> {
             "--changes" => arguments.changes = Some(number()?),
             "--limits" => arguments.limits = Some(number()?),
             "--mistakes" => arguments.mistakes = Some(number()?),
+            "--corruptions" => arguments.corruptions = Some(number()?),
             "--backups" => arguments.backups = Some(number()?),
             "--from" => arguments.from = number()?,
             "--trace" => arguments.traces.push(number()?),
@@ -528,6 +534,10 @@ fn main() -> ExitCode {
         _ if arguments.mistakes.is_some() => {
             let all = range(MISTAKES_FROM + arguments.from - 1, arguments.mistakes.unwrap_or_default());
             drop(seeds(&mut tally, &all, arguments.without, SEEDS_MISTAKES));
+        }
+        _ if arguments.corruptions.is_some() => {
+            let all = range(CORRUPT_FROM + arguments.from - 1, arguments.corruptions.unwrap_or_default());
+            drop(seeds(&mut tally, &all, arguments.without, SEEDS_CORRUPT));
         }
         _ if arguments.changes.is_some() => {
             let all = range(CHANGING_FROM + arguments.from - 1, arguments.changes.unwrap_or_default());

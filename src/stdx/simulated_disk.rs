@@ -409,6 +409,22 @@ impl SimDisk {
         Ok(())
     }
 
+    /// Truncates a file to `bytes_left` or removes it, at once and durably, as a damaged file system does.
+    pub fn lose(&mut self, name: &str, bytes_left: Option<usize>) {
+        let Some(&id) = self.names.get(name) else { return };
+        self.names_durable = self.names.clone();
+        self.names_volatile.clear();
+        let Some(bytes) = bytes_left else {
+            self.names.remove(name);
+            self.names_durable.remove(name);
+            return;
+        };
+        let file = self.files.get_mut(&id).expect("names lead to files");
+        file.current.truncate(bytes);
+        file.durable.truncate(bytes);
+        file.dirty.retain(|sector| sector_range(*sector, usize::MAX).start < bytes);
+    }
+
     fn change_names(&mut self, change: NameChange) {
         change.apply(&mut self.names);
         self.names_volatile.push(change);

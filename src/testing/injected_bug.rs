@@ -83,11 +83,18 @@ pub enum InjectedBug {
     M77,
     M78,
     M79,
+    M80,
+    M81,
+    M82,
+    M83,
+    M84,
+    M85,
+    M86,
 }
 
 impl InjectedBug {
     /// All injected bugs, in the order of their numbers.
-    pub const ALL: [InjectedBug; 79] = [
+    pub const ALL: [InjectedBug; 86] = [
         InjectedBug::M1,
         InjectedBug::M2,
         InjectedBug::M3,
@@ -167,6 +174,13 @@ impl InjectedBug {
         InjectedBug::M77,
         InjectedBug::M78,
         InjectedBug::M79,
+        InjectedBug::M80,
+        InjectedBug::M81,
+        InjectedBug::M82,
+        InjectedBug::M83,
+        InjectedBug::M84,
+        InjectedBug::M85,
+        InjectedBug::M86,
     ];
 
     /// The name by which a run selects this bug, such as `M1`.
@@ -192,7 +206,13 @@ impl InjectedBug {
             M47, M48, M49, M50, M51, M52, M53, M55, M60, M61, M62, M67, M68, M69, M70, M71, M76, M77, M78,
             M79,
         ];
-        OF_CLUSTERS.contains(&self)
+        OF_CLUSTERS.contains(&self) || self.is_of_repairs()
+    }
+
+    /// True if the bug shows only in a run with corruption.
+    pub fn is_of_repairs(self) -> bool {
+        use InjectedBug::*;
+        [M80, M81, M82, M83, M84, M85, M86].contains(&self)
     }
 
     /// Finds a bug by its name, as [`InjectedBug::name`] gives it.
@@ -296,6 +316,15 @@ impl InjectedBug {
             InjectedBug::M77 => ("M77", "C8", "startup resets a WAL that was written during an install"),
             InjectedBug::M78 => ("M78", "C1", "a proposal that a snapshot contains is rejected"),
             InjectedBug::M79 => ("M79", "C11", "a deleted user's token survives a snapshot"),
+            InjectedBug::M80 => ("M80", "C36", "a member under repair votes for a candidate below its floor"),
+            InjectedBug::M81 => ("M81", "C36", "a restart during a repair loses the floor"),
+            InjectedBug::M82 => {
+                ("M82", "C36", "a member that has lost its term takes the highest one of a majority")
+            }
+            InjectedBug::M83 => ("M83", "C36", "a member responds to a leader before it knows its lost term"),
+            InjectedBug::M84 => ("M84", "C36", "a repair takes the hard state from before the corruption"),
+            InjectedBug::M85 => ("M85", "C36", "the member that a CORRUPT alarm names repairs itself"),
+            InjectedBug::M86 => ("M86", "C8", "a member under repair serves before it has caught up"),
             InjectedBug::M33 => {
                 ("M33", "C9", "a checkpoint is written although the log lacks its last entries")
             }

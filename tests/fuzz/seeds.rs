@@ -17,6 +17,8 @@ use etchd_store::mvcc::Store;
 
 use super::targets::{NAME, NOW, SEGMENT_BYTES, carry_out, log_config, member};
 
+const REPAIR_MARKER: &str = r#"{"cluster_id":1,"member_id":2,"floor":[4,3,9],"reason":"r","file":"f","mismatch":false,"stage":"rebuilding","members":[{"id":2,"peerURLs":["http://a:1"]},{"id":3,"peerURLs":["http://b:1"]}]}"#;
+
 /// The valid inputs of a target.
 pub(crate) fn of(target: &str) -> Vec<Vec<u8>> {
     match target {
@@ -28,6 +30,7 @@ pub(crate) fn of(target: &str) -> Vec<Vec<u8>> {
         "log_payload" => payloads(),
         "canonical" => roots().into_iter().map(|root| root[1..].to_vec()).collect(),
         "log" => vec![log(1), log(20), log(120)],
+        "repair_marker" => vec![REPAIR_MARKER.into()],
         "records" => vec![records(1), records(60)],
         "etcd_files" => vec![
             etcd_files([OLD_DATABASE, OLD_SNAPSHOT, OLD_LOG]),

@@ -16,6 +16,7 @@ use etchd_clients::gateway::socket::SocketText;
 use etchd_consensus::cluster::registry::{self, Registry};
 use etchd_consensus::peers::{self, Answer, ConnectionId, Contact, Effect, Peers, SnapshotEvent};
 use etchd_consensus::raft::MemberId;
+use etchd_consensus::repair::RepairMarker;
 use etchd_consensus::wal::{
     self, Outcome, Recovery, RecoveryStart, Refused, SEGMENT_HEADER_BYTES, SegmentBlock,
 };
@@ -55,7 +56,7 @@ pub(crate) struct Target {
     pub bytes_max_per_byte: usize,
 }
 
-pub(crate) const ALL: [Target; 18] = [
+pub(crate) const ALL: [Target; 19] = [
     // The decompressed message, which exists twice for a moment, and the answers of the session.
     Target { name: "frames", run: frames, bytes_max: 16 << 20, bytes_max_per_byte: 64 },
     Target { name: "http1", run: http1, bytes_max: 1 << 20, bytes_max_per_byte: 16 },
@@ -67,6 +68,8 @@ pub(crate) const ALL: [Target; 18] = [
     Target { name: "log_payload", run: payloads, bytes_max: 64 << 10, bytes_max_per_byte: 512 },
     Target { name: "canonical", run: canonical_form, bytes_max: 64 << 10, bytes_max_per_byte: 64 },
     Target { name: "log", run: log, bytes_max: 1 << 20, bytes_max_per_byte: 16 },
+    // Two bytes may be an empty JSON object.
+    Target { name: "repair_marker", run: repair_marker, bytes_max: 64 << 10, bytes_max_per_byte: 512 },
     Target { name: "records", run: records, bytes_max: 4 << 20, bytes_max_per_byte: 64 },
     // An entry of eight bytes takes a hundred bytes of memory, and may contain empty operations.
     Target { name: "etcd_files", run: etcd_files, bytes_max: 1 << 20, bytes_max_per_byte: 512 },
@@ -470,6 +473,22 @@ pub(crate) fn log(input: &[u8]) {
     let left = wal::salvage(RecoveryStart::WHOLE, segments.collect());
     let gaps = left.gaps_after(LogIndex(0));
     assert!(gaps.iter().all(|(first, last)| first <= last && !left.entries.contains_key(first)));
+    let mut remains = wal::Remains::default();
+    for (image, number) in input.chunks(SEGMENT_BYTES as usize).zip(1..) {
+        remains.add(&log_config(), number, Some(image));
+        std::hint::black_box(wal::verify(number, image.len() as u64, image)).ok();
+    }
+    std::hint::black_box(remains.floor(wal::Lsn(0)));
+}
+
+/// The marker of a repair, without its header and its checksum.
+pub(crate) fn repair_marker(input: &[u8]) {
+    let checksum = format!("\n{:08x}\n", crc32c::crc32c(input));
+    if let Some(marker) = RepairMarker::decode(&[&wal::repair_header(), input, checksum.as_bytes()].concat())
+    {
+        assert_eq!(RepairMarker::decode(&marker.encode()).as_ref(), Some(&marker));
+        std::hint::black_box(marker.confirm(|_| Some(marker.members.clone()))).ok();
+    }
 }
 
 /// A segment of records, of which a damaged file may have some left.

@@ -25,7 +25,7 @@ use etchd_stdx::fetch::Fetch;
 use etchd_stdx::limits;
 use etchd_stdx::slab::Key;
 use etchd_stdx::time::Monotonic;
-use etchd_store::files::{FileJob, FileName, JobToken};
+use etchd_store::files::{FileJob, JobToken, StoredFile};
 
 pub use crate::os::buffer::{AlignedBuffer, ReceivedBytes};
 use crate::os::clock::Clock;
@@ -154,7 +154,7 @@ pub enum FileError {
     /// A file does not hold what was written. The text describes the difference.
     Damaged(String),
     /// These files are not there.
-    Missing(BTreeSet<FileName>),
+    Missing(BTreeSet<StoredFile>),
     /// Any other error. It is final, because what is on the disk is unknown.
     Failed(io::Error),
 }

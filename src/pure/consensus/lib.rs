@@ -10,6 +10,7 @@
 //! | `peers/` | etcd's peer protocol, sans I/O: which member dials which, and what each connection carries | message handling, snapshot contents |
 //! | `cluster/` | member IDs, membership changes, and bootstrap through DNS or a discovery service | Raft progress |
 //! | `raft/` | terms, votes, leadership and entry order, on top of the `raft` crate | what an entry means |
+//! | `repair.rs` | the marker of a repair, and which peers have to respond before one begins | files, requests |
 //! | `wal/` | the write-ahead log's format, batching and recovery | files |
 //!
 //! # Where to find things
@@ -19,6 +20,8 @@
 //! | ReadIndex confirmation on the leader | `raft/reads.rs` |
 //! | WAL contents, and recycling or deleting old segments | `wal/writer.rs` |
 //! | Truncating a torn WAL tail after a crash, and detecting corruption | `wal/recovery.rs` |
+//! | Voting and following leaders during a repair | `raft/repair.rs` |
+//! | Scrubbing the WAL, and finding the end of a corrupt one | `wal/verify.rs` |
 //! | Rejecting a new member for a duplicate ID or URL, or too many learners | `cluster/change.rs`, at apply time |
 //! | Computing member and cluster IDs | `cluster/mod.rs` |
 //! | Configuration of the `raft` crate, such as pre-vote | `raft/elections.rs` |
@@ -44,4 +47,5 @@ pub mod cluster;
 pub mod peer_wire;
 pub mod peers;
 pub mod raft;
+pub mod repair;
 pub mod wal;

@@ -67,6 +67,24 @@ impl fmt::Display for FileName {
     }
 }
 
+/// A file that a restart reads.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum StoredFile {
+    /// A file of a checkpoint.
+    Checkpoint(FileName),
+    /// The WAL segment with this number.
+    Wal(u64),
+}
+
+impl fmt::Display for StoredFile {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            StoredFile::Checkpoint(name) => name.fmt(formatter),
+            StoredFile::Wal(number) => write!(formatter, "{number:016x}.log"),
+        }
+    }
+}
+
 /// A function that makes the content of a file. It runs on the thread that writes the file.
 pub type Encode = Box<dyn FnOnce() -> Vec<u8> + Send>;
 
@@ -128,10 +146,14 @@ pub enum JobToken {
     Checkpoint,
     /// Space on the disk is reserved or released.
     Reserve,
-    /// A file of the last checkpoint is checked.
-    Check(FileName),
-    /// The files of the last checkpoint are looked for.
+    /// The scrubber reads a file.
+    Check(StoredFile),
+    /// The scrubber looks for all files.
     Find,
+    /// A corrupt file is kept before it is replaced.
+    Evidence(StoredFile),
+    /// The marker of a repair is updated or removed.
+    RepairMarker,
     /// A segment moves from memory to its file.
     Map,
     /// The state that another member sends is stored.
@@ -179,17 +201,27 @@ pub enum FileJob {
         /// True if the job must not be throttled.
         is_urgent: bool,
     },
-    /// Reads a file from the disk and checks that it holds what was written. A missing file is no error,
-    /// because it is not needed any more.
+    /// Reads a file from the disk and checks that it holds what was written.
     Check {
-        /// The file's name.
-        name: FileName,
+        /// The file.
+        file: StoredFile,
+        /// The size of a checkpoint's file if it is known, or the durable bytes of a WAL segment.
+        bytes: Option<u64>,
     },
-    /// Finds out whether files of a checkpoint are still there.
+    /// Finds out whether files are still there.
     Find {
-        /// Their names.
-        names: BTreeSet<FileName>,
+        /// The files.
+        files: BTreeSet<StoredFile>,
     },
+    /// Gives a corrupt file a second name, which outlasts its replacement. A failure is only logged.
+    KeepEvidence {
+        /// The file.
+        file: StoredFile,
+        /// What is wrong with it.
+        reason: String,
+    },
+    /// Replaces the marker of a repair by this content, or removes it.
+    WriteRepairMarker(Option<Vec<u8>>),
     /// Maps the durable file of a segment at the address of its memory, which the kernel gets back. The
     /// segment stays in memory if the file is missing or has another size, or if nothing can be mapped.
     Map {

@@ -76,7 +76,7 @@ impl World {
 
     /// True if a quorum of the other members has applied everything that this member may have acknowledged,
     /// and also an entry of the last term in which it may have voted.
-    fn is_dispensable(&self, member: usize) -> bool {
+    pub(super) fn is_dispensable(&self, member: usize) -> bool {
         let (term, last) = self.machines[member].known;
         let others = self.machines.iter().enumerate().filter(|(other, _)| *other != member);
         let mut applied: Vec<u64> = others.map(|(_, machine)| machine.applied).collect();

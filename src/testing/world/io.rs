@@ -328,6 +328,10 @@ impl World {
             machine.install_job = Some((process, job));
             return;
         }
+        if let FileJob::Check { .. } | FileJob::Find { .. } = job {
+            let result = machine.scrub(job);
+            return self.file_job_ends(process, token, result);
+        }
         let FileJob::Write { files, .. } = job else {
             if let FileJob::Map { name, image } = &job {
                 self.map(process.member, *name, image);
@@ -337,6 +341,7 @@ impl World {
             }
             let done = match job {
                 FileJob::Receive(job) => self.receive(process.member, job),
+                FileJob::WriteRepairMarker(content) => self.write_marker(process.member, content.as_deref()),
                 job => self.machines[process.member].carry_out(job),
             };
             return self.file_done(process, token, done);
@@ -378,12 +383,16 @@ impl World {
     }
 
     pub(super) fn file_done(&mut self, process: Process, token: JobToken, done: Result<(), DiskError>) {
-        self.machines[process.member].file_jobs -= 1;
-        self.note(9, &[u8::from(done.is_ok())]);
         let result = done.map_err(|error| match error {
             DiskError::NoSpace => FileError::NoSpace,
             _ => FileError::Failed(std::io::Error::from_raw_os_error(libc::EIO)),
         });
+        self.file_job_ends(process, token, result);
+    }
+
+    fn file_job_ends(&mut self, process: Process, token: JobToken, result: Result<(), FileError>) {
+        self.machines[process.member].file_jobs -= 1;
+        self.note(9, &[u8::from(result.is_ok())]);
         self.tell(process, FIRST, Completion::FileDone { token, result, writes: Vec::new() });
     }
 

@@ -36,7 +36,7 @@ fn run_unwatched(seed: u64, options: Options) -> Report {
     while !world.borrow().over && world.borrow().violations.is_empty() {
         step(&world, &mut members);
     }
-    if world.borrow().violations.is_empty() {
+    if world.borrow().violations.is_empty() && !world.borrow().corruption.has_stopped {
         members.iter_mut().for_each(|member| member.check_leftovers(&mut world.borrow_mut()));
     }
     finish(&world, &mut members, seed)
@@ -84,7 +84,7 @@ fn next(world: &mut World, members: &[Member]) -> Option<(usize, usize)> {
 /// Cuts the power of all machines once more after the run, restarts them, and checks that everything that was
 /// published is there.
 fn finish(world: &Rc<RefCell<World>>, members: &mut [Member], seed: u64) -> Report {
-    let failed = !world.borrow().violations.is_empty();
+    let failed = !world.borrow().violations.is_empty() || world.borrow().corruption.has_stopped;
     members.iter_mut().for_each(|member| member.end(world));
     if !failed {
         let until = {
@@ -132,6 +132,7 @@ fn finish(world: &Rc<RefCell<World>>, members: &mut [Member], seed: u64) -> Repo
     }
     let answered = world.history.calls.iter().filter(|call| call.revision().is_some()).count();
     let counts = match world.plan.episodes {
+        _ if world.plan.corrupts.is_some() => world.corruption.counts.clone().into_iter().collect(),
         0 => world.counts.list(&world.plan),
         _ => world.mistakes.counts.clone().into_iter().collect(),
     };
@@ -251,6 +252,10 @@ impl World {
             return;
         }
         let machine = &mut self.machines[member];
+        // Its supervisor restarts it, and checker C36 judges the outcome.
+        if machine.integrity.was_corrupted {
+            return;
+        }
         if machine.rotten.is_empty() && matches!(machine.memory, Memory::Lost) {
             // The refusal is right, because the disk has lost data. The operator takes the machine out of
             // service.

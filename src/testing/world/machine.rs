@@ -9,19 +9,25 @@
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
+use super::corruption::Integrity;
 use super::forgetful::Memory;
 use super::network::SimSocket;
 use super::operator::MemberConfig;
 use super::{Death, LogWrite, SECOND};
 use crate::history::Time;
 use etchd_consensus::cluster::Member;
+use etchd_consensus::wal;
 use etchd_platform::io::Completion;
+use etchd_platform::io::FileError;
 use etchd_sequencer::etcd::received::SharedOutputs;
+use etchd_state::checkpoint::check_file;
 use etchd_state::shadow::Verdict;
+use etchd_stdx::append::{Appender, PageSource};
 use etchd_stdx::fetch::cold::Cache;
 use etchd_stdx::simulated_disk::{DiskError, SimDisk};
 use etchd_stdx::slab::Slab;
 use etchd_stdx::time::Monotonic;
+use etchd_store::files::StoredFile;
 use etchd_store::files::{Batch, FileJob, RESERVE, ReceiveJob};
 
 /// One life of a member's process.
@@ -59,6 +65,7 @@ pub(super) struct Machine {
     /// The process does nothing before this time, as if it were stopped by a signal.
     pub(super) paused_until: Time,
     pub(super) stop_asked: Arc<AtomicBool>,
+    pub(super) integrity: Integrity,
     /// When the process last received bytes.
     pub(super) received_at: Time,
     /// The completions that wait for each core.
@@ -155,6 +162,7 @@ impl Machine {
             paused_until: 0,
             stop_asked: Arc::default(),
             received_at: 0,
+            integrity: Integrity::default(),
             buffers_of_turn_max: 0,
             completions: (0..cores).map(|_| Vec::new()).collect(),
             wakes: (0..cores).map(|_| Arc::default()).collect(),
@@ -241,19 +249,23 @@ impl Machine {
             FileJob::MakeLogSegment { number, recycled: Some(old), .. } => {
                 self.recycle_segment(&segment_name(old), &segment_name(number))
             }
-            FileJob::RemoveLogSegment { number } => self.disk.remove(&segment_name(number)),
+            FileJob::RemoveLogSegment { number } => {
+                is_there(self.disk.remove(&segment_name(number)), DiskError::NotFound)
+            }
             FileJob::MakeReserve { bytes } => is_there(self.disk.create(RESERVE, bytes), DiskError::Exists),
             FileJob::FreeReserve => is_there(self.disk.remove(RESERVE), DiskError::NotFound),
-            // Runs are shorter than the interval after which files are checked, and no file disappears.
-            FileJob::Check { .. } | FileJob::Find { .. } => Ok(()),
             // They change nothing on the simulated disk.
-            FileJob::Map { .. } | FileJob::WriteVerdict(_) => Ok(()),
+            FileJob::Map { .. } | FileJob::WriteVerdict(_) | FileJob::KeepEvidence { .. } => Ok(()),
             FileJob::Rename { source, target } => self.disk.rename(&source.to_string(), &target.to_string()),
             FileJob::SyncNames => self.disk.sync_directory(),
             FileJob::Remove { name, .. } => {
                 is_there(self.disk.remove(&name.to_string()), DiskError::NotFound)
             }
-            FileJob::Write { .. } | FileJob::Receive(_) => unreachable!("the world carries it out"),
+            FileJob::Write { .. }
+            | FileJob::Receive(_)
+            | FileJob::Check { .. }
+            | FileJob::Find { .. }
+            | FileJob::WriteRepairMarker(_) => unreachable!("the world carries it out"),
         }
     }
 
@@ -267,6 +279,46 @@ impl Machine {
             written if written == bytes.len() => Ok(()),
             _ => Err(DiskError::Io),
         }
+    }
+
+    /// Replaces or removes a file atomically and durably.
+    pub(super) fn replace_file(&mut self, name: &str, content: Option<&[u8]>) -> Result<(), DiskError> {
+        let unfinished = format!("{name}.new");
+        match content {
+            Some(content) => {
+                self.write_file(&unfinished, content)?;
+                self.disk.sync(&unfinished)?;
+                self.disk.rename(&unfinished, name)?;
+            }
+            None if self.disk.read(name).is_ok() => self.disk.remove(name)?,
+            None => {}
+        }
+        self.disk.sync_directory()
+    }
+
+    /// Carries out a job of the scrubber.
+    pub(super) fn scrub(&self, job: FileJob) -> Result<(), FileError> {
+        let read = |file: StoredFile| self.disk.read(&file.to_string());
+        let (file, bytes) = match job {
+            FileJob::Check { file, bytes } => (file, bytes),
+            FileJob::Find { mut files } => {
+                files.retain(|file| read(*file).is_err());
+                return if files.is_empty() { Ok(()) } else { Err(FileError::Missing(files)) };
+            }
+            _ => unreachable!("the scrubber has no other jobs"),
+        };
+        let content = read(file).map_err(|_| FileError::Missing([file].into()))?;
+        let checked = match file {
+            StoredFile::Wal(number) => {
+                wal::verify(number, bytes.unwrap_or(0), content).map_err(|it| it.to_string())
+            }
+            StoredFile::Checkpoint(name) => {
+                let mut image = Appender::new(content.len(), PageSource::HEAP);
+                image.append(&[content]);
+                check_file(name, bytes, Arc::clone(image.buffer())).map_err(|damage| damage.to_string())
+            }
+        };
+        checked.map_err(FileError::Damaged)
     }
 
     /// Writes files to a folder without syncing them, and returns their paths.

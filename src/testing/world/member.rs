@@ -8,8 +8,10 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::cores::Cores;
+use super::corruption::Corrupts;
 use super::forgetful::Memory;
-use super::start::{NotStarted, start};
+use super::received::OWN;
+use super::start::{NotStarted, Store, start};
 use super::{Death, FIRST, Options, Outage, Phase, SECOND, World};
 use crate::checkers;
 use crate::checkers::liveness::DEPARTURE_MAX;
@@ -22,6 +24,7 @@ use etchd_clients::front;
 use etchd_consensus::cluster;
 use etchd_consensus::peers;
 use etchd_consensus::raft::{self, Message, MessageKind, Role};
+use etchd_member::recovery::RepairStore;
 use etchd_member::shard::Stopped;
 use etchd_protocol::session::Bound;
 use etchd_protocol::wire::h2::frame::HEAD_BYTES;
@@ -166,7 +169,17 @@ impl Member {
             self.see_votes(&mut world.borrow_mut());
         }
         let cores = self.cores.as_mut().expect("it runs");
-        if cores.node().status().has_other_data() {
+        if world.borrow().plan.corrupts.is_some() {
+            let alarms = cores.views().enter().load().alarms.list(kind::CORRUPT);
+            world.borrow_mut().see_integrity(self.number, cores.node().status(), !alarms.is_empty());
+        }
+        let diverges = world.borrow().machines[self.number].integrity.diverges;
+        if cores.node().status().has_other_data()
+            && matches!(world.borrow().plan.corrupts, Some(Corrupts::Values(_)))
+        {
+            // The server exits.
+            return self.end(world);
+        } else if cores.node().status().has_other_data() {
             let text = format!("member {} started with other data than the rest", self.number);
             world.borrow_mut().violation("C6", text);
         }
@@ -190,6 +203,10 @@ impl Member {
         } else if is_shadow && world.borrow().injected_bug == Some(InjectedBug::M37) {
             // The shadow has to find the difference by itself.
             self.is_ready = cores.is_ready();
+        } else if diverges {
+            // Its peers have to find the difference.
+            self.is_ready = cores.is_ready();
+            world.borrow_mut().machines[self.number].serving = self.is_ready;
         } else if !self.is_ready && cores.is_ready() || self.is_ready && generation != self.generation {
             self.becomes_ready(&mut world.borrow_mut());
         } else if self.is_ready && turned.is_ok() && core == FIRST {
@@ -215,6 +232,10 @@ impl Member {
                 self.end(world);
             }
             Err(stopped) => {
+                if let Some(marker) = self.cores.as_mut().expect("it runs").node().repair_marker() {
+                    // After a failure, the next start finds the same again.
+                    _ = Store { world, member: self.number, folder: OWN }.write_marker(&marker);
+                }
                 if let Stopped::Unfit(unfit) = stopped {
                     world.borrow_mut().refused(self.number, &format!("{unfit:?}"));
                 }
@@ -244,8 +265,13 @@ impl Member {
         let node = self.cores.as_mut().expect("it runs").node();
         let member = world.machines[self.number].member_config.as_ref().expect("it runs a member").id;
         let on_disk = world.machines[self.number].on_disk;
-        let sent_states =
-            node.testing().take_sent().into_iter().map(|said| sent_state(&said, member, on_disk));
+        let sent = node.testing().take_sent();
+        if world.plan.corrupts.is_some() {
+            world.see_promises(self.number, node.testing().raft(), &sent);
+        }
+        let is_binding =
+            |said: &&Message| !matches!(said.kind, MessageKind::PreVote | MessageKind::PreVoteResponse);
+        let sent_states = sent.iter().filter(is_binding).map(|said| sent_state(said, member, on_disk));
         let machine = &mut world.machines[self.number];
         // A member that has lost its vote may legitimately vote again.
         if !matches!(machine.memory, Memory::Lost) {
@@ -432,6 +458,9 @@ fn inject_bug(world: &Rc<RefCell<World>>, member: usize, cores: &mut Cores) {
             skips_listening: world.injected_bug == Some(InjectedBug::M60),
             answers_foreign_leader: world.injected_bug == Some(InjectedBug::M61),
             skips_commit_write: world.injected_bug == Some(InjectedBug::M62),
+            ignores_floor: world.injected_bug == Some(InjectedBug::M80),
+            trusts_majority_term: world.injected_bug == Some(InjectedBug::M82),
+            responds_without_term: world.injected_bug == Some(InjectedBug::M83),
         },
         sends_early: world.injected_bug == Some(InjectedBug::M3),
         reads_alone: world.injected_bug == Some(InjectedBug::M6),
@@ -441,7 +470,8 @@ fn inject_bug(world: &Rc<RefCell<World>>, member: usize, cores: &mut Cores) {
         skips_nested: world.injected_bug == Some(InjectedBug::M20),
         reads_for_own_only: world.injected_bug == Some(InjectedBug::M14),
         forgets_removed: world.injected_bug == Some(InjectedBug::M21),
-        shadow_changes_values: world.injected_bug == Some(InjectedBug::M37) && world.is_shadow(member),
+        shadow_changes_values: world.injected_bug == Some(InjectedBug::M37) && world.is_shadow(member)
+            || world.machines[member].integrity.diverges,
         shadow_raises_alarm: world.injected_bug == Some(InjectedBug::M38),
         stops_slowly: world.injected_bug == Some(InjectedBug::M41),
         ages_from_answer: world.injected_bug == Some(InjectedBug::M42),
@@ -456,6 +486,8 @@ fn inject_bug(world: &Rc<RefCell<World>>, member: usize, cores: &mut Cores) {
         keeps_any_log: world.injected_bug == Some(InjectedBug::M55),
         denies_skipped_proposals: world.injected_bug == Some(InjectedBug::M78),
         keeps_void_tokens: world.injected_bug == Some(InjectedBug::M79),
+        follows_alarm: world.injected_bug == Some(InjectedBug::M85),
+        serves_during_repair: world.injected_bug == Some(InjectedBug::M86),
     });
 }
 
@@ -654,7 +686,7 @@ impl World {
         }
         self.see_state(view);
         self.check_tokens(member, view);
-        if view.alarms.has(kind::CORRUPT) {
+        if view.alarms.has(kind::CORRUPT) && !matches!(self.plan.corrupts, Some(Corrupts::Values(_))) {
             self.violation("C6", format!("the members say that their data differs at entry {applied}"));
         }
         if self.plan.has_others() && applied <= self.frontier {

@@ -25,7 +25,7 @@ impl World {
         let (disk, name) = (&self.machines[member].disk, name.to_string());
         let is_same =
             disk.read(&name).is_ok_and(|file| file.get(HEADER_BYTES..) == image.bytes().get(HEADER_BYTES..));
-        if !is_same {
+        if !is_same && !self.machines[member].integrity.was_corrupted {
             self.violation(
                 "C17",
                 format!("member {member} maps {name}, which lacks the records of its segment"),

@@ -14,6 +14,7 @@ mod client;
 mod conditions;
 mod contests;
 mod cores;
+mod corruption;
 mod dials;
 mod errands;
 mod flags;
@@ -86,6 +87,8 @@ pub const CHANGING_FROM: u64 = 1 << 32;
 pub const LIMITED_FROM: u64 = 1 << 33;
 /// From this seed on, the operator makes mistakes instead.
 pub const MISTAKES_FROM: u64 = 1 << 34;
+/// From this seed on, data becomes corrupt instead.
+pub const CORRUPT_FROM: u64 = 1 << 36;
 
 /// A time later than the end of every run.
 const FOREVER: Time = Time::MAX / 4;
@@ -202,6 +205,8 @@ enum Event {
     RoomAgain { member: usize },
     /// A disk starts to lie, or is about to lose data.
     DiskFails { member: usize },
+    /// Data becomes corrupt, or its repair is watched.
+    Corruption,
     /// Faults end.
     Calm,
     /// New work ends.
@@ -265,6 +270,7 @@ struct World {
     observations: operations::Observations,
     filling: limits::Filling,
     mistakes: mistakes::Mistakes,
+    corruption: corruption::Corruption,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -445,6 +451,17 @@ pub fn plan(seed: u64, options: Options) -> Plan {
 /// Makes the plan of a seed. Also returns the generator with which the run continues.
 fn begin(seed: u64, options: Options) -> (Prng, Plan) {
     let mut prng = Prng::new(seed ^ 0x005E_ED0F_E7C4_D000);
+    if options.injected_bug.map_or(seed >= CORRUPT_FROM, InjectedBug::is_of_repairs) {
+        let mut plan =
+            Plan::draw(&mut prng, options.injected_bug, seed >= CORRUPT_FROM && seed.is_multiple_of(5));
+        plan.draw_corruption(&mut Prng::new(seed ^ 0x0000_C022_0B70), options.injected_bug);
+        if options.injected_bug.is_none() {
+            plan.draw_memory(&mut Prng::new(seed ^ 0x0000_C01D_0000), None);
+            plan.draw_flags(&mut Prng::new(seed ^ 0x0000_F1A6_5000), None);
+        }
+        plan.leave_out(options.without);
+        return (prng, plan);
+    }
     if options.injected_bug.map_or(seed >= MISTAKES_FROM, |bug| matches!(bug.checker(), "C29" | "C30")) {
         let mut plan = Plan::draw(&mut prng, options.injected_bug, true);
         plan.draw_mistakes(&mut Prng::new(seed ^ 0x0000_3157_A4E5), options.injected_bug);
@@ -534,6 +551,7 @@ impl World {
             observations: Default::default(),
             filling: Default::default(),
             mistakes: Default::default(),
+            corruption: Default::default(),
             streams: Default::default(),
             auth_seen: (false, 0),
             plan,
@@ -582,6 +600,7 @@ impl World {
         world.begin_outage();
         world.begin_conditions();
         world.begin_limits();
+        world.begin_corruption();
         world
     }
 
@@ -666,6 +685,7 @@ impl World {
             Event::Recurs(recurrence) => self.recur(recurrence),
             Event::Users => self.make_users(),
             Event::DiskFails { member } => self.disk_fails(member),
+            Event::Corruption => self.poll_corruption(),
             Event::LimitChanges => self.change_limit(),
             Event::RoomAgain { member } => {
                 self.set_capacity(member, None);

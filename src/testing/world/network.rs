@@ -231,7 +231,7 @@ impl Network {
         }
     }
 
-    fn is_cut(&self, from: usize, to: usize, now: Time) -> bool {
+    pub(super) fn is_cut(&self, from: usize, to: usize, now: Time) -> bool {
         self.cuts.iter().any(|(a, b, until)| (*a, *b) == (from, to) && *until > now)
     }
 }

@@ -3,6 +3,7 @@
 use bytes::Bytes;
 
 use super::conditions::Conditions;
+use super::corruption::Corrupts;
 use super::flags::Flags;
 use super::forgetful::Forgets;
 use super::limits::Limits;
@@ -172,6 +173,8 @@ pub struct Plan {
     pub calm_time: Time,
     /// How long clients ask for nothing at the end, so that leases expire.
     pub rest_time: Time,
+    /// What becomes corrupt, in a run in which members repair themselves.
+    pub corrupts: Option<Corrupts>,
 }
 
 /// A kind of fault.
@@ -364,6 +367,7 @@ impl Plan {
             fault_time: (3 + prng.below(9)) * SECOND,
             calm_time: (4 + prng.below(2)) * SECOND,
             rest_time: 60 * SECOND,
+            corrupts: None,
         };
         if plan.cores == 5 && plan.keys.is_multiple_of(2) {
             // This is the default on a large host.
@@ -631,7 +635,7 @@ impl Plan {
     }
 
     /// Shortens the log, so that a member that was down usually gets a snapshot.
-    fn shorten_log(&mut self, prng: &mut Prng) {
+    pub(super) fn shorten_log(&mut self, prng: &mut Prng) {
         self.log_bytes_kept = 1 << (10 + prng.below(6));
         self.down_time = 8 * SECOND;
         self.compares_data = prng.chance(1, 2);

@@ -28,10 +28,10 @@ use etchd_store::files::{Batch, Content, FileJob, FileName, JobToken, ReceiveJob
 /// The folder of the member's own data, which a snapshot may replace.
 pub(super) const OWN: &str = "";
 /// The prefixes of the file names in the server's folders.
-const RECEIVED: &str = "received-snapshot/";
+pub(super) const RECEIVED: &str = "received-snapshot/";
 const DATABASE: &str = "received-snapshot/db";
 const MARK: &str = "received-snapshot/ready";
-const CONVERTED: &str = "received-snapshot/etchd/";
+pub(super) const CONVERTED: &str = "received-snapshot/etchd/";
 
 impl World {
     /// Stores the snapshot that another member sends.
@@ -137,11 +137,7 @@ impl Machine {
     }
 
     fn mark_snapshot(&mut self, text: &str) -> Result<(), DiskError> {
-        let unfinished = "received-snapshot/unfinished";
-        self.write_file(unfinished, text.as_bytes())?;
-        self.disk.sync(unfinished)?;
-        self.disk.rename(unfinished, MARK)?;
-        self.disk.sync_directory()
+        self.replace_file(MARK, Some(text.as_bytes()))
     }
 
     fn remove_folder(&mut self, folder: &str) -> Result<(), DiskError> {

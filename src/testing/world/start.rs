@@ -8,6 +8,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use super::cores::Cores;
+use super::corruption::marker_names;
 use super::flags::Flags;
 use super::machine::{Machine, segment_name};
 use super::network::peer_url;
@@ -23,6 +24,7 @@ use etchd_clients::watch::{HubConfig, WatchBug};
 use etchd_consensus::cluster::{self, Member};
 use etchd_consensus::peers;
 use etchd_consensus::raft::{self, MemberId};
+use etchd_consensus::repair::RepairMarker;
 use etchd_consensus::wal::{self, Identity, WalBugs};
 use etchd_member::recovery::{self, DataStore, Found, Log, RecoverError};
 use etchd_member::shard::Links;
@@ -112,6 +114,11 @@ impl DataStore for Store<'_> {
         self.step(|machine| Ok(machine.disk.names_in(self.folder).filter_map(FileName::parse).collect()))
     }
 
+    fn repair_markers(&self) -> Result<Vec<Vec<u8>>, DiskError> {
+        let disk = &self.world.borrow().machines[self.member].disk;
+        Ok(marker_names().iter().filter_map(|name| Some(disk.read(name).ok()?.to_vec())).collect())
+    }
+
     fn read(&self, name: FileName) -> Result<Vec<u8>, DiskError> {
         self.read_file(&self.path_of(name))
     }
@@ -161,7 +168,9 @@ impl DataStore for Store<'_> {
             for name in machine.disk.names_in(self.folder) {
                 let Some(digits) = name.strip_suffix(".log") else { continue };
                 let number = u64::from_str_radix(digits, 16).expect("segments have such names");
-                segments.push((number, machine.disk.read(&self.path_of(name))?.len() as u64));
+                if number != wal::REPAIR_SEGMENT {
+                    segments.push((number, machine.disk.read(&self.path_of(name))?.len() as u64));
+                }
             }
             Ok(segments)
         })
@@ -214,6 +223,7 @@ pub(super) fn wal_config(world: &World) -> wal::Config {
         skip_sync_every: if world.injected_bug == Some(InjectedBug::M1) { 3 } else { 0 },
         cut_at_damage: world.injected_bug == Some(InjectedBug::M16),
         ignore_checksums: world.injected_bug == Some(InjectedBug::M15),
+        end_at_corruption: world.injected_bug == Some(InjectedBug::M84),
         believe_failed_write: world.injected_bug == Some(InjectedBug::M17),
     };
     wal::Config {
@@ -274,16 +284,25 @@ pub(super) fn start(
     let first: Vec<u64> = first_members(plan.members).iter().map(|member| member.id).collect();
     let identity = Identity { cluster_id: cluster::cluster_id(&first), member_id: member_config.id };
     if plan.has_others() {
-        received::take(store, seeds.next_u64())?;
+        match received::take(store, seeds.next_u64()) {
+            // A corrupt snapshot is left to the repair.
+            Err(NotStarted::Refused(_)) if plan.corrupts.is_some() => {}
+            taken => taken?,
+        }
     }
-    let mut log = recover(config, &store, identity, &mut seeds)?;
+    let loses_floor =
+        options.injected_bug == Some(InjectedBug::M81) && world.borrow().marker_of(number).is_some();
+    let (mut log, marker) = recover(config, &store, identity, &mut seeds)?;
+    world.borrow_mut().see_start(number, marker.is_some());
+    let (joins, has_suspect_wal_end) = (member_config.joins || marker.is_some(), log.has_suspect_end);
     world.borrow_mut().machines[number].rotten.clear();
     let (flags, election_timeout) = (plan.flags_of(number), Duration::from_nanos(plan.election));
     let avoids_leading = flags.avoids_leading && options.injected_bug != Some(InjectedBug::M43);
     let seed = seeds.next_u64();
     // Some starts are like the first one after an upgrade. With two learners that are away, such a start
     // would wait for them.
-    let doubts_members = seed.is_multiple_of(4) && log.may_have_wrong_members() && plan.spares < 2;
+    let doubts_members =
+        seed.is_multiple_of(4) && log.may_have_wrong_members() && plan.spares < 2 && marker.is_none();
     let standard = raft::Config::standard(MemberId(identity.member_id), seed);
     let Flags { election_ticks, pre_vote, catch_up_entries, .. } = flags;
     let raft_config = raft::Config {
@@ -292,16 +311,17 @@ pub(super) fn start(
         avoids_leading,
         doubts_members,
         catch_up_entries,
+        repair: marker.as_ref().filter(|_| !loses_floor).map(RepairMarker::for_raft),
         ..standard
     };
     let is_new = log.is_new();
     let raft = match is_new {
         false => log.resume_raft(raft_config).expect("log and checkpoint fit together"),
-        true if member_config.joins => log.join_raft(raft_config),
+        true if joins => log.join_raft(raft_config),
         true => recovery::bootstrap_raft(raft_config, &member_config.cluster),
     };
     // What a new log begins with is on its way to the disk.
-    let on_disk = if is_new && !member_config.joins { (0, 0) } else { (raft.term().0, raft.last_index().0) };
+    let on_disk = if is_new && !joins { (0, 0) } else { (raft.term().0, raft.last_index().0) };
     world.borrow_mut().machines[number].on_disk = on_disk;
     let wall = {
         let world = world.borrow();
@@ -348,6 +368,7 @@ pub(super) fn start(
     wiring.has_to_stop = Some(Box::new(move || asked.load(Ordering::Relaxed)));
     if plan.has_others() {
         let told = if is_new && member_config.joins { &member_config.cluster[..] } else { &[] };
+        let told = marker.as_ref().map_or(told, |marker| &marker.members);
         let outputs = world.borrow().machines[number].outputs.clone();
         wiring
             .links
@@ -398,6 +419,8 @@ pub(super) fn start(
         } else {
             node::VersionPolicy::FollowEtcd
         },
+        self_repair: plan.corrupts.is_some(),
+        has_suspect_wal_end,
         ..ClusterPolicy::default()
     };
     if is_shadow {
@@ -405,6 +428,7 @@ pub(super) fn start(
         cores.node().start_shadow(config, verdict);
     }
     cores.node().set_policy(policy);
+    marker.into_iter().for_each(|marker| cores.node().start_repair(marker));
     cores.node().testing().log_messages();
     cores.node().testing().set_record_segment_bytes(plan.record_segment_bytes);
     cores.node().testing().keep_log_bytes(plan.log_bytes_kept);
@@ -437,12 +461,13 @@ fn recover(
     store: &Store<'_>,
     identity: Identity,
     seeds: &mut Prng,
-) -> Result<Log, NotStarted> {
-    match recovery::recover(config, store, seeds.next_u64(), &mut |_, _, _| {}) {
-        Ok(Found::Log(log)) => Ok(*log),
-        Ok(Found::Nothing(none, restored)) => {
-            let salt = seeds.next_u64();
-            recovery::create(config, store, &none, *restored, salt, identity).map_err(|_| NotStarted::Disk)
+) -> Result<(Log, Option<RepairMarker>), NotStarted> {
+    let decide = |diagnosis: &_| store.world.borrow().decide_repair(store.member, diagnosis);
+    match recovery::recover_or_repair(config, store, seeds, &mut |_, _, _| {}, decide) {
+        Ok((Found::Log(log), marker)) => Ok((*log, marker)),
+        Ok((Found::Nothing(none, restored), _)) => {
+            let log = recovery::create(config, store, &none, *restored, seeds.next_u64(), identity)?;
+            Ok((log, None))
         }
         Err(RecoverError::Store(_)) => Err(NotStarted::Disk),
         Err(refused) => Err(NotStarted::Refused(format!("{refused:?}"))),

@@ -21,7 +21,7 @@ pub use self::export::{Exported, export};
 pub use self::recover::run;
 pub use self::safeguards::Safeguards;
 use etchd_consensus::raft::EntryKind;
-use etchd_consensus::wal::{self, Identity, Outcome, Refused};
+use etchd_consensus::wal::{self, Identity, Outcome};
 use etchd_member::recovery::{self, OnProgress, RecoverError, recover_error};
 use etchd_platform::disk::{
     DataDirectory, DiskError, ReceivedFiles, has_data_of_etcd, is_rolling_back, own_folder, share_lock,
@@ -32,10 +32,7 @@ use etchd_platform::os::clock::Clock;
 use etchd_sequencer::node;
 use etchd_state::apply::Applier;
 use etchd_state::apply::replay::replay;
-use etchd_state::checkpoint::{Damage, DamageKind, FormatError};
 use etchd_stdx::types::{LogIndex, Revision, Term};
-use etchd_store::mvcc::SegmentDamage;
-use etchd_store::revfile::HeaderError;
 
 /// A data directory that is only read.
 struct Resting {
@@ -138,7 +135,11 @@ fn read(data: &DataDirectory) -> Result<Contents, String> {
     let (restored, log) = match found {
         Ok((restored, Outcome::Log(log))) => (restored, log),
         Ok((_, Outcome::NoLog(_))) => return salvage(),
-        Err(error) if is_of_other_version(&error) => return Err(recover_error(error, data).to_string()),
+        Err(error) if error.is_other_version() => return Err(recover_error(error, data).to_string()),
+        Err(RecoverError::UnderRepair) => {
+            let error = recovery::under_repair(data);
+            return Err(format!("{error}; {}", error.advice()));
+        }
         Err(_) => return salvage(),
     };
     let mut contents = Contents {
@@ -168,16 +169,4 @@ fn read(data: &DataDirectory) -> Result<Contents, String> {
 /// The shortest TTL that a lease gets with the default election timeout, in seconds.
 fn lease_ttl_min() -> i64 {
     node::Config::standard(0).ttl_seconds_min
-}
-
-fn is_of_other_version<E>(error: &RecoverError<E>) -> bool {
-    match error {
-        RecoverError::Refused(Refused::OtherVersion { .. }) => true,
-        RecoverError::Checkpoint(Damage { kind, .. }) => {
-            let is_newer = |error: &HeaderError| matches!(error, HeaderError::OtherVersion(_));
-            matches!(kind, DamageKind::Format(FormatError::OtherVersion(_)))
-                || matches!(kind, DamageKind::Records(SegmentDamage::Header(error)) if is_newer(error))
-        }
-        _ => false,
-    }
 }

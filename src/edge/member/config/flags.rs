@@ -1048,6 +1048,14 @@ pub const FLAGS: &[Flag] = &[
     ),
     works(
         Etchd,
+        "self-repair",
+        Bool,
+        "true",
+        "Replace corrupt data with that of the other members, under the same member ID. If false, a member with \
+         corrupt data exits.",
+    ),
+    works(
+        Etchd,
         "cancel-denied-watches",
         Bool,
         "true",

@@ -49,6 +49,8 @@ pub struct Sequencer {
     pub avoids_leading: bool,
     /// Whether the member ends its alarm NOSPACE by itself (`--auto-disarm`).
     pub disarms: bool,
+    /// `--self-repair`.
+    pub self_repair: bool,
     /// With `--shadow`: the delay and the interval of [`node::ShadowConfig`].
     pub shadow: Option<(Duration, Duration)>,
     /// Whether changes of members that would lose the quorum are refused (`--strict-reconfig-check`).
@@ -96,6 +98,7 @@ impl Sequencer {
             learner_age_max: learner_age_max(options, found),
             avoids_leading: options.bool("avoid-leading"),
             disarms: options.bool("auto-disarm"),
+            self_repair: options.bool("self-repair"),
             strict_reconfig_check: options.bool("strict-reconfig-check"),
             learners_max: usize::try_from(options.int("max-learners")).unwrap_or_default(),
             quota_bytes: quota(options, &mut found.notices),
@@ -139,6 +142,7 @@ impl Sequencer {
             learner_age_max: _,
             avoids_leading: _,
             disarms: _,
+            self_repair: _,
             strict_reconfig_check: _,
             learners_max: _,
             corruption_checks: _,

@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use self::unready::StandIn;
-pub(crate) use self::unready::while_unready;
+pub(crate) use self::unready::{Awake, while_unready};
 use crate::config::security::{Generated, Tls};
 use crate::config::{Config, ListenTarget};
 use crate::start::{CLIENT_ADDRESS, StartError};
@@ -42,6 +42,12 @@ pub(crate) struct Entrance {
     pub monitoring: Option<StandIn>,
     /// Answers all other clients until it is dropped. With `None`, clients wait until the server is ready.
     pub refusing: Option<StandIn>,
+    /// What these two say.
+    reason: &'static str,
+}
+
+fn is_monitoring(serves: Serves) -> bool {
+    serves == Serves::Metrics
 }
 
 /// The reason that monitoring gets while the member starts and its clients wait.
@@ -59,15 +65,32 @@ impl Entrance {
         let listeners = listen(targets, CLIENT_ADDRESS, config.addresses.shares_ports)?;
         let members = tls_members(config)?;
         let (server, jwt) = (tls_server(config)?, jwt(config)?);
-        let mut entrance =
-            Entrance { listeners, server, members, jwt, connections_max, monitoring: None, refusing: None };
-        let is_monitoring = |serves| serves == Serves::Metrics;
-        let why = refusal.unwrap_or(STARTING);
-        entrance.monitoring = StandIn::start(&entrance, config, why, is_monitoring)?;
-        if let Some(why) = refusal {
-            entrance.refusing = StandIn::start(&entrance, config, why, |serves| !is_monitoring(serves))?;
+        let mut entrance = Entrance {
+            listeners,
+            server,
+            members,
+            jwt,
+            connections_max,
+            monitoring: None,
+            refusing: None,
+            reason: STARTING,
+        };
+        match refusal {
+            Some(reason) => entrance.reject_all(config, reason)?,
+            None => entrance.monitoring = StandIn::start(&entrance, config, STARTING, is_monitoring)?,
         }
         Ok(entrance)
+    }
+
+    /// Tells clients and monitoring from now on why the member does not serve.
+    pub(crate) fn reject_all(&mut self, config: &Config, reason: &'static str) -> Result<(), StartError> {
+        if std::mem::replace(&mut self.reason, reason) != reason {
+            // A thread that ends makes the shared sockets blocking again.
+            (self.monitoring, self.refusing) = (None, None);
+            self.monitoring = StandIn::start(self, config, reason, is_monitoring)?;
+            self.refusing = StandIn::start(self, config, reason, |serves| !is_monitoring(serves))?;
+        }
+        Ok(())
     }
 
     /// Starts the threads for handshakes, if there are to be any.

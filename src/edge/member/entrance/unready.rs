@@ -143,7 +143,7 @@ fn answer(
 }
 
 /// A waker that does nothing, because the thread polls anyway.
-struct Awake;
+pub(crate) struct Awake;
 
 impl Wake for Awake {
     fn wake(&self) {}
@@ -318,6 +318,7 @@ impl Client {
         now: Monotonic,
     ) {
         let unavailable = || format!("etcdserver: not ready: {why}");
+        let is_repairing = why == http::REPAIRING;
         match event {
             SessionEvent::Call { stream, .. } | SessionEvent::Request { stream, .. } => {
                 self.session.send_status(stream, Code::Unavailable, &unavailable());
@@ -330,13 +331,15 @@ impl Client {
                     Ok(()) if has_gateway && gateway::is_path(&request.path) => {
                         Step::Answer(http::gateway_error(Code::Unavailable, &unavailable()))
                     }
-                    Ok(()) => decide(&request, self.serves, &http::Status::default()),
+                    Ok(()) => {
+                        decide(&request, self.serves, &http::Status { is_repairing, ..Default::default() })
+                    }
                     Err(reason) => Step::Answer(http::not_served(reason, &request.method)),
                 };
                 let response = match step {
                     Step::Answer(response) => response,
                     Step::NeedsRead(waiting) => waiting.finish(Err(why)),
-                    Step::NeedsMetrics => http::metrics(Process::text_at_start()),
+                    Step::NeedsMetrics => http::metrics(Process::text_at_start(is_repairing)),
                     Step::NeedsVars | Step::NeedsProfile(_) => http::not_ready(why),
                 };
                 let date = http::date(Clock.unix_millis() / 1_000);

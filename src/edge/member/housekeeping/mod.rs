@@ -1,6 +1,7 @@
 //! Rare changes to the data directory that a running member makes outside of its event loops.
 //!
-//! Owns: the notes about the quota, a restore and old copies of the data, and the thread that writes them.
+//! Owns: the notes about the quota, a restore and old copies of the data, the expiry of corrupt data, and
+//! the thread for both.
 //! Always true: the event loop never waits for it. A failure is logged, and the member keeps serving.
 //! Not here: which directories are old copies (`platform::disk`).
 
@@ -14,7 +15,8 @@ use std::time::Duration;
 use self::expiry::Expiry;
 use self::quota::QuotaNote;
 use crate::config::Config;
-use etchd_platform::disk::{DataDirectory, NoteFile};
+use etchd_platform::disk::{DataDirectory, Evidence, NoteFile};
+use etchd_platform::os::clock::Clock;
 use etchd_stdx::types::Revision;
 
 /// How often the clock is compared with the end of the week for which old copies are kept.
@@ -31,6 +33,8 @@ pub(crate) enum MemberEvent {
     QuotaChanged(Option<u64>),
     /// A restored cluster has got a second voter.
     RestoredClusterGrew,
+    /// Corrupt data has been replaced, so that less of it has to be kept.
+    Repaired,
 }
 
 /// Passes events to the thread, which ends when this is dropped. Most members never need it.
@@ -45,26 +49,33 @@ struct Worker {
     quota: QuotaNote,
     restored: NoteFile,
     expiry: Option<Expiry>,
+    evidence: Evidence,
 }
 
 impl Housekeeping {
     /// Looks for old copies of the data. `revision` is that of the checkpoint from which the member starts.
     pub(crate) fn new(config: &Config, revision: Revision) -> Housekeeping {
         let (sender, events) = channel();
-        let restored = DataDirectory::unlocked(&config.storage.layout.data_dir, None).restored_note();
+        let layout = &config.storage.layout;
+        let data = DataDirectory::unlocked(&layout.data_dir, layout.wal_dir.as_deref());
         let worker = Worker {
             events,
             quota: QuotaNote::new(config),
-            restored,
+            restored: data.restored_note(),
+            evidence: data.evidence(),
             expiry: Expiry::find(config, revision),
         };
-        Housekeeping { events: sender, idle: Some(worker) }
+        let mut housekeeping = Housekeeping { events: sender, idle: Some(worker) };
+        if !data.evidence().directories().is_empty() {
+            housekeeping.handle(MemberEvent::Repaired);
+        }
+        housekeeping
     }
 
     pub(crate) fn handle(&mut self, event: MemberEvent) {
         let is_needed = |worker: &mut Worker| {
             worker.expiry.is_some()
-                || matches!(event, MemberEvent::QuotaChanged(_) | MemberEvent::RestoredClusterGrew)
+                || !matches!(event, MemberEvent::Compacted(_) | MemberEvent::Defragmenting)
         };
         if let Some(worker) = self.idle.take_if(is_needed)
             && let Err(error) = thread::Builder::new().name("etchd-upkeep".to_owned()).spawn(|| worker.run())
@@ -94,6 +105,9 @@ impl Worker {
                 _ => {}
             }
             self.expiry.take_if(|expiry| expiry.is_due()).into_iter().for_each(Expiry::delete);
+            if let Err(error) = self.evidence.prune(Clock.unix_time()) {
+                tracing::warn!(%error, "failed to delete corrupt data that is no longer needed");
+            }
         }
     }
 }

@@ -52,7 +52,7 @@ use etchd_tool::command_line::CommandLine;
 /// # Errors
 /// The obstacle, and what to do about it.
 pub fn prepare_data_dir(config: &Config, is_listening: bool) -> Result<(), StartError> {
-    received::take_received(&config.storage.disk())?;
+    received::take_received(&config.storage.disk(), config.sequencer.self_repair)?;
     let data_dir = &config.storage.layout.data_dir;
     if outlives_member(data_dir) {
         tracing::warn!(

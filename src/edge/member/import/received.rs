@@ -42,11 +42,23 @@ use etchd_store::files::Content;
 const FREE_POLLS: u32 = 600;
 const FREE_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Finishes an install that the last process left, if there is one.
+/// Finishes an install that the last process left, if there is one. With `may_repair`, a corrupt one is left
+/// to a repair.
 ///
 /// # Errors
 /// The obstacle, and what to do about it.
-pub(super) fn take_received(options: &DiskOptions) -> Result<(), StartError> {
+pub(super) fn take_received(options: &DiskOptions, may_repair: bool) -> Result<(), StartError> {
+    match finish_install(options) {
+        // The marker stays, by which recovery knows.
+        Err(StartError::Other { what, advice }) if may_repair && advice == REPLACE_ADVICE => {
+            tracing::error!(error = what, "cannot finish the install of a snapshot");
+            Ok(())
+        }
+        finished => finished,
+    }
+}
+
+fn finish_install(options: &DiskOptions) -> Result<(), StartError> {
     let received = ReceivedFiles::new(&options.data_dir);
     if read_mark(&received)?.is_none() {
         // A running server may be receiving there. The lock stops this start a little later.
@@ -142,13 +154,16 @@ impl Files<'_> {
     /// Deletes the records of the old state if the conversion needs their disk space.
     fn make_room(&self) -> Result<(), Failure> {
         let missing = || self.received().missing_bytes().map_err(failed("measure", self.received().folder()));
-        if missing()? == 0 || self.received().reclaimable_bytes() == 0 {
+        if missing()? == 0 || self.received().reclaimable_bytes(&self.data.evidence()) == 0 {
             return Ok(());
         }
         tracing::warn!(
             "deleting this member's outdated data to make room for the snapshot received from a peer"
         );
         steps::remove_records(self.data).map_err(disk_failed)?;
+        for path in self.data.evidence().intact_records() {
+            fs::remove_file(&path).map_err(failed("remove", &path))?;
+        }
         // The files may still be mapped for a moment, and some file systems free blocks in the background.
         let old = self.data.files().path();
         for _ in 0..FREE_POLLS {

@@ -289,8 +289,7 @@ impl Receiving {
         let options = DiskOptions { data_dir, wal_dir, syncs: Syncs::On };
         let (data, outputs) = (DataDirectory::open(&options).expect("opens"), SharedOutputs::default());
         data.log().create_segment(5, 4_096).expect("creates");
-        let incoming =
-            Incoming::new(data.received().clone(), Arc::new(Installer::new(&data, outputs.clone())));
+        let incoming = Incoming::new(&data, Arc::new(Installer::new(&data, outputs.clone())));
         let mut receiving = Receiving { options, data, incoming, outputs };
         // A database that is longer than it has announced goes to a file.
         let database = [long_database(1), vec![0; usize::from(!is_in_memory)]].concat();
@@ -328,7 +327,7 @@ impl Receiving {
         let Receiving { options, data, .. } = self;
         drop(data);
         assert!(received::refusal(&options.data_dir).is_none());
-        received::take_received(&options).expect("installs");
+        received::take_received(&options, false).expect("installs");
         let home = options.data_dir.join(MEMBER);
         while names(&home).iter().any(|name| name == "to-be-removed") {
             thread::yield_now();

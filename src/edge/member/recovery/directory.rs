@@ -1,16 +1,21 @@
 //! Recovery from a data directory on a disk, and the texts for the operator if it fails.
 
+use std::io;
 use std::panic::resume_unwind;
-use std::path::{Path, PathBuf};
+use std::path::{Display, Path, PathBuf};
+use std::sync::{Mutex, PoisonError};
 use std::thread;
 
-use super::{DataStore, Found, Log, RecoverError, create};
+use super::{
+    DataStore, Decision, Diagnosis, Found, Log, RecoverError, RepairStore, create, recover_or_repair,
+};
 use crate::config::Config;
 use crate::start::{DAMAGED_ADVICE, ROLLBACK_ADVICE, StartError, WRONG_LIST_ADVICE};
 use bytes::Bytes;
 use etchd_consensus::cluster::Member;
 use etchd_consensus::cluster::change::apply_change;
 use etchd_consensus::raft::{self, ConfChange, EntryKind, StartRefused};
+use etchd_consensus::repair::RepairMarker;
 use etchd_consensus::wal::{self, Identity, Refused};
 use etchd_platform::disk::{DataDirectory, DiskError, LogFiles, load_workers};
 use etchd_platform::log;
@@ -21,6 +26,7 @@ use etchd_platform::os::{mapped, memory};
 use etchd_sequencer::node::MemoryUse;
 use etchd_state::checkpoint::{DamageKind, Manifest, Restore, Restored};
 use etchd_stdx::append::PageSource;
+use etchd_stdx::prng::Prng;
 use etchd_stdx::types::LogIndex;
 use etchd_stdx::workers::Workers;
 use etchd_store::files::FileName;
@@ -99,6 +105,10 @@ impl DataStore for DataDirectory {
         self.log().settle()
     }
 
+    fn repair_markers(&self) -> Result<Vec<Vec<u8>>, DiskError> {
+        self.evidence().read_markers().map_err(marker_failed(self, "read"))
+    }
+
     fn names(&self) -> Result<Vec<FileName>, DiskError> {
         self.files().names()
     }
@@ -135,24 +145,64 @@ impl DataStore for DataDirectory {
     }
 }
 
-/// Recovers the member's log, or creates the log of a new member.
+fn marker_failed(data: &DataDirectory, action: &'static str) -> impl FnOnce(io::Error) -> DiskError {
+    let [_, path] = data.evidence().marker_paths();
+    move |error| DiskError::Failed { action, path, error }
+}
+
+impl RepairStore for DataDirectory {
+    fn is_unreadable(error: &DiskError) -> bool {
+        error.is_unreadable()
+    }
+
+    fn describe(&self, error: &RecoverError<DiskError>) -> (String, Option<String>) {
+        let (what, path) = corruption(error, self);
+        (what, path.and_then(|path| Some(path.file_name()?.to_str()?.to_owned())))
+    }
+
+    fn has_corrupt_install(&self) -> bool {
+        !matches!(self.received().mark(), Ok(None))
+    }
+
+    fn write_marker(&self, marker: &RepairMarker) -> Result<(), DiskError> {
+        let evidence = self.evidence();
+        let written = evidence.free_reserve().and_then(|()| evidence.write_marker(Some(&marker.encode())));
+        written.map_err(marker_failed(self, "write"))
+    }
+
+    fn set_aside(&self, marker: &RepairMarker) -> Result<(), DiskError> {
+        let (action, path) = ("set aside the corrupt data in", self.files().path().to_owned());
+        self.evidence().set_aside(marker).map_err(|error| DiskError::Failed { action, path, error })
+    }
+}
+
+/// Recovers or repairs the member's data, or creates the log of a new member. See [`recover_or_repair`].
 ///
 /// # Errors
 /// Returns the reason why the data can't be used, or why no new member can be created.
-pub fn open(config: &Config, data: &DataDirectory) -> Result<Log, StartError> {
+pub fn open(
+    config: &Config,
+    data: &DataDirectory,
+    mut decide: impl FnMut(&Diagnosis) -> Decision,
+) -> Result<(Log, Option<RepairMarker>), StartError> {
     check_memory(data)?;
-    let wal_config = wal::Config::standard();
-    let mut progress = Progress::of(Unit::Bytes);
-    let mut on_progress = |what, done, total| progress.note(what, done, total);
-    let found = super::recover(wal_config, data, Clock.entropy_u64(), &mut on_progress);
-    progress.end();
+    let (wal_config, mut seeds) = (wal::Config::standard(), Prng::new(Clock.entropy_u64()));
+    // After a wait for the peers, the files are read from the start again.
+    let progress = Mutex::new(Progress::of(Unit::Bytes));
+    let progress = || progress.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut on_progress = |what, done, total| progress().note(what, done, total);
+    let found = recover_or_repair(wal_config, data, &mut seeds, &mut on_progress, |diagnosis| {
+        *progress() = Progress::of(Unit::Bytes);
+        decide(diagnosis)
+    });
+    progress().end();
     match found.map_err(|error| recover_error(error, data))? {
-        Found::Log(log) => Ok(*log),
-        Found::Nothing(none, restored) => {
+        (Found::Log(log), marker) => Ok((*log, marker)),
+        (Found::Nothing(none, restored), _) => {
             let bootstrap = config.cluster.bootstrap.clone().map_err(StartError::Bootstrap)?;
             let identity = Identity { cluster_id: bootstrap.cluster_id, member_id: bootstrap.member_id };
             let salt = Clock.entropy_u64();
-            create(wal_config, data, &none, *restored, salt, identity).map_err(data_error)
+            Ok((create(wal_config, data, &none, *restored, salt, identity).map_err(data_error)?, None))
         }
     }
 }
@@ -181,26 +231,74 @@ pub fn check_memory(data: &DataDirectory) -> Result<(), StartError> {
 
 /// The error for the operator if the data was refused.
 pub fn recover_error(error: RecoverError<DiskError>, data: &DataDirectory) -> StartError {
+    let unchanged = format!("{}; nothing was changed", corruption(&error, data).0);
     match error {
         RecoverError::Store(error) => data_error(error),
-        RecoverError::Refused(refused) => refused_error(&refused, data.log()),
-        RecoverError::Checkpoint(damage) => StartError::Corrupt(format!(
-            "the checkpoint is corrupt at {}: {}; nothing was changed",
-            data.files().path_of(damage.file).display(),
-            damage.kind
-        )),
-        RecoverError::ManifestMissing(name) => StartError::Corrupt(format!(
-            "{} is missing: the WAL continues from that checkpoint; nothing was changed",
-            data.files().path_of(name).display()
-        )),
-        RecoverError::LogMissing => StartError::Other {
+        RecoverError::UnderRepair => under_repair(data),
+        RecoverError::Refused(Refused::OtherVersion { segment, found, known }) => StartError::Other {
             what: format!(
-                "{} does not contain the WAL for the checkpoint in {}; nothing was changed",
-                data.log().path().display(),
-                data.files().path().display()
+                "{} was written in format {found} by a newer etchd; this version reads format {known}",
+                data.log().segment_path(segment).display()
             ),
-            advice: missing_log_advice(),
+            advice: "start the newer version, or choose another --data-dir".to_owned(),
         },
+        RecoverError::LogMissing => StartError::Other { what: unchanged, advice: missing_log_advice() },
+        RecoverError::CorruptMarker | RecoverError::CorruptInstall => {
+            StartError::Other { what: unchanged, advice: DAMAGED_ADVICE.to_owned() }
+        }
+        RecoverError::Refused(_) | RecoverError::Checkpoint(_) | RecoverError::ManifestMissing(_) => {
+            StartError::Corrupt(unchanged)
+        }
+    }
+}
+
+/// Says what is corrupt, and in which file.
+fn corruption(error: &RecoverError<DiskError>, data: &DataDirectory) -> (String, Option<PathBuf>) {
+    let in_file = |path: PathBuf, text: &dyn Fn(Display<'_>) -> String| (text(path.display()), Some(path));
+    match error {
+        RecoverError::Store(error @ DiskError::Failed { path, .. }) => {
+            (error.to_string(), Some(path.clone()))
+        }
+        RecoverError::Refused(Refused::Corrupt(corrupt)) => {
+            in_file(data.log().segment_path(corrupt.segment), &|file| {
+                format!("the WAL is corrupt at {file}, offset {} ({corrupt})", corrupt.offset)
+            })
+        }
+        RecoverError::Checkpoint(damage) => in_file(data.files().path_of(damage.file), &|file| {
+            format!("the checkpoint is corrupt at {file}: {}", damage.kind)
+        }),
+        RecoverError::ManifestMissing(name) => in_file(data.files().path_of(*name), &|file| {
+            format!("{file} is missing: the WAL continues from that checkpoint")
+        }),
+        RecoverError::LogMissing => in_file(data.log().path().to_owned(), &|wal| {
+            format!("{wal} does not contain the WAL for the checkpoint in {}", data.files().path().display())
+        }),
+        RecoverError::CorruptMarker => {
+            let [_, marker] = data.evidence().marker_paths();
+            in_file(marker, &|file| format!("{file}, the marker of an unfinished repair, is corrupt"))
+        }
+        RecoverError::CorruptInstall => in_file(data.received().folder().to_owned(), &|directory| {
+            format!("the snapshot in {directory} is corrupt")
+        }),
+        RecoverError::Store(_) | RecoverError::Refused(_) | RecoverError::UnderRepair => Default::default(),
+    }
+}
+
+/// The error for anything but a server that finds an unfinished repair.
+pub fn under_repair(data: &DataDirectory) -> StartError {
+    let [_, marker] = data.evidence().marker_paths();
+    let former = data.evidence().directories().pop().map(|evidence| {
+        format!(" To salvage its former data, run `etchd inspect {} --export FILE`", evidence.display())
+    });
+    StartError::Preflight {
+        what: format!(
+            "this member is being repaired from its peers, so its data is incomplete (see {}); nothing was changed",
+            marker.display()
+        ),
+        advice: format!(
+            "start the member as usual until the repair has finished, or use another member's data or a backup.{}",
+            former.unwrap_or_default()
+        ),
     }
 }
 
@@ -297,24 +395,4 @@ pub fn missing_log_advice() -> String {
     format!(
         "mount the missing volume, or specify the previous --wal-dir. If the WAL is lost, {DAMAGED_ADVICE}"
     )
-}
-
-fn refused_error(refused: &Refused, files: &LogFiles) -> StartError {
-    match refused {
-        Refused::Corrupt(corrupt) => {
-            let file: PathBuf = files.segment_path(corrupt.segment);
-            StartError::Corrupt(format!(
-                "the WAL is corrupt at {}, offset {} ({corrupt}); nothing was changed",
-                file.display(),
-                corrupt.offset
-            ))
-        }
-        Refused::OtherVersion { segment, found, known } => StartError::Other {
-            what: format!(
-                "{} was written in format {found} by a newer etchd; this version reads format {known}",
-                files.segment_path(*segment).display()
-            ),
-            advice: "start the newer version, or choose another --data-dir".to_owned(),
-        },
-    }
 }

@@ -6,7 +6,7 @@
 use std::io::ErrorKind;
 
 use super::directory::KEY_BYTES_MIN;
-use super::{DataStore, OnProgress, RecoverError, read, read_with};
+use super::{DataStore, OnProgress, RecoverError, read, read_within_memory};
 use etchd_consensus::wal::{self, Outcome};
 use etchd_platform::disk::{DataDirectory, DiskError};
 use etchd_platform::os::memory;
@@ -38,7 +38,7 @@ pub fn read_if_memory_allows(
     if memory::free_if_shared().is_none() {
         return read(config, data, hash_seed, on_progress).map(Some);
     }
-    match read_with(config, &guarded, guarded.memory(), hash_seed, on_progress) {
+    match read_within_memory(config, &guarded, hash_seed, on_progress) {
         Err(RecoverError::Store(DiskError::Failed { error, .. }))
             if error.kind() == ErrorKind::OutOfMemory =>
         {
@@ -116,6 +116,10 @@ impl DataStore for Guarded<'_> {
 
     fn read_head(&self, number: u64, bytes: usize) -> Result<Vec<u8>, DiskError> {
         self.0.read_head(number, bytes)
+    }
+
+    fn repair_markers(&self) -> Result<Vec<Vec<u8>>, DiskError> {
+        self.0.repair_markers()
     }
 
     fn names(&self) -> Result<Vec<FileName>, DiskError> {

@@ -8,16 +8,18 @@
 mod directory;
 mod guarded;
 mod payloads;
+mod repair;
 mod replace;
 
 use std::sync::Arc;
 
 pub use self::directory::{
     check_learners, check_memory, check_own_membership, data_error, log_is_gone, missing_log_advice, open,
-    raft_error, recover_error,
+    raft_error, recover_error, under_repair,
 };
 pub use self::guarded::read_if_memory_allows;
 use self::payloads::Payloads;
+pub use self::repair::{Decision, Diagnosis, RepairStore, recover_or_repair};
 pub use self::replace::replace_state;
 use crate::start::StartError;
 use bytes::Bytes;
@@ -63,6 +65,9 @@ pub trait DataStore {
 
     /// Syncs the segments of the log, so that they stay as they are read from now on.
     fn settle_segments(&self) -> Result<(), Self::Error>;
+
+    /// The copies of a repair's marker that exist, the one in the WAL directory first.
+    fn repair_markers(&self) -> Result<Vec<Vec<u8>>, Self::Error>;
 
     /// All files of checkpoints, in any order.
     fn names(&self) -> Result<Vec<FileName>, Self::Error>;
@@ -118,6 +123,23 @@ pub enum RecoverError<E> {
     LogMissing,
     /// The log begins after a checkpoint whose manifest is missing, though other files of checkpoints exist.
     ManifestMissing(FileName),
+    /// A repair from the peers is unfinished, so the data may lack what the member has acknowledged.
+    UnderRepair,
+    /// The marker of such a repair is corrupt.
+    CorruptMarker,
+    /// A snapshot whose install a crash has interrupted is corrupt.
+    CorruptInstall,
+}
+
+impl<E> RecoverError<E> {
+    /// True if the data has a format that this release does not know.
+    pub fn is_other_version(&self) -> bool {
+        match self {
+            RecoverError::Refused(refused) => matches!(refused, Refused::OtherVersion { .. }),
+            RecoverError::Checkpoint(damage) => damage.kind.is_other_version(),
+            _ => false,
+        }
+    }
 }
 
 /// The data of a member, ready to be continued.
@@ -130,6 +152,8 @@ pub struct Log {
     start: Option<raft::Start>,
     /// The last term and vote of the member.
     hard_state: raft::HardState,
+    /// See [`Recovered::has_suspect_end`].
+    pub has_suspect_end: bool,
 }
 
 /// The content of a data directory.
@@ -200,7 +224,14 @@ pub fn read<S: DataStore>(
     hash_seed: u64,
     on_progress: OnProgress<'_>,
 ) -> Result<(Restored, Outcome), RecoverError<S::Error>> {
+    reject_repair(store)?;
     read_with(config, store, None, hash_seed, on_progress)
+}
+
+/// Only a server may use the data of a member under repair, because only it observes the floor.
+fn reject_repair<S: DataStore>(store: &S) -> Result<(), RecoverError<S::Error>> {
+    let markers = store.repair_markers().map_err(RecoverError::Store)?;
+    if markers.is_empty() { Ok(()) } else { Err(RecoverError::UnderRepair) }
 }
 
 /// Like [`read`], but needs no more memory than a server's startup. It may create unnamed temporary files.
@@ -213,6 +244,7 @@ pub fn read_within_memory<S: DataStore>(
     hash_seed: u64,
     on_progress: OnProgress<'_>,
 ) -> Result<(Restored, Outcome), RecoverError<S::Error>> {
+    reject_repair(store)?;
     read_with(config, store, store.memory(), hash_seed, on_progress)
 }
 
@@ -329,7 +361,18 @@ pub fn recover<S: DataStore>(
     hash_seed: u64,
     on_progress: OnProgress<'_>,
 ) -> Result<Found, RecoverError<S::Error>> {
-    let (restored, outcome) = read_with(config, store, store.memory(), hash_seed, on_progress)?;
+    let (restored, outcome) = read_within_memory(config, store, hash_seed, on_progress)?;
+    resume(config, store, restored, outcome, on_progress)
+}
+
+/// Prepares data that was read for its next write.
+fn resume<S: DataStore>(
+    config: wal::Config,
+    store: &S,
+    restored: Restored,
+    outcome: Outcome,
+    on_progress: OnProgress<'_>,
+) -> Result<Found, RecoverError<S::Error>> {
     let recovered = match outcome {
         Outcome::NoLog(none) => return Ok(Found::Nothing(none, Box::new(restored))),
         Outcome::Log(recovered) => recovered,
@@ -351,8 +394,8 @@ pub fn recover<S: DataStore>(
         }
     };
     let start = take_start(&restored, &mut recovered);
-    let (identity, hard_state) = (recovered.identity, recovered.hard_state);
-    Ok(Found::Log(Box::new(Log { identity, writer, restored, start, hard_state })))
+    let Recovered { identity, hard_state, has_suspect_end, .. } = *recovered;
+    Ok(Found::Log(Box::new(Log { identity, writer, restored, start, hard_state, has_suspect_end })))
 }
 
 /// Takes the entries of a log, and returns what Raft resumes with. Returns `None` for a log without entries,
@@ -450,7 +493,14 @@ pub fn create<S: DataStore>(
 ) -> Result<Log, S::Error> {
     let (fresh, resume) = none.create(&config, salt, identity);
     let writer = write_fresh(config, store, &fresh, resume)?;
-    Ok(Log { identity, writer, restored, start: None, hard_state: raft::HardState::default() })
+    Ok(Log {
+        identity,
+        writer,
+        restored,
+        start: None,
+        hard_state: raft::HardState::default(),
+        has_suspect_end: false,
+    })
 }
 
 /// Creates the log of a member whose state up to `applied` has another source, with `entries` as the first

@@ -41,7 +41,7 @@ pub(super) fn check_etcd_members(config: &Config, secure: Option<&Members>) -> R
         return Ok(());
     }
     let find = |url: &String| {
-        let (_, members) = ask(url, secure, SHORT_TIMEOUT).ok()?;
+        let (_, members) = request_members(url, secure, SHORT_TIMEOUT).ok()?;
         Some((find_own(bootstrap, &members).ok()?, members))
     };
     // The join itself reports a cluster that cannot be found.
@@ -90,7 +90,8 @@ pub(super) fn discover_members(config: &mut Config, entrance: &mut Entrance) -> 
 /// # Errors
 /// Returns an error if another member knows this one.
 fn check_new(bootstrap: &Bootstrap, secure: Option<&Members>) -> Result<(), StartError> {
-    let found = urls_of_others(bootstrap).iter().find_map(|url| ask(url, secure, SHORT_TIMEOUT).ok());
+    let found =
+        urls_of_others(bootstrap).iter().find_map(|url| request_members(url, secure, SHORT_TIMEOUT).ok());
     if found.is_some_and(|(_, members)| has_started(bootstrap.member_id, &members)) {
         return Err(bootstrapped(
             bootstrap.member_id,
@@ -160,7 +161,7 @@ fn find_cluster(bootstrap: Bootstrap, secure: Option<&Members>) -> Result<Bootst
     let (mut mismatch, mut advice) = (None, None);
     // One of them may not have heard of this member yet.
     for url in urls_of_others(&bootstrap) {
-        let (cluster_id, members) = match ask(url, secure, TIMEOUT) {
+        let (cluster_id, members) = match request_members(url, secure, TIMEOUT) {
             Ok(answer) => answer,
             Err(failure) => {
                 tracing::warn!(
@@ -231,7 +232,11 @@ fn refused(what: &str, advice: &str) -> StartError {
 }
 
 /// Asks a member for the id of the cluster and its members.
-fn ask(url: &str, secure: Option<&Members>, timeout: Duration) -> Result<(u64, Vec<Member>), Failure> {
+pub(super) fn request_members(
+    url: &str,
+    secure: Option<&Members>,
+    timeout: Duration,
+) -> Result<(u64, Vec<Member>), Failure> {
     let (response, members) = get(url, "/members", secure, timeout)?;
     decode_cluster(&response, &members).ok_or_else(not_a_member)
 }

@@ -10,9 +10,11 @@ mod check;
 mod forced;
 mod join;
 mod program;
+mod repair;
 mod shadow;
 mod threads;
 
+use std::path::Path;
 use std::sync::Arc;
 use std::thread;
 
@@ -37,6 +39,7 @@ use etchd_clients::front::{self, Serves};
 use etchd_consensus::cluster::ETCD_VERSION;
 use etchd_consensus::peers;
 use etchd_consensus::raft::{self, MemberId, Raft};
+use etchd_consensus::repair::RepairMarker;
 use etchd_consensus::wal::Identity;
 use etchd_platform::disk::{DataDirectory, Mirror, advance_generation, is_in_use, write_placeholder};
 use etchd_platform::io::Waker;
@@ -46,6 +49,7 @@ use etchd_platform::os::background;
 use etchd_platform::os::clock::Clock;
 use etchd_platform::os::mapped;
 use etchd_platform::os::memory;
+use etchd_platform::os::restart;
 use etchd_platform::os::signals::{self, Signals};
 use etchd_platform::os::system;
 use etchd_platform::profile;
@@ -58,6 +62,7 @@ use etchd_protocol::session;
 use etchd_sequencer::etcd::received::SharedOutputs;
 use etchd_sequencer::node::{self, FatalError};
 use etchd_state::api::log_payload::RequestIds;
+use etchd_state::checkpoint::Restore;
 use etchd_state::credentials::jwt::Jwt;
 use etchd_stdx::limits;
 use etchd_stdx::prng::Prng;
@@ -86,6 +91,9 @@ pub fn serve(config: Config) -> Result<Stop, StartError> {
     set_up_memory(&config);
     // This has to come before the thread is pinned to a processor.
     let cpus = cpus(&config);
+    if config.sequencer.self_repair {
+        restart::enable();
+    }
     background::start().map_err(|error| StartError::Other {
         what: format!("cannot start a background thread: {error}"),
         advice: "raise the process limit".to_owned(),
@@ -169,15 +177,18 @@ fn serve_by<I: HostIo>(
     data.set_installer(Arc::new(import::Installer::new(&data, outputs.clone())));
     let has_none = data.log().segments().map_err(data_error)?.is_empty();
     if has_none {
-        if let Some(former) = data.former_log().map_err(data_error)? {
-            return Err(log_is_gone(&config.storage.layout.data_dir, data.log(), &former));
+        match data.former_log().map_err(data_error)? {
+            Some(former) if !may_replace_log(&config, &data, &former) => {
+                return Err(log_is_gone(&config.storage.layout.data_dir, data.log(), &former));
+            }
+            None if !data.evidence().has_marker() => discover_members(&mut config, opened)?,
+            _ => {}
         }
-        discover_members(&mut config, opened)?;
     }
     for warning in data.warnings() {
         tracing::warn!("{warning}");
     }
-    let log = recovery::open(&config, &data)?;
+    let (log, marker) = repair::open(&config, &data, opened)?;
     forced::check_upgrade(&config, &log, opened.members.as_ref())?;
     note_generation(&config);
     if !config.cluster.force_new_cluster {
@@ -186,7 +197,7 @@ fn serve_by<I: HostIo>(
         config.cluster.force_new_cluster = false;
     }
     let joins = config.cluster.bootstrap.as_ref().is_ok_and(|bootstrap| bootstrap.joins);
-    if !has_none && log.is_new() && (joins || config.cluster.discovery.is_some()) {
+    if !has_none && log.is_new() && marker.is_none() && (joins || config.cluster.discovery.is_some()) {
         // An earlier start came no further than to make the log, and what it had found is forgotten.
         discover_members(&mut config, opened)?;
     }
@@ -215,7 +226,16 @@ fn serve_by<I: HostIo>(
         .map_err(|error| StartError::SetUp(kind, error))?;
     announce::io(kind, &io.fast_paths());
     let opened = entrance.take().expect("it was opened above");
-    run_member(config, log, io, threads, opened, outputs, process)
+    run_member(config, (log, marker), io, threads, opened, outputs, process)
+}
+
+/// True if a repair may follow when the WAL directory has no segments. It must not if the WAL may only be on a
+/// volume that is not mounted, or if no checkpoint says whose data this is.
+fn may_replace_log(config: &Config, data: &DataDirectory, former: &Path) -> bool {
+    let is_in_place = config.storage.layout.wal_dir.is_none() && former.ends_with("etchd/log");
+    let [marker_in_wal, _] = data.evidence().marker_paths();
+    let has_checkpoint = data.files().names().is_ok_and(|names| Restore::newest(&names).is_some());
+    marker_in_wal.exists() || is_in_place && (has_checkpoint || data.evidence().has_marker())
 }
 
 /// The processors for the cores, if the threads are to be pinned. There must be at least as many processors
@@ -285,7 +305,7 @@ fn note_checked_members(data: &DataDirectory) {
 }
 
 /// Resumes Raft from the log, or starts it for a new member.
-fn start_raft(config: &Config, log: &mut Log) -> Result<Raft, StartError> {
+fn start_raft(config: &Config, log: &mut Log, marker: Option<&RepairMarker>) -> Result<Raft, StartError> {
     let standard = raft::Config::standard(MemberId(log.identity.member_id), Clock.entropy_u64());
     if config.cluster.force_new_cluster {
         log.check_own_membership()?;
@@ -296,7 +316,9 @@ fn start_raft(config: &Config, log: &mut Log) -> Result<Raft, StartError> {
         recovery::check_learners(&log.restored, config.sequencer.learners_max)?;
     }
     let forces_sole_vote = forced::skips_listening(config, log);
-    let raft_config = config.sequencer.raft(raft::Config { doubts_members, forces_sole_vote, ..standard });
+    let repair = marker.map(RepairMarker::for_raft);
+    let raft_config =
+        config.sequencer.raft(raft::Config { doubts_members, forces_sole_vote, repair, ..standard });
     if is_forced {
         log.leave_others();
     }
@@ -304,6 +326,10 @@ fn start_raft(config: &Config, log: &mut Log) -> Result<Raft, StartError> {
         let raft = log.resume_raft(raft_config).map_err(raft_error)?;
         announce::restart(&log.identity, raft.committed(), is_forced);
         return Ok(raft);
+    }
+    // The flags may name this member alone, as those of kubeadm's first member do.
+    if marker.is_some() {
+        return Ok(log.join_raft(raft_config));
     }
     let bootstrap = config.cluster.bootstrap.clone().map_err(StartError::Bootstrap)?;
     if bootstrap.joins {
@@ -317,6 +343,7 @@ fn start_raft(config: &Config, log: &mut Log) -> Result<Raft, StartError> {
 fn links(
     config: &Config,
     log: &Log,
+    marker: Option<&RepairMarker>,
     secure: Option<tls::Members>,
     jwt: Option<Arc<Jwt>>,
     waker: Waker,
@@ -346,7 +373,9 @@ fn links(
     let mut links = Links::new(peers, secure, accepted, jwt, outputs);
     // Only a new member has asked its peers for their IDs. IDs derived from the flags may belong to nobody,
     // and would be dialled forever.
-    if let Some(bootstrap) = bootstrap.filter(|bootstrap| bootstrap.joins && log.is_new()) {
+    if let Some(marker) = marker {
+        links.add_told(&marker.members);
+    } else if let Some(bootstrap) = bootstrap.filter(|bootstrap| bootstrap.joins && log.is_new()) {
         links.add_told(&bootstrap.members);
     }
     Ok((links, listeners))
@@ -354,7 +383,7 @@ fn links(
 
 fn run_member<I: HostIo>(
     config: Config,
-    mut log: Log,
+    (mut log, marker): (Log, Option<RepairMarker>),
     io: I,
     threads: CoreThreads,
     entrance: Entrance,
@@ -364,12 +393,14 @@ fn run_member<I: HostIo>(
     let cpu = process.cpus.first().copied();
     let secure = entrance.handshakes(&config)?;
     let Entrance { mut listeners, members, jwt, connections_max, monitoring, refusing, .. } = entrance;
-    let (links, peer_listeners) = links(&config, &log, members, jwt.clone(), io.waker(), outputs)?;
+    let (links, peer_listeners) =
+        links(&config, &log, marker.as_ref(), members, jwt.clone(), io.waker(), outputs)?;
     let (has_data, leaves_others) = (!log.is_new(), leaves_others(&config, &log));
-    let begins_cluster =
-        !has_data && config.cluster.bootstrap.as_ref().is_ok_and(|bootstrap| !bootstrap.joins);
-    let raft = start_raft(&config, &mut log)?;
-    let identity = log.identity;
+    let begins_cluster = !has_data
+        && marker.is_none()
+        && config.cluster.bootstrap.as_ref().is_ok_and(|bootstrap| !bootstrap.joins);
+    let raft = start_raft(&config, &mut log, marker.as_ref())?;
+    let (identity, has_suspect_wal_end) = (log.identity, log.has_suspect_end);
     let ids = RequestIds::new(identity.member_id, Clock.unix_millis());
     let mut seeds = Prng::new(Clock.entropy_u64());
     let quota = QuotaNote::new(&config);
@@ -404,8 +435,11 @@ fn run_member<I: HostIo>(
     core.sequencer().node.set_policy(node::ClusterPolicy {
         is_forced: config.cluster.force_new_cluster,
         is_restored: forced::settle_restored(&config, &files(&config)),
+        self_repair: config.sequencer.self_repair && !process.config.cluster.force_new_cluster,
+        has_suspect_wal_end,
         ..config.sequencer.policy(has_data, leaves_others)
     });
+    marker.into_iter().for_each(|marker| core.sequencer().node.start_repair(marker));
     core.sequencer().keeps_listeners = entrance::held::are_wanted(&config);
     core.sequencer().folders = (&files(&config)).into();
     core.sequencer().housekeeping = Some(housekeeping);
@@ -421,7 +455,7 @@ fn run_member<I: HostIo>(
     core.io().listen(listeners);
     announce::listening(&config, identity.member_id, &monitored);
     if let Some(stopped) = become_ready(&config, identity, &mut core)? {
-        return Ok(ended(stopped, core));
+        return Ok(ended(&config, stopped, core));
     }
     if core.sequencer().node.status().has_confirmed_members() {
         // The loop must not wait for the disk. Without a thread, only the note is missing.
@@ -468,7 +502,7 @@ fn run_member<I: HostIo>(
         // The listeners for other members come first.
         entrance::held::hand_over(core.io().take_listeners().into_iter().skip(peer_addresses.len()));
     }
-    Ok(ended(stopped, core))
+    Ok(ended(&config, stopped, core))
 }
 
 /// Runs the member until it has replayed its log and the cluster knows its addresses. Returns the reason if
@@ -502,6 +536,11 @@ fn become_ready<I: HostIo>(
             progress.note("replaying the WAL", applied, committed);
         } else if applied < committed {
             progress.wait("waiting for a peer to send the data that this member is missing");
+        } else if status.repair().is_some_and(|repair| repair.floor().is_none()) {
+            progress.wait("waiting for all other voters to report their terms, which this member has lost");
+        } else if status.repair().is_some() && !status.has_leader() {
+            progress
+                .wait("waiting for a leader that has every entry which this member had before its repair");
         } else if status.doubts_members() {
             progress.wait(
                 "waiting for half of the voters and all learners but one to confirm the member list, because an \
@@ -557,7 +596,16 @@ const REMOVED_ADVICE: &str = "remove this member's data directory; to rejoin, ad
                               configuration file if you use one";
 
 /// Says how the process ends after its first core has stopped.
-fn ended<I: HostIo>(stopped: Stopped, mut core: Loop<I>) -> Stop {
+fn ended<I: HostIo>(config: &Config, stopped: Stopped, mut core: Loop<I>) -> Stop {
+    if let Some(marker) = core.sequencer().node.repair_marker() {
+        if let Err(error) = repair::request(config, &files(config), &marker) {
+            return Stop::Failed { what: error.to_string(), advice: error.advice() };
+        }
+        restart::set_has_peers(true);
+        restart::for_repair(&marker.reason);
+    } else if let Stopped::Unfit(FatalError::Damaged { name, damage }) = &stopped {
+        restart::for_repair(&format!("the checkpoint is corrupt at {name}: {damage}"));
+    }
     if core.sequencer().node.status().is_installing() {
         // Dropping it would wait for the thread that loads the snapshot. The next start finishes the install.
         std::mem::forget(core);
@@ -608,6 +656,9 @@ fn unfit_stop(unfit: &FatalError) -> Stop {
         FatalError::Damaged { name, damage } => {
             let what = format!("the checkpoint is corrupt at {name}: {damage}");
             return Stop::LogFailed { what, advice: DAMAGED_ADVICE.to_owned() };
+        }
+        FatalError::HashMismatch { revision } => {
+            (format!("a majority of the voters has another hash at revision {revision}"), DAMAGED_ADVICE.to_owned())
         }
         FatalError::LogLost { acknowledged: LogIndex(acknowledged), last: LogIndex(last) } => (
             format!(

@@ -188,6 +188,7 @@ fn respond(request: &HttpRequest, serves: Serves, view: &View) -> Step {
         has_no_data: view.install == Install::NoData,
         is_stale_learner: view.fresh_at.is_some() && view.is_left_behind,
         is_superseded: view.is_superseded,
+        is_repairing: view.is_repairing,
     };
     decide(request, serves, &status)
 }

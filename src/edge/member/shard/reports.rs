@@ -174,6 +174,7 @@ pub(super) fn log(report: &Report, own: &Identity, folders: &Folders, compacting
                 HandOverReason::Removal => "this member is being removed",
                 HandOverReason::StuckDisk => "this member's WAL disk is stalled",
                 HandOverReason::Memory { .. } => "this member is low on memory",
+                HandOverReason::Corruption => "this member's data is corrupt",
                 HandOverReason::Reluctance => "this member has --avoid-leading",
             },
             "leadership transfer starting"
@@ -249,7 +250,7 @@ pub(super) fn log(report: &Report, own: &Identity, folders: &Folders, compacting
         Report::DataCompared { what: Compared::Start, .. } => {
             tracing::info!("finished initial corruption check");
         }
-        Report::DataCompared { what: Compared::Present, members, .. } => {
+        Report::DataCompared { what: Compared::Present | Compared::Alarm, members, .. } => {
             tracing::info!(number_of_peers_checked = members, "finished peer corruption check");
         }
         Report::DataCompared { what: Compared::Compactions, compactions, .. } => {
@@ -345,8 +346,16 @@ pub(super) fn log(report: &Report, own: &Identity, folders: &Folders, compacting
             mib_budget = budget >> 20,
             "older values are now read from disk, because the data has outgrown its memory budget"
         ),
-        Report::FileDamaged { name, damage } => {
-            tracing::error!(file = %name, damage, "a checkpoint file is corrupt and is being rewritten; check the disk");
+        Report::FileCorrupt { file, reason } => {
+            tracing::error!(%file, damage = reason, "a file is corrupt and is being rewritten from memory; check the disk");
+        }
+        Report::FileReplaced(file) => tracing::warn!(%file, "replaced a corrupt file"),
+        Report::Scrubbed { was_requested } => {
+            tracing::info!(requested = was_requested, "finished verifying all files")
+        }
+        Report::Repaired { revision } => tracing::warn!(revision, "repaired this member from its peers"),
+        Report::ClearingCorruptAlarm => {
+            tracing::warn!("all voters have the same hash again; clearing the CORRUPT alarm")
         }
         Report::MemoryFull(memory) => tracing::warn!(
             mib_used = memory.used >> 20,

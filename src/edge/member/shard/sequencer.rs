@@ -15,6 +15,7 @@ use etchd_platform::os::background;
 use etchd_platform::os::clock::Clock;
 use etchd_platform::os::heap;
 use etchd_platform::os::memory::Gauge;
+use etchd_platform::os::restart;
 use etchd_platform::os::system;
 use etchd_sequencer::node::{Effect, Event, FromSequencer, Install, Node, Report, ToSequencer, View};
 use etchd_stdx::limits;
@@ -246,6 +247,7 @@ impl Sequencer {
                         install: (view.generation, view.install),
                         is_superseded: view.is_superseded,
                     };
+                    restart::set_has_peers(view.members.len() > 1);
                     self.publisher.publish(*view);
                     // The shard of this core sees every view, because no thread has to be woken for that.
                     to_wake[FIRST] = true;
@@ -269,6 +271,10 @@ impl Sequencer {
                     }
                     match &report {
                         Report::RestoredClusterGrew => self.notify(MemberEvent::RestoredClusterGrew),
+                        Report::Scrubbed { .. } => self.disk.last_scrub_time = io.unix_time().as_secs(),
+                        Report::Repaired { .. } | Report::FileReplaced(_) => {
+                            self.notify(MemberEvent::Repaired)
+                        }
                         Report::Defragmenting => self.notify(MemberEvent::Defragmenting),
                         Report::SettingsChanged(change)
                             if change.before.quota_bytes != change.after.quota_bytes =>
@@ -374,9 +380,9 @@ impl Sequencer {
             Ok(()) => Ok(()),
             Err(FileError::NoSpace) => Err(NoSpace),
             Err(FileError::Damaged(damage)) => {
-                let JobToken::Check(name) = token else { unreachable!("only what is read can be damaged") };
-                self.node.handle_event(Event::FileDamaged(name, damage), now);
-                return Ok(());
+                let JobToken::Check(file) = token else { unreachable!("only what is read can be damaged") };
+                self.node.handle_event(Event::FileCorrupt(file, damage), now);
+                Ok(())
             }
             Err(FileError::Missing(names)) => {
                 names.into_iter().for_each(|name| self.node.handle_event(Event::FileMissing(name), now));

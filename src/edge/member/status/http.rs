@@ -67,7 +67,12 @@ pub struct Status {
     pub has_no_data: bool,
     /// True if this member rejects clients because it hears another leader.
     pub is_superseded: bool,
+    /// True until a repair from the peers is complete.
+    pub is_repairing: bool,
 }
+
+/// Why the member is not ready then.
+pub const REPAIRING: &str = "the member is repairing corrupt data from its peers";
 
 /// Why a read fails while the member has no data.
 pub const NO_DATA: &str = "the member is installing a snapshot from a peer";
@@ -272,6 +277,9 @@ fn health(query: &str, status: &Status) -> Step {
     if values(query, "serializable").first().is_some_and(|value| value == "true") {
         return Step::Answer(health_response(None));
     }
+    if status.is_repairing {
+        return Step::Answer(health_response(Some(REPAIRING.to_owned())));
+    }
     if status.is_superseded {
         return Step::Answer(health_response(Some(SPLIT_BRAIN.to_owned())));
     }
@@ -293,6 +301,9 @@ fn health_response(bad: Option<String>) -> Response {
 
 fn checks(kind: &'static str, names: Vec<&'static str>, query: &str, status: &Status) -> Step {
     let verbose = has(query, "verbose");
+    if status.is_repairing {
+        return Step::Answer(checks_response(kind, &names, verbose, status, Err(REPAIRING)));
+    }
     if names.contains(&LINEARIZABLE_READ) {
         let status = status.clone();
         return Step::NeedsRead(Waiting(Question::Checks { kind, names, verbose, status }));
@@ -311,6 +322,7 @@ fn checks_response(
     let mut checks = Vec::with_capacity(names.len());
     for name in names {
         let failure = match *name {
+            DATA_CORRUPTION if status.is_repairing => Some(REPAIRING),
             DATA_CORRUPTION => status.alarms.contains(&Alarm::Corrupt).then_some("alarm activated: CORRUPT"),
             NON_LEARNER if status.is_stale_learner => Some("this learner's data is too old"),
             NON_LEARNER => status.is_learner.then_some("not supported for learner"),

@@ -18,7 +18,9 @@ use super::placeholder;
 use super::relocate::{name_link, remove_leftovers};
 use super::rollback::{discard_staged, is_rolling_back};
 use super::segments::LogFiles;
-use super::{DataFiles, Mirror, Note, NoteFile, ReceivedFiles, has_data_of_etcd, has_note, imported_log};
+use super::{
+    DataFiles, Evidence, Mirror, Note, NoteFile, ReceivedFiles, has_data_of_etcd, has_note, imported_log,
+};
 use crate::io::FileError;
 use etchd_stdx::limits::log::LOCK_RETRY_MILLISECONDS;
 use etchd_store::files::FileName;
@@ -149,6 +151,17 @@ impl DiskError {
         let DiskError::Failed { error, .. } = self else { return false };
         matches!(error.raw_os_error(), Some(libc::ENOSPC | libc::EDQUOT))
     }
+
+    /// True if a file is missing or ends early, or if the disk or the file system could not deliver it.
+    pub fn is_unreadable(&self) -> bool {
+        matches!(self, DiskError::Failed { error, .. } if is_unreadable(error))
+    }
+}
+
+/// See [`DiskError::is_unreadable`]. ext4 and XFS report a failed checksum as `EBADMSG` or `EUCLEAN`.
+pub(super) fn is_unreadable(error: &io::Error) -> bool {
+    matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::UnexpectedEof)
+        || matches!(error.raw_os_error(), Some(libc::EIO | libc::EBADMSG | libc::EUCLEAN))
 }
 
 impl Error for DiskError {
@@ -180,6 +193,7 @@ pub fn may_have_data(data_dir: &Path) -> bool {
         || data.has_checked_members()
         || !matches!(data.former_log(), Ok(None))
         || imported_log::has_segments(&data.log)
+        || data.evidence().has_marker()
 }
 
 impl DataDirectory {
@@ -410,6 +424,12 @@ impl DataDirectory {
         &self.files
     }
 
+    /// Returns the corrupt data that is kept, and the marker of a repair.
+    pub fn evidence(&self) -> Evidence {
+        let home = self.log_note.ancestors().nth(2).expect("it is in etchd's own directory");
+        Evidence::new(home, self.files.path(), self.log.path())
+    }
+
     /// Returns the folder for snapshots from peers.
     pub fn received(&self) -> &ReceivedFiles {
         &self.received
@@ -437,7 +457,7 @@ impl DataDirectory {
 
     /// Returns a receiver for snapshots from peers, if they can be installed.
     pub(super) fn incoming(&self) -> Option<Incoming> {
-        Some(Incoming::new(self.received.clone(), self.installer.clone()?))
+        Some(Incoming::new(self, self.installer.clone()?))
     }
 
     /// Returns a function that makes an error about a file of a checkpoint.
@@ -524,9 +544,14 @@ pub fn sync_parent(path: &Path) -> io::Result<()> {
 /// Writes a text file atomically and durably. After a crash the file has either the whole text or its former
 /// content.
 pub(super) fn write_note(path: &Path, text: &str) -> io::Result<()> {
+    write_file(path, text.as_bytes())
+}
+
+/// Like [`write_note`], for any content.
+pub(super) fn write_file(path: &Path, content: &[u8]) -> io::Result<()> {
     let unfinished = path.with_extension("tmp");
     let mut file = File::create(&unfinished)?;
-    file.write_all(text.as_bytes())?;
+    file.write_all(content)?;
     file.sync_all()?;
     fs::rename(&unfinished, path)?;
     sync_parent(path)

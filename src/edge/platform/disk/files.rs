@@ -1,6 +1,5 @@
 //! The files of checkpoints.
 
-use std::collections::BTreeSet;
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Read};
 use std::os::fd::AsFd;
@@ -210,39 +209,20 @@ impl DataFiles {
     }
 
     /// Reads a file from the disk instead of the cache, and checks that it holds what was written.
-    pub(super) fn check(&self, name: FileName) -> Result<(), FileError> {
-        let path = self.path_of(name);
-        let read = || -> io::Result<Arc<AppendBuf>> {
-            let file = File::open(&path)?;
-            system::forget_cached(file.as_fd())?;
-            let bytes = usize::try_from(file.metadata()?.len()).map_err(|_| io::ErrorKind::FileTooLarge)?;
-            let mut appender = Appender::new(bytes, system::PAGES);
-            for at in (0..bytes).step_by(WRITE_BYTES) {
-                let part = WRITE_BYTES.min(bytes - at);
-                let mut fill =
-                    || appender.append_with(|room| (&file).read_exact(&mut room[..part]).map(|()| part));
-                // Nothing waits for the scrubber, so it is always throttled.
-                at_pace(Pace::THROTTLED, &mut fill)?;
-            }
-            Ok(Arc::clone(appender.buffer()))
-        };
-        match read() {
-            Ok(image) => check_file(name, image).map_err(|damage| FileError::Damaged(damage.to_string())),
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-            // A sector can't be read.
-            Err(error) if error.raw_os_error() == Some(libc::EIO) => {
-                Err(FileError::Damaged(error.to_string()))
-            }
-            Err(error) => Err(FileError::Failed(error)),
+    pub(super) fn check(&self, name: FileName, bytes: Option<u64>) -> io::Result<()> {
+        let file = File::open(self.path_of(name))?;
+        system::forget_cached(file.as_fd())?;
+        let length = usize::try_from(file.metadata()?.len()).map_err(|_| io::ErrorKind::FileTooLarge)?;
+        let mut appender = Appender::new(length, system::PAGES);
+        for at in (0..length).step_by(WRITE_BYTES) {
+            let part = WRITE_BYTES.min(length - at);
+            let mut fill =
+                || appender.append_with(|room| (&file).read_exact(&mut room[..part]).map(|()| part));
+            // Nothing waits for the scrubber, so it is always throttled.
+            at_pace(Pace::THROTTLED, &mut fill)?;
         }
-    }
-
-    /// Fails with those of the files that are not there. If the folder can't be listed, the next write
-    /// reports that.
-    pub(super) fn find(&self, mut names: BTreeSet<FileName>) -> Result<(), FileError> {
-        let Ok(found) = self.names() else { return Ok(()) };
-        found.iter().for_each(|name| _ = names.remove(name));
-        if names.is_empty() { Ok(()) } else { Err(FileError::Missing(names)) }
+        let checked = check_file(name, bytes, Arc::clone(appender.buffer()));
+        checked.map_err(|damage| io::Error::new(io::ErrorKind::InvalidData, damage.to_string()))
     }
 
     /// Makes the file that reserves space on the disk, unless it exists.

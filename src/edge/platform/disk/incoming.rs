@@ -14,6 +14,7 @@ use bytes::Bytes;
 
 use super::bulk::{BulkFile, PageCache, sync_together};
 use super::directory::{ignore_failed_cleanup, no_space, sync_directory, sync_parent};
+use super::{DataDirectory, Evidence};
 use super::{ReceivedFiles, Syncs, Throttle};
 use crate::io::FileError;
 use crate::os::memory;
@@ -108,6 +109,7 @@ enum Buffer {
 /// Carries out the [`ReceiveJob`]s of one snapshot at a time.
 pub struct Incoming {
     files: ReceivedFiles,
+    evidence: Evidence,
     installer: Arc<dyn Install>,
     buffer: Buffer,
     /// The memory limit that was too low for the last database, or 0.
@@ -116,8 +118,9 @@ pub struct Incoming {
 
 impl Incoming {
     /// Receives into the folder `files`.
-    pub fn new(files: ReceivedFiles, installer: Arc<dyn Install>) -> Incoming {
-        Incoming { files, installer, buffer: Buffer::Empty, outgrown: 0 }
+    pub fn new(data: &DataDirectory, installer: Arc<dyn Install>) -> Incoming {
+        let (files, evidence) = (data.received().clone(), data.evidence());
+        Incoming { files, evidence, installer, buffer: Buffer::Empty, outgrown: 0 }
     }
 
     /// Does a job, and returns when it is complete.
@@ -220,7 +223,7 @@ impl Incoming {
         let file = File::options().read(true).write(true).open(self.files.database())?;
         let database = MappedFile::new(file.as_fd())?;
         self.check(&database, memory::measure())?;
-        if self.files.missing_bytes()? <= self.files.reclaimable_bytes() {
+        if self.files.missing_bytes()? <= self.files.reclaimable_bytes(&self.evidence) {
             return self.installer.check(&database, mark).map(|()| None);
         }
         // No startup may ever find a database with holes.
@@ -280,8 +283,8 @@ mod tests {
     fn incoming(converted: Arc<Mutex<Vec<u8>>>) -> (Scratch, Incoming) {
         let scratch = Scratch::new("received");
         fs::create_dir(scratch.0.join(MEMBER)).expect("makes a folder");
-        let files = ReceivedFiles::new(&scratch.0);
-        (scratch, Incoming::new(files, converted))
+        let data = DataDirectory::unlocked(&scratch.0, None);
+        (scratch, Incoming::new(&data, converted))
     }
 
     fn receive(incoming: &mut Incoming, database: &[u8]) -> Result<(), FileError> {

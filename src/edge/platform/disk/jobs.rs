@@ -6,19 +6,20 @@
 //! Always true: each job has one result. The threads end with their [`FileThreads`].
 //! Not here: writes of the running log, and the purpose of the jobs (`store::files`).
 
+use std::collections::BTreeSet;
 use std::io;
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::thread::{Builder, JoinHandle};
 use std::time::Duration;
 
-use super::directory::no_space;
+use super::directory::{is_unreadable, no_space};
 use super::throttle::{Pacer, Throttle};
-use super::{DataDirectory, DataFiles, Incoming, LogFiles, NoteFile};
+use super::{DataDirectory, Incoming};
 use crate::io::{FileError, Waker};
 use crate::os::clock::Clock;
-use etchd_stdx::limits::files::{JOBS_MAX, THREADS};
-use etchd_store::files::{FileJob, JobToken};
+use etchd_stdx::limits::files::{JOBS_MAX, RESERVE_BYTES, THREADS};
+use etchd_store::files::{FileJob, JobToken, StoredFile};
 
 /// A job's token, its result, and the durations of its durable writes to a checkpoint.
 type JobDone = (JobToken, Result<(), FileError>, Vec<Duration>);
@@ -45,14 +46,13 @@ impl FileThreads {
         let mut threads = Vec::with_capacity(THREADS);
         for _ in 0..THREADS {
             let (asked, answer, waker) = (Arc::clone(&asked), answer.clone(), waker.clone());
-            let (log, files, incoming) = (data.log().clone(), data.files().clone(), Arc::clone(&incoming));
-            let verdict = data.verdict.clone();
+            let (data, incoming) = (data.share(), Arc::clone(&incoming));
             let work = move || {
                 // The thread that holds the lock waits for the next job, and the others wait for the lock.
                 let next = || asked.lock().unwrap_or_else(PoisonError::into_inner).recv();
                 while let Ok((token, job, throttle)) = next() {
                     let mut writes = Vec::new();
-                    let result = carry_out(job, &throttle, &log, &files, &incoming, &verdict, &mut writes);
+                    let result = carry_out(job, &throttle, &data, &incoming, &mut writes);
                     if answer.send((token, result, writes)).is_err() {
                         return;
                     }
@@ -94,12 +94,20 @@ impl Drop for FileThreads {
 fn carry_out(
     job: FileJob,
     throttle: &Throttle,
-    log: &LogFiles,
-    files: &DataFiles,
+    data: &DataDirectory,
     incoming: &Mutex<Option<Incoming>>,
-    verdict: &NoteFile,
     writes: &mut Vec<Duration>,
 ) -> Result<(), FileError> {
+    let (log, files) = (data.log(), data.files());
+    match &job {
+        FileJob::MakeLogSegment { bytes, recycled: None, leaves, .. } => {
+            data.evidence().make_space(log.path(), bytes + leaves);
+        }
+        FileJob::MakeReserve { .. } | FileJob::Write { .. } => {
+            data.evidence().make_space(files.path(), RESERVE_BYTES);
+        }
+        _ => {}
+    }
     match job {
         FileJob::MakeLogSegment { number, bytes, recycled: None, leaves, .. } => {
             files.check_room_beside(log.path(), bytes + leaves)?;
@@ -109,8 +117,17 @@ fn carry_out(
         FileJob::RemoveLogSegment { number } => log.remove_segment(number),
         FileJob::MakeReserve { bytes } => files.make_reserve(bytes),
         FileJob::FreeReserve => files.free_reserve(),
-        FileJob::Check { name } => files.check(name),
-        FileJob::Find { names } => files.find(names),
+        FileJob::Check { file, bytes } => check(data, file, bytes),
+        FileJob::Find { files } => find(data, files),
+        FileJob::KeepEvidence { file, reason } => {
+            if let Err(error) = data.evidence().keep(file, &reason) {
+                tracing::warn!(%file, %error, "failed to keep a corrupt file");
+            }
+            Ok(())
+        }
+        FileJob::WriteRepairMarker(content) => {
+            data.evidence().write_marker(content.as_deref()).map_err(no_space)
+        }
         FileJob::Write { files: batch, .. } => files.write(batch, throttle).map(|times| *writes = times),
         FileJob::Map { name, image } => files.map(name, &image),
         FileJob::Rename { source, target } => files.rename(source, target),
@@ -128,6 +145,30 @@ fn carry_out(
                 .ok_or(FileError::Failed(io::ErrorKind::Unsupported.into()))?
                 .carry_out(job, throttle)
         }
-        FileJob::WriteVerdict(text) => verdict.write(&text).map_err(no_space),
+        FileJob::WriteVerdict(text) => data.verdict.write(&text).map_err(no_space),
     }
+}
+
+fn check(data: &DataDirectory, file: StoredFile, bytes: Option<u64>) -> Result<(), FileError> {
+    let checked = match file {
+        StoredFile::Checkpoint(name) => data.files().check(name, bytes),
+        StoredFile::Wal(number) => data.log().check(number, bytes.unwrap_or_default()),
+    };
+    checked.map_err(|error| match error.kind() {
+        io::ErrorKind::NotFound => FileError::Missing([file].into()),
+        io::ErrorKind::UnexpectedEof => FileError::Damaged("it is truncated".to_owned()),
+        kind if kind == io::ErrorKind::InvalidData || is_unreadable(&error) => {
+            FileError::Damaged(error.to_string())
+        }
+        _ => FileError::Failed(error),
+    })
+}
+
+/// Fails with those of the files that are not there. If a directory cannot be listed, the next write reports
+/// that.
+fn find(data: &DataDirectory, mut files: BTreeSet<StoredFile>) -> Result<(), FileError> {
+    let (Ok(names), Ok(segments)) = (data.files().names(), data.log().segments()) else { return Ok(()) };
+    let segments = segments.into_iter().map(|(number, _)| StoredFile::Wal(number));
+    names.into_iter().map(StoredFile::Checkpoint).chain(segments).for_each(|found| _ = files.remove(&found));
+    if files.is_empty() { Ok(()) } else { Err(FileError::Missing(files)) }
 }

@@ -13,6 +13,7 @@
 mod bulk;
 mod directory;
 mod discarded;
+mod evidence;
 mod file_systems;
 mod files;
 mod flush;
@@ -42,6 +43,7 @@ mod writes;
 pub use directory::{DataDirectory, DiskError, DiskOptions, Syncs};
 pub use directory::{advice_on, may_have_data, outlives_placeholder, sync_directory, sync_parent};
 use discarded::Discarded;
+pub use evidence::Evidence;
 pub use files::DataFiles;
 pub(crate) use flush::Durability;
 pub use foreign::{

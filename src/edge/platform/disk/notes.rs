@@ -19,11 +19,14 @@ pub enum Note {
     Quota,
     /// When old copies of the data are deleted.
     Expiry,
+    /// When the member was last repaired from its peers.
+    Repairs,
 }
 
 impl Note {
     /// The notes that describe one stretch of running etchd. A rollback or a takeover ends it.
-    pub(super) const ALL: [Note; 4] = [Note::Verdict, Note::ForcedStart, Note::Quota, Note::Expiry];
+    pub(super) const ALL: [Note; 5] =
+        [Note::Verdict, Note::ForcedStart, Note::Quota, Note::Expiry, Note::Repairs];
 
     pub(super) fn name(self) -> &'static str {
         match self {
@@ -31,6 +34,7 @@ impl Note {
             Note::ForcedStart => "forced-new-cluster",
             Note::Quota => "quota",
             Note::Expiry => "imported-expiry",
+            Note::Repairs => "recent-repairs",
         }
     }
 

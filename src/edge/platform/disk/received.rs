@@ -6,12 +6,12 @@ use std::os::fd::AsFd;
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, symlink};
 use std::path::{Path, PathBuf};
 
-use super::Discarded;
 use super::directory::{read_note, sync_directory, sync_parent, write_note};
 use super::layout::{
     CHECKPOINTS, MEMBER, OWN, RECEIVED, RECEIVED_MARK as MARK, REPLACED, UNFINISHED_IMPORT, home, is_own_link,
 };
 use super::paths::{entries, is_apart, is_there};
+use super::{Discarded, Evidence};
 use crate::os::system;
 use etchd_stdx::limits::import::ROOM_BYTES;
 use etchd_store::files::FileName;
@@ -25,6 +25,10 @@ pub struct ReceivedFiles {
     folder: PathBuf,
     /// Where earlier releases look for the folder.
     former: PathBuf,
+}
+
+fn records_in(own: &Path) -> Vec<PathBuf> {
+    entries(&own.join(CHECKPOINTS), |name| matches!(FileName::parse(name), Some(FileName::Records(_))))
 }
 
 impl ReceivedFiles {
@@ -122,25 +126,21 @@ impl ReceivedFiles {
     /// # Errors
     /// The database is missing, or free space can't be measured.
     pub fn missing_bytes(&self) -> io::Result<u64> {
-        let converted = self.record_bytes(&self.folder.join(OWN));
+        let converted = self.freed_by(records_in(&self.folder.join(OWN)));
         let needed = fs::metadata(self.database())?.len().saturating_sub(converted) + ROOM_BYTES;
         Ok(needed.saturating_sub(self.available_bytes()?))
     }
 
-    /// The disk space that deleting the records of the old state would free.
-    pub fn reclaimable_bytes(&self) -> u64 {
-        self.record_bytes(&self.folder.with_file_name(OWN))
+    /// The disk space that deleting the records of the old state would free, also if a repair has set it aside.
+    pub fn reclaimable_bytes(&self, evidence: &Evidence) -> u64 {
+        self.freed_by([records_in(&self.folder.with_file_name(OWN)), evidence.intact_records()].concat())
     }
 
-    /// The size of the revision files in `own`, except those on another file system or with hard links.
-    fn record_bytes(&self, own: &Path) -> u64 {
+    /// The size of the files, except those on another file system or with hard links.
+    fn freed_by(&self, files: Vec<PathBuf>) -> u64 {
         let device = fs::metadata(&self.folder).map(|folder| folder.dev()).ok();
-        let bytes = |entry: fs::DirEntry| {
-            let FileName::Records(_) = FileName::parse(entry.file_name().to_str()?)? else { return None };
-            let file = entry.metadata().ok()?;
-            (Some(file.dev()) == device && file.nlink() == 1).then_some(file.len())
-        };
-        fs::read_dir(own.join(CHECKPOINTS)).into_iter().flatten().flatten().filter_map(bytes).sum()
+        let files = files.iter().filter_map(|path| fs::symlink_metadata(path).ok());
+        files.filter(|file| Some(file.dev()) == device && file.nlink() == 1).map(|file| file.len()).sum()
     }
 
     /// Writes the marker atomically and durably.

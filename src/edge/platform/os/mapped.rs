@@ -17,6 +17,7 @@ use std::sync::{Arc, LazyLock, Once};
 
 use crate::log;
 use crate::os::huge_pages::{self, STORE_PAGES};
+use crate::os::restart;
 use crate::os::system::{self, HUGE_PAGE_BYTES};
 use bytes::Bytes;
 use etchd_stdx::append::{AppendBuf, Backing};
@@ -27,9 +28,9 @@ pub const EXIT_DISK_FAILED: i32 = 74;
 
 /// What an operator can do about a damaged file.
 pub const DAMAGED_ADVICE: &str = "keep a copy of the data directory, and check the disk. If the cluster has other \
-                                  members, replace this member: run `etcdctl member remove`, clear its data directory, \
-                                  and run `etcdctl member add`. Otherwise, restore a backup, or export the readable \
-                                  data with `etchd inspect DIR --export FILE`";
+                                  members that cannot repair this one, replace it: run `etchd member replace`. \
+                                  Otherwise, restore a backup, or export the readable data with `etchd inspect DIR \
+                                  --export FILE`";
 
 /// The most bytes that one request for reading ahead is sure to cover. The kernel cuts a longer one to the
 /// disk's setting.
@@ -142,10 +143,11 @@ fn file_at(address: usize) -> Option<String> {
     })
 }
 
-/// Ends the process from any thread. The log has all that was acknowledged.
+/// Restarts or ends the process from any thread. The log has all that was acknowledged.
 fn fail(what: &str) -> ! {
     static TOLD: Once = Once::new();
     TOLD.call_once(|| {
+        restart::for_repair(what);
         if tracing::dispatcher::has_been_set() {
             tracing::error!(target: log::FATAL, error = %what, what_to_do = DAMAGED_ADVICE, "server failed");
             log::flush();

@@ -11,6 +11,7 @@ pub mod heap;
 pub mod huge_pages;
 pub mod mapped;
 pub mod memory;
+pub mod restart;
 pub mod signals;
 pub mod stack;
 pub mod system;

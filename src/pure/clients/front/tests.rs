@@ -97,6 +97,7 @@ fn view(store: &mut Store) -> View {
         leader: 2,
         is_learner: false,
         is_left_behind: false,
+        is_repairing: false,
         is_superseded: false,
         full_disk: None,
         memory: None,

@@ -52,3 +52,6 @@ impl Default for Timeouts {
         Timeouts { read: silence, write: silence }
     }
 }
+
+/// This release of etchd, which a member names on its streams.
+pub(super) const RELEASE: &str = env!("CARGO_PKG_VERSION");

@@ -30,6 +30,8 @@ pub struct Traits {
     pub avoids_leading: bool,
     /// True while a stream lasts that began without etchd's headers.
     pub is_etcd: bool,
+    /// True if it runs the same release of etchd as this member.
+    pub is_same_release: bool,
 }
 
 /// What the calls of Lock and Campaign do at a member, on which the clean-up of other calls relies. Each

@@ -3,6 +3,7 @@
 use std::collections::btree_map::{BTreeMap, Entry};
 use std::time::Duration;
 
+use super::config::RELEASE;
 use super::connections::{Next, Role, StreamId};
 use super::core::Core;
 use super::effects::{ConnectionId, Effect};
@@ -105,7 +106,8 @@ fn traits_of(head: &Response) -> Traits {
         Some(_) => LockRules::EntersAgain,
     };
     let avoids_leading = head.field("x-etchd-avoids-leading").is_some();
-    Traits { lock_rules, avoids_leading, is_etcd: lock_rules == LockRules::OfEtcd }
+    let is_same_release = head.field("x-etchd-release") == Some(RELEASE.as_bytes());
+    Traits { lock_rules, avoids_leading, is_same_release, is_etcd: lock_rules == LockRules::OfEtcd }
 }
 
 impl Inbound {

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
 use super::calls::{Call, Completed, Purpose};
+use super::config::RELEASE;
 use super::connections::{Next, Role, StreamId};
 use super::core::Core;
 use super::effects::{ConnectionId, Effect};
@@ -91,7 +92,7 @@ impl Sender {
     /// Starts a stream that a member has asked for. It replaces an older one of the same kind.
     pub(super) fn begin_stream(&mut self, core: &mut Core, connection: ConnectionId, stream: StreamId) {
         let mut head = Response::empty(200).named(&core.config).versioned(&core.config);
-        head = head.with("X-Etchd-Marks-Locks", "2".into());
+        head = head.with("X-Etchd-Marks-Locks", "2".into()).with("X-Etchd-Release", RELEASE.into());
         if core.config.avoids_leading {
             head = head.with("X-Etchd-Avoids-Leading", "1".into());
         }

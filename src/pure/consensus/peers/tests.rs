@@ -233,7 +233,12 @@ fn a_stream_tells_the_traits_of_its_sender_and_limits_unacknowledged_bytes() {
     assert_eq!(network.members[0].traits(id(2)), Traits::default());
     network.run(MOMENT);
     for (member, avoids_leading) in [(1, false), (2, true)] {
-        let said = Traits { lock_rules: LockRules::EntersAgain, avoids_leading, is_etcd: false };
+        let said = Traits {
+            lock_rules: LockRules::EntersAgain,
+            avoids_leading,
+            is_same_release: true,
+            is_etcd: false,
+        };
         assert_eq!(network.members[0].traits(id(member)), said);
     }
     assert_eq!(network.limits, [Duration::from_secs(5); 12], "each member has two streams to each other one");

@@ -33,6 +33,8 @@ pub enum MessageRefused {
     NotReady,
     /// The sender leads or campaigns, although this member is the only voter of its own membership.
     SoleVoter,
+    /// This member is being repaired, and a response could break a promise of its former log.
+    Repairing,
 }
 
 /// What this member knows about itself.

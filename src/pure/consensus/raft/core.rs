@@ -17,6 +17,7 @@ use super::log::Log;
 use super::message::{Message, MessageKind, SnapshotMeta};
 use super::proposals::Stranded;
 use super::reads::Reads;
+use super::repair::Repair;
 use super::sole_voter::SoleVoter;
 use super::types::{Entry, EntryKind, HardState, MemberId};
 use etchd_stdx::limits::raft::{CATCH_UP_ENTRIES, LOG_BYTES_KEPT, UNCOMMITTED_BYTES_MAX};
@@ -80,7 +81,7 @@ pub struct Raft {
 }
 
 /// Bugs that a test injects.
-#[cfg(any(test, feature = "testing"))]
+#[cfg_attr(not(any(test, feature = "testing")), allow(dead_code))]
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct RaftBugs {
     /// M2: an entry counts as committed as soon as it is on the leader's disk.
@@ -99,6 +100,12 @@ pub struct RaftBugs {
     pub answers_foreign_leader: bool,
     /// M62: a membership change is applied before its commit is durable.
     pub skips_commit_write: bool,
+    /// M80: a member under repair votes for candidates below its floor.
+    pub ignores_floor: bool,
+    /// M82: a member that has lost its term takes the highest one of a majority.
+    pub trusts_majority_term: bool,
+    /// M83: it responds to a leader before it knows that term.
+    pub responds_without_term: bool,
 }
 
 /// Settings that do not change while the member runs.
@@ -116,6 +123,8 @@ pub struct Config {
     pub doubts_members: bool,
     /// `--force-new-cluster`: as the only voter, the member elects itself at once and follows nobody.
     pub forces_sole_vote: bool,
+    /// Set while the member gets its data back from its peers.
+    pub repair: Option<Repair>,
     /// Uncommitted payload bytes above which a leader refuses proposals. It always accepts one if nothing is
     /// uncommitted.
     pub uncommitted_bytes_max: usize,
@@ -135,6 +144,7 @@ impl Config {
             avoids_leading: false,
             doubts_members: false,
             forces_sole_vote: false,
+            repair: None,
             uncommitted_bytes_max: UNCOMMITTED_BYTES_MAX,
             catch_up_entries: CATCH_UP_ENTRIES,
             seed,
@@ -258,6 +268,7 @@ impl Raft {
         raft.engine.commit_apply(applied.0);
         while raft.forget_one() {}
         raft.settle();
+        raft.probe_voters();
         Ok(raft)
     }
 
@@ -305,6 +316,14 @@ impl Raft {
         self.injected_bugs = injected_bugs;
     }
 
+    /// True if a test has injected this bug.
+    pub(super) fn has_bug(&self, is_injected: impl FnOnce(&RaftBugs) -> bool) -> bool {
+        #[cfg(any(test, feature = "testing"))]
+        return is_injected(&self.injected_bugs);
+        #[cfg(not(any(test, feature = "testing")))]
+        return is_injected(&RaftBugs::default());
+    }
+
     /// Returns the committed entries after that index, as far as they are in memory.
     #[cfg(any(test, feature = "testing"))]
     pub fn committed_since(&self, after: LogIndex) -> impl Iterator<Item = &Entry> {
@@ -334,6 +353,7 @@ impl Raft {
     /// The message was refused. The process that sent it may be told so.
     pub fn handle_message(&mut self, sender: MemberId, message: Message) -> Result<(), MessageRefused> {
         check::check_envelope(&message, sender, self.config.id)?;
+        self.screen_for_repair(&message)?;
         self.screen_rival(&message)?;
         let log = &self.engine.raft_log;
         let own = Own {
@@ -456,6 +476,7 @@ impl Raft {
         self.take_appended();
         #[cfg(any(test, feature = "testing"))]
         self.commit_too_early();
+        self.settle_repair();
         let standing = Standing::of(&self.engine);
         if standing != self.standing {
             let before = std::mem::replace(&mut self.standing, standing);

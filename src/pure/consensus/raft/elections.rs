@@ -138,6 +138,7 @@ impl Raft {
     /// Handles a tick, which is one heartbeat interval.
     pub fn handle_tick(&mut self) {
         self.elections.now += 1;
+        self.probe_voters();
         if self.leader().is_some() {
             self.elections.led_at = self.elections.now;
         }
@@ -213,7 +214,8 @@ impl Raft {
         // The engine searches the entries that are not applied yet for changes of members.
         let knows_unapplied = log.before().1 <= log.applied();
         let trusts_members = !self.config.doubts_members && !self.doubts_sole_vote();
-        self.engine.promotable() && self.is_quiet() && knows_unapplied && trusts_members
+        let has_own_log = self.config.repair.is_none();
+        self.engine.promotable() && self.is_quiet() && knows_unapplied && trusts_members && has_own_log
     }
 
     /// Returns true while this member may be wrong about who votes (see [`Config::doubts_members`]).

@@ -63,6 +63,7 @@ mod message;
 mod progress;
 mod proposals;
 mod reads;
+mod repair;
 mod sole_voter;
 mod status;
 mod types;
@@ -78,6 +79,7 @@ pub use elections::Follower;
 pub use message::{Message, MessageKind, SnapshotMeta};
 pub use proposals::ProposeRefused;
 pub use reads::ReadRefused;
+pub use repair::{Floor, Repair};
 pub use status::{MemberProgress, RaftStatus};
 pub use types::{Entry, EntryKind, HardState, MemberId, Persisted, Ticket};
 

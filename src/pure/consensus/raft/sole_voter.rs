@@ -12,6 +12,7 @@ use super::check::MessageRefused;
 use super::conf::{ConfChange, ConfChangeKind};
 use super::core::Raft;
 use super::message::{Message, MessageKind};
+use super::repair::is_probe;
 use super::types::MemberId;
 use etchd_stdx::types::LogIndex;
 
@@ -108,6 +109,10 @@ impl Raft {
     fn ignores(&self, message: &Message, is_from_leader: bool) -> bool {
         #[cfg(any(test, feature = "testing"))]
         if self.injected_bugs.answers_foreign_leader {
+            return false;
+        }
+        // A member under repair only passes through that membership, and its learner needs a sole voter's term.
+        if self.repair().is_some() || is_probe(message) && self.conf_state().contains(message.from) {
             return false;
         }
         if self.leads() || self.config.forces_sole_vote {

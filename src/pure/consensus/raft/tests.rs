@@ -4,5 +4,6 @@ mod cluster;
 mod flow;
 mod member;
 mod random;
+mod repair;
 mod scenarios;
 mod sole_voter;

@@ -33,6 +33,10 @@ pub struct Identity {
 
 /// The format version that this code writes, and the only one that it reads.
 pub const FORMAT_VERSION: u32 = 1;
+/// The number under which the WAL directory has the marker of a repair. No segment ever has it.
+pub const REPAIR_SEGMENT: u64 = 0;
+/// The format version in the header of that marker.
+const REPAIR_VERSION: u32 = 2;
 /// Bytes of the header's block at the start of a segment. The batches follow it.
 pub const SEGMENT_HEADER_BYTES: usize = BLOCK_BYTES;
 /// Bytes of a batch's header.
@@ -159,6 +163,16 @@ impl SegmentHeader {
         }
         SegmentHead::Header(header)
     }
+}
+
+/// The first block of the marker of a repair: a segment header with nothing but its version.
+pub fn repair_header() -> Vec<u8> {
+    let mut block = vec![0; SEGMENT_HEADER_BYTES];
+    block[..8].copy_from_slice(&SEGMENT_MAGIC);
+    put_u32(&mut block, 8, REPAIR_VERSION);
+    let crc = segment_header_crc(&block);
+    put_u32(&mut block, 12, crc);
+    block
 }
 
 fn segment_header_crc(block: &[u8]) -> u32 {

@@ -16,6 +16,9 @@ pub struct WalBugs {
     /// M17: a failed write is treated as a successful one, as if a second sync had "succeeded".
     #[cfg(any(test, feature = "testing"))]
     pub believe_failed_write: bool,
+    /// M84: a repair takes the hard state and the last entry from before the corruption.
+    #[cfg(any(test, feature = "testing"))]
+    pub end_at_corruption: bool,
 }
 
 impl WalBugs {
@@ -27,6 +30,13 @@ impl WalBugs {
     pub(super) fn cuts_at_damage(&self) -> bool {
         #[cfg(any(test, feature = "testing"))]
         return self.cut_at_damage;
+        #[cfg(not(any(test, feature = "testing")))]
+        return false;
+    }
+
+    pub(super) fn ends_at_corruption(&self) -> bool {
+        #[cfg(any(test, feature = "testing"))]
+        return self.end_at_corruption;
         #[cfg(not(any(test, feature = "testing")))]
         return false;
     }

@@ -16,23 +16,30 @@ mod fresh;
 mod injected_bugs;
 mod recovery;
 mod salvage;
+mod verify;
 mod writer;
 
 #[cfg(test)]
 mod tests;
 
-pub use format::{FORMAT_VERSION, Identity, Lsn, SEGMENT_HEADER_BYTES, contents};
+pub use format::{
+    FORMAT_VERSION, Identity, Lsn, REPAIR_SEGMENT, SEGMENT_HEADER_BYTES, contents, repair_header,
+};
 pub use fresh::FreshSegment;
 pub use injected_bugs::WalBugs;
 pub use recovery::{
     Corrupt, Damage, End, NoLog, Outcome, Recovered, Recovery, RecoveryStart, Refused, SegmentBlock,
 };
 pub use salvage::{SalvagedLog, salvage};
+pub use verify::{Remains, verify};
 pub use writer::{BatchBuffer, NeedSegment, Poisoned, WriteBatch, Writer};
 
 use crate::raft::HardState;
 use etchd_stdx::limits;
 use etchd_stdx::types::{LogIndex, Term};
+
+/// The next segment is created once this fraction of the current one is full, because that is slow.
+const NEXT_SEGMENT_DIVISOR: u64 = 8;
 
 /// Sizes of the log. Tests make them small.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

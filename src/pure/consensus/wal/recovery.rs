@@ -25,7 +25,7 @@ use super::format::{
     walk_frames,
 };
 use super::fresh::{FreshSegment, FreshSpec, TailBatch, frame_fresh, grouped, kept_frames};
-use super::{Config, Resume, SegmentSpan};
+use super::{Config, NEXT_SEGMENT_DIVISOR, Resume, SegmentSpan};
 use crate::raft::{Entry, HardState};
 use etchd_stdx::limits::log::{BLOCK_BYTES, REPLAY_BLOCK_BYTES};
 use etchd_stdx::types::{LogIndex, Term};
@@ -249,6 +249,9 @@ pub struct Recovered {
     pub durable_to: Lsn,
     /// How the log ended.
     pub verdict: End,
+    /// True if the log may have lost its end: it looks torn or truncated, or the next segment seems to be
+    /// missing. That is no proof, but it distinguishes corruption from an old copy if a leader proves a loss.
+    pub has_suspect_end: bool,
     /// The writes to carry out before a message is sent or an entry counts as persisted.
     pub fresh: FreshSegment,
     /// The value for [`Writer::resume`](super::Writer::resume) after those writes.
@@ -572,6 +575,7 @@ impl Recovery {
         let in_place = self.in_place(salt, identity, highest);
         let verdict =
             if stop.clean { End::Clean } else { End::Torn { segment: stop.segment, offset: stop.offset } };
+        let has_suspect_end = self.is_suspect_end(stop);
         Ok(Outcome::Log(Box::new(Recovered {
             identity,
             hard_state: self.state.hard_state,
@@ -580,10 +584,18 @@ impl Recovery {
             end: self.lsn,
             durable_to: self.durable_to,
             verdict,
+            has_suspect_end,
             fresh,
             resume,
             in_place,
         })))
+    }
+
+    fn is_suspect_end(&self, stop: Stop) -> bool {
+        let size_of = |number| self.segments.iter().find(|it| it.number == number).map(|it| it.bytes);
+        let bytes = size_of(stop.segment).unwrap_or(0);
+        let lacks_next = stop.offset > bytes / NEXT_SEGMENT_DIVISOR && size_of(stop.segment + 1).is_none();
+        !stop.clean || stop.offset + BLOCK_BYTES as u64 > bytes || lacks_next
     }
 
     /// Returns the value for a writer that continues in the segment where the log ended.
@@ -677,7 +689,7 @@ impl Recovery {
         });
         let Some(batch) = found else {
             let was_whole = is_damaged_header(head, &self.expected_header(header));
-            let clean = !was_whole && (is_zero(head) || holds_former_batches(header.number, rest));
+            let clean = !was_whole && is_clean_end(header.number, rest);
             return Err(Stop { clean, ..stop(offset, Damage::BatchHeader, was_whole) });
         };
         let Some(bytes) = rest.get(..batch.bytes as usize) else {
@@ -822,11 +834,12 @@ fn sizes_of<'a>(
         .collect()
 }
 
-/// Returns true if blocks at the end of a segment are left over from the time when its file had another
-/// number.
-fn holds_former_batches(number: u64, rest: &[u8]) -> bool {
+/// Returns true if the rest of a segment starts with zeros, or has blocks from the time when its file had
+/// another number.
+pub(super) fn is_clean_end(number: u64, rest: &[u8]) -> bool {
     let mut blocks = rest.chunks_exact(BLOCK_BYTES);
-    blocks.any(|block| BatchHeader::decode(block).is_some_and(|batch| batch.segment != number))
+    is_zero(&rest[..rest.len().min(BATCH_HEADER_BYTES)])
+        || blocks.any(|block| BatchHeader::decode(block).is_some_and(|batch| batch.segment != number))
 }
 
 fn is_early(batch: &BatchHeader) -> bool {

@@ -7,7 +7,7 @@ use super::format::{
     Identity, Lsn, SEGMENT_HEADER_BYTES, SegmentHeader, block_aligned, frame_bytes,
 };
 use super::fresh::{push_hard_state, push_identity};
-use super::{Config, RecoveryStart, Resume, SegmentSpan};
+use super::{Config, NEXT_SEGMENT_DIVISOR, RecoveryStart, Resume, SegmentSpan};
 use crate::raft::{Entry, HardState, Persisted, Ticket};
 use etchd_stdx::limits::log::{BLOCK_BYTES, ENTRY_BYTES_MAX, ROOM_RESERVE_BYTES};
 use etchd_stdx::types::{LogIndex, Term};
@@ -45,6 +45,8 @@ pub struct Writer {
     spare: Vec<(u64, u64)>,
     /// How many spare segments are kept, so that they can be written to again.
     spares_kept: usize,
+    /// Segments that are corrupt on disk. They are left as soon as possible, and never reused.
+    corrupt: Vec<u64>,
     next: Next,
     /// Whether the last attempt to create a segment failed. Unlike [`Next::Failed`], it lasts through retries.
     has_segment_failed: bool,
@@ -214,6 +216,7 @@ impl Writer {
             former: resume.former.into(),
             spare: resume.unused,
             spares_kept: SPARE_SEGMENTS_MAX,
+            corrupt: Vec::new(),
             next: Next::NotNeeded,
             has_segment_failed: false,
             lsn: resume.lsn,
@@ -299,14 +302,42 @@ impl Writer {
         self.want_segment();
     }
 
+    /// The segments that a restart needs, each with the bytes at its front that are durable.
+    pub fn needed_segments(&self) -> impl Iterator<Item = (u64, u64)> {
+        let starts = self.former.iter().map(|span| (span.number, span.start.first_lsn));
+        let starts = starts.chain([(self.segment.number, self.segment.start.first_lsn)]);
+        let ends = starts.clone().skip(1).map(|(_, first)| first).chain([self.durable_to]);
+        starts.zip(ends).map(|((number, first), end)| (number, SEGMENT_HEADER_BYTES as u64 + end.0 - first.0))
+    }
+
+    /// Gives up a needed segment that is corrupt on disk. The log moves on to the next one, so that a checkpoint can
+    /// release it.
+    pub fn abandon_segment(&mut self, number: u64) {
+        self.corrupt.push(number);
+        self.want_segment();
+    }
+
+    /// Returns true until a checkpoint has released all abandoned segments.
+    pub fn needs_corrupt_segment(&self) -> bool {
+        !self.corrupt.is_empty()
+    }
+
+    fn is_in_corrupt_segment(&self) -> bool {
+        self.corrupt.contains(&self.segment.number)
+    }
+
     /// Returns the next write if none is in flight and there is a reason for one. Its bytes are in `out`,
     /// which must not change until the write is done.
     pub fn poll_write(&mut self, out: &mut impl BatchBuffer) -> Option<WriteBatch> {
-        let due = self.has_pending() || self.idle_due;
+        // A checkpoint can start the log at the next segment only once that has a batch.
+        let has_next = matches!(self.next, Next::Ready(next) if self.fits(next));
+        let leaves_segment = self.is_in_corrupt_segment() && has_next;
+        let lacks_batch = !self.corrupt.is_empty() && !self.segment.has_identity;
+        let due = self.has_pending() || self.idle_due || leaves_segment || lacks_batch;
         if self.poisoned || self.flight.is_some() || !due {
             return None;
         }
-        let write = match self.plan() {
+        let write = match self.plan().filter(|_| !leaves_segment) {
             Some(plan) => Some(self.form_batch(&plan, out)),
             None => match self.next {
                 Next::Ready(next) if self.fits(next) => Some(self.form_header(next, out)),
@@ -395,7 +426,10 @@ impl Writer {
     pub fn release(&mut self, start: RecoveryStart) {
         while self.would_release(start) {
             let span = self.former.pop_front().expect("it would be released");
-            self.spare.push((span.number, span.bytes));
+            // A size of 0 makes the segment surplus, so that it is removed.
+            let is_corrupt = self.corrupt.contains(&span.number);
+            self.corrupt.retain(|number| *number != span.number);
+            self.spare.push((span.number, if is_corrupt { 0 } else { span.bytes }));
         }
     }
 
@@ -692,8 +726,8 @@ impl Writer {
         match self.next {
             Next::NotNeeded => {
                 let stuck = self.has_pending() && self.plan().is_none();
-                // It is ordered early because making it is slow.
-                if stuck || self.segment.offset >= self.segment.bytes / 8 {
+                let is_due = self.segment.offset >= self.segment.bytes / NEXT_SEGMENT_DIVISOR;
+                if stuck || is_due || self.is_in_corrupt_segment() {
                     self.next = Next::Wanted(self.need(self.segment.number.max(self.highest) + 1));
                 }
             }

@@ -102,6 +102,10 @@ pub struct ClusterPolicy {
     /// The data comes from a restore, a recovery or a forced start, so the member serves even if it hears
     /// another leader. A second voter ends this.
     pub is_restored: bool,
+    /// `--self-repair`: a member that finds its data wrong gets it again from its peers.
+    pub self_repair: bool,
+    /// True if this start found a WAL that may have lost its end.
+    pub has_suspect_wal_end: bool,
 }
 
 impl Default for ClusterPolicy {
@@ -119,6 +123,8 @@ impl Default for ClusterPolicy {
             leaves_others: false,
             is_forced: false,
             is_restored: false,
+            self_repair: false,
+            has_suspect_wal_end: false,
         }
     }
 }

@@ -22,7 +22,8 @@ use super::settings::{Operator, SettingsChange, SettingsChanged};
 use super::startup::Startup;
 use etchd_consensus::cluster::Member;
 use etchd_consensus::peers::{LockRules, Question};
-use etchd_consensus::raft::{Entry, MemberId, Raft, RaftStatus, Role};
+use etchd_consensus::raft::{Entry, MemberId, Raft, RaftStatus, Repair, Role};
+use etchd_consensus::repair::RepairMarker;
 use etchd_state::api::log_payload;
 use etchd_state::api::requests::{InternalRequest, Operation};
 use etchd_state::apply::Applier;
@@ -73,6 +74,8 @@ pub struct Core {
     pub(super) lock_rules: LockRules,
     /// True if another voter is known to run etcd.
     pub(super) has_etcd_voter: bool,
+    /// The other voters that run this release of etchd.
+    pub(super) voters_of_release: Vec<MemberId>,
     /// True if this member has seen a downgrade lower the cluster's version from its own.
     pub(super) was_downgraded: bool,
     /// For each of the other members, the time since which it has been heard without a break. Members that
@@ -87,6 +90,10 @@ pub struct Core {
     /// True if something that views show has changed since the last one was published.
     pub(super) is_view_outdated: bool,
     pub(super) fatal_error: Option<FatalError>,
+    /// Corruption that becomes the fatal error once this member no longer leads.
+    pub(super) corruption: Option<FatalError>,
+    /// The repair from the peers that this process has begun or resumed, until it is complete.
+    pub(super) repair: Option<RepairMarker>,
     /// Replies that are sent after the next view was published.
     pub(super) replies: Vec<FromSequencer>,
     pub(super) effects: VecDeque<Effect>,
@@ -105,6 +112,12 @@ impl Core {
     /// served.
     pub fn is_ready(&self) -> bool {
         self.startup == Startup::Ready && !self.doubts_members()
+            || self.bugs().serves_during_repair && self.repair.is_some()
+    }
+
+    /// The part of a repair that Raft carries out, until the log has reached the floor.
+    pub fn repair(&self) -> Option<&Repair> {
+        self.raft.repair()
     }
 
     /// True while the member waits for others to confirm its list of members.

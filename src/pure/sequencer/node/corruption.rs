@@ -1,12 +1,14 @@
 //! Compares the data of the members, which etcd calls corruption checks.
 //!
 //! Always true: only hashes of the same revision with the same compact revision are compared, and every
-//! comparison ends.
+//! comparison ends. A member is repaired only if a majority of all voters agrees against it: the leader raises
+//! the alarm for whoever differs from itself, and may be the one that is wrong.
 //! Not here: how hashes are computed (`hashes`), and what the alarm CORRUPT refuses (`apply`).
 
 use std::time::Duration;
 
 use super::core::Core;
+use super::fatal_error::FatalError;
 use super::hashes::{Hashes, Requester};
 use super::messages::Asker;
 use super::read_index::{ReadIndex, Reader};
@@ -20,6 +22,9 @@ use etchd_stdx::time::Monotonic;
 use etchd_stdx::types::Revision;
 use etchd_store::mvcc::HistoryHash;
 
+/// The pause between the comparisons during an alarm begins at one election timeout, and doubles this often.
+const ALARM_DOUBLINGS_MAX: u32 = 8;
+
 /// Compares this member's data with that of the others, one comparison after the other.
 #[derive(Default)]
 pub(super) struct CorruptionChecker {
@@ -28,6 +33,10 @@ pub(super) struct CorruptionChecker {
     is_start_same: bool,
     present_at: Option<Monotonic>,
     compactions_at: Option<Monotonic>,
+    /// During a CORRUPT alarm: when this member compares next, and how often it has.
+    alarm_at: Option<(Monotonic, u32)>,
+    /// How far it goes back then. Wrong data can put it at a revision that no peer has a hash for.
+    alarm_lag: Revision,
     /// The newest compaction for which all members had the same hash.
     same_at: Revision,
 }
@@ -78,14 +87,18 @@ fn has_others(core: &Core) -> bool {
 
 impl CorruptionChecker {
     pub(super) fn next_timeout(&self) -> Option<Monotonic> {
-        let next = [self.present_at, self.compactions_at].into_iter().flatten().min();
+        let next = [self.present_at, self.compactions_at, self.alarm_at.map(|(at, _)| at)]
+            .into_iter()
+            .flatten()
+            .min();
         next.filter(|_| self.running.is_none())
     }
 
     /// True if this member may serve. If it has to compare its data before that, this begins the comparison.
     pub(super) fn may_serve(&mut self, core: &mut Core, hashes: &mut Hashes) -> bool {
         // A shadow has to serve most of all when its data differs, in order to report that.
-        if !core.policy.corruption_checks.at_start || !has_others(core) || core.is_shadow() {
+        let is_wanted = core.policy.corruption_checks.at_start || core.repair.is_some();
+        if !is_wanted || !has_others(core) || core.is_shadow() {
             return true;
         }
         if !self.is_start_same && self.running.is_none() {
@@ -98,6 +111,9 @@ impl CorruptionChecker {
     pub(super) fn turn(&mut self, core: &mut Core, hashes: &mut Hashes) {
         if self.running.is_some() {
             return;
+        }
+        if self.is_due_for_alarm(core) {
+            return self.begin(core, hashes, Compared::Alarm);
         }
         let (checks, now) = (core.policy.corruption_checks, core.now);
         let is_due = |at: &mut Option<Monotonic>, interval: Option<Duration>| {
@@ -114,6 +130,22 @@ impl CorruptionChecker {
         }
     }
 
+    #[inline]
+    fn is_due_for_alarm(&mut self, core: &Core) -> bool {
+        let has_alarm = core.applier.alarms().has(kind::CORRUPT);
+        if !(has_alarm && core.policy.self_repair && core.is_ready() && has_others(core)) || core.is_shadow()
+        {
+            (self.alarm_at, self.alarm_lag) = (None, 0);
+            return false;
+        }
+        let (at, count) = self.alarm_at.unwrap_or((core.now, 0));
+        if at <= core.now {
+            let pause = core.config.election_timeout * (1 << count.min(ALARM_DOUBLINGS_MAX));
+            self.alarm_at = Some((core.now + pause, count.saturating_add(1)));
+        }
+        at <= core.now
+    }
+
     fn begin(&mut self, core: &mut Core, hashes: &mut Hashes, what: Compared) {
         let taken = hashes.taken().iter().filter(|hash| hash.revision > self.same_at);
         let earlier = taken.filter(|_| what == Compared::Compactions).copied().collect();
@@ -121,7 +153,10 @@ impl CorruptionChecker {
         self.running = Some(Running { what, own, earlier, count: 0, awaited, answers, is_vague: false });
         match what {
             Compared::Compactions => self.compare_next(core),
-            Compared::Start | Compared::Present => hashes.ask(Requester::Comparison, 0),
+            Compared::Alarm if self.alarm_lag > 0 => {
+                hashes.ask(Requester::Comparison, core.applier.store().revision() - self.alarm_lag);
+            }
+            Compared::Start | Compared::Present | Compared::Alarm => hashes.ask(Requester::Comparison, 0),
         }
     }
 
@@ -182,6 +217,29 @@ impl CorruptionChecker {
             core.report(Report::DataDiffers { what, own, member, theirs });
         }
         match what {
+            Compared::Start | Compared::Alarm if is_outvoted(core, running) => {
+                core.corruption = Some(FatalError::HashMismatch { revision: own.revision });
+                // Nothing may follow this comparison.
+                core.startup = if what == Compared::Start { Startup::Outvoted } else { core.startup };
+                self.end(core);
+            }
+            Compared::Alarm => {
+                // An alarm that no repair explains is for the operator to clear.
+                let is_repaired = core.repair.as_ref().is_some_and(|marker| marker.is_mismatch);
+                let others = core.raft.conf_state().voters.iter().filter(|id| **id != core.own_id());
+                if is_repaired && self.alarm_lag == 0 && votes_for(core, running, own.hash) == others.count()
+                {
+                    clear_alarms(core);
+                }
+                let (store, lag) = (core.applier.store(), (2 * self.alarm_lag).max(1));
+                let is_ahead = running.answers.iter().all(|(_, theirs)| theirs.is_none());
+                let has_history = store.revision() - lag > store.compact_revision().max(0);
+                self.alarm_lag = if is_ahead && has_history { lag } else { 0 };
+                if self.alarm_lag > 0 {
+                    self.alarm_at = Some((core.now + core.config.election_timeout, 0));
+                }
+                self.end(core);
+            }
             Compared::Start => {
                 self.is_start_same = running.others().next().is_none();
                 if !self.is_start_same {
@@ -232,9 +290,45 @@ impl CorruptionChecker {
         core.report(Report::DataCompared { what, members, compactions: count });
     }
 
-    /// Ends the comparison, because no leader has confirmed in time what is committed.
+    /// Ends the comparison, because no leader has confirmed in time what is committed, or its revision is gone.
     pub(super) fn give_up(&mut self) {
         self.running = None;
+    }
+}
+
+/// The other voters that have this hash. Only those of this release count, because a difference between
+/// releases is no corruption.
+fn votes_for(core: &Core, running: &Running, hash: u32) -> usize {
+    let own = running.own();
+    let agrees = |theirs: Theirs| is_comparable(&own, &theirs.1) && theirs.1.hash == hash;
+    let of_release = running.answers.iter().filter(|(id, _)| core.voters_of_release.contains(id));
+    of_release.filter(|(_, theirs)| theirs.is_some_and(agrees)).count()
+}
+
+/// True if this member may repair itself, because a majority of all voters agrees on another hash.
+fn is_outvoted(core: &Core, running: &Running) -> bool {
+    if core.bugs().follows_alarm {
+        return core
+            .applier
+            .alarms()
+            .list(kind::CORRUPT)
+            .iter()
+            .any(|it| it.member_id == core.config.member_id);
+    }
+    let conf = core.raft.conf_state();
+    let is_other_release = |id: &MemberId| conf.voters.contains(id) && !core.voters_of_release.contains(id);
+    let is_mixed = running.answers.iter().any(|(id, theirs)| theirs.is_some() && is_other_release(id));
+    let has_majority =
+        running.others().any(|(_, theirs)| votes_for(core, running, theirs.hash) >= conf.quorum());
+    core.policy.self_repair && !is_mixed && has_majority
+}
+
+fn clear_alarms(core: &mut Core) {
+    for alarm in core.applier.alarms().list(kind::CORRUPT) {
+        core.report(Report::ClearingCorruptAlarm);
+        let request =
+            AlarmRequest { action: action::DEACTIVATE, member_id: alarm.member_id, alarm: kind::CORRUPT };
+        core.propose(Operation::Alarm(request), None);
     }
 }
 

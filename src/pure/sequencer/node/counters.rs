@@ -22,6 +22,12 @@ pub struct Counters {
     pub leader_changes: u64,
     /// Messages from other leaders and candidates that this member has ignored as the sole voter.
     pub foreign_leader_messages: u64,
+    /// Corrupt or missing files that were found.
+    pub corrupt_files: u64,
+    /// Those that were replaced from memory.
+    pub repairs_from_memory: u64,
+    /// Repairs that have got all data from the peers.
+    pub repairs_from_peers: u64,
     /// Leases that were granted.
     pub leases_granted: u64,
     /// The TTLs with which leases were granted, in seconds.
@@ -62,6 +68,9 @@ impl Default for Counters {
             slow_read_indexes: 0,
             leader_changes: 0,
             foreign_leader_messages: 0,
+            corrupt_files: 0,
+            repairs_from_memory: 0,
+            repairs_from_peers: 0,
             leases_granted: 0,
             // The buckets are etcd's: from 1 s to 97 days.
             lease_ttls: Histogram::doubling(1.0, 24),

@@ -16,7 +16,7 @@ use etchd_state::lease::Lease;
 use etchd_stdx::fetch::Fetch;
 use etchd_stdx::time::Monotonic;
 use etchd_stdx::types::LogIndex;
-use etchd_store::files::{FileJob, FileName, JobToken};
+use etchd_store::files::{FileJob, JobToken, StoredFile};
 use etchd_store::mvcc::Retired;
 
 /// An event that the loop reports with `Node::handle_event`. Requests, messages and completions of the disk
@@ -56,10 +56,10 @@ pub enum Event {
     WalReplaced(Box<Writer>),
     /// [`Effect::InstallSnapshot`] was carried out. There is no state if it does not fit beside the old one.
     SnapshotLoaded(Option<Box<Restored>>),
-    /// A file of the last checkpoint is damaged, as the text describes.
-    FileDamaged(FileName, String),
-    /// A file that was looked for is not there. The job ends as usual.
-    FileMissing(FileName),
+    /// The scrubber has found a file corrupt, as the text describes. Its job ends as usual.
+    FileCorrupt(StoredFile, String),
+    /// It has found a file missing. Its job ends as usual.
+    FileMissing(StoredFile),
     /// The loop has not handled clients for this long.
     Blocked(Duration),
     /// Whether a shard does not read a connection that renews leases, because its earlier requests wait.

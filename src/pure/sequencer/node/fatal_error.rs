@@ -1,8 +1,8 @@
-//! The reasons why a member can't continue. The member ends, and ends again after each start until an
-//! operator has solved the problem.
+//! The reasons why a member can't continue. Unless a repair from its peers helps, it ends again after each
+//! start until an operator has solved the problem.
 
 use etchd_consensus::raft::MemberId;
-use etchd_stdx::types::LogIndex;
+use etchd_stdx::types::{LogIndex, Revision};
 use etchd_store::files::FileName;
 
 /// The reason why a member can't continue.
@@ -31,6 +31,11 @@ pub enum FatalError {
         teller: MemberId,
         /// The member about which the lists differ.
         member: MemberId,
+    },
+    /// A majority of the voters agrees on another hash.
+    HashMismatch {
+        /// The revision that was compared.
+        revision: Revision,
     },
     /// A file is damaged whose records are no longer in memory.
     Damaged {

@@ -74,6 +74,10 @@ pub struct InjectedBugs {
     pub denies_skipped_proposals: bool,
     /// M79: a token survives a snapshot in which its user is deleted or has another password.
     pub keeps_void_tokens: bool,
+    /// M85: the member that a CORRUPT alarm names repairs itself, whatever the majority has.
+    pub follows_alarm: bool,
+    /// M86: a member under repair serves before it has caught up.
+    pub serves_during_repair: bool,
 }
 
 impl InjectedBugs {
@@ -94,6 +98,9 @@ impl InjectedBugs {
             skips_listening: false,
             answers_foreign_leader: false,
             skips_commit_write: false,
+            ignores_floor: false,
+            trusts_majority_term: false,
+            responds_without_term: false,
         },
         sends_early: false,
         reads_alone: false,
@@ -120,6 +127,8 @@ impl InjectedBugs {
         keeps_any_log: false,
         denies_skipped_proposals: false,
         keeps_void_tokens: false,
+        follows_alarm: false,
+        serves_during_repair: false,
     };
 }
 
@@ -141,10 +150,13 @@ const RECEIVED_MAX: usize = 16;
 #[cfg(any(test, feature = "testing"))]
 impl MessageLog {
     pub(super) fn note_effect(&mut self, effect: Option<&Effect>) {
-        use MessageKind::{AppendResponse, HeartbeatResponse, Vote, VoteResponse};
+        use MessageKind::{AppendResponse, HeartbeatResponse, PreVote, PreVoteResponse, Vote, VoteResponse};
         if let Some(Effect::Send(message)) = effect
             && self.is_on
-            && matches!(message.kind, AppendResponse | HeartbeatResponse | Vote | VoteResponse)
+            && matches!(
+                message.kind,
+                AppendResponse | HeartbeatResponse | Vote | VoteResponse | PreVote | PreVoteResponse
+            )
         {
             self.sent.push(message.clone());
         }

@@ -41,6 +41,7 @@ mod outbox;
 mod pending_revokes;
 mod raft_clock;
 mod read_index;
+mod repair;
 mod reported_alarms;
 mod reports;
 mod request_timeouts;
@@ -97,6 +98,7 @@ use messages::Recipient;
 use outbox::Outbox;
 use raft_clock::RaftClock;
 use read_index::{ReadIndex, Reader};
+use repair::SelfRepair;
 use reported_alarms::ReportedAlarms;
 use requests::{Requests, Waiter};
 use shadow::Shadow;
@@ -110,6 +112,7 @@ use etchd_consensus::peers::{Answer, LockRules, PeerRequest, Question};
 use etchd_consensus::raft::{
     Effect as RaftEffect, HardState, MemberId, Message, MessageKind, MessageRefused, Raft, SnapshotMeta,
 };
+use etchd_consensus::repair::RepairMarker;
 use etchd_consensus::wal::{BatchBuffer, Identity, Poisoned, WriteBatch, Writer};
 use etchd_state::api::log_payload::RequestIds;
 use etchd_state::api::requests::{MemberAttributes, Operation};
@@ -149,6 +152,7 @@ pub struct Node {
     hand_over: HandOver,
     versions: Versions,
     corruption: CorruptionChecker,
+    self_repair: SelfRepair,
     /// It is there if the member was started as a shadow.
     shadow: Option<Box<Shadow>>,
     hashes: Hashes,
@@ -186,6 +190,7 @@ impl Node {
                 others_wrote_at: None,
                 lock_rules: LockRules::EntersAgain,
                 has_etcd_voter: false,
+                voters_of_release: Vec::new(),
                 was_downgraded: false,
                 connected: Vec::new(),
                 reported_to,
@@ -198,6 +203,8 @@ impl Node {
                 stop: Stop::No,
                 is_view_outdated: true,
                 fatal_error: None,
+                corruption: None,
+                repair: None,
                 replies: Vec::new(),
                 effects: VecDeque::new(),
                 file_jobs: 0,
@@ -221,6 +228,7 @@ impl Node {
             hand_over: HandOver::default(),
             versions: Versions::default(),
             corruption: CorruptionChecker::default(),
+            self_repair: SelfRepair::default(),
             shadow: None,
             hashes: Hashes::default(),
             cleaning_wait: Wait::default(),
@@ -240,6 +248,18 @@ impl Node {
     pub fn start_shadow(&mut self, config: ShadowConfig, verdict: Verdict) {
         self.core.started_as_shadow = true;
         self.shadow = Some(Box::new(Shadow::new(config, verdict)));
+    }
+
+    /// Continues the repair whose floor Raft has got. This has to be called before the first turn.
+    pub fn start_repair(&mut self, marker: RepairMarker) {
+        self.core.counters.corrupt_files += u64::from(marker.file.is_some());
+        self.core.repair = Some(marker);
+    }
+
+    /// The marker with which the next start repairs a member that has stopped. `None` if that start would find
+    /// the corruption by itself, or must not repair.
+    pub fn repair_marker(&self) -> Option<RepairMarker> {
+        repair::marker_for(&self.core, self.identity())
     }
 
     /// Sets how this member behaves in its cluster. This has to be called before the first turn.
@@ -296,7 +316,7 @@ impl Node {
             Ask::MoveLeader(to) => self.hand_over.move_leader(core, ticket, to),
             Ask::Defragment => {
                 core.report(Report::Defragmenting);
-                self.storage.cleaner.defragment(ticket);
+                self.storage.defragment(ticket, now);
             }
             Ask::ChangeSettings(change) => {
                 if core.change_settings(*change) {
@@ -402,6 +422,13 @@ impl Node {
             }
             Question::HashKv { .. } if core.is_installing() => return Some(hashes::outdated()),
             Question::HashKv { revision } => self.hashes.ask(Requester::Member(request), *revision),
+            // Its list may be from the cluster's past, and a corrupt peer would take it for an intact member.
+            Question::Members if core.raft.repair().is_some() => {
+                return Some(Answer::Failed {
+                    status: 503,
+                    text: "etchd: the member is being repaired".to_owned(),
+                });
+            }
             Question::Clock | Question::Members | Question::Versions | Question::IsDowngradeEnabled => {
                 return Some(leader_queries::answer_at_once(core, question));
             }
@@ -450,6 +477,8 @@ impl Node {
                     voters.iter().map(|(_, traits)| traits.lock_rules).fold(LockRules::EntersAgain, Ord::min);
                 core.is_view_outdated |= std::mem::replace(&mut core.lock_rules, rules) != rules;
                 core.has_etcd_voter = voters.iter().any(|(_, traits)| traits.is_etcd);
+                let of_release = voters.iter().filter(|(_, traits)| traits.is_same_release);
+                core.voters_of_release = of_release.map(|(id, _)| *id).collect();
                 let avoiders = voters.into_iter().filter(|(_, traits)| traits.avoids_leading);
                 self.hand_over.avoiders = avoiders.map(|(id, _)| id).collect();
             }
@@ -466,11 +495,8 @@ impl Node {
             Event::SnapshotRefused(index) => self.storage.refused_snapshot = index,
             Event::WalReplaced(writer) => self.installer.wal_replaced(core, &mut self.storage, *writer),
             Event::SnapshotLoaded(state) => self.installer.loaded(core, &mut self.storage, state),
-            Event::FileDamaged(name, damage) => {
-                core.file_jobs -= 1;
-                self.storage.file_damaged(core, name, damage);
-            }
-            Event::FileMissing(name) => self.storage.file_missing(core, name),
+            Event::FileCorrupt(file, reason) => self.storage.file_corrupt(core, file, reason),
+            Event::FileMissing(file) => self.storage.file_missing(core, file),
             Event::Blocked(time) => self.leases.did_not_listen(time, now),
             Event::KeepAlivesHeld(are_held) => self.leases.are_keepalives_held = are_held,
             Event::ApplyTimed(time) => core.counters.apply_times.set_short_apply(time),
@@ -513,6 +539,7 @@ impl Node {
         self.core.file_jobs -= 1;
         match self.shadow.as_mut() {
             Some(shadow) if token == JobToken::Verdict => shadow.written(&mut self.core, result),
+            _ if token == JobToken::RepairMarker => self.self_repair.marker_written(&mut self.core),
             _ if self.installer.is_draining() => {}
             _ => self.storage.file_done(&mut self.core, token, result),
         }
@@ -549,6 +576,7 @@ impl Node {
         self.do_what_is_due();
         self.feed_raft();
         self.apply_entries();
+        self.self_repair.turn(&mut self.core, &mut self.hand_over);
         if let Some(state) = self.installer.turn(&mut self.core, &self.storage) {
             self.replace_state(*state);
             self.flush();
@@ -610,6 +638,7 @@ impl Node {
             hand_over,
             versions,
             corruption,
+            self_repair,
             shadow,
             hashes: _,
             cleaning_wait: _,
@@ -632,6 +661,7 @@ impl Node {
             tokens.next_timeout(),
             installer.next_timeout(core),
             foreign_leader.next_timeout(),
+            self_repair.next_timeout(core),
         ];
         let of_state = [
             membership.next_timeout(core),
@@ -679,6 +709,7 @@ impl Node {
             serves_as_learner: core.policy.learner_age_max.is_some(),
             fresh_at: self.data_age.fresh_at,
             is_left_behind: self.storage.is_left_behind(core) || self.data_age.is_too_old,
+            is_repairing: core.repair.is_some(),
             is_superseded: self.foreign_leader.is_superseded(),
             full_disk: self.storage.full_disk(),
             memory: self.storage.permanent_memory(),
@@ -763,8 +794,9 @@ impl Node {
                 let answer = hashes::answer(found, core.applier.store().revision());
                 core.effects.push_back(Effect::Answer(request, answer));
             }
-            Some((Requester::Comparison, found)) => {
-                self.corruption.compare(core, found.expect("the present is there"));
+            Some((Requester::Comparison, Err(_))) => self.corruption.give_up(),
+            Some((Requester::Comparison, Ok(hash))) => {
+                self.corruption.compare(core, hash);
                 self.publish_if(Startup::DataCompared);
             }
             Some((Requester::Shadow, found)) => {
@@ -981,6 +1013,7 @@ impl Node {
             hand_over: _,
             versions: _,
             corruption: _,
+            self_repair: _,
             shadow: _,
             hashes: _,
             cleaning_wait: _,

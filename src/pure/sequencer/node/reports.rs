@@ -11,7 +11,7 @@ use etchd_consensus::raft::MemberId;
 use etchd_state::api::responses::AlarmMember;
 use etchd_state::apply::ApplyError;
 use etchd_stdx::types::{LogIndex, Revision, Term};
-use etchd_store::files::FileName;
+use etchd_store::files::StoredFile;
 use etchd_store::mvcc::HistoryHash;
 
 /// An event that no client has requested.
@@ -167,13 +167,27 @@ pub enum Report {
         /// The bytes of memory that the process should stay within.
         budget: u64,
     },
-    /// A file of the last checkpoint is damaged, and is written again.
-    FileDamaged {
-        /// The file's name.
-        name: FileName,
+    /// A file that a restart needs is corrupt or missing, and is being replaced from memory.
+    FileCorrupt {
+        /// The file.
+        file: StoredFile,
         /// What is wrong with it.
-        damage: String,
+        reason: String,
     },
+    /// A restart no longer needs that file.
+    FileReplaced(StoredFile),
+    /// The scrubber has completed a pass.
+    Scrubbed {
+        /// True if a defragmentation has started it.
+        was_requested: bool,
+    },
+    /// The member has got its data back from its peers.
+    Repaired {
+        /// Its revision now.
+        revision: Revision,
+    },
+    /// All voters have the same hash again, so this member clears the CORRUPT alarm.
+    ClearingCorruptAlarm,
     /// The memory is so short that nothing is added to the data.
     MemoryFull(MemoryUse),
     /// A request was refused, because it does not fit into the memory.
@@ -237,6 +251,8 @@ pub enum HandOverReason {
         /// That member, which would have refused its clients if it had no room.
         has_room: Option<MemberId>,
     },
+    /// It has found its data corrupt.
+    Corruption,
     /// It has `--avoid-leading`.
     Reluctance,
 }
@@ -257,6 +273,8 @@ pub enum Compared {
     Start,
     /// The present data of the leader.
     Present,
+    /// The present data of any member, while there is a CORRUPT alarm.
+    Alarm,
     /// The compactions since the last one that was the same everywhere. Their hashes are known, so that this
     /// costs little.
     Compactions,

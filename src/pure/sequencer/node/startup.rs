@@ -7,6 +7,8 @@ pub(super) enum Startup {
     Replaying,
     /// The data differs from that of the other members, so that this member must not serve.
     DataDiffers,
+    /// It differs from that of a majority, so that this member is about to be repaired.
+    Outvoted,
     /// The data was compared with that of the other members and is the same, so that the start continues at
     /// once.
     DataCompared,

@@ -20,7 +20,7 @@ use etchd_state::apply::alarms::action;
 use etchd_stdx::append::PageSource;
 use etchd_stdx::fetch::Fetch;
 use etchd_stdx::fetch::cold::Cache;
-use etchd_store::files::{FileJob, FileName};
+use etchd_store::files::{FileJob, FileName, StoredFile};
 
 mod files;
 mod hand_overs;
@@ -80,7 +80,7 @@ struct Desk {
 enum Job {
     Written(FileName),
     Removed(FileName),
-    Checked(FileName),
+    Checked(StoredFile),
     Verdict(Verdict),
 }
 
@@ -243,7 +243,7 @@ impl Desk {
                 }
                 self.files.extend(match job {
                     FileJob::Remove { name, .. } => Some(Job::Removed(name)),
-                    FileJob::Check { name } => Some(Job::Checked(name)),
+                    FileJob::Check { file, .. } => Some(Job::Checked(file)),
                     FileJob::WriteVerdict(text) => Verdict::parse(&text).map(Job::Verdict),
                     FileJob::Map { image, .. } => {
                         self.cache.map(&image);
@@ -970,17 +970,36 @@ fn an_idle_log_proves_its_end() {
     desk.turn();
     assert!(desk.in_flight.is_some(), "an empty batch");
     desk.settle();
-    assert_eq!(desk.node.next_timeout(), None, "an idle server has nothing to do");
+    let next = desk.node.next_timeout().expect("the scrubber looks for the files");
+    assert!(next.since(desk.now) > Duration::from_secs(50), "an idle server has nothing else to do");
+}
+
+/// Reports what the scrubber would find.
+fn find_damage(desk: &mut Desk, name: FileName, damage: String) {
+    desk.node.handle_event(Event::FileCorrupt(StoredFile::Checkpoint(name), damage), desk.now);
+    desk.turn();
+}
+
+#[test]
+fn a_defragmentation_scrubs_the_wal_and_a_corrupt_segment_is_replaced() {
+    let mut desk = desk();
+    desk.put(1, "a");
+    desk.settle();
+    desk.ask(2, Ask::Defragment);
+    desk.settle();
+    assert!(desk.files.contains(&Job::Checked(StoredFile::Wal(1))), "{:?}", desk.files);
+    assert!(desk.reports.contains(&Report::Scrubbed { was_requested: true }));
+    for _ in 0..2 {
+        desk.node.handle_event(Event::FileCorrupt(StoredFile::Wal(1), String::new()), desk.now);
+        desk.settle();
+    }
+    assert!(desk.reports.contains(&Report::FileReplaced(StoredFile::Wal(1))), "{:?}", desk.reports);
+    let counters = desk.node.status().counters();
+    assert_eq!((counters.corrupt_files, counters.repairs_from_memory), (1, 1));
 }
 
 /// A file of the checkpoint that the disk has damaged is written again under another name, and the damaged
 /// file is removed.
-/// Lets a check of this file begin, and fail.
-fn find_damage(desk: &mut Desk, name: FileName, damage: String) {
-    desk.node.core.file_jobs += 1;
-    desk.node.handle_event(Event::FileDamaged(name, damage), desk.now);
-}
-
 #[test]
 fn a_damaged_file_is_written_again() {
     let mut desk = desk();

@@ -69,6 +69,8 @@ pub struct View {
     /// True if the other members continue without this one, because its disk is full, or because it is a
     /// learner whose data is too old.
     pub is_left_behind: bool,
+    /// True until a repair from the peers is complete.
+    pub is_repairing: bool,
     /// True if this member leads as the sole voter, but hears the real leader of its cluster. It rejects clients.
     pub is_superseded: bool,
     /// The disk of this member that has no room, if there is one.
@@ -136,6 +138,7 @@ impl View {
             serves_as_learner: false,
             fresh_at: None,
             is_left_behind: false,
+            is_repairing: false,
             is_superseded: false,
             full_disk: None,
             memory: None,

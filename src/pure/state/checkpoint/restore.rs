@@ -40,6 +40,17 @@ pub enum DamageKind {
     Records(SegmentDamage),
 }
 
+impl DamageKind {
+    /// True if the file is intact, but has a format that this release does not know.
+    pub fn is_other_version(self) -> bool {
+        matches!(
+            self,
+            DamageKind::Format(FormatError::OtherVersion(_))
+                | DamageKind::Records(SegmentDamage::Header(HeaderError::OtherVersion(_)))
+        )
+    }
+}
+
 impl fmt::Display for DamageKind {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         use SegmentDamage::{Header, Order, Record};
@@ -130,14 +141,15 @@ impl Scan<'_> {
     }
 }
 
-/// Checks every byte of any file of a checkpoint. Any thread may do this.
+/// Checks every byte of any file of a checkpoint. Any thread may do this. `bytes` is the size that a
+/// revision file should have, if that is known.
 ///
 /// # Errors
 /// The damage that was found.
-pub fn check_file(name: FileName, content: Arc<AppendBuf>) -> Result<(), DamageKind> {
+pub fn check_file(name: FileName, bytes: Option<u64>, content: Arc<AppendBuf>) -> Result<(), DamageKind> {
     match name {
         FileName::Records(_) => {
-            let bytes = content.len() as u64;
+            let bytes = bytes.unwrap_or(content.len() as u64);
             check_segment(name, bytes, content).map(drop)
         }
         FileName::State(_) => Replicated::decode(content.bytes()).map(drop).map_err(DamageKind::Format),

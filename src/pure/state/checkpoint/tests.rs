@@ -50,6 +50,8 @@ impl Disk {
             | FileJob::FreeReserve
             | FileJob::Check { .. }
             | FileJob::Find { .. }
+            | FileJob::KeepEvidence { .. }
+            | FileJob::WriteRepairMarker(_)
             | FileJob::Map { .. }
             | FileJob::WriteVerdict(_)
             | FileJob::Receive(_) => panic!("not a checkpoint's"),

@@ -122,6 +122,8 @@ pub struct DiskCounts {
     pub compaction_milliseconds: Histogram,
     /// Unix time in seconds at which the last compaction finished, or 0 if there was none since startup.
     pub last_compaction_time: u64,
+    /// The Unix time in seconds at which the scrubber last completed a pass, or 0.
+    pub last_scrub_time: u64,
 }
 
 impl Default for DiskCounts {
@@ -132,6 +134,7 @@ impl Default for DiskCounts {
             log_bytes_written: 0,
             compaction_milliseconds: Histogram::doubling(100.0, 14),
             last_compaction_time: 0,
+            last_scrub_time: 0,
         }
     }
 }
@@ -167,7 +170,38 @@ fn has_leader(families: &mut Families, is_known: bool) {
     families.gauge("etcd_server_has_leader", "1 if this member knows a leader.", flag(is_known));
 }
 
+fn repair_in_progress(families: &mut Families, is_repairing: bool) {
+    families.gauge(
+        "etchd_repair_in_progress",
+        "1 while this member waits for its peers, or gets their data, to replace corrupt data.",
+        flag(is_repairing),
+    );
+}
+
+fn corruption(families: &mut Families, now: &Sources) {
+    let counters = &now.counters;
+    families.counter(
+        "etchd_corrupt_files_total",
+        "Corrupt or missing files that were found.",
+        counters.corrupt_files,
+    );
+    let repairs = [("memory", counters.repairs_from_memory), ("peer", counters.repairs_from_peers)];
+    families.add(
+        "etchd_repairs_total",
+        "Completed repairs of corrupt data.",
+        MetricType::COUNTER,
+        repairs.into_iter().map(|(source, count)| counter(&[("source", source)], count)),
+    );
+    repair_in_progress(families, now.view.is_repairing);
+    families.gauge(
+        "etchd_scrub_last_completed_timestamp_seconds",
+        "Unix time at which the scrubber last finished verifying all files, or 0 if it has not since startup.",
+        number(now.disk.last_scrub_time),
+    );
+}
+
 fn server(families: &mut Families, now: &Sources) {
+    corruption(families, now);
     let counters = &now.counters;
     let id = format!("{:x}", now.member_id);
     families.labelled_gauge(

@@ -60,9 +60,10 @@ impl Process {
     }
 
     /// The metrics while the server starts: no leader is known, and nothing has been counted yet.
-    pub fn text_at_start() -> String {
+    pub fn text_at_start(is_repairing: bool) -> String {
         let mut families = Families::default();
         super::has_leader(&mut families, false);
+        super::repair_in_progress(&mut families, is_repairing);
         if let Ok(process) = Process::read() {
             add(&mut families, &process);
         }

@@ -191,7 +191,9 @@ impl Checkpoints {
         let is_needed = log.writer.bytes_since(self.begun_at) >= core.config.checkpoint_log_bytes
             || core.applied.0 - self.applied.0 >= core.config.checkpoint_entries
             || self.is_wanted
-            || !self.waiting.is_empty();
+            || !self.waiting.is_empty()
+            || log.writer.needs_corrupt_segment()
+                && log.writer.would_release(log.writer.start_after(core.applied));
         let is_due = is_needed
             // Cleaning has made this much of the files useless.
             || bytes + core.config.checkpoint_log_bytes <= self.records_bytes

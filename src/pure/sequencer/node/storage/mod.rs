@@ -57,7 +57,7 @@ use etchd_stdx::limits;
 use etchd_stdx::time::Monotonic;
 use etchd_stdx::types::{LogIndex, Revision};
 use etchd_stdx::work::Work;
-use etchd_store::files::{FileName, JobToken, NoSpace};
+use etchd_store::files::{FileJob, FileName, JobToken, NoSpace, StoredFile};
 use etchd_store::mvcc::HistoryHash;
 
 /// The parts that manage the disk and the space for data.
@@ -505,7 +505,7 @@ impl Storage {
         self.disarm.turn(core, &mut self.cleaner);
         let is_thorough = self.memory.rules().cleaning == Cleaning::Thorough;
         self.cleaner.clean_all(is_thorough.then(|| core.applier.store().compact_revision()));
-        self.scrubber.turn(core, &self.checkpoints);
+        self.scrubber.turn(core, &self.checkpoints, &self.log);
     }
 
     pub(super) fn next_timeout(&self, core: &Core) -> Option<Monotonic> {
@@ -566,7 +566,11 @@ impl Storage {
                 Ok(())
             }
             JobToken::Check(_) | JobToken::Find => {
-                self.scrubber.file_checked();
+                self.scrubber.job_done(core, token);
+                Ok(())
+            }
+            JobToken::Evidence(file) => {
+                self.replace_file(core, file);
                 Ok(())
             }
             JobToken::Reserve => {
@@ -579,46 +583,73 @@ impl Storage {
             }
             JobToken::Map => {
                 self.memory.is_outdated = true;
-                self.eviction
-                    .job_done()
-                    .into_iter()
-                    .for_each(|file| self.write_again(core, FileName::Records(file)));
+                self.eviction.job_done().into_iter().for_each(|file| {
+                    self.replace_file(core, StoredFile::Checkpoint(FileName::Records(file)))
+                });
                 Ok(())
             }
-            JobToken::Received | JobToken::Verdict => unreachable!("another part has asked for it"),
+            JobToken::Received | JobToken::Verdict | JobToken::RepairMarker => {
+                unreachable!("another part has asked for it")
+            }
         };
         if has_room == Err(NoSpace) && !core.is_installing() {
             self.reserve.spend(core);
         }
     }
 
-    /// Handles a damaged file of the last checkpoint. The member can go on only if memory still has its
-    /// content.
-    pub(super) fn file_damaged(&mut self, core: &mut Core, name: FileName, damage: String) {
-        self.scrubber.file_checked();
-        if matches!(name, FileName::Records(file) if self.eviction.depends_on(core, file)) {
-            core.fatal_error = Some(FatalError::Damaged { name, damage });
-        } else {
-            core.report(Report::FileDamaged { name, damage });
-            self.write_again(core, name);
+    /// Frees all dead space, and verifies what is left.
+    pub(super) fn defragment(&mut self, ticket: Ticket, now: Monotonic) {
+        self.cleaner.defragment(ticket);
+        self.scrubber.request(now);
+    }
+
+    /// Handles a corrupt file. The member can go on only if memory still has its content.
+    pub(super) fn file_corrupt(&mut self, core: &mut Core, file: StoredFile, reason: String) {
+        match file {
+            StoredFile::Checkpoint(name @ FileName::Records(number))
+                if self.eviction.depends_on(core, number) && !core.is_installing() =>
+            {
+                core.corruption = Some(FatalError::Damaged { name, damage: reason });
+            }
+            _ if self.report_corrupt(core, file, &reason) => {
+                core.start_job(JobToken::Evidence(file), FileJob::KeepEvidence { file, reason });
+            }
+            _ => {}
         }
     }
 
-    /// Handles a file that somebody has removed, unless that was a later checkpoint. A mapping still has its
-    /// content.
-    pub(super) fn file_missing(&mut self, core: &mut Core, name: FileName) {
-        if self.checkpoints.files().contains(&name) {
-            core.report(Report::FileDamaged { name, damage: "it was removed".to_owned() });
-            self.write_again(core, name);
+    /// Handles a file that somebody has removed. A mapping still has its content.
+    pub(super) fn file_missing(&mut self, core: &mut Core, file: StoredFile) {
+        if self.report_corrupt(core, file, "it was removed") {
+            self.replace_file(core, file);
         }
     }
 
-    /// Has a checkpoint made now, which replaces a file.
-    fn write_again(&mut self, core: &mut Core, name: FileName) {
-        if let FileName::Records(file) = name {
-            core.applier.store_mut().replace_file(file);
+    /// Returns false if the file is known to be corrupt, or was replaced while the scrubber read it.
+    fn report_corrupt(&mut self, core: &mut Core, file: StoredFile, reason: &str) -> bool {
+        let is_needed = !core.is_installing() && scrubber::is_needed(file, &self.checkpoints, &self.log);
+        let is_new = is_needed && self.scrubber.begin_replacing(file);
+        if is_new {
+            core.counters.corrupt_files += 1;
+            core.report(Report::FileCorrupt { file, reason: reason.to_owned() });
         }
-        self.checkpoints.want();
+        is_new
+    }
+
+    /// Starts what ends with a checkpoint that does not need the file.
+    fn replace_file(&mut self, core: &mut Core, file: StoredFile) {
+        match file {
+            StoredFile::Wal(number) if scrubber::is_needed(file, &self.checkpoints, &self.log) => {
+                self.log.writer.abandon_segment(number);
+            }
+            StoredFile::Wal(_) => {}
+            StoredFile::Checkpoint(name) => {
+                if let FileName::Records(number) = name {
+                    core.applier.store_mut().replace_file(number);
+                }
+                self.checkpoints.want();
+            }
+        }
     }
 
     /// Lets the client of a compaction wait for the space.

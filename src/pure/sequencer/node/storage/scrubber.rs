@@ -1,72 +1,152 @@
-//! Reads every file of the last checkpoint once a day. A file that the disk has damaged is written again
-//! while memory still has its content. Otherwise the next start would find the damage and could not continue
-//! without the file. If the file is mapped, the member stops. Once a minute it looks whether all files are
-//! still there.
+//! Reads every file that a restart needs once a day, or soon on request, and checks once a minute that none is
+//! missing. A corrupt file is replaced while memory still has its content. Otherwise the next start would
+//! need a peer, which a single member lacks.
 
 use std::time::Duration;
 
 use super::checkpoints::Checkpoints;
+use super::log::Log;
 use crate::node::core::Core;
+use crate::node::reports::Report;
 use etchd_stdx::time::Monotonic;
-use etchd_store::files::{FileJob, FileName, JobToken};
+use etchd_store::files::{FileJob, FileName, JobToken, StoredFile};
 
-/// All files are read in about this time.
-const ROUND: Duration = Duration::from_secs(24 * 3_600);
-/// The shortest pause between two files.
+/// The duration of a regular pass.
+const PASS: Duration = Duration::from_secs(24 * 3_600);
+/// The shortest pause between two files in a regular pass.
 const PAUSE_MIN: Duration = Duration::from_secs(1);
-
+/// A requested pass pauses this many times as long as a file took, to leave the disk and a CPU to the clients.
+const PAUSE_FACTOR: u32 = 9;
 /// The pause between two searches for all files.
 const FIND_PAUSE: Duration = Duration::from_secs(60);
 
-/// The progress of the current round.
+/// The progress of the current pass, and the files that are being replaced.
 #[derive(Default)]
 pub(super) struct Scrubber {
-    /// The time at which the next file is due, or `None` if there are no files.
-    next: Option<Monotonic>,
-    /// The time of the next search, if there are files.
+    /// The rest of the pass, the next file last. Files that are written meanwhile wait for the next pass.
+    queue: Vec<StoredFile>,
+    /// The pause between two files, or `None` in a requested pass.
+    pause: Option<Duration>,
+    is_requested: bool,
+    check_at: Option<Monotonic>,
     find_at: Option<Monotonic>,
-    /// True while a file is being read, or all are looked for.
-    is_checking: bool,
-    last: Option<FileName>,
+    /// When the job in flight began.
+    busy_since: Option<Monotonic>,
+    /// Corrupt files that a restart would still need.
+    replacing: Vec<StoredFile>,
+}
+
+fn needed_files<'a>(checkpoints: &'a Checkpoints, log: &'a Log) -> impl Iterator<Item = StoredFile> + 'a {
+    let segments = log.writer.needed_segments().map(|(number, _)| StoredFile::Wal(number));
+    checkpoints.files().iter().copied().map(StoredFile::Checkpoint).chain(segments)
+}
+
+/// True if a restart would read the file.
+pub(super) fn is_needed(file: StoredFile, checkpoints: &Checkpoints, log: &Log) -> bool {
+    match file {
+        StoredFile::Checkpoint(name) => checkpoints.files().contains(&name),
+        StoredFile::Wal(number) => log.writer.needed_segments().any(|(needed, _)| needed == number),
+    }
 }
 
 impl Scrubber {
     pub(super) fn next_timeout(&self) -> Option<Monotonic> {
-        if self.is_checking { None } else { self.next.min(self.find_at) }
+        if self.busy_since.is_some() { None } else { self.check_at.min(self.find_at) }
     }
 
-    /// Starts to read the next file if it is due.
-    pub(super) fn turn(&mut self, core: &mut Core, checkpoints: &Checkpoints) {
+    /// Begins a new pass that takes as little time as the clients allow.
+    pub(super) fn request(&mut self, now: Monotonic) {
+        // Frequent requests must not keep a pass from finishing.
+        if self.pause.is_some() {
+            self.queue.clear();
+        }
+        if self.queue.is_empty() {
+            self.check_at = Some(now);
+        }
+        self.is_requested = true;
+    }
+
+    /// Starts the next job if it is due.
+    #[inline]
+    pub(super) fn turn(&mut self, core: &mut Core, checkpoints: &Checkpoints, log: &Log) {
+        if !self.replacing.is_empty() {
+            self.note_replaced(core, checkpoints, log);
+        }
+        if self.busy_since.is_none() && core.is_ready() && self.next_timeout().is_none_or(|at| at <= core.now)
+        {
+            self.start_job(core, checkpoints, log);
+        }
+    }
+
+    #[cold]
+    fn note_replaced(&mut self, core: &mut Core, checkpoints: &Checkpoints, log: &Log) {
+        for file in self.replacing.extract_if(.., |file| !is_needed(*file, checkpoints, log)) {
+            core.counters.repairs_from_memory += 1;
+            core.report(Report::FileReplaced(file));
+        }
+    }
+
+    #[cold]
+    fn start_job(&mut self, core: &mut Core, checkpoints: &Checkpoints, log: &Log) {
         let now = core.now;
-        if self.is_checking || !core.is_ready() || self.next_timeout().is_some_and(|at| now < at) {
-            return;
-        }
-        let files = checkpoints.files();
-        if files.is_empty() {
-            self.next = None;
-            self.find_at = None;
-            return;
-        }
         if *self.find_at.get_or_insert(now + FIND_PAUSE) <= now {
-            self.find_at = Some(now + FIND_PAUSE);
-            self.is_checking = true;
-            return core.start_job(JobToken::Find, FileJob::Find { names: files.clone() });
+            (self.find_at, self.busy_since) = (Some(now + FIND_PAUSE), Some(now));
+            let files = needed_files(checkpoints, log).collect();
+            return core.start_job(JobToken::Find, FileJob::Find { files });
         }
-        let pause = (ROUND / u32::try_from(files.len()).unwrap_or(u32::MAX)).max(PAUSE_MIN);
-        let last = self.last;
-        let next = files.iter().find(|name| last.is_none_or(|last| **name > last)).copied();
-        if self.next.replace(now + pause).is_none() {
-            return;
+        if self.queue.is_empty() {
+            self.queue = needed_files(checkpoints, log).collect();
+            self.queue.reverse();
+            let pause = (PASS / u32::try_from(self.queue.len()).unwrap_or(u32::MAX)).max(PAUSE_MIN);
+            self.pause = (!std::mem::take(&mut self.is_requested)).then_some(pause);
+            self.check_at = Some(now + self.pause.unwrap_or_default());
         }
-        self.last = next;
-        if let Some(name) = next {
-            self.is_checking = true;
-            core.start_job(JobToken::Check(name), FileJob::Check { name });
+        while self.check_at <= Some(now)
+            && let Some(file) = self.queue.pop()
+        {
+            if is_needed(file, checkpoints, log) && !self.replacing.contains(&file) {
+                self.busy_since = Some(now);
+                let bytes = expected_bytes(file, core, log);
+                return core.start_job(JobToken::Check(file), FileJob::Check { file, bytes });
+            }
+            self.end_pass_if_done(core);
         }
     }
 
-    /// Notes that a file was read. It was intact, damaged, or not needed any more.
-    pub(super) fn file_checked(&mut self) {
-        self.is_checking = false;
+    /// Notes that a job has ended.
+    pub(super) fn job_done(&mut self, core: &mut Core, token: JobToken) {
+        let took = self.busy_since.take().map(|since| core.now.since(since)).unwrap_or_default();
+        // A request has ended the pass that the file belonged to.
+        let is_abandoned = self.is_requested && self.pause.is_some();
+        if matches!(token, JobToken::Check(_)) && !is_abandoned {
+            self.check_at = Some(core.now + self.pause.unwrap_or(took * PAUSE_FACTOR));
+            self.end_pass_if_done(core);
+        }
+    }
+
+    fn end_pass_if_done(&mut self, core: &mut Core) {
+        if self.queue.is_empty() {
+            self.check_at = Some(core.now);
+            core.report(Report::Scrubbed { was_requested: self.pause.is_none() });
+        }
+    }
+
+    /// Notes a corrupt file. Returns false if that is known already.
+    pub(super) fn begin_replacing(&mut self, file: StoredFile) -> bool {
+        let is_new = !self.replacing.contains(&file);
+        self.replacing.extend(is_new.then_some(file));
+        is_new
+    }
+}
+
+/// The size of a revision file, which could be truncated between two records, or the durable bytes of a WAL
+/// segment.
+fn expected_bytes(file: StoredFile, core: &Core, log: &Log) -> Option<u64> {
+    match file {
+        StoredFile::Checkpoint(FileName::Records(number)) => {
+            core.applier.store().segments().find(|(of, _)| *of == number).map(|(_, image)| image.len() as u64)
+        }
+        StoredFile::Checkpoint(_) => None,
+        StoredFile::Wal(number) => log.writer.needed_segments().find(|(of, _)| *of == number).map(|it| it.1),
     }
 }

@@ -253,16 +253,12 @@ fn a_damaged_file_ends_the_member_if_it_is_the_only_copy() {
 
 #[test]
 fn a_mapped_file_that_was_removed_is_written_again() {
-    let mut desk = desk_with_files();
+    let (mut desk, file) = (desk_with_files(), StoredFile::Checkpoint(FileName::Records(1)));
     desk.now = desk.now + Duration::from_secs(61);
     desk.turn();
-    assert!(
-        desk.jobs
-            .iter()
-            .any(|(_, job)| matches!(job, FileJob::Find { names } if names.contains(&FileName::Records(1))))
-    );
+    assert!(desk.jobs.iter().any(|(_, job)| matches!(job, FileJob::Find { files } if files.contains(&file))));
     desk.files.clear();
-    desk.node.handle_event(Event::FileMissing(FileName::Records(1)), desk.now);
+    desk.node.handle_event(Event::FileMissing(file), desk.now);
     desk.settle();
     assert!(desk.files.iter().any(|job| matches!(job, Job::Written(FileName::Records(2)))));
     assert_eq!(desk.node.status().fatal_error(), None);

@@ -1,0 +1,218 @@
+//! Starts a member whose data is corrupt without that data, so that its peers send theirs.
+//!
+//! ```text
+//! a peer confirms --> marker --> the data is set aside --> marker --> an empty WAL --> marker --> Raft runs
+//! ```
+//!
+//! Always true: nothing changes before a peer has responded. From then on a marker has the floor, so a crash
+//! at any step resumes the repair. The server and the simulator use the same steps.
+
+use super::payloads::Payloads;
+use super::{DataStore, Found, OnProgress, RecoverError, create, read_log, read_with, resume};
+use etchd_consensus::cluster::change::apply_change;
+use etchd_consensus::raft::Floor;
+use etchd_consensus::repair::{RepairMarker, RepairStage};
+use etchd_consensus::wal::{self, Lsn, Outcome, Refused, Remains};
+use etchd_state::checkpoint::{Manifest, Replicated, Restore, Restored};
+use etchd_stdx::prng::Prng;
+use etchd_stdx::types::LogIndex;
+use etchd_store::files::FileName;
+
+/// What a repair needs from the data directory. Each call is durable when it returns, and can be repeated.
+pub trait RepairStore: DataStore {
+    /// True if a file is missing, or the disk could not deliver it.
+    fn is_unreadable(error: &Self::Error) -> bool;
+
+    /// The text for the operator, and the name of the file concerned.
+    fn describe(&self, error: &RecoverError<Self::Error>) -> (String, Option<String>);
+
+    /// True if startup could not finish the install of a snapshot, because its files are corrupt.
+    fn has_corrupt_install(&self) -> bool;
+
+    /// Replaces both copies of the marker, first the one in the WAL directory.
+    fn write_marker(&self, marker: &RepairMarker) -> Result<(), Self::Error>;
+
+    /// Moves a received snapshot, the checkpoints and the WAL to a directory of their own.
+    fn set_aside(&self, marker: &RepairMarker) -> Result<(), Self::Error>;
+}
+
+/// A repair that needs the confirmation of the peers.
+#[derive(Clone, Debug)]
+pub struct Diagnosis {
+    /// Its members are those that the data still names.
+    pub marker: RepairMarker,
+    /// True if no further member can be hidden in the corrupt files.
+    pub has_all_members: bool,
+}
+
+/// What to do about a [`Diagnosis`].
+pub enum Decision {
+    /// Go on with this marker from [`RepairMarker::confirm`].
+    Repair(RepairMarker),
+    /// Read the files again.
+    Recheck,
+    /// Fail the start.
+    Stop,
+}
+
+/// Like [`super::recover`], but repairs corrupt data if `decide` agrees, and resumes an unfinished repair.
+/// Returns the marker of a repair in progress.
+///
+/// # Errors
+/// Returns the error of an operation, or the reason why the data cannot be used.
+pub fn recover_or_repair<S: RepairStore>(
+    config: wal::Config,
+    store: &S,
+    seeds: &mut Prng,
+    on_progress: OnProgress<'_>,
+    mut decide: impl FnMut(&Diagnosis) -> Decision,
+) -> Result<(Found, Option<RepairMarker>), RecoverError<S::Error>> {
+    let (hash_seed, mut has_reread) = (seeds.next_u64(), false);
+    let of_marker = |marker: &RepairMarker| Diagnosis { marker: marker.clone(), has_all_members: true };
+    loop {
+        let copies = store.repair_markers().map_err(RecoverError::Store)?;
+        let marker = copies.iter().find_map(|copy| RepairMarker::decode(copy));
+        let read = match &marker {
+            Some(marker) if marker.stage == RepairStage::MovingData => Err(RecoverError::UnderRepair),
+            None if !copies.is_empty() => Err(RecoverError::CorruptMarker),
+            _ if store.has_corrupt_install() => Err(RecoverError::CorruptInstall),
+            _ => read_with(config, store, store.memory(), hash_seed, on_progress),
+        };
+        let error = match (read, marker.clone()) {
+            (Ok((restored, outcome)), None) => {
+                return Ok((resume(config, store, restored, outcome, on_progress)?, None));
+            }
+            (Ok((_, Outcome::NoLog(_))), Some(marker)) if marker.stage == RepairStage::Rebuilding => {
+                RecoverError::LogMissing
+            }
+            (Ok(read), Some(mut marker)) => {
+                // A voter whose term it waits for may have been removed since.
+                if marker.floor.is_none() {
+                    match decide(&of_marker(&marker)) {
+                        Decision::Repair(confirmed) => marker = confirmed,
+                        Decision::Recheck => continue,
+                        Decision::Stop => return Err(RecoverError::UnderRepair),
+                    }
+                }
+                return rebuild(config, store, read, marker, &copies, seeds.next_u64());
+            }
+            // On shared storage, all members can see the same transient error.
+            (Err(RecoverError::Store(error)), _) if S::is_unreadable(&error) && !has_reread => {
+                has_reread = true;
+                continue;
+            }
+            (Err(error), _) => error,
+        };
+        let diagnosis = match (&error, &marker) {
+            (RecoverError::UnderRepair, Some(marker)) => Some(of_marker(marker)),
+            _ => diagnose(config, store, &error, marker.as_ref()).map_err(RecoverError::Store)?,
+        };
+        match diagnosis.map_or(Decision::Stop, |diagnosis| decide(&diagnosis)) {
+            Decision::Repair(marker) => discard(store, marker).map_err(RecoverError::Store)?,
+            Decision::Recheck => {}
+            Decision::Stop => return Err(error),
+        }
+    }
+}
+
+fn discard<S: RepairStore>(store: &S, marker: RepairMarker) -> Result<(), S::Error> {
+    store.write_marker(&marker)?;
+    store.set_aside(&marker)?;
+    store.write_marker(&RepairMarker { stage: RepairStage::CreatingWal, ..marker })
+}
+
+/// Continues with the data that the repair has got so far.
+fn rebuild<S: RepairStore>(
+    config: wal::Config,
+    store: &S,
+    (restored, outcome): (Restored, Outcome),
+    marker: RepairMarker,
+    copies: &[Vec<u8>],
+    salt: u64,
+) -> Result<(Found, Option<RepairMarker>), RecoverError<S::Error>> {
+    let log = match resume(config, store, restored, outcome, &mut |_, _, _| ())? {
+        Found::Log(log) if log.identity == marker.identity => *log,
+        Found::Log(_) => return Err(RecoverError::UnderRepair),
+        Found::Nothing(none, restored) => {
+            create(config, store, &none, *restored, salt, marker.identity).map_err(RecoverError::Store)?
+        }
+    };
+    let marker = RepairMarker { stage: RepairStage::Rebuilding, ..marker };
+    if copies != [marker.encode(), marker.encode()] {
+        store.write_marker(&marker).map_err(RecoverError::Store)?;
+    }
+    Ok((Found::Log(Box::new(log)), Some(marker)))
+}
+
+/// Finds out what corrupt data still proves. Returns `None` if the error is no corruption, or if the data's
+/// identity is unknown. `earlier` is the marker of a repair that the corruption has interrupted.
+fn diagnose<S: RepairStore>(
+    config: wal::Config,
+    store: &S,
+    error: &RecoverError<S::Error>,
+    earlier: Option<&RepairMarker>,
+) -> Result<Option<Diagnosis>, S::Error> {
+    let trusts_wal = match error {
+        RecoverError::Store(error) if !S::is_unreadable(error) => return Ok(None),
+        RecoverError::Refused(Refused::Corrupt(wal::Corrupt {
+            damage: wal::Damage::ForeignSegment, ..
+        }))
+        | RecoverError::UnderRepair => return Ok(None),
+        _ if error.is_other_version() => return Ok(None),
+        // Either may hold promises that the WAL lacks.
+        RecoverError::CorruptMarker | RecoverError::CorruptInstall => false,
+        _ => true,
+    };
+    let mut names = store.names()?;
+    names.sort_unstable();
+    let manifest = Restore::newest(&names).and_then(|name| Manifest::decode(&store.read(name).ok()?).ok());
+    let mut states = names.iter().rev().filter(|name| matches!(name, FileName::State(_)));
+    let state = states.find_map(|name| Replicated::decode(&store.read(*name).ok()?).ok());
+    let (mut segments, mut remains) = (store.segments()?, Remains::default());
+    segments.sort_unstable();
+    for (number, _) in segments {
+        remains.add(&config, number, store.read_segment(number).ok().as_deref());
+    }
+    let identities =
+        [manifest.as_ref().map(|it| it.identity), remains.identity, earlier.map(|it| it.identity)];
+    let mut identities = identities.into_iter().flatten();
+    let Some(identity) = identities.next().filter(|first| identities.all(|other| other == *first)) else {
+        return Ok(None);
+    };
+
+    let whole_wal = manifest.as_ref().and_then(|manifest| floor_of_whole_wal(config, store, manifest));
+    let (durable_to, applied) =
+        manifest.map_or((Lsn(0), Default::default()), |it| (it.log.durable_to, it.applied));
+    let floor = whole_wal.or(remains.floor(durable_to)).filter(|floor| trusts_wal && floor.last >= applied);
+    let floor = earlier.map_or(floor, |earlier| Some(earlier.floor?.and(floor?)));
+
+    let has_all_members = state.is_some() && whole_wal.is_some();
+    let state = state.unwrap_or_default();
+    let (mut members, mut removed) = (state.members.to_vec(), state.removed_members.ids.clone());
+    // Those that the state already has, or that are invalid, have no effect.
+    remains
+        .changes
+        .iter()
+        .for_each(|change| _ = apply_change(&mut members, &mut removed, change, usize::MAX));
+    members.extend(earlier.iter().flat_map(|earlier| earlier.members.clone()));
+    let (reason, file) = store.describe(error);
+    let marker = RepairMarker {
+        identity,
+        floor,
+        members,
+        reason,
+        file,
+        is_mismatch: false,
+        stage: RepairStage::MovingData,
+    };
+    Ok(Some(Diagnosis { marker, has_all_members }))
+}
+
+/// The floor of a WAL that recovery accepts. Unlike [`Remains`], that allows for a torn last write.
+fn floor_of_whole_wal<S: DataStore>(config: wal::Config, store: &S, manifest: &Manifest) -> Option<Floor> {
+    let no_payloads = Payloads::after(LogIndex(u64::MAX), u64::MAX);
+    match read_log(config, store, manifest.log, Some(no_payloads), &mut |_, _, _| ()).ok()? {
+        Outcome::Log(log) => Some(Floor { term: log.hard_state.term, last: log.last }),
+        Outcome::NoLog(_) => None,
+    }
+}

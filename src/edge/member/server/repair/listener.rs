@@ -1,0 +1,141 @@
+//! Learns the URLs of peers from their requests, for a member whose data no longer names them. Its flags need
+//! not either: the first member of a kubeadm cluster lists only itself.
+
+use std::io::{ErrorKind, Read, Write};
+use std::net::{TcpListener, TcpStream};
+use std::os::fd::AsFd;
+use std::sync::Arc;
+use std::thread::sleep;
+use std::time::Duration;
+
+use crate::config::Config;
+use crate::entrance::{self, Awake};
+use crate::start::{PEER_ADDRESS, StartError};
+use etchd_consensus::cluster::Member;
+use etchd_platform::io::Waker;
+use etchd_platform::net::Listener;
+use etchd_platform::os::clock::Clock;
+use etchd_platform::os::system;
+use etchd_platform::tls;
+use etchd_protocol::wire::http1::{Request, take_request};
+use etchd_stdx::limits::shard::UNREADY_CLIENTS_MAX;
+use etchd_stdx::limits::tls::MEMBER_THREADS;
+use etchd_stdx::slab::{Key, Slab};
+
+/// The time between two polls of the sockets.
+const PAUSE: Duration = Duration::from_millis(5);
+/// The most peers that are remembered.
+const PEERS_MAX: usize = 16;
+
+/// Reads one request from each connection, and closes it without a response.
+pub(super) struct PeerListener {
+    sockets: Vec<TcpListener>,
+    /// Dropping these removes the files of Unix sockets.
+    _listeners: Vec<Listener>,
+    secure: tls::Clients,
+    /// Each connection with the plaintext that it has sent.
+    connections: Slab<(TcpStream, Vec<u8>)>,
+}
+
+impl PeerListener {
+    pub(super) fn bind(config: &Config, members: Option<&tls::Members>) -> Result<PeerListener, StartError> {
+        let targets = config.addresses.listen_peers(&config.security).map_err(StartError::Bootstrap)?;
+        let addresses = targets.iter().map(|(target, _)| target);
+        let listeners = entrance::listen(addresses, PEER_ADDRESS, config.addresses.shares_ports)?;
+        let socket = |listener: &Listener| {
+            let socket = listener.another().and_then(|socket| socket.set_nonblocking(true).map(|()| socket));
+            let address = listener.address().to_string();
+            socket.map_err(|error| StartError::Address { address, flags: PEER_ADDRESS, error })
+        };
+        let spoken = targets.iter().map(|(_, spoken)| *spoken).collect();
+        let secure =
+            members.map(|members| entrance::handshakes("peer", members.server(), MEMBER_THREADS, 1, spoken));
+        let secure = secure.transpose()?.map(|secure| secure.clients(Waker::new(Arc::new(Awake))));
+        Ok(PeerListener {
+            sockets: listeners.iter().map(socket).collect::<Result<_, _>>()?,
+            _listeners: listeners,
+            secure: secure.unwrap_or_default(),
+            connections: Slab::default(),
+        })
+    }
+
+    /// Listens for a while, and adds the members of this cluster that connect to `peers`.
+    pub(super) fn collect(&mut self, cluster_id: u64, time: Duration, peers: &mut Vec<Member>) {
+        let until = Clock.now() + time;
+        while Clock.now() < until {
+            self.accept();
+            for key in self.connections.iter().map(|(key, _)| key).collect::<Vec<_>>() {
+                let Some(request) = self.receive(key).transpose() else { continue };
+                self.close(key);
+                let peer = request.ok().and_then(|request| sender(&request, cluster_id));
+                peers.extend(peer.filter(|peer| !peers.contains(peer) && peers.len() < PEERS_MAX));
+            }
+            self.drive_tls();
+            sleep(PAUSE);
+        }
+    }
+
+    fn accept(&mut self) {
+        for (place, listener) in self.sockets.iter().enumerate() {
+            while self.connections.len() < UNREADY_CLIENTS_MAX
+                && let Ok(socket) = system::accept(listener.as_fd())
+            {
+                let stream = TcpStream::from(socket);
+                let address = stream.peer_addr().ok();
+                let key = self.connections.insert((stream, Vec::new()));
+                if self.secure.is_secure(place) {
+                    self.secure.accept(key, place, address, Clock.now());
+                }
+            }
+        }
+    }
+
+    /// Returns the connection's request once it is complete, or an error if it never will be.
+    fn receive(&mut self, key: Key) -> Result<Option<Request>, ()> {
+        let (stream, input) = self.connections.get_mut(key).ok_or(())?;
+        let mut received = [0; 4_096];
+        match stream.read(&mut received) {
+            Err(error) if error.kind() == ErrorKind::WouldBlock => {}
+            Ok(0) | Err(_) => return Err(()),
+            Ok(bytes) if self.secure.has(key) => self.secure.receive(key, &mut received[..bytes]),
+            Ok(bytes) => input.extend_from_slice(&received[..bytes]),
+        }
+        take_request(input).map(|request| request.map(|(head, _)| head)).map_err(drop)
+    }
+
+    fn drive_tls(&mut self) {
+        self.secure.turn(Clock.now());
+        while let Some(event) = self.secure.poll() {
+            match event {
+                tls::Event::Received(key, plain) => {
+                    self.connections.get_mut(key).into_iter().for_each(|(_, input)| input.extend(&plain[..]));
+                }
+                // A handshake fits into the socket's buffer.
+                tls::Event::Send(key, records) => {
+                    match self.connections.get_mut(key).map(|(stream, _)| stream.write_all(&records)) {
+                        Some(Ok(())) => self.secure.sent(key),
+                        _ => self.close(key),
+                    }
+                }
+                tls::Event::Pause(key) | tls::Event::Ended(key, _) | tls::Event::Close(key) => {
+                    self.close(key)
+                }
+                tls::Event::Accepted { .. } | tls::Event::Sent(_) | tls::Event::Resume(_) => {}
+            }
+        }
+    }
+
+    fn close(&mut self, key: Key) {
+        self.secure.forget(key);
+        self.connections.remove(key);
+    }
+}
+
+/// The member that has sent a request, if it belongs to this cluster.
+fn sender(request: &Request, cluster_id: u64) -> Option<Member> {
+    let text = |name| std::str::from_utf8(request.field(name)?).ok();
+    let id = |name| u64::from_str_radix(text(name)?, 16).ok();
+    let peer_urls = text("x-peerurls")?.split(',').map(str::to_owned).collect();
+    let member = Member { id: id("x-server-from")?, peer_urls, ..Member::default() };
+    (id("x-etcd-cluster-id")? == cluster_id).then_some(member)
+}

@@ -1,0 +1,240 @@
+//! Decides at startup whether corrupt data is repaired from the peers, and waits for them.
+//!
+//! Always true: while it waits, the data directory is unchanged, liveness probes pass, and readiness probes
+//! fail. A disk that needs a third repair within a day stops the member.
+//! Not here: the steps of a repair (`recovery::repair`).
+
+mod listener;
+
+use std::fs::File;
+use std::os::fd::AsFd;
+use std::time::Duration;
+
+use self::listener::PeerListener;
+use super::join::request_members;
+use crate::config::Config;
+use crate::entrance::Entrance;
+use crate::peer_client::SHORT_TIMEOUT;
+use crate::recovery::{self, Decision, Diagnosis, Log, RepairStore, data_error};
+use crate::start::{DAMAGED_ADVICE, StartError};
+use crate::status::http::REPAIRING;
+use etchd_consensus::cluster::Member;
+use etchd_consensus::repair::{Blocked, RepairMarker, RepairStage};
+use etchd_platform::disk::{DataDirectory, Note};
+use etchd_platform::log::progress::Waiting;
+use etchd_platform::os::clock::Clock;
+use etchd_platform::os::{restart, system};
+use etchd_stdx::limits::import::ROOM_BYTES;
+
+/// The repairs within [`DAY`] after which a disk counts as failing.
+const REPAIRS_MAX: usize = 2;
+const DAY: Duration = Duration::from_secs(24 * 3_600);
+/// Election timeouts for which a member listens for peers if its member list is unreadable.
+const LISTEN_ELECTIONS: u32 = 5;
+/// The first and the longest time between two verifications of the files, while the member waits.
+const RECHECK_MIN: Duration = Duration::from_secs(2);
+const RECHECK_MAX: Duration = Duration::from_secs(60);
+/// The time between two requests to the same peer.
+const POLL: Duration = Duration::from_millis(200);
+
+/// Recovers the member's data, or begins or resumes its repair. Returns the marker of a repair in progress.
+///
+/// # Errors
+/// Why the data can neither be used nor repaired.
+pub(super) fn open(
+    config: &Config,
+    data: &DataDirectory,
+    entrance: &mut Entrance,
+) -> Result<(Log, Option<RepairMarker>), StartError> {
+    if config.cluster.force_new_cluster && data.evidence().has_marker() {
+        return Err(recovery::under_repair(data));
+    }
+    let mut waiter =
+        Waiter { config, data, entrance, heard: Vec::new(), recheck: RECHECK_MIN, has_begun: false };
+    let mut stop = None;
+    let opened = recovery::open(config, data, |diagnosis| {
+        waiter.decide(diagnosis).unwrap_or_else(|error| {
+            stop = Some(error);
+            Decision::Stop
+        })
+    });
+    let (log, marker) = opened.map_err(|error| stop.unwrap_or(error))?;
+    // A fault that only the running member sees could otherwise restart it forever.
+    if restart::has_restarted() && !waiter.has_begun {
+        check_disk_health(config, data)?;
+    }
+    if restart::has_restarted() || waiter.has_begun {
+        count_repair(config);
+    }
+    if let Some(marker) = &marker {
+        let evidence = data.evidence().directories().pop().unwrap_or_default();
+        tracing::warn!(reason = marker.reason, evidence = %evidence.display(), "repairing this member from its peers");
+        entrance.reject_all(config, REPAIRING)?;
+    }
+    Ok((log, marker))
+}
+
+/// True if corrupt data may be replaced by that of whoever has the same cluster ID. After a restore, that may
+/// be the rest of the old cluster.
+fn is_allowed(config: &Config, data: &DataDirectory) -> bool {
+    config.sequencer.self_repair && !config.cluster.force_new_cluster && !data.restored_note().path().exists()
+}
+
+/// Writes the marker for a member that has stopped because it found its data wrong.
+///
+/// # Errors
+/// The repair must not begin.
+pub(super) fn request(
+    config: &Config,
+    data: &DataDirectory,
+    marker: &RepairMarker,
+) -> Result<(), StartError> {
+    check_disk(config, data, marker)?;
+    data.write_marker(marker).map_err(data_error)
+}
+
+fn check_disk(config: &Config, data: &DataDirectory, marker: &RepairMarker) -> Result<(), StartError> {
+    check_disk_health(config, data)?;
+    let directory = data.files().path();
+    let available = File::open(directory).and_then(|directory| system::available_bytes(directory.as_fd()));
+    let needed = data.evidence().data_bytes() + ROOM_BYTES;
+    match available {
+        Ok(available) if marker.is_mismatch && available < needed => Err(StartError::Preflight {
+            what: format!(
+                "{}, and {} has no space for a second copy of the data: {} MiB are free, but {} MiB are needed",
+                marker.reason,
+                directory.display(),
+                available >> 20,
+                needed.div_ceil(1 << 20)
+            ),
+            advice: "free space on that disk, or save the data directory and replace this member".to_owned(),
+        }),
+        _ => Ok(()),
+    }
+}
+
+/// The Unix times of the repairs within the last day.
+fn recent_repairs(config: &Config) -> Vec<u64> {
+    let text = Note::Repairs.file(&config.storage.layout.data_dir).read().ok().flatten().unwrap_or_default();
+    let now = Clock.unix_time().as_secs();
+    text.lines()
+        .filter_map(|line| line.parse().ok())
+        .filter(|at: &u64| at.abs_diff(now) < DAY.as_secs())
+        .collect()
+}
+
+fn count_repair(config: &Config) {
+    let times = recent_repairs(config).into_iter().chain([Clock.unix_time().as_secs()]);
+    let text: String = times.map(|at| format!("{at}\n")).collect();
+    if let Err(error) = Note::Repairs.file(&config.storage.layout.data_dir).write(&text) {
+        tracing::warn!(%error, "failed to record the repair");
+    }
+}
+
+fn check_disk_health(config: &Config, data: &DataDirectory) -> Result<(), StartError> {
+    if recent_repairs(config).len() < REPAIRS_MAX {
+        return Ok(());
+    }
+    Err(StartError::Preflight {
+        what: format!(
+            "the disk with {} and {} has corrupted data for the third time in 24 hours",
+            data.files().path().display(),
+            data.log().path().display()
+        ),
+        advice: format!(
+            "replace the disk and this member. To allow further repairs on this disk instead, delete {}",
+            Note::Repairs.file(&config.storage.layout.data_dir).path().display()
+        ),
+    })
+}
+
+/// A start that has found corrupt data.
+struct Waiter<'a> {
+    config: &'a Config,
+    data: &'a DataDirectory,
+    entrance: &'a mut Entrance,
+    /// Peers that have connected to this member.
+    heard: Vec<Member>,
+    recheck: Duration,
+    has_begun: bool,
+}
+
+impl Waiter<'_> {
+    fn decide(&mut self, Diagnosis { marker, has_all_members }: &Diagnosis) -> Result<Decision, StartError> {
+        let (config, is_new) = (self.config, marker.stage == RepairStage::MovingData);
+        if is_new && self.recheck == RECHECK_MIN {
+            tracing::error!(error = marker.reason, "found corrupt data");
+        }
+        let flags = config.cluster.bootstrap.iter().flat_map(|bootstrap| {
+            bootstrap.members.iter().filter(|member| member.id != bootstrap.member_id).cloned()
+        });
+        let flags: Vec<Member> = flags.collect();
+        // The flags may be outdated, so they alone are a reason to wait only if the data names nobody.
+        let has_peers = marker.peers().next().is_some() || marker.members.is_empty() && !flags.is_empty();
+        let is_allowed = is_allowed(config, self.data) || self.data.evidence().has_marker();
+        if !is_allowed || *has_all_members && !has_peers {
+            return Ok(Decision::Stop);
+        }
+        self.entrance.reject_all(config, REPAIRING)?;
+        let _waiting = Waiting::begin(REPAIRING);
+        let elections = if marker.members.is_empty() { LISTEN_ELECTIONS } else { 1 };
+        let until =
+            Clock.now() + if has_peers { self.recheck } else { config.sequencer.election * elections };
+        let mut listener = None;
+        let blocked = loop {
+            let members = [&self.heard[..], &marker.members, &flags].concat();
+            let blocked = match self.confirm(&RepairMarker { members, ..marker.clone() }) {
+                Ok(confirmed) => return self.begin(confirmed),
+                Err(blocked) => blocked,
+            };
+            if blocked == Blocked::TooFewVoters || Clock.now() >= until {
+                break blocked;
+            }
+            let listener = match &mut listener {
+                Some(listener) => listener,
+                none => none.insert(PeerListener::bind(config, self.entrance.members.as_ref())?),
+            };
+            listener.collect(marker.identity.cluster_id, POLL, &mut self.heard);
+        };
+        let waits_for = match blocked {
+            Blocked::NoPeer if has_peers || !self.heard.is_empty() => "any peer with intact data".to_owned(),
+            Blocked::SilentVoters(voters) => {
+                voters.iter().flat_map(|voter| &voter.peer_urls).cloned().collect::<Vec<_>>().join(", ")
+            }
+            Blocked::NoPeer => return Ok(Decision::Stop),
+            Blocked::TooFewVoters => {
+                tracing::error!(
+                    "cannot repair this member: the other voters cannot elect a leader without it"
+                );
+                return Ok(Decision::Stop);
+            }
+        };
+        tracing::warn!(
+            error = marker.reason,
+            waits_for,
+            what_to_do = format!("start those members. If they are lost: {DAMAGED_ADVICE}"),
+            "the repair of this member is waiting for its peers"
+        );
+        self.recheck = (self.recheck * 2).min(RECHECK_MAX);
+        Ok(Decision::Recheck)
+    }
+
+    fn confirm(&self, marker: &RepairMarker) -> Result<RepairMarker, Blocked> {
+        marker.confirm(|url| {
+            if self.config.addresses.advertise_peer_urls.iter().any(|own| own == url) {
+                return None;
+            }
+            let (cluster_id, members) =
+                request_members(url, self.entrance.members.as_ref(), SHORT_TIMEOUT).ok()?;
+            (cluster_id == marker.identity.cluster_id).then_some(members)
+        })
+    }
+
+    fn begin(&mut self, marker: RepairMarker) -> Result<Decision, StartError> {
+        if marker.stage == RepairStage::MovingData {
+            check_disk(self.config, self.data, &marker)?;
+            self.has_begun = true;
+        }
+        Ok(Decision::Repair(marker))
+    }
+}

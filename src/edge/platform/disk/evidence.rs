@@ -1,0 +1,289 @@
+//! Keeps corrupt data for an operator, and the marker of the repair that replaces it.
+//!
+//! ```text
+//! member/repair                      the marker; the WAL directory has a copy as segment 0
+//! member/corrupt.N/report            what was found; its `keep:` lines name what outlasts the repair
+//! member/corrupt.N/member/etchd/     `data` and `log`, so that `corrupt.N` can be read as a data directory
+//! ```
+//!
+//! Files are only renamed or linked. If `data` or `log` is on another file system, they go to `corrupt.N` in
+//! that directory, and a symlink leads there.
+
+use std::fs::{self, File};
+use std::io;
+use std::os::fd::AsFd;
+use std::os::unix::fs::symlink;
+use std::path::{Path, PathBuf, absolute};
+use std::time::Duration;
+
+use super::directory::{is_unreadable, sync_directory, sync_parent, write_file};
+use super::layout::{CHECKPOINTS, MEMBER, OWN, RECEIVED};
+use super::paths::{create_directory, entries, is_apart, is_there, remove_if_there};
+use super::segments::segment_number;
+use crate::os::system;
+use etchd_consensus::repair::RepairMarker;
+use etchd_consensus::wal::REPAIR_SEGMENT;
+use etchd_store::files::{FileName, RESERVE, StoredFile};
+
+const PREFIX: &str = "corrupt.";
+const MARKER: &str = "repair";
+const REPORT: &str = "report";
+const KEEP: &str = "keep: ";
+/// The value of a `keep:` line after a hash mismatch, when this copy may be the right one.
+const EVERYTHING: &str = "everything";
+/// Evidence has values that were deleted since, so it does not stay for good.
+const KEPT_FOR: Duration = Duration::from_secs(30 * 24 * 3_600);
+
+/// The evidence and the marker in one data directory. Clones refer to the same files.
+#[derive(Clone, Debug)]
+pub struct Evidence {
+    home: PathBuf,
+    /// The member's own directories of checkpoints and of the WAL.
+    sources: [PathBuf; 2],
+}
+
+fn is_data(name: &str) -> bool {
+    FileName::parse(name).is_some() || segment_number(name).is_some_and(|number| number != REPAIR_SEGMENT)
+}
+
+/// The directories of checkpoints and of the WAL in one piece of evidence.
+fn parts(evidence: &Path) -> [PathBuf; 2] {
+    [CHECKPOINTS, "log"].map(|name| evidence.join(MEMBER).join(OWN).join(name))
+}
+
+/// The values of the report's `keep:` lines, or `None` while the data is still being moved.
+fn kept(evidence: &Path) -> Option<Vec<String>> {
+    let report = fs::read_to_string(evidence.join(REPORT)).ok()?;
+    Some(report.lines().filter_map(|line| line.strip_prefix(KEEP)).map(str::to_owned).collect())
+}
+
+fn is_mismatch(evidence: &Path) -> bool {
+    kept(evidence).is_some_and(|kept| kept == [EVERYTHING])
+}
+
+/// The files that go once the repair is complete.
+fn intact_files(evidence: &Path) -> Vec<PathBuf> {
+    let Some(kept) = kept(evidence).filter(|kept| *kept != [EVERYTHING]) else { return Vec::new() };
+    let is_small =
+        |name: &str| matches!(FileName::parse(name), Some(FileName::Manifest(_) | FileName::State(_)));
+    let is_intact = |name: &str| !is_small(name) && !kept.iter().any(|kept| kept == name);
+    parts(evidence).iter().flat_map(|part| entries(part, is_intact)).collect()
+}
+
+fn remove(evidence: &Path) -> io::Result<()> {
+    let elsewhere = parts(evidence).into_iter().filter_map(|part| fs::read_link(part).ok());
+    elsewhere.chain([evidence.to_owned()]).try_for_each(|path| remove_if_there(&path))
+}
+
+impl Evidence {
+    pub(super) fn new(home: &Path, checkpoints: &Path, wal: &Path) -> Evidence {
+        Evidence { home: home.to_owned(), sources: [checkpoints.to_owned(), wal.to_owned()] }
+    }
+
+    /// The two copies of the marker. Either proves a repair if the other is lost.
+    pub fn marker_paths(&self) -> [PathBuf; 2] {
+        [self.sources[1].join(StoredFile::Wal(REPAIR_SEGMENT).to_string()), self.home.join(MARKER)]
+    }
+
+    /// True if a repair has begun and not finished.
+    pub fn has_marker(&self) -> bool {
+        self.marker_paths().iter().any(|path| is_there(path))
+    }
+
+    /// Reads the copies of the marker that exist. One that the disk cannot deliver is empty.
+    pub fn read_markers(&self) -> io::Result<Vec<Vec<u8>>> {
+        let read = |path| match fs::read(path) {
+            Err(error) if is_unreadable(&error) => Ok(Vec::new()),
+            content => content,
+        };
+        self.marker_paths().into_iter().filter(|path| is_there(path)).map(read).collect()
+    }
+
+    /// Replaces both copies of the marker durably, or removes them.
+    pub fn write_marker(&self, content: Option<&[u8]>) -> io::Result<()> {
+        self.marker_paths().iter().try_for_each(|path| match content {
+            Some(content) => write_file(path, content),
+            None => remove_if_there(path).and_then(|()| sync_parent(path)),
+        })
+    }
+
+    /// Gives up the space that is reserved for a full disk. A member that serves reserves it again.
+    pub fn free_reserve(&self) -> io::Result<()> {
+        remove_if_there(&self.sources[0].join(RESERVE))
+    }
+
+    /// All evidence, the newest last.
+    pub fn directories(&self) -> Vec<PathBuf> {
+        self.numbered().into_iter().map(|(_, path)| path).collect()
+    }
+
+    fn numbered(&self) -> Vec<(u64, PathBuf)> {
+        let number = |path: &Path| path.file_name()?.to_str()?.strip_prefix(PREFIX)?.parse().ok();
+        let all = entries(&self.home, |name| name.starts_with(PREFIX)).into_iter();
+        let mut numbered: Vec<_> = all.filter_map(|path| Some((number(&path)?, path))).collect();
+        numbered.sort_unstable();
+        numbered
+    }
+
+    /// Creates the next directory, or completes the one that a crash has left without a report.
+    fn open(&self) -> io::Result<PathBuf> {
+        let number = match self.numbered().pop() {
+            Some((number, path)) => number.saturating_add(u64::from(is_there(&path.join(REPORT)))),
+            None => 1,
+        };
+        let name = format!("{PREFIX}{number}");
+        let evidence = self.home.join(&name);
+        create_directory(&evidence.join(MEMBER).join(OWN))?;
+        for (source, part) in self.sources.iter().zip(parts(&evidence)) {
+            if !is_apart(source, &self.home) {
+                create_directory(&part)?;
+            } else if !is_there(&part) {
+                create_directory(&source.join(&name))?;
+                symlink(absolute(source.join(&name))?, &part).and_then(|()| sync_parent(&part))?;
+            }
+        }
+        Ok(evidence)
+    }
+
+    /// Moves a received snapshot, the checkpoints and the WAL out of the member's way.
+    pub fn set_aside(&self, marker: &RepairMarker) -> io::Result<()> {
+        let (received, files) =
+            (self.home.join(RECEIVED), self.sources.each_ref().map(|it| entries(it, is_data)));
+        let is_unfinished = self.directories().pop().is_some_and(|last| kept(&last).is_none());
+        if !is_unfinished && !is_there(&received) && files.iter().all(Vec::is_empty) {
+            return Ok(());
+        }
+        let evidence = self.open()?;
+        // This comes first, or the next start would install it.
+        if is_there(&received) {
+            fs::rename(&received, evidence.join(RECEIVED))?;
+            sync_directory(&evidence).and_then(|()| sync_directory(&self.home))?;
+        }
+        for ((source, part), files) in self.sources.iter().zip(parts(&evidence)).zip(files) {
+            for file in files {
+                let target = part.join(file.file_name().expect("it is an entry"));
+                // Renaming does nothing if both names are links to one file.
+                fs::rename(&file, target).and_then(|()| remove_if_there(&file))?;
+            }
+            sync_directory(&part).and_then(|()| sync_directory(source))?;
+        }
+        let floor = marker.floor.map_or("unknown".to_owned(), |floor| {
+            format!("term {}, entry {} of term {}", floor.term.0, floor.last.1.0, floor.last.0.0)
+        });
+        let keep = if marker.is_mismatch { Some(EVERYTHING) } else { marker.file.as_deref() };
+        let keep = keep.map(|name| format!("{KEEP}{name}\n")).unwrap_or_default();
+        let report = format!("reason: {:?}\nfloor: {floor}\n{keep}", marker.reason);
+        write_file(&evidence.join(REPORT), report.as_bytes())
+    }
+
+    /// Keeps a corrupt file that the running member is about to replace.
+    pub(super) fn keep(&self, file: StoredFile, reason: &str) -> io::Result<()> {
+        let (evidence, name) = (self.open()?, file.to_string());
+        let which = usize::from(matches!(file, StoredFile::Wal(_)));
+        write_file(&evidence.join(REPORT), format!("reason: {reason:?}\n{KEEP}{name}\n").as_bytes())?;
+        fs::hard_link(self.sources[which].join(&name), parts(&evidence)[which].join(name))
+    }
+
+    /// Unless a repair is in progress, deletes evidence that is too old, all but the newest, and the intact
+    /// files of that. The evidence of a hash mismatch stays whole until it is too old.
+    pub fn prune(&self, unix_time: Duration) -> io::Result<()> {
+        let all = if self.has_marker() { Vec::new() } else { self.directories() };
+        for evidence in &all {
+            let written = fs::metadata(evidence)?.modified()?.duration_since(std::time::UNIX_EPOCH);
+            let is_superseded = Some(evidence) != all.last() && !is_mismatch(evidence);
+            if is_superseded || written.unwrap_or_default() + KEPT_FOR <= unix_time {
+                remove(evidence)?;
+            } else {
+                intact_files(evidence).iter().try_for_each(fs::remove_file)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// The intact revision files, which may make space for a snapshot that has been verified.
+    pub fn intact_records(&self) -> Vec<PathBuf> {
+        let files = self.directories().into_iter().flat_map(|evidence| intact_files(&evidence));
+        files.filter(|path| path.extension().is_some_and(|extension| extension == "records")).collect()
+    }
+
+    /// Deletes the evidence of finished repairs if `directory` has fewer free bytes than are needed.
+    pub(super) fn make_space(&self, directory: &Path, needed: u64) {
+        let available =
+            File::open(directory).and_then(|directory| system::available_bytes(directory.as_fd()));
+        if available.is_ok_and(|available| available < needed) && !self.has_marker() {
+            for evidence in self.directories().iter().filter(|evidence| !is_mismatch(evidence)) {
+                let error = remove(evidence).err().map(tracing::field::display);
+                tracing::warn!(directory = %evidence.display(), error, "deleting corrupt data, because the disk is full");
+            }
+        }
+    }
+
+    /// The bytes that the member's checkpoints and WAL take.
+    pub fn data_bytes(&self) -> u64 {
+        let files = self.sources.iter().flat_map(|source| entries(source, is_data));
+        files.filter_map(|path| fs::metadata(path).ok()).map(|metadata| metadata.len()).sum()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::disk::{DataDirectory, Scratch};
+    use crate::os::clock::Clock;
+    use etchd_consensus::repair::RepairStage;
+    use etchd_consensus::wal::Identity;
+
+    const FILES: [StoredFile; 4] = [
+        StoredFile::Checkpoint(FileName::Records(1)),
+        StoredFile::Checkpoint(FileName::Records(2)),
+        StoredFile::Checkpoint(FileName::Manifest(1)),
+        StoredFile::Wal(1),
+    ];
+
+    #[test]
+    fn evidence_is_whole_during_a_repair_and_bounded_afterwards() {
+        for has_wal_dir in [false, true] {
+            let scratch = Scratch::new("evidence");
+            let mut options = scratch.options();
+            options.wal_dir = has_wal_dir.then(|| scratch.0.join("wal"));
+            let data = DataDirectory::open(&options).expect("opens");
+            let evidence = data.evidence();
+            let repair = |is_mismatch| {
+                for file in FILES {
+                    let source = &evidence.sources[usize::from(matches!(file, StoredFile::Wal(_)))];
+                    fs::write(source.join(file.to_string()), "x").expect("writes");
+                }
+                let marker = RepairMarker {
+                    identity: Identity { cluster_id: 1, member_id: 2 },
+                    floor: None,
+                    members: Vec::new(),
+                    reason: format!("a\n{KEEP}{EVERYTHING}"),
+                    file: Some(FILES[1].to_string()),
+                    is_mismatch,
+                    stage: RepairStage::MovingData,
+                };
+                evidence.write_marker(Some(&marker.encode())).expect("writes");
+                (0..2).for_each(|_| evidence.set_aside(&marker).expect("can be repeated"));
+                assert_eq!((evidence.data_bytes(), data.log().segments().expect("lists")), (0, vec![]));
+            };
+            let files_after = |later| {
+                evidence.prune(Clock.unix_time() + later).expect("prunes");
+                let count =
+                    |path: PathBuf| parts(&path).iter().map(|part| entries(part, is_data).len()).sum();
+                evidence.directories().into_iter().map(count).collect::<Vec<usize>>()
+            };
+            [true, false, false].into_iter().for_each(repair);
+            evidence.make_space(&scratch.0, u64::MAX);
+            assert_eq!((files_after(KEPT_FOR), evidence.intact_records().len()), (vec![4, 4, 4], 2));
+            evidence.write_marker(None).expect("removes");
+            assert_eq!(files_after(Duration::ZERO), [4, 2]);
+            evidence.make_space(&scratch.0, u64::MAX);
+            assert_eq!(files_after(Duration::ZERO), [4]);
+            assert_eq!(files_after(KEPT_FOR + Duration::from_secs(1)), [0; 0]);
+            assert_eq!(
+                entries(data.log().path(), |name| name.starts_with(PREFIX)),
+                [""; 0].map(PathBuf::from)
+            );
+        }
+    }
+}

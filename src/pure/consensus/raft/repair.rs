@@ -1,0 +1,181 @@
+//! Keeps a member that has discarded corrupt data from breaking the promises of its former log.
+//!
+//! Its empty log would grant any vote, and could elect a leader that lacks acknowledged entries. So it has a
+//! [`Floor`], which stands in for the former log until the new one is at least as up to date. Decision 0036
+//! has the reasoning.
+
+use std::collections::BTreeMap;
+
+use super::check::MessageRefused;
+use super::core::Raft;
+use super::effects::Effect;
+use super::message::{Message, MessageKind};
+use super::types::MemberId;
+use etchd_stdx::types::{LogIndex, Term};
+
+/// The term of the pre-vote with which a member learns its peers' terms. They all reject it with their own.
+const PROBE_TERM: Term = Term(1);
+
+/// An upper bound on what a member has promised with the data that it has lost.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Floor {
+    /// It may have voted and acknowledged entries in terms up to this one.
+    pub term: Term,
+    /// It votes only for candidates whose last entry is at least this one.
+    pub last: (Term, LogIndex),
+}
+
+impl Floor {
+    /// The floor of a member that knows its last term but not its last entry.
+    pub fn above(term: Term) -> Floor {
+        Floor { term, last: (Term(term.0.saturating_add(1)), LogIndex(0)) }
+    }
+
+    /// The floor that covers both.
+    #[must_use]
+    pub fn and(self, other: Floor) -> Floor {
+        Floor { term: self.term.max(other.term), last: self.last.max(other.last) }
+    }
+
+    /// True if no existing log need reach it, so that the others have to elect a leader without this member.
+    pub fn blocks_next_election(self) -> bool {
+        self.last.0 > self.term
+    }
+}
+
+/// A repair in progress.
+#[derive(Clone, Debug)]
+pub struct Repair {
+    /// `None` until all other voters have reported their terms.
+    floor: Option<Floor>,
+    /// The other voters, and the terms that they have reported.
+    voters: BTreeMap<MemberId, Option<Term>>,
+    /// The tick at which a leader was first heard that may still count the lost entries.
+    outdated_leader_since: Option<u64>,
+}
+
+impl Repair {
+    /// `voters` are all other voters, as the peers list them now.
+    pub fn new(floor: Option<Floor>, voters: impl Iterator<Item = MemberId>) -> Repair {
+        Repair { floor, voters: voters.map(|id| (id, None)).collect(), outdated_leader_since: None }
+    }
+
+    /// The floor, once it is known.
+    pub fn floor(&self) -> Option<Floor> {
+        self.floor
+    }
+
+    /// The voters that have not reported their terms.
+    pub fn silent_voters(&self) -> impl Iterator<Item = MemberId> {
+        self.voters.iter().filter(|(_, term)| term.is_none()).map(|(id, _)| *id)
+    }
+}
+
+/// True for the pre-vote with which a member under repair requests a peer's term.
+pub(super) fn is_probe(message: &Message) -> bool {
+    (message.kind, message.term, message.index) == (MessageKind::PreVote, PROBE_TERM, LogIndex(0))
+}
+
+impl Raft {
+    /// The repair, until the durable log has reached its floor.
+    pub fn repair(&self) -> Option<&Repair> {
+        self.config.repair.as_ref()
+    }
+
+    /// The floor that would stand in for this member's present log. `None` while it does not know its term.
+    pub fn present_floor(&self) -> Option<Floor> {
+        let own = Floor { term: self.term(), last: self.engine.raft_log.store.last() };
+        self.repair().map_or(Some(own), |repair| Some(repair.floor?.and(own)))
+    }
+
+    /// The term and index of the last entry on disk, unless a snapshot is replacing the log.
+    pub fn durable_last(&self) -> Option<(Term, LogIndex)> {
+        self.engine.raft_log.store.term_at(self.persisted()).map(|term| (term, self.persisted()))
+    }
+
+    /// Handles a message before the engine sees it.
+    ///
+    /// # Errors
+    /// The engine must not get the message.
+    pub(super) fn screen_for_repair(&mut self, message: &Message) -> Result<(), MessageRefused> {
+        use MessageKind::{Append, Heartbeat, PreVote, PreVoteResponse, Snapshot, Vote};
+        let Some(Repair { floor, .. }) = self.config.repair else { return Ok(()) };
+        let is_dropped = match (message.kind, floor) {
+            (PreVoteResponse, _) => {
+                self.note_term(message.from, message.term);
+                true
+            }
+            // Even a heartbeat response could help a deposed leader to confirm a read.
+            (_, None) => !self.has_bug(|bugs| bugs.responds_without_term),
+            // The engine only tells the sender that its term is over.
+            _ if message.term < self.term() => false,
+            (Vote | PreVote, Some(floor)) => {
+                let is_below = message.term <= floor.term || (message.log_term, message.index) < floor.last;
+                is_below && !self.has_bug(|bugs| bugs.ignores_floor)
+            }
+            (Append | Heartbeat | Snapshot, Some(floor)) if message.term <= floor.term => {
+                self.end_term_of(message);
+                true
+            }
+            _ => false,
+        };
+        if is_dropped { Err(MessageRefused::Repairing) } else { Ok(()) }
+    }
+
+    fn note_term(&mut self, voter: MemberId, term: Term) {
+        let settles_for_majority = self.has_bug(|bugs| bugs.trusts_majority_term);
+        let Some(repair) = &mut self.config.repair else { return };
+        if let Some(known) = repair.voters.get_mut(&voter) {
+            *known = Some(term).max(*known);
+        }
+        // A majority is not enough: the candidate that holds the forgotten vote may be alone in its term.
+        let silent_max = if settles_for_majority { repair.voters.len() / 2 } else { 0 };
+        if repair.floor.is_none() && repair.silent_voters().count() <= silent_max {
+            let highest = repair.voters.values().copied().flatten().max();
+            repair.floor = highest.map(|term| Floor::above(term.max(Term(self.engine.term))));
+            self.settle();
+        }
+    }
+
+    /// Ends the term of a leader that may still count the lost entries, because only a new term resets a
+    /// follower's match index. A leadership transfer takes milliseconds. If there is no successor or the
+    /// transfer fails, a response with a higher term forces an election. Either happens once per repair.
+    fn end_term_of(&mut self, leader: &Message) {
+        let now = self.elections.now();
+        let Some(repair) = &mut self.config.repair else { return };
+        let since = *repair.outdated_leader_since.get_or_insert(now);
+        let mut successors = repair.voters.iter().filter(|(id, _)| **id != leader.from).peekable();
+        if successors.peek().is_none() || now > since + u64::from(self.config.election_ticks) {
+            self.engine.become_follower(leader.term.0 + 1, 0);
+            return self.settle();
+        }
+        if let Some((successor, _)) = successors.find(|(_, term)| term.is_some()) {
+            let (kind, from, to) = (MessageKind::TransferLeader, *successor, leader.from);
+            let message = Message { kind, from, to, term: leader.term, ..Message::default() };
+            self.news.push_back(Effect::Send { message, after: None });
+        }
+    }
+
+    /// Requests the terms of the other voters. With a known floor, the responses only show who is running.
+    pub(super) fn probe_voters(&mut self) {
+        let term = self.term();
+        let is_needed = |repair: &&Repair| repair.floor.is_none_or(|floor| term <= floor.term);
+        for to in self.config.repair.iter().filter(is_needed).flat_map(Repair::silent_voters) {
+            let (kind, from) = (MessageKind::PreVote, self.config.id);
+            let message = Message { kind, from, to, term: PROBE_TERM, ..Message::default() };
+            self.news.push_back(Effect::Send { message, after: None });
+        }
+    }
+
+    /// Enters the floor's term, and ends the repair once the disk alone keeps the former promises.
+    pub(super) fn settle_repair(&mut self) {
+        let Some(floor) = self.repair().and_then(Repair::floor) else { return };
+        if self.term() < floor.term {
+            self.engine.become_follower(floor.term.0, 0);
+        }
+        let has_later_term = self.promised.0 > floor.term.0 && self.disk.promise().is_none();
+        if has_later_term && self.durable_last() >= Some(floor.last) {
+            self.config.repair = None;
+        }
+    }
+}

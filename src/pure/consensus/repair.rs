@@ -1,0 +1,211 @@
+//! The durable record of a repair, and the check of the peers that precedes one.
+//!
+//! Owns: the format of the marker (`schema/disk/directory.md`).
+//! Always true: a marker that is not exactly as it was written fails to decode.
+//! Not here: what the floor forbids (`raft/repair.rs`), and the files (`member::recovery`).
+
+use std::collections::BTreeMap;
+
+use serde_json::{Value as Json, json};
+
+use crate::cluster::{Member, context};
+use crate::raft::{self, Floor, MemberId};
+use crate::wal::{self, Identity};
+use etchd_stdx::types::{LogIndex, Term};
+
+/// A repair that has begun or is about to.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct RepairMarker {
+    /// The member keeps its IDs.
+    pub identity: Identity,
+    /// `None` if the end of the former WAL is unknown, until the peers have reported their terms.
+    pub floor: Option<Floor>,
+    /// The members, as the peers have listed them. Before that, whoever may be a peer.
+    pub members: Vec<Member>,
+    /// What is corrupt, for the operator.
+    pub reason: String,
+    /// The name of the corrupt file, if it is known.
+    pub file: Option<String>,
+    /// True if all files are intact, but the majority has another hash. This copy may be the right one.
+    pub is_mismatch: bool,
+    /// The next step.
+    pub stage: RepairStage,
+}
+
+/// How far a repair has come.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum RepairStage {
+    /// The member's directories may still have former data.
+    MovingData,
+    /// They have none, and the member has promised nothing since.
+    CreatingWal,
+    /// They have a new WAL, whose loss would be another corruption.
+    Rebuilding,
+}
+
+const STAGES: [(RepairStage, &str); 3] = [
+    (RepairStage::MovingData, "moving-data"),
+    (RepairStage::CreatingWal, "creating-wal"),
+    (RepairStage::Rebuilding, "rebuilding"),
+];
+
+/// Why a repair cannot begin yet.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Blocked {
+    /// No peer that lists this member has responded.
+    NoPeer,
+    /// The member has lost its term, and these voters have not responded.
+    SilentVoters(Vec<Member>),
+    /// The other voters cannot elect a leader without this member. Waiting does not help.
+    TooFewVoters,
+}
+
+impl RepairMarker {
+    /// Encodes the marker. It starts like a WAL segment of a later format, so that releases up to 0.6, which
+    /// would ignore the floor, reject a WAL directory that has it.
+    pub fn encode(&self) -> Vec<u8> {
+        let member = |member| serde_json::from_slice::<Json>(&context::encode(member)).expect("it is JSON");
+        let body = json!({
+            "cluster_id": self.identity.cluster_id,
+            "member_id": self.identity.member_id,
+            "floor": self.floor.map(|Floor { term, last }| [term.0, last.0.0, last.1.0]),
+            "members": self.members.iter().map(member).collect::<Json>(),
+            "reason": self.reason,
+            "file": self.file,
+            "mismatch": self.is_mismatch,
+            "stage": STAGES[self.stage as usize].1,
+        });
+        let body = body.to_string();
+        let text = format!("{body}\n{:08x}\n", crc32c::crc32c(body.as_bytes()));
+        [wal::repair_header(), text.into_bytes()].concat()
+    }
+
+    /// Decodes a marker. Returns `None` if it is corrupt.
+    pub fn decode(file: &[u8]) -> Option<RepairMarker> {
+        let text = std::str::from_utf8(file.strip_prefix(&wal::repair_header()[..])?).ok()?;
+        let (body, checksum) = text.split_once('\n')?;
+        if checksum != format!("{:08x}\n", crc32c::crc32c(body.as_bytes())) {
+            return None;
+        }
+        let body: Json = serde_json::from_str(body).ok()?;
+        let floor: Option<[u64; 3]> = serde_json::from_value(body.get("floor")?.clone()).ok()?;
+        let number = |name| body.get(name)?.as_u64();
+        Some(RepairMarker {
+            identity: Identity { cluster_id: number("cluster_id")?, member_id: number("member_id")? },
+            floor: floor
+                .map(|[term, of, index]| Floor { term: Term(term), last: (Term(of), LogIndex(index)) }),
+            members: context::decode_list(body.get("members")?.to_string().as_bytes())?,
+            reason: body.get("reason")?.as_str()?.to_owned(),
+            file: body.get("file")?.as_str().map(str::to_owned),
+            is_mismatch: body.get("mismatch")?.as_bool()?,
+            stage: STAGES.iter().find(|(_, name)| body["stage"] == *name)?.0,
+        })
+    }
+
+    /// The part of the repair that Raft carries out.
+    pub fn for_raft(&self) -> raft::Repair {
+        raft::Repair::new(self.floor, self.other_voters().map(|voter| MemberId(voter.id)))
+    }
+
+    /// The members besides this one.
+    pub fn peers(&self) -> impl Iterator<Item = &Member> {
+        self.members.iter().filter(|member| member.id != self.identity.member_id)
+    }
+
+    fn other_voters(&self) -> impl Iterator<Item = &Member> {
+        self.peers().filter(|member| !member.is_learner)
+    }
+
+    /// Returns this marker with the members that its peers list. `list_at` requests the member list from a peer
+    /// URL, and returns `None` unless the response comes from this cluster.
+    ///
+    /// # Errors
+    /// The repair could not finish now, so nothing should be changed.
+    pub fn confirm(&self, mut list_at: impl FnMut(&str) -> Option<Vec<Member>>) -> Result<Self, Blocked> {
+        let own = self.identity.member_id;
+        let (mut responses, mut listed) = (BTreeMap::<String, bool>::new(), BTreeMap::<u64, Member>::new());
+        // One peer is enough with a floor. Otherwise any voter may know of further ones, which its peers have
+        // not applied yet.
+        while self.floor.is_none() || listed.is_empty() {
+            let peers = self.peers().chain(listed.values().filter(|member| member.id != own));
+            let next = peers.flat_map(|member| &member.peer_urls).find(|url| !responses.contains_key(*url));
+            let Some(url) = next.cloned() else { break };
+            let list = list_at(&url);
+            responses.insert(url, list.is_some());
+            for member in list.filter(|list| list.iter().any(|member| member.id == own)).unwrap_or_default() {
+                let is_learner = member.is_learner;
+                listed.entry(member.id).or_insert(member).is_learner &= is_learner;
+            }
+        }
+        let is_voter = !listed.get(&own).ok_or(Blocked::NoPeer)?.is_learner;
+        let confirmed = RepairMarker { members: listed.into_values().collect(), ..self.clone() };
+        let abstains = self.floor.is_none_or(Floor::blocks_next_election);
+        if confirmed.other_voters().count() <= usize::from(is_voter && abstains) {
+            return Err(Blocked::TooFewVoters);
+        }
+        let has_responded =
+            |voter: &Member| voter.peer_urls.iter().any(|url| responses.get(url) == Some(&true));
+        let silent = confirmed.other_voters().filter(|voter| self.floor.is_none() && !has_responded(voter));
+        match silent.cloned().collect::<Vec<_>>() {
+            silent if silent.is_empty() => Ok(confirmed),
+            silent => Err(Blocked::SilentVoters(silent)),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const KNOWN: Option<Floor> = Some(Floor { term: Term(4), last: (Term(3), LogIndex(u64::MAX)) });
+
+    fn members(ids: &[u64]) -> Vec<Member> {
+        ids.iter()
+            .map(|id| Member { id: *id, peer_urls: vec![id.to_string()], ..Member::default() })
+            .collect()
+    }
+
+    fn marker(floor: Option<Floor>) -> RepairMarker {
+        RepairMarker {
+            identity: Identity { cluster_id: u64::MAX, member_id: 1 },
+            floor,
+            members: members(&[1, 2, 3]),
+            reason: "two\nlines".to_owned(),
+            file: floor.map(|_| "0.log".to_owned()),
+            is_mismatch: floor.is_some(),
+            stage: if floor.is_some() { RepairStage::CreatingWal } else { RepairStage::Rebuilding },
+        }
+    }
+
+    #[test]
+    fn a_marker_decodes_only_as_it_was_written() {
+        for marker in [marker(KNOWN), marker(None)] {
+            let file = marker.encode();
+            assert_eq!(RepairMarker::decode(&file), Some(marker));
+            for at in (0..16).chain(wal::SEGMENT_HEADER_BYTES - 1..file.len()) {
+                let mut flipped = file.clone();
+                flipped[at] ^= 1;
+                assert_eq!((RepairMarker::decode(&flipped), RepairMarker::decode(&file[..at])), (None, None));
+            }
+        }
+    }
+
+    #[test]
+    fn a_repair_begins_only_if_it_can_finish() {
+        let confirm = |floor, lists: &[(&str, &[u64])]| {
+            let list_at = |url: &str| lists.iter().find(|(at, _)| *at == url).map(|(_, ids)| members(ids));
+            marker(floor).confirm(list_at).map(|confirmed| confirmed.members)
+        };
+        let (three, four): (&[u64], &[u64]) = (&[1, 2, 3], &[1, 2, 3, 4]);
+        assert_eq!(confirm(KNOWN, &[]), Err(Blocked::NoPeer));
+        assert_eq!(confirm(KNOWN, &[("2", &[2, 3])]), Err(Blocked::NoPeer), "it was removed");
+        assert_eq!(confirm(KNOWN, &[("3", three)]), Ok(members(three)));
+        assert_eq!(confirm(None, &[("3", three)]), Err(Blocked::SilentVoters(members(&[2]))));
+        assert_eq!(confirm(None, &[("2", three), ("3", four)]), Err(Blocked::SilentVoters(members(&[4]))));
+        assert_eq!(confirm(None, &[("2", three), ("3", four), ("4", four)]), Ok(members(four)));
+        assert_eq!(confirm(KNOWN, &[("2", &[1, 2])]), Ok(members(&[1, 2])));
+        for floor in [None, Some(Floor::above(Term(4)))] {
+            assert_eq!(confirm(floor, &[("2", &[1, 2])]), Err(Blocked::TooFewVoters));
+        }
+    }
+}

@@ -1,0 +1,181 @@
+//! Examines WAL segments without replaying them: for the scrubber, and for a repair after recovery has failed.
+
+use std::io::{self, Read};
+
+use super::Config;
+use super::format::{
+    BATCH_HEADER_BYTES, BatchHeader, FrameKind, Identity, Lsn, SEGMENT_HEADER_BYTES, SegmentHead,
+    SegmentHeader, decode_frames, is_damaged_header,
+};
+use super::recovery::{Damage, is_clean_end};
+use crate::raft::{ConfChange, EntryKind, Floor};
+use etchd_stdx::limits::log::BLOCK_BYTES;
+use etchd_stdx::types::Term;
+
+fn header_of(number: u64, block: &[u8]) -> Option<SegmentHeader> {
+    match SegmentHeader::decode(block) {
+        SegmentHead::Header(header) if header.number == number => Some(header),
+        _ => None,
+    }
+}
+
+/// True if the batch was written at this offset of the segment.
+fn is_at(batch: &BatchHeader, segment: &SegmentHeader, offset: u64) -> bool {
+    let lsn = segment.first_lsn.plus(offset - SEGMENT_HEADER_BYTES as u64);
+    (batch.segment, batch.salt, batch.lsn) == (segment.number, segment.salt, lsn)
+}
+
+/// Checks that the first `bytes` of a segment are its header and valid batches. It holds one batch at a time.
+///
+/// # Errors
+/// [`io::ErrorKind::InvalidData`] with the offset of the corruption, or the error of the file.
+pub fn verify(number: u64, bytes: u64, mut file: impl Read) -> io::Result<()> {
+    let corrupt = |damage: Damage, at: u64| {
+        io::Error::new(io::ErrorKind::InvalidData, format!("{damage} at byte {at}"))
+    };
+    let mut buffer = vec![0; SEGMENT_HEADER_BYTES];
+    file.read_exact(&mut buffer)?;
+    let segment = header_of(number, &buffer).ok_or_else(|| corrupt(Damage::SegmentHeader, 0))?;
+    let mut offset = SEGMENT_HEADER_BYTES as u64;
+    while offset < bytes {
+        buffer.truncate(BLOCK_BYTES);
+        file.read_exact(&mut buffer)?;
+        let batch = BatchHeader::decode(&buffer)
+            .filter(|batch| is_at(batch, &segment, offset) && offset + u64::from(batch.bytes) <= bytes)
+            .ok_or_else(|| corrupt(Damage::BatchHeader, offset))?;
+        buffer.resize(batch.bytes as usize, 0);
+        file.read_exact(&mut buffer[BLOCK_BYTES..])?;
+        decode_frames(&batch, &buffer, |_, _| ()).map_err(|at| corrupt(Damage::Frame, offset + at.0))?;
+        offset += u64::from(batch.bytes);
+    }
+    Ok(())
+}
+
+/// What the intact batches of a corrupt WAL still prove.
+#[derive(Debug, Default)]
+pub struct Remains {
+    /// The cluster and the member that the WAL belongs to.
+    pub identity: Option<Identity>,
+    /// The membership changes that can be read, committed or not.
+    pub changes: Vec<ConfChange>,
+    /// Where the WAL ends, and what it had promised there. `None` if that is unknown.
+    end: Option<(Lsn, Floor)>,
+}
+
+impl Remains {
+    /// Adds the segments in the order of their numbers. `image` is `None` if the file cannot be read.
+    pub fn add(&mut self, config: &Config, number: u64, image: Option<&[u8]>) {
+        let Some(image) = image else { return self.end = None };
+        let segment = header_of(number, image);
+        // The last hard state and entry since the last corruption. An earlier hard state may be outdated.
+        let (mut term, mut last, mut previous) = (None::<Term>, None, None);
+        let (mut offset, mut end) = (SEGMENT_HEADER_BYTES, Some(SEGMENT_HEADER_BYTES));
+        while offset < image.len() {
+            let is_own = |batch: &BatchHeader| {
+                segment
+                    .as_ref()
+                    .map_or(batch.segment == number, |segment| is_at(batch, segment, offset as u64))
+            };
+            let Some(batch) = BatchHeader::decode(&image[offset..]).filter(is_own) else {
+                offset += BLOCK_BYTES;
+                continue;
+            };
+            let mut frames = Vec::new();
+            let bytes = image.get(offset..offset + batch.bytes as usize);
+            let is_whole = bytes
+                .is_some_and(|bytes| decode_frames(&batch, bytes, |frame, _| frames.push(frame)).is_ok());
+            if !is_whole || end != Some(offset) {
+                if config.injected_bugs.ends_at_corruption() {
+                    break;
+                }
+                (term, last) = (None, None);
+            }
+            (end, previous) = (is_whole.then_some(offset + batch.bytes as usize), Some(batch));
+            offset = end.unwrap_or(offset + BLOCK_BYTES);
+            // Each frame before the corruption has a checksum of its own.
+            for frame in frames {
+                match frame.kind {
+                    FrameKind::Identity => self.identity = frame.identity().or(self.identity),
+                    FrameKind::HardState => term = frame.hard_state().map(|state| state.term),
+                    FrameKind::Entry => last = Some((frame.term, frame.index)),
+                    FrameKind::SnapshotMarker | FrameKind::ConfState => {}
+                }
+                if (frame.kind, frame.entry_kind) == (FrameKind::Entry, EntryKind::ConfChange) {
+                    self.changes.extend(ConfChange::decode(&bytes::Bytes::copy_from_slice(frame.payload)));
+                }
+            }
+        }
+        // A file without a header and batches is a spare one.
+        if segment.is_some() || previous.is_some() {
+            self.end = segment.zip(end).zip(term).and_then(|((segment, end), term)| {
+                let rest = &image[end..];
+                let lsn = segment.first_lsn.plus((end - SEGMENT_HEADER_BYTES) as u64);
+                let next =
+                    BatchHeader { lsn, batch_number: previous?.batch_number.wrapping_add(1), ..previous? };
+                let is_end = rest.len() >= BATCH_HEADER_BYTES
+                    && !is_damaged_header(rest, &next)
+                    && is_clean_end(number, rest);
+                let is_end = is_end && segment.durable_to <= lsn || config.injected_bugs.ends_at_corruption();
+                is_end.then_some((lsn, last.map_or(Floor::above(term), |last| Floor { term, last })))
+            });
+        }
+    }
+
+    /// The floor, if the WAL's end is known. A manifest has recorded that it was durable up to `durable_to`.
+    pub fn floor(&self, durable_to: Lsn) -> Option<Floor> {
+        self.end.filter(|(end, _)| *end >= durable_to).map(|(_, floor)| floor)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::raft::{Entry, HardState, Ticket};
+    use crate::wal::{NoLog, Writer};
+    use etchd_stdx::types::LogIndex;
+
+    const IDENTITY: Identity = Identity { cluster_id: 1, member_id: 2 };
+    /// The segment's header, its first batch, four batches with an entry each, and one with a new term.
+    const BLOCKS: usize = 7;
+
+    fn segment() -> Vec<u8> {
+        let (fresh, resume) = NoLog::EMPTY.create(&Config::standard(), 77, IDENTITY);
+        let (mut image, mut batch) = ([fresh.header, fresh.batches].concat(), Vec::new());
+        let mut writer = Writer::resume(Config::standard(), resume);
+        for number in 1..=5 {
+            let entry = Entry { term: Term(number), index: LogIndex(number), ..Entry::default() };
+            let state = HardState { term: Term(number), ..HardState::default() };
+            writer.append(Ticket(number), Some(state), (number < 5).then_some(entry).into_iter().collect());
+            let write = writer.poll_write(&mut batch).expect("something is pending");
+            image.extend(&batch);
+            writer.handle_written(write.token, write.bytes).expect("it is written");
+        }
+        image.resize((BLOCKS + 2) * BLOCK_BYTES, 0);
+        image
+    }
+
+    fn floor(image: &[u8], durable_to: usize) -> Option<Floor> {
+        let mut remains = Remains::default();
+        remains.add(&Config::standard(), 1, Some(image));
+        remains.add(&Config::standard(), 2, Some(&[0; 2 * BLOCK_BYTES]));
+        remains.floor(Lsn(durable_to as u64))
+    }
+
+    #[test]
+    fn only_batches_after_the_corruption_prove_the_end() {
+        let exact = Some(Floor { term: Term(5), last: (Term(4), LogIndex(4)) });
+        let floors = [None, exact, exact, exact, exact, Some(Floor::above(Term(5))), None];
+        for ((block, expected), offset) in floors.into_iter().enumerate().zip([30, 80].into_iter().cycle()) {
+            let mut image = segment();
+            image[block * BLOCK_BYTES + offset] ^= 1;
+            assert_eq!(floor(&image, 0), expected, "block {block}");
+            let error = verify(1, (BLOCKS * BLOCK_BYTES) as u64, &image[..]).expect_err("it is corrupt");
+            assert_eq!(error.kind(), io::ErrorKind::InvalidData);
+        }
+        let (image, end) = (segment(), BLOCKS * BLOCK_BYTES);
+        verify(1, end as u64, &image[..]).expect("it is intact");
+        verify(1, end as u64, &image[..end - 1]).expect_err("it is truncated");
+        assert_eq!(floor(&image, end - BLOCK_BYTES), exact);
+        assert_eq!((floor(&image, end), floor(&image[..end], 0)), (None, None), "it was longer");
+    }
+}

@@ -1,0 +1,108 @@
+//! The running member's part in a repair from its peers: it ends one, and stops the process to begin one.
+//!
+//! Always true: the marker stays until the durable log has reached the floor, and the data was compared with
+//! that of the peers.
+//! Not here: what the floor forbids (`raft/repair.rs`), and how a start begins a repair (`member::recovery`).
+
+use super::core::Core;
+use super::fatal_error::FatalError;
+use super::hand_over::HandOver;
+use super::reports::{HandOverReason, Report};
+use etchd_consensus::repair::{RepairMarker, RepairStage};
+use etchd_consensus::wal::Identity;
+use etchd_state::apply::alarms::kind;
+use etchd_stdx::time::Monotonic;
+use etchd_store::files::{FileJob, JobToken};
+
+/// The job on the marker, and the stop of a member that has found its data corrupt.
+#[derive(Default)]
+pub(super) struct SelfRepair {
+    is_writing: bool,
+    /// The time at which a corrupt leader stops, even if it has found no successor.
+    stops_at: Option<Monotonic>,
+}
+
+impl SelfRepair {
+    pub(super) fn next_timeout(&self, core: &Core) -> Option<Monotonic> {
+        core.corruption.as_ref().map(|_| self.stops_at.unwrap_or(core.now))
+    }
+
+    #[inline]
+    pub(super) fn turn(&mut self, core: &mut Core, hand_over: &mut HandOver) {
+        if core.corruption.is_some() {
+            self.stop(core, hand_over);
+        } else if core.repair.is_some() && !self.is_writing {
+            self.update_marker(core);
+        }
+    }
+
+    #[cold]
+    fn stop(&mut self, core: &mut Core, hand_over: &mut HandOver) {
+        if self.stops_at.is_none() {
+            hand_over.begin(core, HandOverReason::Corruption);
+        }
+        let at = *self.stops_at.get_or_insert(core.now + core.config.election_timeout);
+        // The successor may need this member's vote.
+        if !core.raft.is_between_leaders() || at <= core.now {
+            core.fatal_error = core.corruption.take();
+        }
+    }
+
+    #[cold]
+    fn update_marker(&mut self, core: &mut Core) {
+        let is_ready = core.is_ready();
+        let marker = core.repair.as_mut().expect("the caller has checked");
+        let awaits_disarm = marker.is_mismatch && core.applier.alarms().has(kind::CORRUPT);
+        let content = match core.raft.repair() {
+            // Without this, a restart would need all voters again.
+            Some(repair) if repair.floor() != marker.floor => {
+                marker.floor = repair.floor();
+                Some(marker.encode())
+            }
+            None if is_ready && !awaits_disarm => {
+                core.repair = None;
+                core.is_view_outdated = true;
+                None
+            }
+            _ => return,
+        };
+        self.is_writing = true;
+        core.start_job(JobToken::RepairMarker, FileJob::WriteRepairMarker(content));
+    }
+
+    /// Handles the end of the job. If the disk was full, the former marker stays, which is only stricter.
+    pub(super) fn marker_written(&mut self, core: &mut Core) {
+        self.is_writing = false;
+        if core.repair.is_none() {
+            core.counters.repairs_from_peers += 1;
+            core.report(Report::Repaired { revision: core.applier.store().revision() });
+        }
+    }
+}
+
+/// The marker for a repair after the member has stopped, if its intact files hide why it needs one.
+pub(super) fn marker_for(core: &Core, identity: Identity) -> Option<RepairMarker> {
+    let error = core.fatal_error.as_ref().filter(|_| core.policy.self_repair && !core.is_installing())?;
+    let (floor, reason) = match error {
+        FatalError::HashMismatch { revision } => {
+            (core.raft.present_floor(), format!("a majority has another hash at revision {revision}"))
+        }
+        // Otherwise the directory may be an old copy that an operator has restored on purpose.
+        FatalError::LogLost { acknowledged, last } if core.policy.has_suspect_wal_end => {
+            (None, format!("the WAL ends at entry {}, but had acknowledged {}", last.0, acknowledged.0))
+        }
+        _ => return None,
+    };
+    let members = core.repair.iter().flat_map(|marker| &marker.members).chain(core.members().iter());
+    let marker = RepairMarker {
+        identity,
+        floor,
+        members: members.cloned().collect(),
+        reason,
+        file: None,
+        is_mismatch: matches!(error, FatalError::HashMismatch { .. }),
+        stage: RepairStage::MovingData,
+    };
+    // A marker that no start could act on would only lock the operator out.
+    marker.confirm(|_| Some(marker.members.clone())).ok()
+}

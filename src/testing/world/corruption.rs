@@ -1,0 +1,573 @@
+//! Corrupts the files or the state of members at any time, so that they repair themselves.
+//!
+//! Checker C36 judges a member by what it had promised before. It acknowledges nothing more in a term whose
+//! promises it has lost, and supports no candidate whose log is behind its former one. Only corrupt data starts
+//! a repair. In the end every member is whole again, unless it has to stop or wait by design.
+//!
+//! Corruption that looks like a torn or clean end of the WAL cannot be detected, so it happens only if the other
+//! members have all of the data (see `forgetful`). All other corruption needs no such condition.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use super::machine::segment_name;
+use super::network::peer_url;
+use super::plan::{Fault, Plan};
+use super::received::{CONVERTED, OWN, RECEIVED};
+use super::start::{Store, wal_config};
+use super::{Death, Event, MILLI, Phase, SECOND, World};
+use crate::history::Time;
+use crate::injected_bug::InjectedBug;
+use etchd_consensus::cluster::Member;
+use etchd_consensus::raft::{Floor, Message, MessageKind, Raft};
+use etchd_consensus::repair::{RepairMarker, RepairStage};
+use etchd_consensus::wal::{REPAIR_SEGMENT, Remains, SEGMENT_HEADER_BYTES};
+use etchd_member::recovery::{Decision, Diagnosis, RecoverError, RepairStore};
+use etchd_sequencer::node::Core;
+use etchd_state::checkpoint::{Manifest, Restore};
+use etchd_stdx::limits::log::BLOCK_BYTES;
+use etchd_stdx::limits::raft::LOG_BYTES_KEPT;
+use etchd_stdx::prng::Prng;
+use etchd_stdx::simulated_disk::DiskError;
+use etchd_stdx::types::{LogIndex, Term};
+use etchd_store::files::FileName;
+
+/// The time after the last request within which all repairs have to be complete.
+const REPAIR_TIME: Time = 25 * SECOND;
+
+const FILES: [&str; 6] = [
+    "revision files corrupted",
+    "state files corrupted",
+    "manifests corrupted",
+    "WAL segments corrupted",
+    "markers corrupted",
+    "received snapshots corrupted",
+];
+const TAILS: &str = "WAL tails corrupted";
+const WALS: &str = "WALs deleted";
+const HIDDEN: &str = "WAL tails cut unnoticed";
+const KNOWN: &str = "repairs with a known end";
+const UNKNOWN: &str = "repairs with an unknown end";
+const PROVEN: &str = "repairs after a proven loss";
+const MISMATCH: &str = "repairs after a hash mismatch";
+const NESTED: &str = "repairs during a repair";
+const TOGETHER: &str = "repairs beside another one";
+const OF_LEADERS: &str = "leaders corrupted";
+const FROM_MEMORY: &str = "members that replaced a file from memory";
+const STOPPED: &str = "runs that have to stop";
+const EVENTS: [&str; 12] = [
+    TAILS,
+    WALS,
+    HIDDEN,
+    KNOWN,
+    UNKNOWN,
+    PROVEN,
+    MISMATCH,
+    NESTED,
+    TOGETHER,
+    OF_LEADERS,
+    FROM_MEMORY,
+    STOPPED,
+];
+
+/// What becomes corrupt in a run.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Corrupts {
+    /// Files of one member at a time.
+    OneMember,
+    /// Files of any number of members at once.
+    AnyMembers,
+    /// The values that this machine applies, with all checksums intact.
+    Values(usize),
+}
+
+/// What the run knows of one machine's data.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Integrity {
+    /// True if its data was ever corrupted since it was last set aside.
+    pub(super) was_corrupted: bool,
+    /// The corruptions since the last successful start.
+    latent: u32,
+    /// True if further corruption could hide the one that it has.
+    is_fragile: bool,
+    /// True if it has lost acknowledged entries without a trace.
+    has_hidden_loss: bool,
+    /// True until it has set aside the wrong values of [`Corrupts::Values`].
+    pub(super) diverges: bool,
+    /// The last term in which it has responded to a peer, and the last durable entry.
+    promised: (Term, (Term, LogIndex)),
+    /// The promises of data that it has set aside, until its new log keeps them.
+    owed: Option<Floor>,
+    /// The members that the running process would list to a peer.
+    listed: Option<Arc<Vec<Member>>>,
+    has_replaced_file: bool,
+    has_alarm: bool,
+    /// True while it does not campaign, because too few intact peers have confirmed its member list.
+    doubts_members: bool,
+}
+
+/// What the run knows of all machines.
+#[derive(Default)]
+pub(super) struct Corruption {
+    pub(super) counts: BTreeMap<&'static str, u64>,
+    /// The most recent log with which each member has requested votes.
+    candidates: BTreeMap<u64, (Term, LogIndex)>,
+    /// True if the run has ended early, because members rightly stop or wait.
+    pub(super) has_stopped: bool,
+}
+
+impl Plan {
+    /// Draws a run with corruption. The cluster has the other faults of the plan, too.
+    pub(super) fn draw_corruption(&mut self, prng: &mut Prng, bug: Option<InjectedBug>) {
+        let diverges = bug.map_or(prng.chance(1, 12), |bug| bug == InjectedBug::M85);
+        let is_any = bug.is_none() && prng.chance(1, 3);
+        self.members =
+            if bug.is_none() && !diverges { [2, 3, 3, 3, 3, 3, 4, 5][prng.below(8) as usize] } else { 3 };
+        (self.rot, self.flood, self.leader_sticks) = (false, 0, false);
+        self.read_errors = prng.chance(1, 6);
+        self.repeat_every = [0, 0, 0, 20, 200][prng.below(5) as usize];
+        self.shorten_log(prng);
+        self.down_time = 2 * SECOND;
+        self.checkpoint_log_bytes = [32 << 10, 32 << 10, 256 << 10, 1 << 40][prng.below(4) as usize];
+        // Each defragmentation starts the scrubber.
+        self.defragments = prng.chance(2, 3);
+        if prng.chance(1, 4) || diverges {
+            self.log_bytes_kept = LOG_BYTES_KEPT;
+        }
+        self.fault_time = self.fault_time.min(10 * SECOND);
+        self.calm_time = self.calm_time.max(12 * SECOND);
+        self.corrupts = Some(if is_any { Corrupts::AnyMembers } else { Corrupts::OneMember });
+        if diverges {
+            self.corrupts = Some(Corrupts::Values(prng.below(3) as usize));
+            // A compaction can remove the difference, and no snapshot may spread it.
+            (self.compares_data, self.compact_every, self.spares) = (true, 0, 0);
+            (self.checkpoint_log_bytes, self.defragments) = (1 << 40, false);
+            self.value_bytes = self.value_bytes.min(600);
+        } else if bug.is_some() {
+            // The members' logs and terms have to differ.
+            (self.fault_every, self.fault_time) = (SECOND / 2, 20 * SECOND);
+            self.faults.fill(0);
+            (self.faults[Fault::Part as usize], self.faults[Fault::Kill as usize]) = (2, 1);
+        }
+    }
+}
+
+/// The two copies of the marker.
+pub(super) fn marker_names() -> [String; 2] {
+    [segment_name(REPAIR_SEGMENT), "member/repair".to_owned()]
+}
+
+impl World {
+    pub(super) fn begin_corruption(&mut self) {
+        let Some(corrupts) = self.plan.corrupts else { return };
+        self.corruption.counts = FILES.into_iter().chain(EVENTS).map(|what| (what, 0)).collect();
+        if let Corrupts::Values(number) = corrupts {
+            let integrity = &mut self.machines[number].integrity;
+            (integrity.diverges, integrity.was_corrupted) = (true, true);
+        }
+        let delay = SECOND / 2 + self.later.below(2 * SECOND);
+        self.after(delay, Event::Corruption);
+    }
+
+    fn count(&mut self, what: &'static str) {
+        *self.corruption.counts.entry(what).or_default() += 1;
+    }
+
+    pub(super) fn marker_of(&self, number: usize) -> Option<RepairMarker> {
+        marker_names()
+            .iter()
+            .find_map(|name| RepairMarker::decode(self.machines[number].disk.read(name).ok()?))
+    }
+
+    /// The members that are corrupt or under repair.
+    fn impaired(&self) -> Vec<usize> {
+        let is_impaired = |number: &usize| {
+            let Integrity { latent, diverges, has_hidden_loss, .. } = self.machines[*number].integrity;
+            latent > 0 || diverges || has_hidden_loss || self.marker_of(*number).is_some()
+        };
+        (0..self.machines.len()).filter(|number| self.is_listed(*number)).filter(is_impaired).collect()
+    }
+
+    /// Corrupts a member while there are faults, and watches the repairs afterwards.
+    pub(super) fn poll_corruption(&mut self) {
+        let impaired = self.impaired();
+        if !impaired.is_empty() {
+            self.disturb(self.now + SECOND);
+            self.truth.settled = self.truth.settled.max(self.now + self.plan.recovery());
+        }
+        if self.phase == Phase::Faults {
+            self.corrupt_some_member(&impaired);
+        } else if self.now > self.truth.rest + REPAIR_TIME {
+            return self.judge_repairs(&impaired);
+        } else {
+            // A restart finds what the scrubber has not.
+            for number in impaired
+                .into_iter()
+                .filter(|number| self.machines[*number].integrity.latent > 0)
+                .collect::<Vec<_>>()
+            {
+                self.die(number, Death::Kill);
+            }
+        }
+        let delay = self.delay(5 * MILLI, 3 * SECOND);
+        self.after(delay, Event::Corruption);
+    }
+
+    fn judge_repairs(&mut self, impaired: &[usize]) {
+        let has_alarm = self.machines.iter().any(|machine| machine.running && machine.integrity.has_alarm);
+        if impaired.is_empty() {
+            if has_alarm {
+                self.violation("C36", "the alarm outlasts the repair".to_owned());
+            }
+            // Clients have read wrong values, as they would until any comparison.
+            self.corruption.has_stopped = matches!(self.plan.corrupts, Some(Corrupts::Values(_)));
+            self.over = self.corruption.has_stopped;
+            return;
+        }
+        let may_stop = |number: &usize| {
+            let machine = &self.machines[*number];
+            // It has applied no put with another value.
+            let is_unaffected = machine.integrity.diverges && !has_alarm && machine.serving;
+            is_unaffected || machine.integrity.has_hidden_loss || !self.has_identity(*number)
+        };
+        let has_floor = |number: &usize| self.floor_of(*number).is_some();
+        let is_possible = match impaired {
+            [only] if self.voters() > 2 => !may_stop(only),
+            _ => self.plan.spares == 0 && self.can_elect(impaired) && impaired.iter().any(has_floor),
+        };
+        if !is_possible {
+            self.count(STOPPED);
+            (self.corruption.has_stopped, self.over) = (true, true);
+        } else {
+            let states: Vec<_> =
+                impaired.iter().map(|it| (self.floor_of(*it), &self.machines[*it].integrity)).collect();
+            self.violation("C36", format!("members {impaired:?} are never repaired: {states:?}"));
+        }
+    }
+
+    fn has_identity(&self, number: usize) -> bool {
+        let (disk, mut remains) = (&self.machines[number].disk, Remains::default());
+        let names: Vec<FileName> = disk.names_in(OWN).filter_map(FileName::parse).collect();
+        let manifest = Restore::newest(&names)
+            .and_then(|name| Manifest::decode(disk.read(&name.to_string()).ok()?).ok());
+        for name in disk.names_in(OWN) {
+            let segment = name.strip_suffix(".log").and_then(|digits| u64::from_str_radix(digits, 16).ok());
+            segment
+                .into_iter()
+                .for_each(|segment| remains.add(&wal_config(self), segment, disk.read(name).ok()));
+        }
+        manifest.is_some() || remains.identity.is_some() || self.marker_of(number).is_some()
+    }
+
+    /// The floor of a member whose repair is running.
+    fn floor_of(&self, number: usize) -> Option<Floor> {
+        self.marker_of(number).filter(|_| self.machines[number].integrity.latent == 0)?.floor
+    }
+
+    /// True if a majority can vote for some intact member.
+    fn can_elect(&self, impaired: &[usize]) -> bool {
+        let last = |number: usize| self.machines[number].integrity.promised.1;
+        let demands = |voter: usize| match impaired.contains(&voter) {
+            true => Some(self.floor_of(voter)?.last.max(last(voter))),
+            false => Some(last(voter)),
+        };
+        let votes = |candidate| {
+            (0..self.plan.members).filter_map(demands).filter(|it| *it <= last(candidate)).count()
+        };
+        let campaigns =
+            |number: usize| !impaired.contains(&number) && !self.machines[number].integrity.doubts_members;
+        (0..self.plan.members)
+            .any(|candidate| campaigns(candidate) && votes(candidate) > self.plan.members / 2)
+    }
+
+    fn corrupt_some_member(&mut self, impaired: &[usize]) {
+        let drawn = if self.later.chance(1, 3) {
+            self.leader
+        } else {
+            self.later.below(self.machines.len() as u64) as usize
+        };
+        let number = match self.plan.corrupts {
+            Some(Corrupts::OneMember) => impaired.first().copied().unwrap_or(drawn),
+            Some(Corrupts::AnyMembers) => drawn,
+            _ => return,
+        };
+        let integrity = &self.machines[number].integrity;
+        let is_spared = integrity.is_fragile || integrity.has_hidden_loss || !self.is_listed(number);
+        // Most repairs should finish before the next corruption.
+        if is_spared || impaired.contains(&number) && self.later.chance(2, 3) {
+            return;
+        }
+        let is_tail = integrity.latent == 0 && self.later.chance(1, 4);
+        let Some(what) = (if is_tail { self.corrupt_tail(number) } else { self.corrupt_file(number) }) else {
+            return;
+        };
+        self.count(what);
+        if number == self.leader {
+            self.count(OF_LEADERS);
+        }
+        let integrity = &mut self.machines[number].integrity;
+        (integrity.was_corrupted, integrity.is_fragile) = (true, is_tail);
+        integrity.latent += 1;
+        if is_tail || self.later.chance(1, 2) {
+            let death = if is_tail || self.later.chance(1, 2) { Death::Kill } else { Death::PowerCut };
+            self.machines[number].dying.take_if(|death| *death == Death::Stop);
+            self.die(number, death);
+        }
+    }
+
+    /// Flips, zeroes or misplaces a block of a file, or truncates or deletes it. In the WAL, only what a later
+    /// write has proven durable is affected.
+    fn corrupt_file(&mut self, number: usize) -> Option<&'static str> {
+        let (machine, prng) = (&mut self.machines[number], &mut self.later);
+        let kind_of = |name: &str| match FileName::parse(name) {
+            _ if marker_names().iter().any(|marker| marker == name) => Some(4),
+            Some(FileName::Records(_)) => Some(0),
+            Some(FileName::State(_)) => Some(1),
+            Some(FileName::Manifest(_)) => Some(2),
+            _ if name.strip_prefix(CONVERTED).and_then(FileName::parse).is_some() => Some(5),
+            _ => (!name.contains('/')
+                && name.ends_with(".log")
+                && *name <= *segment_name(machine.last_write?.0))
+            .then_some(3),
+        };
+        let files: Vec<(usize, &str)> =
+            machine.disk.names().filter_map(|name| Some((kind_of(name)?, name))).collect();
+        let mut kinds: Vec<usize> = files.iter().map(|(kind, _)| *kind).collect();
+        kinds.sort_unstable();
+        kinds.dedup();
+        let kind = *kinds.get(prng.below(kinds.len().max(1) as u64) as usize)?;
+        let names: Vec<&str> = files.iter().filter(|(of, _)| *of == kind).map(|(_, name)| *name).collect();
+        let name = names[prng.below(names.len() as u64) as usize].to_owned();
+
+        let content = machine.disk.read(&name).expect("it was just listed");
+        let last = machine.last_write.filter(|(segment, _)| segment_name(*segment) == name);
+        let end = last.map_or(content.len(), |(_, offset)| content.len().min(offset as usize));
+        let at = (end > 0).then(|| prng.below(end as u64) as usize)?;
+        let block = at - at % BLOCK_BYTES..end.min(at - at % BLOCK_BYTES + BLOCK_BYTES);
+        let astray = prng.below(end.div_ceil(BLOCK_BYTES) as u64) as usize * BLOCK_BYTES;
+        // The loss of both markers would look like the end of the repair.
+        let is_last_marker = kind == 4 && names.len() == 1;
+        let (at, bytes) = match prng.below(if last.is_some() { 4 } else { 6 - u64::from(is_last_marker) }) {
+            0 | 1 => (at, vec![content[at] ^ 1 << prng.below(8)]),
+            2 => (block.start, vec![0; block.len()]),
+            3 => (block.start, content[astray..end.min(astray + block.len())].to_vec()),
+            how => {
+                machine.disk.lose(&name, (how == 4).then_some(at));
+                return Some(FILES[kind]);
+            }
+        };
+        machine.disk.corrupt(&name, at, &bytes).expect("it was just read");
+        Some(FILES[kind])
+    }
+
+    /// Corrupts the last write of the WAL, or deletes the whole WAL.
+    fn corrupt_tail(&mut self, number: usize) -> Option<&'static str> {
+        let is_alone = self.plan.corrupts == Some(Corrupts::OneMember) && self.plan.spares == 0;
+        let may_hide = is_alone
+            && self.plan.members > 2
+            && self.marker_of(number).is_none()
+            && self.is_dispensable(number);
+        let machine = &mut self.machines[number];
+        let (segment, offset) =
+            machine.last_write.filter(|(_, offset)| *offset >= SEGMENT_HEADER_BYTES as u64)?;
+        let (name, offset) = (segment_name(segment), offset as usize);
+        let at = offset + self.later.below(64) as usize;
+        let byte = *machine.disk.read(&name).ok()?.get(at)?;
+        let has_checkpoint = machine.disk.names_in(OWN).any(|name| name.ends_with(".checkpoint"));
+        if may_hide {
+            machine.disk.lose(&name, Some(offset));
+            (machine.write, machine.last_write) = (None, None);
+            let integrity = &mut machine.integrity;
+            (integrity.has_hidden_loss, integrity.promised, integrity.owed) =
+                (true, Default::default(), None);
+            self.forget_votes(number, |_| true);
+            Some(HIDDEN)
+        } else if has_checkpoint && !machine.is_marked() && self.later.chance(1, 3) {
+            let is_segment = |name: &&str| name.ends_with(".log") && *name != marker_names()[0];
+            let segments: Vec<String> =
+                machine.disk.names_in(OWN).filter(is_segment).map(str::to_owned).collect();
+            segments.iter().for_each(|name| machine.disk.lose(name, None));
+            Some(WALS)
+        } else {
+            machine.disk.corrupt(&name, at, &[byte ^ 1 << self.later.below(8)]).expect("it was just read");
+            Some(TAILS)
+        }
+    }
+
+    /// Makes checker C9 forget some votes of a member.
+    fn forget_votes(&mut self, number: usize, is_forgotten: impl Fn(bool) -> bool) {
+        let id = self.machines[number].member_config.as_ref().expect("it runs a member").id;
+        for sent in self.truth.sent_states.iter_mut().filter(|sent| sent.member == id) {
+            sent.vote.take_if(|vote| is_forgotten(*vote == id));
+        }
+    }
+
+    /// Responds for the peers of a member that has found corrupt data.
+    pub(super) fn decide_repair(&self, number: usize, Diagnosis { marker, .. }: &Diagnosis) -> Decision {
+        let list_at = |url: &str| {
+            let peer = (0..self.machines.len()).find(|peer| peer_url(*peer) == url)?;
+            let machine = &self.machines[peer];
+            let is_cut =
+                self.network.is_cut(number, peer, self.now) || self.network.is_cut(peer, number, self.now);
+            let responds = machine.running && machine.paused_until <= self.now && !is_cut;
+            Some(machine.integrity.listed.as_ref().filter(|_| responds)?.to_vec())
+        };
+        // The current members connect to it.
+        let members = [&marker.members[..], &self.members].concat();
+        let confirmed = RepairMarker { members, ..marker.clone() }.confirm(list_at);
+        confirmed.ok().filter(|_| self.plan.corrupts.is_some()).map_or(Decision::Stop, Decision::Repair)
+    }
+
+    /// Notes that a start has accepted the data. Random faults would rarely hit the short time of a repair.
+    pub(super) fn see_start(&mut self, number: usize, is_repairing: bool) {
+        if is_repairing && self.has_faults() {
+            let delay = self.delay(MILLI, 2 * SECOND);
+            match self.later.below(8) {
+                0 => self.after(delay, Event::Death { member: number, death: Death::Kill }),
+                1 => self.after(delay, Event::Death { member: number, death: Death::PowerCut }),
+                2 => self.after(delay, Event::Death { member: self.leader, death: Death::Kill }),
+                _ => {}
+            }
+        }
+        let integrity = &mut self.machines[number].integrity;
+        (integrity.latent, integrity.is_fragile, integrity.listed) = (0, false, None);
+    }
+
+    /// Checks a member after a turn, with the messages that it has sent.
+    pub(super) fn see_promises(&mut self, number: usize, raft: &Raft, sent: &[Message]) {
+        use MessageKind::{AppendResponse, HeartbeatResponse, PreVote, PreVoteResponse, Vote, VoteResponse};
+        let integrity = &mut self.machines[number].integrity;
+        let durable = raft.durable_last().unwrap_or(integrity.promised.1);
+        integrity.owed.take_if(|owed| raft.term() > owed.term && durable >= owed.last);
+        integrity.promised.1 = durable;
+        let owed = integrity.owed;
+        let mut broken = owed.zip(raft.repair().and_then(|repair| repair.floor()));
+        if let Some((owed, floor)) = broken.take_if(|(owed, floor)| floor.and(*owed) != *floor) {
+            self.violation("C36", format!("member {number} has {floor:?}, but had promised {owed:?}"));
+        }
+        for message in sent.iter().filter(|message| !message.reject) {
+            let candidate = self.corruption.candidates.get(&message.to.0).copied().unwrap_or_default();
+            let is_promise = match message.kind {
+                PreVote | Vote => {
+                    let known = self.corruption.candidates.entry(message.from.0).or_default();
+                    *known = (message.log_term, message.index).max(*known);
+                    false
+                }
+                AppendResponse => message.index > LogIndex(0),
+                kind => matches!(kind, HeartbeatResponse | VoteResponse),
+            };
+            let is_behind = |owed: &Floor| match message.kind {
+                PreVoteResponse | VoteResponse => candidate < owed.last,
+                PreVote | Vote => {
+                    message.index > LogIndex(0) && (message.log_term, message.index) < owed.last
+                }
+                _ => false,
+            };
+            if let Some(owed) = owed.filter(|owed| is_promise && message.term <= owed.term || is_behind(owed))
+            {
+                self.violation(
+                    "C36",
+                    format!("member {number} had promised {owed:?}, and sends {message:?}"),
+                );
+            }
+            let promised = &mut self.machines[number].integrity.promised.0;
+            *promised = if is_promise { message.term.max(*promised) } else { *promised };
+        }
+    }
+
+    /// Notes what a running member would tell a corrupt peer, and what its scrubber has found.
+    pub(super) fn see_integrity(&mut self, number: usize, status: &Core, has_alarm: bool) {
+        let integrity = &mut self.machines[number].integrity;
+        integrity.listed = status.repair().is_none().then(|| Arc::clone(status.members()));
+        (integrity.has_alarm, integrity.doubts_members) = (has_alarm, status.doubts_members());
+        integrity.has_hidden_loss &= !status.is_ready() || integrity.latent > 0;
+        let (counters, was_corrupted) = (status.counters(), integrity.was_corrupted);
+        if counters.repairs_from_memory > 0 && !std::mem::replace(&mut integrity.has_replaced_file, true) {
+            self.count(FROM_MEMORY);
+        }
+        if counters.repairs_from_memory > 0 && !was_corrupted {
+            self.violation("C36", format!("member {number} has replaced an intact file"));
+        }
+    }
+
+    /// Writes or removes both copies of the marker.
+    pub(super) fn write_marker(&mut self, number: usize, content: Option<&[u8]>) -> Result<(), DiskError> {
+        marker_names().iter().try_for_each(|name| self.machines[number].replace_file(name, content))
+    }
+}
+
+impl RepairStore for Store<'_> {
+    fn is_unreadable(error: &DiskError) -> bool {
+        matches!(error, DiskError::Io | DiskError::NotFound)
+    }
+
+    fn describe(&self, error: &RecoverError<DiskError>) -> (String, Option<String>) {
+        (format!("{error:?}"), None)
+    }
+
+    fn has_corrupt_install(&self) -> bool {
+        self.world.borrow().machines[self.member].is_marked()
+    }
+
+    fn write_marker(&self, marker: &RepairMarker) -> Result<(), DiskError> {
+        let content = marker.encode();
+        marker_names()
+            .iter()
+            .try_for_each(|name| self.step(|machine| machine.replace_file(name, Some(&content))))
+    }
+
+    fn set_aside(&self, marker: &RepairMarker) -> Result<(), DiskError> {
+        self.world.borrow_mut().see_repair(self.member, marker);
+        for folder in [RECEIVED, CONVERTED, OWN] {
+            let is_data = |name: &&str| *name != marker_names()[0];
+            let list = |machine: &mut super::Machine| {
+                Ok(machine
+                    .disk
+                    .names_in(folder)
+                    .filter(is_data)
+                    .map(|name| format!("{folder}{name}"))
+                    .collect())
+            };
+            // The evidence would only take the space of the simulated disk.
+            let names: Vec<String> = self.step(list)?;
+            match folder {
+                OWN => names.iter().try_for_each(|name| self.step(|machine| machine.disk.remove(name)))?,
+                _ => self.step(|machine| names.iter().try_for_each(|name| machine.disk.remove(name)))?,
+            }
+        }
+        self.step(|machine| machine.disk.sync_directory())
+    }
+}
+
+impl World {
+    /// Checks a member that is about to set its data aside.
+    fn see_repair(&mut self, number: usize, marker: &RepairMarker) {
+        assert_eq!(marker.stage, RepairStage::MovingData, "only then is there anything to move");
+        let is_beside_another = self.impaired().iter().any(|other| *other != number);
+        let machine = &mut self.machines[number];
+        let integrity = &mut machine.integrity;
+        let (term, last) = std::mem::take(&mut integrity.promised);
+        let was_owing = integrity.owed.is_some();
+        integrity.owed = Some(integrity.owed.unwrap_or(Floor { term, last }).and(Floor { term, last }));
+        let (was_corrupted, was_hidden) = (integrity.was_corrupted, integrity.has_hidden_loss);
+        (integrity.diverges, integrity.has_hidden_loss) = (false, false);
+        // It is impaired until its start, whatever becomes of the marker.
+        (integrity.latent, integrity.is_fragile) = (integrity.latent.max(1), true);
+        machine.last_write = None;
+        if !was_corrupted {
+            self.violation("C36", format!("member {number} sets intact data aside: {marker:?}"));
+        }
+        let kind = match marker.floor {
+            _ if marker.is_mismatch => MISMATCH,
+            None if was_hidden => PROVEN,
+            None => UNKNOWN,
+            Some(_) => KNOWN,
+        };
+        let kinds = [Some(kind), was_owing.then_some(NESTED), is_beside_another.then_some(TOGETHER)];
+        kinds.into_iter().flatten().for_each(|what| self.count(what));
+        if marker.floor.is_none() {
+            // No peer may have heard of its own last campaign, which it therefore has not won.
+            self.forget_votes(number, |is_own| is_own);
+        }
+    }
+}
