@@ -375,7 +375,7 @@ pub mod usage {
     pub const LEVELS_MAX: usize = 4;
     /// Bytes of a prefix or of the name of a user. Longer prefixes are not counted, and longer names are cut.
     pub const NAME_BYTES_MAX: usize = 256;
-    /// Bytes of a key in the access log.
+    /// Bytes of a key in the access log and the slow-request log.
     pub const LOGGED_KEY_BYTES_MAX: usize = 512;
     /// Prefixes that a walk for sizes keeps for each of its four numbers.
     pub const SIZE_ROWS_MAX: usize = 256;

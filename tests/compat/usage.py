@@ -223,6 +223,29 @@ def limits_and_log(binary):
         expect(line["largest-prefixes"].startswith('"/large/a/" '), line)
 
 
+def slow_requests(binary):
+    with servers.Server(binary, "--warning-unary-request-duration=1ns", "--bcrypt-cost=4") as server:
+        name, anonymous = "bill\x1b[2J", Client(server)
+        for user in ("root", name):
+            anonymous.call("auth/user/add", name=user, password="a-password")
+            anonymous.call("auth/user/grant", user=user, role="root")
+        anonymous.call("auth/enable")
+        client = Client(server, HOG, anonymous.call("auth/authenticate", name=name, password="a-password")["token"])
+
+        def report(key):
+            client.put(f"{HOSTILE}secret{'k' * 1000}", "a-value")
+            return [line for line in logged(server, "request stats") if line.get("key") == key]
+
+        line = until("a slow put", lambda: report(ESCAPED))[0]
+        wanted = {"remote": HOG, "user": r"bill\x1b[2J", "response-type": "/etcdserverpb.KV/Put", "request-size": 1029}
+        expect(wanted.items() <= line.items() and line["response-size"] > 0, line)
+        expect("secret" not in json.dumps(logged(server, "request stats")), "a whole key was logged")
+        program(server, "set", "access-log-keys=whole", "--user=root:a-password")
+        until("the truncated key", lambda: report(f"{ESCAPED}secret{'k' * (512 - len(HOSTILE) - 6)}"))
+        lines = json.dumps(logged(server, ""))
+        expect("a-value" not in lines and "a-password" not in lines, "a secret was logged")
+
+
 def fill(client):
     for first in range(0, KEYS, 100):
         client.call("kv/txn", success=[{"request_put": {"key": b64(f"/k/{key}")}} for key in range(first, first + 100)])
@@ -335,7 +358,7 @@ def main():
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--server", required=True)
     binary = os.path.abspath(parser.parse_args().server)
-    for scene in (who_does_what, limits_and_log, pace, expensive_writes, pause):
+    for scene in (who_does_what, limits_and_log, slow_requests, pace, expensive_writes, pause):
         scene(binary)
     print("usage: top, size, limits, the pace of greedy clients, the access log and the dashboard work, and a lease outlives a pause")
 

@@ -30,7 +30,7 @@
 //! | When a serializable read of a future revision waits | `front/calls/early_reads.rs` |
 //! | When a request queues behind others on its connection | `front/connections/long_answers.rs` |
 //! | Request counting, logging and tracing | `front/record/mod.rs` |
-//! | Detecting a slow request | `front/record/counters.rs`; `edge/member/shard/reports.rs` logs it |
+//! | Detecting a slow request | `front/record/slow_log.rs`; `edge/member/shard/reports.rs` logs it |
 //! | Request scheduling, and each client's share of a loop iteration | `front/schedule/mod.rs` |
 //! | Client identity, and its limit on in-flight writes | `front/schedule/shares.rs` |
 //! | Throttling greedy clients | `front/schedule/pace.rs`; `pure/state/usage/crowding.rs` detects CPU contention |

@@ -963,7 +963,7 @@ pub const FLAGS: &[Flag] = &[
         "access-log-keys",
         OneOf(&AccessLogSettings::KEYS),
         AccessLogSettings::KEYS[0],
-        "Whether the access log shows only a key's prefix ('prefix') or the entire key ('whole').",
+        "Whether the access log and slow-request warnings show a key's prefix ('prefix') or all of it ('whole').",
     ),
     works(
         Etchd,

@@ -467,7 +467,12 @@ pub(super) fn log_access(line: &AccessLine) {
 pub(super) fn log_slow(slow: &SlowRequests) {
     tracing::warn!(
         time_spent = %go_duration(slow.took),
+        remote = slow.address.as_deref(),
+        user = slow.user.as_deref().map(printable),
         response_type = slow.rpc.row().path,
+        key = slow.key.as_deref().map(printable),
+        request_size = slow.request_bytes,
+        response_size = slow.response_bytes,
         other_slow_requests = slow.others,
         "request stats"
     );

@@ -156,7 +156,7 @@ impl Context {
     /// Asks the sequencer on behalf of a call.
     pub(super) fn ask(&mut self, key: Key, ask: Ask) {
         let call = self.calls.get_mut(key).expect("only a call that is there can wait for a reply");
-        Recorder::asks(call, &ask);
+        self.recorder.asks(call, &ask);
         call.outstanding_bytes = self.sequencer.ask(key, ask);
         self.scheduler.asked(call.origin.client, call.outstanding_bytes);
         if call.reserved_bytes > 0 {
@@ -234,7 +234,7 @@ impl Context {
         let Some(call) = self.calls.get(key) else { return };
         let origin = call.origin;
         connection.calls.remove(&origin.stream);
-        self.recorder.ended(&origin, status, self.now);
+        self.recorder.ended(&origin, connection, status, 0, self.now);
         connection.session.send_status(origin.stream, status.code, &status.message);
         self.cancel(connection, key);
     }
@@ -246,7 +246,7 @@ impl Context {
             let origin = call.origin;
             // Nobody waits for the reply to a contender that has gone.
             if matches!(call.state, State::Contender(_)) || !call.waits_for_sequencer() {
-                self.recorder.ended(&origin, status, self.now);
+                self.recorder.ended(&origin, connection, status, 0, self.now);
             } else {
                 self.recorder.left(&origin, status, self.now);
             }
@@ -286,8 +286,10 @@ impl Context {
             return;
         }
         connection.release(call);
-        if let Some(Call { origin, state: State::Contender(mut contender), .. }) = self.calls.remove(key) {
-            self.withdraw(origin, &mut contender);
+        let Some(mut call) = self.calls.remove(key) else { return };
+        self.recorder.retire(&mut call, &mut self.calls);
+        if let State::Contender(contender) = &mut call.state {
+            self.withdraw(call.origin, contender);
         }
     }
 

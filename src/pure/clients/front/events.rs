@@ -190,7 +190,15 @@ fn begin(
 ) {
     let checked = check(rpc, &meta, scope.view, scope.context.leaderless);
     let Connection { key, client: owner, .. } = *scope.connection;
-    let origin = Origin { connection: key, client: owner, stream, rpc, begun: scope.context.now };
+    let origin = Origin {
+        connection: key,
+        client: owner,
+        stream,
+        rpc,
+        begun: scope.context.now,
+        request_bytes: message.len() as u32,
+        has_user: false,
+    };
     let mut request = Request::new(scope.responder(origin), meta, message);
     request.record_beginning();
     match checked.and_then(|()| count_request(&mut request.scope(), rpc)) {

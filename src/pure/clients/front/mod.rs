@@ -90,8 +90,9 @@ pub use context::LockBug;
 pub use http_policy::{Access, Allowed, AllowedOrigin, NotServed};
 pub use peer::Peer;
 pub use record::access_log::AccessLine;
-pub use record::counters::{ClientCount, Counters, Durations, RpcCounts, SlowRequests, seconds};
+pub use record::counters::{ClientCount, Counters, Durations, RpcCounts, seconds};
 pub use record::meter::REPORT_INTERVAL;
+pub use record::slow_log::SlowRequests;
 pub use record::{Records, Warning};
 
 /// Units that one long read may use before the next one has its turn.
@@ -196,7 +197,8 @@ impl Front {
         if let Some(late) = self.context.generations.turn(&self.context.calls, now) {
             self.end_streams(late, &status::LOST_IN_SNAPSHOT);
         }
-        self.context.recorder.counters.slow_after = view.settings.slow_request;
+        self.context.recorder.slow_log.threshold = view.settings.slow_request;
+        self.context.recorder.slow_log.has_whole_keys = view.settings.access_log.has_whole_keys;
         let room = view.room_for_requests / self.context.config.shards;
         self.context.sequencer.set_room(room);
         self.context.watches.hub.set_queues_bytes_max(room.min(self.context.config.hub.queues_bytes_max));

@@ -3,7 +3,6 @@
 use bytes::Bytes;
 
 use super::calls::{Call, Slice, State};
-use super::record::meter;
 use super::request::{ConnectionScope, Responder};
 use super::services;
 use etchd_protocol::session::Meta;
@@ -32,7 +31,6 @@ pub(super) fn begin(to: &mut Responder<'_>, state: State, meta: Meta, message: &
             to.wait_for_turn(meta, message.clone());
         }
         Slice::More | Slice::NoRoom | Slice::Deferred | Slice::Fetch(_) => {
-            call.prefix = meter::prefix_of(to.origin.rpc, message);
             to.scope().keep_read(call, slice);
         }
     }
@@ -49,7 +47,10 @@ pub(super) fn resume(scope: &mut ConnectionScope<'_>, mut call: Call, work: &mut
     scope.context.scheduler.has_read(call.origin.client, call.origin.rpc.row().class, work.used());
     scope.context.recorder.has_read(&call, scope.connection, unsent_bytes, work.used());
     match slice {
-        Slice::Done => scope.connection.release(&mut call),
+        Slice::Done => {
+            scope.connection.release(&mut call);
+            scope.context.recorder.retire(&mut call, &mut scope.context.calls);
+        }
         Slice::More | Slice::NoRoom | Slice::Deferred | Slice::Fetch(_) => scope.keep_read(call, slice),
     }
 }

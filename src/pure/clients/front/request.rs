@@ -51,9 +51,12 @@ impl ConnectionScope<'_> {
     /// Keeps a read that its last slice has not finished.
     pub(super) fn keep_read(&mut self, mut call: Call, slice: Slice) {
         self.connection.charge(&mut call);
-        let stream = call.origin.stream;
+        let (origin, lacks_key) = (call.origin, call.key.is_none());
         let key = self.context.calls.insert(call);
-        self.connection.calls.insert(stream, key);
+        self.connection.calls.insert(origin.stream, key);
+        if lacks_key {
+            self.context.recorder.continues(origin, key);
+        }
         match slice {
             Slice::More => self.context.calls.read_in_turn(key),
             Slice::Deferred => self.connection.deferred.push_back(key),
@@ -145,6 +148,7 @@ impl<'a> Request<'a> {
             responder.context.change_client(responder.connection, identity.user());
             responder.origin.client = responder.connection.client;
         }
+        responder.origin.has_user = identity.user().is_some();
         Request { responder, meta, message, identity }
     }
 
@@ -430,26 +434,26 @@ impl<'a> Responder<'a> {
 
     /// Ends the request with a status.
     pub(super) fn end(&mut self, status: &Status) {
-        self.context.recorder.ended(&self.origin, status, self.context.now);
+        self.context.recorder.ended(&self.origin, self.connection, status, 0, self.context.now);
         self.connection.session.send_status(self.origin.stream, status.code, &status.message);
     }
 
-    /// Records an answer that is complete with a message of so many bytes, or with the last part of one.
-    pub(super) fn record_answer(&mut self, bytes: usize) {
-        self.context.recorder.ended(&self.origin, &Status::OK, self.context.now);
-        self.context.recorder.answered(&self.origin, 1, bytes);
+    /// Records a complete response of so many bytes, of which `recorded` were recorded as parts before.
+    pub(super) fn record_answer(&mut self, bytes: usize, recorded: usize) {
+        self.context.recorder.ended(&self.origin, self.connection, &Status::OK, bytes, self.context.now);
+        self.context.recorder.answered(&self.origin, 1, bytes - recorded);
     }
 
     /// Answers a unary RPC with a small message.
     pub(super) fn answer(&mut self, message: &impl Encode) {
         let bytes = encode_small(message);
-        self.record_answer(bytes.len());
+        self.record_answer(bytes.len(), 0);
         self.connection.session.send_unary(self.origin.stream, &bytes);
     }
 
     /// Answers a unary RPC with a message that may have records.
     pub(super) fn answer_body(&mut self, body: Body) {
-        self.record_answer(body.message_len());
+        self.record_answer(body.message_len(), 0);
         let (stream, session) = (self.origin.stream, &mut self.connection.session);
         // A longer message is not worth a copy.
         match body.contiguous().filter(|bytes| bytes.len() <= limits::response::PART_BYTES) {

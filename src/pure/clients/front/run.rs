@@ -21,7 +21,7 @@ use super::connections::connection::Connection;
 use super::context::Context;
 use super::locks::{election, steps};
 use super::reads;
-use super::record::Readings;
+use super::record::{Readings, meter};
 use super::request::{ConnectionScope, Next, Request};
 use super::services::{self, Freshness, Handler, auth, lease};
 use super::superseded;
@@ -143,6 +143,7 @@ fn call_handler(request: &mut Request<'_>) {
         Ok(Next::WaitForTurn) => to.wait_for_turn(meta, message.clone()),
         Err(status) => to.end(&status),
     }
+    to.context.recorder.offer_key(&to.origin, &mut to.context.calls, || meter::key_of(rpc, message));
 }
 
 /// Takes a message for the stream of requests with this call. It is handled now or after ReadIndex. The order
@@ -307,6 +308,7 @@ pub(super) fn take_reply(
         has_client = !connection.take_given_up(call.origin.stream);
         handle_reply(&mut ConnectionScope { context, connection, view }, call, reply);
     }
+    context.recorder.retire(call, &mut context.calls);
     // As in etcd, a proposal has also failed if its client did not wait for the answer.
     context.recorder.counters.proposals_failed += u64::from(is_proposal && (is_lost || !has_client));
 }

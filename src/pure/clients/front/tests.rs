@@ -39,6 +39,7 @@ mod headroom;
 mod pace;
 mod pinned;
 mod shares;
+mod slow_log;
 mod snapshots;
 mod streams;
 
@@ -429,7 +430,7 @@ fn a_slow_read_only_transaction_may_fail() {
     world.front.handle_reply(reply, &world.view);
     world.settle();
     let answers = frames(&world.sent[&client].0).iter().filter(|frame| frame.ends()).count();
-    let slow = world.front.context.recorder.counters.poll_slow(world.now).expect("it was slow");
+    let slow = world.front.context.recorder.slow_log.poll(world.now).expect("it was slow");
     assert_eq!((answers, slow.rpc, slow.took), (1, Rpc::Txn, Duration::from_secs(7)));
 }
 

@@ -494,7 +494,7 @@ pub fn decode_put(payload: &[u8]) -> Option<(Header<'_>, PutView<'_>)> {
 }
 
 /// The key of a payload that seems to be a put, without decoding the rest of it. This is only good for a
-/// prefetch.
+/// prefetch or a log line.
 #[inline]
 pub fn peek_put_key(payload: &[u8]) -> Option<&[u8]> {
     pb::first_bytes(pb::first_bytes(payload, field::PUT)?, 1)

@@ -187,6 +187,10 @@ pub(crate) struct Origin {
     pub rpc: Rpc,
     /// The time at which the request came.
     pub begun: Monotonic,
+    /// The size of the message that came with the request.
+    pub request_bytes: u32,
+    /// True if the request names a user.
+    pub has_user: bool,
 }
 
 /// A request that was not answered yet, with the destination of its answer and its current state.
@@ -211,8 +215,8 @@ pub(crate) struct Call {
     pub charged_bytes: usize,
     /// The weight of the call among the long answers that the connection is being sent.
     pub weight: u32,
-    /// The prefix under which a long read is counted, or a write that may take long to apply.
-    pub prefix: Option<Box<[u8]>>,
+    /// The first key of a write or a long read, truncated, for the meter and the slow-request log.
+    pub key: Option<Vec<u8>>,
 }
 
 /// The state of a call.
@@ -400,7 +404,7 @@ impl Call {
             began_in_former_store: false,
             charged_bytes: 0,
             weight: 0,
-            prefix: None,
+            key: None,
         }
     }
 

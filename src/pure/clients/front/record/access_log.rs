@@ -65,15 +65,19 @@ fn advance(until: &mut Monotonic, time: Monotonic) -> Duration {
     time.since(std::mem::replace(until, time.max(*until)))
 }
 
+/// The part of a key that `--access-log-keys` allows in the log.
+pub(super) fn logged_key(key: &[u8], is_whole: bool) -> Vec<u8> {
+    let whole = &key[..key.len().min(LOGGED_KEY_BYTES_MAX)];
+    if is_whole { whole } else { prefixes::longest(key, LEVELS_MAX) }.to_vec()
+}
+
 impl Open {
     /// Notes that the request runs, or a message of its stream.
     pub(crate) fn runs(&mut self, key: Option<&[u8]>, revision: Revision, now: Monotonic) {
         if let Some(key) = key
             && self.line.key.is_none()
         {
-            let whole = &key[..key.len().min(LOGGED_KEY_BYTES_MAX)];
-            self.line.key =
-                Some(if self.has_whole_key { whole } else { prefixes::longest(key, LEVELS_MAX) }.to_vec());
+            self.line.key = Some(logged_key(key, self.has_whole_key));
         }
         if self.line.revision == 0 {
             self.line.waiting += advance(&mut self.until, now);

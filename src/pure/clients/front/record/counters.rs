@@ -1,28 +1,12 @@
-//! Counters and durations of requests, for the metrics and for the log's lines about slow requests.
+//! Counters and durations of requests, for the metrics.
 
 use std::time::Duration;
 
 use etchd_protocol::session::Bound;
-use etchd_state::api::rpcs::{Class, Kind, Rpc};
+use etchd_state::api::rpcs::{Kind, Rpc};
 use etchd_state::api::status::Code;
 use etchd_stdx::histogram::Histogram;
 use etchd_stdx::limits::request::CLIENT_VERSIONS_MAX;
-use etchd_stdx::time::Monotonic;
-
-/// The shortest time between two reports of slow requests. Under overload all requests are slow, and a line
-/// for each would add to the load.
-const SLOW_REPORT_INTERVAL: Duration = Duration::from_secs(1);
-
-/// The slow requests since the last report.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct SlowRequests {
-    /// The RPC of the slowest request.
-    pub rpc: Rpc,
-    /// How long the slowest request took.
-    pub took: Duration,
-    /// Number of the other slow requests.
-    pub others: u64,
-}
 
 /// Counters of one RPC.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -117,10 +101,6 @@ pub struct Counters {
     pub(crate) bounds_reached: [u64; Bound::ALL.len()],
     pub(crate) received_bytes: u64,
     pub(crate) sent_bytes: u64,
-    /// Requests that take longer are reported.
-    pub(crate) slow_after: Duration,
-    slow: Option<SlowRequests>,
-    slow_reported_at: Option<Monotonic>,
 }
 
 impl Counters {
@@ -137,9 +117,6 @@ impl Counters {
             bounds_reached: [0; Bound::ALL.len()],
             received_bytes: 0,
             sent_bytes: 0,
-            slow_after: Duration::MAX,
-            slow: None,
-            slow_reported_at: None,
         }
     }
 
@@ -209,26 +186,6 @@ impl Counters {
         if let Some(seconds) = self.seconds.get_mut(rpc as usize) {
             seconds.observe_duration(took);
         }
-        // Clients may wait for each other for as long as they like.
-        let waits = rpc.row().class == Class::Contest || rpc.row().kind != Kind::Unary;
-        if took <= self.slow_after || waits {
-            return;
-        }
-        self.slow = Some(match self.slow {
-            None => SlowRequests { rpc, took, others: 0 },
-            Some(slow) if slow.took >= took => SlowRequests { others: slow.others + 1, ..slow },
-            Some(slow) => SlowRequests { rpc, took, others: slow.others + 1 },
-        });
-    }
-
-    /// Slow requests that have to be reported now, if there are any.
-    pub(crate) fn poll_slow(&mut self, now: Monotonic) -> Option<SlowRequests> {
-        if self.slow_reported_at.is_some_and(|at| now.since(at) < SLOW_REPORT_INTERVAL) {
-            return None;
-        }
-        let slow = self.slow.take()?;
-        self.slow_reported_at = Some(now);
-        Some(slow)
     }
 }
 
@@ -237,25 +194,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_slowest_is_reported_with_the_number_of_the_others() {
+    fn extensive_metrics_time_each_rpc() {
         let mut counters = Counters::new(true);
-        counters.slow_after = Duration::from_millis(300);
-        for (rpc, took) in [
-            (Rpc::Put, 300),
-            (Rpc::Put, 301),
-            (Rpc::Txn, 900),
-            (Rpc::Range, 500),
-            (Rpc::Watch, 9_999),
-            (Rpc::Lock, 9_999),
-        ] {
-            counters.ended(rpc, Code::Ok, Duration::from_millis(took));
+        for rpc in [Rpc::Put, Rpc::Put, Rpc::Watch] {
+            counters.ended(rpc, Code::Ok, Duration::from_millis(300));
         }
-        assert_eq!(
-            (counters.seconds[Rpc::Put as usize].count(), counters.seconds[Rpc::Watch as usize].count()),
-            (2, 1)
-        );
-        let slowest = SlowRequests { rpc: Rpc::Txn, took: Duration::from_millis(900), others: 2 };
-        assert_eq!(counters.poll_slow(Monotonic(1)), Some(slowest));
+        assert_eq!([Rpc::Put, Rpc::Watch].map(|rpc| counters.seconds[rpc as usize].count()), [2, 1]);
         assert!(Counters::new(false).seconds.is_empty());
     }
 }

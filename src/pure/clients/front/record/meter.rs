@@ -202,11 +202,6 @@ pub(crate) fn key_of(rpc: Rpc, message: &[u8]) -> Option<&[u8]> {
     }
 }
 
-/// The longest prefix that a request is counted under, for work that follows when its message is gone.
-pub(crate) fn prefix_of(rpc: Rpc, message: &[u8]) -> Option<Box<[u8]>> {
-    key_of(rpc, message).map(|key| prefixes::longest(key, LEVELS_MAX).into())
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;

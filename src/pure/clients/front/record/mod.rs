@@ -4,24 +4,25 @@
 //! [`replied`](Recorder::replied) to by the sequencer, is [`answered`](Recorder::answered), and has
 //! [`ended`](Recorder::ended).
 //!
-//! Owns: the `counters` for the metrics, the `meter` for `etchd top`, the `access_log`, and the spans of
-//! `traces`.
+//! Owns: the `counters` for the metrics, the `meter` for `etchd top`, the `access_log`, the `slow_log`, and the
+//! spans of `traces`.
 //! Always true: nothing here changes what a request does, or when it runs.
 //! Not here: the texts of metrics and of log lines (`member::status`, `member::shard`).
 
 pub(crate) mod access_log;
 pub(crate) mod counters;
 pub(crate) mod meter;
+pub(crate) mod slow_log;
 mod traces;
 
 use std::sync::Arc;
 
-use super::calls::{Call, Origin};
+use super::calls::{Call, Calls, Origin, State};
 use super::config::Config;
 use super::connections::connection::Connection;
 use crate::watch::WatchMessage;
 use access_log::{AccessLine, AccessLog};
-use counters::{Counters, SlowRequests};
+use counters::Counters;
 use etchd_protocol::session::{Bound, Meta};
 use etchd_protocol::wire::otlp::Span;
 use etchd_sequencer::node::{Ask, FromSequencer, Reply, View};
@@ -30,8 +31,11 @@ use etchd_state::api::rpcs::Rpc;
 use etchd_state::api::status::{self, Status};
 use etchd_state::usage::Measure;
 use etchd_stdx::limits::slice::EVENT_UNITS;
+use etchd_stdx::limits::usage::LOGGED_KEY_BYTES_MAX;
+use etchd_stdx::slab::Key;
 use etchd_stdx::time::Monotonic;
 use meter::{Meter, Occasion, Sample, WATCH_EVENT_UNITS, write_units};
+use slow_log::{SlowLog, SlowRequests};
 use traces::Tracer;
 
 /// Units for applying a write from which on they count for its prefix. A shorter write counts only by its
@@ -72,12 +76,37 @@ pub(crate) struct Readings {
     pub proposed_bytes: usize,
 }
 
+/// What needs the key of the request that is being handled. The code that sends a response does not know the
+/// key, so its caller supplies it afterwards. That costs all other requests only one branch.
+enum KeyTarget {
+    /// The request has ended, and is the slowest so far.
+    SlowLog,
+    /// The request continues as this long read.
+    Call(Key),
+}
+
+/// The first key of a call's request, if it has one.
+fn first_key(call: &Call) -> Option<&[u8]> {
+    match &call.state {
+        State::Waiting { message, .. }
+        | State::ReadIndex { message, .. }
+        | State::Early { message, .. }
+        | State::NoLeader { message, .. } => meter::key_of(call.origin.rpc, message),
+        _ => call.key.as_deref(),
+    }
+}
+
 /// The recorder of one shard.
 pub(crate) struct Recorder {
     pub counters: Counters,
     pub meter: Meter,
     /// Those that the loop has not logged yet.
     pub warnings: Vec<Warning>,
+    pub slow_log: SlowLog,
+    key_target: Option<(Origin, KeyTarget)>,
+    /// Buffers for [`Call::key`], so that writes allocate none. There are at most as many as there have been
+    /// calls in flight at once.
+    key_buffers: Vec<Vec<u8>>,
     access_log: AccessLog,
     /// `None` if requests are not traced.
     tracer: Option<Tracer>,
@@ -89,6 +118,9 @@ impl Recorder {
             counters: Counters::new(config.is_timed),
             meter: Meter::new(config.seed),
             warnings: Vec::new(),
+            slow_log: SlowLog::new(),
+            key_target: None,
+            key_buffers: Vec::new(),
             access_log: AccessLog::new(config.seed),
             tracer: config.traced_per_million.map(|rate| Tracer::new(rate, config.seed)),
         }
@@ -159,17 +191,74 @@ impl Recorder {
         if self.meter.is_sample(Occasion::Slice) {
             let bytes = on.session.unsent_bytes().saturating_sub(unsent_bytes);
             let sample = Sample { bytes, units: units.into(), ..Sample::default() };
-            self.meter.count_sample(Occasion::Slice, call.prefix.as_deref(), sample);
+            self.meter.count_sample(Occasion::Slice, call.key.as_deref(), sample);
         }
     }
 
-    /// A call asks the sequencer. A write that may take long to apply keeps its prefix, because its message
-    /// is gone by then.
+    /// A call sends a request to the sequencer. A write keeps its key, because its message is gone when the
+    /// reply comes.
     #[inline]
-    pub(crate) fn asks(call: &mut Call, ask: &Ask) {
-        if let (Rpc::Txn | Rpc::DeleteRange, Ask::Propose(proposal)) = (call.origin.rpc, ask) {
-            let message = log_payload::peek_txn_or_delete(&proposal.payload);
-            call.prefix = message.and_then(|message| meter::prefix_of(call.origin.rpc, message));
+    pub(crate) fn asks(&mut self, call: &mut Call, ask: &Ask) {
+        let Ask::Propose(proposal) = ask else { return };
+        let key = match call.origin.rpc {
+            Rpc::Put => log_payload::peek_put_key(&proposal.payload),
+            rpc @ (Rpc::Txn | Rpc::DeleteRange) => log_payload::peek_txn_or_delete(&proposal.payload)
+                .and_then(|message| meter::key_of(rpc, message)),
+            _ => None,
+        };
+        if let Some(key) = key {
+            self.keep_key(call, key);
+        }
+    }
+
+    #[inline]
+    fn keep_key(&mut self, call: &mut Call, key: &[u8]) {
+        let buffer = call.key.insert(self.key_buffers.pop().unwrap_or_default());
+        buffer.clear();
+        buffer.extend_from_slice(&key[..key.len().min(LOGGED_KEY_BYTES_MAX)]);
+    }
+
+    /// A request continues as a long read in this call, which does not have its key yet.
+    pub(crate) fn continues(&mut self, origin: Origin, call: Key) {
+        self.key_target = Some((origin, KeyTarget::Call(call)));
+    }
+
+    /// A request has ended or has become a long read. `key` is called only if its first key is needed.
+    #[inline]
+    pub(crate) fn offer_key<'k>(
+        &mut self,
+        origin: &Origin,
+        calls: &mut Calls,
+        key: impl FnOnce() -> Option<&'k [u8]>,
+    ) {
+        if self.key_target.is_some() {
+            self.deliver_key(origin, calls, key());
+        }
+    }
+
+    #[cold]
+    fn deliver_key(&mut self, origin: &Origin, calls: &mut Calls, key: Option<&[u8]>) {
+        let (Some((of, target)), Some(key)) = (self.key_target.take(), key) else { return };
+        // A request without a key may have left its target behind.
+        if (of.connection, of.stream, of.begun) != (origin.connection, origin.stream, origin.begun) {
+            return;
+        }
+        match target {
+            KeyTarget::SlowLog => self.slow_log.set_key(key),
+            KeyTarget::Call(call) => {
+                if let Some(call) = calls.get_mut(call) {
+                    self.keep_key(call, key);
+                }
+            }
+        }
+    }
+
+    /// A call is over, although its request may continue in another one.
+    #[inline]
+    pub(crate) fn retire(&mut self, call: &mut Call, calls: &mut Calls) {
+        self.offer_key(&call.origin, calls, || first_key(call));
+        if let Some(buffer) = call.key.take() {
+            self.key_buffers.push(buffer);
         }
     }
 
@@ -191,7 +280,7 @@ impl Recorder {
         if message.units >= LONG_APPLY_UNITS && self.meter.is_sample(Occasion::LongApply) {
             // The usual work for a write of this size was counted with the request.
             let sample = Sample { units: units.saturating_sub(usual), ..Sample::default() };
-            self.meter.count_sample(Occasion::LongApply, call.prefix.as_deref(), sample);
+            self.meter.count_sample(Occasion::LongApply, call.key.as_deref(), sample);
         }
         if let Some(line) = self.access_log.of(&call.origin) {
             match (&message.reply, &message.stages) {
@@ -256,9 +345,20 @@ impl Recorder {
         }
     }
 
-    /// A request has ended.
-    pub(crate) fn ended(&mut self, origin: &Origin, status: &Status, now: Monotonic) {
-        self.counters.ended(origin.rpc, status.code, now.since(origin.begun));
+    /// A request has ended. `response_bytes` is the size of a unary response.
+    pub(crate) fn ended(
+        &mut self,
+        origin: &Origin,
+        from: &Connection,
+        status: &Status,
+        response_bytes: usize,
+        now: Monotonic,
+    ) {
+        let took = now.since(origin.begun);
+        self.counters.ended(origin.rpc, status.code, took);
+        if took > self.slow_log.threshold && self.slow_log.record(origin, from, took, response_bytes) {
+            self.key_target = Some((*origin, KeyTarget::SlowLog));
+        }
         self.meter.ended(origin.rpc, status.code, now.0.saturating_sub(origin.begun.0));
         self.left(origin, status, now);
     }
@@ -294,7 +394,7 @@ impl Recorder {
         Records {
             spans: self.tracer.as_mut().map(|tracer| std::mem::take(&mut tracer.ended)).unwrap_or_default(),
             lines: std::mem::take(&mut self.access_log.lines),
-            slow: self.counters.poll_slow(now),
+            slow: self.slow_log.poll(now),
         }
     }
 }

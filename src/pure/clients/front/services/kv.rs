@@ -191,7 +191,7 @@ fn send_answer(to: &mut Responder<'_>, answer: &mut LongAnswer, work: &mut Work)
             to.append_body(body);
         }
         if is_last {
-            to.record_answer(0);
+            to.record_answer(length, length);
             to.connection.session.send_status(stream, Status::OK.code, "");
             return Slice::Done;
         }

@@ -64,6 +64,8 @@ impl World {
                 stream: StreamId(1),
                 rpc,
                 begun: context.now,
+                request_bytes: 0,
+                has_user: false,
             };
             let mut scope = ConnectionScope { context, connection, view };
             let message = Bytes::new();
