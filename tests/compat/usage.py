@@ -246,6 +246,35 @@ def slow_requests(binary):
         expect("a-value" not in lines and "a-password" not in lines, "a secret was logged")
 
 
+def monitoring_users(binary):
+    with servers.Server(binary, "--monitoring-role=watcher", "--bcrypt-cost=4") as server:
+        anonymous = Client(server)
+        anonymous.put("/app/key", "a-value")
+        for name in ("root", "watcher", "reader"):
+            anonymous.call("auth/role/add", name=name)
+            anonymous.call("auth/user/add", name=name, password="a-password")
+            anonymous.call("auth/user/grant", user=name, role=name)
+        subprocess.run(ctl(server, "role", "grant-permission", "reader", "read", "", "--prefix"), capture_output=True, check=True)
+        anonymous.call("auth/enable")
+        root, watcher, reader = (
+            Client(server, token=anonymous.call("auth/authenticate", name=name, password="a-password")["token"])
+            for name in ("root", "watcher", "reader")
+        )
+        for name, client in (("watcher", watcher), ("reader", reader)):
+            user = f"--user={name}:a-password"
+            for label in ('client="user:root"', 'prefix="/app/"'):
+                until(label, lambda client=client, label=label: root.put("/app/key", "a-value") and label in client.metrics())
+            shown = program(server, "top", "--cluster", "--window=minute", user), program(server, "size", user)
+            expect(all("/app/" in text and "a-value" not in text for text in shown) and "user:root" in shown[0], shown)
+            for words in (["set", "log-level=debug"], ["put", "/app/key", "other"], ["del", "/app/key"]):
+                expect("permission denied" in program(server, *words, user, code=1), name, words)
+            for path in ("maintenance/snapshot", "maintenance/defragment", "cluster/member/remove", "auth/disable"):
+                expect("permission denied" in json.dumps(client.call(path)), name, path)
+        expect("permission denied" in program(server, "get", "/app/key", "--user=watcher:a-password", code=1), "a value was read")
+        root.call("auth/user/revoke", name="watcher", role="watcher")
+        expect("permission denied" in program(server, "top", "--user=watcher:a-password", code=1), "a revoked role works")
+
+
 def fill(client):
     for first in range(0, KEYS, 100):
         client.call("kv/txn", success=[{"request_put": {"key": b64(f"/k/{key}")}} for key in range(first, first + 100)])
@@ -358,7 +387,7 @@ def main():
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--server", required=True)
     binary = os.path.abspath(parser.parse_args().server)
-    for scene in (who_does_what, limits_and_log, slow_requests, pace, expensive_writes, pause):
+    for scene in (who_does_what, limits_and_log, slow_requests, monitoring_users, pace, expensive_writes, pause):
         scene(binary)
     print("usage: top, size, limits, the pace of greedy clients, the access log and the dashboard work, and a lease outlives a pause")
 

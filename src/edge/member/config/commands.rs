@@ -27,6 +27,11 @@ const EACH_ENDPOINT: Row = Repeatable(
     "Servers to contact, each individually. The default is 127.0.0.1:2379.",
 );
 const ANY_USER: Row = Word("--user", "NAME[:PASSWORD]", "User to log in as, if authentication is enabled.");
+const MONITORING_USER: Row = Word(
+    "--user",
+    "NAME[:PASSWORD]",
+    "User who may read all keys or has the server's --monitoring-role, if authentication is enabled.",
+);
 const SIMPLE: Row = Word("--write-out", "simple", "Output format (also -w). Only simple is supported.");
 
 // The rows that `inspect --export` and `recover` share.
@@ -473,7 +478,7 @@ pub const COMMANDS: &[Command] = &[
                 "HOST:PORT,...",
                 "Servers whose statistics are summed. The default is 127.0.0.1:2379.",
             ),
-            USER,
+            MONITORING_USER,
             PASSWORD,
             CACERT,
             CERT,
@@ -507,7 +512,7 @@ pub const COMMANDS: &[Command] = &[
                 "HOST:PORT,...",
                 "Servers to try until one responds. The default is 127.0.0.1:2379.",
             ),
-            USER,
+            MONITORING_USER,
             PASSWORD,
             CACERT,
             CERT,

@@ -971,7 +971,15 @@ pub const FLAGS: &[Flag] = &[
         Bool,
         "false",
         "Show the names of the busiest clients and key prefixes to every scraper on --listen-metrics-urls. By \
-         default, only an authenticated root user sees them there.",
+         default, only authenticated users who may run etchd top see them there.",
+    ),
+    works(
+        Etchd,
+        "monitoring-role",
+        Text,
+        "",
+        "Role whose users may run etchd top and etchd size, and see client names and key prefixes in the \
+         metrics. The role needs no permissions. Root and users who may read all keys always have this access.",
     ),
     works(
         Etchd,

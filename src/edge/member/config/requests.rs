@@ -39,6 +39,8 @@ pub struct Requests {
     pub extensive_metrics: bool,
     /// Whether every scraper sees client names and key prefixes (`--metrics-expose-names`).
     pub metrics_expose_names: bool,
+    /// The role whose users may see the usage statistics (`--monitoring-role`).
+    pub monitoring_role: Option<Arc<str>>,
     /// Requests that take longer are logged (`--warning-unary-request-duration`).
     pub slow_request: Duration,
     /// The interval of progress notifications (`--watch-progress-notify-interval`), at least 100 ms.
@@ -105,6 +107,9 @@ impl Requests {
             access: Arc::new(access::access(options)),
             extensive_metrics: options.text("metrics") == "extensive",
             metrics_expose_names: options.bool("metrics-expose-names"),
+            monitoring_role: Some(options.text("monitoring-role"))
+                .filter(|role| !role.is_empty())
+                .map(Arc::from),
             // As in etcd, zero stands for the default here.
             slow_request: options.positive("warning-unary-request-duration").unwrap_or(SLOW_REQUEST_DEFAULT),
             progress_notify_interval: progress_interval(options, &mut found.notices),
@@ -133,6 +138,7 @@ impl Requests {
             ref access,
             extensive_metrics,
             metrics_expose_names,
+            ref monitoring_role,
             progress_notify_interval,
             has_priorities,
             cancels_denied_watches,
@@ -159,6 +165,7 @@ impl Requests {
             request_bytes_max: limits.request_bytes_max,
             is_timed: extensive_metrics,
             metrics_expose_names,
+            monitoring_role: monitoring_role.clone(),
             has_priorities,
             cancels_denied_watches,
             hub: HubConfig {

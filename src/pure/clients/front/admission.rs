@@ -9,6 +9,7 @@
 
 use bytes::Bytes;
 
+use super::config::Config;
 use super::identity::Identity;
 use etchd_sequencer::node::View;
 use etchd_state::api::requests::{RangeRequest, TxnRequest};
@@ -81,6 +82,7 @@ pub(super) fn admit(
     identity: Identity,
     wanted: Wanted<'_>,
     view: &View,
+    config: &Config,
 ) -> Result<Admission, Status> {
     let permission = rpc.row().permission;
     if permission == Permission::Open {
@@ -90,10 +92,10 @@ pub(super) fn admit(
         if identity.has_bad_token() {
             return Err(status::INVALID_AUTH_TOKEN);
         }
-        check(permission, identity.caller(), wanted, view).map_err(AuthError::status)?;
-    } else if permission == Permission::Operator && !identity.is_local() {
+        check(permission, identity.caller(), wanted, view, config).map_err(AuthError::status)?;
+    } else if matches!(permission, Permission::Operator | Permission::Monitor) && !identity.is_local() {
         // Without users, as with kubeadm, a certificate is all by which an operator is known.
-        let may_look = identity.is_certified() && matches!(rpc, Rpc::UsageTop | Rpc::UsageSize);
+        let may_look = identity.is_certified() && permission == Permission::Monitor;
         if !may_look {
             return Err(status::NOT_LOCAL);
         }
@@ -101,10 +103,11 @@ pub(super) fn admit(
     Ok(Admission { identity })
 }
 
-/// True if the sender may see the names of clients and keys in the metrics. A certificate alone is not enough
-/// for that, because Prometheus has one, and shows what it stores to many.
-pub(super) fn may_see_usage(identity: Identity, view: &View) -> bool {
-    admit(Rpc::ChangeSettings, identity, Wanted::Nothing, view).is_ok()
+/// True if the sender may see the names of clients and keys in the metrics. Without authentication, a
+/// certificate is not enough for that, because Prometheus has one, and shows what it stores to many.
+pub(super) fn may_see_usage(identity: Identity, view: &View, config: &Config) -> bool {
+    (view.auth.is_enabled() || identity.is_local())
+        && admit(Rpc::UsageTop, identity, Wanted::Nothing, view, config).is_ok()
 }
 
 fn check(
@@ -112,12 +115,14 @@ fn check(
     caller: Caller<'_>,
     wanted: Wanted<'_>,
     view: &View,
+    config: &Config,
 ) -> Result<(), AuthError> {
     let auth = &view.auth;
     match permission {
         Permission::Open | Permission::AtApply => Ok(()),
         Permission::User => rules::check_user(auth, caller),
         Permission::Admin | Permission::Operator => rules::check_admin(auth, caller),
+        Permission::Monitor => rules::check_monitor(auth, caller, config.monitoring_role.as_deref()),
         Permission::Keys => check_keys(auth, caller, wanted, view),
         Permission::AdminToChange => match wanted {
             Wanted::Entry => rules::check_admin(auth, caller),

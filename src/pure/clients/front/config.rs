@@ -51,6 +51,8 @@ pub struct Config {
     pub is_timed: bool,
     /// `--metrics-expose-names`: metrics listeners show client names and key prefixes without authentication.
     pub metrics_expose_names: bool,
+    /// `--monitoring-role`: users with this role may see the usage statistics.
+    pub monitoring_role: Option<Arc<str>>,
     /// The feature gate `PriorityRequest`: requests have the priorities of their RPCs.
     pub has_priorities: bool,
     /// `--cancel-denied-watches`: a watch or an observer of an election stops when its user may no longer read
@@ -101,6 +103,7 @@ impl Config {
             access: Arc::default(),
             asks_certificates: false,
             metrics_expose_names: false,
+            monitoring_role: None,
             lease_ttl_seconds_min: 2,
             txn_ops_max: limits::request::TXN_OPS_MAX_DEFAULT,
             request_bytes_max: limits::request::REQUEST_BYTES_MAX_DEFAULT,

@@ -163,7 +163,7 @@ fn may_see_usage(
     let texts = Texts { authorization: request.field("authorization").map(Arc::from), ..Texts::default() };
     let meta = Meta { texts: Some(Arc::new(texts)), is_forwarded: request.is_forwarded(), ..Meta::default() };
     let identity = context.authenticator.identify(&mut None, &connection.peer, &meta, view, context.now);
-    admission::may_see_usage(identity, view)
+    admission::may_see_usage(identity, view, &context.config)
 }
 
 fn give_up(scope: &mut ConnectionScope<'_>, stream: StreamId, status: &Status) {

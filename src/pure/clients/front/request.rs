@@ -232,7 +232,8 @@ impl<'a> Request<'a> {
     #[inline]
     pub(super) fn admit(&mut self, wanted: Wanted<'_>) -> Result<Admitted<'_, 'a>, Status> {
         let identity = std::mem::take(&mut self.identity);
-        let admission = admit(self.responder.origin.rpc, identity, wanted, self.responder.view)?;
+        let Responder { context, view, origin, .. } = &self.responder;
+        let admission = admit(origin.rpc, identity, wanted, view, &context.config)?;
         Ok(Admitted { responder: &mut self.responder, admission })
     }
 

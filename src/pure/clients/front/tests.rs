@@ -59,6 +59,7 @@ fn config() -> Config {
         access: Arc::default(),
         asks_certificates: false,
         metrics_expose_names: false,
+        monitoring_role: None,
         lease_ttl_seconds_min: 2,
         txn_ops_max: limits::request::TXN_OPS_MAX_DEFAULT,
         request_bytes_max: limits::request::REQUEST_BYTES_MAX_DEFAULT,

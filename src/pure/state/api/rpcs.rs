@@ -36,8 +36,11 @@ pub enum Permission {
     /// The caller must have the role root.
     Admin,
     /// The caller must have the role root. Without authentication it must be on the same machine as the
-    /// member. To see the usage, a verified certificate is enough then.
+    /// member.
     Operator,
+    /// The caller must have the role root or the monitoring role, or be allowed to read all keys. Without
+    /// authentication it must be on the same machine as the member, or have a verified certificate.
+    Monitor,
 }
 
 /// How far apply may be behind before the request is refused.
@@ -231,8 +234,8 @@ rpcs! {
     HealthWatch: "grpc.health.v1.Health", "Watch", ServerStream, Open, Normal, Liveness, Voters, untimed, [];
     HealthList: "grpc.health.v1.Health", "List", Unary, Open, Normal, Liveness, Voters, untimed, [];
     ChangeSettings: "etchdpb.Settings", "Change", Unary, Operator, Normal, Unlimited, Voters, untimed, [];
-    UsageTop: "etchdpb.Usage", "Top", Unary, Operator, Normal, Unlimited, All, untimed, [];
-    UsageSize: "etchdpb.Usage", "Size", Unary, Operator, Normal, Unlimited, All, untimed, [];
+    UsageTop: "etchdpb.Usage", "Top", Unary, Monitor, Normal, Unlimited, All, untimed, [];
+    UsageSize: "etchdpb.Usage", "Size", Unary, Monitor, Normal, Unlimited, All, untimed, [];
     ShadowReport: "etchdpb.Shadow", "Report", Unary, User, Normal, Plain, All, untimed, [];
 }
 

@@ -168,6 +168,20 @@ pub fn check_admin(auth: &Auth, caller: Caller<'_>) -> Allowed {
     }
 }
 
+/// Checks a request for usage statistics, which name clients and key prefixes. Administrators, users with
+/// `monitoring_role` and users who may read all keys may make it. The revision of the token does not matter.
+///
+/// # Errors
+/// As for [`check_admin`].
+pub fn check_monitor(auth: &Auth, caller: Caller<'_>, monitoring_role: Option<&str>) -> Allowed {
+    let may_monitor = |account: &Account| {
+        monitoring_role.is_some_and(|role| account.user.has_role(role))
+            || account.allows(AccessKind::Read, &[0], &[0])
+    };
+    check_admin(auth, caller)
+        .or_else(|error| if auth.account(caller.name).is_some_and(may_monitor) { Ok(()) } else { Err(error) })
+}
+
 /// Checks a request for the roles of a user, which administrators and that user may make. A caller without a
 /// name may ask for the empty name.
 ///

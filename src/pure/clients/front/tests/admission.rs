@@ -400,3 +400,35 @@ fn without_users_a_certificate_shows_the_usage_but_changes_nothing() {
     world.view.auth = users(1);
     assert_eq!(admitted(&mut world, Some("anna"), Meta::default()), [false; 3]);
 }
+
+#[test]
+fn monitoring_needs_the_named_role_or_read_access_to_all_keys() {
+    let (read, write) = (Permission::READ, Permission::WRITE);
+    for (monitoring_role, grant, may_monitor) in [
+        (None, None, false),
+        (Some("other"), None, false),
+        (Some("anna"), None, true),
+        (None, Some((read, &b"\0"[..], &b"\0"[..])), true),
+        (None, Some((write, b"\0", b"\0")), false),
+        (None, Some((read, b"/", b"\0")), false),
+        (None, Some((read, b"\0", b"z")), false),
+    ] {
+        let mut world = World::new(usize::MAX);
+        world.front.context.config.monitoring_role = monitoring_role.map(Arc::from);
+        let permission = |(perm_type, key, range_end): (_, &'static [u8], &'static [u8])| Permission {
+            perm_type,
+            key: key.into(),
+            range_end: range_end.into(),
+        };
+        let role = Role { name: "anna".into(), permissions: grant.map(permission).into_iter().collect() };
+        world.view.auth = Auth::restore(true, 1, users(1).users().cloned().collect(), vec![role]);
+        for (name, expected) in [("anna", may_monitor), ("ben", false), ("unknown", false)] {
+            let connection = world.keys.insert(());
+            let peer = Peer { common_name: Some(name.into()), is_encrypted: true, ..Peer::default() };
+            world.front.handle_accepted(connection, 0, peer, world.now);
+            let admitted = [Rpc::UsageTop, Rpc::UsageSize, Rpc::ChangeSettings, Rpc::Snapshot]
+                .map(|rpc| world.admits(connection, rpc, &Meta::default(), Wanted::Nothing).is_ok());
+            assert_eq!(admitted, [expected, expected, false, false], "{name} {monitoring_role:?} {grant:?}");
+        }
+    }
+}
