@@ -3,7 +3,7 @@
 use std::ffi::OsString;
 use std::path::Path;
 
-use etchd_cli::{inspect, keys, manual, migrate, rescue, set, top};
+use etchd_cli::{inspect, keys, manual, migrate, replace, rescue, set, top};
 use etchd_member::config::commands::{self, COMMANDS};
 use etchd_member::{import, server};
 use etchd_platform::os::heap::Heap;
@@ -47,6 +47,7 @@ fn run(name: &str, command: &Command, arguments: &[OsString]) -> Result<i32, Str
         "del" => keys::del,
         "watch" => keys::watch,
         "endpoint" => keys::health,
+        "member" => replace::run,
         "migrate" => migrate::run,
         "import" => import::run,
         "inspect" => inspect::run,

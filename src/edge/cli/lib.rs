@@ -10,6 +10,7 @@
 //! | `keys/` | `etchd get`, `put`, `del`, `watch` and `endpoint health`, also when invoked as `etcdctl` | the rest of etcdctl |
 //! | `top/` | `etchd top` and `etchd size` | usage accounting |
 //! | `migrate/` | `etchd migrate`, which guides migration from etcd and rollback | how a shadow compares data |
+//! | `replace/` | `etchd member replace`, which replaces a voter and resumes after an interruption | starting the new server |
 //! | `set.rs` | `etchd set`, which changes a running server's settings | their effects |
 //! | `manual/` | `etchd help`, `etchd completion` and `etchd man`, which document the arguments | argument semantics |
 //! | `inspect.rs` | `etchd inspect` | formats |
@@ -28,6 +29,7 @@ pub mod inspect;
 pub mod keys;
 pub mod manual;
 pub mod migrate;
+pub mod replace;
 pub mod rescue;
 pub mod set;
 pub mod top;

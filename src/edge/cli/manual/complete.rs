@@ -123,7 +123,7 @@ mod tests {
         for (line, expected) in [
             (
                 "",
-                "get put del watch endpoint migrate import rollback inspect recover set top size completion man version help 4",
+                "get put del watch endpoint member migrate import rollback inspect recover set top size completion man version help 4",
             ),
             ("ins", "inspect 4"),
             ("--heartbeat", "--heartbeat-interval 4"),

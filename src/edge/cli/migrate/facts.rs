@@ -6,7 +6,7 @@ use etchd_stdx::text::visible;
 use etchd_tool::messages::StatusResponse;
 
 /// The cluster.
-pub(super) struct Facts {
+pub(crate) struct Facts {
     /// The members in the order of their names.
     pub members: Vec<Member>,
     /// The id of the leader, or 0 if there is none.
@@ -24,21 +24,21 @@ pub(super) struct Facts {
 
 /// The result of a comparison.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Agreement {
+pub(crate) enum Agreement {
     Equal,
     Different,
     Unknown,
 }
 
 /// A member, and what it has answered.
-pub(super) struct Member {
+pub(crate) struct Member {
     pub listed: ListedMember,
     /// The error says why there is no answer.
     pub answer: Result<Answer, String>,
 }
 
 /// What a member says about itself.
-pub(super) struct Answer {
+pub(crate) struct Answer {
     pub endpoint: String,
     pub status: StatusResponse,
     /// Only etchd has one.

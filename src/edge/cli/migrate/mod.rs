@@ -11,13 +11,13 @@
 //! knows the history of etcd.
 
 mod advice;
-mod facts;
+pub(crate) mod facts;
 mod lists;
 mod obstacles;
 mod output;
 mod releases;
 mod steps;
-mod survey;
+pub(crate) mod survey;
 #[cfg(test)]
 mod tests;
 

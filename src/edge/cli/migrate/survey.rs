@@ -38,7 +38,7 @@ struct First<'a> {
 ///
 /// # Errors
 /// A line for each server, which says why it has given no list.
-pub(super) fn survey(servers: &Servers) -> Result<Facts, Vec<String>> {
+pub(crate) fn survey(servers: &Servers) -> Result<Facts, Vec<String>> {
     let mut failures = Vec::new();
     let mut first = servers.endpoints.iter().filter_map(|endpoint| {
         ask_first(servers, endpoint).map_err(|why| failures.push(format!("{endpoint}: {why}"))).ok()

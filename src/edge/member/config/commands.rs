@@ -197,6 +197,51 @@ pub const COMMANDS: &[Command] = &[
         ],
     },
     Command {
+        name: "member",
+        arguments: "replace NAME",
+        summary: "Replace a cluster member with 'member replace NAME'.",
+        examples: &[
+            "replace node3 --endpoints node1:2379",
+            "replace node3 --endpoints node1:2379\n--peer-urls http://node4:2380",
+        ],
+        rows: &[
+            Word(
+                "replace",
+                "",
+                "Checks that the other voters are healthy, removes the voter NAME, adds a learner, and prints \
+                 how to start it. Run the same command again to promote the learner, or to resume after an \
+                 interruption. No data is deleted.",
+            ),
+            Text(
+                "Exits with 0 if the member is replaced, 3 if the new member has yet to start or catch up, \
+                 and 1 on failure. Progress is saved in $XDG_STATE_HOME/etchd, by default \
+                 ~/.local/state/etchd, so run it again as the same user on the same machine.",
+            ),
+            Word("--peer-urls", "URLS", "Peer URLs of the new member. The default is the old member's."),
+            Word(
+                "--id",
+                "ID",
+                "Confirm the removal with the old member's ID. Required if it is running or is itself the \
+                 latest replacement, or if the cluster has learners.",
+            ),
+            REMOTE,
+            Word(
+                "--endpoints",
+                "HOST:PORT,...",
+                "One or more of the other voters; the rest are discovered. The default is 127.0.0.1:2379.",
+            ),
+            USER,
+            PASSWORD,
+            CACERT,
+            CERT,
+            KEY,
+            SKIP_VERIFY,
+            INSECURE_TRANSPORT,
+            DIAL_TIMEOUT,
+            TIMEOUT,
+        ],
+    },
+    Command {
         name: "migrate",
         arguments: "",
         summary: "Show the next step in migrating an etcd cluster to etchd.",

@@ -6,7 +6,7 @@ use etchd_tool::command::Row;
 use etchd_tool::command_line::nearest;
 
 /// The commands of etcdctl and of etcdutl that `etchd` does not have.
-const OF_ETCDCTL: [&str; 17] = [
+const OF_ETCDCTL: [&str; 16] = [
     "alarm",
     "auth",
     "check",
@@ -18,7 +18,6 @@ const OF_ETCDCTL: [&str; 17] = [
     "lease",
     "lock",
     "make-mirror",
-    "member",
     "move-leader",
     "role",
     "snapshot",
@@ -89,7 +88,7 @@ mod tests {
         for (word, before, expected) in [
             ("tpo", None, "did you mean etchd top?"),
             ("delete", None, "did you mean etchd del?"),
-            ("member", None, "run etcdctl member,"),
+            ("lease", None, "run etcdctl lease,"),
             ("data-dir", None, "did you mean --data-dir?"),
             ("top", Some("x"), "put the subcommand before its flags"),
             ("false", Some("--pre-vote"), "--pre-vote takes a value only after an equals sign"),
