@@ -963,7 +963,7 @@ pub const FLAGS: &[Flag] = &[
         "access-log-keys",
         OneOf(&AccessLogSettings::KEYS),
         AccessLogSettings::KEYS[0],
-        "Whether the access log shows only a key's prefix ('prefix') or the entire key ('whole').",
+        "Whether the access log and slow-request warnings show a key's prefix ('prefix') or all of it ('whole').",
     ),
     works(
         Etchd,
@@ -971,7 +971,15 @@ pub const FLAGS: &[Flag] = &[
         Bool,
         "false",
         "Show the names of the busiest clients and key prefixes to every scraper on --listen-metrics-urls. By \
-         default, only an authenticated root user sees them there.",
+         default, only authenticated users who may run etchd top see them there.",
+    ),
+    works(
+        Etchd,
+        "monitoring-role",
+        Text,
+        "",
+        "Role whose users may run etchd top and etchd size, and see client names and key prefixes in the \
+         metrics. The role needs no permissions. Root and users who may read all keys always have this access.",
     ),
     works(
         Etchd,

@@ -163,7 +163,7 @@ fn may_see_usage(
     let texts = Texts { authorization: request.field("authorization").map(Arc::from), ..Texts::default() };
     let meta = Meta { texts: Some(Arc::new(texts)), is_forwarded: request.is_forwarded(), ..Meta::default() };
     let identity = context.authenticator.identify(&mut None, &connection.peer, &meta, view, context.now);
-    admission::may_see_usage(identity, view)
+    admission::may_see_usage(identity, view, &context.config)
 }
 
 fn give_up(scope: &mut ConnectionScope<'_>, stream: StreamId, status: &Status) {
@@ -190,7 +190,15 @@ fn begin(
 ) {
     let checked = check(rpc, &meta, scope.view, scope.context.leaderless);
     let Connection { key, client: owner, .. } = *scope.connection;
-    let origin = Origin { connection: key, client: owner, stream, rpc, begun: scope.context.now };
+    let origin = Origin {
+        connection: key,
+        client: owner,
+        stream,
+        rpc,
+        begun: scope.context.now,
+        request_bytes: message.len() as u32,
+        has_user: false,
+    };
     let mut request = Request::new(scope.responder(origin), meta, message);
     request.record_beginning();
     match checked.and_then(|()| count_request(&mut request.scope(), rpc)) {
