@@ -120,7 +120,8 @@ def metrics_and_alert(user):
     for pod in (member, backup):
         assert monitor["selector"]["matchLabels"].items() <= pod["metadata"]["labels"].items()
     assert "etcd_server_has_leader 1" in fetch(member, of_members["port"], "/metrics")
-    (rule,) = user.get("prometheusrule etchd-backup")["spec"]["groups"][0]["rules"]
+    rules = [rule for group in user.get("prometheusrule etchd")["spec"]["groups"] for rule in group["rules"]]
+    (rule,) = (rule for rule in rules if rule["alert"] == "EtchdBackupIsNotCurrent")
     alert = rule["expr"].replace('{namespace="default",app_kubernetes_io_instance="etchd"}', "")
     assert f"    {alert}\n" in read(f"{servers.ROOT}/docs/continuous-backup.md").decode(), alert
     user.await_backup(of_backup["port"])

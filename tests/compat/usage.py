@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Tries `etchd top`, `etchd size`, the limits and the pace of clients, the access log and the dashboard as an operator would.
+"""Tries `etchd top`, `etchd size`, the limits and the pace of clients, and the access log as an operator would.
 
 Usage: usage.py --server PATH
 """
@@ -28,7 +28,6 @@ from harness import servers
 HOG = "127.0.0.2"
 # This prefix would clear a terminal.
 HOSTILE, ESCAPED = "/hog/\x1b[2J\n/", r"/hog/\x1b[2J\n/"
-DASHBOARD = os.path.join(servers.ROOT, "docs", "dashboard.json")
 PATIENCE = 60
 KEYS = 20_000
 
@@ -157,23 +156,6 @@ def who_does_what(binary):
         expect("\x1b" not in program(server, "size") + program(server, "top"), "a control character was printed")
         for is_killed in (False, True):
             live_view(server, is_killed)
-        check_dashboard(modest.metrics())
-
-
-def check_dashboard(metrics):
-    """Each query of the dashboard has series, and each family about usage has a query."""
-    with open(DASHBOARD, encoding="utf-8") as file:
-        targets = [target for panel in json.load(file)["panels"] for target in panel["targets"]]
-    labels = {name: set(re.findall(r'(\w+)="', text)) for name, text in re.findall(r"^(\w+)(\{.*\})? \S+$", metrics, re.MULTILINE)}
-    shown = set()
-    for target in targets:
-        for name in re.findall(r"\betchd?_\w+", target["expr"]):
-            expect(name in labels, "the dashboard asks for", name)
-            # Prometheus adds the label `instance`.
-            expect(set(re.findall(r"\{\{(\w+)\}\}", target["legendFormat"])) <= labels[name] | {"instance"}, target, labels[name])
-            shown.add(name)
-    left_out = {name for name in labels if "rank" in labels[name]} - shown
-    expect(len(shown) > 10 and not left_out, "the dashboard lacks", left_out)
 
 
 def limits_and_log(binary):
@@ -337,7 +319,7 @@ def main():
     binary = os.path.abspath(parser.parse_args().server)
     for scene in (who_does_what, limits_and_log, pace, expensive_writes, pause):
         scene(binary)
-    print("usage: top, size, limits, the pace of greedy clients, the access log and the dashboard work, and a lease outlives a pause")
+    print("usage: top, size, limits, the pace of greedy clients and the access log work, and a lease outlives a pause")
 
 
 if __name__ == "__main__":

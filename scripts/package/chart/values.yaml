@@ -82,7 +82,7 @@ tls:
   commonName: etcd-member
 
 metrics:
-  # Creates a PodMonitor for the Prometheus Operator, and a PrometheusRule with the backup alert.
+  # Creates a PodMonitor for the Prometheus Operator, and a PrometheusRule with the rules of alerts.yaml.
   operator: false
   # The labels that your Prometheus uses to select these resources.
   labels: {}

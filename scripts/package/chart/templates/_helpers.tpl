@@ -68,9 +68,22 @@ etchd/members: {{ quote .Values.members }}
 etchd/addresses: {{ include "etchd.scheme" . }}://*.{{ include "etchd.domain" . }}
 {{- end }}
 
-{{- define "etchd.alert" }}
-{{- $metric := printf "etchd_backup_safe_until_timestamp_seconds{namespace=%q,app_kubernetes_io_instance=%q}" .Release.Namespace (include "etchd.fullname" .) -}}
-abs(time() - {{ $metric }}) > 60 or absent({{ $metric }})
+{{/* The rules of alerts.yaml, restricted to this release's pods so that two releases don't fire each other's alerts. */}}
+{{- define "etchd.alerts" }}
+{{- $own := printf "namespace=%q,app_kubernetes_io_instance=%q" .Release.Namespace (include "etchd.fullname" .) }}
+{{- $groups := list }}
+{{- range (.Files.Get "alerts.yaml" | fromYaml).groups }}
+{{- if or $.Values.backup.to (ne .name "etchd-backup") }}
+{{- range .rules }}
+{{- /* A configured backup must also alert if it was never scraped. */}}
+{{- $expr := regexReplaceAll ` and on \(\) last_over_time\(etchd_backup_.*` .expr "" }}
+{{- $expr = regexReplaceAll `\b(etcd|etchd|process)_\w+` $expr (printf "${0}{%s}" $own) | replace "}{" "," }}
+{{- $_ := set . "expr" $expr }}
+{{- end }}
+{{- $groups = append $groups . }}
+{{- end }}
+{{- end }}
+{{- toYaml (dict "groups" $groups) }}
 {{- end }}
 
 {{/* What all pods have in common. It ends with `volumes`, so that a pod can add its own. */}}

@@ -14,22 +14,10 @@ spec:
       # The age of a sample counts towards the 60 seconds of the alert.
       interval: 15s
       relabelings: [{targetLabel: job, replacement: etchd-backup}]
-{{- if .Values.backup.to }}
 ---
 apiVersion: monitoring.coreos.com/v1
 kind: PrometheusRule
-metadata: {name: {{ $name }}-backup, labels: {{ toJson .Values.metrics.labels }}}
+metadata: {name: {{ quote $name }}, labels: {{ toJson .Values.metrics.labels }}}
 spec:
-  groups:
-    - name: etchd-backup
-      rules:
-        - alert: EtchdBackupIsNotCurrent
-          expr: {{ include "etchd.alert" . | quote }}
-          # Each restart of the pod leaves a short gap in the metric.
-          for: 1m
-          labels: {severity: critical}
-          annotations:
-            summary: There is no up-to-date, restorable backup of {{ .Release.Namespace }}/{{ $name }}.
-            description: Check the logs of the {{ $name }}-backup Deployment for the cause.
-{{- end }}
+  {{- include "etchd.alerts" . | nindent 2 }}
 {{- end }}
