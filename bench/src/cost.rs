@@ -163,7 +163,7 @@ fn used(pid: u32) -> Option<Used> {
 }
 
 /// The number that follows a name.
-fn number_after(text: &str, name: &str) -> Option<u64> {
+pub fn number_after(text: &str, name: &str) -> Option<u64> {
     text.split_once(name)?.1.split_whitespace().next()?.parse().ok()
 }
 

@@ -171,6 +171,8 @@ def evidence(server):
             flip(path, offset_in(path, 0.5))
             before = fingerprint(member)
             assert "is corrupt" in refusal(*member.command, "--self-repair=false") and fingerprint(member) == before
+            assert "need a repair" in refusal(server, "inspect", member.data)
+            subprocess.run([*member.command, "--check"], capture_output=True, check=True)
             member.again()
             if number == 3:
                 break
@@ -199,6 +201,13 @@ def scrubber(server):
             cluster.until("its removal", lambda path=path: not path.exists())
             assert how == "delete" or list(home(member).glob(f"corrupt.*/member/etchd/*/{path.name}"))
         assert metric(member, "etchd_corrupt_files_total") == 4
+        # The next segment is prepared early, and gone as well.
+        while len(segments := list((home(member) / "etchd").glob(KINDS["WAL"]))) < 2:
+            assert put(member, b"large", bytes(1_000_000), PATIENCE)
+        for path in segments:
+            path.unlink()
+        cluster.ctl("defrag")
+        cluster.until("a new WAL", lambda: replaced() > 4)
         cluster.until("a complete pass", lambda: metric(member, "etchd_scrub_last_completed_timestamp_seconds"))
         hashed = call(member, "maintenance/hashkv")["hash"]
         member.kill()
@@ -345,7 +354,15 @@ def lost_tail(server):
         # A checkpoint would record where the WAL ends.
         _, member, _ = roles(cluster)
         assert all(put(member, b"key", b"%d" % number) for number in range(9))
-        repair(cluster, member, lambda: os.truncate(path := files(member, "WAL")[-1], batches(path)[-3]))
+
+        def tear():
+            path = files(member, "WAL")[-1]
+            start, *_, last = batches(path)[-3:]
+            with open(path, "r+b") as file:
+                file.seek(start)
+                file.write(b"\xaa" * (last + BLOCK - start))
+
+        repair(cluster, member, tear)
         assert "had acknowledged" in member.log()
         _, member, _ = roles(cluster)
         member.kill()
@@ -356,6 +373,23 @@ def lost_tail(server):
         subprocess.run(["sh", "-c", 'rm -r "$0" && mv "$1" "$0"', member.data, f"{cluster.folder}/copy"], check=True)
         member.again()
         assert "tocommit" in await_exit(member)
+
+
+def truncated_tail(server):
+    """A WAL that is cut between two batches elects no leader without the writes that it has lost."""
+    with Cluster(server, server, server, flags=FAST) as cluster:
+        leader, member, behind = roles(cluster)
+        behind.kill()
+        assert all(put(leader, b"key", b"%d" % number) for number in range(9))
+        leader.kill()
+        member.kill()
+        os.truncate(path := files(member, "WAL")[-1], batches(path)[-4])
+        member.again()
+        behind.again()
+        assert not put(behind, b"elected", b"", 3)
+        leader.again()
+        await_repair(cluster, member)
+        assert cluster.ctl("get", "key", "--print-value-only", endpoints=[behind]) == "8\n"
 
 
 def mismatch(server):
@@ -455,7 +489,7 @@ def load(server):
     under_load(server, 12, 1)
 
 
-SCENES = (every_file, load, first_member, other_peers, evidence, scrubber, mapped, waiting, floor, two_of_three, two_members, lost_tail, mismatch)
+SCENES = (every_file, load, first_member, other_peers, evidence, scrubber, mapped, waiting, floor, two_of_three, two_members, lost_tail, truncated_tail, mismatch)
 
 
 def main():

@@ -191,7 +191,7 @@ def damage(server):
             assert again == 1 and "will not be overwritten" in text, text
             if name != "nothing":
                 verdict = run(server, "inspect", data)[1]
-                assert "a start would refuse" in verdict and "etcdctl member remove" in verdict and "--export" in verdict, f"{name}: {verdict}"
+                assert "a start would refuse" in verdict and "etchd member replace" in verdict and "--export" in verdict, f"{name}: {verdict}"
             os.remove(file)
             shutil.rmtree(data)
         code, text = run(server, "inspect", whole, "--export", f"{whole}/member/etchd/saved.db")

@@ -138,4 +138,4 @@ macro_rules! targets {
     };
 }
 
-targets! { frames http1 hpack grpc requests log_payload canonical log records etcd_files peers services names json backups configuration tls certificates }
+targets! { frames http1 hpack grpc requests log_payload canonical log repair_marker records etcd_files peers services names json backups configuration tls certificates }

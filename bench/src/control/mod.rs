@@ -448,6 +448,14 @@ impl Control {
         Ok(int_field(&status, 4) == int_field(bytes_field(&status, 1), 2))
     }
 
+    /// The ID of the server in its cluster.
+    ///
+    /// # Errors
+    /// The server gives no answer, or refuses the call.
+    pub fn member_id(&mut self) -> Result<u64, String> {
+        Ok(int_field(bytes_field(&self.call(STATUS, &[])?, 1), 2).cast_unsigned())
+    }
+
     /// The newest revision.
     ///
     /// # Errors

@@ -4,7 +4,7 @@ use serde_derive::Serialize;
 
 use super::Settings;
 use super::certificates::Keys;
-use super::measure::{Subject, Values, beside, clients, cold, fan_out, greedy, loads, rates, store};
+use super::measure::{Subject, Values, beside, clients, cold, fan_out, greedy, loads, rates, repair, store};
 use super::servers::{Layout, Security};
 use crate::report::escape::printable;
 use crate::run::Target;
@@ -371,6 +371,26 @@ pub const GROUPS: &[Group] = &[
             store::join, Asked {
                 "join-cpu", Microseconds, "CPU of both members until a second member has received 200 MB and serves reads";
                 "join-whole-cpu", Microseconds, "CPU of both members until they are idle again";
+            }
+        },
+        ..ONE_KEY
+    },
+    Group {
+        title: "Corruption",
+        layout: THREE,
+        measurements: measurements! {
+            repair::follower, Asked {
+                "repair-time", Microseconds, "time until a corrupt follower with 1 GB serves again; etcd's is replaced";
+                "repair-cpu", Microseconds, "CPU of all three members until then";
+            }
+        },
+        ..ONE_KEY
+    },
+    Group {
+        title: "Corruption",
+        measurements: measurements! {
+            repair::beside_scrubber, Asked {
+                "beside-scrubber", Multiple, "put p99 during a requested pass of etchd's scrubber over 1 GB";
             }
         },
         ..ONE_KEY

@@ -32,6 +32,8 @@ const START_TIME: Duration = Duration::from_secs(600);
 const RETRY: Duration = Duration::from_millis(2);
 /// The time between two puts while a member joins.
 const JOIN_PUT_EVERY: Duration = Duration::from_millis(250);
+/// The pause after a new member has failed to serve. More attempts would add to its CPU time.
+const JOIN_PAUSE: Duration = Duration::from_millis(20);
 /// etcd's default of 2 GiB is too little for millions of keys.
 const QUOTA_BYTES: u64 = 8 << 30;
 
@@ -349,6 +351,46 @@ impl Cluster {
         Ok(began.elapsed())
     }
 
+    /// A member's data directory.
+    pub fn data_directory(&self, member: usize) -> PathBuf {
+        self.folder.path().join(format!("m{member}"))
+    }
+
+    /// Removes a killed member with this ID, deletes its data, and adds it again.
+    ///
+    /// # Errors
+    /// The leader keeps rejecting that.
+    pub fn replace(&mut self, member: usize, id: u64, leader: usize) -> Result<(), String> {
+        let (flags, mut add, mut remove) = (&mut self.members[member].flags, Vec::new(), Vec::new());
+        let url = flags.iter().find_map(|flag| flag.to_str()?.strip_prefix("--initial-advertise-peer-urls="));
+        put_bytes_field(&mut add, 1, url.expect("each member has one").as_bytes());
+        put_uint_field(&mut remove, 1, id);
+        flags.push("--initial-cluster-state=existing".into());
+        self.retry(|cluster| cluster.control(leader)?.call("/etcdserverpb.Cluster/MemberRemove", &remove))?;
+        std::fs::remove_dir_all(self.data_directory(member)).map_err(|error| error.to_string())?;
+        self.retry(|cluster| cluster.control(leader)?.call("/etcdserverpb.Cluster/MemberAdd", &add)).map(drop)
+    }
+
+    /// Starts a member that needs a snapshot, and gives the time until `serves` succeeds with it.
+    ///
+    /// # Errors
+    /// Says why it does not.
+    pub fn join(
+        &mut self,
+        member: usize,
+        leader: usize,
+        serves: impl Fn(&mut Control) -> Result<(), String>,
+    ) -> Result<Duration, String> {
+        let began = Instant::now();
+        self.spawn(member)?;
+        let attempt = |cluster: &Cluster| {
+            let served = cluster.control(member).and_then(|mut control| serves(&mut control));
+            served.inspect_err(|_| std::thread::sleep(JOIN_PAUSE))
+        };
+        beside_puts(self.control(leader)?, || self.retry(attempt))?;
+        Ok(began.elapsed())
+    }
+
     /// The first member's limit of memory in bytes, if it has one.
     pub fn memory_bytes(&self) -> Option<u64> {
         self.members[0].group.as_ref().map(|group| group.bytes)
@@ -414,12 +456,10 @@ impl Cluster {
         put_uint_field(&mut add, 2, 1);
         let added = self.control(0)?.call("/etcdserverpb.Cluster/MemberAdd", &add)?;
         put_int_field(&mut remove, 1, int_field(bytes_field(&added, 2), 1));
-        let (group, began) = (self.memory_bytes().map(ControlGroup::new).transpose()?, Instant::now());
+        let group = self.memory_bytes().map(ControlGroup::new).transpose()?;
         let output = folder.path().join("output");
         self.members.push(Member { flags, endpoint: client.parse()?, output, child: None, group });
-        self.spawn(1)?;
-        let served = beside_puts(self.control(0)?, || self.retry(|cluster| serves(&mut cluster.control(1)?)));
-        let seen = served.map(|()| look(began.elapsed(), &self.pids()));
+        let seen = self.join(1, 0, serves).map(|took| look(took, &self.pids()));
         if seen.is_ok() {
             self.members.truncate(1);
         }

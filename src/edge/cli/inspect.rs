@@ -65,6 +65,9 @@ pub fn run(line: &CommandLine) -> Result<i32, String> {
         Ok(Found::Nothing) => {
             (format!("{} has no data; a server started there will be empty", folder.display()), 1)
         }
+        Ok(Found::Repairable(problem)) => {
+            (format!("a start would need a repair from the peers: {problem}"), 1)
+        }
         Err(problem) => (format!("a start would refuse: {problem}"), 1),
     };
     Ok(print(&format!("{report}verdict      {verdict}\n")).max(code))

@@ -28,6 +28,8 @@ pub enum Found {
     Own(String),
     /// Data of etchd that was not read completely, for the reason in [`UNCHECKED`].
     Unchecked,
+    /// Corrupt data of etchd that peers could replace, or an unfinished repair, and what is wrong.
+    Repairable(String),
     /// The data of an etcd.
     OfEtcd,
     /// No data.
@@ -55,7 +57,13 @@ pub fn examine(layout: &Layout, flags: StartFlags, report: &mut String) -> Resul
                 "the data is in the etchd subdirectory: startup moves it to member/etchd if possible",
             );
         }
-        return inspect(&DataDirectory::unlocked(folder, layout.wal_dir.as_deref()), flags, report);
+        let data = DataDirectory::unlocked(folder, layout.wal_dir.as_deref());
+        return inspect(&data, flags, report).or_else(|problem| {
+            // Without segments, a volume may only not be mounted.
+            let has_wal = data.segments().is_ok_and(|segments| !segments.is_empty());
+            let is_repairable = data.evidence().has_marker() || has_wal && recovery::is_repairable(&data);
+            if is_repairable && !flags.leaves_others { Ok(Found::Repairable(problem)) } else { Err(problem) }
+        });
     }
     Ok(if has_data_of_etcd(folder) || import::is_interrupted(folder) {
         Found::OfEtcd

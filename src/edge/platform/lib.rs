@@ -23,7 +23,8 @@
 //! | `os/background.rs` | the thread for work that would stall an event loop | file I/O |
 //! | `os/buffer.rs` | aligned memory lent to the kernel | |
 //! | `os/heap.rs` | the global allocator, which caches freed blocks for later requests | the store's memory |
-//! | `os/mapped.rs` | maps revision files, and terminates the process if one is corrupt | eviction policy |
+//! | `os/mapped.rs` | maps revision files, and restarts or ends the process if one is corrupt | eviction policy |
+//! | `os/restart.rs` | re-executes the program to begin a repair | the repair |
 //! | `os/memory.rs` | the process's memory use and limit | memory policy |
 //! | `os/huge_pages.rs` | memory for records, entries and the index: huge pages once the store is large, except for segments of updates | its contents |
 //! | `os/system.rs` | system calls missing from the standard library | their uses |
@@ -35,6 +36,7 @@
 //! | topic | code |
 //! |---|---|
 //! | Choosing io_uring or epoll | `reactor/pick.rs` |
+//! | Keeping corrupt files, and the repair marker | `disk/evidence.rs` |
 //! | Listeners, Unix sockets, and handling too many connections | `net/mod.rs`, `net/accept.rs` |
 //! | Client certificate verification and revocation | `tls/server.rs`; `tls/verifier.rs` checks allowed names |
 //! | Parsing certificates and CRLs, and building chains | `tls/x509/` |

@@ -52,8 +52,10 @@ const STAGES: [(RepairStage, &str); 3] = [
 /// Why a repair cannot begin yet.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Blocked {
-    /// No peer that lists this member has responded.
+    /// No peer has responded.
     NoPeer,
+    /// The peers that have responded do not list this member. It was removed, or they are behind.
+    NotListed,
     /// The member has lost its term, and these voters have not responded.
     SilentVoters(Vec<Member>),
     /// The other voters cannot elect a leader without this member. Waiting does not help.
@@ -137,7 +139,8 @@ impl RepairMarker {
                 listed.entry(member.id).or_insert(member).is_learner &= is_learner;
             }
         }
-        let is_voter = !listed.get(&own).ok_or(Blocked::NoPeer)?.is_learner;
+        let absence = if responses.values().any(|it| *it) { Blocked::NotListed } else { Blocked::NoPeer };
+        let is_voter = !listed.get(&own).ok_or(absence)?.is_learner;
         let confirmed = RepairMarker { members: listed.into_values().collect(), ..self.clone() };
         let abstains = self.floor.is_none_or(Floor::blocks_next_election);
         if confirmed.other_voters().count() <= usize::from(is_voter && abstains) {
@@ -198,7 +201,7 @@ mod tests {
         };
         let (three, four): (&[u64], &[u64]) = (&[1, 2, 3], &[1, 2, 3, 4]);
         assert_eq!(confirm(KNOWN, &[]), Err(Blocked::NoPeer));
-        assert_eq!(confirm(KNOWN, &[("2", &[2, 3])]), Err(Blocked::NoPeer), "it was removed");
+        assert_eq!(confirm(KNOWN, &[("2", &[2, 3])]), Err(Blocked::NotListed));
         assert_eq!(confirm(KNOWN, &[("3", three)]), Ok(members(three)));
         assert_eq!(confirm(None, &[("3", three)]), Err(Blocked::SilentVoters(members(&[2]))));
         assert_eq!(confirm(None, &[("2", three), ("3", four)]), Err(Blocked::SilentVoters(members(&[4]))));

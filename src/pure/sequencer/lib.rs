@@ -26,6 +26,7 @@
 //! | The leader's keepalive and LeaseTimeToLive responses, including for unknown or expired leases | `node/leader_queries.rs` |
 //! | When a keepalive waits for unapplied entries | `node/pending_revokes.rs` |
 //! | WAL write scheduling | `node/storage/log.rs` |
+//! | Finding corruption while running | `node/storage/scrubber.rs` for files, `node/corruption.rs` for hashes; `node/repair.rs` begins and ends a repair |
 //! | Checkpoint triggers | `node/storage/checkpoints.rs` |
 //! | Raising the NOSPACE alarm | `node/storage/quota.rs` |
 //! | Handling disk corruption | `node/storage/scrubber.rs` at runtime, `edge/member/recovery/` at startup |

@@ -45,7 +45,7 @@ const FILES: [&str; 6] = [
 ];
 const TAILS: &str = "WAL tails corrupted";
 const WALS: &str = "WALs deleted";
-const HIDDEN: &str = "WAL tails cut unnoticed";
+const HIDDEN: &str = "WAL tails lost unnoticed";
 const KNOWN: &str = "repairs with a known end";
 const UNKNOWN: &str = "repairs with an unknown end";
 const PROVEN: &str = "repairs after a proven loss";
@@ -139,7 +139,7 @@ impl Plan {
         self.corrupts = Some(if is_any { Corrupts::AnyMembers } else { Corrupts::OneMember });
         if diverges {
             self.corrupts = Some(Corrupts::Values(prng.below(3) as usize));
-            // A compaction can remove the difference, and no snapshot may spread it.
+            // A compaction can remove the difference, and a snapshot ends the run.
             (self.compares_data, self.compact_every, self.spares) = (true, 0, 0);
             (self.checkpoint_log_bytes, self.defragments) = (1 << 40, false);
             self.value_bytes = self.value_bytes.min(600);
@@ -236,13 +236,24 @@ impl World {
             _ => self.plan.spares == 0 && self.can_elect(impaired) && impaired.iter().any(has_floor),
         };
         if !is_possible {
-            self.count(STOPPED);
-            (self.corruption.has_stopped, self.over) = (true, true);
+            self.stop_early();
         } else {
             let states: Vec<_> =
                 impaired.iter().map(|it| (self.floor_of(*it), &self.machines[*it].integrity)).collect();
             self.violation("C36", format!("members {impaired:?} are never repaired: {states:?}"));
         }
+    }
+
+    /// A snapshot can spread wrong values, as in etcd, after which there may be no right majority.
+    pub(super) fn see_snapshot(&mut self) {
+        if self.machines.iter().any(|machine| machine.integrity.diverges) {
+            self.stop_early();
+        }
+    }
+
+    fn stop_early(&mut self) {
+        self.count(STOPPED);
+        (self.corruption.has_stopped, self.over) = (true, true);
     }
 
     fn has_identity(&self, number: usize) -> bool {
@@ -360,10 +371,11 @@ impl World {
         Some(FILES[kind])
     }
 
-    /// Corrupts the last write of the WAL, or deletes the whole WAL.
+    /// Corrupts or truncates the last write of the WAL, or deletes the whole WAL.
     fn corrupt_tail(&mut self, number: usize) -> Option<&'static str> {
         let is_alone = self.plan.corrupts == Some(Corrupts::OneMember) && self.plan.spares == 0;
         let may_hide = is_alone
+            && self.later.chance(1, 2)
             && self.plan.members > 2
             && self.marker_of(number).is_none()
             && self.is_dispensable(number);
@@ -375,7 +387,8 @@ impl World {
         let byte = *machine.disk.read(&name).ok()?.get(at)?;
         let has_checkpoint = machine.disk.names_in(OWN).any(|name| name.ends_with(".checkpoint"));
         if may_hide {
-            machine.disk.lose(&name, Some(offset));
+            // This looks like a torn write.
+            machine.disk.corrupt(&name, offset, &[0xaa; BLOCK_BYTES]).expect("it was just read");
             (machine.write, machine.last_write) = (None, None);
             let integrity = &mut machine.integrity;
             (integrity.has_hidden_loss, integrity.promised, integrity.owed) =
@@ -388,6 +401,9 @@ impl World {
                 machine.disk.names_in(OWN).filter(is_segment).map(str::to_owned).collect();
             segments.iter().for_each(|name| machine.disk.lose(name, None));
             Some(WALS)
+        } else if self.later.chance(1, 2) {
+            machine.disk.lose(&name, Some(offset));
+            Some(TAILS)
         } else {
             machine.disk.corrupt(&name, at, &[byte ^ 1 << self.later.below(8)]).expect("it was just read");
             Some(TAILS)

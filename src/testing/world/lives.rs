@@ -251,9 +251,10 @@ impl World {
         if self.return_stops(member) {
             return;
         }
-        let machine = &mut self.machines[member];
-        // Its supervisor restarts it, and checker C36 judges the outcome.
+        let (is_removed, machine) = (!self.is_listed(member), &mut self.machines[member]);
+        // Its supervisor restarts it, and checker C36 judges the outcome. No peer repairs a removed member.
         if machine.integrity.was_corrupted {
+            machine.is_given_up |= is_removed;
             return;
         }
         if machine.rotten.is_empty() && matches!(machine.memory, Memory::Lost) {

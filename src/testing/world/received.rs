@@ -268,6 +268,7 @@ pub(super) fn run_install_job(shared: &RefCell<World>, member: usize) {
     if let Err(NotStarted::Refused(what)) = &done {
         world.refused(member, what);
     }
+    world.see_snapshot();
     (world.machines[member].fuse, world.machines[member].installed_at) = (None, world.now);
     world.file_done(process, JobToken::Received, done.map_err(|_| DiskError::Io));
 }

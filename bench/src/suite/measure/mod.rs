@@ -7,6 +7,7 @@ pub mod fan_out;
 pub mod greedy;
 pub mod loads;
 pub mod rates;
+pub mod repair;
 pub mod store;
 
 use std::ops::Range;

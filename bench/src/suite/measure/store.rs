@@ -17,8 +17,6 @@ const PUT_EVERY: Duration = Duration::from_millis(2);
 /// many that the log no longer has the first ones. So they don't follow `--keys`.
 const JOIN_KEYS: u64 = 50_000;
 const JOIN_VALUE_BYTES: usize = 4_000;
-/// The pause after a new member has failed to serve. More attempts would add to its CPU time.
-const JOIN_PAUSE: Duration = Duration::from_millis(20);
 
 fn memory_per_key(subject: &Subject<'_>) -> f64 {
     let bytes = drive::at_rest(&subject.cluster.pids()).memory_bytes();
@@ -61,7 +59,7 @@ pub fn join(subject: &mut Subject<'_>) -> Values {
     let before = drive::at_rest(&subject.cluster.pids());
     let cpu_us = |now: Sample| now.since(&before).map_or(f64::NAN, |used| used.cpu_seconds * 1e6);
     subject.cluster.try_learner(
-        |control| drive::call(control, &count, 0).map(drop).inspect_err(|_| std::thread::sleep(JOIN_PAUSE)),
+        |control| drive::call(control, &count, 0).map(drop),
         |_, pids| vec![cpu_us(Sample::of(pids)), cpu_us(drive::at_rest(pids))],
     )
 }

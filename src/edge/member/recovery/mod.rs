@@ -17,7 +17,7 @@ pub use self::directory::{
     check_learners, check_memory, check_own_membership, data_error, log_is_gone, missing_log_advice, open,
     raft_error, recover_error, under_repair,
 };
-pub use self::guarded::read_if_memory_allows;
+pub use self::guarded::{is_repairable, read_if_memory_allows};
 use self::payloads::Payloads;
 pub use self::repair::{Decision, Diagnosis, RepairStore, recover_or_repair};
 pub use self::replace::replace_state;

@@ -146,7 +146,7 @@ fn rebuild<S: RepairStore>(
 
 /// Finds out what corrupt data still proves. Returns `None` if the error is no corruption, or if the data's
 /// identity is unknown. `earlier` is the marker of a repair that the corruption has interrupted.
-fn diagnose<S: RepairStore>(
+pub(super) fn diagnose<S: RepairStore>(
     config: wal::Config,
     store: &S,
     error: &RecoverError<S::Error>,

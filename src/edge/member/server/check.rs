@@ -11,13 +11,14 @@ use std::path::Path;
 use serde_json::{Map, Value as Json, json};
 
 use super::program::{Exit, print};
+use super::repair;
 use crate::config::options::{Form, Options};
 use crate::config::{Bootstrap, Config, settings};
 use crate::entrance;
 use crate::examine::{Found, UNCHECKED, examine};
 use crate::import::StartFlags;
 use crate::tls_preflight::{self, Obstacle, Scope};
-use etchd_platform::disk::{MEMBER, bytes_below, has_former_layout, is_in_use};
+use etchd_platform::disk::{DataDirectory, MEMBER, bytes_below, has_former_layout, is_in_use};
 use etchd_platform::log::LogOutput;
 use etchd_platform::os::system;
 use etchd_platform::os::{mapped, memory};
@@ -175,7 +176,13 @@ fn check_data(config: &Config, report: &mut Report) -> Data {
     let (folder, log) = (&config.storage.layout.data_dir, config.storage.layout.wal_dir.as_deref());
     let (text, needed, data) =
         match examine(&config.storage.layout, StartFlags::of(config), &mut String::new()) {
-            Err(problem) => {
+            Ok(Found::Repairable(problem))
+                if repair::is_allowed(config, &DataDirectory::unlocked(folder, log)) =>
+            {
+                report.add(WARNING, problem);
+                ("startup repairs it from the peers".to_owned(), 0, Data::Other)
+            }
+            Ok(Found::Repairable(problem)) | Err(problem) => {
                 report.problems.push(problem);
                 return Data::Other;
             }

@@ -95,8 +95,8 @@ fn check_new(bootstrap: &Bootstrap, secure: Option<&Members>) -> Result<(), Star
     if found.is_some_and(|(_, members)| has_started(bootstrap.member_id, &members)) {
         return Err(bootstrapped(
             bootstrap.member_id,
-            "this member has lost its data: remove it with `etcdctl member remove`, add it again, and start it with \
-             the settings that `etcdctl member add` prints",
+            "this member has lost its data: run `etchd member replace`, and start it with the settings that \
+             this prints",
         ));
     }
     Ok(())

@@ -27,10 +27,10 @@ use etchd_store::files::FileName;
 pub const EXIT_DISK_FAILED: i32 = 74;
 
 /// What an operator can do about a damaged file.
-pub const DAMAGED_ADVICE: &str = "keep a copy of the data directory, and check the disk. If the cluster has other \
-                                  members that cannot repair this one, replace it: run `etchd member replace`. \
-                                  Otherwise, restore a backup, or export the readable data with `etchd inspect DIR \
-                                  --export FILE`";
+pub const DAMAGED_ADVICE: &str = "keep a copy of the data directory, and check the disk. If the other members have a \
+                                  quorum, run `etchd member replace`. If only a minority is intact, run `etchd \
+                                  recover` on its data. Otherwise, restore a backup, or export the readable data \
+                                  with `etchd inspect DIR --export FILE`";
 
 /// The most bytes that one request for reading ahead is sure to cover. The kernel cuts a longer one to the
 /// disk's setting.

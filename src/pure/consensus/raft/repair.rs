@@ -109,6 +109,14 @@ impl Raft {
             (_, None) => !self.has_bug(|bugs| bugs.responds_without_term),
             // The engine only tells the sender that its term is over.
             _ if message.term < self.term() => false,
+            // The candidate has to get past this term, and may learn of it from nobody else.
+            (PreVote, Some(floor)) if message.term <= floor.term => {
+                let (from, to, term) = (self.config.id, message.from, floor.term);
+                let message =
+                    Message { kind: PreVoteResponse, from, to, term, reject: true, ..Message::default() };
+                self.news.push_back(Effect::Send { message, after: None });
+                true
+            }
             (Vote | PreVote, Some(floor)) => {
                 let is_below = message.term <= floor.term || (message.log_term, message.index) < floor.last;
                 is_below && !self.has_bug(|bugs| bugs.ignores_floor)

@@ -110,6 +110,9 @@ pub(crate) struct SegmentHeader {
     /// Equals `first_lsn`, or the end of the batches that were written before the header (see
     /// [`BATCH_EARLY`]).
     pub durable_to: Lsn,
+    /// The file has at least this size, which tells a truncated segment from a full one. It is 0 if a release
+    /// up to 0.6 wrote the header.
+    pub file_bytes: u64,
 }
 
 /// The result of reading the first block of a segment.
@@ -137,6 +140,7 @@ impl SegmentHeader {
         put_u64(block, 32, self.first_lsn.0);
         put_u64(block, 40, self.first_index.0);
         put_u64(block, 48, self.durable_to.0);
+        put_u64(block, 56, self.file_bytes);
         let crc = segment_header_crc(block);
         put_u32(block, 12, crc);
     }
@@ -157,6 +161,7 @@ impl SegmentHeader {
             first_lsn: Lsn(u64_at(block, 32)),
             first_index: LogIndex(u64_at(block, 40)),
             durable_to: Lsn(u64_at(block, 48)),
+            file_bytes: u64_at(block, 56),
         };
         if header.first_lsn.max(header.durable_to) > LSN_MAX {
             return SegmentHead::None;

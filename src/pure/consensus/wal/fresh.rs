@@ -102,6 +102,12 @@ pub(super) fn frame_fresh(
         batch_number += 1;
     }
     let end = spec.first_lsn.plus(batches.len() as u64);
+    let filled = (SEGMENT_HEADER_BYTES + batches.len()) as u64;
+    let segment_bytes = if filled <= config.segment_bytes_first / 2 {
+        config.segment_bytes_first
+    } else {
+        config.segment_bytes.max(filled)
+    };
     let mut header = vec![0; SEGMENT_HEADER_BYTES];
     SegmentHeader {
         number: spec.number,
@@ -110,14 +116,9 @@ pub(super) fn frame_fresh(
         first_index: spec.before.1.next(),
         // All batches are synced before the header is written.
         durable_to: end.max(spec.durable_to),
+        file_bytes: segment_bytes,
     }
     .encode(&mut header);
-    let filled = (SEGMENT_HEADER_BYTES + batches.len()) as u64;
-    let segment_bytes = if filled <= config.segment_bytes_first / 2 {
-        config.segment_bytes_first
-    } else {
-        config.segment_bytes.max(filled)
-    };
     let resume = Resume {
         salt: spec.salt,
         identity: spec.identity,

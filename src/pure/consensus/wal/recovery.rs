@@ -125,6 +125,8 @@ pub enum Damage {
     ForeignSegment,
     /// The segment in which the log continues is missing, or its file is not complete.
     MissingSegment,
+    /// The file is shorter than it was.
+    Truncated,
     /// There is no valid batch header.
     BatchHeader,
     /// A frame of the batch does not match its checksum.
@@ -140,6 +142,7 @@ impl fmt::Display for Damage {
             Damage::SegmentHeader => "invalid segment header",
             Damage::ForeignSegment => "the file belongs to another data directory",
             Damage::MissingSegment => "the next segment is missing",
+            Damage::Truncated => "the file is truncated",
             Damage::BatchHeader => "invalid batch header",
             Damage::Frame => "checksum mismatch",
             Damage::Content => "the contents are inconsistent with the preceding records",
@@ -594,7 +597,8 @@ impl Recovery {
     fn is_suspect_end(&self, stop: Stop) -> bool {
         let size_of = |number| self.segments.iter().find(|it| it.number == number).map(|it| it.bytes);
         let bytes = size_of(stop.segment).unwrap_or(0);
-        let lacks_next = stop.offset > bytes / NEXT_SEGMENT_DIVISOR && size_of(stop.segment + 1).is_none();
+        let has_next = size_of(stop.segment + 1) > Some(SEGMENT_HEADER_BYTES as u64);
+        let lacks_next = stop.offset > bytes / NEXT_SEGMENT_DIVISOR && !has_next;
         !stop.clean || stop.offset + BLOCK_BYTES as u64 > bytes || lacks_next
     }
 
@@ -679,6 +683,9 @@ impl Recovery {
         let start = usize::try_from(offset).unwrap_or(usize::MAX);
         let rest = image.get(start..).unwrap_or(&[]);
         let head = &rest[..rest.len().min(BATCH_HEADER_BYTES)];
+        if head.len() < BATCH_HEADER_BYTES && (image.len() as u64) < header.file_bytes {
+            return Err(stop(offset, Damage::Truncated, true));
+        }
         let found = BatchHeader::decode(head).filter(|batch| {
             batch.segment == header.number
                 && batch.salt == header.salt

@@ -311,9 +311,17 @@ impl Writer {
     }
 
     /// Gives up a needed segment that is corrupt on disk. The log moves on to the next one, so that a checkpoint can
-    /// release it.
+    /// release it. That is a new file, because the unused ones may be corrupt or missing, too.
     pub fn abandon_segment(&mut self, number: u64) {
         self.corrupt.push(number);
+        // A size of 0 makes a segment surplus, so that it is removed.
+        self.spare.iter_mut().for_each(|(_, bytes)| *bytes = 0);
+        if let Next::Ready(next) = self.next
+            && self.flight.as_ref().is_none_or(|flight| flight.opens.is_none())
+        {
+            self.spare.push((next.number, 0));
+            self.next = Next::Wanted(self.need(next.number + 1));
+        }
         self.want_segment();
     }
 
@@ -426,7 +434,6 @@ impl Writer {
     pub fn release(&mut self, start: RecoveryStart) {
         while self.would_release(start) {
             let span = self.former.pop_front().expect("it would be released");
-            // A size of 0 makes the segment surplus, so that it is removed.
             let is_corrupt = self.corrupt.contains(&span.number);
             self.corrupt.retain(|number| *number != span.number);
             self.spare.push((span.number, if is_corrupt { 0 } else { span.bytes }));
@@ -689,6 +696,7 @@ impl Writer {
             first_lsn: self.lsn,
             first_index: self.entries.last_formed.1.next(),
             durable_to: self.lsn,
+            file_bytes: next.bytes,
         };
         header.encode(out.lend(SEGMENT_HEADER_BYTES));
         let write = WriteBatch {

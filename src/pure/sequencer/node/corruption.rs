@@ -241,7 +241,12 @@ impl CorruptionChecker {
                 self.end(core);
             }
             Compared::Start => {
-                self.is_start_same = running.others().next().is_none();
+                // During an alarm the outlier needs a running majority in order to repair itself.
+                let has_majority = votes_for(core, running, own.hash) + 1 >= core.raft.conf_state().quorum();
+                let awaits_repair = core.policy.self_repair && core.applier.alarms().has(kind::CORRUPT);
+                let is_voter = core.raft.conf_state().voters.contains(&core.own_id());
+                self.is_start_same =
+                    running.others().next().is_none() || awaits_repair && is_voter && has_majority;
                 if !self.is_start_same {
                     core.startup = Startup::DataDiffers;
                 } else if core.startup == Startup::Replaying {

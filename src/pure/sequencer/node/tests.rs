@@ -1106,8 +1106,8 @@ fn a_checkpoint_without_room_is_made_later() {
         desk.node.clean(None);
     }
     desk.turn();
-    let (token, job) = desk.jobs.pop().expect("a checkpoint begins");
-    assert!(matches!(job, FileJob::Write { .. }), "{job:?}");
+    let write = desk.jobs.iter().position(|(_, job)| matches!(job, FileJob::Write { .. }));
+    let (token, _) = desk.jobs.remove(write.expect("a checkpoint begins"));
     desk.node.handle_file_done(token, Err(NoSpace), desk.now);
     desk.settle();
     assert!(matches!(desk.reply(2), Reply::Refused(Refusal::NoSpace)));

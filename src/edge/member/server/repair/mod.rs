@@ -1,5 +1,6 @@
 //! Decides at startup whether corrupt data is repaired from the peers, and waits for them.
 //!
+//! Owns: the record of recent repairs.
 //! Always true: while it waits, the data directory is unchanged, liveness probes pass, and readiness probes
 //! fail. A disk that needs a third repair within a day stops the member.
 //! Not here: the steps of a repair (`recovery::repair`).
@@ -76,8 +77,9 @@ pub(super) fn open(
 
 /// True if corrupt data may be replaced by that of whoever has the same cluster ID. After a restore, that may
 /// be the rest of the old cluster.
-fn is_allowed(config: &Config, data: &DataDirectory) -> bool {
-    config.sequencer.self_repair && !config.cluster.force_new_cluster && !data.restored_note().path().exists()
+pub(super) fn is_allowed(config: &Config, data: &DataDirectory) -> bool {
+    let is_restored = config.cluster.force_new_cluster || data.restored_note().path().exists();
+    data.evidence().has_marker() || config.sequencer.self_repair && !is_restored
 }
 
 /// Writes the marker for a member that has stopped because it found its data wrong.
@@ -171,8 +173,7 @@ impl Waiter<'_> {
         let flags: Vec<Member> = flags.collect();
         // The flags may be outdated, so they alone are a reason to wait only if the data names nobody.
         let has_peers = marker.peers().next().is_some() || marker.members.is_empty() && !flags.is_empty();
-        let is_allowed = is_allowed(config, self.data) || self.data.evidence().has_marker();
-        if !is_allowed || *has_all_members && !has_peers {
+        if !is_allowed(config, self.data) || *has_all_members && !has_peers {
             return Ok(Decision::Stop);
         }
         self.entrance.reject_all(config, REPAIRING)?;
@@ -196,7 +197,12 @@ impl Waiter<'_> {
             };
             listener.collect(marker.identity.cluster_id, POLL, &mut self.heard);
         };
+        let what_to_do = match blocked {
+            Blocked::NotListed => "if this member was removed, stop it and move its data aside".to_owned(),
+            _ => format!("start those members. If they are lost or corrupt too: {DAMAGED_ADVICE}"),
+        };
         let waits_for = match blocked {
+            Blocked::NotListed => "a peer that lists this member".to_owned(),
             Blocked::NoPeer if has_peers || !self.heard.is_empty() => "any peer with intact data".to_owned(),
             Blocked::SilentVoters(voters) => {
                 voters.iter().flat_map(|voter| &voter.peer_urls).cloned().collect::<Vec<_>>().join(", ")
@@ -212,7 +218,7 @@ impl Waiter<'_> {
         tracing::warn!(
             error = marker.reason,
             waits_for,
-            what_to_do = format!("start those members. If they are lost: {DAMAGED_ADVICE}"),
+            what_to_do,
             "the repair of this member is waiting for its peers"
         );
         self.recheck = (self.recheck * 2).min(RECHECK_MAX);

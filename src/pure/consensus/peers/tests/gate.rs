@@ -89,8 +89,11 @@ fn requests_are_checked_in_etcds_order() {
 fn a_stream_begins_with_an_endless_answer() {
     let request =
         format!("GET /raft/stream/message/a1 HTTP/1.1\r\nHost: m0\r\nX-Raft-To: a0\r\n{MEMBER}\r\n");
-    let expected = "HTTP/1.1 200 OK\r\nX-Etcd-Cluster-Id: c1\r\nX-Server-Version: 3.7.0\r\n\
-                    X-Etchd-Marks-Locks: 2\r\nTransfer-Encoding: chunked\r\n\r\n";
+    let expected = format!(
+        "HTTP/1.1 200 OK\r\nX-Etcd-Cluster-Id: c1\r\nX-Server-Version: 3.7.0\r\nX-Etchd-Marks-Locks: 2\r\n\
+         X-Etchd-Release: {}\r\nTransfer-Encoding: chunked\r\n\r\n",
+        env!("CARGO_PKG_VERSION")
+    );
     assert_eq!(answer(request.as_bytes()), expected);
 }
 

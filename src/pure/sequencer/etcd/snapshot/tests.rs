@@ -34,6 +34,7 @@ fn view(store: &mut Store, leases: &LeaseTable) -> View {
         leader: 7,
         is_learner: false,
         is_left_behind: false,
+        is_repairing: false,
         is_superseded: false,
         full_disk: None,
         memory: None,

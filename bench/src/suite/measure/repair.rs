@@ -1,0 +1,83 @@
+//! What it costs to find corrupt data, and to get a corrupt member back.
+
+use std::fs::File;
+use std::os::unix::fs::FileExt;
+use std::time::{Duration, Instant};
+
+use super::beside::calls_during;
+use super::clients::{repeat, warm};
+use super::{FILLING, Subject, Values};
+use crate::compare::quantile;
+use crate::cost::{Sample, number_after};
+use crate::suite::drive::{self, Until};
+use crate::suite::requests::{List, VALUE_BYTES, Which, lists, puts, transactions};
+use crate::{metrics, system};
+
+/// The keys and the bytes of their values: 1 GB, whatever `--keys` says.
+const KEYS: u64 = 250_000;
+const LARGE_VALUE_BYTES: usize = 4_000;
+const SCRUBBED: &str = "\netchd_scrub_last_completed_timestamp_seconds";
+/// The time between two requests for that metric, and the longest wait for it to change.
+const SCRUB_POLL: Duration = Duration::from_secs(1);
+const SCRUB_TIME: Duration = Duration::from_secs(600);
+
+fn fill(subject: &mut Subject<'_>) -> Result<(), String> {
+    if subject.keys < KEYS {
+        let (requests, count) = transactions(0..KEYS, LARGE_VALUE_BYTES);
+        subject.send(&requests, FILLING, Until::Count(count))?;
+        subject.keys = KEYS;
+    }
+    drive::at_rest(&subject.cluster.pids());
+    Ok(())
+}
+
+/// The time until a corrupt follower serves all keys again, and the CPU of all members until then. A server
+/// without etchd's revision files cannot repair itself, so its member is replaced.
+pub fn follower(subject: &mut Subject<'_>) -> Values {
+    fill(subject)?;
+    let (count, cluster) = (lists(List::Count, subject.keys, 0), &mut subject.cluster);
+    let leader = cluster.leader()?;
+    let member = (leader + 1) % cluster.pids().len();
+    let id = cluster.control(member)?.member_id()?;
+    cluster.kill(member);
+    // Startup reads the newest file last.
+    let files = cluster.folder.files().into_iter().filter(|(path, _)| {
+        path.starts_with(cluster.data_directory(member))
+            && path.extension().is_some_and(|end| end == "records")
+    });
+    match files.max_by(|(one, _), (other, _)| one.cmp(other)) {
+        Some((path, about)) => File::options()
+            .write(true)
+            .open(&path)
+            .and_then(|file| file.write_all_at(b"corrupt!", about.len() / 2))
+            .map_err(|error| format!("{}: {error}", path.display()))?,
+        None => cluster.replace(member, id, leader)?,
+    }
+    let before = drive::at_rest(&cluster.pids());
+    let took = cluster.join(member, leader, |control| drive::call(control, &count, 0).map(drop))?;
+    let cpu = Sample::of(&cluster.pids()).since(&before).map_or(f64::NAN, |used| used.cpu_seconds);
+    Ok(vec![took.as_secs_f64() * 1e6, cpu * 1e6])
+}
+
+/// The p99 of puts during a requested pass of etchd's scrubber, divided by that in an equal time afterwards.
+pub fn beside_scrubber(subject: &mut Subject<'_>) -> Values {
+    fill(subject)?;
+    let target = subject.leader()?;
+    let scrubbed = || number_after(&metrics::read(&target.endpoints[0], &target.access).ok()?, SCRUBBED);
+    let Some(before) = scrubbed() else { return Ok(vec![f64::NAN]) };
+    let requests = puts(Which::Hot, VALUE_BYTES);
+    let mut control = warm(subject, &requests)?;
+    subject.cluster.control(0)?.call("/etcdserverpb.Maintenance/Defragment", &[])?;
+    let began = Instant::now();
+    let ((), loud) = calls_during(&mut control, &requests, None, || {
+        while scrubbed() == Some(before) {
+            if began.elapsed() > SCRUB_TIME || system::is_interrupted() {
+                return Err("the scrubber did not finish".to_owned());
+            }
+            std::thread::sleep(SCRUB_POLL);
+        }
+        Ok(())
+    })?;
+    let quiet = repeat(began.elapsed(), || drive::call(&mut control, &requests, 0))?;
+    Ok(vec![quantile(&loud, 0.99) / quantile(&quiet, 0.99)])
+}
