@@ -238,9 +238,9 @@ impl World {
         if !is_possible {
             self.stop_early();
         } else {
-            let states: Vec<_> =
-                impaired.iter().map(|it| (self.floor_of(*it), &self.machines[*it].integrity)).collect();
-            self.violation("C36", format!("members {impaired:?} are never repaired: {states:?}"));
+            let floors: Vec<_> = impaired.iter().map(|it| self.floor_of(*it)).collect();
+            let text = format!("members {impaired:?} with {floors:?} are never repaired; alarm: {has_alarm}");
+            self.violation("C36", text);
         }
     }
 

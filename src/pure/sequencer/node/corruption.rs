@@ -5,6 +5,7 @@
 //! the alarm for whoever differs from itself, and may be the one that is wrong.
 //! Not here: how hashes are computed (`hashes`), and what the alarm CORRUPT refuses (`apply`).
 
+use std::ops::Range;
 use std::time::Duration;
 
 use super::core::Core;
@@ -35,8 +36,9 @@ pub(super) struct CorruptionChecker {
     compactions_at: Option<Monotonic>,
     /// During a CORRUPT alarm: when this member compares next, and how often it has.
     alarm_at: Option<(Monotonic, u32)>,
-    /// How far it goes back then. Wrong data can put it at a revision that no peer has a hash for.
-    alarm_lag: Revision,
+    /// Wrong data can put this member at a revision that no peer has reached. It then bisects between a
+    /// revision with equal hashes and one without responses.
+    alarm_search: Option<Range<Revision>>,
     /// The newest compaction for which all members had the same hash.
     same_at: Revision,
 }
@@ -135,7 +137,7 @@ impl CorruptionChecker {
         let has_alarm = core.applier.alarms().has(kind::CORRUPT);
         if !(has_alarm && core.policy.self_repair && core.is_ready() && has_others(core)) || core.is_shadow()
         {
-            (self.alarm_at, self.alarm_lag) = (None, 0);
+            (self.alarm_at, self.alarm_search) = (None, None);
             return false;
         }
         let (at, count) = self.alarm_at.unwrap_or((core.now, 0));
@@ -151,12 +153,12 @@ impl CorruptionChecker {
         let earlier = taken.filter(|_| what == Compared::Compactions).copied().collect();
         let (own, awaited, answers) = (None, 0, Vec::new());
         self.running = Some(Running { what, own, earlier, count: 0, awaited, answers, is_vague: false });
-        match what {
-            Compared::Compactions => self.compare_next(core),
-            Compared::Alarm if self.alarm_lag > 0 => {
-                hashes.ask(Requester::Comparison, core.applier.store().revision() - self.alarm_lag);
+        match (what, &self.alarm_search) {
+            (Compared::Compactions, _) => self.compare_next(core),
+            (Compared::Alarm, Some(search)) => {
+                hashes.ask(Requester::Comparison, search.start.midpoint(search.end))
             }
-            Compared::Start | Compared::Present | Compared::Alarm => hashes.ask(Requester::Comparison, 0),
+            _ => hashes.ask(Requester::Comparison, 0),
         }
     }
 
@@ -211,7 +213,8 @@ impl CorruptionChecker {
         let (what, own) = (running.what, running.own());
         if running.others().next().is_some() {
             let view = core.applier.store_mut().view();
-            running.is_vague = own.revision < view.compact_revision() || !view.has_keys_at(own.revision);
+            let compacted = view.compact_revision();
+            running.is_vague = own.revision < compacted || compacted > 0 && !view.has_keys_at(own.revision);
         }
         for (member, theirs) in running.others() {
             core.report(Report::DataDiffers { what, own, member, theirs });
@@ -227,16 +230,21 @@ impl CorruptionChecker {
                 // An alarm that no repair explains is for the operator to clear.
                 let is_repaired = core.repair.as_ref().is_some_and(|marker| marker.is_mismatch);
                 let others = core.raft.conf_state().voters.iter().filter(|id| **id != core.own_id());
-                if is_repaired && self.alarm_lag == 0 && votes_for(core, running, own.hash) == others.count()
-                {
-                    clear_alarms(core);
-                }
-                let (store, lag) = (core.applier.store(), (2 * self.alarm_lag).max(1));
+                let is_same = votes_for(core, running, own.hash) == others.count();
                 let is_ahead = running.answers.iter().all(|(_, theirs)| theirs.is_none());
-                let has_history = store.revision() - lag > store.compact_revision().max(0);
-                self.alarm_lag = if is_ahead && has_history { lag } else { 0 };
-                if self.alarm_lag > 0 {
-                    self.alarm_at = Some((core.now + core.config.election_timeout, 0));
+                let search = match self.alarm_search.take() {
+                    None if is_same && is_repaired => {
+                        clear_alarms(core);
+                        None
+                    }
+                    None if is_ahead => Some(core.applier.store().compact_revision().max(0)..own.revision),
+                    Some(search) if is_ahead => Some(search.start..own.revision),
+                    Some(search) if is_same => Some(own.revision..search.end),
+                    _ => None,
+                };
+                self.alarm_search = search.filter(|search| search.end - search.start > 1);
+                if self.alarm_search.is_some() {
+                    self.alarm_at = self.alarm_at.map(|(_, count)| (core.now, count.saturating_sub(1)));
                 }
                 self.end(core);
             }
@@ -297,7 +305,7 @@ impl CorruptionChecker {
 
     /// Ends the comparison, because no leader has confirmed in time what is committed, or its revision is gone.
     pub(super) fn give_up(&mut self) {
-        self.running = None;
+        (self.running, self.alarm_search) = (None, None);
     }
 }
 
