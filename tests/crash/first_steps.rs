@@ -154,7 +154,7 @@ fn first_mistakes_get_short_answers() {
         ("help put", 0, "etchd put KEY [VALUE]"),
         ("version", 0, "etcd Version: "),
         ("tpo", 1, "did you mean etchd top?"),
-        ("member list", 1, "run etcdctl member"),
+        ("member list", 2, "run etcdctl member"),
         ("--data-dri x", 2, "did you mean --data-dir?"),
         ("--quota-backend-bytes lots", 2, "512MiB"),
         ("get a --count-only", 2, "etcdctl get"),

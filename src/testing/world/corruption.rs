@@ -308,7 +308,8 @@ impl World {
         if is_spared || impaired.contains(&number) && self.later.chance(2, 3) {
             return;
         }
-        let is_tail = integrity.latent == 0 && self.later.chance(1, 4);
+        let needs_lost_term = matches!(self.injected_bug, Some(InjectedBug::M82 | InjectedBug::M83));
+        let is_tail = integrity.latent == 0 && (self.later.chance(1, 4) || needs_lost_term);
         let Some(what) = (if is_tail { self.corrupt_tail(number) } else { self.corrupt_file(number) }) else {
             return;
         };
@@ -376,6 +377,7 @@ impl World {
         let is_alone = self.plan.corrupts == Some(Corrupts::OneMember) && self.plan.spares == 0;
         let may_hide = is_alone
             && self.later.chance(1, 2)
+            && self.injected_bug.is_none()
             && self.plan.members > 2
             && self.marker_of(number).is_none()
             && self.is_dispensable(number);
@@ -460,6 +462,10 @@ impl World {
         let mut broken = owed.zip(raft.repair().and_then(|repair| repair.floor()));
         if let Some((owed, floor)) = broken.take_if(|(owed, floor)| floor.and(*owed) != *floor) {
             self.violation("C36", format!("member {number} has {floor:?}, but had promised {owed:?}"));
+        }
+        let lacks_term = raft.repair().is_some_and(|repair| repair.floor().is_none());
+        if let Some(message) = sent.iter().find(|message| lacks_term && message.kind != PreVote) {
+            self.violation("C36", format!("member {number} does not know its term, and sends {message:?}"));
         }
         for message in sent.iter().filter(|message| !message.reject) {
             let candidate = self.corruption.candidates.get(&message.to.0).copied().unwrap_or_default();

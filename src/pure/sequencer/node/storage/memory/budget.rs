@@ -202,7 +202,7 @@ impl Budget {
     /// state is still going to take.
     pub(super) fn log_max_beside_snapshot(&self, snapshot_bytes: u64) -> u64 {
         let left = self.headroom.saturating_sub(SNAPSHOT_FACTOR.saturating_mul(snapshot_bytes));
-        LOG_SHARE.of(left).max(self.of_margin(LOG_BESIDE_SNAPSHOT_MIN))
+        LOG_SHARE.of(left).max(self.of_margin(LOG_MIN))
     }
 
     /// The part of `log_max` that may be kept for lagging members.

@@ -39,10 +39,9 @@ pub(super) const RECEIVE_RESERVE: Fraction = Fraction(1, 16);
 
 /// Minimum of the memory that [`IN_FLIGHT_SHARE`] applies to.
 pub(super) const IN_FLIGHT_BASE_MIN: Fraction = Fraction(1, 2);
-/// Minimum size of the in-memory Raft log while the member follows or leads.
+/// Minimum size of the in-memory Raft log while the member follows or leads. A snapshot that is accepted
+/// leaves no more than this.
 pub(super) const LOG_MIN: Fraction = Fraction(1, 8);
-/// Minimum of the limit for that log while a snapshot is installed.
-pub(super) const LOG_BESIDE_SNAPSHOT_MIN: Fraction = Fraction(1, 2);
 /// Minimum of the writes that may wait for a checkpoint.
 pub(super) const BACKLOG_MIN: Fraction = Fraction(1, 16);
 /// A response of up to this size is always built.
