@@ -81,7 +81,7 @@ pub struct Raft {
 }
 
 /// Bugs that a test injects.
-#[cfg_attr(not(any(test, feature = "testing")), allow(dead_code))]
+#[cfg_attr(not(any(test, feature = "testing")), allow(dead_code, unreachable_pub))]
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct RaftBugs {
     /// M2: an entry counts as committed as soon as it is on the leader's disk.
