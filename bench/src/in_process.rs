@@ -134,7 +134,7 @@ fn put_frame(out: &mut Vec<u8>, kind: u8, flags: u8, stream: u32, parts: &[&[u8]
 pub fn writer() -> Writer {
     let config = Config::standard();
     let recovery = Recovery::new(config, RecoveryStart::WHOLE, Vec::new()).expect("an empty directory");
-    let Ok(Outcome::NoLog(none)) = recovery.finish() else { unreachable!("nothing is there") };
+    let Ok(Outcome::NoLog(none)) = recovery.finish(None) else { unreachable!("nothing is there") };
     let (_, resume) = none.create(&config, 1, Identity { cluster_id: 2, member_id: 1 });
     Writer::resume(config, resume)
 }

@@ -571,7 +571,7 @@ pub mod files {
     pub const THREADS: usize = 3;
     /// Jobs that wait or are being done. More of them would be a bug, because the loop starts one job of each
     /// kind at a time.
-    pub const JOBS_MAX: usize = 8;
+    pub const JOBS_MAX: usize = 9;
     /// Bytes that a throttled job writes at a time. It then pauses for as long as the write took.
     pub const WRITE_BYTES: usize = 256 << 10;
     /// Bytes that an unthrottled job writes at a time. This saturates a disk with 10 ms and 100 MB/s.

@@ -90,11 +90,12 @@ pub enum InjectedBug {
     M84,
     M85,
     M86,
+    M87,
 }
 
 impl InjectedBug {
     /// All injected bugs, in the order of their numbers.
-    pub const ALL: [InjectedBug; 86] = [
+    pub const ALL: [InjectedBug; 87] = [
         InjectedBug::M1,
         InjectedBug::M2,
         InjectedBug::M3,
@@ -181,6 +182,7 @@ impl InjectedBug {
         InjectedBug::M84,
         InjectedBug::M85,
         InjectedBug::M86,
+        InjectedBug::M87,
     ];
 
     /// The name by which a run selects this bug, such as `M1`.
@@ -212,7 +214,7 @@ impl InjectedBug {
     /// True if the bug shows only in a run with corruption.
     pub fn is_of_repairs(self) -> bool {
         use InjectedBug::*;
-        [M80, M81, M82, M83, M84, M85, M86].contains(&self)
+        [M80, M81, M82, M83, M84, M85, M86, M87].contains(&self)
     }
 
     /// Finds a bug by its name, as [`InjectedBug::name`] gives it.
@@ -325,6 +327,7 @@ impl InjectedBug {
             InjectedBug::M84 => ("M84", "C36", "a repair takes the hard state from before the corruption"),
             InjectedBug::M85 => ("M85", "C36", "the member that a CORRUPT alarm names repairs itself"),
             InjectedBug::M86 => ("M86", "C8", "a member under repair serves before it has caught up"),
+            InjectedBug::M87 => ("M87", "C36", "recovery accepts a WAL that ends before its end mark"),
             InjectedBug::M33 => {
                 ("M33", "C9", "a checkpoint is written although the log lacks its last entries")
             }

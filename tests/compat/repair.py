@@ -356,6 +356,8 @@ def lost_tail(server):
         assert all(put(member, b"key", b"%d" % number) for number in range(9))
 
         def tear():
+            # As if the member had crashed within a second of these writes.
+            (home(member) / "etchd/log/end").unlink(missing_ok=True)
             path = files(member, "WAL")[-1]
             start, *_, last = batches(path)[-3:]
             with open(path, "r+b") as file:
@@ -375,21 +377,69 @@ def lost_tail(server):
         assert "tocommit" in await_exit(member)
 
 
-def truncated_tail(server):
-    """A WAL that is cut between two batches elects no leader without the writes that it has lost."""
-    with Cluster(server, server, server, flags=FAST) as cluster:
-        leader, member, behind = roles(cluster)
-        behind.kill()
-        assert all(put(leader, b"key", b"%d" % number) for number in range(9))
-        leader.kill()
-        member.kill()
-        os.truncate(path := files(member, "WAL")[-1], batches(path)[-4])
+def zero(path, offset, length):
+    with open(path, "r+b") as file:
+        file.seek(offset)
+        file.write(bytes(min(length, path.stat().st_size - offset)))
+
+
+def stop(member):
+    member.process.terminate()
+    member.process.wait(PATIENCE)
+
+
+def kill_later(member):
+    """Only the last second before a crash is beyond the WAL's end mark."""
+    time.sleep(3)
+    member.kill()
+
+
+def erased_tail(server):
+    """A WAL whose end is truncated, zeroed or deleted elects no leader without the writes that it has lost."""
+    cases = [
+        (lambda member: member.kill(), lambda path: os.truncate(path, batches(path)[-4])),
+        (stop, lambda path: zero(path, batches(path)[-4], 1 << 20)),
+        (kill_later, pathlib.Path.unlink),
+    ]
+    for end, erase in cases:
+        with Cluster(server, server, server, flags=FAST) as cluster:
+            leader, member, behind = roles(cluster)
+            # A restart moves a short WAL to a new segment, and leaves a longer one in its own.
+            assert put(leader, b"large", bytes(1_000_000), PATIENCE)
+            cluster.check_equal()
+            member.kill()
+            member.again()
+            cluster.check_equal()
+            behind.kill()
+            assert all(put(leader, b"key", b"%d" % number, PATIENCE) for number in range(9))
+            leader.kill()
+            end(member)
+            erase(files(member, "WAL")[-1])
+            member.again()
+            behind.again()
+            assert not put(behind, b"elected", b"", 3)
+            leader.again()
+            await_repair(cluster, member)
+            assert cluster.ctl("get", "key", "--print-value-only", endpoints=[behind]) == "8\n"
+
+
+def live_copy(server):
+    """A single member rejects a zeroed end of its WAL, but not a copy whose files were read at different times."""
+    with Cluster(server, flags=FAST) as cluster:
+        [member], copy = cluster.members, f"{cluster.folder}/copy"
+        cluster.until("a put", lambda: put(member, b"key", b"copied"))
+        subprocess.run(["cp", "-a", member.data, copy], check=True)
+        assert all(put(member, b"key", b"%d" % number) for number in range(9))
+        stop(member)
+        subprocess.run(["cp", "-a", home(member) / "etchd/log/end", f"{copy}/member/etchd/log/"], check=True)
+        zero(path := files(member, "WAL")[-1], batches(path)[-4], 1 << 20)
+        before = fingerprint(member)
         member.again()
-        behind.again()
-        assert not put(behind, b"elected", b"", 3)
-        leader.again()
-        await_repair(cluster, member)
-        assert cluster.ctl("get", "key", "--print-value-only", endpoints=[behind]) == "8\n"
+        assert "the last writes or the last segment are missing" in await_exit(member) and fingerprint(member) == before
+        subprocess.run(["sh", "-c", 'rm -r "$0" && mv "$1" "$0"', member.data, copy], check=True)
+        member.again()
+        cluster.until("a read", lambda: call(member, "kv/range", key=text(b"key")))
+        assert cluster.ctl("get", "key", "--print-value-only") == "copied\n"
 
 
 def mismatch(server):
@@ -426,23 +476,22 @@ def corrupt_at_random(cluster, dice):
     if not all(files(member, kind) for kind in KINDS):
         cluster.ctl("defrag", endpoints=[member])
     before, is_running = member.log().count(REPAIRED), dice.random() < 0.25
+    is_stopped = not is_running and dice.random() < 0.3
     if is_running:
         # The files change, and the WAL's end moves.
         member.process.send_signal(signal.SIGSTOP)
     else:
-        member.kill()
+        (stop if is_stopped else type(member).kill)(member)
     path = dice.choice(files(member, kind))
     how = dice.choice(["flip", "flip", "zero", "truncate", "delete"])
     offset = offset_in(path, dice.random())
-    if kind == "WAL" and how != "flip" and path == files(member, kind)[-1] and not is_running:
-        # A clean end that hides a loss looks like an old copy, and stops the member by design.
+    if kind == "WAL" and how != "flip" and path == files(member, kind)[-1] and not is_running and not is_stopped:
+        # The loss of the last second before a crash looks like an old copy, and stops the member by design.
         how = how if how == "truncate" or offset < batches(path)[-1:][0] - BLOCK and how == "zero" else "flip"
     if how == "flip":
         flip(path, offset)
     elif how == "zero":
-        with open(path, "r+b") as file:
-            file.seek(offset - offset % BLOCK)
-            file.write(bytes(min(BLOCK, path.stat().st_size - offset + offset % BLOCK)))
+        zero(path, offset - offset % BLOCK, 1 << 30 if is_stopped else BLOCK)
     elif how == "truncate":
         os.truncate(path, offset)
     else:
@@ -489,7 +538,7 @@ def load(server):
     under_load(server, 12, 1)
 
 
-SCENES = (every_file, load, first_member, other_peers, evidence, scrubber, mapped, waiting, floor, two_of_three, two_members, lost_tail, truncated_tail, mismatch)
+SCENES = (every_file, load, first_member, other_peers, evidence, scrubber, mapped, waiting, floor, two_of_three, two_members, lost_tail, erased_tail, live_copy, mismatch)
 
 
 def main():

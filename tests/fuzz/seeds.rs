@@ -313,7 +313,7 @@ fn records(changes: usize) -> Vec<u8> {
 fn log(entries: u64) -> Vec<u8> {
     let config = log_config();
     let recovery = Recovery::new(config, RecoveryStart::WHOLE, Vec::new()).expect("no file, no fault");
-    let Ok(Outcome::NoLog(none)) = recovery.finish() else { panic!("there is no log") };
+    let Ok(Outcome::NoLog(none)) = recovery.finish(None) else { panic!("there is no log") };
     let (fresh, resume) = none.create(&config, 0x5a17, Identity { cluster_id: 1, member_id: 2 });
     let mut image = vec![0; SEGMENT_BYTES as usize];
     image[SEGMENT_HEADER_BYTES..][..fresh.batches.len()].copy_from_slice(&fresh.batches);

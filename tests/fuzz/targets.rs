@@ -478,7 +478,7 @@ pub(crate) fn log(input: &[u8]) {
         remains.add(&log_config(), number, Some(image));
         std::hint::black_box(wal::verify(number, image.len() as u64, image)).ok();
     }
-    std::hint::black_box(remains.floor(wal::Lsn(0)));
+    std::hint::black_box(remains.floor(wal::Lsn(0), wal::EndMark::decode(input)));
 }
 
 /// The marker of a repair, without its header and its checksum.
@@ -516,7 +516,7 @@ fn recover(input: &[u8]) -> Result<(), Refused> {
         recovery.handle_segment(number, images[number as usize - 1].clone())?;
         recovery.drain_committed(|entry| follows(entry.index.0));
     }
-    match recovery.finish()? {
+    match recovery.finish(None)? {
         Outcome::NoLog(_) => {}
         Outcome::Log(found) => found.entries.iter().for_each(|entry| follows(entry.index.0)),
     }

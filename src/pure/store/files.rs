@@ -142,6 +142,8 @@ pub enum JobToken {
     LogSegment(u64),
     /// The log does not need a segment any more.
     LogRemoval,
+    /// The WAL's end mark is updated.
+    EndMark,
     /// The job is a step of a checkpoint.
     Checkpoint,
     /// Space on the disk is reserved or released.
@@ -186,6 +188,8 @@ pub enum FileJob {
         /// The segment's number.
         number: u64,
     },
+    /// Replaces the WAL's end mark by this content. A failure is only logged.
+    WriteEndMark(Vec<u8>),
     /// Makes sure that there is a file of this size whose only purpose is to reserve space.
     MakeReserve {
         /// The file's size in bytes.

@@ -4,8 +4,8 @@
 //! promises it has lost, and supports no candidate whose log is behind its former one. Only corrupt data starts
 //! a repair. In the end every member is whole again, unless it has to stop or wait by design.
 //!
-//! Corruption that looks like a torn or clean end of the WAL cannot be detected, so it happens only if the other
-//! members have all of the data (see `forgetful`). All other corruption needs no such condition.
+//! Past the WAL's end mark, corruption that looks like a torn write cannot be detected, so it happens only if the
+//! other members have all of the data (see `forgetful`). All other corruption needs no such condition.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -21,7 +21,7 @@ use crate::injected_bug::InjectedBug;
 use etchd_consensus::cluster::Member;
 use etchd_consensus::raft::{Floor, Message, MessageKind, Raft};
 use etchd_consensus::repair::{RepairMarker, RepairStage};
-use etchd_consensus::wal::{REPAIR_SEGMENT, Remains, SEGMENT_HEADER_BYTES};
+use etchd_consensus::wal::{END_MARK_FILE, EndMark, REPAIR_SEGMENT, Remains, SEGMENT_HEADER_BYTES};
 use etchd_member::recovery::{Decision, Diagnosis, RecoverError, RepairStore};
 use etchd_sequencer::node::Core;
 use etchd_state::checkpoint::{Manifest, Restore};
@@ -45,6 +45,7 @@ const FILES: [&str; 6] = [
 ];
 const TAILS: &str = "WAL tails corrupted";
 const WALS: &str = "WALs deleted";
+const ERASED: &str = "WAL ends erased";
 const HIDDEN: &str = "WAL tails lost unnoticed";
 const KNOWN: &str = "repairs with a known end";
 const UNKNOWN: &str = "repairs with an unknown end";
@@ -55,8 +56,9 @@ const TOGETHER: &str = "repairs beside another one";
 const OF_LEADERS: &str = "leaders corrupted";
 const FROM_MEMORY: &str = "members that replaced a file from memory";
 const STOPPED: &str = "runs that have to stop";
-const EVENTS: [&str; 12] = [
+const EVENTS: [&str; 13] = [
     TAILS,
+    ERASED,
     WALS,
     HIDDEN,
     KNOWN,
@@ -92,6 +94,8 @@ pub(super) struct Integrity {
     is_fragile: bool,
     /// True if it has lost acknowledged entries without a trace.
     has_hidden_loss: bool,
+    /// True until a start has noticed that the WAL ends before its end mark.
+    is_erased: bool,
     /// True until it has set aside the wrong values of [`Corrupts::Values`].
     pub(super) diverges: bool,
     /// The last term in which it has responded to a peer, and the last durable entry.
@@ -374,6 +378,9 @@ impl World {
 
     /// Corrupts or truncates the last write of the WAL, or deletes the whole WAL.
     fn corrupt_tail(&mut self, number: usize) -> Option<&'static str> {
+        if self.later.chance(1, 3) && self.erase_end(number).is_some() {
+            return Some(ERASED);
+        }
         let is_alone = self.plan.corrupts == Some(Corrupts::OneMember) && self.plan.spares == 0;
         let may_hide = is_alone
             && self.later.chance(1, 2)
@@ -412,6 +419,34 @@ impl World {
         }
     }
 
+    /// Zeroes the WAL from the last write that the end mark covers, or from the start of its segment, or deletes
+    /// that segment. No later segment is left that could reveal it.
+    fn erase_end(&mut self, number: usize) -> Option<()> {
+        let machine = &mut self.machines[number];
+        let mark = machine.disk.read(END_MARK_FILE).ok().filter(|it| EndMark::decode(it).is_some())?;
+        let segments =
+            machine.disk.names_in(OWN).filter(|it| it.ends_with(".log") && *it != marker_names()[0]);
+        let segments: Vec<String> = segments.map(str::to_owned).collect();
+        // A batch header has the salt and the batch number at these offsets.
+        let is_marked = |block: &[u8]| block[24..32] == mark[..8] && block[40..48] == mark[8..16];
+        let find = |name: &String| {
+            let content = machine.disk.read(name).ok()?;
+            let block = 1 + content.chunks_exact(BLOCK_BYTES).skip(1).position(is_marked)?;
+            Some((name.clone(), block * BLOCK_BYTES, content.len()))
+        };
+        // Finishing an install replaces the WAL.
+        let (name, offset, bytes) = segments.iter().find_map(find).filter(|_| !machine.is_marked())?;
+        let (earlier, mut lost): (Vec<String>, _) = segments.into_iter().partition(|it| *it <= name);
+        let from = if self.later.chance(1, 4) { 0 } else { offset };
+        machine.disk.corrupt(&name, from, &vec![0; bytes - from]).expect("it was just read");
+        if earlier.len() > 1 && self.later.chance(1, 2) {
+            lost.push(name);
+        }
+        lost.iter().for_each(|name| machine.disk.lose(name, None));
+        (machine.write, machine.last_write, machine.integrity.is_erased) = (None, None, true);
+        Some(())
+    }
+
     /// Makes checker C9 forget some votes of a member.
     fn forget_votes(&mut self, number: usize, is_forgotten: impl Fn(bool) -> bool) {
         let id = self.machines[number].member_config.as_ref().expect("it runs a member").id;
@@ -438,6 +473,9 @@ impl World {
 
     /// Notes that a start has accepted the data. Random faults would rarely hit the short time of a repair.
     pub(super) fn see_start(&mut self, number: usize, is_repairing: bool) {
+        if std::mem::take(&mut self.machines[number].integrity.is_erased) && !is_repairing {
+            self.violation("C36", format!("member {number} starts without the end of its WAL"));
+        }
         if is_repairing && self.has_faults() {
             let delay = self.delay(MILLI, 2 * SECOND);
             match self.later.below(8) {

@@ -252,6 +252,7 @@ impl Machine {
             FileJob::RemoveLogSegment { number } => {
                 is_there(self.disk.remove(&segment_name(number)), DiskError::NotFound)
             }
+            FileJob::WriteEndMark(mark) => self.write_end_mark(&mark).or(Ok(())),
             FileJob::MakeReserve { bytes } => is_there(self.disk.create(RESERVE, bytes), DiskError::Exists),
             FileJob::FreeReserve => is_there(self.disk.remove(RESERVE), DiskError::NotFound),
             // They change nothing on the simulated disk.
@@ -279,6 +280,19 @@ impl Machine {
             written if written == bytes.len() => Ok(()),
             _ => Err(DiskError::Io),
         }
+    }
+
+    /// Overwrites the WAL's end mark in the same steps as the server.
+    fn write_end_mark(&mut self, mark: &[u8]) -> Result<(), DiskError> {
+        let (name, is_new) = (wal::END_MARK_FILE, self.disk.read(wal::END_MARK_FILE).is_err());
+        if is_new {
+            self.disk.create(name, mark.len() as u64)?;
+        }
+        if self.disk.write(name, 0, mark)? < mark.len() {
+            return Err(DiskError::Io);
+        }
+        self.disk.sync(name)?;
+        if is_new { self.disk.sync_directory() } else { Ok(()) }
     }
 
     /// Replaces or removes a file atomically and durably.

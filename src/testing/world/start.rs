@@ -187,6 +187,11 @@ impl DataStore for Store<'_> {
         self.read_file(&self.path_of_segment(number))
     }
 
+    fn end_mark(&self) -> Option<wal::EndMark> {
+        let disk = &self.world.borrow().machines[self.member].disk;
+        wal::EndMark::decode(disk.read(&self.path_of(wal::END_MARK_FILE)).ok()?)
+    }
+
     fn create_segment(&self, number: u64, bytes: u64) -> Result<(), DiskError> {
         self.step(|machine| machine.make_segment(&self.path_of_segment(number), bytes))
     }
@@ -224,6 +229,7 @@ pub(super) fn wal_config(world: &World) -> wal::Config {
         cut_at_damage: world.injected_bug == Some(InjectedBug::M16),
         ignore_checksums: world.injected_bug == Some(InjectedBug::M15),
         end_at_corruption: world.injected_bug == Some(InjectedBug::M84),
+        ignore_end_mark: world.injected_bug == Some(InjectedBug::M87),
         believe_failed_write: world.injected_bug == Some(InjectedBug::M17),
     };
     wal::Config {

@@ -74,6 +74,10 @@ impl DataStore for DataDirectory {
         self.log().read_segment(number)
     }
 
+    fn end_mark(&self) -> Option<wal::EndMark> {
+        self.log().read_end_mark()
+    }
+
     fn read_beside<L, E, R: Send>(
         &self,
         load: impl FnOnce() -> Result<L, E>,

@@ -129,6 +129,10 @@ impl DataStore for Guarded<'_> {
         self.0.read_head(number, bytes)
     }
 
+    fn end_mark(&self) -> Option<wal::EndMark> {
+        self.0.end_mark()
+    }
+
     fn repair_markers(&self) -> Result<Vec<Vec<u8>>, DiskError> {
         self.0.repair_markers()
     }

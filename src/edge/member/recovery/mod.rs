@@ -26,8 +26,8 @@ use bytes::Bytes;
 use etchd_consensus::cluster::{Member, conf_state, context};
 use etchd_consensus::raft::{self, ConfState, Entry, EntryKind, MemberId, Raft, StartRefused};
 use etchd_consensus::wal::{
-    self, FreshSegment, Identity, NoLog, Outcome, Recovered, Recovery, RecoveryStart, Refused, Resume,
-    SegmentBlock, Writer,
+    self, EndMark, FreshSegment, Identity, NoLog, Outcome, Recovered, Recovery, RecoveryStart, Refused,
+    Resume, SegmentBlock, Writer,
 };
 use etchd_sequencer::node::MemoryUse;
 use etchd_state::checkpoint::{Damage, DamageKind, Restore, Restored};
@@ -50,6 +50,9 @@ pub trait DataStore {
 
     /// The whole content of a segment.
     fn read_segment(&self, number: u64) -> Result<Vec<u8>, Self::Error>;
+
+    /// The WAL's end mark, if there is a valid one.
+    fn end_mark(&self) -> Option<EndMark>;
 
     /// Makes a segment of zeros, durably.
     fn create_segment(&self, number: u64, bytes: u64) -> Result<(), Self::Error>;
@@ -310,6 +313,8 @@ fn read_log<S: DataStore>(
     mut payloads: Option<Payloads>,
     on_progress: OnProgress<'_>,
 ) -> Result<Outcome, RecoverError<S::Error>> {
+    // This comes first, because a running member may append meanwhile.
+    let mark = store.end_mark();
     let segments = store.segments().map_err(RecoverError::Store)?;
     let mut blocks = Vec::with_capacity(segments.len());
     for (number, _) in &segments {
@@ -333,7 +338,7 @@ fn read_log<S: DataStore>(
             payloads.place(recovery.payloads_mut(), |bytes| store.copy_to_file(bytes));
         }
     }
-    let mut outcome = recovery.finish().map_err(RecoverError::Refused)?;
+    let mut outcome = recovery.finish(mark).map_err(RecoverError::Refused)?;
     if let (Outcome::Log(log), Some(payloads)) = (&mut outcome, payloads) {
         log.entries.retain(|entry| payloads.is_wanted(entry.index));
         log.entries.shrink_to_fit();

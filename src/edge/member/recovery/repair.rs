@@ -183,7 +183,9 @@ pub(super) fn diagnose<S: RepairStore>(
     let whole_wal = manifest.as_ref().and_then(|manifest| floor_of_whole_wal(config, store, manifest));
     let (durable_to, applied) =
         manifest.map_or((Lsn(0), Default::default()), |it| (it.log.durable_to, it.applied));
-    let floor = whole_wal.or(remains.floor(durable_to)).filter(|floor| trusts_wal && floor.last >= applied);
+    let floor = whole_wal
+        .or(remains.floor(durable_to, store.end_mark()))
+        .filter(|floor| trusts_wal && floor.last >= applied);
     let floor = earlier.map_or(floor, |earlier| Some(earlier.floor?.and(floor?)));
 
     let has_all_members = state.is_some() && whole_wal.is_some();

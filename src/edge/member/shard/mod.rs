@@ -652,7 +652,7 @@ impl<I: Io> Loop<I> {
                 }
                 first.sequencer.node.handle_event(Event::Stopped, now);
                 // The last write shows the next start that the log is complete.
-                if !is_late && first.sequencer.proves_end(&mut self.io, now) {
+                if !is_late && first.sequencer.proves_end(&mut self.io, now, &mut self.to_wake) {
                     return false;
                 }
             }

@@ -331,8 +331,9 @@ impl Sequencer {
     }
 
     /// Writes to the log that it is complete; see [`Node::prove_end`]. Returns true while this takes.
-    pub(super) fn proves_end(&mut self, io: &mut impl Io, now: Monotonic) -> bool {
+    pub(super) fn proves_end(&mut self, io: &mut impl Io, now: Monotonic, to_wake: &mut [bool]) -> bool {
         let is_writing = self.node.prove_end();
+        self.carry_out(io, to_wake);
         self.begin_write(io, now);
         is_writing
     }

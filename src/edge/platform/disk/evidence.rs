@@ -22,7 +22,7 @@ use super::paths::{create_directory, entries, is_apart, is_there, remove_if_ther
 use super::segments::segment_number;
 use crate::os::system;
 use etchd_consensus::repair::RepairMarker;
-use etchd_consensus::wal::REPAIR_SEGMENT;
+use etchd_consensus::wal::{END_MARK_FILE, REPAIR_SEGMENT};
 use etchd_store::files::{FileName, RESERVE, StoredFile};
 
 const PREFIX: &str = "corrupt.";
@@ -43,7 +43,8 @@ pub struct Evidence {
 }
 
 fn is_data(name: &str) -> bool {
-    FileName::parse(name).is_some() || segment_number(name).is_some_and(|number| number != REPAIR_SEGMENT)
+    let is_wal = name == END_MARK_FILE || segment_number(name).is_some_and(|number| number != REPAIR_SEGMENT);
+    is_wal || FileName::parse(name).is_some()
 }
 
 /// The directories of checkpoints and of the WAL in one piece of evidence.

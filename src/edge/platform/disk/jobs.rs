@@ -115,6 +115,13 @@ fn carry_out(
         }
         FileJob::MakeLogSegment { number, recycled: Some(old), .. } => log.recycle_segment(old, number),
         FileJob::RemoveLogSegment { number } => log.remove_segment(number),
+        FileJob::WriteEndMark(mark) => {
+            // A full disk has a report of its own.
+            if let Err(FileError::Failed(error)) = log.write_end_mark(&mark).map_err(no_space) {
+                tracing::warn!(directory = %log.path().display(), %error, "failed to record where the WAL ends");
+            }
+            Ok(())
+        }
         FileJob::MakeReserve { bytes } => files.make_reserve(bytes),
         FileJob::FreeReserve => files.free_reserve(),
         FileJob::Check { file, bytes } => check(data, file, bytes),

@@ -13,6 +13,7 @@
 mod bulk;
 mod directory;
 mod discarded;
+mod end_mark;
 mod evidence;
 mod file_systems;
 mod files;

@@ -191,7 +191,7 @@ impl RollbackDirectory {
         let (staged, backup) = (self.wal.join(UNFINISHED_ROLLBACK), self.wal.join(ROLLED_BACK));
         // A separate directory has etchd's WAL, and etcd's from before the takeover.
         let is_old = |name: &str| {
-            [LOCK, generation::FILE].contains(&name)
+            [LOCK, generation::FILE, etchd_consensus::wal::END_MARK_FILE].contains(&name)
                 || segment_number(name).is_some()
                 || name.ends_with(".wal")
         };

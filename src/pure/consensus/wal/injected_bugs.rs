@@ -19,6 +19,9 @@ pub struct WalBugs {
     /// M84: a repair takes the hard state and the last entry from before the corruption.
     #[cfg(any(test, feature = "testing"))]
     pub end_at_corruption: bool,
+    /// M87: recovery accepts a WAL that ends before its end mark.
+    #[cfg(any(test, feature = "testing"))]
+    pub ignore_end_mark: bool,
 }
 
 impl WalBugs {
@@ -37,6 +40,13 @@ impl WalBugs {
     pub(super) fn ends_at_corruption(&self) -> bool {
         #[cfg(any(test, feature = "testing"))]
         return self.end_at_corruption;
+        #[cfg(not(any(test, feature = "testing")))]
+        return false;
+    }
+
+    pub(super) fn ignores_end_mark(&self) -> bool {
+        #[cfg(any(test, feature = "testing"))]
+        return self.ignore_end_mark || self.cut_at_damage;
         #[cfg(not(any(test, feature = "testing")))]
         return false;
     }

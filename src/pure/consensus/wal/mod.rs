@@ -11,6 +11,7 @@
 //!
 //! `schema/disk/wal.md` describes the format; `writer` and `recovery` describe the rules.
 
+mod end_mark;
 mod format;
 mod fresh;
 mod injected_bugs;
@@ -22,6 +23,7 @@ mod writer;
 #[cfg(test)]
 mod tests;
 
+pub use end_mark::{END_MARK_FILE, EndMark};
 pub use format::{
     FORMAT_VERSION, Identity, Lsn, REPAIR_SEGMENT, SEGMENT_HEADER_BYTES, contents, repair_header,
 };

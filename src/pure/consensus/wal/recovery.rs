@@ -9,7 +9,8 @@
 //! No header covers the last batch before a crash. If that batch is broken within one sector, it was damaged,
 //! because a disk writes a sector as a whole or not at all. Recovery then refuses the log, since the batch
 //! may have been acknowledged. Otherwise a power failure may have torn the batch, and it is cut off. Damage
-//! can look the same, so the verdict does not claim that nothing was acknowledged.
+//! can look the same, so the verdict does not claim that nothing was acknowledged. The [`EndMark`] exposes
+//! such damage, and a lost end of any length, unless the writes were the very last before a crash.
 //!
 //! The batches in [M, X) may be only in a cache (if the process died but the machine did not). They are
 //! therefore written again, to a segment of their own, and synced before anybody may rely on them.
@@ -25,7 +26,7 @@ use super::format::{
     walk_frames,
 };
 use super::fresh::{FreshSegment, FreshSpec, TailBatch, frame_fresh, grouped, kept_frames};
-use super::{Config, NEXT_SEGMENT_DIVISOR, Resume, SegmentSpan};
+use super::{Config, EndMark, NEXT_SEGMENT_DIVISOR, Resume, SegmentSpan};
 use crate::raft::{Entry, HardState};
 use etchd_stdx::limits::log::{BLOCK_BYTES, REPLAY_BLOCK_BYTES};
 use etchd_stdx::types::{LogIndex, Term};
@@ -127,6 +128,8 @@ pub enum Damage {
     MissingSegment,
     /// The file is shorter than it was.
     Truncated,
+    /// The WAL looks complete, but ends before its [`EndMark`].
+    LostEnd,
     /// There is no valid batch header.
     BatchHeader,
     /// A frame of the batch does not match its checksum.
@@ -143,6 +146,7 @@ impl fmt::Display for Damage {
             Damage::ForeignSegment => "the file belongs to another data directory",
             Damage::MissingSegment => "the next segment is missing",
             Damage::Truncated => "the file is truncated",
+            Damage::LostEnd => "the last writes or the last segment are missing",
             Damage::BatchHeader => "invalid batch header",
             Damage::Frame => "checksum mismatch",
             Damage::Content => "the contents are inconsistent with the preceding records",
@@ -284,7 +288,7 @@ pub enum Outcome {
 ///     recovery.handle_segment(number, its whole file)?;
 ///     recovery.drain_committed(|entry| replay);      optional: keeps memory small
 /// }
-/// match recovery.finish()? { .. }
+/// match recovery.finish(the end mark)? { .. }
 /// ```
 ///
 /// Entries are not final before `finish` has succeeded. If it refuses the log, drop what was built from them.
@@ -505,7 +509,7 @@ impl Recovery {
     ///
     /// # Errors
     /// The log is damaged at a position that was durable.
-    pub fn finish(mut self) -> Result<Outcome, Refused> {
+    pub fn finish(mut self, mark: Option<EndMark>) -> Result<Outcome, Refused> {
         assert_eq!(self.poll_segment(), None, "all segments were read");
         let highest = self.segments.last().map_or(0, |segment| segment.number);
         let number =
@@ -519,6 +523,10 @@ impl Recovery {
             was_whole: false,
         });
         self.judge(blamed)?;
+        if mark.is_some_and(|mark| self.ends_before(mark)) && !self.config.injected_bugs.ignores_end_mark() {
+            let damage = if blamed.clean || self.salt.is_none() { Damage::LostEnd } else { blamed.damage };
+            return Err(self.corrupt(blamed.segment, blamed.offset, damage));
+        }
         let (Some(salt), Some(identity)) = (self.salt, self.state.identity) else {
             if self.salt.is_some() && self.lsn > Lsn(0) {
                 return Err(self.corrupt(stop.segment, stop.offset, Damage::Content));
@@ -592,6 +600,11 @@ impl Recovery {
             resume,
             in_place,
         })))
+    }
+
+    /// If no segment has a header any more, the mark is all that tells them from those of an unfinished start.
+    fn ends_before(&self, mark: EndMark) -> bool {
+        self.salt.map_or(!self.segments.is_empty(), |salt| mark.is_past(salt, self.batch_number - 1))
     }
 
     fn is_suspect_end(&self, stop: Stop) -> bool {

@@ -70,6 +70,16 @@ fn recover_from(
     images: &Images,
     drain: bool,
 ) -> Result<(Outcome, Vec<Entry>), Refused> {
+    recover_marked(config, start, images, drain, None)
+}
+
+fn recover_marked(
+    config: Config,
+    start: RecoveryStart,
+    images: &Images,
+    drain: bool,
+    mark: Option<EndMark>,
+) -> Result<(Outcome, Vec<Entry>), Refused> {
     let mut recovery = Recovery::new(config, start, first_blocks(images))?;
     let mut committed = Vec::new();
     while let Some(number) = recovery.poll_segment() {
@@ -79,7 +89,7 @@ fn recover_from(
             recovery.drain_committed(|entry| committed.push(entry));
         }
     }
-    Ok((recovery.finish()?, committed))
+    Ok((recovery.finish(mark)?, committed))
 }
 
 /// All outcomes that a power failure can have at one moment. To make them cheap, there are three images of
@@ -159,6 +169,8 @@ struct World {
     queue: VecDeque<Entry>,
     hard_state: HardState,
     ticket: u64,
+    /// The highest end mark that the last process could have written.
+    mark: Option<EndMark>,
     /// Whether power failures are tried at each step.
     try_cuts: bool,
     /// How many subsets are tried if there are more than 12 volatile sectors.
@@ -182,6 +194,7 @@ impl World {
             queue: VecDeque::new(),
             hard_state: HardState::default(),
             ticket: 0,
+            mark: None,
             try_cuts,
             samples: 4_096,
             cuts: 0,
@@ -200,8 +213,8 @@ impl World {
             names.iter().for_each(|name| self.disk.settle(name).expect("no fault here"));
         }
         let drain = self.prng.chance(1, 2);
-        let (outcome, committed) =
-            recover(self.config, &images(&self.disk), drain).map_err(|r| format!("start refused: {r:?}"))?;
+        let read = recover_marked(self.config, RecoveryStart::WHOLE, &images(&self.disk), drain, self.mark);
+        let (outcome, committed) = read.map_err(|r| format!("start refused: {r:?}"))?;
         let found = self.judge(&known(&outcome, committed))?;
         let (fresh, resume) = match outcome {
             Outcome::NoLog(none) => none.create(&self.config, SALT, IDENTITY),
@@ -422,7 +435,7 @@ impl World {
     }
 
     fn crash(&mut self, power: bool) {
-        self.writer = None;
+        self.mark = self.writer.take().map(|writer| writer.end_mark());
         if power {
             let (kept, mut prng) = (self.prng.below(2) as usize, self.prng.clone());
             self.disk.power_cut(kept, |_| match prng.below(5) {
@@ -820,6 +833,48 @@ fn what_lies_before_the_start_may_be_overridden() {
     assert_eq!((&found.entries, found.last), (&entries, (Term(5), LogIndex(104))));
 }
 
+#[test]
+fn the_end_mark_exposes_a_zeroed_end_and_a_deleted_segment() {
+    let mut world = World::new(1, small(), false);
+    world.start().unwrap();
+    while world.writer().segment_number() < 3
+        || world.writer().needed_segments().last().unwrap().1 < 4 * BLOCK_BYTES as u64
+    {
+        world.append();
+        world.write().unwrap();
+    }
+    let (mark, (last, bytes)) = (world.writer().end_mark(), world.writer().needed_segments().last().unwrap());
+    let mut whole = images(&world.disk);
+    whole.retain(|(number, _)| *number <= last);
+    let damage =
+        |images: &Images, mark| match recover_marked(small(), RecoveryStart::WHOLE, images, false, mark) {
+            Ok(_) => None,
+            Err(Refused::Corrupt(corrupt)) => Some(corrupt.damage),
+            Err(other) => panic!("{other:?}"),
+        };
+    let zeroed = |from: &dyn Fn(u64) -> usize| -> Images {
+        let zero = |(number, image): &(u64, Bytes)| {
+            let mut image = image.to_vec();
+            image.iter_mut().skip(from(*number)).for_each(|byte| *byte = 0);
+            (*number, image.into())
+        };
+        whole.iter().map(zero).collect()
+    };
+    let tail = |from| zeroed(&|number| if number == last { from } else { usize::MAX });
+    assert_eq!(damage(&tail(bytes as usize), Some(mark)), None);
+    for lost in [tail(BLOCK_BYTES), tail(0), whole[..whole.len() - 1].to_vec()] {
+        let of_other_wal = EndMark { salt: SALT + 1, ..mark };
+        let damages = [None, Some(of_other_wal), Some(mark)].map(|mark| damage(&lost, mark));
+        assert_eq!(damages, [None, None, Some(Damage::LostEnd)]);
+    }
+    assert_eq!(damage(&zeroed(&|_| 0), Some(mark)), Some(Damage::LostEnd));
+    assert_eq!(damage(&Vec::new(), Some(mark)), None, "an operator has emptied the directory");
+    let mut bytes = mark.encode();
+    assert_eq!((bytes.len(), EndMark::decode(&bytes)), (EndMark::BYTES, Some(mark)));
+    bytes[9] ^= 1;
+    assert_eq!(EndMark::decode(&bytes), None);
+}
+
 /// A start would otherwise hold the log twice, beside all data.
 #[test]
 fn recovery_keeps_no_image_and_packs_the_payloads() {
@@ -832,7 +887,7 @@ fn recovery_keeps_no_image_and_packs_the_payloads() {
         recovery.handle_segment(number, image.clone()).unwrap();
         assert!(image.is_unique(), "segment {number}");
     }
-    let Ok(Outcome::Log(found)) = recovery.finish() else { panic!("there is a log") };
+    let Ok(Outcome::Log(found)) = recovery.finish(None) else { panic!("there is a log") };
     let payloads: Vec<&Bytes> =
         found.entries.iter().map(|entry| &entry.payload).filter(|it| !it.is_empty()).collect();
     assert!(payloads.iter().filter(|payload| !payload.is_unique()).count() > payloads.len() / 2);
@@ -856,7 +911,7 @@ fn segments_that_a_checkpoint_covers_need_not_be_read() {
                 }
             }
             let (whole, _) = recover_from(small(), start, &images, false).unwrap();
-            let is_same = format!("{:?}", recovery.finish().unwrap()) == format!("{whole:?}");
+            let is_same = format!("{:?}", recovery.finish(None).unwrap()) == format!("{whole:?}");
             assert!(is_same, "seed {seed}, after entry {applied}");
         }
     }

@@ -2,12 +2,12 @@
 
 use std::io::{self, Read};
 
-use super::Config;
 use super::format::{
     BATCH_HEADER_BYTES, BatchHeader, FrameKind, Identity, Lsn, SEGMENT_HEADER_BYTES, SegmentHead,
     SegmentHeader, decode_frames, is_damaged_header,
 };
 use super::recovery::{Damage, is_clean_end};
+use super::{Config, EndMark};
 use crate::raft::{ConfChange, EntryKind, Floor};
 use etchd_stdx::limits::log::BLOCK_BYTES;
 use etchd_stdx::types::Term;
@@ -58,8 +58,8 @@ pub struct Remains {
     pub identity: Option<Identity>,
     /// The membership changes that can be read, committed or not.
     pub changes: Vec<ConfChange>,
-    /// Where the WAL ends, and what it had promised there. `None` if that is unknown.
-    end: Option<(Lsn, Floor)>,
+    /// The WAL's last batch, and what it had promised there. `None` if that is unknown.
+    end: Option<(BatchHeader, Floor)>,
 }
 
 impl Remains {
@@ -116,14 +116,17 @@ impl Remains {
                     && !is_damaged_header(rest, &next)
                     && is_clean_end(number, rest);
                 let is_end = is_end && segment.durable_to <= lsn || config.injected_bugs.ends_at_corruption();
-                is_end.then_some((lsn, last.map_or(Floor::above(term), |last| Floor { term, last })))
+                is_end.then_some((previous?, last.map_or(Floor::above(term), |last| Floor { term, last })))
             });
         }
     }
 
     /// The floor, if the WAL's end is known. A manifest has recorded that it was durable up to `durable_to`.
-    pub fn floor(&self, durable_to: Lsn) -> Option<Floor> {
-        self.end.filter(|(end, _)| *end >= durable_to).map(|(_, floor)| floor)
+    pub fn floor(&self, durable_to: Lsn, mark: Option<EndMark>) -> Option<Floor> {
+        let (last, floor) = self.end?;
+        let is_short = last.lsn.plus(u64::from(last.bytes)) < durable_to
+            || mark.is_some_and(|mark| mark.is_past(last.salt, last.batch_number));
+        (!is_short).then_some(floor)
     }
 }
 
@@ -154,11 +157,15 @@ mod tests {
         image
     }
 
-    fn floor(image: &[u8], durable_to: usize) -> Option<Floor> {
+    fn remains(image: &[u8]) -> Remains {
         let mut remains = Remains::default();
         remains.add(&Config::standard(), 1, Some(image));
         remains.add(&Config::standard(), 2, Some(&[0; 2 * BLOCK_BYTES]));
-        remains.floor(Lsn(durable_to as u64))
+        remains
+    }
+
+    fn floor(image: &[u8], durable_to: usize) -> Option<Floor> {
+        remains(image).floor(Lsn(durable_to as u64), None)
     }
 
     #[test]
@@ -177,5 +184,7 @@ mod tests {
         verify(1, end as u64, &image[..end - 1]).expect_err("it is truncated");
         assert_eq!(floor(&image, end - BLOCK_BYTES), exact);
         assert_eq!((floor(&image, end), floor(&image[..end], 0)), (None, None), "it was longer");
+        let marked = |batch_number| remains(&image).floor(Lsn(0), Some(EndMark { salt: 77, batch_number }));
+        assert_eq!((marked(6), marked(7)), (exact, None));
     }
 }

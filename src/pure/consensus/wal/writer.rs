@@ -7,7 +7,7 @@ use super::format::{
     Identity, Lsn, SEGMENT_HEADER_BYTES, SegmentHeader, block_aligned, frame_bytes,
 };
 use super::fresh::{push_hard_state, push_identity};
-use super::{Config, NEXT_SEGMENT_DIVISOR, RecoveryStart, Resume, SegmentSpan};
+use super::{Config, EndMark, NEXT_SEGMENT_DIVISOR, RecoveryStart, Resume, SegmentSpan};
 use crate::raft::{Entry, HardState, Persisted, Ticket};
 use etchd_stdx::limits::log::{BLOCK_BYTES, ENTRY_BYTES_MAX, ROOM_RESERVE_BYTES};
 use etchd_stdx::types::{LogIndex, Term};
@@ -294,6 +294,17 @@ impl Writer {
     /// Makes the next [`Writer::poll_write`] return an empty batch, which proves everything before it.
     pub fn idle_batch(&mut self) {
         self.idle_due = self.needs_idle_batch();
+    }
+
+    /// The end of the last durable batch that held something to acknowledge.
+    pub fn acknowledged_to(&self) -> Lsn {
+        self.needs_proof_to
+    }
+
+    /// The mark for all batches that are durable.
+    pub fn end_mark(&self) -> EndMark {
+        let in_flight = u64::from(self.durable_to < self.lsn);
+        EndMark { salt: self.salt, batch_number: self.batch_number - 1 - in_flight }
     }
 
     /// Makes the next batch open a new segment, from which recovery can start without any earlier entry.

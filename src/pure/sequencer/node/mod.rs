@@ -562,9 +562,9 @@ impl Node {
     }
 
     /// Makes the next log write prove that all writes before it were durable, if none does yet (see
-    /// [`Writer::needs_idle_batch`]). Returns true until this write is on disk.
+    /// [`Writer::needs_idle_batch`]), and updates the end mark. Returns true until both are on disk.
     pub fn prove_end(&mut self) -> bool {
-        self.storage.log.prove_end()
+        self.storage.log.prove_end(&mut self.core)
     }
 
     /// Runs one turn, which does what is due, proposes new requests, and applies a slice of the committed

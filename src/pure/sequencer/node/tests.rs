@@ -82,6 +82,7 @@ enum Job {
     Removed(FileName),
     Checked(StoredFile),
     Verdict(Verdict),
+    EndMark,
 }
 
 enum Seen {
@@ -110,7 +111,7 @@ fn desk_with_raft(
 ) -> Desk {
     let recovery =
         Recovery::new(config, RecoveryStart::WHOLE, Vec::new()).expect("an empty directory is fine");
-    let Ok(WalOutcome::NoLog(none)) = recovery.finish() else { panic!("there is no log yet") };
+    let Ok(WalOutcome::NoLog(none)) = recovery.finish(None) else { panic!("there is no log yet") };
     let identity = Identity { cluster_id: 9, member_id: MEMBER };
     let (_, resume) = none.create(&config, 1, identity);
     let member = |id: u64| Member {
@@ -244,6 +245,7 @@ impl Desk {
                 self.files.extend(match job {
                     FileJob::Remove { name, .. } => Some(Job::Removed(name)),
                     FileJob::Check { file, .. } => Some(Job::Checked(file)),
+                    FileJob::WriteEndMark(_) => Some(Job::EndMark),
                     FileJob::WriteVerdict(text) => Verdict::parse(&text).map(Job::Verdict),
                     FileJob::Map { image, .. } => {
                         self.cache.map(&image);
@@ -972,6 +974,21 @@ fn an_idle_log_proves_its_end() {
     desk.settle();
     let next = desk.node.next_timeout().expect("the scrubber looks for the files");
     assert!(next.since(desk.now) > Duration::from_secs(50), "an idle server has nothing else to do");
+}
+
+#[test]
+fn the_end_mark_follows_every_second_under_load_and_at_a_stop() {
+    let mut desk = desk();
+    let marks = |desk: &Desk| desk.files.iter().filter(|job| **job == Job::EndMark).count();
+    for request in 0..35 {
+        desk.put(request, "a");
+        desk.settle();
+        desk.now = desk.now + Duration::from_millis(100);
+    }
+    assert_eq!(marks(&desk), 3);
+    assert!(desk.node.prove_end());
+    desk.settle();
+    assert_eq!((marks(&desk), desk.node.prove_end()), (4, false));
 }
 
 /// Reports what the scrubber would find.

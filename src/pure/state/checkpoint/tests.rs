@@ -46,6 +46,7 @@ impl Disk {
             FileJob::Remove { name, .. } => drop(self.0.remove(&name)),
             FileJob::MakeLogSegment { .. }
             | FileJob::RemoveLogSegment { .. }
+            | FileJob::WriteEndMark(_)
             | FileJob::MakeReserve { .. }
             | FileJob::FreeReserve
             | FileJob::Check { .. }

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use crate::node::core::Core;
 use etchd_consensus::raft::{Persist, Persisted};
-use etchd_consensus::wal::{BatchBuffer, NeedSegment, Poisoned, WriteBatch, Writer};
+use etchd_consensus::wal::{BatchBuffer, Lsn, NeedSegment, Poisoned, WriteBatch, Writer};
 use etchd_stdx::limits::log::APPLY_LEAD_BYTES_MAX;
 use etchd_stdx::time::Monotonic;
 use etchd_store::files::{FileJob, JobToken, NoSpace};
@@ -12,6 +12,8 @@ use etchd_store::files::{FileJob, JobToken, NoSpace};
 /// After this time without a write, the log writes an empty batch. It proves that everything before it was
 /// durable.
 pub(super) const IDLE_BATCH_AFTER: Duration = Duration::from_secs(1);
+/// The end mark follows a write after this time, so it costs at most one fsync in that time.
+const END_MARK_AFTER: Duration = Duration::from_secs(1);
 /// If there was no room for a segment, it is requested again after this time.
 const SEGMENT_RETRY: Duration = Duration::from_secs(1);
 
@@ -26,6 +28,10 @@ pub(crate) struct Log {
     idle_since: Option<Monotonic>,
     /// The time at which a segment that had no room is requested again.
     retry_segment_at: Option<Monotonic>,
+    /// What the last job for the end mark has covered, when the next is due, and whether one is in flight.
+    marked_to: Lsn,
+    mark_at: Option<Monotonic>,
+    pub(super) is_marking: bool,
     /// Set while a snapshot replaces the WAL: what Raft wants in the new one. The old one gets no more writes.
     queued: Option<Vec<Persist>>,
 }
@@ -38,6 +44,9 @@ impl Log {
             written_at: None,
             idle_since: None,
             retry_segment_at: None,
+            marked_to: Lsn(0),
+            mark_at: None,
+            is_marking: false,
             queued: None,
         }
     }
@@ -54,7 +63,10 @@ impl Log {
     }
 
     /// Does what is due.
-    pub(crate) fn turn(&mut self, core: &Core) {
+    pub(crate) fn turn(&mut self, core: &mut Core) {
+        if self.next_mark().is_some_and(|at| at <= core.now) {
+            self.write_end_mark(core);
+        }
         if self.retry_segment_at.take_if(|at| *at <= core.now).is_some() {
             self.writer.retry_segment();
         }
@@ -68,7 +80,17 @@ impl Log {
             Some(since) if self.writer.needs_idle_batch() => Some(since + IDLE_BATCH_AFTER),
             _ => None,
         };
-        [idle_batch, self.retry_segment_at].into_iter().flatten().min()
+        [idle_batch, self.retry_segment_at, self.next_mark()].into_iter().flatten().min()
+    }
+
+    fn next_mark(&self) -> Option<Monotonic> {
+        self.mark_at.filter(|_| !self.is_marking && self.queued.is_none())
+    }
+
+    #[cold]
+    fn write_end_mark(&mut self, core: &mut Core) {
+        (self.marked_to, self.mark_at, self.is_marking) = (self.writer.acknowledged_to(), None, true);
+        core.start_job(JobToken::EndMark, FileJob::WriteEndMark(self.writer.end_mark().encode()));
     }
 
     /// Adds what Raft wants to have on the disk. While the disk is not far behind, a slow write holds up no
@@ -154,7 +176,12 @@ impl Log {
         self.writing_since = None;
         self.written_at = Some(now);
         self.idle_since = Some(now);
-        self.writer.handle_written(token, bytes).expect("a short write was reported as written")
+        let persisted =
+            self.writer.handle_written(token, bytes).expect("a short write was reported as written");
+        if self.mark_at.is_none() && self.marked_to < self.writer.acknowledged_to() {
+            self.mark_at = Some(now + END_MARK_AFTER);
+        }
+        persisted
     }
 
     /// Handles the failure of a write.
@@ -165,11 +192,14 @@ impl Log {
         self.writer.handle_write_failed(token)
     }
 
-    /// Makes the next write prove that all writes before it were durable, if none does yet. Returns true
-    /// until this write is on disk.
-    pub(crate) fn prove_end(&mut self) -> bool {
+    /// Makes the next write prove that all writes before it were durable, if none does yet, and updates the
+    /// end mark. Returns true until both are on disk.
+    pub(crate) fn prove_end(&mut self, core: &mut Core) -> bool {
+        if self.next_mark().is_some() {
+            self.write_end_mark(core);
+        }
         let is_due = self.writer.needs_idle_batch();
         self.writer.idle_batch();
-        is_due || self.writer.write_token().is_some()
+        is_due || self.writer.write_token().is_some() || self.is_marking
     }
 }

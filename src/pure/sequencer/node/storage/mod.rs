@@ -565,6 +565,10 @@ impl Storage {
                 self.checkpoints.log_segment_removed();
                 Ok(())
             }
+            JobToken::EndMark => {
+                self.log.is_marking = false;
+                Ok(())
+            }
             JobToken::Check(_) | JobToken::Find => {
                 self.scrubber.job_done(core, token);
                 Ok(())

@@ -1,0 +1,40 @@
+//! The end mark records, outside the segments, how far the WAL was durable.
+//!
+//! A WAL whose last batches were zeroed, or whose last segment was deleted, looks complete. The mark is only a
+//! lower bound, so a missing, torn or outdated one is harmless, and no acknowledgement waits for it.
+
+/// The name of its file in the WAL directory.
+pub const END_MARK_FILE: &str = "end";
+
+/// States that a WAL has at least so many batches.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct EndMark {
+    /// The salt of the WAL. A snapshot starts a WAL with another one.
+    pub(super) salt: u64,
+    /// The number of a durable batch. Unlike its position, that stays when recovery moves the batch.
+    pub(super) batch_number: u64,
+}
+
+impl EndMark {
+    /// The size of an encoded mark.
+    pub const BYTES: usize = 20;
+
+    /// Returns the bytes to store.
+    pub fn encode(&self) -> Vec<u8> {
+        let fields = [self.salt.to_le_bytes(), self.batch_number.to_le_bytes()].concat();
+        [&fields[..], &crc32c::crc32c(&fields).to_le_bytes()].concat()
+    }
+
+    /// Returns `None` unless the bytes are exactly an intact mark.
+    pub fn decode(bytes: &[u8]) -> Option<EndMark> {
+        let ([salt, batch_number], _) = bytes.as_chunks() else { return None };
+        let mark =
+            EndMark { salt: u64::from_le_bytes(*salt), batch_number: u64::from_le_bytes(*batch_number) };
+        (mark.encode() == bytes).then_some(mark)
+    }
+
+    /// True if the WAL with this salt had more batches than those up to `last_batch`.
+    pub(super) fn is_past(&self, salt: u64, last_batch: u64) -> bool {
+        self.salt == salt && self.batch_number > last_batch
+    }
+}
