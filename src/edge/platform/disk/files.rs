@@ -11,18 +11,17 @@ use std::time::Duration;
 
 use super::bulk::{BulkFile, PageCache, sync_together};
 use super::directory::{ignore_failed_cleanup, no_space, sync_directory};
-use super::throttle::{Throttle, at_pace};
+use super::throttle::Throttle;
 use super::{DiskError, Syncs, load_workers};
 use crate::io::FileError;
 use crate::os::clock::Clock;
 use crate::os::huge_pages::STORE_PAGES;
 use crate::os::{mapped, system};
-use etchd_state::checkpoint::{DamageKind, Restore, Scan, check_file};
+use etchd_state::checkpoint::{DamageKind, Restore, Scan};
 use etchd_stdx::append::{AppendBuf, Appender};
-use etchd_stdx::limits::files::{READ_BYTES, WRITE_BYTES};
+use etchd_stdx::limits::files::READ_BYTES;
 use etchd_store::files::{Batch, Content, FileName, RESERVE};
 use etchd_store::mvcc::ScannedSegment;
-use etchd_store::pacing::Pace;
 
 /// The directory of checkpoints. Clones are cheap and refer to the same files.
 #[derive(Clone, Debug)]
@@ -206,23 +205,6 @@ impl DataFiles {
                 || system::available_bytes(own.as_fd())? >= bytes)
         };
         if has_room().map_err(no_space)? { Ok(()) } else { Err(FileError::NoSpace) }
-    }
-
-    /// Reads a file from the disk instead of the cache, and checks that it holds what was written.
-    pub(super) fn check(&self, name: FileName, bytes: Option<u64>) -> io::Result<()> {
-        let file = File::open(self.path_of(name))?;
-        system::forget_cached(file.as_fd())?;
-        let length = usize::try_from(file.metadata()?.len()).map_err(|_| io::ErrorKind::FileTooLarge)?;
-        let mut appender = Appender::new(length, system::PAGES);
-        for at in (0..length).step_by(WRITE_BYTES) {
-            let part = WRITE_BYTES.min(length - at);
-            let mut fill =
-                || appender.append_with(|room| (&file).read_exact(&mut room[..part]).map(|()| part));
-            // Nothing waits for the scrubber, so it is always throttled.
-            at_pace(Pace::THROTTLED, &mut fill)?;
-        }
-        let checked = check_file(name, bytes, Arc::clone(appender.buffer()));
-        checked.map_err(|damage| io::Error::new(io::ErrorKind::InvalidData, damage.to_string()))
     }
 
     /// Makes the file that reserves space on the disk, unless it exists.

@@ -15,6 +15,7 @@ use std::time::Duration;
 
 use super::directory::{is_unreadable, no_space};
 use super::throttle::{Pacer, Throttle};
+use super::verify::verify;
 use super::{DataDirectory, Incoming};
 use crate::io::{FileError, Waker};
 use crate::os::clock::Clock;
@@ -157,11 +158,7 @@ fn carry_out(
 }
 
 fn check(data: &DataDirectory, file: StoredFile, bytes: Option<u64>) -> Result<(), FileError> {
-    let checked = match file {
-        StoredFile::Checkpoint(name) => data.files().check(name, bytes),
-        StoredFile::Wal(number) => data.log().check(number, bytes.unwrap_or_default()),
-    };
-    checked.map_err(|error| match error.kind() {
+    verify(data, file, bytes).map_err(|error| match error.kind() {
         io::ErrorKind::NotFound => FileError::Missing([file].into()),
         io::ErrorKind::UnexpectedEof => FileError::Damaged("it is truncated".to_owned()),
         kind if kind == io::ErrorKind::InvalidData || is_unreadable(&error) => {

@@ -39,6 +39,7 @@ mod rollback;
 mod scratch;
 mod segments;
 mod throttle;
+mod verify;
 mod writes;
 
 pub use directory::{DataDirectory, DiskError, DiskOptions, Syncs};

@@ -2,7 +2,6 @@
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Read};
-use std::ops::Range;
 use std::os::fd::AsFd;
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
@@ -12,15 +11,14 @@ use super::bulk::{BulkFile, PageCache, refuses_direct, sync_together};
 use super::directory::{DiskError, Syncs, ignore_failed_cleanup, no_space};
 use super::file_systems::{BTRFS, HONOURS_DSYNC};
 use super::paths::{entries, remove_if_there};
-use super::throttle::{Throttle, at_pace};
+use super::throttle::Throttle;
 use crate::io::FileError;
 use crate::os::buffer::AlignedBuffer;
 use crate::os::system;
 use etchd_consensus::wal;
-use etchd_stdx::limits::files::{WRITE_BYTES, WRITE_BYTES_MAX};
+use etchd_stdx::limits::files::WRITE_BYTES_MAX;
 use etchd_stdx::limits::log::BLOCK_BYTES;
 use etchd_store::files::StoredFile;
-use etchd_store::pacing::Pace;
 
 /// The log's directory, with the names and files of the segments. Clones are cheap and refer to the same
 /// files.
@@ -101,20 +99,6 @@ impl LogFiles {
             Ok(_) => Ok(head),
             Err(error) => Err(DiskError::Failed { action: "read WAL segment", path, error }),
         }
-    }
-
-    /// Reads the first `bytes` of a segment from the disk instead of the cache, and checks them.
-    pub(super) fn check(&self, number: u64, bytes: u64) -> io::Result<()> {
-        // Cached pages would slow down the direct writes to the same file.
-        let SegmentFile { file, direct, .. } = self.open_segment(number)?;
-        if !direct {
-            system::forget_cached(file.as_fd())?;
-        }
-        wal::verify(
-            number,
-            bytes,
-            ThrottledReader { file, chunk: AlignedBuffer::new(WRITE_BYTES), unread: 0..0 },
-        )
     }
 
     /// Makes a segment of `bytes` zeros. When this returns, the segment is durable and has its name.
@@ -297,26 +281,6 @@ impl LogFiles {
 
     fn failed(&self, action: &'static str, error: io::Error) -> DiskError {
         DiskError::Failed { action, path: self.path.clone(), error }
-    }
-}
-
-/// Reads a file in throttled chunks that suit O_DIRECT.
-struct ThrottledReader {
-    file: Arc<File>,
-    chunk: AlignedBuffer,
-    unread: Range<usize>,
-}
-
-impl Read for ThrottledReader {
-    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        // After a short chunk the position is at the end of the file, and may not be aligned.
-        if self.unread.is_empty() && [0, WRITE_BYTES].contains(&self.unread.end) {
-            let chunk = &mut self.chunk.room()[..WRITE_BYTES];
-            at_pace(Pace::THROTTLED, || (&*self.file).read(chunk).map(|bytes| self.unread = 0..bytes))?;
-        }
-        let bytes = (&self.chunk.room()[self.unread.clone()]).read(buffer)?;
-        self.unread.start += bytes;
-        Ok(bytes)
     }
 }
 
