@@ -769,14 +769,14 @@ impl Node {
 
     /// Cleans for a slice. `oldest_pinned` is the lowest revision that a running read or watch still needs.
     /// The caller has waited until every shard has seen the view with the current compact revision. Returns
-    /// true if a client or the quota waits for the space.
+    /// true if the next slice needs no pause: a client or the quota waits for the space, or no client is served yet.
     ///
     /// # Panics
     /// Panics while an entry is half applied.
     pub fn clean(&mut self, oldest_pinned: Option<Revision>) -> bool {
         let core = &mut self.core;
         assert!(!core.applier.is_busy(), "cleaning waits for the entry to end");
-        let is_urgent = self.storage.cleaner.is_forced();
+        let is_urgent = self.storage.cleaner.is_forced() || !core.is_ready();
         let work = &mut Work::fetching(core.config.clean_units);
         let is_due = !self.hashes.holds_cleaner_up() && self.storage.wants_cleaning(core, oldest_pinned);
         if is_due || !self.hashes.is_taking() {

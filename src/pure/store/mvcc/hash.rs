@@ -5,6 +5,7 @@
 //! logical compact revision at the start, not on how far cleaning has come.
 //! Not here: which hashes are remembered, and that the compact revision stays pinned in the meantime.
 
+use etchd_stdx::crc;
 use etchd_stdx::types::Revision;
 use etchd_stdx::work::{Step, Work};
 
@@ -114,7 +115,7 @@ impl HashWalk {
             }
             let Step::Done(next) = view.next_until(cursor, self.revision, work) else { return Step::More };
             let Some(record) = next else { return Step::Done(self.crc) };
-            work.charge(1 + (record.kv_len() / 1024) as u32);
+            work.charge(units_of(&record));
             let kept_at = if keep_is_empty { self.compact_revision } else { self.revision };
             if is_selected(view, &record, self.compact_revision, kept_at) {
                 self.crc = append(self.crc, &record);
@@ -162,7 +163,7 @@ impl CompactionHashWalk {
                 break;
             };
             let Some((addr, record)) = next else { return Step::Done(self.hash) };
-            work.charge(1 + (record.kv_len() / 1024) as u32);
+            work.charge(units_of(&record));
             let is_newest = || {
                 let entry = store.keys.find(record.key());
                 let version = entry.and_then(|entry| entry.entry().at(revision)).filter(Version::is_live);
@@ -234,6 +235,11 @@ pub(super) fn is_that(
     version.main == record.main() && is_same(record_at(version.addr))
 }
 
+/// The work of hashing a record. A unit is about 200 ns.
+fn units_of(record: &RecordRef) -> u32 {
+    1 + (record.kv_len() / 2048) as u32
+}
+
 /// Adds the revision key and the stored value to the hash, as they lie in etcd's `key` bucket.
 fn append(crc: u32, record: &RecordRef) -> u32 {
     let mut key = [b'_'; 18];
@@ -241,5 +247,5 @@ fn append(crc: u32, record: &RecordRef) -> u32 {
     key[9..17].copy_from_slice(&record.sub().to_be_bytes());
     key[17] = b't';
     let key = if record.is_tombstone() { &key[..] } else { &key[..17] };
-    crc32c::crc32c_append(crc32c::crc32c_append(crc, key), record.stored_value())
+    crc::append(crc, &[key, record.stored_value()])
 }
