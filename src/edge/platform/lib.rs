@@ -27,6 +27,7 @@
 //! | `os/restart.rs` | re-executes the program to begin a repair | the repair |
 //! | `os/memory.rs` | the process's memory use and limit | memory policy |
 //! | `os/huge_pages.rs` | memory for records, entries and the index: huge pages once the store is large, except for segments of updates | its contents |
+//! | `os/shrinking.rs` | the buffer of a received snapshot, which is freed while it is converted | the conversion |
 //! | `os/system.rs` | system calls missing from the standard library | their uses |
 //! | `os/clock/` | the only source of time and randomness | |
 //! | `os/signals.rs`, `os/stack.rs`, `os/systemd.rs` | signals, the stack limit, systemd notifications, and sockets that systemd holds across restarts | shutdown |
@@ -37,6 +38,7 @@
 //! |---|---|
 //! | Choosing io_uring or epoll | `reactor/pick.rs` |
 //! | Keeping corrupt files, and the repair marker | `disk/evidence.rs` |
+//! | Reading files for the scrubber | `disk/verify.rs` |
 //! | Listeners, Unix sockets, and handling too many connections | `net/mod.rs`, `net/accept.rs` |
 //! | Client certificate verification and revocation | `tls/server.rs`; `tls/verifier.rs` checks allowed names |
 //! | Parsing certificates and CRLs, and building chains | `tls/x509/` |

@@ -18,6 +18,7 @@ use super::{DataDirectory, Evidence};
 use super::{ReceivedFiles, Syncs, Throttle};
 use crate::io::FileError;
 use crate::os::memory;
+use crate::os::shrinking::ShrinkingBuffer;
 use crate::os::system::{self, MappedFile};
 use etchd_sequencer::etcd::bolt::announced_bytes;
 use etchd_sequencer::etcd::source::Source;
@@ -36,7 +37,7 @@ const TRANSFER_BYTES: u64 =
 /// A database that exists only until it is converted.
 pub enum Transient {
     /// It fits in memory.
-    Memory(Vec<u8>),
+    Memory(ShrinkingBuffer),
     /// It is in an unlinked file, whose disk space the converted state needs.
     File(MappedFile, File),
 }
@@ -45,18 +46,23 @@ impl Transient {
     /// The whole database.
     pub fn bytes(&self) -> &[u8] {
         match self {
-            Transient::Memory(bytes) => bytes,
+            Transient::Memory(buffer) => buffer.bytes(),
             Transient::File(bytes, _) => bytes,
         }
     }
 
-    /// Frees the disk space of byte ranges that are never read again.
+    /// Frees the memory or the disk space of byte ranges that are never read again.
     ///
     /// # Errors
     /// The file system cannot punch holes, or the disk failed.
     pub fn release(&self, ranges: &[Range<u64>]) -> io::Result<()> {
-        let Transient::File(_, file) = self else { return Ok(()) };
-        ranges.iter().try_for_each(|range| system::punch_hole(file.as_fd(), range))
+        for range in ranges {
+            match self {
+                Transient::Memory(buffer) => buffer.release(range.start as usize..range.end as usize),
+                Transient::File(_, file) => system::punch_hole(file.as_fd(), range)?,
+            }
+        }
+        Ok(())
     }
 }
 
@@ -193,6 +199,7 @@ impl Incoming {
             if memory::measure().can_spare(bytes.saturating_add(WORKING_BYTES))
                 && usize::try_from(bytes).is_ok_and(|bytes| database.try_reserve_exact(bytes).is_ok())
             {
+                system::prefer_huge_pages(database.spare_capacity_mut());
                 return Ok(Buffer::Memory(database));
             }
         }
@@ -204,7 +211,7 @@ impl Incoming {
             Buffer::Empty => return Err(io::Error::new(io::ErrorKind::InvalidData, "the snapshot is empty")),
             Buffer::Memory(database) => {
                 self.check(&database, memory::measure())?;
-                Some(Transient::Memory(database))
+                Some(Transient::Memory(ShrinkingBuffer::new(database)))
             }
             Buffer::File(file) => self.finish_file(file, mark)?,
         };

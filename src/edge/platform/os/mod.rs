@@ -12,6 +12,7 @@ pub mod huge_pages;
 pub mod mapped;
 pub mod memory;
 pub mod restart;
+pub mod shrinking;
 pub mod signals;
 pub mod stack;
 pub mod system;

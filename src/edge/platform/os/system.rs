@@ -131,6 +131,12 @@ pub(crate) fn populate_slice(memory: &mut [std::mem::MaybeUninit<u8>]) {
     populate(pages.cast(), pages.len());
 }
 
+/// Frees whole pages of anonymous memory that nobody reads again. They would read as zeros.
+pub(super) fn discard_pages(pages: &[u8]) {
+    // SAFETY: the pages stay mapped, and the caller no longer looks at their content.
+    unsafe { libc::madvise(pages.as_ptr().cast_mut().cast(), pages.len(), libc::MADV_DONTNEED) };
+}
+
 /// Returns the CPU time that the calling thread has used.
 pub(crate) fn thread_cpu_time() -> std::time::Duration {
     let mut time = libc::timespec { tv_sec: 0, tv_nsec: 0 };

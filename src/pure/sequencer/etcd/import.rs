@@ -319,13 +319,11 @@ impl<'a> Import<'a> {
         if self.next.is_some() {
             return Ok(self.next.take());
         }
-        let before = self.records.leaf();
-        if let Some((key, message)) = self.records.next().map_err(schema::Error::Bolt)? {
-            let finished = before.filter(|leaf| self.records.leaf().as_ref() != Some(leaf));
-            match (finished, self.consumed.last_mut()) {
-                (Some(leaf), Some(last)) if last.end == leaf.start => last.end = leaf.end,
-                (leaf, _) => self.consumed.extend(leaf),
-            }
+        let leave = |page: Range<u64>| match self.consumed.last_mut() {
+            Some(last) if last.end == page.start => last.end = page.end,
+            _ => self.consumed.push(page),
+        };
+        if let Some((key, message)) = self.records.next_leaving(leave).map_err(schema::Error::Bolt)? {
             return Ok(Some(Pair { record: Record::decode(key, message)?, key, message }));
         }
         let Some(bump) = self.bump.take() else { return Ok(None) };

@@ -159,7 +159,7 @@ impl<'a> Database<'a> {
         let mut elements =
             Elements { database: *self, open: vec![Frame::new(self.page(self.root)?)], last_key: &[] };
         let mut buckets = Vec::new();
-        while let Some(element) = elements.next()? {
+        while let Some(element) = elements.next(drop)? {
             let pairs = self.bucket_of(&element).ok_or(element.error(PageError::Bucket))??;
             buckets.push((element.key, pairs));
         }
@@ -326,11 +326,19 @@ struct Elements<'a> {
 }
 
 impl<'a> Elements<'a> {
-    fn next(&mut self) -> Result<Option<Element<'a>>, Error> {
+    /// `leave` gets the byte range of each page that the walk has finished with. That excludes the root, which
+    /// may lie inside another page.
+    fn next(&mut self, mut leave: impl FnMut(Range<u64>)) -> Result<Option<Element<'a>>, Error> {
         while let Some(frame) = self.open.last_mut() {
             let (page, number) = (frame.page, frame.next);
             if number == page.count {
+                // A corrupt overflow count could claim the pages that follow.
+                let used = (frame.data_at as u64).next_multiple_of(self.database.page_bytes);
                 self.open.pop();
+                if !self.open.is_empty() {
+                    let start = page.id * self.database.page_bytes;
+                    leave(start..start + used);
+                }
             } else if page.is_leaf {
                 let is_bucket = frame.field(0) & BUCKET != 0;
                 let [key, value] = frame.pass()?;
@@ -411,21 +419,21 @@ pub type Pair<'a> = (&'a [u8], &'a [u8]);
 pub struct Pairs<'a>(Elements<'a>);
 
 impl<'a> Pairs<'a> {
-    /// The byte range in the file of the leaf that holds the last pair. It is `None` if the bucket has no
-    /// other page, because such a leaf may lie inside its parent's page.
-    pub fn leaf(&self) -> Option<Range<u64>> {
-        let [_, .., Frame { page, .. }] = self.0.open[..] else { return None };
-        let start = page.id * self.0.database.page_bytes;
-        page.is_leaf.then(|| start..start + page.bytes.len() as u64)
-    }
-
     /// The next pair; `None` at the end.
     ///
     /// # Errors
     /// A page that leads to the pair is damaged. After an error, the position is undefined.
     #[allow(clippy::should_implement_trait, reason = "an iterator of results invites to skip errors")]
     pub fn next(&mut self) -> Result<Option<Pair<'a>>, Error> {
-        match self.0.next()? {
+        self.next_leaving(drop)
+    }
+
+    /// Like [`Pairs::next`]. `leave` gets the byte ranges of the pages that no later pair needs.
+    ///
+    /// # Errors
+    /// As for [`Pairs::next`].
+    pub fn next_leaving(&mut self, leave: impl FnMut(Range<u64>)) -> Result<Option<Pair<'a>>, Error> {
+        match self.0.next(leave)? {
             Some(element) if element.is_bucket => Err(element.error(PageError::Bucket)),
             Some(element) => Ok(Some((element.key, element.value))),
             None => Ok(None),

@@ -1,0 +1,55 @@
+//! A large buffer that is read once, and returns its memory meanwhile.
+
+use std::cell::Cell;
+use std::ops::Range;
+
+use super::system::{self, HUGE_PAGE_BYTES};
+
+/// Whatever is built from the bytes gets the pages that they have just left. That halves the peak, and such
+/// pages are cheap: a virtual machine has not yet returned them to its host.
+pub struct ShrinkingBuffer {
+    bytes: Vec<u8>,
+    /// The bytes that are still needed of each huge page, from the one in which the buffer begins.
+    needed: Vec<Cell<usize>>,
+}
+
+impl ShrinkingBuffer {
+    /// All bytes are needed at first.
+    pub fn new(bytes: Vec<u8>) -> ShrinkingBuffer {
+        ShrinkingBuffer { needed: vec![Cell::new(HUGE_PAGE_BYTES); bytes.len() / HUGE_PAGE_BYTES + 2], bytes }
+    }
+
+    /// The whole buffer. Released ranges may have become zeros.
+    pub fn bytes(&self) -> &[u8] {
+        &self.bytes
+    }
+
+    /// Gives up a range that is never read or released again. Only whole huge pages are freed.
+    pub(crate) fn release(&self, range: Range<usize>) {
+        let skipped = self.bytes.as_ptr().addr() % HUGE_PAGE_BYTES;
+        let (start, end) = (skipped + range.start, skipped + range.end);
+        for page in start / HUGE_PAGE_BYTES..end.div_ceil(HUGE_PAGE_BYTES) {
+            let (first, last) = (page * HUGE_PAGE_BYTES, (page + 1) * HUGE_PAGE_BYTES);
+            let needed = &self.needed[page];
+            needed.set(needed.get().saturating_sub(end.min(last) - start.max(first)));
+            let whole = first.checked_sub(skipped).and_then(|first| self.bytes.get(first..last - skipped));
+            whole.filter(|_| needed.get() == 0).into_iter().for_each(system::discard_pages);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_huge_pages_that_were_released_whole_are_freed() {
+        let buffer = ShrinkingBuffer::new(vec![7; 6 * HUGE_PAGE_BYTES]);
+        let first = buffer.bytes().as_ptr().align_offset(HUGE_PAGE_BYTES);
+        let kept = first + 2 * HUGE_PAGE_BYTES + 5;
+        [kept + 1..first + 5 * HUGE_PAGE_BYTES - 1, 100_000..kept, 0..100_000]
+            .map(|range| buffer.release(range));
+        let byte = |page| std::hint::black_box(buffer.bytes())[first + page * HUGE_PAGE_BYTES];
+        assert_eq!([0, 1, 2, 3, 4].map(byte), [0, 0, 7, 0, 7]);
+    }
+}
