@@ -7,15 +7,14 @@
 use std::fmt::Write;
 
 use crate::import::{self, StartFlags};
-use crate::recovery::{self, DataStore, raft_error, recover_error};
-use crate::start::DAMAGED_ADVICE;
+use crate::recovery::{self, DataStore, RecoverError, raft_error, recover_error};
 use etchd_consensus::raft::StartRefused;
 use etchd_consensus::wal::Outcome;
 use etchd_platform::disk::{
     DataDirectory, DiskError, Layout, ReceivedFiles, has_data_of_etcd, has_former_layout, own_folder,
 };
 use etchd_platform::log::progress::{Progress, Unit};
-use etchd_state::checkpoint::{DamageKind, Manifest, Restore, Restored};
+use etchd_state::checkpoint::{Manifest, Restore, Restored};
 use etchd_store::files::FileName;
 
 /// The verdict for [`Found::Unchecked`].
@@ -58,12 +57,11 @@ pub fn examine(layout: &Layout, flags: StartFlags, report: &mut String) -> Resul
             );
         }
         let data = DataDirectory::unlocked(folder, layout.wal_dir.as_deref());
-        return inspect(&data, flags, report).or_else(|problem| {
-            // Without segments, a volume may only not be mounted.
-            let has_wal = data.segments().is_ok_and(|segments| !segments.is_empty());
-            let is_repairable = data.evidence().has_marker() || has_wal && recovery::is_repairable(&data);
-            if is_repairable && !flags.leaves_others { Ok(Found::Repairable(problem)) } else { Err(problem) }
-        });
+        return match inspect(layout, &data, flags, report) {
+            Ok(Found::Repairable(problem)) | Err(problem) if flags.leaves_others => Err(problem),
+            Err(problem) if data.evidence().has_marker() => Ok(Found::Repairable(problem)),
+            found => found,
+        };
     }
     Ok(if has_data_of_etcd(folder) || import::is_interrupted(folder) {
         Found::OfEtcd
@@ -73,20 +71,25 @@ pub fn examine(layout: &Layout, flags: StartFlags, report: &mut String) -> Resul
 }
 
 /// Adds a description of the data to the report. Returns what a start would say.
-fn inspect(data: &DataDirectory, flags: StartFlags, report: &mut String) -> Result<Found, String> {
+fn inspect(
+    layout: &Layout,
+    data: &DataDirectory,
+    flags: StartFlags,
+    report: &mut String,
+) -> Result<Found, String> {
     let told = |error: DiskError| error.to_string();
+    let refusal =
+        |is_repairable, problem| if is_repairable { Ok(Found::Repairable(problem)) } else { Err(problem) };
     data.refuse_outdated_log().map_err(told)?;
     let mut names = data.names().map_err(told)?;
     names.sort_unstable();
     match Restore::newest(&names) {
         None => line(report, "checkpoint", "none: all data is in the WAL"),
+        // Reading the data reports a corrupt manifest.
         Some(newest) => {
-            let bytes = data.read(newest).map_err(told)?;
-            let manifest = Manifest::decode(&bytes).map_err(|error| {
-                line(report, "what to do", DAMAGED_ADVICE);
-                format!("{newest}: {}", DamageKind::Format(error))
-            })?;
-            describe(&manifest, newest, &names, report);
+            if let Some(manifest) = data.read(newest).ok().and_then(|bytes| Manifest::decode(&bytes).ok()) {
+                describe(&manifest, newest, &names, report);
+            }
         }
     }
     let segments = if data.log().path().exists() { data.segments().map_err(told)? } else { Vec::new() };
@@ -94,11 +97,13 @@ fn inspect(data: &DataDirectory, flags: StartFlags, report: &mut String) -> Resu
         && segments.is_empty()
     {
         line(report, "what to do", &recovery::missing_log_advice());
-        return Err(format!(
+        let problem = format!(
             "the WAL was in {}, and {} contains no WAL",
             former.display(),
             data.log().path().display()
-        ));
+        );
+        let is_lost = recovery::may_replace_log(layout, data, &former);
+        return refusal(is_lost && recovery::is_repairable(data, &RecoverError::LogMissing), problem);
     }
     let sizes: Vec<String> =
         segments.iter().map(|(number, bytes)| format!("{number:x} ({} MiB)", bytes >> 20)).collect();
@@ -109,12 +114,16 @@ fn inspect(data: &DataDirectory, flags: StartFlags, report: &mut String) -> Resu
     let mut on_progress = |what, done, total| progress.note(what, done, total);
     let found = recovery::read_if_memory_allows(data, &mut on_progress);
     progress.end();
-    let found = found.map_err(|error| {
-        let error = recover_error(error, data);
-        line(report, "what to do", &error.advice());
-        error.to_string()
-    })?;
-    let Some((restored, outcome)) = found else { return Ok(Found::Unchecked) };
+    let (restored, outcome) = match found {
+        Ok(Some(read)) => read,
+        Ok(None) => return Ok(Found::Unchecked),
+        Err(error) => {
+            let is_repairable = recovery::is_repairable(data, &error);
+            let error = recover_error(error, data);
+            line(report, "what to do", &error.advice());
+            return refusal(is_repairable, error.to_string());
+        }
+    };
     if restored.identity.is_some() {
         describe_state(&restored, report);
     }

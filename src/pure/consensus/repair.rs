@@ -118,6 +118,11 @@ impl RepairMarker {
         self.peers().filter(|member| !member.is_learner)
     }
 
+    /// Like [`RepairMarker::confirm`], as if all peers were running and listed the same members.
+    pub fn if_repairable(&self) -> Option<Self> {
+        self.confirm(|_| Some(self.members.clone())).ok()
+    }
+
     /// Returns this marker with the members that its peers list. `list_at` requests the member list from a peer
     /// URL, and returns `None` unless the response comes from this cluster.
     ///

@@ -231,7 +231,8 @@ fn resume(
     }
 }
 
-/// The same command never removes the new member, but must not report success if that has failed since.
+/// Handles a repeated command whose replacement is done. It fails if the new member is down or has other URLs,
+/// because replacing that one has to be requested explicitly.
 fn finish(saved: &Replacement, new: &Member, options: &Options) -> Result<Step, Blocked> {
     let has_other_urls = options.peer_urls.as_ref().is_some_and(|urls| *urls != saved.peer_urls);
     if new.answer.is_ok() && !has_other_urls {

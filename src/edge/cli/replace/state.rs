@@ -4,10 +4,10 @@
 //! URLs, and after the promotion the new member looks like the old one. A key in the cluster would not do,
 //! because the CORRUPT and NOSPACE alarms block writes.
 
-use std::fs::{self, File};
-use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
+use std::{fs, io};
 
+use etchd_platform::disk::write_file;
 use serde_json::{Value, json};
 
 /// A replacement. It is saved before the removal, so it has begun only if the old member is gone.
@@ -67,16 +67,9 @@ impl StateFile {
         let old_id = format!("{old_id:x}");
         let value =
             json!({ "name": name, "old_id": old_id, "peer_urls": peer_urls, "is_finished": is_finished });
-        let temporary = self.path.with_extension("tmp");
-        let write = || {
-            fs::create_dir_all(&self.directory)?;
-            let mut file = File::create(&temporary)?;
-            file.write_all(format!("{value}\n").as_bytes())?;
-            file.sync_all()?;
-            fs::rename(&temporary, &self.path)?;
-            File::open(&self.directory)?.sync_all()
-        };
-        write().map_err(|error| failure("write", &self.path, &error))?;
+        let written =
+            fs::create_dir_all(&self.directory).and_then(|()| write_file(&self.path, format!("{value}\n")));
+        written.map_err(|error| failure("write", &self.path, &error))?;
         self.replacement = Some(replacement);
         Ok(())
     }

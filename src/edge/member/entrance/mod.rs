@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use self::unready::StandIn;
-pub(crate) use self::unready::{Awake, while_unready};
+pub(crate) use self::unready::{Awake, Unready, while_unready};
 use crate::config::security::{Generated, Tls};
 use crate::config::{Config, ListenTarget};
 use crate::start::{CLIENT_ADDRESS, StartError};
@@ -43,7 +43,7 @@ pub(crate) struct Entrance {
     /// Answers all other clients until it is dropped. With `None`, clients wait until the server is ready.
     pub refusing: Option<StandIn>,
     /// What these two say.
-    reason: &'static str,
+    reason: Unready,
 }
 
 fn is_monitoring(serves: Serves) -> bool {
@@ -51,7 +51,7 @@ fn is_monitoring(serves: Serves) -> bool {
 }
 
 /// The reason that monitoring gets while the member starts and its clients wait.
-const STARTING: &str = "the member is starting";
+const STARTING: Unready = Unready::Starting("the member is starting");
 
 impl Entrance {
     /// Binds the addresses and reads the files. From now on monitoring is answered. Clients are told the
@@ -76,14 +76,14 @@ impl Entrance {
             reason: STARTING,
         };
         match refusal {
-            Some(reason) => entrance.reject_all(config, reason)?,
+            Some(reason) => entrance.reject_all(config, Unready::Starting(reason))?,
             None => entrance.monitoring = StandIn::start(&entrance, config, STARTING, is_monitoring)?,
         }
         Ok(entrance)
     }
 
     /// Tells clients and monitoring from now on why the member does not serve.
-    pub(crate) fn reject_all(&mut self, config: &Config, reason: &'static str) -> Result<(), StartError> {
+    pub(crate) fn reject_all(&mut self, config: &Config, reason: Unready) -> Result<(), StartError> {
         if std::mem::replace(&mut self.reason, reason) != reason {
             // A thread that ends makes the shared sockets blocking again.
             (self.monitoring, self.refusing) = (None, None);

@@ -30,6 +30,15 @@ use etchd_stdx::time::Monotonic;
 /// The time between two polls.
 const PAUSE: Duration = Duration::from_millis(10);
 
+/// Why the server does not serve yet.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Unready {
+    /// It is starting, with this text for clients.
+    Starting(&'static str),
+    /// It is repairing corrupt data, which health checks and metrics show.
+    Repairing,
+}
+
 /// Does long work before the server can serve, and tells clients the reason meanwhile. The addresses are free
 /// again afterwards.
 ///
@@ -70,7 +79,7 @@ impl StandIn {
     pub(super) fn start(
         entrance: &Entrance,
         config: &Config,
-        why: &'static str,
+        why: Unready,
         is_answered: impl Fn(Serves) -> bool,
     ) -> Result<Option<StandIn>, StartError> {
         let mut listeners: Vec<Answered> = Vec::new();
@@ -125,7 +134,7 @@ fn answer(
     listeners: &[Answered],
     secure: Option<tls::Secure>,
     rules: HttpRules,
-    why: &str,
+    why: Unready,
     over: &Receiver<()>,
 ) -> Clients {
     let secure = secure.map(|secure| secure.clients(Waker::new(Arc::new(Awake)))).unwrap_or_default();
@@ -184,7 +193,7 @@ impl Clients {
 
     /// Answers the requests of clients that are still connected, because a probe counts a closed connection
     /// as a failure.
-    fn finish(mut self, why: &str) {
+    fn finish(mut self, why: Unready) {
         let until = Clock.now() + LAST_ANSWERS;
         while !self.clients.is_empty() && Clock.now() < until {
             self.turn(why, Clock.now());
@@ -198,7 +207,7 @@ impl Clients {
     }
 
     /// Receives what has arrived and sends the answers, as far as the sockets allow.
-    fn turn(&mut self, why: &str, now: Monotonic) {
+    fn turn(&mut self, why: Unready, now: Monotonic) {
         let keys: Vec<Key> = self.clients.iter().map(|(key, _)| key).collect();
         for key in &keys {
             if self.receive(*key, now).is_err() {
@@ -256,7 +265,7 @@ impl Clients {
         }
     }
 
-    fn send(&mut self, key: Key, why: &str, now: Monotonic) -> io::Result<()> {
+    fn send(&mut self, key: Key, why: Unready, now: Monotonic) -> io::Result<()> {
         let Some(client) = self.clients.get_mut(key) else { return Ok(()) };
         client.answer_all(&self.rules, self.secure.has(key), why, now);
         loop {
@@ -295,7 +304,7 @@ impl Clients {
 }
 
 impl Client {
-    fn answer_all(&mut self, rules: &HttpRules, is_encrypted: bool, why: &str, now: Monotonic) {
+    fn answer_all(&mut self, rules: &HttpRules, is_encrypted: bool, why: Unready, now: Monotonic) {
         if self.session.next_timeout().is_some_and(|at| at <= now) {
             self.session.handle_timeout(now);
         }
@@ -314,11 +323,14 @@ impl Client {
         event: SessionEvent,
         rules: &HttpRules,
         is_encrypted: bool,
-        why: &str,
+        why: Unready,
         now: Monotonic,
     ) {
+        let (why, is_repairing) = match why {
+            Unready::Starting(text) => (text, false),
+            Unready::Repairing => (http::REPAIRING, true),
+        };
         let unavailable = || format!("etcdserver: not ready: {why}");
-        let is_repairing = why == http::REPAIRING;
         match event {
             SessionEvent::Call { stream, .. } | SessionEvent::Request { stream, .. } => {
                 self.session.send_status(stream, Code::Unavailable, &unavailable());
@@ -376,7 +388,13 @@ mod tests {
         let (listener, address) = listener();
         let (working, over) = channel::<()>();
         let thread = thread::spawn(move || {
-            answer(&[(0, listener, Serves::Clients)], None, HttpRules::default(), "it imports", &over)
+            answer(
+                &[(0, listener, Serves::Clients)],
+                None,
+                HttpRules::default(),
+                Unready::Starting("it imports"),
+                &over,
+            )
         });
         let ask = |request: &[u8]| {
             let mut stream = TcpStream::connect(address).expect("it listens");
@@ -415,7 +433,9 @@ mod tests {
             let (listener, address) = listener();
             let (_working, over) = channel::<()>();
             let rules = HttpRules { has_gateway, ..HttpRules::default() };
-            thread::spawn(move || answer(&[(0, listener, serves)], None, rules, "it imports", &over));
+            thread::spawn(move || {
+                answer(&[(0, listener, serves)], None, rules, Unready::Starting("it imports"), &over)
+            });
             let mut stream = TcpStream::connect(address).expect("it listens");
             let head = "POST /v3/kv/put HTTP/1.1\r\nHost: a\r\nConnection: close\r\nContent-Length: 2";
             write!(stream, "{head}\r\n\r\n{{}}").expect("sends");
@@ -440,7 +460,13 @@ mod tests {
         let (listener, address) = listener();
         let (working, over) = channel::<()>();
         let thread = thread::spawn(move || {
-            answer(&[(0, listener, Serves::Clients)], Some(secure), HttpRules::default(), "it imports", &over)
+            answer(
+                &[(0, listener, Serves::Clients)],
+                Some(secure),
+                HttpRules::default(),
+                Unready::Starting("it imports"),
+                &over,
+            )
         });
 
         let client = tls::Members::new(&settings, true).expect("they are good");

@@ -95,8 +95,8 @@ pub fn run(line: &CommandLine) -> Result<i32, String> {
     let result = carry_out(&options::parse(line)?);
     match &result {
         Ok(report) => println!("{report}"),
-        Err(Failure { what, advice }) if advice.is_empty() => eprintln!("etchd import: {what}"),
-        Err(Failure { what, advice }) => eprintln!("etchd import: {what}\n{advice}"),
+        Err(Failure { what, advice, .. }) if advice.is_empty() => eprintln!("etchd import: {what}"),
+        Err(Failure { what, advice, .. }) => eprintln!("etchd import: {what}\n{advice}"),
     }
     Ok(i32::from(result.is_err()))
 }
@@ -116,16 +116,23 @@ struct Failure {
     what: String,
     /// What the operator can do, as a sentence. It may be empty.
     advice: String,
+    /// True if a snapshot from a peer is corrupt, which a repair can overcome.
+    is_corrupt_snapshot: bool,
 }
 
 impl Failure {
     fn new(what: impl fmt::Display, advice: &str) -> Failure {
-        Failure { what: what.to_string(), advice: advice.to_owned() }
+        Failure { what: what.to_string(), advice: advice.to_owned(), is_corrupt_snapshot: false }
+    }
+
+    fn corrupt_snapshot(what: impl fmt::Display) -> Failure {
+        let advice = "Remove this member from the cluster, delete its data directory, and add it again.";
+        Failure { is_corrupt_snapshot: true, ..Failure::new(what, advice) }
     }
 }
 
 impl From<Failure> for StartError {
-    fn from(Failure { what, advice }: Failure) -> StartError {
+    fn from(Failure { what, advice, .. }: Failure) -> StartError {
         StartError::Other { what, advice }
     }
 }
@@ -140,8 +147,6 @@ fn disk_failed(error: DiskError) -> Failure {
     Failure::new(error, "")
 }
 
-const REPLACE_ADVICE: &str =
-    "Remove this member from the cluster, delete its data directory, and add it again.";
 const DAMAGED_ADVICE: &str = "Nothing was changed. Try another member's data directory, or a snapshot.";
 
 fn carry_out(request: &Request) -> Result<String, Failure> {

@@ -20,7 +20,7 @@ use std::time::Duration;
 use super::source::{self, Opened};
 use super::target::step_failed;
 use super::writer::{Writer, copy};
-use super::{Failure, REPLACE_ADVICE, disk_failed, failed, steps};
+use super::{Failure, disk_failed, failed, steps};
 use crate::config::Config;
 use crate::recovery::data_error;
 use crate::start::StartError;
@@ -48,28 +48,26 @@ const FREE_POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// # Errors
 /// The obstacle, and what to do about it.
 pub(super) fn take_received(options: &DiskOptions, may_repair: bool) -> Result<(), StartError> {
-    match finish_install(options) {
+    let received = ReceivedFiles::new(&options.data_dir);
+    let finished = match read_mark(&received) {
+        // A running server may be receiving there. The lock stops this start a little later.
+        Ok(None) if received.folder().exists() && is_in_use(&options.data_dir) => Ok(()),
+        Ok(None) => received.clear().map_err(failed("remove", received.folder())),
+        Ok(Some(_)) => {
+            received.resolve_exchange().map_err(failed("resume the install in", received.folder()))?;
+            let data = DataDirectory::open(options).map_err(data_error)?;
+            install_received(&Files { data: &data, throttle: Throttle::default() })
+        }
+        Err(failure) => Err(failure),
+    };
+    match finished {
         // The marker stays, by which recovery knows.
-        Err(StartError::Other { what, advice }) if may_repair && advice == REPLACE_ADVICE => {
+        Err(Failure { what, is_corrupt_snapshot: true, .. }) if may_repair => {
             tracing::error!(error = what, "cannot finish the install of a snapshot");
             Ok(())
         }
-        finished => finished,
+        finished => Ok(finished?),
     }
-}
-
-fn finish_install(options: &DiskOptions) -> Result<(), StartError> {
-    let received = ReceivedFiles::new(&options.data_dir);
-    if read_mark(&received)?.is_none() {
-        // A running server may be receiving there. The lock stops this start a little later.
-        if received.folder().exists() && is_in_use(&options.data_dir) {
-            return Ok(());
-        }
-        return Ok(received.clear().map_err(failed("remove", received.folder()))?);
-    }
-    received.resolve_exchange().map_err(failed("resume the install in", received.folder()))?;
-    let data = DataDirectory::open(options).map_err(data_error)?;
-    Ok(install_received(&Files { data: &data, throttle: Throttle::default() })?)
 }
 
 /// Returns why a start would refuse the state that another member has sent.
@@ -95,7 +93,7 @@ fn read_mark(received: &ReceivedFiles) -> Result<Option<InstallMark>, Failure> {
     };
     let Some(text) = received.mark().map_err(cannot_read)? else { return Ok(None) };
     let unreadable =
-        || Failure::new(format!("{}: cannot parse the marker file", folder.display()), REPLACE_ADVICE);
+        || Failure::corrupt_snapshot(format!("{}: cannot parse the marker file", folder.display()));
     InstallMark::parse(&text).ok_or_else(unreadable).map(Some)
 }
 
@@ -116,7 +114,7 @@ pub(super) fn check_records(database: &[u8], mark: InstallMark) -> Result<(), Fa
 }
 
 fn corrupt(error: impl std::fmt::Display) -> Failure {
-    Failure::new(format!("the snapshot received from a peer is unusable: {error}"), REPLACE_ADVICE)
+    Failure::corrupt_snapshot(format!("the snapshot received from a peer is unusable: {error}"))
 }
 
 /// Passes the import of the database to `convert`, unless the database is gone.

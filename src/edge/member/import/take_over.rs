@@ -66,7 +66,7 @@ pub(super) fn take_over(config: &Config) -> Result<(), StartError> {
     }
     let has_work = || has_data_of_etcd(data_dir) || is_interrupted(data_dir);
     let _lock = has_work().then(|| lock_for_take_over(data_dir));
-    if let Some(Failure { what, advice }) = conflict(layout) {
+    if let Some(Failure { what, advice, .. }) = conflict(layout) {
         return Err(StartError::Preflight { what, advice });
     }
     if !has_work() {

@@ -17,7 +17,7 @@ use std::path::{Path, PathBuf};
 
 use super::steps::{self, StepError};
 use super::writer::{Writer, copy};
-use super::{Failure, REPLACE_ADVICE, disk_failed, failed, refused};
+use super::{Failure, disk_failed, failed, refused};
 use etchd_consensus::wal;
 use etchd_platform::disk::{
     DataDirectory, DiskError, DiskOptions, IMPORTED, Layout, MEMBER, OWN, Syncs, UNFINISHED_IMPORT,
@@ -235,7 +235,7 @@ pub(super) fn step_failed(path: &Path) -> impl FnOnce(StepError<DiskError>) -> F
         StepError::Store(error) => disk_failed(error),
         StepError::Source(error) => refused(&path)(error),
         StepError::Corrupt(name) => {
-            Failure::new(format!("{}: {name} is corrupt", path.display()), REPLACE_ADVICE)
+            Failure::corrupt_snapshot(format!("{}: {name} is corrupt", path.display()))
         }
     }
 }

@@ -259,7 +259,7 @@ fn data_of_etcd_is_compared_with_the_memory() {
     let refusal =
         |limit| take_over::check_memory(&source, opened.bytes(), MemoryUse::within(limit, 0, None)).err();
     assert!(refusal(opened.bytes()).is_none(), "free pages of the database take no memory");
-    let Failure { what, advice } = refusal(1_000).expect("the records do not fit");
+    let Failure { what, advice, .. } = refusal(1_000).expect("the records do not fit");
     assert!(
         what.contains("MiB of memory, but the memory limit is") && advice.starts_with("Nothing was changed")
     );

@@ -17,7 +17,7 @@ use etchd_consensus::cluster::change::apply_change;
 use etchd_consensus::raft::{self, ConfChange, EntryKind, StartRefused};
 use etchd_consensus::repair::RepairMarker;
 use etchd_consensus::wal::{self, Identity, Refused};
-use etchd_platform::disk::{DataDirectory, DiskError, LogFiles, load_workers};
+use etchd_platform::disk::{DataDirectory, DiskError, Layout, LogFiles, load_workers};
 use etchd_platform::log;
 use etchd_platform::log::progress::{Progress, Unit};
 use etchd_platform::os::clock::Clock;
@@ -378,6 +378,15 @@ pub fn raft_error(refused: StartRefused) -> StartError {
         StartRefused::NoVoter => ("the stored member list is wrong: it has no voter", WRONG_LIST_ADVICE),
     };
     StartError::Other { what: what.to_owned(), advice: advice.to_owned() }
+}
+
+/// True if a repair may follow when the WAL directory has no segments. It must not if the WAL may only be on a
+/// volume that is not mounted, or if no checkpoint says whose data this is.
+pub fn may_replace_log(layout: &Layout, data: &DataDirectory, former: &Path) -> bool {
+    let is_in_place = layout.wal_dir.is_none() && former.ends_with("etchd/log");
+    let [marker_in_wal, _] = data.evidence().marker_paths();
+    let has_checkpoint = data.files().names().is_ok_and(|names| Restore::newest(&names).is_some());
+    marker_in_wal.exists() || is_in_place && (has_checkpoint || data.evidence().has_marker())
 }
 
 /// The error if the log is missing. Starting with empty data would lose what the member's clients and the

@@ -6,7 +6,7 @@
 use std::io::ErrorKind;
 
 use super::directory::KEY_BYTES_MIN;
-use super::repair::{Diagnosis, diagnose};
+use super::repair::diagnose;
 use super::{DataStore, OnProgress, RecoverError, read, read_within_memory};
 use etchd_consensus::wal::{self, Outcome};
 use etchd_platform::disk::{DataDirectory, DiskError};
@@ -49,14 +49,10 @@ pub fn read_if_memory_allows(
     }
 }
 
-/// True if the data is corrupt, and still names a peer that could repair it.
-pub fn is_repairable(data: &DataDirectory) -> bool {
-    let Err(error) = read_if_memory_allows(data, &mut |_, _, _| ()) else { return false };
-    let diagnosis = diagnose(wal::Config::standard(), data, &error, None);
-    diagnosis
-        .ok()
-        .flatten()
-        .is_some_and(|Diagnosis { marker, .. }| marker.confirm(|_| Some(marker.members.clone())).is_ok())
+/// True if the error of a read is corruption, and the data still names a peer that could repair it.
+pub fn is_repairable(data: &DataDirectory, error: &RecoverError<DiskError>) -> bool {
+    let diagnosis = diagnose(wal::Config::standard(), data, error, None).ok().flatten();
+    diagnosis.is_some_and(|diagnosis| diagnosis.marker.if_repairable().is_some())
 }
 
 fn spare_bytes() -> u64 {

@@ -14,7 +14,6 @@ mod repair;
 mod shadow;
 mod threads;
 
-use std::path::Path;
 use std::sync::Arc;
 use std::thread;
 
@@ -62,7 +61,6 @@ use etchd_protocol::session;
 use etchd_sequencer::etcd::received::SharedOutputs;
 use etchd_sequencer::node::{self, FatalError};
 use etchd_state::api::log_payload::RequestIds;
-use etchd_state::checkpoint::Restore;
 use etchd_state::credentials::jwt::Jwt;
 use etchd_stdx::limits;
 use etchd_stdx::prng::Prng;
@@ -178,7 +176,7 @@ fn serve_by<I: HostIo>(
     let has_none = data.log().segments().map_err(data_error)?.is_empty();
     if has_none {
         match data.former_log().map_err(data_error)? {
-            Some(former) if !may_replace_log(&config, &data, &former) => {
+            Some(former) if !recovery::may_replace_log(&config.storage.layout, &data, &former) => {
                 return Err(log_is_gone(&config.storage.layout.data_dir, data.log(), &former));
             }
             None if !data.evidence().has_marker() => discover_members(&mut config, opened)?,
@@ -227,15 +225,6 @@ fn serve_by<I: HostIo>(
     announce::io(kind, &io.fast_paths());
     let opened = entrance.take().expect("it was opened above");
     run_member(config, (log, marker), io, threads, opened, outputs, process)
-}
-
-/// True if a repair may follow when the WAL directory has no segments. It must not if the WAL may only be on a
-/// volume that is not mounted, or if no checkpoint says whose data this is.
-fn may_replace_log(config: &Config, data: &DataDirectory, former: &Path) -> bool {
-    let is_in_place = config.storage.layout.wal_dir.is_none() && former.ends_with("etchd/log");
-    let [marker_in_wal, _] = data.evidence().marker_paths();
-    let has_checkpoint = data.files().names().is_ok_and(|names| Restore::newest(&names).is_some());
-    marker_in_wal.exists() || is_in_place && (has_checkpoint || data.evidence().has_marker())
 }
 
 /// The processors for the cores, if the threads are to be pinned. There must be at least as many processors

@@ -322,7 +322,7 @@ impl DataDirectory {
             return Ok(());
         }
         let failed = |error| DiskError::Failed { action: "write", path: note.to_owned(), error };
-        write_note(note, &format!("{}\n", path.display())).map_err(failed)
+        write_file(note, format!("{}\n", path.display())).map_err(failed)
     }
 
     fn at(home: &Path, options: &DiskOptions) -> DataDirectory {
@@ -392,7 +392,7 @@ impl DataDirectory {
     /// Notes that.
     pub fn note_checked_members(&self) -> Result<(), DiskError> {
         let path = self.log_note.with_file_name(MEMBERS_NOTE);
-        write_note(&path, "").map_err(|error| DiskError::Failed { action: "write", path, error })
+        write_file(&path, "").map_err(|error| DiskError::Failed { action: "write", path, error })
     }
 
     /// Removes that note durably.
@@ -411,7 +411,7 @@ impl DataDirectory {
     /// Writes that note.
     pub fn note_restored(&self) -> Result<(), DiskError> {
         let NoteFile(path) = self.restored_note();
-        write_note(&path, "").map_err(|error| DiskError::Failed { action: "write", path, error })
+        write_file(&path, "").map_err(|error| DiskError::Failed { action: "write", path, error })
     }
 
     /// Returns the log's files.
@@ -541,17 +541,14 @@ pub fn sync_parent(path: &Path) -> io::Result<()> {
     sync_directory(parent.unwrap_or(Path::new(".")))
 }
 
-/// Writes a text file atomically and durably. After a crash the file has either the whole text or its former
-/// content.
-pub(super) fn write_note(path: &Path, text: &str) -> io::Result<()> {
-    write_file(path, text.as_bytes())
-}
-
-/// Like [`write_note`], for any content.
-pub(super) fn write_file(path: &Path, content: &[u8]) -> io::Result<()> {
+/// Writes a file atomically and durably. After a crash it has either the whole new content or its former one.
+///
+/// # Errors
+/// The disk is full or has failed.
+pub fn write_file(path: &Path, content: impl AsRef<[u8]>) -> io::Result<()> {
     let unfinished = path.with_extension("tmp");
     let mut file = File::create(&unfinished)?;
-    file.write_all(content)?;
+    file.write_all(content.as_ref())?;
     file.sync_all()?;
     fs::rename(&unfinished, path)?;
     sync_parent(path)

@@ -174,14 +174,14 @@ impl Evidence {
         let keep = if marker.is_mismatch { Some(EVERYTHING) } else { marker.file.as_deref() };
         let keep = keep.map(|name| format!("{KEEP}{name}\n")).unwrap_or_default();
         let report = format!("reason: {:?}\nfloor: {floor}\n{keep}", marker.reason);
-        write_file(&evidence.join(REPORT), report.as_bytes())
+        write_file(&evidence.join(REPORT), report)
     }
 
     /// Keeps a corrupt file that the running member is about to replace.
     pub(super) fn keep(&self, file: StoredFile, reason: &str) -> io::Result<()> {
         let (evidence, name) = (self.open()?, file.to_string());
         let which = usize::from(matches!(file, StoredFile::Wal(_)));
-        write_file(&evidence.join(REPORT), format!("reason: {reason:?}\n{KEEP}{name}\n").as_bytes())?;
+        write_file(&evidence.join(REPORT), format!("reason: {reason:?}\n{KEEP}{name}\n"))?;
         fs::hard_link(self.sources[which].join(&name), parts(&evidence)[which].join(name))
     }
 

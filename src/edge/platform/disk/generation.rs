@@ -11,7 +11,7 @@ use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
 
-use super::directory::{sync_directory, write_note};
+use super::directory::{sync_directory, write_file};
 use super::layout::{Layout, own_folder};
 use super::paths::entries;
 use super::placeholder::has_earlier_marker;
@@ -63,7 +63,7 @@ pub fn advance_generation(Layout { data_dir, wal_dir, .. }: &Layout, unix_millis
     let last = old.iter().map(|(number, _)| *number).chain(read(&own)).max().unwrap_or(0);
     let next = last.saturating_add(1).max(unix_millis);
     for directory in wal_dir.iter().chain([&own]) {
-        write_note(&directory.join(FILE), &format!("{next}\n"))?;
+        write_file(&directory.join(FILE), format!("{next}\n"))?;
     }
     File::create(own.join(format!("{FILE}-{next}")))?;
     old.iter().filter(|(number, _)| *number != next).try_for_each(|(_, path)| fs::remove_file(path))?;

@@ -43,7 +43,9 @@ mod verify;
 mod writes;
 
 pub use directory::{DataDirectory, DiskError, DiskOptions, Syncs};
-pub use directory::{advice_on, may_have_data, outlives_placeholder, sync_directory, sync_parent};
+pub use directory::{
+    advice_on, may_have_data, outlives_placeholder, sync_directory, sync_parent, write_file,
+};
 use discarded::Discarded;
 pub use evidence::Evidence;
 pub use files::DataFiles;

@@ -4,7 +4,7 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
-use super::directory::{read_note, sync_parent, write_note};
+use super::directory::{read_note, sync_parent, write_file};
 use super::layout::home;
 use super::paths::{is_there, remove_if_there};
 
@@ -61,7 +61,7 @@ impl NoteFile {
 
     /// Replaces its text durably.
     pub fn write(&self, text: &str) -> io::Result<()> {
-        write_note(&self.0, text)
+        write_file(&self.0, text)
     }
 
     /// Removes it durably, if it exists.

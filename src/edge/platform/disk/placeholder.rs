@@ -15,7 +15,7 @@ use std::fs::{self, File};
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 
-use super::directory::write_note;
+use super::directory::write_file;
 use super::layout::{DATABASE, MEMBER, default_wal_dir, snap_dir};
 use super::mirror::{MIRROR_NOTE, is_mirrored};
 use super::paths::{create_directory, entries, is_there, remove_if_there, replace};
@@ -116,7 +116,7 @@ pub(super) fn create(path: &Path) -> io::Result<()> {
 }
 
 fn write_if_different(path: &Path, text: &str) -> io::Result<()> {
-    if fs::read(path).is_ok_and(|found| found == text.as_bytes()) { Ok(()) } else { write_note(path, text) }
+    if fs::read(path).is_ok_and(|found| found == text.as_bytes()) { Ok(()) } else { write_file(path, text) }
 }
 
 /// Writes whatever is missing or outdated. A database of etcd, a mirror and a foreign file are left alone.

@@ -6,7 +6,7 @@ use std::os::fd::AsFd;
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, symlink};
 use std::path::{Path, PathBuf};
 
-use super::directory::{read_note, sync_directory, sync_parent, write_note};
+use super::directory::{read_note, sync_directory, sync_parent, write_file};
 use super::layout::{
     CHECKPOINTS, MEMBER, OWN, RECEIVED, RECEIVED_MARK as MARK, REPLACED, UNFINISHED_IMPORT, home, is_own_link,
 };
@@ -152,7 +152,7 @@ impl ReceivedFiles {
         {
             sync_parent(&self.former)?;
         }
-        write_note(&self.folder.join(MARK), text)
+        write_file(&self.folder.join(MARK), text)
     }
 
     /// Removes the link for earlier releases. They could not make the folder while a link leads nowhere.

@@ -47,8 +47,9 @@ mod tests {
         let buffer = ShrinkingBuffer::new(vec![7; 6 * HUGE_PAGE_BYTES]);
         let first = buffer.bytes().as_ptr().align_offset(HUGE_PAGE_BYTES);
         let kept = first + 2 * HUGE_PAGE_BYTES + 5;
-        [kept + 1..first + 5 * HUGE_PAGE_BYTES - 1, 100_000..kept, 0..100_000]
-            .map(|range| buffer.release(range));
+        for range in [kept + 1..first + 5 * HUGE_PAGE_BYTES - 1, 100_000..kept, 0..100_000] {
+            buffer.release(range);
+        }
         let byte = |page| std::hint::black_box(buffer.bytes())[first + page * HUGE_PAGE_BYTES];
         assert_eq!([0, 1, 2, 3, 4].map(byte), [0, 0, 7, 0, 7]);
     }

@@ -91,7 +91,7 @@ pub struct Core {
     pub(super) is_view_outdated: bool,
     pub(super) fatal_error: Option<FatalError>,
     /// Corruption that becomes the fatal error once this member no longer leads.
-    pub(super) corruption: Option<FatalError>,
+    pub(super) found_corruption: Option<FatalError>,
     /// The repair from the peers that this process has begun or resumed, until it is complete.
     pub(super) repair: Option<RepairMarker>,
     /// Replies that are sent after the next view was published.

@@ -221,7 +221,7 @@ impl CorruptionChecker {
         }
         match what {
             Compared::Start | Compared::Alarm if is_outvoted(core, running) => {
-                core.corruption = Some(FatalError::HashMismatch { revision: own.revision });
+                core.found_corruption = Some(FatalError::HashMismatch { revision: own.revision });
                 // Nothing may follow this comparison.
                 core.startup = if what == Compared::Start { Startup::Outvoted } else { core.startup };
                 self.end(core);

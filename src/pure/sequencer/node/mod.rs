@@ -203,7 +203,7 @@ impl Node {
                 stop: Stop::No,
                 is_view_outdated: true,
                 fatal_error: None,
-                corruption: None,
+                found_corruption: None,
                 repair: None,
                 replies: Vec::new(),
                 effects: VecDeque::new(),

@@ -24,12 +24,12 @@ pub(super) struct SelfRepair {
 
 impl SelfRepair {
     pub(super) fn next_timeout(&self, core: &Core) -> Option<Monotonic> {
-        core.corruption.as_ref().map(|_| self.stops_at.unwrap_or(core.now))
+        core.found_corruption.as_ref().map(|_| self.stops_at.unwrap_or(core.now))
     }
 
     #[inline]
     pub(super) fn turn(&mut self, core: &mut Core, hand_over: &mut HandOver) {
-        if core.corruption.is_some() {
+        if core.found_corruption.is_some() {
             self.stop(core, hand_over);
         } else if core.repair.is_some() && !self.is_writing {
             self.update_marker(core);
@@ -44,7 +44,7 @@ impl SelfRepair {
         let at = *self.stops_at.get_or_insert(core.now + core.config.election_timeout);
         // The successor may need this member's vote.
         if !core.raft.is_between_leaders() || at <= core.now {
-            core.fatal_error = core.corruption.take();
+            core.fatal_error = core.found_corruption.take();
         }
     }
 
@@ -104,5 +104,5 @@ pub(super) fn marker_for(core: &Core, identity: Identity) -> Option<RepairMarker
         stage: RepairStage::MovingData,
     };
     // A marker that no start could act on would only lock the operator out.
-    marker.confirm(|_| Some(marker.members.clone())).ok()
+    marker.if_repairable()
 }

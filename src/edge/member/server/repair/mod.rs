@@ -14,7 +14,7 @@ use std::time::Duration;
 use self::listener::PeerListener;
 use super::join::request_members;
 use crate::config::Config;
-use crate::entrance::Entrance;
+use crate::entrance::{Entrance, Unready};
 use crate::peer_client::SHORT_TIMEOUT;
 use crate::recovery::{self, Decision, Diagnosis, Log, RepairStore, data_error};
 use crate::start::{DAMAGED_ADVICE, StartError};
@@ -70,7 +70,7 @@ pub(super) fn open(
     if let Some(marker) = &marker {
         let evidence = data.evidence().directories().pop().unwrap_or_default();
         tracing::warn!(reason = marker.reason, evidence = %evidence.display(), "repairing this member from its peers");
-        entrance.reject_all(config, REPAIRING)?;
+        entrance.reject_all(config, Unready::Repairing)?;
     }
     Ok((log, marker))
 }
@@ -176,7 +176,7 @@ impl Waiter<'_> {
         if !is_allowed(config, self.data) || *has_all_members && !has_peers {
             return Ok(Decision::Stop);
         }
-        self.entrance.reject_all(config, REPAIRING)?;
+        self.entrance.reject_all(config, Unready::Repairing)?;
         let _waiting = Waiting::begin(REPAIRING);
         let elections = if marker.members.is_empty() { LISTEN_ELECTIONS } else { 1 };
         let until =

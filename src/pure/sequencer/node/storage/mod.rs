@@ -613,7 +613,7 @@ impl Storage {
             StoredFile::Checkpoint(name @ FileName::Records(number))
                 if self.eviction.depends_on(core, number) && !core.is_installing() =>
             {
-                core.corruption = Some(FatalError::Damaged { name, damage: reason });
+                core.found_corruption = Some(FatalError::Damaged { name, damage: reason });
             }
             _ if self.report_corrupt(core, file, &reason) => {
                 core.start_job(JobToken::Evidence(file), FileJob::KeepEvidence { file, reason });
