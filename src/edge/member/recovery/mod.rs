@@ -338,7 +338,9 @@ fn read_log<S: DataStore>(
             payloads.place(recovery.payloads_mut(), |bytes| store.copy_to_file(bytes));
         }
     }
-    let mut outcome = recovery.finish(mark).map_err(RecoverError::Refused)?;
+    let refusal =
+        |refused| if segments.is_empty() { RecoverError::LogMissing } else { RecoverError::Refused(refused) };
+    let mut outcome = recovery.finish(mark).map_err(refusal)?;
     if let (Outcome::Log(log), Some(payloads)) = (&mut outcome, payloads) {
         log.entries.retain(|entry| payloads.is_wanted(entry.index));
         log.entries.shrink_to_fit();

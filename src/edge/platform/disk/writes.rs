@@ -414,7 +414,11 @@ impl LogWrites {
 
     fn open(&mut self, segment: u64) -> Result<(), io::Error> {
         if self.segments.iter().all(|(number, _)| *number != segment) {
-            let file = self.data.log().open_segment(segment)?;
+            let log = self.data.log();
+            let named = |error: io::Error| {
+                io::Error::other(format!("cannot open {}: {error}", log.segment_path(segment).display()))
+            };
+            let file = log.open_segment(segment).map_err(named)?;
             if !file.keeps_flag && self.flush.is_untried() {
                 self.flush.tried(false);
             }

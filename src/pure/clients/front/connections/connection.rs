@@ -32,6 +32,8 @@ pub(crate) struct Connection {
     /// The client that the connection belongs to, and the user by which it does, if it does.
     pub client: ClientKey,
     pub user: Option<Arc<str>>,
+    /// The stream and the user of the latest login, for the slow-request log.
+    pub login: Option<Box<(StreamId, Arc<str>)>>,
     /// The connection's part of the memory of its client. It is kept up only while that has a limit.
     pub memory: Holding,
     /// What the connection has counted for the meter, apart from the bytes. Of those, the meter has taken
@@ -123,6 +125,7 @@ impl Connection {
             known_token: None,
             client,
             user: None,
+            login: None,
             memory: Holding::new(totals, Held::Bytes),
             usage: Usage::default(),
             collected_bytes: 0,

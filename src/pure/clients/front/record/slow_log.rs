@@ -71,6 +71,11 @@ impl SlowLog {
         }
         // A proxy's connection carries the requests of several users, and remembers only the latest.
         let user = from.user.as_ref().filter(|_| origin.has_user && origin.client == from.client);
+        let login = from
+            .login
+            .as_deref()
+            .filter(|(stream, _)| origin.rpc == Rpc::Authenticate && *stream == origin.stream);
+        let user = login.map(|(_, name)| name).or(user);
         self.slowest = Some(SlowRequests {
             rpc: origin.rpc,
             took,

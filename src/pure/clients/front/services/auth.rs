@@ -77,7 +77,7 @@ pub(crate) fn authenticate(request: &mut Request<'_>) -> HandlerResult {
 }
 
 /// Looks up a user and starts the comparison of the password.
-fn check_password(admitted: Admitted<'_, '_>, request: AuthenticateRequest) -> HandlerResult {
+fn check_password(mut admitted: Admitted<'_, '_>, request: AuthenticateRequest) -> HandlerResult {
     let auth = &admitted.view.auth;
     if !auth.is_enabled() {
         return Err(status::AUTH_NOT_ENABLED);
@@ -89,6 +89,8 @@ fn check_password(admitted: Admitted<'_, '_>, request: AuthenticateRequest) -> H
     let job =
         CredentialJob::CheckPassword { password: request.password.clone(), hash: user.password.clone() };
     let revision = auth.revision();
+    // Only now is the name known not to be a password in the wrong field.
+    admitted.connection.login = Some(Box::new((admitted.origin.stream, request.name.as_str().into())));
     let state =
         |admission| State::Login(Box::new(Login { admission, request, revision, phase: Phase::Checking }));
     Ok(admitted.compute(job, state))

@@ -291,6 +291,21 @@ fn the_leaders_answer_about_a_lease_is_passed_on_if_the_user_may_see_its_keys() 
     assert_eq!((handled[Code::Ok as usize], handled[Code::PermissionDenied as usize]), (1, 1));
 }
 
+#[test]
+fn a_slow_login_is_reported_with_its_user() {
+    let mut world = world();
+    world.view.settings.slow_request = Duration::from_millis(300);
+    let connection = world.connect();
+    world.send(connection, &request(1, "/etcdserverpb.Auth/Authenticate", [b"anna", b"wrong"], 0));
+    let (token, job) = world.front.poll_credential_job().expect("a password is to be compared");
+    world.now = world.now + Duration::from_secs(1);
+    world.front.set_time(world.now);
+    world.front.handle_credential_done(token, job.carry_out([3; 16]), &world.view, world.now);
+    world.settle();
+    let slow = world.front.take_records(world.now).slow.expect("it is slow");
+    assert_eq!((slow.rpc, slow.user.as_deref()), (Rpc::Authenticate, Some(&b"anna"[..])));
+}
+
 /// Users change between the comparison of a password and the entry that gives all members the token.
 #[test]
 fn a_password_is_compared_again_if_users_changed_meanwhile() {
