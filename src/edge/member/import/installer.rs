@@ -7,18 +7,19 @@ use std::io;
 use std::sync::Arc;
 
 use super::received::{Files, check_records, import_of};
-use super::writer::{Writer, copy};
+use super::writer::{Segments, Writer, copy};
 use super::{Failure, disk_failed, failed, steps};
 use crate::recovery::{DataStore, recover_error};
 use etchd_platform::disk::{DataDirectory, Install, Throttle, Transient, while_loading};
 use etchd_platform::os::clock::Clock;
 use etchd_platform::os::{memory, system};
+use etchd_sequencer::etcd::import::Import;
 use etchd_sequencer::etcd::received::{InstallMark, SharedOutputs, accept_received, install_received};
 use etchd_sequencer::etcd::source::Source;
 use etchd_sequencer::node::memory_to_hold;
 use etchd_state::checkpoint::Restored;
+use etchd_stdx::append::AppendBuf;
 use etchd_stdx::limits::import::WORKING_BYTES;
-use etchd_store::files::Content;
 
 /// Installs snapshots in the data directory of a running member.
 pub struct Installer {
@@ -47,29 +48,23 @@ impl Installer {
         before.used = before.used.saturating_sub(bytes);
         let keeps_images = matches!(database, Transient::Memory(_)) && !before.is_tight_for_start(bytes, 0);
         let pages = if keeps_images { DataDirectory::PAGES } else { system::PAGES };
-        let mut import = import_of(database.bytes(), mark, pages)?;
+        let import = import_of(database.bytes(), mark, pages)?;
         let (folder, data) = (self.data.received().folder(), self.files(throttle).open_converted()?);
-        let (writer, mut images) = (Writer { data: &data, throttle: throttle.clone() }, Vec::new());
-        let content = |image| {
-            if !keeps_images {
-                // Loading reads these files.
-                return Content::Image(image);
-            }
-            images.push(Arc::clone(&image));
-            Content::Uncached(image)
-        };
+        let writer = Writer { data: &data, throttle: throttle.clone() };
         let release = |ranges: &_| database.release(ranges).map_err(failed("free disk space in", folder));
-        // Nothing can be resumed without the database, so no progress is recorded.
-        while_loading(bytes, || copy(&mut import, folder, &writer, usize::MAX, content, release))?;
-        let imported = import.finish();
+        let load = |import: Import<'_>, images: Vec<Arc<AppendBuf>>| {
+            let (imported, records) = (import.finish(), images.iter().map(|image| image.len() as u64).sum());
+            // The database is still in memory.
+            let fits = keeps_images && !before.is_tight_for_start(bytes.max(records), imported.manifest.marks.keys);
+            let loaded = fits.then(|| steps::load_images::<DataDirectory>(&imported, images, Clock.entropy_u64()));
+            (imported, loaded)
+        };
+        // Nothing can be resumed without the database.
+        let segments = if keeps_images { Segments::Kept } else { Segments::Dropped };
+        let (imported, loaded) = while_loading(bytes, || copy(import, folder, &writer, segments, release, load))?;
         drop(database);
         steps::write_checkpoint(&writer, &imported).map_err(disk_failed)?;
-        let records = images.iter().map(|image| image.len() as u64).sum();
-        if !keeps_images || before.is_tight_for_start(records, imported.manifest.marks.keys) {
-            return Ok(None);
-        }
-        let loaded = steps::load_images::<DataDirectory>(&imported, images, Clock.entropy_u64());
-        loaded.map(Some).map_err(|damage| Failure::new(format!("{}: {}", damage.file, damage.kind), ""))
+        loaded.transpose().map_err(|damage| Failure::new(format!("{}: {}", damage.file, damage.kind), ""))
     }
 
     /// True if the conversion needs memory or disk space that the old state holds.

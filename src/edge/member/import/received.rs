@@ -19,7 +19,7 @@ use std::time::Duration;
 
 use super::source::{self, Opened};
 use super::target::step_failed;
-use super::writer::{Writer, copy};
+use super::writer::{Segments, Writer, copy};
 use super::{Failure, disk_failed, failed, steps};
 use crate::config::Config;
 use crate::recovery::data_error;
@@ -34,9 +34,8 @@ use etchd_sequencer::etcd::import::Import;
 use etchd_sequencer::etcd::received::{InstallMark, Replace, install_received};
 use etchd_sequencer::etcd::source::Source;
 use etchd_stdx::append::PageSource;
-use etchd_stdx::limits::import::{ROOM_BYTES, STEP_BYTES};
+use etchd_stdx::limits::import::ROOM_BYTES;
 use etchd_stdx::types::{LogIndex, Term};
-use etchd_store::files::Content;
 
 /// How often and at what interval free space is polled after the old records were deleted.
 const FREE_POLLS: u32 = 600;
@@ -204,9 +203,8 @@ impl Replace for Files<'_> {
             steps::resume(&mut import, &data, true).map_err(step_failed(&path))?;
             self.make_room()?;
             let writer = Writer { data: &data, throttle: self.throttle.clone() };
-            // Loading reads these files.
-            copy(&mut import, &path, &writer, STEP_BYTES, Content::Image, |_| Ok(()))?;
-            steps::write_checkpoint(&writer, &import.finish()).map_err(disk_failed)
+            let imported = copy(import, &path, &writer, Segments::Resumable, |_| Ok(()), |it, _| it.finish())?;
+            steps::write_checkpoint(&writer, &imported).map_err(disk_failed)
         })?;
         self.received().discard_database().map_err(failed("remove", &path))
     }

@@ -16,7 +16,7 @@ use std::os::fd::AsFd;
 use std::path::{Path, PathBuf};
 
 use super::steps::{self, StepError};
-use super::writer::{Writer, copy};
+use super::writer::{Segments, Writer, copy};
 use super::{Failure, disk_failed, failed, refused};
 use etchd_consensus::wal;
 use etchd_platform::disk::{
@@ -26,9 +26,8 @@ use etchd_platform::disk::{
 };
 use etchd_platform::os::clock::Clock;
 use etchd_platform::os::system;
-use etchd_sequencer::etcd::import::Import;
-use etchd_stdx::limits::import::{ROOM_BYTES, STEP_BYTES};
-use etchd_store::files::Content;
+use etchd_sequencer::etcd::import::{Import, Imported};
+use etchd_stdx::limits::import::ROOM_BYTES;
 
 /// Name of the file that identifies the state of the source.
 const SOURCE: &str = "source";
@@ -106,15 +105,15 @@ impl Target {
 
     fn fill_locked(
         &self,
-        mut import: Import<'_>,
+        import: Import<'_>,
         origin: Origin<'_>,
         data: &DataDirectory,
     ) -> Result<String, Failure> {
-        self.copy(&mut import, origin, data)?;
-        if import.is_restore() {
+        let is_restore = import.is_restore();
+        let imported = self.copy(import, origin, data)?;
+        if is_restore {
             data.note_restored().map_err(disk_failed)?;
         }
-        let imported = import.finish();
         let filled = steps::create_log(wal::Config::standard(), &imported, data, Clock.entropy_u64());
         let filled = filled.map_err(disk_failed)?;
         steps::write_checkpoint(&Writer::unthrottled(data), &imported).map_err(disk_failed)?;
@@ -127,11 +126,10 @@ impl Target {
     }
 
     /// Copies all records, except for those that an earlier import of the same source has written.
-    fn copy(&self, import: &mut Import<'_>, origin: Origin<'_>, data: &DataDirectory) -> Result<(), Failure> {
-        let kept = self.resume(import, origin, data)?;
+    fn copy(&self, mut import: Import<'_>, origin: Origin<'_>, data: &DataDirectory) -> Result<Imported, Failure> {
+        let kept = self.resume(&mut import, origin, data)?;
         self.check_room(origin.bytes.saturating_sub(kept) + ROOM_BYTES)?;
-        // The startup that follows reads these files.
-        copy(import, origin.path, &Writer::unthrottled(data), STEP_BYTES, Content::Image, |_| Ok(()))
+        copy(import, origin.path, &Writer::unthrottled(data), Segments::Resumable, |_| Ok(()), |it, _| it.finish())
     }
 
     /// Continues an earlier import of the same source, or begins again. Returns the bytes that are already

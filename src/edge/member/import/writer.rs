@@ -12,10 +12,13 @@ use etchd_platform::disk::{DataDirectory, DiskError, Throttle};
 use etchd_platform::log::progress::{Progress, Unit};
 use etchd_sequencer::etcd::import::Import;
 use etchd_stdx::append::AppendBuf;
+use etchd_stdx::limits::import::STEP_BYTES;
 use etchd_store::files::{Batch, Content, FileName};
 
 /// Segments that wait to be written. While there are more, reading waits.
 const SEGMENTS_AHEAD: usize = 2;
+/// The same for segments that stay in memory anyway. Each waits with a copy of the manifest.
+const KEPT_SEGMENTS_AHEAD: usize = 256;
 
 /// The checkpoint files of a directory that is being filled.
 pub(super) struct Writer<'a> {
@@ -63,44 +66,56 @@ impl ImportStore for DataDirectory {
     }
 }
 
-/// Reads all records of `source` while another thread writes them, and reports the progress. `content` says
-/// how each segment is written, and `release` gets [`Import::consumed`] before that. For `step_bytes`, see
-/// [`steps::write_segments`].
-pub(super) fn copy(
-    import: &mut Import<'_>,
+/// What becomes of the segments once they are written.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Segments {
+    /// They are read from their files. An interrupted import can be resumed.
+    Resumable,
+    /// They are read from their files, or not at all.
+    Dropped,
+    /// They stay in memory.
+    Kept,
+}
+
+/// Reads all records of `source` while another thread writes them, and reports the progress. `release` gets
+/// [`Import::consumed`] after each segment. `finish` gets the kept segments while the last ones are written.
+pub(super) fn copy<'a, T>(
+    mut import: Import<'a>,
     source: &Path,
     writer: &Writer<'_>,
-    step_bytes: usize,
-    content: impl FnMut(Arc<AppendBuf>) -> Content + Send,
+    segments: Segments,
     release: impl Fn(&[Range<u64>]) -> Result<(), Failure>,
-) -> Result<(), Failure> {
+    finish: impl FnOnce(Import<'a>, Vec<Arc<AppendBuf>>) -> T,
+) -> Result<T, Failure> {
     let mut progress = Progress::of(Unit::Bytes);
     let mut note = |import: &Import<'_>| {
         let (done, total) = import.progress();
         progress.note("importing", done, total);
     };
-    note(import);
+    note(&import);
+    let (is_kept, mut kept) = (segments == Segments::Kept, Vec::new());
+    let step_bytes = if segments == Segments::Resumable { STEP_BYTES } else { usize::MAX };
+    let content = if is_kept { Content::Uncached } else { Content::Image };
     let copied = thread::scope(|scope| {
-        let (full, segments) = sync_channel(SEGMENTS_AHEAD);
+        let (full, segments) = sync_channel(if is_kept { KEPT_SEGMENTS_AHEAD } else { SEGMENTS_AHEAD });
         let writer = scope.spawn(move || steps::write_segments(writer, segments, step_bytes, content));
-        let read = loop {
-            let segment = match import.next_segment() {
-                Ok(Some(segment)) => segment,
-                Ok(None) => break Ok(()),
-                Err(error) => break Err(refused(source)(error)),
-            };
-            if let Err(failure) = release(import.consumed()) {
-                break Err(failure);
+        let mut read = || {
+            while let Some(segment) = import.next_segment().map_err(refused(source))? {
+                release(import.consumed())?;
+                kept.extend(is_kept.then(|| Arc::clone(&segment.image)));
+                if full.send((segment, import.manifest())).is_err() {
+                    // The writer has failed, and its result says why.
+                    return Ok(false);
+                }
+                note(&import);
             }
-            if full.send((segment, import.manifest())).is_err() {
-                // The writer has failed, and its result says why.
-                break Ok(());
-            }
-            note(import);
+            Ok(true)
         };
+        let is_whole: Result<bool, Failure> = read();
         drop(full);
-        let written = writer.join().expect("the writer does not panic");
-        read.and(written.map_err(disk_failed))
+        let finished = is_whole?.then(|| finish(import, kept));
+        writer.join().expect("the writer does not panic").map_err(disk_failed)?;
+        Ok(finished.expect("the writer has got all segments"))
     });
     progress.end();
     copied
