@@ -566,9 +566,9 @@ pub mod raft {
 
 /// Bounds on checkpoints and other file work that is done outside of the loop.
 pub mod files {
-    /// Threads for file work. A checkpoint occupies one of them and a snapshot of another member a second
-    /// one; the third is for the log's next segment, which must not wait for them.
-    pub const THREADS: usize = 3;
+    /// Threads for file work. A checkpoint, a snapshot of another member and the scrubber occupy one each.
+    /// The fourth is for the log's next segment, which must not wait for them.
+    pub const THREADS: usize = 4;
     /// Jobs that wait or are being done. More of them would be a bug, because the loop starts one job of each
     /// kind at a time.
     pub const JOBS_MAX: usize = 9;

@@ -16,12 +16,18 @@ const THROTTLE_PERIOD: Duration = Duration::from_secs(1);
 /// itself after a slower one. So it follows the fast writes, which had the disk to themselves.
 const BASELINE_FALL: u32 = 8;
 const BASELINE_RISE: u32 = 128;
+/// The scrubber pauses this many times as long as a read took.
+const SCRUB_PAUSE_FACTOR: u32 = 19;
+/// The size of its reads beside WAL writes. Larger ones raise the p99 of puts by more than a tenth.
+const SCRUB_BYTES: usize = 32 << 10;
 
 /// What is known about recent WAL writes.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Pacing {
     baseline: Option<Duration>,
     throttled_until: Monotonic,
+    /// The WAL counts as idle from this time on.
+    idle_at: Monotonic,
     /// A moving average of the size of about four writes.
     write_bytes: usize,
     wal_bytes: u64,
@@ -30,24 +36,20 @@ pub struct Pacing {
 /// How to perform the next step of background work.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Pace {
-    /// A power of two from [`WRITE_BYTES`] to [`WRITE_BYTES_MAX`].
+    /// A power of two up to [`WRITE_BYTES_MAX`].
     pub chunk_bytes: usize,
-    is_throttled: bool,
+    pause_factor: u32,
 }
 
 impl Pace {
     /// Large chunks without pauses.
-    pub const FULL: Pace = Pace { chunk_bytes: WRITE_BYTES_MAX, is_throttled: false };
+    const FULL: Pace = Pace { chunk_bytes: WRITE_BYTES_MAX, pause_factor: 0 };
     /// Small chunks, with the disk left idle for half of the time.
-    pub const THROTTLED: Pace = Pace { chunk_bytes: WRITE_BYTES, is_throttled: true };
+    const THROTTLED: Pace = Pace { chunk_bytes: WRITE_BYTES, pause_factor: 1 };
 
     /// The pause after a step that `took` this long.
     pub fn pause(self, took: Duration) -> Duration {
-        if self.is_throttled {
-            took.min(Duration::from_millis(PAUSE_MILLISECONDS_MAX))
-        } else {
-            Duration::ZERO
-        }
+        (took * self.pause_factor).min(Duration::from_millis(PAUSE_MILLISECONDS_MAX))
     }
 }
 
@@ -55,6 +57,7 @@ impl Pacing {
     /// Records a WAL write that has just become durable.
     pub fn note_wal_write(&mut self, bytes: usize, took: Duration, now: Monotonic) {
         self.wal_bytes += bytes as u64;
+        self.idle_at = now + THROTTLE_PERIOD;
         self.write_bytes = (3 * self.write_bytes + bytes.min(WRITE_BYTES_MAX)) / 4;
         let baseline = self.baseline.unwrap_or(took);
         if took > baseline * SLOW_FACTOR {
@@ -69,6 +72,12 @@ impl Pacing {
     /// The total size of the recorded WAL writes.
     pub fn wal_bytes(&self) -> u64 {
         self.wal_bytes
+    }
+
+    /// The pace of the scrubber, for which nothing waits.
+    pub fn scrub_pace(&self, now: Monotonic) -> Pace {
+        let chunk_bytes = if now < self.idle_at { SCRUB_BYTES } else { WRITE_BYTES };
+        Pace { chunk_bytes, pause_factor: SCRUB_PAUSE_FACTOR }
     }
 
     /// The pace of a job that becomes urgent when [`Pacing::wal_bytes`] reaches `urgent_at`.
@@ -98,6 +107,15 @@ mod tests {
             }
             self.0.pace(NEVER, self.1)
         }
+    }
+
+    #[test]
+    fn the_scrubber_reads_less_at_a_time_beside_wal_writes() {
+        let mut wal = Wal::default();
+        wal.write(1, 4_096, 100);
+        let paces = [wal.1, wal.1 + THROTTLE_PERIOD].map(|now| wal.0.scrub_pace(now));
+        assert_eq!(paces.map(|pace| pace.chunk_bytes), [32 << 10, 256 << 10]);
+        assert_eq!(paces[0].pause(Duration::from_micros(100)), Duration::from_micros(1_900));
     }
 
     #[test]

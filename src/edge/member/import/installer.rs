@@ -55,13 +55,16 @@ impl Installer {
         let load = |import: Import<'_>, images: Vec<Arc<AppendBuf>>| {
             let (imported, records) = (import.finish(), images.iter().map(|image| image.len() as u64).sum());
             // The database is still in memory.
-            let fits = keeps_images && !before.is_tight_for_start(bytes.max(records), imported.manifest.marks.keys);
-            let loaded = fits.then(|| steps::load_images::<DataDirectory>(&imported, images, Clock.entropy_u64()));
+            let fits =
+                keeps_images && !before.is_tight_for_start(bytes.max(records), imported.manifest.marks.keys);
+            let loaded =
+                fits.then(|| steps::load_images::<DataDirectory>(&imported, images, Clock.entropy_u64()));
             (imported, loaded)
         };
         // Nothing can be resumed without the database.
         let segments = if keeps_images { Segments::Kept } else { Segments::Dropped };
-        let (imported, loaded) = while_loading(bytes, || copy(import, folder, &writer, segments, release, load))?;
+        let (imported, loaded) =
+            while_loading(bytes, || copy(import, folder, &writer, segments, release, load))?;
         drop(database);
         steps::write_checkpoint(&writer, &imported).map_err(disk_failed)?;
         loaded.transpose().map_err(|damage| Failure::new(format!("{}: {}", damage.file, damage.kind), ""))

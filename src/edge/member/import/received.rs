@@ -203,7 +203,8 @@ impl Replace for Files<'_> {
             steps::resume(&mut import, &data, true).map_err(step_failed(&path))?;
             self.make_room()?;
             let writer = Writer { data: &data, throttle: self.throttle.clone() };
-            let imported = copy(import, &path, &writer, Segments::Resumable, |_| Ok(()), |it, _| it.finish())?;
+            let imported =
+                copy(import, &path, &writer, Segments::Resumable, |_| Ok(()), |it, _| it.finish())?;
             steps::write_checkpoint(&writer, &imported).map_err(disk_failed)
         })?;
         self.received().discard_database().map_err(failed("remove", &path))

@@ -126,10 +126,22 @@ impl Target {
     }
 
     /// Copies all records, except for those that an earlier import of the same source has written.
-    fn copy(&self, mut import: Import<'_>, origin: Origin<'_>, data: &DataDirectory) -> Result<Imported, Failure> {
+    fn copy(
+        &self,
+        mut import: Import<'_>,
+        origin: Origin<'_>,
+        data: &DataDirectory,
+    ) -> Result<Imported, Failure> {
         let kept = self.resume(&mut import, origin, data)?;
         self.check_room(origin.bytes.saturating_sub(kept) + ROOM_BYTES)?;
-        copy(import, origin.path, &Writer::unthrottled(data), Segments::Resumable, |_| Ok(()), |it, _| it.finish())
+        copy(
+            import,
+            origin.path,
+            &Writer::unthrottled(data),
+            Segments::Resumable,
+            |_| Ok(()),
+            |it, _| it.finish(),
+        )
     }
 
     /// Continues an earlier import of the same source, or begins again. Returns the bytes that are already

@@ -125,7 +125,7 @@ fn carry_out(
         }
         FileJob::MakeReserve { bytes } => files.make_reserve(bytes),
         FileJob::FreeReserve => files.free_reserve(),
-        FileJob::Check { file, bytes } => check(data, file, bytes),
+        FileJob::Check { file, bytes } => check(data, file, bytes, throttle),
         FileJob::Find { files } => find(data, files),
         FileJob::KeepEvidence { file, reason } => {
             if let Err(error) = data.evidence().keep(file, &reason) {
@@ -157,8 +157,13 @@ fn carry_out(
     }
 }
 
-fn check(data: &DataDirectory, file: StoredFile, bytes: Option<u64>) -> Result<(), FileError> {
-    verify(data, file, bytes).map_err(|error| match error.kind() {
+fn check(
+    data: &DataDirectory,
+    file: StoredFile,
+    bytes: Option<u64>,
+    throttle: &Throttle,
+) -> Result<(), FileError> {
+    verify(data, file, bytes, throttle).map_err(|error| match error.kind() {
         io::ErrorKind::NotFound => FileError::Missing([file].into()),
         io::ErrorKind::UnexpectedEof => FileError::Damaged("it is truncated".to_owned()),
         kind if kind == io::ErrorKind::InvalidData || is_unreadable(&error) => {

@@ -55,20 +55,28 @@ impl Throttle {
     /// Runs one step of I/O, which is given its size in bytes, and pauses if the WAL needs that. Returns how
     /// long the step took.
     pub(super) fn step(&self, step: impl FnOnce(usize) -> io::Result<()>) -> io::Result<Duration> {
+        self.step_at(|pacing, now| pacing.pace(self.urgent_at, now), step)
+    }
+
+    /// Like [`Throttle::step`], but always pauses, as the scrubber does.
+    pub(super) fn scrub_step(&self, step: impl FnOnce(usize) -> io::Result<()>) -> io::Result<()> {
+        self.step_at(Pacing::scrub_pace, step).map(drop)
+    }
+
+    fn step_at(
+        &self,
+        pace: impl FnOnce(&Pacing, Monotonic) -> Pace,
+        step: impl FnOnce(usize) -> io::Result<()>,
+    ) -> io::Result<Duration> {
         if self.shared.is_cancelled.load(Ordering::Relaxed) {
             return Err(io::Error::from_raw_os_error(libc::ECANCELED));
         }
         let pacing = *self.shared.pacing.lock().unwrap_or_else(PoisonError::into_inner);
-        let pace = pacing.pace(self.urgent_at, Clock.now());
-        at_pace(pace, || step(pace.chunk_bytes))
+        let begun = Clock.now();
+        let pace = pace(&pacing, begun);
+        step(pace.chunk_bytes)?;
+        let took = Clock.now().since(begun);
+        sleep(pace.pause(took));
+        Ok(took)
     }
-}
-
-/// Runs one step of I/O and its pause. Returns how long the step took.
-pub(super) fn at_pace(pace: Pace, step: impl FnOnce() -> io::Result<()>) -> io::Result<Duration> {
-    let begun = Clock.now();
-    step()?;
-    let took = Clock.now().since(begun);
-    sleep(pace.pause(took));
-    Ok(took)
 }

@@ -8,9 +8,8 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 use std::sync::Arc;
 
-use super::DataDirectory;
 use super::bulk::refuses_direct;
-use super::throttle::at_pace;
+use super::{DataDirectory, Throttle};
 use crate::os::buffer::AlignedBuffer;
 use crate::os::system;
 use etchd_consensus::wal;
@@ -18,18 +17,22 @@ use etchd_state::checkpoint::check_file;
 use etchd_stdx::append::Appender;
 use etchd_stdx::limits::files::WRITE_BYTES;
 use etchd_store::files::StoredFile;
-use etchd_store::pacing::Pace;
 
 /// Checks that a file holds what was written. For `bytes`, see [`etchd_store::files::FileJob::Check`].
-pub(super) fn verify(data: &DataDirectory, file: StoredFile, bytes: Option<u64>) -> io::Result<()> {
+pub(super) fn verify(
+    data: &DataDirectory,
+    file: StoredFile,
+    bytes: Option<u64>,
+    throttle: &Throttle,
+) -> io::Result<()> {
     let name = match file {
         StoredFile::Checkpoint(name) => name,
         StoredFile::Wal(number) => {
-            let reader = UncachedReader::open(&data.log().segment_path(number))?;
+            let reader = UncachedReader::open(&data.log().segment_path(number), throttle)?;
             return wal::verify(number, bytes.unwrap_or_default(), reader);
         }
     };
-    let mut reader = UncachedReader::open(&data.files().path_of(name))?;
+    let mut reader = UncachedReader::open(&data.files().path_of(name), throttle)?;
     let length = usize::try_from(reader.file.metadata()?.len()).map_err(|_| io::ErrorKind::FileTooLarge)?;
     let mut appender = Appender::new(length, system::PAGES);
     appender.append_with(|room| reader.read_exact(&mut room[..length]).map(|()| length))?;
@@ -43,12 +46,16 @@ struct UncachedReader {
     file: File,
     chunk: AlignedBuffer,
     unread: Range<usize>,
+    /// True after a short read. The position may then not be aligned any more.
+    is_at_end: bool,
+    throttle: Throttle,
 }
 
 impl UncachedReader {
-    fn open(path: &Path) -> io::Result<UncachedReader> {
+    fn open(path: &Path, throttle: &Throttle) -> io::Result<UncachedReader> {
         let open = |file| {
-            let mut reader = UncachedReader { file, chunk: AlignedBuffer::new(WRITE_BYTES), unread: 0..0 };
+            let (chunk, throttle) = (AlignedBuffer::new(WRITE_BYTES), throttle.clone());
+            let mut reader = UncachedReader { file, chunk, unread: 0..0, is_at_end: false, throttle };
             reader.fill().map(|()| reader)
         };
         match OpenOptions::new().read(true).custom_flags(libc::O_DIRECT).open(path).and_then(open) {
@@ -61,15 +68,17 @@ impl UncachedReader {
     }
 
     fn fill(&mut self) -> io::Result<()> {
-        let chunk = &mut self.chunk.room()[..WRITE_BYTES];
-        at_pace(Pace::THROTTLED, || self.file.read(chunk).map(|bytes| self.unread = 0..bytes)).map(drop)
+        self.throttle.scrub_step(|wanted| {
+            let bytes = self.file.read(&mut self.chunk.room()[..wanted])?;
+            (self.unread, self.is_at_end) = (0..bytes, bytes < wanted);
+            Ok(())
+        })
     }
 }
 
 impl Read for UncachedReader {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        // After a short chunk the position is at the end of the file, and may not be aligned.
-        if self.unread.is_empty() && self.unread.end == WRITE_BYTES {
+        if self.unread.is_empty() && !self.is_at_end {
             self.fill()?;
         }
         let bytes = (&self.chunk.room()[self.unread.clone()]).read(buffer)?;

@@ -15,8 +15,6 @@ use etchd_store::files::{FileJob, FileName, JobToken, StoredFile};
 const PASS: Duration = Duration::from_secs(24 * 3_600);
 /// The shortest pause between two files in a regular pass.
 const PAUSE_MIN: Duration = Duration::from_secs(1);
-/// A requested pass pauses this many times as long as a file took, to leave the disk and a CPU to the clients.
-const PAUSE_FACTOR: u32 = 9;
 /// The pause between two searches for all files.
 const FIND_PAUSE: Duration = Duration::from_secs(60);
 
@@ -30,8 +28,7 @@ pub(super) struct Scrubber {
     is_requested: bool,
     check_at: Option<Monotonic>,
     find_at: Option<Monotonic>,
-    /// When the job in flight began.
-    busy_since: Option<Monotonic>,
+    is_busy: bool,
     /// Corrupt files that a restart would still need.
     replacing: Vec<StoredFile>,
 }
@@ -51,10 +48,10 @@ pub(super) fn is_needed(file: StoredFile, checkpoints: &Checkpoints, log: &Log) 
 
 impl Scrubber {
     pub(super) fn next_timeout(&self) -> Option<Monotonic> {
-        if self.busy_since.is_some() { None } else { self.check_at.min(self.find_at) }
+        if self.is_busy { None } else { self.check_at.min(self.find_at) }
     }
 
-    /// Begins a new pass that takes as little time as the clients allow.
+    /// Begins a new pass without pauses between the files. Each job throttles itself.
     pub(super) fn request(&mut self, now: Monotonic) {
         // Frequent requests must not keep a pass from finishing.
         if self.pause.is_some() {
@@ -72,8 +69,7 @@ impl Scrubber {
         if !self.replacing.is_empty() {
             self.note_replaced(core, checkpoints, log);
         }
-        if self.busy_since.is_none() && core.is_ready() && self.next_timeout().is_none_or(|at| at <= core.now)
-        {
+        if !self.is_busy && core.is_ready() && self.next_timeout().is_none_or(|at| at <= core.now) {
             self.start_job(core, checkpoints, log);
         }
     }
@@ -90,7 +86,7 @@ impl Scrubber {
     fn start_job(&mut self, core: &mut Core, checkpoints: &Checkpoints, log: &Log) {
         let now = core.now;
         if *self.find_at.get_or_insert(now + FIND_PAUSE) <= now {
-            (self.find_at, self.busy_since) = (Some(now + FIND_PAUSE), Some(now));
+            (self.find_at, self.is_busy) = (Some(now + FIND_PAUSE), true);
             let files = needed_files(checkpoints, log).collect();
             return core.start_job(JobToken::Find, FileJob::Find { files });
         }
@@ -105,7 +101,7 @@ impl Scrubber {
             && let Some(file) = self.queue.pop()
         {
             if is_needed(file, checkpoints, log) && !self.replacing.contains(&file) {
-                self.busy_since = Some(now);
+                self.is_busy = true;
                 let bytes = expected_bytes(file, core, log);
                 return core.start_job(JobToken::Check(file), FileJob::Check { file, bytes });
             }
@@ -115,11 +111,11 @@ impl Scrubber {
 
     /// Notes that a job has ended.
     pub(super) fn job_done(&mut self, core: &mut Core, token: JobToken) {
-        let took = self.busy_since.take().map(|since| core.now.since(since)).unwrap_or_default();
+        self.is_busy = false;
         // A request has ended the pass that the file belonged to.
         let is_abandoned = self.is_requested && self.pause.is_some();
         if matches!(token, JobToken::Check(_)) && !is_abandoned {
-            self.check_at = Some(core.now + self.pause.unwrap_or(took * PAUSE_FACTOR));
+            self.check_at = Some(core.now + self.pause.unwrap_or_default());
             self.end_pass_if_done(core);
         }
     }
