@@ -390,7 +390,7 @@ pub const GROUPS: &[Group] = &[
         title: "Corruption",
         measurements: measurements! {
             repair::beside_scrubber, Asked {
-                "beside-scrubber", Multiple, "put p99 during a requested pass of etchd's scrubber over 1 GB";
+                "beside-scrubber", Multiple, "put p99 during a requested pass of etchd's scrubber";
             }
         },
         ..ONE_KEY

@@ -5,9 +5,9 @@ use std::os::unix::fs::FileExt;
 use std::time::{Duration, Instant};
 
 use super::beside::calls_during;
-use super::clients::{repeat, warm};
+use super::clients::warm;
 use super::{FILLING, Subject, Values};
-use crate::compare::quantile;
+use crate::compare::{median, quantile};
 use crate::cost::{Sample, number_after};
 use crate::suite::drive::{self, Until};
 use crate::suite::requests::{List, VALUE_BYTES, Which, lists, puts, transactions};
@@ -16,16 +16,19 @@ use crate::{metrics, system};
 /// The keys and the bytes of their values: 1 GB, whatever `--keys` says.
 const KEYS: u64 = 250_000;
 const LARGE_VALUE_BYTES: usize = 4_000;
+/// Short passes alternate with quiet times, because a machine's p99 drifts by more than the scrubber may add.
+const SCRUB_KEYS: u64 = 10_000;
+const SCRUB_PASSES: usize = 9;
 const SCRUBBED: &str = "\netchd_scrub_last_completed_timestamp_seconds";
 /// The time between two requests for that metric, and the longest wait for it to change.
-const SCRUB_POLL: Duration = Duration::from_secs(1);
+const SCRUB_POLL: Duration = Duration::from_millis(500);
 const SCRUB_TIME: Duration = Duration::from_secs(600);
 
-fn fill(subject: &mut Subject<'_>) -> Result<(), String> {
-    if subject.keys < KEYS {
-        let (requests, count) = transactions(0..KEYS, LARGE_VALUE_BYTES);
+fn fill(subject: &mut Subject<'_>, keys: u64) -> Result<(), String> {
+    if subject.keys < keys {
+        let (requests, count) = transactions(0..keys, LARGE_VALUE_BYTES);
         subject.send(&requests, FILLING, Until::Count(count))?;
-        subject.keys = KEYS;
+        subject.keys = keys;
     }
     drive::at_rest(&subject.cluster.pids());
     Ok(())
@@ -34,7 +37,7 @@ fn fill(subject: &mut Subject<'_>) -> Result<(), String> {
 /// The time until a corrupt follower serves all keys again, and the CPU of all members until then. A server
 /// without etchd's revision files cannot repair itself, so its member is replaced.
 pub fn follower(subject: &mut Subject<'_>) -> Values {
-    fill(subject)?;
+    fill(subject, KEYS)?;
     let (count, cluster) = (lists(List::Count, subject.keys, 0), &mut subject.cluster);
     let leader = cluster.leader()?;
     let member = (leader + 1) % cluster.pids().len();
@@ -60,24 +63,33 @@ pub fn follower(subject: &mut Subject<'_>) -> Values {
 }
 
 /// The p99 of puts during a requested pass of etchd's scrubber, divided by that in an equal time afterwards.
+/// It is the median of several passes.
 pub fn beside_scrubber(subject: &mut Subject<'_>) -> Values {
-    fill(subject)?;
+    fill(subject, SCRUB_KEYS)?;
     let target = subject.leader()?;
     let scrubbed = || number_after(&metrics::read(&target.endpoints[0], &target.access).ok()?, SCRUBBED);
-    let Some(before) = scrubbed() else { return Ok(vec![f64::NAN]) };
     let requests = puts(Which::Hot, VALUE_BYTES);
-    let mut control = warm(subject, &requests)?;
-    subject.cluster.control(0)?.call("/etcdserverpb.Maintenance/Defragment", &[])?;
-    let began = Instant::now();
-    let ((), loud) = calls_during(&mut control, &requests, None, || {
-        while scrubbed() == Some(before) {
-            if began.elapsed() > SCRUB_TIME || system::is_interrupted() {
-                return Err("the scrubber did not finish".to_owned());
+    let (mut control, mut ratios) = (warm(subject, &requests)?, Vec::new());
+    // Both sides poll the metrics.
+    let mut p99_until = |is_over: &dyn Fn(Option<u64>) -> bool| {
+        let began = Instant::now();
+        let ((), took) = calls_during(&mut control, &requests, None, || {
+            while !is_over(scrubbed()) {
+                if began.elapsed() > SCRUB_TIME || system::is_interrupted() {
+                    return Err("the scrubber did not finish".to_owned());
+                }
+                std::thread::sleep(SCRUB_POLL);
             }
-            std::thread::sleep(SCRUB_POLL);
-        }
-        Ok(())
-    })?;
-    let quiet = repeat(began.elapsed(), || drive::call(&mut control, &requests, 0))?;
-    Ok(vec![quantile(&loud, 0.99) / quantile(&quiet, 0.99)])
+            Ok(())
+        })?;
+        Ok::<_, String>((quantile(&took, 0.99), began.elapsed()))
+    };
+    for _ in 0..SCRUB_PASSES {
+        let Some(before) = scrubbed() else { return Ok(vec![f64::NAN]) };
+        subject.cluster.control(0)?.call("/etcdserverpb.Maintenance/Defragment", &[])?;
+        let (loud, pass) = p99_until(&|now| now != Some(before))?;
+        let began = Instant::now();
+        ratios.push(loud / p99_until(&|_| began.elapsed() + SCRUB_POLL / 2 >= pass)?.0);
+    }
+    Ok(vec![median(&ratios)])
 }

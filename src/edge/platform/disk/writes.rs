@@ -416,7 +416,10 @@ impl LogWrites {
         if self.segments.iter().all(|(number, _)| *number != segment) {
             let log = self.data.log();
             let named = |error: io::Error| {
-                io::Error::other(format!("cannot open {}: {error}", log.segment_path(segment).display()))
+                io::Error::new(
+                    error.kind(),
+                    format!("cannot open {}: {error}", log.segment_path(segment).display()),
+                )
             };
             let file = log.open_segment(segment).map_err(named)?;
             if !file.keeps_flag && self.flush.is_untried() {
