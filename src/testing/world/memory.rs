@@ -17,7 +17,8 @@ impl World {
     /// What a member measures that holds so much, in a run with a budget. Without limits, only the budget is
     /// small.
     pub(super) fn memory_use(&self, member: usize, held: Option<Held>) -> Option<MemoryUse> {
-        self.measure(member, held).or(Some(MemoryUse::within(1 << 50, 0, Some(self.plan.memory_budget?))))
+        self.measure(member, held)
+            .or_else(|| Some(MemoryUse::within(1 << 50, 0, Some(self.plan.memory_budget?))))
     }
 
     /// Checks a file that a member has decided to map.

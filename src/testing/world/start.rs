@@ -155,11 +155,9 @@ impl DataStore for Store<'_> {
     fn memory(&self) -> Option<MemoryUse> {
         let world = self.world.borrow();
         // Without limits, a small one only makes the start read few segments at a time.
-        world.measure(self.member, None).or(Some(MemoryUse::within(
-            128 << 10,
-            0,
-            Some(world.plan.memory_budget?),
-        )))
+        world
+            .measure(self.member, None)
+            .or_else(|| Some(MemoryUse::within(128 << 10, 0, Some(world.plan.memory_budget?))))
     }
 
     fn segments(&self) -> Result<Vec<(u64, u64)>, DiskError> {
