@@ -4,7 +4,8 @@
 It fails if a member is killed or does not start again, if writes are refused while the keys leave room, or if deletes
 and compactions do not lead back to an empty store. It runs each schedule on etcd, too, and lists the steps with errors
 and whether etcd has served them. Before that, a member has to start with a log that is longer than its new limit,
-and a nearly full follower has to install a snapshot. It needs root; without it the program says so.
+a nearly full follower has to install a snapshot, and one snapshot has to be enough under writes.
+It needs root; without it the program says so.
 """
 
 import argparse
@@ -332,6 +333,30 @@ def try_snapshot_when_full(options):
             raise Broken(f"the follower needed no snapshot: {errors}")
 
 
+def try_one_snapshot(options, leaders):
+    """A follower with twice as much data as memory catches up with one snapshot, while clients keep writing."""
+    flags = ["--snapshot-count=1000", "--quota-backend-bytes=8000000000"]
+    with clusters.Cluster(leaders, leaders, options.server, flags=flags) as cluster, Group() as small:
+        run, follower = Run(cluster, 0, 0), cluster.members[2]
+        run.slow = follower
+        follower.kill()
+        cluster.until("a put", lambda: not run.send("KV/Put", [field(1, key(0))]))
+        errors = run.send("KV/Put", (field(1, key(n)) + field(2, b"v" * 20_000) for n in range(7000)), 32)
+        small.limit(64 * MIB)
+        follower.host = types.SimpleNamespace(within=small.within)
+        follower.again()
+        try:
+            until = time.monotonic() + clusters.PATIENCE
+            while not call(follower, "kv/range", 0.05, key=text(b"a")):
+                if time.monotonic() > until or not run.all_run():
+                    raise Broken("the follower does not catch up")
+                errors |= run.send("KV/Put", [field(1, key(0)) + field(2, b"v" * 1000)] * 50, 50)
+        finally:
+            follower.kill()
+        if errors or (count := follower.log().count("installed a snapshot")) != 1:
+            raise Broken(errors or f"the follower has installed {count} snapshots")
+
+
 def main():
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--server", required=True)
@@ -346,6 +371,8 @@ def main():
         return servers.skip(f"no control group can be made here: {error}")
     seeds = range(options.seed, options.seed + options.runs)
     trials = {"a lower limit": try_lower_limit, "a snapshot when full": try_snapshot_when_full}
+    for name, leaders in {"etchd": options.server, "etcd": servers.ETCD}.items():
+        trials[f"one snapshot from {name}"] = functools.partial(try_one_snapshot, leaders=leaders)
     trials |= {f"seed {n}": functools.partial(try_seed, seed=n) for n in seeds}
     failures = 0
     for name, trial in trials.items():
