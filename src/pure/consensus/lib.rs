@@ -19,7 +19,7 @@
 //! |---|---|
 //! | ReadIndex confirmation on the leader | `raft/reads.rs` |
 //! | WAL contents, and recycling or deleting old segments | `wal/writer.rs` |
-//! | Truncating a torn WAL tail after a crash, and detecting corruption | `wal/recovery.rs` |
+//! | Truncating a torn WAL tail after a crash, and detecting corruption | `wal/recovery.rs`, `wal/end_mark.rs` |
 //! | Voting and following leaders during a repair | `raft/repair.rs` |
 //! | Scrubbing the WAL, and finding the end of a corrupt one | `wal/verify.rs` |
 //! | Rejecting a new member for a duplicate ID or URL, or too many learners | `cluster/change.rs`, at apply time |
