@@ -172,7 +172,8 @@ def evidence(server):
             before = fingerprint(member)
             assert "is corrupt" in refusal(*member.command, "--self-repair=false") and fingerprint(member) == before
             assert "need a repair" in refusal(server, "inspect", member.data)
-            subprocess.run([*member.command, "--check"], capture_output=True, check=True)
+            checked = subprocess.run([*member.command, "--check"], capture_output=True, check=False)
+            assert (checked.returncode == 0) == (number < 3)
             member.again()
             if number == 3:
                 break
@@ -423,23 +424,32 @@ def erased_tail(server):
             assert cluster.ctl("get", "key", "--print-value-only", endpoints=[behind]) == "8\n"
 
 
-def live_copy(server):
-    """A single member rejects a zeroed end of its WAL, but not a copy whose files were read at different times."""
+def copies(server):
+    """A zeroed end of the WAL is noticed in a copy, too. A copy whose files were read at different times still starts."""
     with Cluster(server, flags=FAST) as cluster:
-        [member], copy = cluster.members, f"{cluster.folder}/copy"
+        [member], live, stopped = cluster.members, f"{cluster.folder}/live", f"{cluster.folder}/stopped"
         cluster.until("a put", lambda: put(member, b"key", b"copied"))
-        subprocess.run(["cp", "-a", member.data, copy], check=True)
+        subprocess.run(["cp", "-a", member.data, live], check=True)
         assert all(put(member, b"key", b"%d" % number) for number in range(9))
+        time.sleep(3)
+        subprocess.run(["cp", "-a", home(member) / "etchd/log/end", f"{live}/member/etchd/log/"], check=True)
         stop(member)
-        subprocess.run(["cp", "-a", home(member) / "etchd/log/end", f"{copy}/member/etchd/log/"], check=True)
         zero(path := files(member, "WAL")[-1], batches(path)[-4], 1 << 20)
         before = fingerprint(member)
         member.again()
         assert "the last writes or the last segment are missing" in await_exit(member) and fingerprint(member) == before
-        subprocess.run(["sh", "-c", 'rm -r "$0" && mv "$1" "$0"', member.data, copy], check=True)
+        subprocess.run(["cp", "-a", member.data, stopped], check=True)
+        assert "any changes after revision" in refusal(server, "inspect", stopped, "--export", f"{cluster.folder}/export.db")
+        assert "it is corrupt" in refusal(server, "recover", stopped, "--yes")
+        assert "A copy lacks the last writes" in refusal(server, "recover", live)
+        for path in (home(member) / "etchd/log").iterdir():
+            os.truncate(path, 0)
+        member.again()
+        assert "its files are empty" in await_exit(member)
+        subprocess.run(["sh", "-c", 'rm -r "$0" && mv "$1" "$0"', member.data, live], check=True)
         member.again()
         cluster.until("a read", lambda: call(member, "kv/range", key=text(b"key")))
-        assert cluster.ctl("get", "key", "--print-value-only") == "copied\n"
+        assert cluster.ctl("get", "key", "--print-value-only") == "copied\n" and "lacks the last writes" in member.log()
 
 
 def mismatch(server):
@@ -538,7 +548,7 @@ def load(server):
     under_load(server, 12, 1)
 
 
-SCENES = (every_file, load, first_member, other_peers, evidence, scrubber, mapped, waiting, floor, two_of_three, two_members, lost_tail, erased_tail, live_copy, mismatch)
+SCENES = (every_file, load, first_member, other_peers, evidence, scrubber, mapped, waiting, floor, two_of_three, two_members, lost_tail, erased_tail, copies, mismatch)
 
 
 def main():

@@ -470,7 +470,7 @@ pub(crate) fn log(input: &[u8]) {
     std::hint::black_box(recover(input)).ok();
     let images = input.chunks(SEGMENT_BYTES as usize).zip(1..);
     let segments = images.map(|(image, number)| SegmentBlock { number, bytes: image.to_vec() });
-    let left = wal::salvage(RecoveryStart::WHOLE, segments.collect());
+    let left = wal::salvage(RecoveryStart::WHOLE, segments.collect(), None);
     let gaps = left.gaps_after(LogIndex(0));
     assert!(gaps.iter().all(|(first, last)| first <= last && !left.entries.contains_key(first)));
     let mut remains = wal::Remains::default();

@@ -128,6 +128,9 @@ fn inspect(
         describe_state(&restored, report);
     }
     let Outcome::Log(mut log) = outcome else {
+        if data.former_log().map_err(told)?.is_some() {
+            return Err(recovery::emptied_log(data).to_string());
+        }
         return Ok(Found::Own("empty: startup would create a new member".to_owned()));
     };
     let applied = restored.applied.1;

@@ -188,8 +188,13 @@ pub enum FileJob {
         /// The segment's number.
         number: u64,
     },
-    /// Replaces the WAL's end mark by this content. A failure is only logged.
-    WriteEndMark(Vec<u8>),
+    /// Replaces the WAL's end mark. A failure is only logged.
+    WriteEndMark {
+        /// The encoded mark.
+        mark: Vec<u8>,
+        /// True if the member is stopping, so that no later mark follows.
+        is_last: bool,
+    },
     /// Makes sure that there is a file of this size whose only purpose is to reserve space.
     MakeReserve {
         /// The file's size in bytes.

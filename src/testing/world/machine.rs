@@ -252,7 +252,7 @@ impl Machine {
             FileJob::RemoveLogSegment { number } => {
                 is_there(self.disk.remove(&segment_name(number)), DiskError::NotFound)
             }
-            FileJob::WriteEndMark(mark) => self.write_end_mark(&mark).or(Ok(())),
+            FileJob::WriteEndMark { mark, .. } => self.write_end_mark(&mark).or(Ok(())),
             FileJob::MakeReserve { bytes } => is_there(self.disk.create(RESERVE, bytes), DiskError::Exists),
             FileJob::FreeReserve => is_there(self.disk.remove(RESERVE), DiskError::NotFound),
             // They change nothing on the simulated disk.

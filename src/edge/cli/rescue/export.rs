@@ -54,11 +54,13 @@ pub fn export(
     }
     let mut contents = read(&resting.data)?;
     let (state, own) = (&mut contents.state, contents.identity.map(|identity| identity.member_id));
-    let may_lag = !has_all_writes(state.members(), |member| Some(member.id) == own);
+    let has_others = !has_all_writes(state.members(), |member| Some(member.id) == own);
+    let may_lag = has_others || contents.is_outdated_copy;
     let may_lack_writes = may_lag || !contents.lost.is_empty();
     let is_auth_uncertain = contents.is_auth_uncertain || may_lag && state.auth().has_users();
     let plan = safeguards.plan(state.store().revision(), state.auth(), may_lack_writes, is_auth_uncertain);
-    let mut notes = Vec::from_iter(may_lag.then(|| "the other members may have newer writes".to_owned()));
+    let newer = if has_others { "the other members may have" } else { "the original of this copy has" };
+    let mut notes = Vec::from_iter(may_lag.then(|| format!("{newer} newer writes")));
     let plan = plan.map_err(|error| format!("{error}\n{}", describe(&contents, &notes).trim_end()))?;
     plan.apply(&mut contents.state);
     notes.extend(plan.notes);

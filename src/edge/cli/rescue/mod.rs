@@ -110,6 +110,8 @@ struct Contents {
     committed_revision: Option<Revision>,
     /// True if the members in `state` depend on a later entry, so that a start would still wait for others.
     has_uncommitted_change: bool,
+    /// True if the data is intact, but the directory that it was copied from had later writes.
+    is_outdated_copy: bool,
     /// True if the corruption may have lost changes to users or roles.
     is_auth_uncertain: bool,
     /// What is lost.
@@ -149,6 +151,7 @@ fn read(data: &DataDirectory) -> Result<Contents, String> {
         last: log.last,
         committed: log.hard_state.commit.max(restored.applied.1),
         has_uncommitted_change: false,
+        is_outdated_copy: log.verdict == wal::End::OutdatedCopy,
         is_auth_uncertain: false,
         lost: Vec::new(),
         mended: Vec::new(),

@@ -21,6 +21,7 @@ use etchd_state::auth::Auth;
 use etchd_stdx::types::Revision;
 use etchd_store::mvcc::LogCursor;
 use etchd_tool::command_line::CommandLine;
+use etchd_tool::output::print;
 
 /// A data directory, and the directory of its log if that is elsewhere.
 type Place = (PathBuf, Option<PathBuf>);
@@ -61,16 +62,18 @@ fn recover(folders: &[Place], safeguards: &Safeguards, is_agreed: bool) -> Resul
         found.push((folder, Resting::open(folder, log.as_deref())?));
     }
     let (mut survivors, mut places, mut auths) = (Vec::new(), Vec::new(), Vec::new());
+    let mut has_outdated_copy = false;
     for (folder, resting) in found {
-        println!("{}", folder.display());
+        print(&format!("{}\n", folder.display()));
         match look(&resting) {
-            Ok((survivor, change, auth)) => {
-                print!("{}", describe(&survivor));
+            Ok(Examined { survivor, change, auth, is_outdated_copy }) => {
+                has_outdated_copy |= is_outdated_copy;
+                print(&describe(&survivor));
                 survivors.push(survivor);
                 places.push((folder, resting, change));
                 auths.push(auth);
             }
-            Err(problem) => println!("  can't be used: {problem}"),
+            Err(problem) => _ = print(&format!("  can't be used: {problem}\n")),
         }
     }
     let told = |unfit| match unfit {
@@ -116,17 +119,17 @@ fn recover(folders: &[Place], safeguards: &Safeguards, is_agreed: bool) -> Resul
         return Err(format!("{} belongs to a member that was removed from its cluster", folder.display()));
     };
     let others: Vec<&Member> = survivor.members.iter().filter(|member| member.id != own.id).collect();
-    let (auth, may_lack_writes) = (&auths[verdict.newest], !verdict.is_complete);
+    let (auth, may_lack_writes) = (&auths[verdict.newest], !verdict.is_complete || has_outdated_copy);
     let plan = safeguards.plan(revision, auth, may_lack_writes, may_lack_writes && auth.has_users());
     let is_alone = others.is_empty() && !own.is_learner;
     if is_alone && plan.as_ref().is_ok_and(Plan::is_empty) && !read(&resting.data)?.has_uncommitted_change {
-        println!("\n{} has no other members: start it with its usual flags.", folder.display());
+        print(&format!("\n{} has no other members: start it with its usual flags.\n", folder.display()));
         return Ok(());
     }
-    println!("\nThe newest data is in {}, at revision {revision}.", folder.display());
-    print!("{}", losses(&verdict));
+    print(&format!("\nThe newest data is in {}, at revision {revision}.\n", folder.display()));
+    print(&losses(&verdict, has_outdated_copy));
     let plan = plan?;
-    plan.notes.iter().for_each(|note| println!("In the new cluster, {note}."));
+    plan.notes.iter().for_each(|note| _ = print(&format!("In the new cluster, {note}.\n")));
     let question = format!("Make {} a new cluster, without the other members?", folder.display());
     match is_agreed.then_some(true).or_else(|| ask(&question)) {
         Some(true) => {}
@@ -142,12 +145,21 @@ fn recover(folders: &[Place], safeguards: &Safeguards, is_agreed: bool) -> Resul
     // This lets go of the lock, which the next step takes for itself.
     drop(resting);
     leave_others(folder, &log, own, &others, &plan)?;
-    print!("{}", next_steps(folder, own, &others, wrong_owner(folder, &log).as_deref()));
+    print(&next_steps(folder, own, &others, wrong_owner(folder, &log).as_deref()));
     Ok(())
 }
 
-/// Reads the data of a member. Also returns its last committed change, and its users and roles.
-fn look(resting: &Resting) -> Result<(Survivor, Option<Vec<u8>>, Auth), String> {
+/// What is needed of a member's data once that has left the memory.
+struct Examined {
+    survivor: Survivor,
+    /// Its last committed change.
+    change: Option<Vec<u8>>,
+    auth: Auth,
+    is_outdated_copy: bool,
+}
+
+/// Reads the data of a member.
+fn look(resting: &Resting) -> Result<Examined, String> {
     let mut contents = read(&resting.data)?;
     if let Some(damage) = contents.lost.first().or(contents.mended.first()) {
         return Err(format!("it is corrupt ({damage})"));
@@ -167,7 +179,8 @@ fn look(resting: &Resting) -> Result<(Survivor, Option<Vec<u8>>, Auth), String> 
         committed,
         members,
     };
-    Ok((survivor, change_at(&mut contents, committed.1), contents.state.auth().clone()))
+    let (change, auth) = (change_at(&mut contents, committed.1), contents.state.auth().clone());
+    Ok(Examined { survivor, change, auth, is_outdated_copy: contents.is_outdated_copy })
 }
 
 /// Returns the first record of a revision, unless a compaction may have removed some of them.
@@ -190,7 +203,12 @@ fn describe(survivor: &Survivor) -> String {
 }
 
 /// Says what the cluster may have had besides the newest data.
-fn losses(verdict: &Verdict) -> String {
+fn losses(verdict: &Verdict, has_outdated_copy: bool) -> String {
+    if has_outdated_copy && verdict.is_complete {
+        return "A copy lacks the last writes of its original, which would be lost. If you still have the \
+                original, stop its member and copy it again.\n"
+            .to_owned();
+    }
     let missing: Vec<String> = verdict.missing.iter().map(shown).collect();
     let missing = missing.join(", ");
     if verdict.missing.is_empty() {

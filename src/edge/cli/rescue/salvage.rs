@@ -60,7 +60,7 @@ pub(super) fn salvage(data: &DataDirectory, on_progress: OnProgress<'_>) -> Resu
         Some((number, manifest)) => findings.checkpoint(data, number, manifest, on_progress)?,
         None => {
             // A log that begins with the first entry needs no checkpoint.
-            let log = wal::salvage(RecoveryStart::WHOLE, segments.clone());
+            let log = wal::salvage(RecoveryStart::WHOLE, segments.clone(), None);
             if has_checkpoint && !log.entries.contains_key(&LogIndex(1)) {
                 findings.files(data, &names, on_progress)?
             } else {
@@ -73,7 +73,7 @@ pub(super) fn salvage(data: &DataDirectory, on_progress: OnProgress<'_>) -> Resu
             }
         }
     };
-    let log = wal::salvage(checkpoint.start, segments);
+    let log = wal::salvage(checkpoint.start, segments, data.log().read_end_mark());
     if log.entries.is_empty() && !has_checkpoint {
         return Err(format!("nothing can be read in {}", data.files().path().display()));
     }
@@ -281,6 +281,7 @@ impl Findings {
             committed: log.hard_state.commit.max(applied),
             committed_revision: None,
             has_uncommitted_change: false,
+            is_outdated_copy: false,
             is_auth_uncertain: lacks_state || may_lack_entries && uses_auth,
             lost,
             mended,

@@ -202,6 +202,8 @@ pub fn open(
     progress().end();
     match found.map_err(|error| recover_error(error, data))? {
         (Found::Log(log), marker) => Ok((*log, marker)),
+        // The location is recorded only once a WAL exists, so its segments have been emptied.
+        (Found::Nothing(..), _) if data.former_log().map_err(data_error)?.is_some() => Err(emptied_log(data)),
         (Found::Nothing(none, restored), _) => {
             let bootstrap = config.cluster.bootstrap.clone().map_err(StartError::Bootstrap)?;
             let identity = Identity { cluster_id: bootstrap.cluster_id, member_id: bootstrap.member_id };
@@ -400,6 +402,17 @@ pub fn log_is_gone(data_dir: &Path, log: &LogFiles, former: &Path) -> StartError
             former.display()
         ),
         advice: format!("{}. To start without data, choose another --data-dir", missing_log_advice()),
+    }
+}
+
+/// The error if a member has had a WAL, and its segments hold nothing.
+pub fn emptied_log(data: &DataDirectory) -> StartError {
+    StartError::Other {
+        what: format!(
+            "the WAL in {} is corrupt: its files are empty; nothing was changed",
+            data.log().path().display()
+        ),
+        advice: DAMAGED_ADVICE.to_owned(),
     }
 }
 

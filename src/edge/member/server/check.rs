@@ -179,6 +179,13 @@ fn check_data(config: &Config, report: &mut Report) -> Data {
             Ok(Found::Repairable(problem))
                 if repair::is_allowed(config, &DataDirectory::unlocked(folder, log)) =>
             {
+                let data = DataDirectory::unlocked(folder, log);
+                if let Err(error) = repair::check_disk_health(config, &data)
+                    && !data.evidence().has_marker()
+                {
+                    report.problems.push(format!("{problem}; {error}"));
+                    return Data::Other;
+                }
                 report.add(WARNING, problem);
                 ("startup repairs it from the peers".to_owned(), 0, Data::Other)
             }

@@ -1,7 +1,7 @@
 //! The file with the WAL's [`EndMark`].
 //!
 //! A file-by-file copy of a running member can have a newer mark than its segments, and is not corrupt for that.
-//! So the file names its own inode, and a copy of it does not count.
+//! So the file names its own inode until the member stops, by which such a copy is recognized.
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, Read};
@@ -12,6 +12,9 @@ use super::directory::{Syncs, sync_directory};
 use super::segments::LogFiles;
 use etchd_consensus::wal::{END_MARK_FILE, EndMark};
 
+/// The identity in the last mark before a stop. It fits every copy.
+const ANY_FILE: [u8; 24] = [0; 24];
+
 /// The inode's number and its creation time, without which a reused number would match.
 fn identity(file: &File) -> io::Result<Vec<u8>> {
     let metadata = file.metadata()?;
@@ -20,24 +23,27 @@ fn identity(file: &File) -> io::Result<Vec<u8>> {
 }
 
 impl LogFiles {
-    /// Returns the mark, unless it is missing, unreadable or a copy.
+    /// Returns the mark, unless it is missing or unreadable.
     pub fn read_end_mark(&self) -> Option<EndMark> {
         let mut file = File::open(self.path.join(END_MARK_FILE)).ok()?;
-        let identity = identity(&file).ok()?;
-        let mut content = vec![0; EndMark::BYTES + identity.len()];
+        let mut content = [0; EndMark::BYTES + ANY_FILE.len()];
         file.read_exact(&mut content).ok()?;
-        EndMark::decode(content.strip_suffix(&identity[..])?)
+        let (mark, named) = content.split_at(EndMark::BYTES);
+        let mut mark = EndMark::decode(mark)?;
+        mark.is_copy = named != ANY_FILE && named != identity(&file).ok()?;
+        Some(mark)
     }
 
     /// Overwrites the mark durably. Without fsync, no part of the WAL is known to be durable.
-    pub(super) fn write_end_mark(&self, mark: &[u8]) -> io::Result<()> {
+    pub(super) fn write_end_mark(&self, mark: &[u8], is_last: bool) -> io::Result<()> {
         if self.syncs == Syncs::Off {
             return Ok(());
         }
         let path = self.path.join(END_MARK_FILE);
         let file = OpenOptions::new().write(true).create(true).truncate(false).mode(0o600).open(path)?;
         let is_new = file.metadata()?.len() == 0;
-        file.write_all_at(&[mark, &identity(&file)?].concat(), 0)?;
+        let named = if is_last { ANY_FILE.to_vec() } else { identity(&file)? };
+        file.write_all_at(&[mark, &named].concat(), 0)?;
         file.sync_data()?;
         if is_new { sync_directory(&self.path) } else { Ok(()) }
     }
@@ -52,19 +58,19 @@ mod tests {
     use etchd_consensus::wal::{Config, Identity, NoLog, Writer};
 
     #[test]
-    fn a_mark_counts_in_its_own_file_only() {
+    fn a_copy_is_recognized_unless_the_member_had_stopped() {
         let scratch = Scratch::new("end-mark");
         let data = DataDirectory::open(&scratch.options()).expect("opens");
         let (log, identity) = (data.log(), Identity { cluster_id: 1, member_id: 2 });
         let (_, resume) = NoLog::EMPTY.create(&Config::standard(), 77, identity);
         let mark = Writer::resume(Config::standard(), resume).end_mark();
         assert_eq!(log.read_end_mark(), None);
-        for _ in 0..2 {
-            log.write_end_mark(&mark.encode()).expect("writes");
+        for is_last in [false, false, true] {
+            log.write_end_mark(&mark.encode(), is_last).expect("writes");
             assert_eq!(log.read_end_mark(), Some(mark));
             let (path, copy) = (log.path().join(END_MARK_FILE), scratch.0.join("copy"));
             fs::copy(&path, &copy).and_then(|_| fs::rename(&copy, &path)).expect("copies");
-            assert_eq!(log.read_end_mark(), None);
+            assert_eq!(log.read_end_mark().map(|mark| mark.is_copy), Some(!is_last));
         }
     }
 }

@@ -116,9 +116,9 @@ fn carry_out(
         }
         FileJob::MakeLogSegment { number, recycled: Some(old), .. } => log.recycle_segment(old, number),
         FileJob::RemoveLogSegment { number } => log.remove_segment(number),
-        FileJob::WriteEndMark(mark) => {
+        FileJob::WriteEndMark { mark, is_last } => {
             // A full disk has a report of its own.
-            if let Err(FileError::Failed(error)) = log.write_end_mark(&mark).map_err(no_space) {
+            if let Err(FileError::Failed(error)) = log.write_end_mark(&mark, is_last).map_err(no_space) {
                 tracing::warn!(directory = %log.path().display(), %error, "failed to record where the WAL ends");
             }
             Ok(())

@@ -13,6 +13,9 @@ pub struct EndMark {
     pub(super) salt: u64,
     /// The number of a durable batch. Unlike its position, that stays when recovery moves the batch.
     pub(super) batch_number: u64,
+    /// True if it was copied from a member that may have been running. The segments may then have been copied
+    /// earlier, so a shorter WAL is no corruption. This is not stored.
+    pub is_copy: bool,
 }
 
 impl EndMark {
@@ -28,8 +31,8 @@ impl EndMark {
     /// Returns `None` unless the bytes are exactly an intact mark.
     pub fn decode(bytes: &[u8]) -> Option<EndMark> {
         let ([salt, batch_number], _) = bytes.as_chunks() else { return None };
-        let mark =
-            EndMark { salt: u64::from_le_bytes(*salt), batch_number: u64::from_le_bytes(*batch_number) };
+        let (salt, batch_number) = (u64::from_le_bytes(*salt), u64::from_le_bytes(*batch_number));
+        let mark = EndMark { salt, batch_number, is_copy: false };
         (mark.encode() == bytes).then_some(mark)
     }
 

@@ -154,11 +154,16 @@ impl fmt::Display for Damage {
     }
 }
 
+const OUTDATED_COPY: &str = "this is a copy of a data directory, and its WAL lacks the last writes of the original. \
+                             That is expected if the member was running while it was copied";
+
 /// How the log ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum End {
     /// Nothing follows the last batch.
     Clean,
+    /// The log ends before its [`EndMark`], which is a copy.
+    OutdatedCopy,
     /// Something that is not a complete batch follows, and is left out. If a power failure tore the write, it
     /// was not acknowledged; if it was damaged later, it may have been.
     Torn {
@@ -170,9 +175,13 @@ pub enum End {
 }
 
 impl End {
-    /// Returns the warning for an operator if the log ended in a torn write.
+    /// Returns the warning for an operator if the log may lack writes.
     pub fn warning(&self) -> Option<String> {
-        let End::Torn { segment, offset } = self else { return None };
+        let (segment, offset) = match self {
+            End::Clean => return None,
+            End::OutdatedCopy => return Some(OUTDATED_COPY.to_owned()),
+            End::Torn { segment, offset } => (segment, offset),
+        };
         Some(format!(
             "the WAL ends with a torn write in {segment:016x}.log at byte {offset}, which is discarded. This is \
              expected after a power failure during a write, in which case the write was never acknowledged. If there \
@@ -523,7 +532,9 @@ impl Recovery {
             was_whole: false,
         });
         self.judge(blamed)?;
-        if mark.is_some_and(|mark| self.ends_before(mark)) && !self.config.injected_bugs.ignores_end_mark() {
+        let unreached =
+            mark.filter(|mark| self.ends_before(*mark) && !self.config.injected_bugs.ignores_end_mark());
+        if unreached.is_some_and(|mark| !mark.is_copy || self.salt.is_none()) {
             let damage = if blamed.clean || self.salt.is_none() { Damage::LostEnd } else { blamed.damage };
             return Err(self.corrupt(blamed.segment, blamed.offset, damage));
         }
@@ -584,9 +595,12 @@ impl Recovery {
             resume.unused.retain(|(unused, _)| *unused != number);
         }
         let in_place = self.in_place(salt, identity, highest);
-        let verdict =
-            if stop.clean { End::Clean } else { End::Torn { segment: stop.segment, offset: stop.offset } };
-        let has_suspect_end = self.is_suspect_end(stop);
+        let verdict = match unreached {
+            Some(_) => End::OutdatedCopy,
+            None if stop.clean => End::Clean,
+            None => End::Torn { segment: stop.segment, offset: stop.offset },
+        };
+        let has_suspect_end = unreached.is_some() || self.is_suspect_end(stop);
         Ok(Outcome::Log(Box::new(Recovered {
             identity,
             hard_state: self.state.hard_state,

@@ -12,7 +12,7 @@ use super::format::{
     SEGMENT_HEADER_BYTES, SegmentHead, SegmentHeader, block_aligned, frame_bytes, frame_crc, frame_seed,
     is_zero, read_frame,
 };
-use super::{RecoveryStart, SegmentBlock};
+use super::{EndMark, RecoveryStart, SegmentBlock};
 use crate::raft::{Entry, HardState};
 use etchd_stdx::flipped;
 use etchd_stdx::limits::log::BLOCK_BYTES;
@@ -43,7 +43,7 @@ struct Segment {
 
 /// Reads the entries from `start` on. The segments are those of a directory, each with the whole content of
 /// its file.
-pub fn salvage(start: RecoveryStart, segments: Vec<SegmentBlock>) -> SalvagedLog {
+pub fn salvage(start: RecoveryStart, segments: Vec<SegmentBlock>, mark: Option<EndMark>) -> SalvagedLog {
     let mut segments: Vec<Segment> = segments
         .into_iter()
         .map(|SegmentBlock { number, bytes }| Segment { number, image: bytes.into(), first_lsn: None })
@@ -79,7 +79,7 @@ pub fn salvage(start: RecoveryStart, segments: Vec<SegmentBlock>) -> SalvagedLog
         }
     }
     let Some(salt) = salt else { return log };
-    let mut read_to = start.first_lsn;
+    let (mut read_to, mut last_batch) = (start.first_lsn, start.batch_number.saturating_sub(1));
     for (at, segment) in segments.iter().enumerate() {
         let Some(first_lsn) = segment.first_lsn else { continue };
         let end =
@@ -96,6 +96,7 @@ pub fn salvage(start: RecoveryStart, segments: Vec<SegmentBlock>) -> SalvagedLog
                 Head::Other => (BLOCK_BYTES, false),
                 Head::Batch(header) => {
                     let read = place.read(header.used_bytes as usize, true, &mut log);
+                    last_batch = header.batch_number;
                     log.is_cut = read < header.used_bytes as usize;
                     durable_to = durable_to.max(header.durable_to.min(lsn));
                     (header.bytes as usize, true)
@@ -103,6 +104,7 @@ pub fn salvage(start: RecoveryStart, segments: Vec<SegmentBlock>) -> SalvagedLog
                 // The frames may be whole though the header is not.
                 Head::Damaged => {
                     let read = place.read(usize::MAX, false, &mut log);
+                    last_batch = last_batch.saturating_add(u64::from(read > 0));
                     (block_aligned(read).max(BLOCK_BYTES), read > 0)
                 }
             };
@@ -112,7 +114,7 @@ pub fn salvage(start: RecoveryStart, segments: Vec<SegmentBlock>) -> SalvagedLog
             offset += bytes;
         }
     }
-    log.is_cut |= read_to < durable_to;
+    log.is_cut |= read_to < durable_to || mark.is_some_and(|mark| mark.is_past(salt, last_batch));
     log
 }
 
@@ -295,7 +297,8 @@ mod tests {
     }
 
     fn read(image: &[u8]) -> (SalvagedLog, Vec<u64>) {
-        let log = salvage(RecoveryStart::WHOLE, vec![SegmentBlock { number: 1, bytes: image.to_vec() }]);
+        let log =
+            salvage(RecoveryStart::WHOLE, vec![SegmentBlock { number: 1, bytes: image.to_vec() }], None);
         let indexes = log.entries_after(LogIndex(0)).map(|(index, _)| index.0).collect();
         (log, indexes)
     }

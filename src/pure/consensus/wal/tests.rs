@@ -861,11 +861,20 @@ fn the_end_mark_exposes_a_zeroed_end_and_a_deleted_segment() {
         whole.iter().map(zero).collect()
     };
     let tail = |from| zeroed(&|number| if number == last { from } else { usize::MAX });
-    assert_eq!(damage(&tail(bytes as usize), Some(mark)), None);
+    let is_cut = |images: &Images| {
+        let segments =
+            images.iter().map(|(number, image)| SegmentBlock { number: *number, bytes: image.to_vec() });
+        salvage(RecoveryStart::WHOLE, segments.collect(), Some(mark)).is_cut
+    };
+    assert_eq!((damage(&tail(bytes as usize), Some(mark)), is_cut(&whole)), (None, false));
     for lost in [tail(BLOCK_BYTES), tail(0), whole[..whole.len() - 1].to_vec()] {
         let of_other_wal = EndMark { salt: SALT + 1, ..mark };
         let damages = [None, Some(of_other_wal), Some(mark)].map(|mark| damage(&lost, mark));
         assert_eq!(damages, [None, None, Some(Damage::LostEnd)]);
+        let copied = Some(EndMark { is_copy: true, ..mark });
+        let read = recover_marked(small(), RecoveryStart::WHOLE, &lost, false, copied);
+        assert!(matches!(read, Ok((Outcome::Log(log), _)) if log.verdict == End::OutdatedCopy));
+        assert!(is_cut(&lost));
     }
     assert_eq!(damage(&zeroed(&|_| 0), Some(mark)), Some(Damage::LostEnd));
     assert_eq!(damage(&Vec::new(), Some(mark)), None, "an operator has emptied the directory");

@@ -184,7 +184,9 @@ mod tests {
         verify(1, end as u64, &image[..end - 1]).expect_err("it is truncated");
         assert_eq!(floor(&image, end - BLOCK_BYTES), exact);
         assert_eq!((floor(&image, end), floor(&image[..end], 0)), (None, None), "it was longer");
-        let marked = |batch_number| remains(&image).floor(Lsn(0), Some(EndMark { salt: 77, batch_number }));
+        let marked = |batch_number| {
+            remains(&image).floor(Lsn(0), Some(EndMark { salt: 77, batch_number, is_copy: false }))
+        };
         assert_eq!((marked(6), marked(7)), (exact, None));
     }
 }

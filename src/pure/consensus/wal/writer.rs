@@ -304,7 +304,7 @@ impl Writer {
     /// The mark for all batches that are durable.
     pub fn end_mark(&self) -> EndMark {
         let in_flight = u64::from(self.durable_to < self.lsn);
-        EndMark { salt: self.salt, batch_number: self.batch_number - 1 - in_flight }
+        EndMark { salt: self.salt, batch_number: self.batch_number - 1 - in_flight, is_copy: false }
     }
 
     /// Makes the next batch open a new segment, from which recovery can start without any earlier entry.

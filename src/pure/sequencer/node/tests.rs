@@ -82,7 +82,7 @@ enum Job {
     Removed(FileName),
     Checked(StoredFile),
     Verdict(Verdict),
-    EndMark,
+    EndMark { is_last: bool },
 }
 
 enum Seen {
@@ -245,7 +245,7 @@ impl Desk {
                 self.files.extend(match job {
                     FileJob::Remove { name, .. } => Some(Job::Removed(name)),
                     FileJob::Check { file, .. } => Some(Job::Checked(file)),
-                    FileJob::WriteEndMark(_) => Some(Job::EndMark),
+                    FileJob::WriteEndMark { is_last, .. } => Some(Job::EndMark { is_last }),
                     FileJob::WriteVerdict(text) => Verdict::parse(&text).map(Job::Verdict),
                     FileJob::Map { image, .. } => {
                         self.cache.map(&image);
@@ -979,16 +979,18 @@ fn an_idle_log_proves_its_end() {
 #[test]
 fn the_end_mark_follows_every_second_under_load_and_at_a_stop() {
     let mut desk = desk();
-    let marks = |desk: &Desk| desk.files.iter().filter(|job| **job == Job::EndMark).count();
+    let marks = |desk: &Desk| {
+        [false, true].map(|is_last| desk.files.iter().filter(|job| **job == Job::EndMark { is_last }).count())
+    };
     for request in 0..35 {
         desk.put(request, "a");
         desk.settle();
         desk.now = desk.now + Duration::from_millis(100);
     }
-    assert_eq!(marks(&desk), 3);
+    assert_eq!(marks(&desk), [3, 0]);
     assert!(desk.node.prove_end());
     desk.settle();
-    assert_eq!((marks(&desk), desk.node.prove_end()), (4, false));
+    assert_eq!((marks(&desk), desk.node.prove_end()), ([3, 1], false));
 }
 
 /// Reports what the scrubber would find.

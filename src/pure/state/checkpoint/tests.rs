@@ -46,7 +46,7 @@ impl Disk {
             FileJob::Remove { name, .. } => drop(self.0.remove(&name)),
             FileJob::MakeLogSegment { .. }
             | FileJob::RemoveLogSegment { .. }
-            | FileJob::WriteEndMark(_)
+            | FileJob::WriteEndMark { .. }
             | FileJob::MakeReserve { .. }
             | FileJob::FreeReserve
             | FileJob::Check { .. }

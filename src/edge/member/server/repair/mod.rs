@@ -133,7 +133,8 @@ fn count_repair(config: &Config) {
     }
 }
 
-fn check_disk_health(config: &Config, data: &DataDirectory) -> Result<(), StartError> {
+/// Fails if the disk has needed too many repairs for another one.
+pub(super) fn check_disk_health(config: &Config, data: &DataDirectory) -> Result<(), StartError> {
     if recent_repairs(config).len() < REPAIRS_MAX {
         return Ok(());
     }

@@ -32,6 +32,8 @@ pub(crate) struct Log {
     marked_to: Lsn,
     mark_at: Option<Monotonic>,
     pub(super) is_marking: bool,
+    /// True once a stop has requested its end mark.
+    has_last_mark: bool,
     /// Set while a snapshot replaces the WAL: what Raft wants in the new one. The old one gets no more writes.
     queued: Option<Vec<Persist>>,
 }
@@ -47,6 +49,7 @@ impl Log {
             marked_to: Lsn(0),
             mark_at: None,
             is_marking: false,
+            has_last_mark: false,
             queued: None,
         }
     }
@@ -90,7 +93,8 @@ impl Log {
     #[cold]
     fn write_end_mark(&mut self, core: &mut Core) {
         (self.marked_to, self.mark_at, self.is_marking) = (self.writer.acknowledged_to(), None, true);
-        core.start_job(JobToken::EndMark, FileJob::WriteEndMark(self.writer.end_mark().encode()));
+        let (mark, is_last) = (self.writer.end_mark().encode(), self.has_last_mark);
+        core.start_job(JobToken::EndMark, FileJob::WriteEndMark { mark, is_last });
     }
 
     /// Adds what Raft wants to have on the disk. While the disk is not far behind, a slow write holds up no
@@ -195,7 +199,9 @@ impl Log {
     /// Makes the next write prove that all writes before it were durable, if none does yet, and updates the
     /// end mark. Returns true until both are on disk.
     pub(crate) fn prove_end(&mut self, core: &mut Core) -> bool {
-        if self.next_mark().is_some() {
+        let is_marked = self.has_last_mark && self.mark_at.is_none();
+        if !is_marked && !self.is_marking && self.queued.is_none() {
+            self.has_last_mark = true;
             self.write_end_mark(core);
         }
         let is_due = self.writer.needs_idle_batch();
