@@ -83,6 +83,7 @@ def alarms(binary):
             await_line(member, "alarm raised", 1 if disarms else 2)
             if disarms:
                 cluster.ctl("alarm", "disarm")
+                await_line(member, "alarm disarmed")
             member.kill()
             member.again()
             cluster.await_leader()
