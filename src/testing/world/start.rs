@@ -473,7 +473,8 @@ fn recover(
             let log = recovery::create(config, store, &none, *restored, seeds.next_u64(), identity)?;
             Ok((log, None))
         }
-        Err(RecoverError::Store(_)) => Err(NotStarted::Disk),
+        // Another attempt would not bring a missing file back.
+        Err(RecoverError::Store(error)) if error != DiskError::NotFound => Err(NotStarted::Disk),
         Err(refused) => Err(NotStarted::Refused(format!("{refused:?}"))),
     }
 }
