@@ -312,8 +312,9 @@ impl World {
         if is_spared || impaired.contains(&number) && self.later.chance(2, 3) {
             return;
         }
-        let needs_lost_term = matches!(self.injected_bug, Some(InjectedBug::M82 | InjectedBug::M83));
-        let is_tail = integrity.latent == 0 && (self.later.chance(1, 4) || needs_lost_term);
+        let needs_tail =
+            matches!(self.injected_bug, Some(InjectedBug::M82 | InjectedBug::M83 | InjectedBug::M87));
+        let is_tail = integrity.latent == 0 && (self.later.chance(1, 4) || needs_tail);
         let Some(what) = (if is_tail { self.corrupt_tail(number) } else { self.corrupt_file(number) }) else {
             return;
         };
@@ -378,7 +379,8 @@ impl World {
 
     /// Corrupts or truncates the last write of the WAL, or deletes the whole WAL.
     fn corrupt_tail(&mut self, number: usize) -> Option<&'static str> {
-        if self.later.chance(1, 3) && self.erase_end(number).is_some() {
+        let erases = self.later.chance(1, 3) || self.injected_bug == Some(InjectedBug::M87);
+        if erases && self.erase_end(number).is_some() {
             return Some(ERASED);
         }
         let is_alone = self.plan.corrupts == Some(Corrupts::OneMember) && self.plan.spares == 0;

@@ -807,7 +807,11 @@ impl World {
                 // A cluster continues without one member. A leader that was paused does not know this when it
                 // wakes.
                 let is_long = self.plan.members > 2 && self.prng.chance(1, 3);
-                let most = if is_long { (self.truth.calm - self.now).max(SECOND) } else { 1_500 * MILLI };
+                let most = if is_long {
+                    self.truth.calm.saturating_sub(self.now).max(SECOND)
+                } else {
+                    1_500 * MILLI
+                };
                 let time = self.delay(10 * MILLI, most);
                 if self.plan.has_others() {
                     self.truth.unheard += time;
