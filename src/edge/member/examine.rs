@@ -128,9 +128,7 @@ fn inspect(
         describe_state(&restored, report);
     }
     let Outcome::Log(mut log) = outcome else {
-        if data.former_log().map_err(told)?.is_some() {
-            return Err(recovery::emptied_log(data).to_string());
-        }
+        recovery::reject_emptied_log(data, flags.no_fsync).map_err(|error| error.to_string())?;
         return Ok(Found::Own("empty: startup would create a new member".to_owned()));
     };
     let applied = restored.applied.1;

@@ -174,13 +174,15 @@ fn format(room: &Path) -> Result<Medium, String> {
     Ok(disk.take_away().last().clone())
 }
 
-/// Runs servers on the disk, one after the other. Each makes its number of changes and is then killed.
+/// Runs servers on the disk, one after the other. Each makes its number of changes and is then killed. All but
+/// the first get the arguments.
 fn record(room: &Path, medium: Medium, changes: &[u64], arguments: &[&str]) -> Run {
     let disk = Disk::new(room, medium).expect("as before");
     let mut files = FileSystem::of(disk.image(), make_mount_point(room, "mounted")).expect("as before");
     let (port, recorder) = (free_port(), disk.recorder());
     let mut history = History::default();
     for (life, changes) in (0..).zip(changes) {
+        let arguments = if life == 0 { &[] } else { arguments };
         let mut server = Server::start_with(server(&files.path, port, life).args(arguments), port);
         let recorder = recorder.clone();
         let traffic = Traffic::start(&server.endpoint, plan(life), &mut history, move || recorder.now());
@@ -298,7 +300,8 @@ fn a_recorded_disk_keeps_what_was_acknowledged_at_any_moment() {
 #[test]
 fn cuts_find_missing_syncs() {
     run("power cuts of a server without syncs", |room| {
-        let run = record(room, format(room)?, &[200], &["--unsafe-no-fsync"]);
+        // The first server syncs, because a WAL that was lost whole is rejected before any comparison.
+        let run = record(room, format(room)?, &[10, 200], &["--unsafe-no-fsync"]);
         let found = (0..10).any(|number| {
             let cut = cut_and_start(room, &run, run.end, &mut Prng::new(number));
             cut.is_err_and(|Failure { wrong, .. }| wrong.contains("was seen, now it is"))

@@ -138,6 +138,8 @@ pub struct StartFlags {
     pub leaves_others: bool,
     /// True if `--v2-deprecation` allows dropping v2 keys.
     pub drops_v2_keys: bool,
+    /// True with `--unsafe-no-fsync`.
+    pub no_fsync: bool,
     /// The value of `--max-learners`, if it is known.
     pub learners_max: Option<usize>,
 }
@@ -149,6 +151,7 @@ impl StartFlags {
             is_shadow: config.sequencer.shadow.is_some(),
             leaves_others: config.cluster.force_new_cluster,
             drops_v2_keys: config.storage.drops_v2_keys,
+            no_fsync: config.storage.no_fsync,
             learners_max: Some(config.sequencer.learners_max),
         }
     }

@@ -202,9 +202,8 @@ pub fn open(
     progress().end();
     match found.map_err(|error| recover_error(error, data))? {
         (Found::Log(log), marker) => Ok((*log, marker)),
-        // The location is recorded only once a WAL exists, so its segments have been emptied.
-        (Found::Nothing(..), _) if data.former_log().map_err(data_error)?.is_some() => Err(emptied_log(data)),
         (Found::Nothing(none, restored), _) => {
+            reject_emptied_log(data, config.storage.no_fsync)?;
             let bootstrap = config.cluster.bootstrap.clone().map_err(StartError::Bootstrap)?;
             let identity = Identity { cluster_id: bootstrap.cluster_id, member_id: bootstrap.member_id };
             let salt = Clock.entropy_u64();
@@ -405,15 +404,18 @@ pub fn log_is_gone(data_dir: &Path, log: &LogFiles, former: &Path) -> StartError
     }
 }
 
-/// The error if a member has had a WAL, and its segments hold nothing.
-pub fn emptied_log(data: &DataDirectory) -> StartError {
-    StartError::Other {
-        what: format!(
-            "the WAL in {} is corrupt: its files are empty; nothing was changed",
-            data.log().path().display()
-        ),
-        advice: DAMAGED_ADVICE.to_owned(),
+/// Checks a directory whose segments hold no WAL. Its location is recorded only once there has been one. Without
+/// fsync, a power failure may empty them.
+///
+/// # Errors
+/// The member is not new.
+pub fn reject_emptied_log(data: &DataDirectory, no_fsync: bool) -> Result<(), StartError> {
+    if no_fsync || data.former_log().map_err(data_error)?.is_none() {
+        return Ok(());
     }
+    let wal = data.log().path().display();
+    let what = format!("the WAL in {wal} is corrupt: its files are empty; nothing was changed");
+    Err(StartError::Other { what, advice: DAMAGED_ADVICE.to_owned() })
 }
 
 /// What to do about a log that is not where it was.

@@ -14,8 +14,8 @@ mod replace;
 use std::sync::Arc;
 
 pub use self::directory::{
-    check_learners, check_memory, check_own_membership, data_error, emptied_log, log_is_gone,
-    may_replace_log, missing_log_advice, open, raft_error, recover_error, under_repair,
+    check_learners, check_memory, check_own_membership, data_error, log_is_gone, may_replace_log,
+    missing_log_advice, open, raft_error, recover_error, reject_emptied_log, under_repair,
 };
 pub use self::guarded::{is_repairable, read_if_memory_allows};
 use self::payloads::Payloads;
