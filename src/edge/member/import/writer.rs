@@ -17,7 +17,7 @@ use etchd_store::files::{Batch, Content, FileName};
 
 /// Segments that wait to be written. While there are more, reading waits.
 const SEGMENTS_AHEAD: usize = 2;
-/// The same for segments that stay in memory anyway. Each waits with a copy of the manifest.
+/// Segments that may wait to be written if they stay in memory anyway. Each holds a copy of the manifest.
 const KEPT_SEGMENTS_AHEAD: usize = 256;
 
 /// The checkpoint files of a directory that is being filled.
