@@ -156,6 +156,10 @@ impl Plan {
     }
 }
 
+fn segment_number(name: &str) -> Option<u64> {
+    u64::from_str_radix(name.strip_suffix(".log")?, 16).ok()
+}
+
 /// The two copies of the marker.
 pub(super) fn marker_names() -> [String; 2] {
     [segment_name(REPAIR_SEGMENT), "member/repair".to_owned()]
@@ -266,8 +270,7 @@ impl World {
         let manifest = Restore::newest(&names)
             .and_then(|name| Manifest::decode(disk.read(&name.to_string()).ok()?).ok());
         for name in disk.names_in(OWN) {
-            let segment = name.strip_suffix(".log").and_then(|digits| u64::from_str_radix(digits, 16).ok());
-            segment
+            segment_number(name)
                 .into_iter()
                 .for_each(|segment| remains.add(&wal_config(self), segment, disk.read(name).ok()));
         }
@@ -425,16 +428,13 @@ impl World {
     /// that segment. No later segment is left that could reveal it.
     fn erase_end(&mut self, number: usize) -> Option<()> {
         let machine = &mut self.machines[number];
-        let mark = machine.disk.read(END_MARK_FILE).ok().filter(|it| EndMark::decode(it).is_some())?;
+        let mark = EndMark::decode(machine.disk.read(END_MARK_FILE).ok()?)?;
         let segments =
             machine.disk.names_in(OWN).filter(|it| it.ends_with(".log") && *it != marker_names()[0]);
         let segments: Vec<String> = segments.map(str::to_owned).collect();
-        // A batch header has the salt and the batch number at these offsets.
-        let is_marked = |block: &[u8]| block[24..32] == mark[..8] && block[40..48] == mark[8..16];
         let find = |name: &String| {
             let content = machine.disk.read(name).ok()?;
-            let block = 1 + content.chunks_exact(BLOCK_BYTES).skip(1).position(is_marked)?;
-            Some((name.clone(), block * BLOCK_BYTES, content.len()))
+            Some((name.clone(), mark.find_in(segment_number(name)?, content)?, content.len()))
         };
         // Finishing an install replaces the WAL.
         let (name, offset, bytes) = segments.iter().find_map(find).filter(|_| !machine.is_marked())?;

@@ -36,6 +36,19 @@ impl EndMark {
         (mark.encode() == bytes).then_some(mark)
     }
 
+    /// Returns the offset of the marked batch in the content of a segment. What a recycled segment still holds
+    /// of its former use does not count.
+    #[cfg(feature = "testing")]
+    pub fn find_in(&self, number: u64, content: &[u8]) -> Option<usize> {
+        use etchd_stdx::limits::log::BLOCK_BYTES;
+        let is_marked = |at: &usize| {
+            super::format::BatchHeader::decode(&content[*at..]).is_some_and(|batch| {
+                (batch.segment, batch.salt, batch.batch_number) == (number, self.salt, self.batch_number)
+            })
+        };
+        (0..content.len()).step_by(BLOCK_BYTES).find(is_marked)
+    }
+
     /// True if the WAL with this salt had more batches than those up to `last_batch`.
     pub(super) fn is_past(&self, salt: u64, last_batch: u64) -> bool {
         self.salt == salt && self.batch_number > last_batch
