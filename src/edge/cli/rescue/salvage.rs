@@ -266,7 +266,8 @@ impl Findings {
                 || state.auth().has_users()
                 || log_payload::decode(&entry.payload).is_ok_and(|request| !request.username.is_empty());
         }
-        if log.is_cut || newest.is_none_or(|(_, newest)| newest < applied) {
+        let lacks_end = log.is_cut || newest.is_none_or(|(_, newest)| newest < applied);
+        if lacks_end {
             self.lost.push(format!(
                 "any changes after revision {}: the WAL in {path} is missing or truncated",
                 state.store().revision()
@@ -282,7 +283,8 @@ impl Findings {
             committed_revision: None,
             has_uncommitted_change: false,
             is_outdated_copy: false,
-            is_auth_uncertain: lacks_state || may_lack_entries && uses_auth,
+            // No later entry can reveal that the lost end enabled authentication.
+            is_auth_uncertain: lacks_state || lacks_end || may_lack_entries && uses_auth,
             lost,
             mended,
         }

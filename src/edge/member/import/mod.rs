@@ -94,7 +94,7 @@ pub fn run(line: &CommandLine) -> Result<i32, String> {
     log::set_up_early();
     let result = carry_out(&options::parse(line)?);
     match &result {
-        Ok(report) => println!("{report}"),
+        Ok(report) => _ = etchd_tool::output::print(&format!("{report}\n")),
         Err(Failure { what, advice, .. }) if advice.is_empty() => eprintln!("etchd import: {what}"),
         Err(Failure { what, advice, .. }) => eprintln!("etchd import: {what}\n{advice}"),
     }

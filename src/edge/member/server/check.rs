@@ -174,12 +174,10 @@ fn check_tls(config: &Config, data: Data, report: &mut Report) {
 /// Looks at the data directory.
 fn check_data(config: &Config, report: &mut Report) -> Data {
     let (folder, log) = (&config.storage.layout.data_dir, config.storage.layout.wal_dir.as_deref());
+    let data = DataDirectory::unlocked(folder, log);
     let (text, needed, data) =
         match examine(&config.storage.layout, StartFlags::of(config), &mut String::new()) {
-            Ok(Found::Repairable(problem))
-                if repair::is_allowed(config, &DataDirectory::unlocked(folder, log)) =>
-            {
-                let data = DataDirectory::unlocked(folder, log);
+            Ok(Found::Repairable(problem)) if repair::is_allowed(config, &data) => {
                 if let Err(error) = repair::check_disk_health(config, &data)
                     && !data.evidence().has_marker()
                 {

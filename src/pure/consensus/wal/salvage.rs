@@ -29,7 +29,7 @@ pub struct SalvagedLog {
     pub entries: BTreeMap<LogIndex, Entry>,
     /// The number of flipped bits that were put right.
     pub mended: usize,
-    /// True if the log was longer than what can be read of it.
+    /// True if something after the last entry can't be read. Earlier losses show as gaps.
     pub is_cut: bool,
 }
 
@@ -91,13 +91,15 @@ pub fn salvage(start: RecoveryStart, segments: Vec<SegmentBlock>, mark: Option<E
                 break;
             }
             let place = Place { salt, segment: segment.number, lsn, image: segment.image.slice(offset..) };
+            let was_cut = log.is_cut;
+            log.is_cut |= read_to < lsn;
             let (bytes, is_read) = match place.header(&mut log.mended) {
                 _ if lsn < start.first_lsn => (BLOCK_BYTES, false),
                 Head::Other => (BLOCK_BYTES, false),
                 Head::Batch(header) => {
                     let read = place.read(header.used_bytes as usize, true, &mut log);
                     last_batch = header.batch_number;
-                    log.is_cut = read < header.used_bytes as usize;
+                    log.is_cut |= read < header.used_bytes as usize;
                     durable_to = durable_to.max(header.durable_to.min(lsn));
                     (header.bytes as usize, true)
                 }
@@ -110,6 +112,9 @@ pub fn salvage(start: RecoveryStart, segments: Vec<SegmentBlock>, mark: Option<E
             };
             if is_read {
                 read_to = read_to.max(lsn.plus(bytes as u64));
+            } else {
+                // Unused space is no loss unless a batch follows it.
+                log.is_cut = was_cut;
             }
             offset += bytes;
         }
@@ -188,6 +193,7 @@ impl Place {
                 Some(length) if has_header && length < rest.len() => at += frame_bytes(length),
                 _ => break,
             }
+            log.is_cut = true;
         }
         end
     }
@@ -236,6 +242,7 @@ impl SalvagedLog {
                 let payload = Bytes::copy_from_slice(frame.payload);
                 let entry = Entry { term: frame.term, index: frame.index, kind: frame.entry_kind, payload };
                 self.entries.insert(frame.index, entry);
+                self.is_cut = false;
             }
             FrameKind::Entry | FrameKind::SnapshotMarker | FrameKind::ConfState => {}
         }
@@ -272,6 +279,11 @@ mod tests {
 
     /// The first blocks of a segment with the entries 1 to 9, and the place of the batch with entry 5.
     fn segment() -> (Vec<u8>, std::ops::Range<usize>) {
+        segment_with(ENTRIES)
+    }
+
+    /// The same with entries up to `last`. The remaining batches have only a new term.
+    fn segment_with(last: u64) -> (Vec<u8>, std::ops::Range<usize>) {
         let identity = Identity { cluster_id: 1, member_id: 2 };
         let (fresh, resume) = NoLog::EMPTY.create(&Config::standard(), 77, identity);
         let mut image = [fresh.header, fresh.batches].concat();
@@ -281,7 +293,13 @@ mod tests {
             let payload = Bytes::from(vec![index as u8; 20]);
             let entry = Entry { term: Term(3), index: LogIndex(index), kind: EntryKind::Normal, payload };
             let state = HardState { term: Term(3), vote: MemberId(2), commit: LogIndex(index - 1) };
-            writer.append(Ticket(index), Some(state), vec![entry]);
+            match index <= last {
+                true => writer.append(Ticket(index), Some(state), vec![entry]),
+                false => {
+                    let state = HardState { term: Term(index), commit: LogIndex(last - 1), ..state };
+                    writer.append(Ticket(index), Some(state), Vec::new());
+                }
+            }
             let mut batch = Vec::new();
             let write = writer.poll_write(&mut batch).expect("there is an entry");
             assert_eq!(write.offset as usize, image.len());
@@ -338,6 +356,18 @@ mod tests {
         // The file was cut. The last entry that can be read says which ones were committed.
         assert_eq!(with(&|image| image.truncate(place.start)), (4, vec![], false));
         assert_eq!(with(&|image| image.truncate(place.end - 20)), (4, vec![], true));
+    }
+
+    #[test]
+    fn a_lost_last_entry_is_noticed_although_later_batches_are_intact() {
+        let (image, place) = segment_with(5);
+        assert!(!read(&image).0.is_cut);
+        for lost in [place.clone(), place.end - 20..place.end - 8] {
+            let mut damaged = image.clone();
+            damaged[lost.clone()].fill(0);
+            let (log, indexes) = read(&damaged);
+            assert!(log.is_cut || !log.gaps_after(LogIndex(0)).is_empty(), "{lost:?}: {indexes:?}");
+        }
     }
 
     #[test]
