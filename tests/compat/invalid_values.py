@@ -4,10 +4,12 @@
 Usage: invalid_values.py --server PATH
 
 etcd runs the enum cases as different requests, so only the server gets them. Peer URLs go to etcd's `member add` too: the
-server has to accept the same ones in both `member add` and `member update`.
+server has to accept the same ones in both `member add` and `member update`. A password change without a password has to leave the
+same passwords valid as in etcd.
 """
 
 import argparse
+import base64
 import json
 import random
 import urllib.error
@@ -91,14 +93,39 @@ def peer_urls(server, oracle):
     assert own_member(server)["peerURLs"] == ["http://localhost:1", "http://localhost:2"]
 
 
+def password_changes(server):
+    """Returns the status of each change, and the passwords that work afterwards. Authentication stays on."""
+    # The password "root" at cost 4.
+    hashed = base64.b64encode(b"$2a$04$etchdbenchetchdbencheeqvT1KydSRJ6fo14hIdUZFOZwgVm1Ewq").decode()
+    changes = {
+        "root": {"hashedPassword": hashed},
+        "both": {"password": "new", "hashedPassword": hashed},
+        "neither": {},
+        "not-base64": {"hashedPassword": "!!"},
+        "not-bcrypt": {"hashedPassword": "YWJj"},
+    }
+    results = {}
+    for name, change in changes.items():
+        post(server, "auth/user/add", {"name": name, "password": "old"})
+        results[name] = [post(server, "auth/user/changepw", {"name": name, **change})[1].get("message")]
+    post(server, "auth/user/grant", {"user": "root", "role": "root"})
+    post(server, "auth/enable", {})
+    for name, result in results.items():
+        passwords = ("", "old", "new", "root")
+        result += [word for word in passwords if post(server, "auth/authenticate", {"name": name, "password": word})[0] == 200]
+    return results
+
+
 def main():
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--server", required=True)
-    flags = ("--strict-reconfig-check=false", "--unsafe-no-fsync")
+    flags = ("--strict-reconfig-check=false", "--unsafe-no-fsync", "--bcrypt-cost=4")
     with servers.Server(parser.parse_args().server, *flags) as server, servers.Server(servers.ETCD, *flags) as oracle:
         enums(server)
         peer_urls(server, oracle)
-    print(f"{len(INVALID_ENUMS)} undefined enum values are rejected, and peer URLs are validated as in etcd")
+        found, expected = password_changes(server), password_changes(oracle)
+        assert found == expected and expected["root"] == [None, "root"], f"{found}, but in etcd {expected}"
+    print(f"{len(INVALID_ENUMS)} undefined enum values are rejected, and peer URLs and password changes are handled as in etcd")
 
 
 if __name__ == "__main__":

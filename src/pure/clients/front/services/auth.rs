@@ -61,6 +61,10 @@ pub(crate) fn user_add(request: &mut Request<'_>) -> HandlerResult {
 pub(crate) fn change_password(request: &mut Request<'_>) -> HandlerResult {
     let change: AuthUserChangePasswordRequest = decode_request(request.message)?;
     let admitted = request.admit(Wanted::Entry)?;
+    if change.password.0.is_empty() {
+        // As in etcd, the client's hash is stored. Without one, no password fits any more.
+        return propose(admitted, AuthOperation::UserChangePassword(change));
+    }
     let password = change.password.clone();
     Ok(hash_password(admitted, password, AuthOperation::UserChangePassword(change)))
 }
