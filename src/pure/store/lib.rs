@@ -22,7 +22,7 @@
 //! | Memory used by keys, and how much a write would add | `mvcc/footprint.rs` |
 //! | What the cleaner may remove after a compaction | `mvcc/clean.rs`; `edge/member/shard/sequencer.rs` collects what readers need |
 //! | Reading and verifying records in mapped files | `RecordRef` in `mvcc/records.rs`; `mvcc/cursor.rs` for scans in revision order |
-//! | Computing the data hash | `mvcc/hash.rs` |
+//! | Computing the data hash | `mvcc/hash.rs`; `mvcc/visibility.rs` selects among compacted records |
 //! | Rebuilding the key space from records at startup | `mvcc/load.rs` has the steps; `edge/platform/disk/loading.rs` has the threads |
 //! | The database size used by Status, metrics and the quota | `bytes` in `mvcc/segments.rs` |
 #![deny(unsafe_code)]

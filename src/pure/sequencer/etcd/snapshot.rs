@@ -55,7 +55,15 @@ impl Snapshot {
     pub fn measure(&mut self, view: &KvView, work: &mut Work) -> Step<u64> {
         let Stage::Measure { pairs, plan } = &mut self.stage else { panic!("a snapshot is measured once") };
         loop {
-            match pairs.next(view, work) {
+            let measure =
+                |record: &RecordRef| plan.pair(key_of(record).as_bytes().len(), record.stored_value().len());
+            let next = match BUCKETS.get(pairs.bucket) {
+                Some(name @ &"key") => {
+                    pairs.records.visit(view, work, measure).map(|()| pairs.end_bucket(name))
+                }
+                _ => pairs.next(view, work),
+            };
+            match next {
                 Step::More => return Step::More,
                 Step::Done(Next::Pair(key, value)) => plan.pair(key.as_ref().len(), value.as_ref().len()),
                 Step::Done(Next::EndOfBucket(name)) => plan.end_bucket(name.as_bytes()),
@@ -199,6 +207,10 @@ enum Next {
     End,
 }
 
+fn key_of(record: &RecordRef) -> RevisionKey {
+    RevisionKey::new(record.main(), record.sub(), record.is_tombstone())
+}
+
 enum Key {
     Revision(RevisionKey),
     Bytes(Vec<u8>),
@@ -265,10 +277,9 @@ impl Pairs {
         let pair = match *name {
             "key" => match self.records.next(view, work) {
                 Step::More => return Step::More,
-                Step::Done(record) => record.map(|record| {
-                    let key = RevisionKey::new(record.main(), record.sub(), record.is_tombstone());
-                    (Key::Revision(key), Stored::Record(record))
-                }),
+                Step::Done(record) => {
+                    record.map(|record| (Key::Revision(key_of(&record)), Stored::Record(record)))
+                }
             },
             "lease" => {
                 work.charge(2);
@@ -282,12 +293,14 @@ impl Pairs {
         };
         Step::Done(match pair {
             Some((key, value)) => Next::Pair(key, value),
-            None => {
-                self.bucket += 1;
-                self.small = None;
-                Next::EndOfBucket(name)
-            }
+            None => self.end_bucket(name),
         })
+    }
+
+    fn end_bucket(&mut self, name: &'static str) -> Next {
+        self.bucket += 1;
+        self.small = None;
+        Next::EndOfBucket(name)
     }
 
     /// Finds the next lease. Leases are ordered by their ids as unsigned numbers, so negative ids

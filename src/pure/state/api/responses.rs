@@ -61,8 +61,8 @@ pub trait StoredKv: Clone {
     /// True if this version deletes the key.
     #[allow(dead_code, reason = "tests tell deletes by it")]
     fn is_tombstone(&self) -> bool;
-    /// All fields but the value, which is empty.
-    fn without_value(&self) -> KeyValue<'_>;
+    /// The encoded fields before and after the value.
+    fn without_value(&self) -> [&[u8]; 2];
 }
 
 impl StoredKv for mvcc::RecordRef {
@@ -84,15 +84,9 @@ impl StoredKv for mvcc::RecordRef {
         mvcc::RecordRef::is_tombstone(self)
     }
 
-    fn without_value(&self) -> KeyValue<'_> {
-        KeyValue {
-            key: self.key(),
-            create_revision: self.create(),
-            mod_revision: self.main(),
-            version: self.version(),
-            value: b"",
-            lease: self.lease(),
-        }
+    #[inline]
+    fn without_value(&self) -> [&[u8]; 2] {
+        mvcc::RecordRef::without_value(self)
     }
 }
 

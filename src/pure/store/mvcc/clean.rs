@@ -154,7 +154,7 @@ impl Store {
                 return Step::More;
             }
             if let Some(chain) = self.cleaner.detached.last_mut() {
-                work.charge(16);
+                work.charge(1);
                 match chain.peel() {
                     Some(piece) => {
                         self.free_key_bytes(piece.bytes());

@@ -96,6 +96,33 @@ impl LogCursor {
         }
     }
 
+    /// Does what [`LogCursor::next`] does, and leaves the record in `slot`, which is empty at first. A walk that keeps the slot between
+    /// calls does not touch the segment's reference count, which costs more than most steps of a walk.
+    #[inline]
+    pub(super) fn next_in<'a>(
+        &mut self,
+        slot: &'a mut Option<RecordRef>,
+        (table, end): (&Table, Position),
+        revision: Revision,
+        work: &mut Work,
+    ) -> Step<Option<(Addr, &'a RecordRef)>> {
+        let addr = if let Some(record) = slot
+            && let Some(hint) = &mut self.hint
+            && self.after < end
+            && let Some(position) = record.advance(revision)
+        {
+            let addr = Addr::new(hint.number, hint.offset, record.stored_bytes());
+            (self.after, hint.offset) = (position, hint.offset + record.stored_bytes());
+            addr
+        } else {
+            let Step::Done(next) = self.next(table, end, revision, work) else { return Step::More };
+            let Some((addr, record)) = next else { return Step::Done(None) };
+            *slot = Some(record);
+            addr
+        };
+        Step::Done(slot.as_ref().map(|record| (addr, record)))
+    }
+
     /// Returns the segment at which the cursor stands and the offset of its next record there, unless the
     /// segment lies in a file.
     pub(super) fn place_in_memory(mut self, table: &Table) -> Option<(Arc<AppendBuf>, usize)> {

@@ -9,12 +9,13 @@ use etchd_stdx::crc;
 use etchd_stdx::types::Revision;
 use etchd_stdx::work::{Step, Work};
 
+use super::Version;
 use super::cursor::LogCursor;
 use super::index::From;
 use super::records::RecordRef;
 use super::store::Store;
 use super::view::{KvView, OutOfReach};
-use super::{Addr, Version};
+use super::visibility::{Visibility, Visible, is_at};
 
 /// A hash, and the revisions that it covers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -67,7 +68,7 @@ enum Stage {
     /// Looks for a live key at `revision`. There was none up to the key `visited`.
     Search { visited: Option<Vec<u8>> },
     /// Hashes the records.
-    Hash { cursor: LogCursor, keep_is_empty: bool },
+    Hash { cursor: LogCursor, visibility: Visibility, keep_is_empty: bool },
 }
 
 impl HashWalk {
@@ -103,24 +104,31 @@ impl HashWalk {
         assert!(self.revision <= view.revision(), "a walk goes on with newer views only");
         if let Stage::Search { visited } = &mut self.stage {
             let Some(keep_is_empty) = search(view, self.revision, visited, work) else { return Step::More };
-            self.stage = Stage::Hash { cursor: LogCursor::default(), keep_is_empty };
+            self.stage = Stage::Hash {
+                cursor: LogCursor::default(),
+                visibility: Visibility::default(),
+                keep_is_empty,
+            };
         }
-        let Stage::Hash { cursor, keep_is_empty } = &mut self.stage else {
+        let Stage::Hash { cursor, visibility, keep_is_empty } = &mut self.stage else {
             unreachable!("the search is over")
         };
-        let keep_is_empty = *keep_is_empty;
-        loop {
-            if work.is_spent() {
-                return Step::More;
-            }
-            let Step::Done(next) = view.next_until(cursor, self.revision, work) else { return Step::More };
-            let Some(record) = next else { return Step::Done(self.crc) };
-            work.charge(units_of(&record));
-            let kept_at = if keep_is_empty { self.compact_revision } else { self.revision };
-            if is_selected(view, &record, self.compact_revision, kept_at) {
-                self.crc = append(self.crc, &record);
+        // A record at or below the compact revision counts only if it is the live version at the hashed
+        // revision. But if nothing is live then, etcd has no set of what to keep, and hashes what a finished
+        // compaction has left on disk. No release hashes a tombstone at the compact revision.
+        let (compacted, mut slot) = (self.compact_revision, None);
+        let kept_at = if *keep_is_empty { compacted } else { self.revision };
+        while !work.is_spent() {
+            let Step::Done(next) = cursor.next_in(&mut slot, view.log(), self.revision, work) else { break };
+            let Some((addr, record)) = next else { return Step::Done(self.crc) };
+            work.charge(units_of(record));
+            if record.main() > compacted
+                || visibility.of(view, (addr, record), kept_at, compacted) == Visible::ThisRecord
+            {
+                self.crc = append(self.crc, record);
             }
         }
+        Step::More
     }
 }
 
@@ -154,27 +162,25 @@ impl CompactionHashWalk {
     /// there does not.
     pub fn step(&mut self, store: &Store, work: &mut Work) -> Step<HistoryHash> {
         let HistoryHash { revision, compact_revision, .. } = self.hash;
+        let (log, mut slot) = ((&store.log.table, store.log.end), None);
         while !work.is_spent() {
             if self.ahead == 0 && self.cursor.is_below(compact_revision) {
                 self.ahead = store.look_up_records(&self.cursor, compact_revision);
             }
             self.ahead = self.ahead.saturating_sub(1);
-            let Step::Done(next) = self.cursor.next(&store.log.table, store.log.end, revision, work) else {
-                break;
-            };
+            let Step::Done(next) = self.cursor.next_in(&mut slot, log, revision, work) else { break };
             let Some((addr, record)) = next else { return Step::Done(self.hash) };
-            work.charge(units_of(&record));
+            work.charge(units_of(record));
             let is_newest = || {
                 let entry = store.keys.find(record.key());
                 let version = entry.and_then(|entry| entry.entry().at(revision)).filter(Version::is_live);
-                // A rewrite that is half done has given the version the address of a copy.
-                version.is_some_and(|it| it.addr == addr || is_that(&it, &record, |at| store.record(at)))
+                version.is_some_and(|it| is_at(&it, record.position(), addr, |at| store.record(at)))
             };
             let is_old = record.main() <= compact_revision;
             let is_kept = (is_old || !self.has_keys) && is_newest();
             self.has_keys |= is_kept;
             if !is_old || is_kept {
-                self.hash.hash = append(self.hash.hash, &record);
+                self.hash.hash = append(self.hash.hash, record);
             }
         }
         Step::More
@@ -211,36 +217,13 @@ fn search(view: &KvView, revision: Revision, visited: &mut Option<Vec<u8>>, work
     Some(true)
 }
 
-/// Decides by etcd's rules if a record is hashed. A record at or below the compact revision counts only if it
-/// is the newest version of its key at `kept_at`. That is normally the revision being hashed. But if nothing
-/// is live at that revision, etcd has no set of what to keep, and hashes what a finished compaction has left
-/// on disk: the newest versions at the compact revision.
-fn is_selected(view: &KvView, record: &RecordRef, compact_revision: Revision, kept_at: Revision) -> bool {
-    if record.main() > compact_revision {
-        return true;
-    }
-    // Tombstones are never hashed here. Some releases keep one at exactly the compact revision on disk, but
-    // none of them hashes it.
-    view.get(record.key(), kept_at).is_some_and(|version| is_that(&version, record, |at| view.record(at)))
-}
-
-/// True if `version` is the one that `record` holds. A transaction can change a key twice; the version is
-/// then the later change.
-pub(super) fn is_that(
-    version: &Version,
-    record: &RecordRef,
-    record_at: impl FnOnce(Addr) -> RecordRef,
-) -> bool {
-    let is_same = |found: RecordRef| found.is_same(record) || found.sub() == record.sub();
-    version.main == record.main() && is_same(record_at(version.addr))
-}
-
 /// The work of hashing a record. A unit is about 200 ns.
 fn units_of(record: &RecordRef) -> u32 {
     1 + (record.kv_len() / 2048) as u32
 }
 
 /// Adds the revision key and the stored value to the hash, as they lie in etcd's `key` bucket.
+#[inline]
 fn append(crc: u32, record: &RecordRef) -> u32 {
     let mut key = [b'_'; 18];
     key[..8].copy_from_slice(&record.main().to_be_bytes());

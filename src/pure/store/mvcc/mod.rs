@@ -26,6 +26,7 @@ mod store;
 mod tests;
 mod versions;
 mod view;
+mod visibility;
 
 #[cfg(all(test, etchd_loom))]
 mod loom {

@@ -10,6 +10,7 @@
 
 use std::cmp::Ordering;
 use std::collections::BTreeSet;
+use std::ops::Range;
 
 use bytes::Bytes;
 
@@ -63,9 +64,10 @@ enum Found {
 /// A record that is ordered as the query asks. Equal records stay in key order.
 struct Ranked {
     record: RecordRef,
-    /// The number by which the records are ordered, unless their values order them.
+    /// The number by which the records are ordered first. For values, it is their first eight bytes.
     rank: i64,
-    by_value: bool,
+    /// The bytes of the message that order equal ranks: the value, or none.
+    value: Range<u32>,
     descend: bool,
     ordinal: u32,
 }
@@ -299,19 +301,27 @@ impl RangeWalk {
             Found::InKeyOrder(records) => records.push(record),
             Found::Sorted(set) => {
                 let descend = self.query.sort_order == SortOrder::Descend;
+                let mut value = 0..0;
                 let rank = match self.query.sort_target {
                     // Records are found in key order, so their ordinals give that order.
                     SortTarget::Key => i64::from(ordinal),
                     SortTarget::Version => version.version,
                     SortTarget::Create => version.create,
                     SortTarget::Mod => version.main,
-                    SortTarget::Value => 0,
+                    SortTarget::Value => {
+                        value = record.value_range();
+                        rank_of(&record.kv_bytes()[value.clone()])
+                    }
                 };
-                let by_value = self.query.sort_target == SortTarget::Value;
-                set.insert(Ranked { record, rank, by_value, descend, ordinal });
-                if set.len() > kept_max {
+                let ranked =
+                    Ranked { record, rank, value: value.start as u32..value.end as u32, descend, ordinal };
+                if set.len() == kept_max {
+                    if set.last().is_some_and(|last| *last < ranked) {
+                        return;
+                    }
                     set.pop_last();
                 }
+                set.insert(ranked);
             }
         }
     }
@@ -383,12 +393,24 @@ fn bound<'a>(keys: &'a KeyRange, last: Option<&'a Bytes>) -> From<'a> {
     From { key: last.map_or(start(keys), |last| last), is_after: last.is_some() }
 }
 
+/// A number that is ordered as the first eight bytes of values are.
+fn rank_of(value: &[u8]) -> i64 {
+    let mut first = [0; 8];
+    first.iter_mut().zip(value).for_each(|(place, byte)| *place = *byte);
+    i64::from_be_bytes(first) ^ i64::MIN
+}
+
+impl Ranked {
+    /// `None` if it is empty, so that other orders read no record and compare no bytes.
+    fn value(&self) -> Option<&[u8]> {
+        let Range { start, end } = self.value;
+        (start < end).then(|| &self.record.kv_bytes()[start as usize..end as usize])
+    }
+}
+
 impl Ord for Ranked {
     fn cmp(&self, other: &Ranked) -> Ordering {
-        let order = match self.by_value {
-            false => self.rank.cmp(&other.rank),
-            true => self.record.value().cmp(other.record.value()),
-        };
+        let order = self.rank.cmp(&other.rank).then_with(|| self.value().cmp(&other.value()));
         let order = if self.descend { order.reverse() } else { order };
         order.then(self.ordinal.cmp(&other.ordinal))
     }

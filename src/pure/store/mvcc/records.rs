@@ -35,6 +35,9 @@ pub(super) const CRC_AT: usize = 4;
 pub(super) const SUB_AT: usize = 8;
 const MAIN_AT: usize = 12;
 
+/// How far a walk through a segment loads ahead.
+const PREFETCH_DISTANCE: usize = 2_048;
+
 /// The parts that a record is made of.
 #[derive(Clone, Copy)]
 pub(super) struct Change<'a> {
@@ -262,9 +265,44 @@ impl RecordRef {
         self.segment.orphan()
     }
 
-    /// True if both refer to the same place.
-    pub(super) fn is_same(&self, other: &RecordRef) -> bool {
-        Arc::ptr_eq(&self.segment, &other.segment) && self.offset() == other.offset()
+    /// The records behind this one, as far as they are in memory.
+    #[inline]
+    fn successors(&self) -> &[u8] {
+        if self.segment.is_in_file() {
+            &[]
+        } else {
+            &self.segment.bytes()[self.offset() + self.stored_bytes()..]
+        }
+    }
+
+    /// Moves on to the next record of a segment in memory, if its main revision is at most `last`, and returns
+    /// its position.
+    #[inline]
+    pub(super) fn advance(&mut self, last: Revision) -> Option<Position> {
+        let successors = self.successors();
+        let (position, length) = peek_up_to(successors, last)?;
+        // The processor's own prefetching stops at each page.
+        prefetch::far_lines(
+            successors.as_ptr().wrapping_add(PREFETCH_DISTANCE),
+            length.min(PREFETCH_DISTANCE),
+        );
+        *self.start.get_mut() = self.offset() as u32 + self.length;
+        self.length = length as u32;
+        Some(position)
+    }
+
+    /// The position, address and key of this record, which is at `addr`, and of those that `advance` reaches.
+    pub(super) fn with_successors(
+        &self,
+        addr: Addr,
+        last: Revision,
+    ) -> impl Iterator<Item = (Position, Addr, &[u8])> {
+        let mut offset = addr.offset() + self.stored_bytes();
+        let successors = records_up_to(self.successors(), last).map(move |(position, length, key)| {
+            offset += length;
+            (position, Addr::new(addr.number(), offset - length, length), key)
+        });
+        [(self.position(), addr, self.key())].into_iter().chain(successors)
     }
 
     /// The length of [`RecordRef::kv_bytes`], for which nothing is read.
@@ -274,16 +312,19 @@ impl RecordRef {
     }
 
     /// The bytes that the record takes in memory and on disk.
+    #[inline]
     pub fn stored_bytes(&self) -> usize {
         self.length as usize
     }
 
+    #[inline]
     pub(super) fn position(&self) -> Position {
         Position { main: self.main(), sub: self.sub() }
     }
 
     /// The message as etcd stores and hashes it. For a tombstone that is only the key. With
     /// `--bump-revision`, etcdutl makes a record without a message, whose key is empty here.
+    #[inline]
     pub fn stored_value(&self) -> &[u8] {
         let message = self.kv_bytes();
         match key_of(message).expect(WHOLE) {
@@ -295,26 +336,31 @@ impl RecordRef {
 
     /// The encoded `mvccpb.KeyValue`. That of a tombstone holds the key and the mod_revision, as events show
     /// it.
+    #[inline]
     pub fn kv_bytes(&self) -> &[u8] {
         &self.bytes()[HEADER_BYTES..]
     }
 
     /// The main revision.
+    #[inline]
     pub fn main(&self) -> Revision {
         i64_at(self.bytes(), MAIN_AT)
     }
 
     /// The sub-revision: the ordinal of the change in its transaction.
+    #[inline]
     pub fn sub(&self) -> i64 {
         i64::from(u32_at(self.bytes(), SUB_AT) & !TOMBSTONE)
     }
 
     /// True if the record is a delete.
+    #[inline]
     pub fn is_tombstone(&self) -> bool {
         u32_at(self.bytes(), SUB_AT) & TOMBSTONE != 0
     }
 
     /// The key of the change.
+    #[inline]
     pub fn key(&self) -> &[u8] {
         key_of(self.kv_bytes()).expect(WHOLE).0
     }
@@ -326,6 +372,29 @@ impl RecordRef {
     /// The value, which is empty for a tombstone.
     pub fn value(&self) -> &[u8] {
         self.fields().value
+    }
+
+    /// The place of the value in [`RecordRef::kv_bytes`].
+    pub(super) fn value_range(&self) -> std::ops::Range<usize> {
+        let [head, tail] = self.without_value();
+        let field = &self.kv_bytes()[head.len()..self.kv_len() - tail.len()];
+        let length = field.get(1..).and_then(varint).map_or(0, |(_, value)| value.len());
+        head.len() + field.len() - length..head.len() + field.len()
+    }
+
+    /// The parts of [`RecordRef::kv_bytes`] before and after the field with the value.
+    #[inline]
+    pub fn without_value(&self) -> [&[u8]; 2] {
+        let message = self.kv_bytes();
+        let mut rest = key_of(message).expect(WHOLE).1;
+        while let Some((tag, after)) = rest.split_first() {
+            let (number, after) = varint(after).expect(WHOLE);
+            if *tag == 0x2a {
+                return [&message[..message.len() - rest.len()], &after[number as usize..]];
+            }
+            rest = after;
+        }
+        [message, &[]]
     }
 
     /// The create revision: 0 for a tombstone, and equal to `main()` for a create.
@@ -466,18 +535,28 @@ fn varint(bytes: &[u8]) -> Option<(u64, &[u8])> {
 }
 
 /// The position and length of the record at the front of `bytes`.
+#[inline]
 pub(super) fn peek(bytes: &[u8]) -> (Position, usize) {
     let sub = i64::from(u32_at(bytes, SUB_AT) & !TOMBSTONE);
     (Position { main: i64_at(bytes, MAIN_AT), sub }, u32_at(bytes, 0) as usize)
 }
 
-/// The keys of the records in `bytes`, up to a revision. The records are not checked.
-pub(super) fn keys_up_to(mut bytes: &[u8], revision: Revision) -> impl Iterator<Item = &[u8]> {
+/// Like [`peek`], if there is a record up to this revision.
+#[inline]
+fn peek_up_to(bytes: &[u8], revision: Revision) -> Option<(Position, usize)> {
+    (!bytes.is_empty()).then(|| peek(bytes)).filter(|(at, _)| at.main <= revision)
+}
+
+/// The position, length and key of each record in `bytes`, up to a revision. The records are not checked.
+pub(super) fn records_up_to(
+    mut bytes: &[u8],
+    revision: Revision,
+) -> impl Iterator<Item = (Position, usize, &[u8])> {
     std::iter::from_fn(move || {
-        let (_, length) = (!bytes.is_empty()).then(|| peek(bytes)).filter(|(at, _)| at.main <= revision)?;
+        let (position, length) = peek_up_to(bytes, revision)?;
         let record;
         (record, bytes) = bytes.split_at(length);
-        unchecked_key_at(record)
+        Some((position, length, unchecked_key_at(record)?))
     })
 }
 

@@ -9,9 +9,9 @@ use etchd_stdx::types::Revision;
 use etchd_stdx::work::{Step, Work};
 
 use super::cursor::LogCursor;
-use super::hash::is_that;
 use super::records::RecordRef;
 use super::view::KvView;
+use super::visibility::{Visibility, Visible};
 
 /// A walk over the records of a snapshot. Its compact revision has to stay pinned while it runs.
 #[derive(Clone, Debug)]
@@ -19,6 +19,7 @@ pub struct SnapshotWalk {
     revision: Revision,
     compact_revision: Revision,
     cursor: LogCursor,
+    visibility: Visibility,
 }
 
 impl SnapshotWalk {
@@ -28,6 +29,7 @@ impl SnapshotWalk {
             revision: view.revision(),
             compact_revision: view.compact_revision(),
             cursor: LogCursor::default(),
+            visibility: Visibility::default(),
         }
     }
 
@@ -43,27 +45,44 @@ impl SnapshotWalk {
     }
 
     /// The next record, or `None` after the last one.
+    #[inline]
     pub fn next(&mut self, view: &KvView, work: &mut Work) -> Step<Option<RecordRef>> {
+        let mut slot = None;
+        self.advance(&mut slot, view, work).map(|has_next| slot.filter(|_| has_next))
+    }
+
+    /// Shows the next records to `visit`, for a slice. This is faster than taking each of them.
+    pub fn visit(&mut self, view: &KvView, work: &mut Work, mut visit: impl FnMut(&RecordRef)) -> Step<()> {
+        let mut slot = None;
+        loop {
+            match self.advance(&mut slot, view, work) {
+                Step::Done(true) => slot.iter().for_each(&mut visit),
+                end => return end.map(drop),
+            }
+        }
+    }
+
+    /// Leaves the next record in `slot`. Returns false after the last one.
+    #[inline]
+    fn advance(&mut self, slot: &mut Option<RecordRef>, view: &KvView, work: &mut Work) -> Step<bool> {
         assert!(self.revision <= view.revision(), "a walk goes on with newer views only");
+        let compacted = self.compact_revision;
         while !work.is_spent() {
             work.charge(1);
-            let Step::Done(record) = view.next_until(&mut self.cursor, self.revision, work) else { break };
-            if record.as_ref().is_none_or(|record| self.is_kept(view, record)) {
-                return Step::Done(record);
+            let Step::Done(next) = self.cursor.next_in(slot, view.log(), self.revision, work) else { break };
+            let Some((addr, record)) = next else { return Step::Done(false) };
+            // etcd's compaction leaves what a read at the compact revision sees. It also leaves a tombstone of
+            // exactly that revision, because a watcher that begins there gets its event.
+            let is_kept = record.main() > compacted
+                || match self.visibility.of(view, (addr, record), compacted, compacted) {
+                    Visible::ThisRecord => true,
+                    Visible::AnotherVersion => false,
+                    Visible::Nothing => record.main() == compacted && record.is_tombstone(),
+                };
+            if is_kept {
+                return Step::Done(true);
             }
         }
         Step::More
-    }
-
-    /// etcd's compaction leaves what a read at the compact revision sees. It also leaves a tombstone of
-    /// exactly that revision, because a watcher that begins there gets its event.
-    fn is_kept(&self, view: &KvView, record: &RecordRef) -> bool {
-        if record.main() > self.compact_revision {
-            return true;
-        }
-        match view.get(record.key(), self.compact_revision) {
-            Some(version) => is_that(&version, record, |at| view.record(at)),
-            None => record.main() == self.compact_revision && record.is_tombstone(),
-        }
     }
 }

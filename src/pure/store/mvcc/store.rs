@@ -22,7 +22,7 @@ use super::index::{From, Index};
 use super::keys::{KeyHash, Keys};
 use super::load::{Cut, Marks};
 use super::page_counts::Pages;
-use super::records::{Change, RecordRef, keys_up_to};
+use super::records::{Change, RecordRef, records_up_to};
 use super::segments::Log;
 use super::versions::{EntryRef, Garbage, disown_if_shared};
 use super::view::KvView;
@@ -164,7 +164,10 @@ impl Store {
     /// records. It stays within one segment, and leaves out those that lie in files.
     pub(super) fn look_up_records(&self, cursor: &LogCursor, revision: Revision) -> usize {
         let Some((buffer, offset)) = cursor.clone().place_in_memory(&self.log.table) else { return 0 };
-        let keys: Vec<&[u8]> = keys_up_to(&buffer.bytes()[offset..], revision).take(LOOK_AHEAD).collect();
+        let keys: Vec<&[u8]> = records_up_to(&buffer.bytes()[offset..], revision)
+            .map(|(.., key)| key)
+            .take(LOOK_AHEAD)
+            .collect();
         self.look_up(keys.iter().copied(), false);
         keys.len()
     }

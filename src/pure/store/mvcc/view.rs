@@ -105,10 +105,7 @@ impl KvView {
         if count < 2 {
             return;
         }
-        let mut entries = [None; LOOK_AHEAD];
-        for (place, guess) in entries.iter_mut().zip(self.index.look().prefetch(&first[..count], false)) {
-            *place = guess.inspect(|entry| entry.reference().prefetch_whole());
-        }
+        let entries = self.guess_entries(&first[..count]);
         for ((tag, key), guess) in tags.into_iter().flatten().zip(first).zip(entries) {
             let entry = guess.filter(|entry| entry.key() == key);
             if let Some(version) =
@@ -117,6 +114,16 @@ impl KvView {
                 found(tag, version);
             }
         }
+    }
+
+    /// The entries that probably belong to at most [`LOOK_AHEAD`] keys, on their way into the processor's cache.
+    #[inline]
+    pub(super) fn guess_entries(&self, keys: &[&[u8]]) -> [Option<Entry<'_>>; LOOK_AHEAD] {
+        let mut entries = [None; LOOK_AHEAD];
+        for (place, guess) in entries.iter_mut().zip(self.index.look().prefetch(keys, false)) {
+            *place = guess.inspect(|entry| entry.reference().prefetch_whole());
+        }
+        entries
     }
 
     /// Moves entries to `places` until these are full, and returns their number. Begins to load the entries
@@ -160,7 +167,7 @@ impl KvView {
     /// remembers where the record lies, so that the next call takes O(1).
     #[inline]
     pub fn step_record(&self, cursor: &mut LogCursor, work: &mut Work) -> Step<Option<RecordRef>> {
-        self.next_until(cursor, self.revision, work)
+        cursor.next(&self.table, self.end, self.revision, work).map(|next| next.map(|(_, record)| record))
     }
 
     /// Does what [`KvView::step_record`] does, in one piece. The calling thread waits for a record that lies
@@ -173,15 +180,10 @@ impl KvView {
         }
     }
 
-    /// The next record after the cursor, if its main revision is at most `revision`.
+    /// The records for a [`LogCursor`], and the position of the last one.
     #[inline]
-    pub(super) fn next_until(
-        &self,
-        cursor: &mut LogCursor,
-        revision: Revision,
-        work: &mut Work,
-    ) -> Step<Option<RecordRef>> {
-        cursor.next(&self.table, self.end, revision, work).map(|next| next.map(|(_, record)| record))
+    pub(super) fn log(&self) -> (&Table, Position) {
+        (&self.table, self.end)
     }
 
     /// True if some records lie in files. The time grows with the number of segments.

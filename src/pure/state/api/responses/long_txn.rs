@@ -17,6 +17,8 @@ use etchd_store::mvcc::RecordRef;
 const PREFETCH_DISTANCE: usize = 8;
 /// Bytes of a record that are prefetched. The processor itself foresees the rest of a longer one.
 const PREFETCH_BYTES_MAX: usize = 512;
+/// The bytes that usually cover a record's key and revisions.
+const PREFETCH_BYTES_KEYS_ONLY: usize = 128;
 /// Records whose lengths can be added up for one unit of work.
 const MEASURED_PER_UNIT: usize = 32;
 /// Approximate bytes of a range's header, its list, and the encoded part before it.
@@ -58,6 +60,15 @@ impl<R: StoredKv> LongList<R> {
         self.records.as_mut_slice()
     }
 
+    /// Begins to load what is needed of a record some way after the one at `place`.
+    #[inline]
+    fn prefetch(&self, place: usize) {
+        if let Some(later) = self.records.as_slice().get(place + PREFETCH_DISTANCE).and_then(R::record) {
+            let is_whole = self.range.values == Values::Included;
+            later.prefetch(if is_whole { PREFETCH_BYTES_MAX } else { PREFETCH_BYTES_KEYS_ONLY });
+        }
+    }
+
     /// Continues to measure. Returns false if the work was spent before the end.
     pub fn measure(&mut self, work: &mut Work) -> bool {
         // The reference to a record knows its length, but not that of its value.
@@ -67,6 +78,9 @@ impl<R: StoredKv> LongList<R> {
                 return false;
             }
             work.charge(1);
+            if self.range.values == Values::Omitted {
+                self.prefetch(self.measured);
+            }
             self.bytes += records.iter().map(|record| self.range.record_field_len(record)).sum::<usize>();
             self.measured += records.len();
         }
@@ -93,9 +107,7 @@ impl<R: StoredKv> LongList<R> {
                 break false;
             }
             done += 1;
-            if let Some(later) = records.get(done + PREFETCH_DISTANCE).and_then(R::record) {
-                later.prefetch(PREFETCH_BYTES_MAX);
-            }
+            self.prefetch(done);
             self.range.encode_record(record, body);
             let bytes = std::mem::replace(&mut before, body.message_len());
             work.charge(1 + ((before - bytes) / BYTES_PER_UNIT) as u32);

@@ -10,9 +10,7 @@ use etchd_stdx::limits::response::RECORD_COPIED_BYTES_MAX;
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Fake {
     kv: Vec<u8>,
-    key: String,
-    at: Revision,
-    lease: LeaseId,
+    without_value: Vec<u8>,
     tombstone: bool,
 }
 
@@ -26,7 +24,7 @@ fn record(key: &str, at: Revision, value: &str) -> Fake {
         value: value.as_bytes(),
         lease,
     };
-    Fake { kv: encode(&kv), key: key.to_owned(), at, lease, tombstone: false }
+    Fake { kv: encode(&kv), without_value: encode(&KeyValue { value: b"", ..kv }), tombstone: false }
 }
 
 impl StoredKv for Fake {
@@ -36,15 +34,8 @@ impl StoredKv for Fake {
     fn is_tombstone(&self) -> bool {
         self.tombstone
     }
-    fn without_value(&self) -> KeyValue<'_> {
-        KeyValue {
-            key: self.key.as_bytes(),
-            create_revision: self.at - 1,
-            mod_revision: self.at,
-            version: 2,
-            value: b"",
-            lease: self.lease,
-        }
+    fn without_value(&self) -> [&[u8]; 2] {
+        [&self.without_value, &[]]
     }
 }
 

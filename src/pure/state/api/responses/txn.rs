@@ -1,7 +1,7 @@
 //! Responses of the service KV, alone and nested in the response to a transaction.
 
 use super::{Body, ResponseHeader, StoredKv};
-use crate::api::codec::{Encode, WriteField};
+use crate::api::codec::WriteField;
 use etchd_protocol::wire::protobuf as pb;
 use etchd_store::mvcc::RecordRef;
 
@@ -105,10 +105,17 @@ impl<R: StoredKv> RangeResponse<R> {
     /// Appends one record as if it were among `records`.
     #[inline]
     pub fn encode_record(&self, record: &R, body: &mut Body<R>) {
-        pb::put_message_head(body.out(), 2, self.record_len(record));
         match self.values {
-            Values::Included => body.push_record(record),
-            Values::Omitted => record.without_value().encode(body.out()),
+            Values::Included => {
+                pb::put_message_head(body.out(), 2, record.kv_len());
+                body.push_record(record);
+            }
+            Values::Omitted => {
+                let ([head, tail], out) = (record.without_value(), body.out());
+                pb::put_message_head(out, 2, head.len() + tail.len());
+                out.extend_from_slice(head);
+                out.extend_from_slice(tail);
+            }
         }
     }
 
@@ -128,7 +135,7 @@ impl<R: StoredKv> RangeResponse<R> {
     fn record_len(&self, record: &R) -> usize {
         match self.values {
             Values::Included => record.kv_len(),
-            Values::Omitted => record.without_value().encoded_len(),
+            Values::Omitted => record.without_value().iter().map(|part| part.len()).sum(),
         }
     }
 }

@@ -1,0 +1,85 @@
+//! Tells a walk through compacted records which of them a read at some revision still sees.
+//!
+//! Always true: a result depends only on the record and the revision, so it stays valid in later views.
+//! Not here: which revision a hash or a snapshot asks about.
+
+use std::collections::VecDeque;
+
+use etchd_stdx::types::Revision;
+
+use super::records::RecordRef;
+use super::segments::Position;
+use super::view::KvView;
+use super::{Addr, LOOK_AHEAD, Version};
+
+/// What a read of a record's key finds.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Visible {
+    ThisRecord,
+    AnotherVersion,
+    Nothing,
+}
+
+/// The results for the next records. Their keys are looked up together, so that the cache misses overlap.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Visibility(VecDeque<(Position, Visible)>);
+
+impl Visibility {
+    /// What a read at `revision` finds for the key of `record`, which is at `addr`. Records have to come in
+    /// their order, with the same revision, and not beyond `last`.
+    #[inline]
+    pub(super) fn of(
+        &mut self,
+        view: &KvView,
+        (addr, record): (Addr, &RecordRef),
+        revision: Revision,
+        last: Revision,
+    ) -> Visible {
+        loop {
+            match self.0.pop_front() {
+                Some((position, visible)) if position == record.position() => return visible,
+                // Cleaning has removed that record since.
+                Some(_) => {}
+                None => self.look_up(view, (addr, record), revision, last),
+            }
+        }
+    }
+
+    fn look_up(
+        &mut self,
+        view: &KvView,
+        (addr, first): (Addr, &RecordRef),
+        revision: Revision,
+        last: Revision,
+    ) {
+        let (mut places, mut keys, mut count) =
+            ([(first.position(), addr); LOOK_AHEAD], [&[][..]; LOOK_AHEAD], 0);
+        for (position, addr, key) in first.with_successors(addr, last).take(LOOK_AHEAD) {
+            (places[count], keys[count], count) = ((position, addr), key, count + 1);
+        }
+        let entries = view.guess_entries(&keys[..count]);
+        for (((position, addr), key), guess) in places.into_iter().zip(&keys[..count]).zip(entries) {
+            let version = match guess.filter(|entry| entry.key() == *key) {
+                Some(entry) => entry.at(revision).filter(Version::is_live),
+                None => view.get(key, revision),
+            };
+            let visible = match version {
+                Some(version) if is_at(&version, position, addr, |at| view.record(at)) => Visible::ThisRecord,
+                Some(_) => Visible::AnotherVersion,
+                None => Visible::Nothing,
+            };
+            self.0.push_back((position, visible));
+        }
+    }
+}
+
+/// True if `version` is the one that the record at this position and address holds. Cleaning may have given
+/// the version the address of a copy. If a transaction changes a key twice, the version is the later change.
+pub(super) fn is_at(
+    version: &Version,
+    position: Position,
+    addr: Addr,
+    record_at: impl FnOnce(Addr) -> RecordRef,
+) -> bool {
+    version.main == position.main && (version.addr == addr || record_at(version.addr).sub() == position.sub)
+}
