@@ -107,6 +107,9 @@ impl LeaderQueries {
         recipient: Recipient,
         question: Question,
     ) {
+        if matches!(question, Question::RenewLease(_)) && core.leads() {
+            reads.note_keepalive(core.now);
+        }
         // Keys are listed only in turns, where earlier questions come first.
         let mut leader =
             Leader { leases, reads, membership, revokes: &mut self.revokes, listing: Work::new(0) };

@@ -776,7 +776,7 @@ impl Node {
     pub fn clean(&mut self, oldest_pinned: Option<Revision>) -> bool {
         let core = &mut self.core;
         assert!(!core.applier.is_busy(), "cleaning waits for the entry to end");
-        let is_urgent = self.storage.cleaner.is_forced() || !core.is_ready();
+        let is_urgent = self.storage.cleaner.is_awaited() || !core.is_ready();
         let work = &mut Work::fetching(core.config.clean_units);
         let is_due = !self.hashes.holds_cleaner_up() && self.storage.wants_cleaning(core, oldest_pinned);
         if is_due || !self.hashes.is_taking() {

@@ -22,6 +22,13 @@ const SPACING_MIN: Duration = Duration::from_micros(200);
 /// small part of a round trip, and the number of open rounds grows slowly if none is answered.
 const SPACING_PART: u32 = 8;
 
+/// The least time between rounds that only keepalives need, while those are frequent. A round costs the three
+/// members as much CPU as ten keepalives.
+const KEEPALIVE_SPACING: Duration = Duration::from_millis(1);
+/// Keepalives count as frequent for this long after one has arrived during a round. A client that waits for
+/// each response therefore causes no delay.
+const FREQUENT_FOR: Duration = Duration::from_millis(10);
+
 /// The part that needs a linearizable read.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Reader {
@@ -48,6 +55,10 @@ pub(super) struct ReadIndex {
     rounds: VecDeque<Round>,
     /// True if a round is needed although no reader waits for it.
     is_wanted: bool,
+    /// The time before which such a round does not begin.
+    paused_until: Option<Monotonic>,
+    /// The time until which keepalives count as frequent.
+    frequent_until: Monotonic,
     /// The time at which the last round began in which a majority confirmed the leader.
     confirmed: Monotonic,
     /// The time until which readers that are given up count as those of one round of etcd.
@@ -71,11 +82,14 @@ impl ReadIndex {
         let oldest =
             self.rounds.front().map(|round| round.readers.first().map_or(round.until, |(until, _)| *until));
         let given_up = self.waiting.front().map(|(until, _)| *until);
-        [oldest, given_up, self.next_round_at()].into_iter().flatten().min()
+        [oldest, given_up, self.next_round_at(), self.paused_until.filter(|_| self.is_wanted)]
+            .into_iter()
+            .flatten()
+            .min()
     }
 
     fn is_needed(&self) -> bool {
-        self.is_wanted || !self.waiting.is_empty()
+        self.is_wanted && self.paused_until.is_none() || !self.waiting.is_empty()
     }
 
     /// The time for a round beside the open ones. It is `None` if none is open, or if nobody needs another
@@ -106,6 +120,7 @@ impl ReadIndex {
         {
             self.wait_again(0);
         }
+        self.paused_until.take_if(|until| *until <= core.now);
         let mut given_up = Vec::new();
         while let Some(oldest) = self.rounds.front_mut() {
             let late = oldest.readers.partition_point(|(until, _)| *until <= core.now);
@@ -145,6 +160,7 @@ impl ReadIndex {
 
     fn begin_round(&mut self, core: &mut Core) {
         self.is_wanted = false;
+        self.paused_until = (core.now < self.frequent_until).then(|| core.now + KEEPALIVE_SPACING);
         let context = core.requests.next_id();
         let readers = self.waiting.drain(..).collect();
         if core.bugs().reads_alone && core.leads() {
@@ -194,6 +210,13 @@ impl ReadIndex {
         let known = self.known.drain(..).flat_map(|(_, readers)| readers);
         let asked = self.rounds.drain(..).flat_map(|round| round.readers);
         self.waiting.drain(..).chain(known).chain(asked).map(|(_, reader)| reader).collect()
+    }
+
+    /// Notes that a keepalive has arrived.
+    pub(super) fn note_keepalive(&mut self, now: Monotonic) {
+        if !self.rounds.is_empty() {
+            self.frequent_until = now + FREQUENT_FOR;
+        }
     }
 
     /// True if this member, which leads as far as it knows, led at that time or later. Otherwise a round

@@ -474,7 +474,7 @@ fn a_physical_compaction_is_answered_when_its_space_is_back() {
     assert!(!desk.replies().contains(&300));
     assert_eq!(desk.view().kv.compact_revision(), 201, "reads below fail at once");
     while desk.node.wants_cleaning(None) {
-        desk.node.clean(None);
+        assert!(desk.node.clean(None), "no pause follows a slice that a client waits for");
     }
     desk.settle();
     assert!(matches!(desk.reply(300), Reply::Applied(Outcome::Compaction { revision: 201, .. })));
@@ -493,7 +493,7 @@ fn a_pinned_revision_holds_cleaning_back() {
     desk.propose(100, Operation::Compaction(CompactionRequest { revision: 51, physical: false }));
     desk.settle();
     while desk.node.wants_cleaning(Some(20)) {
-        desk.node.clean(Some(20));
+        assert!(!desk.node.clean(Some(20)), "nobody waits for this compaction");
     }
     let version = reader.kv.get(b"a", 20).expect("the version that the reader needs");
     assert_eq!(version.main, 20);

@@ -100,6 +100,11 @@ impl Cleaner {
         self.room_demanded || !self.defragments.is_empty()
     }
 
+    /// True if a client or the quota waits for the end of cleaning.
+    pub(crate) fn is_awaited(&self) -> bool {
+        self.is_forced() || !self.compactions.is_empty()
+    }
+
     /// True if a pass has begun and has not ended.
     pub(crate) fn is_in_pass(&self) -> bool {
         self.pass.is_some()
@@ -108,8 +113,7 @@ impl Cleaner {
     /// True if a slice would find work.
     pub(super) fn wants(&self, compact_revision: Revision, oldest_pinned: Option<Revision>) -> bool {
         let up_to = compact_revision.min(oldest_pinned.unwrap_or(Revision::MAX));
-        let is_awaited = self.is_forced() || !self.compactions.is_empty();
-        self.pass.is_some() || is_awaited || self.cleaned_to < up_to
+        self.pass.is_some() || self.is_awaited() || self.cleaned_to < up_to
     }
 
     /// Cleans for a slice, and returns the replies to clients that have waited for it.

@@ -1,4 +1,4 @@
-//! Tests of keepalives during a snapshot and during a leadership transfer.
+//! Tests of keepalives under load, during a snapshot and during a leadership transfer.
 
 use super::*;
 use etchd_state::api::requests::LeaseCheckpoint;
@@ -42,4 +42,36 @@ fn a_keepalive_is_repeated_if_the_next_leader_has_begun_with_the_old_checkpoint(
         .unwrap();
     desk.settle();
     assert_eq!((desk.replies(), desk.renewed_at), (vec![1, 2, 3], vec![8]));
+}
+
+#[test]
+fn only_overlapping_keepalives_wait_to_share_a_round() {
+    let mut desk = majority::leader();
+    desk.propose(1, Operation::LeaseGrant(LeaseGrantRequest::new(600, 5)));
+    desk.settle();
+    desk.hear(MessageKind::AppendResponse);
+    let pass = |desk: &mut Desk, micros| {
+        desk.now = desk.now + Duration::from_micros(micros);
+        desk.settle();
+    };
+    let renew = |desk: &mut Desk, request| {
+        pass(desk, 10);
+        desk.ask(request, Ask::KeepAlive(5));
+        desk.settle();
+    };
+    let confirm = |desk: &mut Desk| {
+        desk.is_answered_by(9, MessageKind::HeartbeatResponse, desk.heartbeat_context.clone());
+        desk.replies().last().copied().expect("the grant was answered")
+    };
+    for request in 2..5 {
+        renew(&mut desk, request);
+        assert_eq!(confirm(&mut desk), request);
+    }
+    (5..7).for_each(|request| renew(&mut desk, request));
+    assert_eq!([confirm(&mut desk), confirm(&mut desk)], [5, 6]);
+    (7..9).for_each(|request| renew(&mut desk, request));
+    assert_eq!(confirm(&mut desk), 6, "no round has begun");
+    assert!(desk.node.next_timeout() <= Some(desk.now + Duration::from_millis(1)));
+    pass(&mut desk, 1_000);
+    assert_eq!(confirm(&mut desk), 8);
 }
