@@ -48,7 +48,7 @@
 //! | Decoding JSON requests and encoding JSON responses | `gateway/read.rs`, `gateway/write.rs` |
 //! | How long shutdown waits for clients | `front/drain.rs` |
 //! | Finding the watchers whose range contains a key | `watch/index.rs` |
-//! | Event delivery with filters and `prev_kv`, and catch-up for slow watchers | `watch/flow.rs` |
+//! | Event delivery with filters and `prev_kv`, and catch-up for slow watchers | `watch/flow.rs`; `watch/pause.rs` spaces the passes |
 //! | Rejecting new watches, and assigning watch IDs | `create` in `watch/hub.rs` |
 //! | Failing watches, other streams and waiting requests with `no leader` | `front/leaderless.rs` |
 //! | Rejecting clients in a split brain | `front/superseded.rs` |

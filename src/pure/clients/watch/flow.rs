@@ -15,6 +15,7 @@ use std::collections::VecDeque;
 
 use super::event::{EMPTY, Events, List};
 use super::index::Class;
+use super::pause::Pause;
 use super::registry::{Flags, NONE, Place, Registry, Watcher};
 use super::stream::Queued;
 use super::{StreamKey, WatchBug};
@@ -56,6 +57,8 @@ pub(super) struct Flow {
     members: Vec<u32>,
     /// The records that a sweep has delivered since it was last empty.
     turn_records: usize,
+    /// The sweep starts no pass until this is over.
+    pub pause: Pause,
     /// The compact revision of the last snapshot. No pin has kept the history below it.
     floor: Revision,
     /// The next watcher that the head checks while it stands before compacted revisions.
@@ -119,6 +122,7 @@ impl Flow {
             matched: Vec::new(),
             members: Vec::new(),
             turn_records: 0,
+            pause: Pause::Over,
             floor: -1,
             checked: 0,
         }
@@ -250,7 +254,10 @@ impl Flow {
             }
             if !self.is_inside() {
                 if self.members.is_empty() {
-                    self.turn_records = 0;
+                    let records = std::mem::take(&mut self.turn_records);
+                    if self.place != Place::Resumed && records > 0 {
+                        self.pause = Pause::after(records, registry.config.pause_per_record);
+                    }
                     let Some(first) = self.start(registry, head) else {
                         if !self.is_idle() {
                             // These records would keep their segments alive while the sweep is idle.
@@ -299,13 +306,14 @@ impl Flow {
     }
 
     /// The revision at which an empty sweep starts, if a watcher waits for it.
-    fn start(&self, registry: &Registry, head: &Flow) -> Option<Revision> {
-        let lowest = match self.place {
+    pub(crate) fn start(&self, registry: &Registry, head: &Flow) -> Option<Revision> {
+        let near = (head.delivered() - registry.config.near_revisions, 0);
+        let mut waiting = match self.place {
             Place::Resumed => return registry.next_resumed(),
-            Place::Near => head.delivered() - registry.config.near_revisions,
-            _ => Revision::MIN,
+            Place::Near => registry.waiting.range(near..),
+            _ => registry.waiting.range(..near),
         };
-        registry.waiting.range((lowest, 0)..).next().map(|&(first, _)| first)
+        waiting.next().filter(|_| self.pause == Pause::Over).map(|&(first, _)| first)
     }
 
     /// True if the watchers of this sweep have to make way for others. A turn grows with their number,

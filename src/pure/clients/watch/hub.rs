@@ -373,10 +373,10 @@ impl Hub {
     pub fn has_work(&self, view: &KvView) -> bool {
         let flows_have_work = (self.registry.synced_count > 0 && self.head.delivered() < view.revision())
             || self.head.is_inside()
-            || (!self.registry.waiting.is_empty() || !self.far.is_idle()) && self.far.wait.is_over()
-            || !self.near.is_idle() && self.near.wait.is_over()
-            || (self.registry.next_resumed().is_some() || !self.resumed.is_idle())
-                && self.resumed.wait.is_over()
+            || self.sweeps().into_iter().any(|sweep| {
+                let may_start = || sweep.start(&self.registry, &self.head).is_some();
+                (!sweep.is_idle() || self.registry.behind_count > 0 && may_start()) && sweep.wait.is_over()
+            })
             || !self.registry.answerable.is_empty();
         // Sweeps and answers may wait for the head.
         flows_have_work && self.head.wait.is_over()
@@ -456,7 +456,8 @@ impl Hub {
     /// When `handle_timeout` has to be called next.
     pub fn next_timeout(&self) -> Option<Monotonic> {
         let tick = self.ticks.first().map(|&(time, _)| time);
-        [tick, self.eager.next_timeout(), self.ending.next_timeout()].into_iter().flatten().min()
+        let [near, far] = [&self.near, &self.far].map(|sweep| sweep.pause.next_timeout());
+        [tick, self.eager.next_timeout(), self.ending.next_timeout(), near, far].into_iter().flatten().min()
     }
 
     /// Queues the progress notifications that are due. A watch gets a periodic one if it wants them, is
@@ -464,6 +465,8 @@ impl Hub {
     /// Notifications that the slice does not reach stay due.
     pub fn handle_timeout(&mut self, now: Monotonic, work: &mut Work) {
         self.ending.handle_timeout(&mut self.registry, now);
+        self.near.pause.handle_timeout(now);
+        self.far.pause.handle_timeout(now);
         if self.head.is_inside() {
             return;
         }

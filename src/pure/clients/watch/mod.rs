@@ -25,6 +25,7 @@ mod hub;
 pub mod index;
 mod message;
 mod pages;
+mod pause;
 mod registry;
 mod stream;
 #[cfg(test)]
@@ -102,6 +103,8 @@ pub struct HubConfig {
     pub near_revisions: i64,
     /// The least number of records in one turn of watchers that continue after their stream was full.
     pub turn_records: usize,
+    /// The pause after a pass over the history, for each record that it has read.
+    pub pause_per_record: Duration,
     /// The size in bytes from which a response is cut, if the client allows it.
     pub fragment_bytes: usize,
     /// The bytes of events that one turn may queue on a stream whose client has taken everything before.
@@ -136,6 +139,7 @@ impl HubConfig {
             sends_per_turn: SENDS_PER_TURN,
             near_revisions: NEAR_REVISIONS,
             turn_records: TURN_RECORDS,
+            pause_per_record: pause::PER_RECORD,
             fragment_bytes: max_request_bytes + limits::request::ENVELOPE_BYTES,
             queue_bytes_max: limits::watch::STREAM_QUEUE_BYTES_MAX,
             stalled_queue_bytes: limits::watch::STALLED_QUEUE_BYTES,

@@ -79,7 +79,10 @@ use wire::{Event, KeyValue, WatchResponse};
 const IDS: HeaderIds = HeaderIds { cluster_id: 77, member_id: 0xffff_ffff_ffff_fff1, raft_term: Term(3) };
 
 fn config(seed: u64) -> HubConfig {
-    HubConfig::new(seed, 1_572_864, Duration::from_secs(600))
+    HubConfig {
+        pause_per_record: Duration::ZERO,
+        ..HubConfig::new(seed, 1_572_864, Duration::from_secs(600))
+    }
 }
 
 /// A store together with its full history.
@@ -1464,6 +1467,28 @@ fn the_timer_of_eager_progress_is_for_small_streams_that_have_asked_again() {
         scene.log.put("other", b"v");
         assert_eq!(scene.notified_at(50).len(), told);
     }
+}
+
+#[test]
+fn watchers_that_return_soon_after_a_long_pass_share_the_next_one() {
+    let mut scene = Scene::new(|config| {
+        (config.pause_per_record, config.near_revisions) = (Duration::from_micros(100), 5)
+    });
+    (0..100).for_each(|_| _ = scene.log.put("other", b""));
+    let last = scene.log.put("watched", b"");
+    let events = |scene: &mut Scene| scene.all().iter().map(|response| response.events.len()).sum::<usize>();
+    let returns = |scene: &mut Scene, start_revision| {
+        scene.create(WatchCreate { start_revision, ..on("watched") });
+        events(scene)
+    };
+    assert_eq!([1, 1, 1, last].map(|start| returns(&mut scene, start)), [1, 0, 0, 1]);
+    assert!(!scene.hub.has_work(&scene.log.store.view()));
+    for expected in [0, 10_100_000] {
+        assert_eq!(scene.hub.next_timeout(), Some(Monotonic(expected)));
+        scene.hub.handle_timeout(Monotonic(expected), &mut Work::new(1));
+    }
+    assert!(scene.hub.has_work(&scene.log.store.view()));
+    assert_eq!(events(&mut scene), 2);
 }
 
 #[test]
