@@ -113,7 +113,10 @@ impl Snapshots {
     ) -> bool {
         self.wanted.retain(|message| {
             let Some((message, view)) = node.state_for(message) else { return true };
-            if self.outgoing.get(&message.to).is_some_and(|former| former.head.is_none()) {
+            // A member that was just added is not running yet, and measuring a snapshot reads all records. Raft
+            // asks again when the member responds.
+            let is_sending = self.outgoing.get(&message.to).is_some_and(|former| former.head.is_none());
+            if is_sending || !peers.has_heard(message.to) {
                 node.handle_event(Event::SnapshotSent { member: message.to, has_arrived: false }, now);
             } else {
                 self.outgoing.insert(message.to, Outgoing::new(message, &view));

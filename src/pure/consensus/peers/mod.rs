@@ -195,6 +195,11 @@ impl Peers {
         self.core.members.known.get(&id)?.connected_since
     }
 
+    /// True if a message from a member has arrived since this process started.
+    pub fn has_heard(&self, id: MemberId) -> bool {
+        self.core.members.counts.get(&id).is_some_and(|counts| counts.received_bytes > 0)
+    }
+
     /// Returns what another member has said about itself.
     pub fn traits(&self, id: MemberId) -> Traits {
         // Without a stream, etchd may have replaced that etcd by now.
