@@ -16,9 +16,11 @@ use super::operator::MemberConfig;
 use super::{Death, FOREVER, SECOND, World};
 use crate::history::Time;
 use etchd_consensus::cluster::Member;
+use etchd_consensus::raft::LOCAL_PEERS_WAIT;
 use etchd_sequencer::node::Core;
 use etchd_state::api::codec::encode;
 use etchd_state::api::requests::MoveLeaderRequest;
+use etchd_stdx::prng::Prng;
 
 /// The terms that may begin while one member returns, beside the transfers that the operator asks for. They
 /// cover the loss of the leader, split votes, and `--avoid-leading`.
@@ -39,8 +41,9 @@ const STOPPED: &str = "returns that stopped";
 const FOLLOWED: &str = "returns that caught up";
 const SPLIT: &str = "foreign leaders ignored";
 const RESUMED: &str = "returns that served again after silence";
-pub(super) const EVENTS: [&str; 9] =
-    [EMPTY, OLD, ORIGINAL_FLAGS, CURRENT_FLAGS, AS_SOLE_VOTER, STOPPED, FOLLOWED, SPLIT, RESUMED];
+const SHORT_WAIT: &str = "returns with a short wait";
+pub(super) const EVENTS: [&str; 10] =
+    [SHORT_WAIT, EMPTY, OLD, ORIGINAL_FLAGS, CURRENT_FLAGS, AS_SOLE_VOTER, STOPPED, FOLLOWED, SPLIT, RESUMED];
 
 /// The return of one member.
 #[derive(Clone, Copy, Debug)]
@@ -169,6 +172,26 @@ impl World {
         }
         self.flush(client);
         self.enter(Step::Returning(Return { has_stopped: false, acts_at: self.now + SECOND, ..returning }));
+    }
+
+    /// The time by which a sole voter's wait is shorter at this start. `seed` decides whether the machines count
+    /// as one host, and for how long the data was loading.
+    pub(super) fn draw_saved_wait(&mut self, number: usize, is_new: bool, seed: u64) -> Time {
+        let (election, mut prng) = (self.plan.election, Prng::new(seed));
+        let may_connect = |peer: usize| {
+            peer != number && self.machines[peer].running && !self.network.is_cut(peer, number, self.now)
+        };
+        let saved = match is_new {
+            true if self.plan.conditions == Default::default() && prng.chance(1, 2) => {
+                election.saturating_sub(LOCAL_PEERS_WAIT.as_nanos() as Time)
+            }
+            false if !(0..self.machines.len()).any(may_connect) => prng.below(2 * election),
+            _ => 0,
+        };
+        if saved > 0 && self.return_of(number).is_some_and(|returning| !returning.is_split) {
+            self.mistakes.count(SHORT_WAIT);
+        }
+        saved
     }
 
     /// The return that this machine is making with its new disk.

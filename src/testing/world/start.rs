@@ -309,12 +309,14 @@ pub(super) fn start(
         seed.is_multiple_of(4) && log.may_have_wrong_members() && plan.spares < 2 && marker.is_none();
     let standard = raft::Config::standard(MemberId(identity.member_id), seed);
     let Flags { election_ticks, pre_vote, catch_up_entries, .. } = flags;
+    let saved_wait = world.borrow_mut().draw_saved_wait(number, log.is_new() && marker.is_none(), seed);
     let raft_config = raft::Config {
         election_ticks,
         pre_vote,
         avoids_leading,
         doubts_members,
         catch_up_entries,
+        listened_ticks: (saved_wait * u64::from(election_ticks) / plan.election) as u32,
         repair: marker.as_ref().filter(|_| !loses_floor).map(RepairMarker::for_raft),
         ..standard
     };
@@ -502,7 +504,7 @@ fn front_config(world: &World, identity: Identity, ids: RequestIds, seeds: &mut 
     hub.stalled_messages = world.plan.queue_bytes_max / 2 / world.plan.answer_bytes_max() as usize;
     // The few clients of a run have to wait for their turns, as thousands do in a real server.
     hub.sends_per_turn = 1;
-    (hub.near_revisions, hub.turn_records) = (30, 4);
+    (hub.near_revisions, hub.turn_records, hub.pause_per_record) = (30, 4, Duration::from_micros(200));
     hub.fragment_bytes = 4 << 10;
     hub.injected_bug = match world.injected_bug {
         Some(InjectedBug::M8) => Some(WatchBug::Overtake),

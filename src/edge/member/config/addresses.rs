@@ -113,6 +113,18 @@ impl Addresses {
         });
         targets.collect()
     }
+
+    /// True if only processes on this machine can be the member's peers.
+    pub fn has_only_local_peers(&self) -> bool {
+        let is_loopback = |(host, _): (&str, &str)| {
+            host == "localhost" || host.parse::<IpAddr>().is_ok_and(|address| address.is_loopback())
+        };
+        let is_local = |url: Url| url.scheme.is_unix() || url.host_port().is_some_and(is_loopback);
+        self.listen_peer_urls
+            .iter()
+            .chain(&self.advertise_peer_urls)
+            .all(|url| urls::parse(url).is_ok_and(is_local))
+    }
 }
 
 /// Checks all listeners, and returns those for clients. [`Addresses::listen_peers`] returns those for other

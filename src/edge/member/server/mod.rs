@@ -7,6 +7,7 @@
 
 mod announce;
 mod check;
+mod early_listener;
 mod forced;
 mod join;
 mod program;
@@ -16,7 +17,9 @@ mod threads;
 
 use std::sync::Arc;
 use std::thread;
+use std::time::Duration;
 
+use self::early_listener::{EarlyListener, bind_peers};
 use self::join::discover_members;
 pub use self::program::{EXIT_LOG_FAILED, Exit, run, run_with};
 use self::threads::CoreThreads;
@@ -30,7 +33,7 @@ use crate::import;
 use crate::recovery::{self, Log, data_error, log_is_gone, raft_error};
 use crate::shard::assemble::{Wiring, assemble};
 use crate::shard::{Links, Loop, Stopped};
-use crate::start::{DAMAGED_ADVICE, PEER_ADDRESS, StartError, Stop, WRONG_LIST_ADVICE};
+use crate::start::{DAMAGED_ADVICE, StartError, Stop, WRONG_LIST_ADVICE};
 use crate::status::http::NO_DATA;
 use crate::status::metrics::Feature;
 use crate::traces;
@@ -186,7 +189,8 @@ fn serve_by<I: HostIo>(
     for warning in data.warnings() {
         tracing::warn!("{warning}");
     }
-    let (log, marker) = repair::open(&config, &data, opened)?;
+    let mut early = if has_none { None } else { EarlyListener::start(bind_peers(&config)?) };
+    let (log, marker) = repair::open(&config, &data, opened, &mut early)?;
     forced::check_upgrade(&config, &log, opened.members.as_ref())?;
     note_generation(&config);
     if !config.cluster.force_new_cluster {
@@ -224,7 +228,7 @@ fn serve_by<I: HostIo>(
         .map_err(|error| StartError::SetUp(kind, error))?;
     announce::io(kind, &io.fast_paths());
     let opened = entrance.take().expect("it was opened above");
-    run_member(config, (log, marker), io, threads, opened, outputs, process)
+    run_member(config, (log, marker, early), io, threads, opened, outputs, process)
 }
 
 /// The processors for the cores, if the threads are to be pinned. There must be at least as many processors
@@ -293,9 +297,20 @@ fn note_checked_members(data: &DataDirectory) {
     }
 }
 
-/// Resumes Raft from the log, or starts it for a new member.
-fn start_raft(config: &Config, log: &mut Log, marker: Option<&RepairMarker>) -> Result<Raft, StartError> {
-    let standard = raft::Config::standard(MemberId(log.identity.member_id), Clock.entropy_u64());
+/// Resumes Raft from the log, or starts it for a new member. No peer has connected for the time `listened`.
+fn start_raft(
+    config: &Config,
+    log: &mut Log,
+    marker: Option<&RepairMarker>,
+    listened: Duration,
+) -> Result<Raft, StartError> {
+    let is_local = log.is_new() && marker.is_none() && config.addresses.has_only_local_peers();
+    let saved =
+        if is_local { config.sequencer.election.saturating_sub(raft::LOCAL_PEERS_WAIT) } else { listened };
+    let standard = raft::Config {
+        listened_ticks: saved.div_duration_f64(config.sequencer.heartbeat) as u32,
+        ..raft::Config::standard(MemberId(log.identity.member_id), Clock.entropy_u64())
+    };
     if config.cluster.force_new_cluster {
         log.check_own_membership()?;
     }
@@ -327,8 +342,7 @@ fn start_raft(config: &Config, log: &mut Log, marker: Option<&RepairMarker>) -> 
     Ok(recovery::bootstrap_raft(raft_config, &bootstrap.members))
 }
 
-/// Makes the connections to other members, and the listeners for theirs. A single member needs them, too,
-/// because another one may join.
+/// Makes the connections to other members. A single member needs them, too, because another one may join.
 fn links(
     config: &Config,
     log: &Log,
@@ -337,11 +351,9 @@ fn links(
     jwt: Option<Arc<Jwt>>,
     waker: Waker,
     outputs: SharedOutputs,
-) -> Result<(Links, Vec<Listener>), StartError> {
+) -> Result<Links, StartError> {
     let bootstrap = config.cluster.bootstrap.as_ref().ok();
     let targets = config.addresses.listen_peers(&config.security).map_err(StartError::Bootstrap)?;
-    let addresses = targets.iter().map(|(target, _)| target);
-    let listeners = entrance::listen(addresses, PEER_ADDRESS, config.addresses.shares_ports)?;
     let spoken = targets.iter().map(|(_, spoken)| *spoken).collect();
     let peers = peers::Config {
         member: MemberId(log.identity.member_id),
@@ -367,12 +379,12 @@ fn links(
     } else if let Some(bootstrap) = bootstrap.filter(|bootstrap| bootstrap.joins && log.is_new()) {
         links.add_told(&bootstrap.members);
     }
-    Ok((links, listeners))
+    Ok(links)
 }
 
 fn run_member<I: HostIo>(
     config: Config,
-    (mut log, marker): (Log, Option<RepairMarker>),
+    (mut log, marker, early): (Log, Option<RepairMarker>, Option<EarlyListener>),
     io: I,
     threads: CoreThreads,
     entrance: Entrance,
@@ -382,13 +394,16 @@ fn run_member<I: HostIo>(
     let cpu = process.cpus.first().copied();
     let secure = entrance.handshakes(&config)?;
     let Entrance { mut listeners, members, jwt, connections_max, monitoring, refusing, .. } = entrance;
-    let (links, peer_listeners) =
-        links(&config, &log, marker.as_ref(), members, jwt.clone(), io.waker(), outputs)?;
+    let (peer_listeners, listened) = match early.and_then(EarlyListener::finish) {
+        Some(silent) => silent,
+        None => (bind_peers(&config)?, Duration::ZERO),
+    };
+    let links = links(&config, &log, marker.as_ref(), members, jwt.clone(), io.waker(), outputs)?;
     let (has_data, leaves_others) = (!log.is_new(), leaves_others(&config, &log));
     let begins_cluster = !has_data
         && marker.is_none()
         && config.cluster.bootstrap.as_ref().is_ok_and(|bootstrap| !bootstrap.joins);
-    let raft = start_raft(&config, &mut log, marker.as_ref())?;
+    let raft = start_raft(&config, &mut log, marker.as_ref(), listened)?;
     let (identity, has_suspect_wal_end) = (log.identity, log.has_suspect_end);
     let ids = RequestIds::new(identity.member_id, Clock.unix_millis());
     let mut seeds = Prng::new(Clock.entropy_u64());

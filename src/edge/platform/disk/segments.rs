@@ -43,6 +43,17 @@ pub(crate) struct SegmentFile {
     pub(crate) keeps_flag: bool,
 }
 
+/// Appends zeros up to this size.
+fn fill(segment: &mut BulkFile, bytes: u64, throttle: &Throttle) -> io::Result<()> {
+    let mut zeros = AlignedBuffer::new(WRITE_BYTES_MAX);
+    zeros.room().fill(0);
+    while segment.len() < bytes {
+        let length = (bytes - segment.len()).min(WRITE_BYTES_MAX as u64);
+        segment.append(&zeros.room()[..length as usize], throttle)?;
+    }
+    Ok(())
+}
+
 impl LogFiles {
     /// Returns the log's directory.
     pub fn path(&self) -> &Path {
@@ -198,15 +209,13 @@ impl LogFiles {
         }
         keep_room_for_writes(file)?;
         match system::preallocate(file.as_fd(), bytes) {
-            // Some file systems can't preallocate. The zeros below reserve the space as well.
-            Err(error) if error.raw_os_error() == Some(libc::EOPNOTSUPP) => {}
-            other => other?,
-        }
-        let mut zeros = AlignedBuffer::new(WRITE_BYTES_MAX);
-        zeros.room().fill(0);
-        while segment.len() < bytes {
-            let length = (bytes - segment.len()).min(WRITE_BYTES_MAX as u64);
-            segment.append(&zeros.room()[..length as usize], throttle)?;
+            // Some file systems can't preallocate. The zeros reserve the space as well.
+            Err(error) if error.raw_os_error() == Some(libc::EOPNOTSUPP) => {
+                fill(&mut segment, bytes, throttle)?
+            }
+            // Written blocks only spare each later fsync a journal commit.
+            Ok(()) if self.syncs == Syncs::Off => file.set_len(bytes)?,
+            other => other.and_then(|()| fill(&mut segment, bytes, throttle))?,
         }
         sync_together(&[segment])?;
         fs::rename(unfinished, path)?;

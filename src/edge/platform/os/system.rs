@@ -727,6 +727,16 @@ pub(crate) fn epoll_wait(
     check(result).map(|count| usize::try_from(count).expect("checked"))
 }
 
+/// Waits until some of the files are readable or closed, and returns the index of the first of them.
+pub fn wait_readable(files: &[BorrowedFd<'_>]) -> io::Result<usize> {
+    let entry =
+        |file: &BorrowedFd<'_>| libc::pollfd { fd: file.as_raw_fd(), events: libc::POLLIN, revents: 0 };
+    let mut entries: Vec<libc::pollfd> = files.iter().map(entry).collect();
+    // SAFETY: the kernel writes only into the entries, whose number it gets.
+    check(unsafe { libc::poll(entries.as_mut_ptr(), entries.len() as libc::nfds_t, -1) })?;
+    Ok(entries.iter().position(|entry| entry.revents != 0).expect("there is no timeout"))
+}
+
 /// Accepts a connection from a non-blocking listener. The new socket is non-blocking, too.
 pub fn accept(listener: BorrowedFd<'_>) -> io::Result<OwnedFd> {
     let flags = libc::SOCK_CLOEXEC | libc::SOCK_NONBLOCK;

@@ -123,6 +123,9 @@ pub struct Config {
     pub doubts_members: bool,
     /// `--force-new-cluster`: as the only voter, the member elects itself at once and follows nobody.
     pub forces_sole_vote: bool,
+    /// Ticks by which a sole voter's wait for forgotten peers is shorter, because it has listened before it
+    /// started.
+    pub listened_ticks: u32,
     /// Set while the member gets its data back from its peers.
     pub repair: Option<Repair>,
     /// Uncommitted payload bytes above which a leader refuses proposals. It always accepts one if nothing is
@@ -144,6 +147,7 @@ impl Config {
             avoids_leading: false,
             doubts_members: false,
             forces_sole_vote: false,
+            listened_ticks: 0,
             repair: None,
             uncommitted_bytes_max: UNCOMMITTED_BYTES_MAX,
             catch_up_entries: CATCH_UP_ENTRIES,
@@ -278,7 +282,7 @@ impl Raft {
         let standing = Standing::of(&engine);
         let elections = Elections::new(&config);
         Raft {
-            sole_voter: SoleVoter::new(applied, last),
+            sole_voter: SoleVoter::new(applied, last, config.listened_ticks),
             config,
             promised: (engine.term, engine.vote),
             counted: LogIndex(engine.raft_log.committed),

@@ -80,6 +80,7 @@ pub use message::{Message, MessageKind, SnapshotMeta};
 pub use proposals::ProposeRefused;
 pub use reads::ReadRefused;
 pub use repair::{Floor, Repair};
+pub use sole_voter::LOCAL_PEERS_WAIT;
 pub use status::{MemberProgress, RaftStatus};
 pub use types::{Entry, EntryKind, HardState, MemberId, Persisted, Ticket};
 

@@ -8,6 +8,8 @@
 //! the remains of the old cluster looks exactly the same, so it must neither follow nor exit. The sequencer
 //! decides whether it goes on serving clients (`node/foreign_leader.rs`).
 
+use std::time::Duration;
+
 use super::check::MessageRefused;
 use super::conf::{ConfChange, ConfChangeKind};
 use super::core::Raft;
@@ -21,11 +23,17 @@ use etchd_stdx::types::LogIndex;
 /// that was left running after a restore.
 const UNKNOWN_PEER_ELECTIONS: u64 = 5;
 
+/// How long a new member waits for forgotten peers if those can only be on its own machine. Their connection
+/// attempts are refused at once and repeated within 100 ms, so none waits for a retransmission.
+pub const LOCAL_PEERS_WAIT: Duration = Duration::from_millis(300);
+
 /// The evidence that this member's membership may be stale.
 #[derive(Debug)]
 pub(super) struct SoleVoter {
     /// The tick from which a sole voter listens before it campaigns. `None` if its leader was removed.
     listens_since: Option<u64>,
+    /// Ticks of silence before that, which count towards the wait.
+    listened_before: u64,
     /// The highest commit index that a leader has announced, and that leader.
     announced: (LogIndex, MemberId),
     /// The last peer from outside the membership that has made contact.
@@ -35,9 +43,10 @@ pub(super) struct SoleVoter {
 }
 
 impl SoleVoter {
-    pub(super) fn new(applied: LogIndex, last: LogIndex) -> SoleVoter {
+    pub(super) fn new(applied: LogIndex, last: LogIndex, listened_ticks: u32) -> SoleVoter {
         SoleVoter {
             listens_since: Some(0),
+            listened_before: listened_ticks.into(),
             announced: (LogIndex(0), MemberId::NONE),
             unknown_peer: None,
             // The first entry only names the member itself.
@@ -103,7 +112,7 @@ impl Raft {
     }
 
     fn listen_again(&mut self) {
-        self.sole_voter.listens_since = Some(self.elections.now());
+        (self.sole_voter.listens_since, self.sole_voter.listened_before) = (Some(self.elections.now()), 0);
     }
 
     fn ignores(&self, message: &Message, is_from_leader: bool) -> bool {
@@ -134,11 +143,12 @@ impl Raft {
         if self.injected_bugs.skips_listening {
             return false;
         }
-        let SoleVoter { listens_since, announced: (committed, _), unknown_peer, .. } = self.sole_voter;
+        let SoleVoter { listens_since, listened_before, announced: (committed, _), unknown_peer, .. } =
+            self.sole_voter;
         let (now, election) = (self.elections.now(), u64::from(self.config.election_ticks));
         // A learner that was promoted campaigns within three timeouts, even if it avoids leading.
         let wait = if self.is_alone() { election } else { 3 * election };
-        let is_listening = listens_since.is_some_and(|since| now < since + wait);
+        let is_listening = listens_since.is_some_and(|since| now + listened_before < since + wait);
         let awaits_election = unknown_peer.is_some() && now < UNKNOWN_PEER_ELECTIONS * election;
         let has_doubt = is_listening || awaits_election || self.last_index() < committed;
         self.is_sole() && has_doubt && !self.config.forces_sole_vote

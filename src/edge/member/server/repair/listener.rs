@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use crate::config::Config;
 use crate::entrance::{self, Awake};
+use crate::server::early_listener::bind_peers;
 use crate::start::{PEER_ADDRESS, StartError};
 use etchd_consensus::cluster::Member;
 use etchd_platform::io::Waker;
@@ -40,8 +41,7 @@ pub(super) struct PeerListener {
 impl PeerListener {
     pub(super) fn bind(config: &Config, members: Option<&tls::Members>) -> Result<PeerListener, StartError> {
         let targets = config.addresses.listen_peers(&config.security).map_err(StartError::Bootstrap)?;
-        let addresses = targets.iter().map(|(target, _)| target);
-        let listeners = entrance::listen(addresses, PEER_ADDRESS, config.addresses.shares_ports)?;
+        let listeners = bind_peers(config)?;
         let socket = |listener: &Listener| {
             let socket = listener.another().and_then(|socket| socket.set_nonblocking(true).map(|()| socket));
             let address = listener.address().to_string();

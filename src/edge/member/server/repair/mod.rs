@@ -12,6 +12,7 @@ use std::os::fd::AsFd;
 use std::time::Duration;
 
 use self::listener::PeerListener;
+use super::early_listener::EarlyListener;
 use super::join::request_members;
 use crate::config::Config;
 use crate::entrance::{Entrance, Unready};
@@ -46,6 +47,7 @@ pub(super) fn open(
     config: &Config,
     data: &DataDirectory,
     entrance: &mut Entrance,
+    early: &mut Option<EarlyListener>,
 ) -> Result<(Log, Option<RepairMarker>), StartError> {
     if config.cluster.force_new_cluster && data.evidence().has_marker() {
         return Err(recovery::under_repair(data));
@@ -54,6 +56,8 @@ pub(super) fn open(
         Waiter { config, data, entrance, heard: Vec::new(), recheck: RECHECK_MIN, has_begun: false };
     let mut stop = None;
     let opened = recovery::open(config, data, |diagnosis| {
+        // The waiter needs the peer addresses for itself.
+        drop(early.take().map(EarlyListener::finish));
         waiter.decide(diagnosis).unwrap_or_else(|error| {
             stop = Some(error);
             Decision::Stop

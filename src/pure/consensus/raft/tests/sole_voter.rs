@@ -38,6 +38,15 @@ fn it_listens_for_one_election_timeout_unless_it_is_forced() {
 }
 
 #[test]
+fn earlier_silence_shortens_the_wait_until_a_peer_is_heard() {
+    let listened = |listened_ticks| restarted(Config { listened_ticks, ..config() });
+    assert_eq!([7, 10, 99].map(|ticks| ticks_to_lead(&mut listened(ticks))), [Some(3), Some(0), Some(0)]);
+    let mut raft = listened(7);
+    raft.handle_unknown_peer(OTHER);
+    assert_eq!(ticks_to_lead(&mut raft), Some(50));
+}
+
+#[test]
 fn it_waits_for_an_election_among_unknown_peers() {
     let mut raft = restarted(config());
     raft.handle_unknown_peer(OTHER);
