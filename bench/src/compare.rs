@@ -1,12 +1,14 @@
 //! Servers side by side.
 //!
 //! Always true: servers take turns (A B A B), so that what the machine does meanwhile meets all of them. A
-//! difference counts only if it is larger than what the rounds differ by.
+//! difference counts only if it is larger than what the rounds differ by. A server that fails requests does less
+//! work, so it is not compared.
 
 use std::sync::mpsc::Sender;
 
 use serde_derive::Serialize;
 
+use crate::report::table::number;
 use crate::report::{Loop, Report};
 use crate::run::{News, Target, run};
 use crate::scenario::Scenario;
@@ -14,6 +16,9 @@ use crate::system;
 
 /// Fewer rounds say nothing about their spread.
 pub const ROUNDS_MIN: u32 = 3;
+
+/// Servers are not compared if more than this percentage of a load's requests failed.
+const FAILED_PERCENT_MAX: f64 = 1.0;
 
 /// The 97.5 % quantiles of Student's distribution with 1, 2, 3 and so on degrees of freedom. The last one
 /// stands for more, for which it is a little too careful.
@@ -41,20 +46,108 @@ pub struct Line {
     pub first: f64,
     /// The median of this one.
     pub own: f64,
-    /// The mean ratio of this one to the first, round by round.
-    pub ratio: f64,
+    /// The mean ratio of this one to the first, round by round. `None` if failures rule out a comparison.
+    pub ratio: Option<f64>,
     /// The bounds between which the true ratio is with a probability of 95 %.
-    pub between: [f64; 2],
+    pub between: Option<[f64; 2]>,
     /// True if 1 is outside of the bounds.
     pub is_different: bool,
     /// True if the user has ended the comparison early, so that it has fewer rounds than were asked for.
     pub interrupted: bool,
+    /// What the quantity measures.
+    #[serde(skip)]
+    pub measure: Measure,
+}
+
+/// What a number measures, which decides how a difference is worded.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Measure {
+    /// Elapsed time or CPU time.
+    Time,
+    /// Throughput, the only measure of which more is better.
+    Rate,
+    /// Bytes or a count.
+    Size,
+}
+
+impl Measure {
+    /// The words for a better and for a worse result.
+    pub fn words(self) -> [&'static str; 2] {
+        if self == Measure::Size { ["smaller", "larger"] } else { ["faster", "slower"] }
+    }
 }
 
 impl Line {
-    /// Says whether the servers differ.
-    pub fn verdict(&self) -> &'static str {
-        if self.is_different { "different" } else { "noise" }
+    /// The confidence interval of the ratio, or a dash.
+    pub fn bounds(&self) -> String {
+        self.between.map_or("-".to_owned(), |[low, high]| format!("{low:.2} to {high:.2}"))
+    }
+
+    /// Says how this server differs from the first, such as `3 times slower`.
+    pub fn verdict(&self) -> String {
+        let Some(ratio) = self.ratio else { return "not compared".to_owned() };
+        let is_worse = (ratio > 1.0) != (self.measure == Measure::Rate);
+        match self.is_different {
+            true => format!(
+                "{} times {}",
+                number(ratio.max(1.0 / ratio)),
+                self.measure.words()[usize::from(is_worse)]
+            ),
+            false => "noise".to_owned(),
+        }
+    }
+}
+
+/// The reports of one server, in the order of the rounds.
+pub struct Runs {
+    /// What the result calls the server.
+    pub name: String,
+    /// One for each whole round.
+    pub reports: Vec<Report>,
+}
+
+impl Runs {
+    /// The percentage of a load's requests that failed or got no response, over all rounds.
+    fn failed_percent(&self, load: usize) -> f64 {
+        let loads = self.reports.iter().map(|report| &report.requests[load]);
+        let (failed, all) = loads.fold((0, 0), |(failed, all), load| {
+            let errors: u64 = load.errors.values().sum();
+            (failed + errors + load.unanswered, all + errors + load.latency.count())
+        });
+        100.0 * failed as f64 / all.max(1) as f64
+    }
+
+    /// The rounds in which a check failed or a watch ended with an error.
+    fn incorrect_rounds(&self) -> usize {
+        let is_incorrect = |report: &&Report| {
+            !report.is_correct() || report.watches.iter().any(|watch| !watch.errors.is_empty())
+        };
+        self.reports.iter().filter(is_incorrect).count()
+    }
+
+    fn is_comparable(&self) -> bool {
+        let mut loads = 0..self.reports[0].requests.len();
+        self.incorrect_rounds() == 0 && loads.all(|load| self.failed_percent(load) <= FAILED_PERCENT_MAX)
+    }
+
+    /// Describes what has failed, one sentence each.
+    pub fn failures(&self) -> Vec<String> {
+        let loads = self.reports[0].requests.iter().enumerate();
+        let failed = loads.map(|(at, load)| (self.failed_percent(at), load)).filter(|(part, _)| *part > 0.0);
+        let mut failures: Vec<String> = failed
+            .map(|(percent, load)| format!("{} % of the requests of `{}` failed", number(percent), load.name))
+            .collect();
+        if let rounds @ 1.. = self.incorrect_rounds() {
+            failures.push(format!("a check or a watch failed in {rounds} of {} rounds", self.reports.len()));
+        }
+        failures.extend((!self.is_comparable()).then(|| "not compared because of these failures".to_owned()));
+        failures.iter().map(|failure| format!("{}: {failure}", self.name)).collect()
+    }
+
+    /// A quantity in each round, unless a round lacks it.
+    fn values(&self, name: &str) -> Option<Vec<f64>> {
+        let value = |report| quantities(report).into_iter().find(|(own, ..)| own == name);
+        self.reports.iter().map(|report| Some(value(report)?.2).filter(|value| *value > 0.0)).collect()
     }
 }
 
@@ -69,19 +162,20 @@ pub fn compare(
     rounds: u32,
     news: &Sender<News>,
     mut look: impl FnMut(u32, &str, &Report),
-) -> Result<Vec<Line>, String> {
+) -> Result<Vec<Runs>, String> {
     let mut scenario = scenario.clone();
-    let mut measured: Vec<Vec<Vec<(String, f64)>>> = vec![Vec::new(); contenders.len()];
+    let mut measured: Vec<Runs> =
+        contenders.iter().map(|one| Runs { name: one.name.clone(), reports: Vec::new() }).collect();
     let mut whole = 0;
     'rounds: for round in 0..rounds {
-        for (contender, rounds) in contenders.iter().zip(&mut measured) {
+        for (contender, runs) in contenders.iter().zip(&mut measured) {
             let report = run(&scenario, text, &contender.target, news);
             if system::is_interrupted() {
                 break 'rounds;
             }
             let report = report.map_err(|why| format!("{}: {why}", contender.name))?;
             look(round, &contender.name, &report);
-            rounds.push(quantities(&report));
+            runs.reports.push(report);
         }
         // They are there from now on.
         scenario.keys.values_mut().for_each(|keys| keys.fill = false);
@@ -92,49 +186,61 @@ pub fn compare(
             "interrupted after {whole} of the {ROUNDS_MIN} rounds that a comparison requires"
         ));
     }
-    measured.iter_mut().for_each(|rounds| rounds.truncate(whole as usize));
-    let mut lines = Vec::new();
-    for (name, _) in &measured[0][0] {
-        let values = |rounds: &[Vec<(String, f64)>]| -> Option<Vec<f64>> {
-            let value = |round: &Vec<(String, f64)>| {
-                round
-                    .iter()
-                    .find(|(own, _)| own == name)
-                    .map(|(_, value)| *value)
-                    .filter(|value| *value > 0.0)
-            };
-            rounds.iter().map(value).collect()
-        };
-        let Some(first) = values(&measured[0]) else { continue };
-        for (contender, own) in contenders.iter().zip(&measured).skip(1) {
-            if let Some(own) = values(own) {
-                let line = line(name, &contender.name, &first, &own);
-                lines.extend(line.map(|line| Line { interrupted: whole < rounds, ..line }));
-            }
-        }
-    }
-    Ok(lines)
+    measured.iter_mut().for_each(|runs| runs.reports.truncate(whole as usize));
+    Ok(measured)
+}
+
+/// Compares a server with the first one. Failures come first.
+pub fn lines(first: &Runs, own: &Runs, interrupted: bool) -> Vec<Line> {
+    let line = |quantity: String, measure, [of_first, of_own]: [f64; 2], ratio: Option<Ratio>| Line {
+        quantity,
+        server: own.name.clone(),
+        first: of_first,
+        own: of_own,
+        ratio: ratio.map(|ratio| ratio.mean),
+        between: ratio.and_then(|ratio| ratio.between),
+        is_different: ratio.is_some_and(|ratio| ratio.is_different()),
+        interrupted,
+        measure,
+    };
+    let loads = first.reports[0].requests.iter().enumerate();
+    let failures = loads
+        .map(|(at, load)| (format!("{} failed (%)", load.name), [first, own].map(|it| it.failed_percent(at))))
+        .chain([(
+            "rounds that failed a check".to_owned(),
+            [first, own].map(|it| it.incorrect_rounds() as f64),
+        )])
+        .filter(|(_, values)| *values != [0.0; 2])
+        .map(|(name, values)| line(name, Measure::Size, values, None));
+    let is_comparable = first.is_comparable() && own.is_comparable();
+    let compared = quantities(&first.reports[0]).into_iter().filter_map(|(name, measure, _)| {
+        let (first, own) = (first.values(&name)?, own.values(&name)?);
+        let ratio = Ratio::of(&own, &first).filter(|_| is_comparable);
+        Some(line(name, measure, [median(&first), median(&own)], ratio))
+    });
+    failures.chain(compared).collect()
 }
 
 /// What is compared of a run, by name.
-fn quantities(report: &Report) -> Vec<(String, f64)> {
+fn quantities(report: &Report) -> Vec<(String, Measure, f64)> {
     let mut all = Vec::new();
     for load in &report.requests {
         for (name, quantile) in [("p50", 0.5), ("p99", 0.99), ("p99.9", 0.999)] {
-            all.push((format!("{} {name} (us)", load.name), load.latency.at(quantile)));
+            all.push((format!("{} {name} (us)", load.name), Measure::Time, load.latency.at(quantile)));
         }
         // In an open loop, the rate is what the scenario says.
         if matches!(load.r#loop, Loop::Closed(_)) {
-            all.push((format!("{} a second", load.name), load.per_second));
+            all.push((format!("{} a second", load.name), Measure::Rate, load.per_second));
         }
     }
     for watch in &report.watches {
-        all.push((format!("{} delay p99 (us)", watch.name), watch.delay.at(0.99)));
+        all.push((format!("{} delay p99 (us)", watch.name), Measure::Time, watch.delay.at(0.99)));
     }
     if let Some(cost) = &report.cost {
-        all.push(("CPU a request (us)".to_owned(), cost.cpu_us_per_request));
-        all.push(("memory (MiB)".to_owned(), cost.memory_bytes as f64 / 1_048_576.0));
-        all.extend(cost.written_bytes_per_request.map(|bytes| ("written a request (B)".to_owned(), bytes)));
+        all.push(("CPU a request (us)".to_owned(), Measure::Time, cost.cpu_us_per_request));
+        all.push(("memory (MiB)".to_owned(), Measure::Size, cost.memory_bytes as f64 / 1_048_576.0));
+        let written = cost.written_bytes_per_request;
+        all.extend(written.map(|bytes| ("written a request (B)".to_owned(), Measure::Size, bytes)));
     }
     all
 }
@@ -167,6 +273,26 @@ impl Ratio {
         Some(Ratio { mean: mean.exp(), between })
     }
 
+    /// Returns a gain as a factor of at least 1, with the words that follow it. A loss is then `3 times slower`,
+    /// which nobody mistakes for a small gain.
+    pub fn worded(self, measure: Measure) -> (Ratio, String) {
+        if self.mean >= 1.0 {
+            return (self, String::new());
+        }
+        let between = self.between.map(|[low, high]| [1.0 / high, 1.0 / low]);
+        (Ratio { mean: 1.0 / self.mean, between }, format!(" times {}", measure.words()[1]))
+    }
+
+    /// A gain in words, with its bounds.
+    pub fn text(self, measure: Measure) -> String {
+        let (shown, words) = self.worded(measure);
+        let factor = |ratio: f64| if ratio < 10.0 { format!("{ratio:.2}") } else { number(ratio) };
+        let noise = if self.is_different() { "" } else { ", noise" };
+        let bounds =
+            shown.between.map(|[low, high]| format!(" ({} to {}{noise})", factor(low), factor(high)));
+        factor(shown.mean) + &words + &bounds.unwrap_or_default()
+    }
+
     /// True if 1 is outside of the bounds.
     pub fn is_different(&self) -> bool {
         self.between.is_some_and(|[low, high]| low > 1.0 || high < 1.0)
@@ -186,23 +312,27 @@ pub fn median(values: &[f64]) -> f64 {
     (quantile(values, 0.5) + quantile(values, (0.5 + 0.25 / values.len() as f64).min(1.0))) / 2.0
 }
 
-fn line(quantity: &str, server: &str, first: &[f64], own: &[f64]) -> Option<Line> {
-    let ratio = Ratio::of(own, first)?;
-    Some(Line {
-        quantity: quantity.to_owned(),
-        server: server.to_owned(),
-        first: median(first),
-        own: median(own),
-        ratio: ratio.mean,
-        between: ratio.between?,
-        is_different: ratio.is_different(),
-        interrupted: false,
-    })
-}
-
 #[cfg(test)]
-mod tests {
+pub(crate) mod tests {
     use super::*;
+    use crate::report::sample;
+
+    /// Rounds with 100 responses and so many errors each, at these rates.
+    pub fn runs(name: &str, rates: &[f64], errors: u64) -> Runs {
+        let report = |rate: &f64| {
+            let mut report = sample::report();
+            report.watches.clear();
+            let load = &mut report.requests[0];
+            (load.name, load.r#loop, load.per_second) = ("put".to_owned(), Loop::Closed(1), *rate);
+            (load.errors, load.unanswered) = ([("busy".to_owned(), errors)].into(), 0);
+            report
+        };
+        Runs { name: name.to_owned(), reports: rates.iter().map(report).collect() }
+    }
+
+    fn rate(first: &Runs, own: &Runs) -> Line {
+        lines(first, own, false).into_iter().find(|line| line.quantity == "put a second").expect("a line")
+    }
 
     #[test]
     fn values_by_their_rank() {
@@ -213,12 +343,30 @@ mod tests {
 
     #[test]
     fn noise_is_no_difference() {
-        let first = [100.0, 130.0, 90.0, 110.0, 120.0];
-        let noisy = line("put p99 (us)", "b", &first, &[105.0, 100.0, 115.0, 120.0, 95.0]).expect("a line");
-        assert!(!noisy.is_different && noisy.between[0] < 1.0 && noisy.between[1] > 1.0);
+        let first = runs("a", &[100.0, 130.0, 90.0, 110.0, 120.0], 0);
+        assert_eq!(rate(&first, &runs("b", &[105.0, 100.0, 115.0, 120.0, 95.0], 0)).verdict(), "noise");
         // The machine was slow in some rounds, but for both.
-        let half = line("put p99 (us)", "b", &first, &[50.0, 66.0, 45.0, 55.0, 59.0]).expect("a line");
-        assert!(half.is_different && (half.ratio - 0.5).abs() < 0.01 && half.between[1] < 0.52, "{half:?}");
-        assert_eq!((half.first, half.own), (110.0, 55.0));
+        let slow = runs("b", &[50.0, 66.0, 45.0, 55.0, 59.0], 0);
+        let half = rate(&first, &slow);
+        assert!(half.between.is_some_and(|[_, high]| high < 0.52), "{half:?}");
+        assert_eq!((half.first, half.own, half.verdict().as_str()), (110.0, 55.0, "2 times slower"));
+        assert_eq!(rate(&slow, &first).verdict(), "2 times faster");
+    }
+
+    #[test]
+    fn failures_come_first_and_rule_out_a_gain() {
+        let good = runs("a", &[100.0; 3], 0);
+        let (few, many) = (runs("b", &[200.0; 3], 1), runs("b", &[200.0; 3], 25));
+        assert_eq!(few.failures(), ["b: 0.99 % of the requests of `put` failed"]);
+        assert_eq!(rate(&good, &few).verdict(), "2 times faster");
+        assert_eq!(many.failures().last().expect("two"), "b: not compared because of these failures");
+        for (first, own) in [(&good, &many), (&many, &good)] {
+            let lines = lines(first, own, false);
+            assert_eq!((lines[0].quantity.as_str(), lines[0].first + lines[0].own), ("put failed (%)", 20.0));
+            assert!(lines.len() > 1 && lines.iter().all(|line| line.ratio.is_none() && !line.is_different));
+        }
+        let mut wrong = runs("b", &[200.0; 3], 0);
+        wrong.reports[1].verdict.lost = 1;
+        assert_eq!(rate(&good, &wrong).verdict(), "not compared");
     }
 }

@@ -17,6 +17,7 @@
 //! | `cost`, `metrics`, `disk` | server resource usage, server metrics and raw disk latency |
 //! | `search`, `compare` | repeated runs that find the highest rate within a latency target, or compare servers |
 //! | `suite` | starts servers and runs a fixed set of benchmarks against each |
+//! | `costs` | starts two servers and times every operation on both |
 //! | `stub` | a server with a known response time, for checking the tool's accuracy |
 //! | `system` | system calls that the standard library lacks |
 //! | `benchmark` | the subcommands compatible with etcd's `benchmark` |
@@ -30,6 +31,7 @@ pub mod cli;
 pub mod compare;
 pub mod control;
 pub mod cost;
+pub mod costs;
 pub mod disk;
 pub mod footprint;
 pub mod in_process;

@@ -37,6 +37,15 @@ pub fn cpu_of(pid: u32) -> Option<f64> {
     if result == 0 { seconds(clock) } else { None }
 }
 
+/// Seconds of CPU time of all child processes that have ended and were waited for.
+pub fn children_cpu() -> f64 {
+    // SAFETY: the structure has only numbers.
+    let mut usage: libc::rusage = unsafe { std::mem::zeroed() };
+    // SAFETY: the structure is valid for the call.
+    unsafe { libc::getrusage(libc::RUSAGE_CHILDREN, &raw mut usage) };
+    [usage.ru_utime, usage.ru_stime].iter().map(|time| time.tv_sec as f64 + time.tv_usec as f64 / 1e6).sum()
+}
+
 /// Lets the kernel kill a program when the thread ends that starts it, so that no server outlives the tool.
 pub fn end_with_this_thread(command: &mut Command) {
     let ask = || {

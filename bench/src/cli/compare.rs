@@ -7,7 +7,7 @@ use clap::{Arg, ArgAction, ArgMatches, Command, value_parser};
 use super::files;
 use super::progress::{Shown, with_progress};
 use super::run::{admit, read_scenario, scenario_options, target_of, target_options};
-use crate::compare::{Contender, ROUNDS_MIN, compare};
+use crate::compare::{Contender, Line, ROUNDS_MIN, Runs, compare, lines};
 use crate::report::table::number;
 use crate::report::{html, names};
 
@@ -72,40 +72,35 @@ pub fn main(arguments: &ArgMatches) -> Result<(), String> {
     admit(&mut scenario, contenders.iter().map(|one| &one.target), arguments)?;
     let rounds = *arguments.get_one::<u32>("rounds").expect("it has a default");
     crate::system::note_interrupts();
-    let mut servers = Vec::new();
-    let lines = with_progress(Shown::Waits, |news| {
+    let measured = with_progress(Shown::Waits, |news| {
         compare(&scenario, &text, &contenders, rounds, news, |round, name, report| {
             eprintln!("round {} of {rounds}: {name}", round + 1);
-            if round == 0 {
-                servers.push(format!("{name}: {}", report.servers[0].title()));
-            }
             report.warnings.iter().for_each(|warning| eprintln!("  warning: {warning}"));
         })
     })?;
-    let first = &contenders[0].name;
-    for Contender { name, .. } in &contenders[1..] {
-        println!("{:<23} {first:>10} {name:>10} {:>6}  95 % between", "", "ratio");
+    measured.iter().flat_map(Runs::failures).for_each(|failure| println!("warning: {failure}"));
+    let (first, interrupted) = (&measured[0], measured[0].reports.len() < rounds as usize);
+    let lines: Vec<Line> = measured[1..].iter().flat_map(|own| lines(first, own, interrupted)).collect();
+    for Runs { name, .. } in &measured[1..] {
+        println!("{:<23} {:>9} {name:>9}  {:<15} verdict", "", first.name, "ratio (95 %)");
         for line in lines.iter().filter(|line| line.server == *name) {
-            let ([low, high], quantity) = (line.between, &line.quantity);
+            let quantity = &line.quantity;
             // A name that is too long gets a line of its own, so that the table fits into 80 columns.
             let quantity = if quantity.chars().count() > 23 {
                 format!("{quantity}\n{:23}", "")
             } else {
                 format!("{quantity:<23}")
             };
-            let (first, own, bounds) =
-                (number(line.first), number(line.own), format!("{low:.2} and {high:.2}"));
-            println!("{quantity} {first:>10} {own:>10} {:>6.2}  {bounds:<15} {}", line.ratio, line.verdict());
+            let (first, own) = (number(line.first), number(line.own));
+            println!("{quantity} {first:>9} {own:>9}  {:<15} {}", line.bounds(), line.verdict());
         }
     }
     eprintln!("Values are medians across rounds. Ratios are geometric means of the per-round ratios.");
     let json = serde_json::to_string_pretty(&lines).expect("lines have only texts as keys") + "\n";
-    for (option, text) in
-        [("json", json), ("html", html::comparison(&scenario.title(), first, &servers, &lines))]
-    {
+    for (option, text) in [("json", json), ("html", html::comparison(&scenario.title(), &measured, &lines))] {
         if let Some(file) = arguments.get_one::<PathBuf>(option) {
             std::fs::write(file, text).map_err(|error| format!("{}: {error}", file.display()))?;
         }
     }
-    if lines.iter().any(|line| line.interrupted) { Err(super::INTERRUPTED.to_owned()) } else { Ok(()) }
+    if interrupted { Err(super::INTERRUPTED.to_owned()) } else { Ok(()) }
 }

@@ -7,6 +7,7 @@
 
 mod benchmark;
 mod compare;
+mod costs;
 mod files;
 mod progress;
 mod run;
@@ -31,11 +32,12 @@ pub fn main() -> ExitCode {
     if benchmark::is_meant(&std::env::args().collect::<Vec<_>>()) {
         return exit_code(benchmark::main());
     }
-    let subcommands: [Subcommand; 5] = [
+    let subcommands: [Subcommand; 6] = [
         (run::command(), run::main),
         (search::command(), search::main),
         (compare::command(), compare::main),
         (suite::command(), suite::main),
+        (costs::command(), costs::main),
         (stub::command(), stub::main),
     ];
     let program = Command::new("etchd-bench")

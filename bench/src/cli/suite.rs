@@ -21,12 +21,37 @@ use crate::system;
 /// Other programs that use more than this part of the processors are worth a warning.
 const BUSY_MAX: f64 = 0.1;
 
+fn option(name: &'static str, value: &'static str, help: &'static str) -> Arg {
+    Arg::new(name).long(name).value_name(value).help(help)
+}
+
+fn file(name: &'static str, help: &'static str) -> Arg {
+    option(name, "FILE", help).value_parser(value_parser!(PathBuf))
+}
+
+/// The options of all subcommands that start their own servers.
+pub fn shared_options() -> [Arg; 5] {
+    [
+        option(
+            "server",
+            "NAME=COMMAND",
+            "Server command that accepts etcd's flags. It is passed to the shell unchanged",
+        )
+        .action(ArgAction::Append)
+        .required_unless_present("list"),
+        Arg::new("list").long("list").action(ArgAction::SetTrue).help("List the rows and exit"),
+        option("rounds", "N", "Number of runs per server. Confidence intervals need at least 3")
+            .default_value("3")
+            .value_parser(value_parser!(u32).range(1..=100)),
+        option("folder", "FOLDER", "Directory for the servers' temporary data. It should be on a real disk")
+            .default_value(".")
+            .value_parser(value_parser!(PathBuf)),
+        file("json", "Write the values of all rounds as JSON"),
+    ]
+}
+
 /// The options.
 pub fn command() -> Command {
-    let option = |name: &'static str, value: &'static str, help: &'static str| {
-        Arg::new(name).long(name).value_name(value).help(help)
-    };
-    let file = |name, help| option(name, "FILE", help).value_parser(value_parser!(PathBuf));
     Command::new("suite")
         .about("Start servers and run a fixed set of benchmarks against each in turn")
         .after_help("Example:\n  etchd-bench suite --server etcd=./etcd --server etchd=./etchd put-new")
@@ -35,33 +60,15 @@ pub fn command() -> Command {
                 "Row names or their leading words, such as `put-new`. `all` includes the optional rows",
             ),
         )
+        .args(shared_options())
         .args([
-            option(
-                "server",
-                "NAME=COMMAND",
-                "Server command that accepts etcd's flags. It is passed to the shell unchanged",
-            )
-            .action(ArgAction::Append)
-            .required_unless_present("list"),
-            Arg::new("list").long("list").action(ArgAction::SetTrue).help("List the rows and exit"),
-            option("rounds", "N", "Number of runs per server. Confidence intervals need at least 3")
-                .default_value("3")
-                .value_parser(value_parser!(u32).range(1..=100)),
             option("keys", "N", "Number of keys in the large store. Other sizes scale with it")
                 .default_value("500000")
                 .value_parser(value_parser!(u64).range(1_000..=20_000_000)),
             option("time", "TIME", "Base duration of time-limited loads")
                 .default_value("1s")
                 .value_parser(load_time),
-            option(
-                "folder",
-                "FOLDER",
-                "Directory for the servers' temporary data. It should be on a real disk",
-            )
-            .default_value(".")
-            .value_parser(value_parser!(PathBuf)),
             file("benchmark", "Path to etcd's `benchmark` binary, required for the `go-put` rows"),
-            file("json", "Write the values of all rounds as JSON"),
             file("markdown", "Write a Markdown report, including the method and the hardware"),
             file("svg", "Write a bar chart of the headline rows"),
             file("headlines", "Replace the table of headline rows in this Markdown file"),
@@ -86,6 +93,28 @@ fn program(text: &str) -> Result<Program, String> {
             printable(text)
         )),
     }
+}
+
+/// The servers that the options name.
+pub fn programs(arguments: &ArgMatches) -> Result<Vec<Program>, String> {
+    let texts = arguments.get_many::<String>("server").into_iter().flatten();
+    let programs = texts.map(|text| program(text)).collect::<Result<Vec<_>, _>>()?;
+    names::check("servers", programs.iter().map(|one| one.name.as_str()))?;
+    Ok(programs)
+}
+
+/// The conditions of a run. It warns if the machine is busy.
+pub fn describe(programs: &[Program], folder: &Path) -> Result<(Vec<Server>, Machine), String> {
+    let mut servers = Vec::new();
+    for one in programs {
+        let command = without_folder(&one.command).to_owned();
+        servers.push(Server { name: one.name.clone(), command, version: one.version()? });
+    }
+    let machine = Machine::look(folder)?;
+    if machine.busy > BUSY_MAX {
+        eprintln!("warning: other processes are using {:.0} % of the CPUs", machine.busy * 100.0);
+    }
+    Ok((servers, machine))
 }
 
 /// A command without the folder of its program, which means nothing to readers of the result.
@@ -156,25 +185,15 @@ pub fn main(arguments: &ArgMatches) -> Result<(), String> {
         list(settings.keys);
         return Ok(());
     }
-    let words = |name: &str| arguments.get_many::<String>(name).into_iter().flatten();
-    let selection = Selection::new(words("rows").cloned().collect())?;
-    let programs = words("server").map(|text| program(text)).collect::<Result<Vec<_>, _>>()?;
-    names::check("servers", programs.iter().map(|one| one.name.as_str()))?;
+    let selection = Selection::new(arguments.get_many("rows").into_iter().flatten().cloned().collect())?;
+    let programs = programs(arguments)?;
     // What would fail at the end fails now.
     let file = |name: &str| arguments.get_one::<PathBuf>(name);
     if let Some(file) = file("headlines") {
         page::around_marks(&read(file)?).map_err(|why| format!("{}: {why}", file.display()))?;
     }
     files::check(arguments, &["json", "markdown", "svg", "headlines"])?;
-    let mut servers = Vec::new();
-    for one in &programs {
-        let command = without_folder(&one.command).to_owned();
-        servers.push(Server { name: one.name.clone(), command, version: one.version()? });
-    }
-    let machine = Machine::look(&settings.folder)?;
-    if machine.busy > BUSY_MAX {
-        eprintln!("warning: other processes are using {:.0} % of the CPUs", machine.busy * 100.0);
-    }
+    let (servers, machine) = describe(&programs, &settings.folder)?;
     system::note_interrupts();
     let name = |server: usize| &programs[server].name;
     let gains =

@@ -4,7 +4,7 @@
 //! Owns: how servers are reached ([`Endpoint`], [`Access`]), and a connection that makes one call after the
 //! other.
 //! Always true: an endpoint that can't be used is named in the error, with the reason.
-//! Not here: anything that is measured.
+//! Not here: loads with many requests in flight.
 
 mod hints;
 
@@ -31,7 +31,8 @@ use crate::checks::Found;
 use crate::load::keys::{key_number, range_end};
 use crate::load::kinds::{bytes_field, for_each_field, int_field, path, revision};
 use crate::load::order::Baseline;
-use crate::wire::{Connection, Headers, Receiver, Refusal};
+use crate::wire::gateway::Head;
+use crate::wire::{Connection, Either, Headers, Protocol, Receiver, Refusal};
 
 const STATUS: &str = "/etcdserverpb.Maintenance/Status";
 const AUTHENTICATE: &str = "/etcdserverpb.Auth/Authenticate";
@@ -194,7 +195,7 @@ impl<S: Read + Write + Send> Stream for S {}
 
 /// The connection of the careful client.
 pub struct Control {
-    connection: Connection<()>,
+    connection: Either<()>,
     stream: Box<dyn Stream>,
     /// The socket below the stream.
     socket: TcpStream,
@@ -212,19 +213,27 @@ impl AsRawFd for Control {
     }
 }
 
+/// Gets each message, and returns true if that is the last one to wait for.
+type Look<'a> = dyn FnMut(&[u8]) -> bool + 'a;
+
 /// Collects the answer of one call.
 #[derive(Default)]
-struct Answer {
-    /// The last message.
+struct Answer<'a> {
+    look: Option<&'a mut Look<'a>>,
+    is_enough: bool,
+    /// The last message, unless `look` gets them.
     message: Vec<u8>,
     messages: usize,
     /// How the call has ended. Of several calls it is the best end.
     end: Option<Result<(), Refusal>>,
 }
 
-impl Receiver<()> for Answer {
+impl Receiver<()> for Answer<'_> {
     fn message(&mut self, (): &mut (), message: &[u8]) {
-        self.message = message.to_vec();
+        match &mut self.look {
+            Some(look) => self.is_enough |= look(message),
+            None => self.message = message.to_vec(),
+        }
         self.messages += 1;
     }
 
@@ -275,7 +284,7 @@ impl Control {
             None => Box::new(socket),
         };
         let headers = Headers::new(&authority, endpoint.is_secure, token.as_deref());
-        let (connection, buffer) = (Connection::new(headers), vec![0; READ_BYTES]);
+        let (connection, buffer) = (Either::new(headers.into()), vec![0; READ_BYTES]);
         let is_secure = endpoint.is_secure;
         Ok(Control {
             connection,
@@ -303,7 +312,18 @@ impl Control {
 
     /// Lets the server send only 64 KiB of each answer and each watch.
     pub fn narrow_streams(&mut self) {
-        self.connection.narrow_streams();
+        self.grpc().narrow_streams();
+    }
+
+    /// Makes a connection without TLS, on which nothing was sent yet, speak JSON over HTTP/1.1.
+    pub fn into_gateway(self) -> Control {
+        let head = Head::new(&self.authority, self.token.as_deref());
+        Control { connection: Either::new(Protocol::Gateway(head)), ..self }
+    }
+
+    fn grpc(&mut self) -> &mut Connection<()> {
+        let Either::Grpc(connection) = &mut self.connection else { panic!("the gateway has no streams") };
+        connection
     }
 
     /// The token that the server has given to the user.
@@ -342,7 +362,7 @@ impl Control {
     }
 
     /// Sends what waits, and receives once. Gives false if nothing has come in time.
-    fn exchange(&mut self, answer: &mut Answer) -> Result<bool, String> {
+    fn exchange(&mut self, answer: &mut Answer<'_>) -> Result<bool, String> {
         self.send()?;
         let count = match self.stream.read(&mut self.buffer) {
             Ok(0) => return Err(self.loss(CLOSED)),
@@ -359,9 +379,12 @@ impl Control {
     }
 
     /// Receives until a call has ended, or so many messages are there.
-    fn receive(&mut self, messages: usize) -> Result<Answer, String> {
-        let mut answer = Answer::default();
-        while answer.end.is_none() && answer.messages < messages {
+    fn receive(&mut self, messages: usize) -> Result<Answer<'static>, String> {
+        self.receive_into(Answer::default(), messages)
+    }
+
+    fn receive_into<'a>(&mut self, mut answer: Answer<'a>, messages: usize) -> Result<Answer<'a>, String> {
+        while answer.end.is_none() && answer.messages < messages && !answer.is_enough {
             if !self.exchange(&mut answer)? {
                 return Err(self.failure(&ErrorKind::WouldBlock.into()));
             }
@@ -404,13 +427,61 @@ impl Control {
     pub fn watch(&mut self, creates: &[Vec<u8>], is_new: bool) -> Result<(), String> {
         let mut rest = creates.iter().map(Vec::as_slice);
         if is_new && let Some(first) = rest.next() {
-            self.connection.call(path::WATCH, first, false, ());
+            self.begin(path::WATCH, first);
         }
-        self.connection.send_on_last(rest);
+        if rest.len() > 0 {
+            self.grpc().send_on_last(rest);
+        }
         match self.receive(creates.len())?.end {
             None => Ok(()),
             Some(_) => Err(format!("{}: the server closed a watch", self.authority)),
         }
+    }
+
+    /// Starts a stream. Further messages may follow the first one if the RPC allows that.
+    pub fn begin(&mut self, path: &'static str, message: &[u8]) {
+        self.connection.call(path, message, !crate::wire::rpc(path).request.1, ());
+    }
+
+    /// Sends messages on the last gRPC stream.
+    ///
+    /// # Errors
+    /// The connection is lost.
+    pub fn send_more(&mut self, messages: &[Vec<u8>]) -> Result<(), String> {
+        self.grpc().send_on_last(messages.iter().map(Vec::as_slice));
+        self.send()
+    }
+
+    /// Gives the messages of a stream to `is_last` until it returns true.
+    ///
+    /// # Errors
+    /// The server sends none, or ends the stream before that.
+    pub fn receive_until(&mut self, mut is_last: impl FnMut(&[u8]) -> bool) -> Result<(), String> {
+        let answer =
+            self.receive_into(Answer { look: Some(&mut is_last), ..Answer::default() }, usize::MAX)?;
+        answer
+            .is_enough
+            .then_some(())
+            .ok_or_else(|| format!("{}: the server closed a stream", self.authority))
+    }
+
+    /// Makes a call, and gives each message of its response to `look`.
+    ///
+    /// # Errors
+    /// The server gives no answer, or refuses the call.
+    pub fn download(
+        &mut self,
+        path: &'static str,
+        message: &[u8],
+        mut look: impl FnMut(&[u8]),
+    ) -> Result<(), String> {
+        self.connection.call(path, message, true, ());
+        let mut look = |message: &[u8]| {
+            look(message);
+            false
+        };
+        let end = self.receive_into(Answer { look: Some(&mut look), ..Answer::default() }, usize::MAX)?.end;
+        end.expect("only the end stops it").map_err(|refusal| format!("{}: {}", self.authority, refusal.text))
     }
 
     /// Waits for a message of a watch, and gives the newest. It is empty if the watch has ended.

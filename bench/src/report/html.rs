@@ -8,7 +8,7 @@ use super::chart::{Axis, Line, draw, key};
 use super::escape::escape;
 use super::table::{number, time};
 use super::{Distribution, Faults, Loop, Phase, Report, Requests, Watches};
-use crate::compare;
+use crate::compare::{self, Runs};
 
 const STYLE: &str = include_str!("page.css");
 const QUANTILES: [(&str, f64); 5] =
@@ -45,47 +45,80 @@ impl<'a> From<&'a Watches> for Part<'a> {
     }
 }
 
+fn parts(report: &Report) -> Vec<Part<'_>> {
+    report.requests.iter().map(Part::from).chain(report.watches.iter().map(Part::from)).collect()
+}
+
 /// Makes the page.
 pub fn html(report: &Report) -> String {
     let title = if report.name.is_empty() { "Benchmark result" } else { &report.name };
-    let parts: Vec<Part<'_>> =
-        report.requests.iter().map(Part::from).chain(report.watches.iter().map(Part::from)).collect();
+    let parts = parts(report);
     let sections = [
-        warnings(report),
+        warnings(&report.warnings),
         summary(&parts),
-        by_percentile(&parts),
+        format!(
+            "<section class=\"large\"><h2>Latency by percentile</h2>{}<p class=\"note\">Each line ends with its \
+             slowest request.</p></section>",
+            by_percentile(parts.iter().map(|part| (part.name, part.times)))
+        ),
         format!("<h2>Over time</h2>{}", over_time(report, &parts)),
         disturbances(report),
         faults(report),
         checks(report),
         lateness(report),
-        what_was_run(report),
+        what_was_run("Setup", report),
     ];
     let servers = report.servers.iter().map(|server| format!("{} ({})", server.endpoint, server.title()));
     let (seconds, date) = (number(report.seconds), date(report.environment.began));
     page(title, &format!("{seconds} s on {date} at {}", servers.collect::<Vec<_>>().join(", ")), &sections)
 }
 
-/// Makes the page of a comparison. `servers` says what each name stands for, and begins with the server
-/// `first`.
-pub fn comparison(title: &str, first: &str, servers: &[String], lines: &[compare::Line]) -> String {
-    let rows = lines.iter().map(|line| {
-        let [low, high] = line.between;
-        vec![
-            format!("{} <small>{}</small>", escape(&line.quantity), escape(&line.server)),
-            number(line.first),
-            number(line.own),
-            format!("{:.2}", line.ratio),
-            format!("{low:.2} to {high:.2}"),
-            line.verdict().to_owned(),
-        ]
+/// Makes the page of a comparison with the first of `measured`.
+pub fn comparison(title: &str, measured: &[Runs], lines: &[compare::Line]) -> String {
+    let mut notes: Vec<String> = measured.iter().flat_map(Runs::failures).collect();
+    notes.extend(lines.iter().any(|line| line.interrupted).then(|| "The run was interrupted.".to_owned()));
+    for runs in measured {
+        for (round, report) in (1..).zip(&runs.reports) {
+            notes.extend(report.warnings.iter().map(|text| format!("{}, round {round}: {text}", runs.name)));
+        }
+    }
+    let mut sections = vec![warnings(&notes)];
+    let first = escape(&measured[0].name);
+    for Runs { name, .. } in &measured[1..] {
+        let rows = lines.iter().filter(|line| line.server == *name).map(|line| {
+            vec![escape(&line.quantity), number(line.first), number(line.own), line.bounds(), line.verdict()]
+        });
+        let name = escape(name);
+        let table = table(&["", &first, &name, "ratio (95 %)", "verdict"], rows);
+        sections.push(format!(
+            "<section><h2>{name} compared with {first}</h2>{table}<p class=\"note\">The servers ran in turn. Values \
+             are medians across rounds. The verdict is the geometric mean of the per-round ratios.</p></section>"
+        ));
+    }
+    let report = &measured[0].reports[0];
+    let charts = parts(report).into_iter().enumerate().map(|(at, part)| {
+        let of_all_rounds = |runs: &Runs| {
+            let rounds = runs.reports.iter().map(|report| parts(report)[at].times.histogram().clone());
+            Distribution::sum(&rounds.collect::<Vec<_>>())
+        };
+        let times: Vec<Distribution> = measured.iter().map(of_all_rounds).collect();
+        let chart = by_percentile(measured.iter().map(|runs| runs.name.as_str()).zip(&times));
+        format!(
+            "<figure><figcaption>{} <small>{}</small></figcaption>{chart}</figure>",
+            escape(part.name),
+            part.how
+        )
     });
-    let table = table(&["", &escape(first), "own", "ratio", "95 % between", ""], rows);
-    let section = format!(
-        "<section>{table}<p class=\"note\">The servers ran in turn. Values are medians across rounds. \
-         Ratios are geometric means of the per-round ratios to the first server.</p></section>"
-    );
-    page(if title.is_empty() { "Comparison" } else { title }, &servers.join("; "), &[section])
+    sections.push(format!(
+        "<section><h2>Latency by percentile</h2><div class=\"charts\">{}</div><p class=\"note\">The charts combine \
+         all rounds, and exclude failed requests.</p></section>",
+        charts.collect::<String>()
+    ));
+    let setup = |runs: &Runs| what_was_run(&format!("{}, first round", runs.name), &runs.reports[0]);
+    sections.extend(measured.iter().map(setup));
+    let (rounds, seconds) = (measured[0].reports.len(), number(report.seconds));
+    let about = format!("{rounds} rounds of {seconds} s per server, on {}", date(report.environment.began));
+    page(if title.is_empty() { "Comparison" } else { title }, &about, &sections)
 }
 
 /// Puts sections, which are HTML, below a title and a line of plain text.
@@ -109,11 +142,11 @@ pub fn date(seconds: u64) -> String {
     format!("{year:04}-{month:02}-{day:02} {:02}:{:02} UTC", seconds / 3_600 % 24, seconds / 60 % 60)
 }
 
-fn warnings(report: &Report) -> String {
-    if report.warnings.is_empty() {
+fn warnings(warnings: &[String]) -> String {
+    if warnings.is_empty() {
         return String::new();
     }
-    let lines = report.warnings.iter().map(|warning| format!("<li>{}</li>", escape(warning)));
+    let lines = warnings.iter().map(|warning| format!("<li>{}</li>", escape(warning)));
     format!(
         "<section class=\"warning\"><h2>Read this first</h2><ul>{}</ul></section>",
         lines.collect::<String>()
@@ -154,26 +187,19 @@ fn summary(parts: &[Part<'_>]) -> String {
     )
 }
 
-fn by_percentile(parts: &[Part<'_>]) -> String {
-    let parts: Vec<_> = parts.iter().filter(|part| part.times.count() > 0).collect();
-    let most = parts.iter().map(|part| part.times.count()).max().unwrap_or(0);
-    let x = Axis::quantiles(most);
-    let y = Axis::times(parts.iter().flat_map(|part| [part.times.at(0.0), part.times.at(1.0)]));
-    let lines = parts.iter().map(|part| {
-        let last = (part.times.count() as f64).log10();
+/// A chart with a line for each named distribution, and its key.
+fn by_percentile<'a>(named: impl Iterator<Item = (&'a str, &'a Distribution)>) -> String {
+    let (names, all): (Vec<&str>, Vec<&Distribution>) = named.filter(|(_, times)| times.count() > 0).unzip();
+    let x = Axis::quantiles(all.iter().map(|times| times.count()).max().unwrap_or(0));
+    let y = Axis::times(all.iter().flat_map(|times| [times.at(0.0), times.at(1.0)]));
+    let lines = all.iter().map(|times| {
+        let last = (times.count() as f64).log10();
         let places = (0..(last * POINTS_PER_DECADE) as u32).map(|at| f64::from(at) / POINTS_PER_DECADE);
-        let mut line: Line =
-            places.map(|place| Some((place, part.times.at(1.0 - 10_f64.powf(-place))))).collect();
-        line.push(Some((last, part.times.at(1.0))));
+        let mut line: Line = places.map(|place| Some((place, times.at(1.0 - 10_f64.powf(-place))))).collect();
+        line.push(Some((last, times.at(1.0))));
         line
     });
-    let names: Vec<&str> = parts.iter().map(|part| part.name).collect();
-    let chart = draw("Latency by percentile", &x, &y, &lines.collect::<Vec<_>>(), &[], &[]);
-    format!(
-        "<section class=\"large\"><h2>Latency by percentile</h2>{}{chart}<p class=\"note\">Each line ends with its slowest \
-         request.</p></section>",
-        key(&names)
-    )
+    key(&names) + &draw("Latency by percentile", &x, &y, &lines.collect::<Vec<_>>(), &[], &[])
 }
 
 fn over_time(report: &Report, parts: &[Part<'_>]) -> String {
@@ -343,7 +369,7 @@ fn lateness(report: &Report) -> String {
     )
 }
 
-fn what_was_run(report: &Report) -> String {
+fn what_was_run(heading: &str, report: &Report) -> String {
     let environment = &report.environment;
     let mut rows = vec![
         ("Tool", escape(&environment.tool)),
@@ -392,7 +418,8 @@ fn what_was_run(report: &Report) -> String {
     ));
     let rows = rows.into_iter().map(|(name, value)| format!("<dt>{name}</dt><dd>{value}</dd>"));
     format!(
-        "<section><h2>Setup</h2><dl>{}</dl><details><summary>Scenario</summary><pre>{}</pre></details></section>",
+        "<section><h2>{}</h2><dl>{}</dl><details><summary>Scenario</summary><pre>{}</pre></details></section>",
+        escape(heading),
         rows.collect::<String>(),
         escape(&report.scenario)
     )
@@ -409,6 +436,16 @@ mod tests {
         assert!(!page.contains("<script") && !page.contains("\" onload"), "{page}");
         // Name (title, heading, chart and its labels), scenario, server, errors, disk, example and warning.
         assert!(page.matches(&escape(EVIL)).count() >= 10);
+    }
+
+    #[test]
+    fn a_comparison_shows_failures_first_and_then_charts_and_conditions() {
+        let measured =
+            [("a", 0), (EVIL, 25)].map(|(name, errors)| compare::tests::runs(name, &[9.0; 3], errors));
+        let page = comparison("", &measured, &compare::lines(&measured[0], &measured[1], false));
+        let order = ["3 rounds of 1.5 s", "20 % of the requests", "<table>", "<svg", "Linux 6.1", "Scenario"];
+        let places = order.map(|text| page.find(text).unwrap_or_else(|| panic!("{text}: {page}")));
+        assert!(places.is_sorted() && !page.contains("<script") && !page.contains("times faster"), "{page}");
     }
 
     #[test]

@@ -12,7 +12,7 @@ pub mod hdrlog;
 pub mod html;
 pub mod names;
 #[cfg(test)]
-mod sample;
+pub(crate) mod sample;
 pub mod table;
 
 use std::collections::BTreeMap;

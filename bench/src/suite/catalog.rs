@@ -6,6 +6,7 @@ use super::Settings;
 use super::certificates::Keys;
 use super::measure::{Subject, Values, beside, clients, cold, fan_out, greedy, loads, rates, repair, store};
 use super::servers::{Layout, Security};
+use crate::compare::Measure;
 use crate::report::escape::printable;
 use crate::run::Target;
 
@@ -25,6 +26,17 @@ pub enum Unit {
     RoundTrips,
     /// A number of events.
     Count,
+}
+
+impl Unit {
+    /// What values in this unit measure.
+    pub fn measure(self) -> Measure {
+        match self {
+            Unit::PerSecond => Measure::Rate,
+            Unit::Bytes | Unit::Count => Measure::Size,
+            Unit::Microseconds | Unit::Multiple | Unit::RoundTrips => Measure::Time,
+        }
+    }
 }
 
 /// One figure.

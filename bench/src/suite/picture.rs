@@ -29,8 +29,9 @@ pub fn picture(results: &Results) -> String {
     let mut y = 38.0;
     for figure in figures {
         y += LINE;
-        body +=
-            &format!("<text x=\"{MARGIN}\" y=\"{y}\">{}</text>\n", escape(&figure.meaning.replace('`', "")));
+        let (failed, meaning) =
+            (figure.error.as_ref().map_or("", |_| "Failed: "), figure.meaning.replace('`', ""));
+        body += &format!("<text x=\"{MARGIN}\" y=\"{y}\">{failed}{}</text>\n", escape(&meaning));
         y += 5.0;
         for (server, gain) in gains(figure) {
             let width = gain.quotient / longest * (WIDTH - 2.0 * MARGIN - NUMBER_WIDTH);

@@ -6,7 +6,7 @@
 
 use super::catalog::Unit;
 use super::result::Figure;
-use crate::compare::median;
+use crate::compare::{Measure, Ratio, median};
 use crate::report::table::number;
 
 /// A gain has two digits if its upper bound is at most so many times its lower one.
@@ -58,6 +58,7 @@ pub struct Gain {
     /// few.
     between: Option<[f64; 2]>,
     is_noise: bool,
+    measure: Measure,
 }
 
 impl Gain {
@@ -71,6 +72,7 @@ impl Gain {
             quotient,
             between: ratio.between,
             is_noise: ratio.between.is_some() && !ratio.is_different(),
+            measure: unit.measure(),
         })
     }
 
@@ -79,13 +81,15 @@ impl Gain {
         let two_digits = |value| number(with_digits(value, 2, f64::round));
         // One digit would turn 1.9 into 1, and so deny a difference that is there.
         let is_exact = self.between.is_some_and(|[low, high]| high <= SPREAD_MAX * low);
-        let gain = match self.quotient {
-            quotient if is_exact => two_digits(quotient),
-            quotient @ ..2.0 => format!("about {}", two_digits(quotient)),
-            quotient => format!("about {}", number(with_digits(quotient, 1, f64::floor))),
-        };
+        let (shown, words) = Ratio { mean: self.quotient, between: self.between }.worded(self.measure);
+        let gain = match shown.mean {
+            factor if is_exact => two_digits(factor),
+            // Rounding down would flatter a loss.
+            factor if self.quotient < 2.0 => format!("about {}", two_digits(factor)),
+            factor => format!("about {}", number(with_digits(factor, 1, f64::floor))),
+        } + &words;
         let bounds =
-            if has_bounds { self.between.map(|bounds| bounds.map(two_digits).join(" to ")) } else { None };
+            if has_bounds { shown.between.map(|bounds| bounds.map(two_digits).join(" to ")) } else { None };
         let notes: Vec<String> =
             bounds.into_iter().chain(self.is_noise.then(|| "noise".to_owned())).collect();
         if notes.is_empty() { gain } else { format!("{gain} ({})", notes.join(", ")) }
@@ -108,6 +112,8 @@ mod tests {
         assert_eq!(shown("put-hot-rate", &[22_460.0; 3], &[466_240.0; 3]), "22,000 /s | 470,000 /s | 21");
         assert_eq!(shown("put-hot-cpu", &[50.0, 78.0, 90.0], &[2.0; 3]), "78 µs | 2 µs | about 30");
         assert_eq!(shown("put-hot-cpu", &[2.0, 3.0, 9.0], &[2.0; 3]), "3 µs | 2 µs | about 1.5 (noise)");
+        assert_eq!(shown("put-hot-cpu", &[2.0; 3], &[6.0; 3]), "2 µs | 6 µs | 3 times slower");
+        assert_eq!(shown("files", &[10.0], &[29.0]), "10 B | 29 B | about 2.9 times larger");
         assert_eq!(value(Unit::Microseconds, &[]), "-");
     }
 }

@@ -11,7 +11,7 @@ use etchd_protocol::wire::protobuf::{put_bytes_field, put_int_field, put_message
 use crate::control::Control;
 use crate::load::Values;
 use crate::load::keys::{range_end, write_key};
-use crate::load::kinds::{bytes_field, for_each_field, int_field, path, revision, write_operation};
+use crate::load::kinds::{bytes_field, count_fields, int_field, path, revision, write_operation};
 
 /// What all keys begin with.
 const PREFIX: &str = "/registry/pods/";
@@ -216,8 +216,7 @@ pub fn lists(list: List, keys: u64, at: i64) -> Requests {
         (1..counts.len()).rev().for_each(|at| counts[at - 1] += counts[at]);
     }
     let is_right = move |request, answer: &[u8]| {
-        let (count, mut found) = (counts[first(request) as usize], 0);
-        for_each_field(answer, |number, _| found += u64::from(number == 2));
+        let (count, found) = (counts[first(request) as usize], count_fields(answer, 2));
         let expected = match list {
             List::Count | List::SerializableCount => 0,
             List::Last(_) | List::Namespace => count,

@@ -90,16 +90,8 @@ impl Figure {
 
     /// The gain in words, with its bounds and the verdict.
     pub fn verdict(&self, server: usize, other: usize) -> String {
-        let Some(gain) = self.gain(server, other) else { return "-".to_owned() };
-        let Some([low, high]) = gain.between else { return factor(gain.mean) };
-        let noise = if gain.is_different() { "" } else { ", noise" };
-        format!("{} ({} to {}{noise})", factor(gain.mean), factor(low), factor(high))
+        self.gain(server, other).map_or("-".to_owned(), |gain| gain.text(self.row.unit.measure()))
     }
-}
-
-/// A ratio with about three digits.
-pub fn factor(ratio: f64) -> String {
-    if ratio < 10.0 { format!("{ratio:.2}") } else { number(ratio) }
 }
 
 #[cfg(test)]
@@ -129,7 +121,7 @@ pub(super) mod tests {
             [cpu.value(0), cpu.value(1), cpu.verdict(1, 0)],
             ["80.0 us", "20.0 us", "4.00 (4.00 to 4.00)"]
         );
-        assert_eq!(figure("put-hot-rate", &[high, low]).verdict(1, 0), "0.25 (0.25 to 0.25)");
+        assert_eq!(figure("put-hot-rate", &[high, low]).verdict(1, 0), "4.00 times slower (4.00 to 4.00)");
         assert!(figure("put-hot-cpu", &[low, &[12.0, 17.0, 31.0]]).verdict(1, 0).ends_with(", noise)"));
         assert_eq!(figure("files", &[&[600.0], &[300.0]]).verdict(1, 0), "2.00");
         let missing = figure("beside-checkpoint", &[&[f64::NAN], &[1.1]]);

@@ -37,6 +37,9 @@ const JOIN_PAUSE: Duration = Duration::from_millis(20);
 /// etcd's default of 2 GiB is too little for millions of keys.
 const QUOTA_BYTES: u64 = 8 << 30;
 
+/// etcd changes its membership only after its peers have been connected for five seconds.
+const STABLE_AFTER: Duration = Duration::from_secs(6);
+
 /// A server with a limit of memory gets this many times the limit as its quota.
 const QUOTA_PER_MEMORY: u64 = 64;
 
@@ -160,6 +163,17 @@ pub struct Cluster {
     login: Option<Login>,
     /// The limit of memory with which each member has begun, in bytes.
     first_memory_bytes: Option<u64>,
+    started: Instant,
+}
+
+/// A learner that serves. It keeps the learner's ports and files.
+pub struct Learner {
+    /// Its ID in the cluster.
+    pub id: i64,
+    /// The time from its start until it served.
+    took: Duration,
+    _ports: [Socket; 2],
+    _folder: Folder,
 }
 
 impl Cluster {
@@ -201,7 +215,7 @@ impl Cluster {
             }
         }
         let reserved: Result<(Vec<_>, Vec<_>), _> = (0..2 * count).map(|_| reserve_port()).collect();
-        let (holders, ports) = reserved.map_err(|error| format!("no free port: {error}"))?;
+        let (holders, ports) = reserved?;
         let relays: Result<Vec<_>, _> =
             if is_far { ports[count..].iter().copied().map(Relay::to).collect() } else { Ok(Vec::new()) };
         let relays = relays.map_err(|error| format!("no free port: {error}"))?;
@@ -256,6 +270,7 @@ impl Cluster {
             settings,
             login: None,
             first_memory_bytes: memory_bytes,
+            started: Instant::now(),
         };
         (0..count).try_for_each(|member| cluster.spawn(member))?;
         (0..count).try_for_each(|member| cluster.wait_for(member))?;
@@ -317,8 +332,31 @@ impl Cluster {
         control.call("/etcdserverpb.Auth/UserAdd", &root)?;
         control.call("/etcdserverpb.Auth/UserGrantRole", &root)?;
         control.call("/etcdserverpb.Auth/AuthEnable", &[])?;
-        self.login = Some(login);
+        self.log_in(Some(login));
         Ok(())
+    }
+
+    /// Sets the user of later connections.
+    pub fn log_in(&mut self, login: Option<Login>) {
+        self.login = login;
+    }
+
+    /// Waits until members can be added and removed.
+    pub fn wait_until_stable(&self) {
+        std::thread::sleep(STABLE_AFTER.saturating_sub(self.started.elapsed()));
+    }
+
+    /// The flags with which `etcdctl` reaches a member.
+    pub fn client_flags(&self, member: usize) -> Vec<OsString> {
+        let Endpoint { authority, is_secure, .. } = &self.members[member].endpoint;
+        let mut flags =
+            vec![format!("--endpoints=http{}://{authority}", if *is_secure { "s" } else { "" }).into()];
+        let [certificate, key] = &self.settings.identity;
+        let files = self.settings.authorities.iter().chain([certificate, key]);
+        for (flag, file) in ["--cacert", "--cert", "--key"].into_iter().zip(files).filter(|_| *is_secure) {
+            flags.extend([flag.into(), file.into()]);
+        }
+        flags
     }
 
     /// Looks whether all members still run.
@@ -426,8 +464,8 @@ impl Cluster {
         }
     }
 
-    /// Adds a learner to a single member without TLS, with the same flags and limit. Waits until `serves`
-    /// succeeds with it, shows the time so far and the ids of both processes to `look`, and removes it again.
+    /// Adds a learner, shows the time until it served and the ids of both processes to `look`, and removes it
+    /// again.
     ///
     /// # Errors
     /// Says why it does not serve.
@@ -436,9 +474,24 @@ impl Cluster {
         serves: impl Fn(&mut Control) -> Result<(), String>,
         look: impl FnOnce(Duration, &[u32]) -> T,
     ) -> Result<T, String> {
-        let reserve = || reserve_port().map_err(|error| format!("no free port: {error}"));
-        let ([(_client, client), (_peer, peer)], folder) =
-            ([reserve()?, reserve()?], Folder::new(self.folder.path())?);
+        let (learner, mut remove) = (self.add_learner(serves)?, Vec::new());
+        let seen = look(learner.took, &self.pids());
+        self.members.truncate(1);
+        put_int_field(&mut remove, 1, learner.id);
+        self.control(0)?.call("/etcdserverpb.Cluster/MemberRemove", &remove).map(|_| seen)
+    }
+
+    /// Adds a learner to a single member without TLS, with the same flags and limit, and waits until `serves`
+    /// succeeds with it.
+    ///
+    /// # Errors
+    /// Says why it does not serve.
+    pub fn add_learner(
+        &mut self,
+        serves: impl Fn(&mut Control) -> Result<(), String>,
+    ) -> Result<Learner, String> {
+        let ([(client_socket, client), (peer_socket, peer)], folder) =
+            ([reserve_port()?, reserve_port()?], Folder::new(self.folder.path())?);
         let [client, peer] = [client, peer].map(|port| format!("http://127.0.0.1:{port}"));
         let mut flags = self.members[0].flags.clone();
         let first = flags
@@ -455,18 +508,21 @@ impl Cluster {
         put_bytes_field(&mut add, 1, peer.as_bytes());
         put_uint_field(&mut add, 2, 1);
         let added = self.control(0)?.call("/etcdserverpb.Cluster/MemberAdd", &add)?;
-        put_int_field(&mut remove, 1, int_field(bytes_field(&added, 2), 1));
+        let id = int_field(bytes_field(&added, 2), 1);
         let group = self.memory_bytes().map(ControlGroup::new).transpose()?;
         let output = folder.path().join("output");
         self.members.push(Member { flags, endpoint: client.parse()?, output, child: None, group });
-        let seen = self.join(1, 0, serves).map(|took| look(took, &self.pids()));
-        if seen.is_ok() {
-            self.members.truncate(1);
+        match self.join(1, 0, serves) {
+            Ok(took) => Ok(Learner { id, took, _ports: [client_socket, peer_socket], _folder: folder }),
+            Err(why) => {
+                // A member that was killed for its memory gets another attempt.
+                put_int_field(&mut remove, 1, id);
+                drop(
+                    self.control(0).and_then(|mut it| it.call("/etcdserverpb.Cluster/MemberRemove", &remove)),
+                );
+                Err(why)
+            }
         }
-        let removed = self
-            .control(0)
-            .and_then(|mut control| control.call("/etcdserverpb.Cluster/MemberRemove", &remove));
-        seen.and_then(|seen| removed.map(|_| seen))
     }
 
     /// The number of the member that leads.
@@ -531,12 +587,18 @@ fn beside_puts(mut control: Control, join: impl FnOnce() -> Result<(), String>) 
 
 /// Binds a free port, which the kernel then gives to no connection and to nobody who asks for any port. A
 /// server can still listen there, because this socket does not listen and both set `SO_REUSEADDR`.
-fn reserve_port() -> std::io::Result<(Socket, u16)> {
-    let socket = Socket::new(Domain::IPV4, Type::STREAM, None)?;
-    socket.set_reuse_address(true)?;
-    socket.bind(&SocketAddr::from((Ipv4Addr::LOCALHOST, 0)).into())?;
-    let port = socket.local_addr()?.as_socket().expect("it has an IPv4 address").port();
-    Ok((socket, port))
+///
+/// # Errors
+/// No port is free.
+pub fn reserve_port() -> Result<(Socket, u16), String> {
+    let bind = || {
+        let socket = Socket::new(Domain::IPV4, Type::STREAM, None)?;
+        socket.set_reuse_address(true)?;
+        socket.bind(&SocketAddr::from((Ipv4Addr::LOCALHOST, 0)).into())?;
+        let port = socket.local_addr()?.as_socket().expect("it has an IPv4 address").port();
+        Ok((socket, port))
+    };
+    bind().map_err(|error: std::io::Error| format!("no free port: {error}"))
 }
 
 #[cfg(test)]

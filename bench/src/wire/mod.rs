@@ -15,4 +15,5 @@ mod protocol;
 pub use connection::{Connection, ConnectionError, Follow, Receiver, UNAVAILABLE};
 pub use etchd_protocol::wire::client::Refusal;
 pub use headers::{Headers, get_block};
+pub use json::rpc;
 pub use protocol::{Either, Protocol};

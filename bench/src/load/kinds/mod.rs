@@ -99,6 +99,13 @@ pub fn for_each_field<'a>(message: &'a [u8], mut handle: impl FnMut(u32, Value<'
     }
 }
 
+/// How often a field is repeated.
+pub fn count_fields(message: &[u8], wanted: u32) -> u64 {
+    let mut count = 0;
+    for_each_field(message, |number, _| count += u64::from(number == wanted));
+    count
+}
+
 /// The value of a signed field, or 0.
 pub fn int_field(message: &[u8], wanted: u32) -> i64 {
     let mut found = 0;

@@ -1,0 +1,255 @@
+//! Maintenance, users and roles, and members.
+
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+
+use super::message::{PODS, SMALL_BYTES, key, message, put};
+use super::session::{Cost, Session, path};
+use super::{Operation, Setup};
+use crate::control::Login;
+use crate::load::kinds::{bytes_field, int_field};
+use crate::metrics;
+use crate::suite::servers::reserve_port;
+
+/// The password `root` at bcrypt's lowest cost, so that a login does not hide the cost of other calls.
+const ROOT_HASH: &str = "$2a$04$etchdbenchetchdbencheeqvT1KydSRJ6fo14hIdUZFOZwgVm1Ewq";
+
+/// An RPC with the same request each time.
+fn fixed(name: &'static str, rpc: &'static str, count: u64, request: Vec<u8>) -> Operation {
+    Operation::unary(name, rpc, count, move |_, _| request.clone())
+}
+
+fn own(name: &'static str, rpc: &'static str, count: u64, request: Vec<u8>) -> Operation {
+    Operation { is_own: true, ..fixed(name, rpc, count, request).only(Setup::GRPC) }
+}
+
+/// Operations that change nothing.
+pub fn status() -> Vec<Operation> {
+    vec![
+        fixed("status", "Status", 500, Vec::new()),
+        fixed("member-list", "MemberList", 500, Vec::new()),
+        fixed("member-list-linearizable", "MemberList", 500, message! { 1: 1 }),
+        fixed("alarm-list", "Alarm", 100, Vec::new()),
+        fixed("downgrade-validate", "Downgrade", 300, message! { 2: "3.6.0" }),
+        fixed("hash", "Hash", 5, Vec::new()),
+        fixed("hash-kv", "HashKV", 5, Vec::new()),
+        Operation::unary("hash-kv-old", "HashKV", 5, |session, _| message! { 1: session.old_revision }),
+        Operation::new("snapshot", "Snapshot", |session| {
+            session.time(1, |session, _| session.download("Snapshot", &[], |_| ()))
+        }),
+        Operation::new("metrics", "", |session| {
+            let target = session.cluster.target(session.member, 1)?;
+            session.time(20, |_, _| {
+                metrics::read(&target.endpoints[0], &target.access).map_err(|it| it.to_string())
+            })
+        })
+        .only(Setup::GRPC),
+        own("etchd-top", "Top", 100, Vec::new()),
+        own("etchd-size", "Size", 2, message! { 2: 2, 3: 1 }),
+        own("etchd-settings", "Change", 300, Vec::new()),
+        own("etchd-shadow-report", "Report", 100, Vec::new()),
+    ]
+}
+
+/// Overwrites half of the keys, and returns the request that compacts their old versions.
+fn obsolete(session: &mut Session, is_physical: bool) -> Result<Vec<u8>, String> {
+    session.fill(PODS, session.keys / 2, SMALL_BYTES, 0)?;
+    Ok(message! { 1: session.client.revision()?, 2: i64::from(is_physical) })
+}
+
+fn compact(name: &'static str, is_physical: bool) -> Operation {
+    Operation::new(name, "Compact", move |session| {
+        let request = obsolete(session, is_physical)?;
+        session.time(1, |session, _| session.call("Compact", &request))
+    })
+}
+
+fn after_compaction(name: &'static str, rpc: &'static str, count: u64) -> Operation {
+    Operation::new(name, rpc, move |session| {
+        let request = obsolete(session, true)?;
+        session.prepare("Compact", &request)?;
+        // Servers remember the hash at a compaction's revision.
+        session.prepare("Put", &put(PODS, 0, SMALL_BYTES))?;
+        session.time(count, |session, _| session.download(rpc, &[], |_| ()))
+    })
+}
+
+pub fn maintenance() -> Vec<Operation> {
+    vec![
+        compact("compact", false),
+        compact("compact-physical", true),
+        after_compaction("hash-kv-compacted", "HashKV", 5),
+        after_compaction("snapshot-compacted", "Snapshot", 1),
+        after_compaction("defragment", "Defragment", 1),
+        Operation::new("alarm-raise-clear", "Alarm", |session| {
+            let id = session.client.member_id()?.cast_signed();
+            session.time(50, |session, _| {
+                session.call("Alarm", &message! { 1: 1, 2: id, 3: 1 })?;
+                session.call("Alarm", &message! { 1: 2, 2: id, 3: 1 })
+            })
+        }),
+    ]
+}
+
+/// Runs a turn after creating the user `root`, and the user and the role `app`, unless they exist.
+fn with_users(
+    name: &'static str,
+    rpcs: &'static str,
+    turn: impl Fn(&mut Session) -> Result<Cost, String> + 'static,
+) -> Operation {
+    Operation::new(name, rpcs, move |session| {
+        if !std::mem::replace(&mut session.has_users, true) {
+            session.prepare("RoleAdd", &message! { 1: "app" })?;
+            let permission = message! { 1: 2, 2: PODS, 3: "/pods0" };
+            session.prepare("RoleGrantPermission", &message! { 1: "app", 2: permission })?;
+            for name in ["root", "app"] {
+                session.prepare("UserAdd", &message! { 1: name, 2: "root" })?;
+                session.prepare("UserGrantRole", &message! { 1: name, 2: name })?;
+            }
+            session.prepare("UserChangePassword", &message! { 1: "root", 3: STANDARD.encode(ROOT_HASH) })?;
+        }
+        turn(session)
+    })
+}
+
+/// Sends one request for each of `rpcs`, so many times.
+fn auth_calls<const N: usize>(
+    name: &'static str,
+    rpcs: &'static str,
+    count: u64,
+    requests: [Vec<u8>; N],
+) -> Operation {
+    with_users(name, rpcs, move |session| {
+        session.time(count, |session, _| {
+            rpcs.split(' ').zip(&requests).try_for_each(|(rpc, request)| session.call(rpc, request).map(drop))
+        })
+    })
+}
+
+fn log_in(session: &mut Session, user: Option<&str>) -> Result<(), String> {
+    session.cluster.log_in(user.map(|user| Login { user: user.into(), password: "root".into() }));
+    session.client = session.connect()?;
+    Ok(())
+}
+
+/// Times requests of the user `app` while authentication is on.
+fn authenticated(name: &'static str, rpc: &'static str, count: u64, request: Vec<u8>) -> Operation {
+    with_users(name, rpc, move |session| {
+        session.prepare("AuthEnable", &[])?;
+        log_in(session, Some("app"))?;
+        let cost = session.time(count, |session, _| session.call(rpc, &request))?;
+        log_in(session, Some("root"))?;
+        session.prepare("AuthDisable", &[])?;
+        log_in(session, None).map(|()| cost)
+    })
+}
+
+pub fn auth() -> Vec<Operation> {
+    let (app, new) = (|| message! { 1: "app" }, || message! { 1: "new" });
+    let (role, permission) = (|| message! { 1: "root", 2: "app" }, message! { 2: "/a" });
+    vec![
+        fixed("auth-status", "AuthStatus", 100, Vec::new()),
+        auth_calls("user-add-delete", "UserAdd UserDelete", 1, [message! { 1: "new", 2: "secret" }, new()]),
+        auth_calls(
+            "user-no-password",
+            "UserAdd UserDelete",
+            50,
+            [message! { 1: "new", 3: message! { 1: 1 } }, new()],
+        ),
+        auth_calls("user-password", "UserChangePassword", 1, [message! { 1: "app", 2: "root" }]),
+        auth_calls("user-get", "UserGet", 100, [app()]),
+        auth_calls("user-list", "UserList", 100, [Vec::new()]),
+        auth_calls("user-grant-revoke", "UserGrantRole UserRevokeRole", 50, [role(), role()]),
+        auth_calls("role-add-delete", "RoleAdd RoleDelete", 50, [new(), new()]),
+        auth_calls("role-get", "RoleGet", 100, [app()]),
+        auth_calls("role-list", "RoleList", 100, [Vec::new()]),
+        auth_calls(
+            "role-grant-revoke",
+            "RoleGrantPermission RoleRevokePermission",
+            50,
+            [message! { 1: "app", 2: permission }, message! { 1: "app", 2: "/a" }],
+        ),
+        authenticated("auth-login", "Authenticate", 2, message! { 1: "app", 2: "root" }),
+        authenticated("auth-get", "Range", 500, message! { 1: key(PODS, 0) }),
+        authenticated("auth-put", "Put", 100, put(PODS, 0, SMALL_BYTES)),
+        with_users("auth-enable-disable", "AuthEnable AuthDisable", |session| {
+            session.time(10, |session, _| {
+                session.call("AuthEnable", &[])?;
+                log_in(session, Some("root"))?;
+                session.call("AuthDisable", &[])?;
+                log_in(session, None)
+            })
+        }),
+    ]
+}
+
+/// Runs a turn with a new, empty member in place of the session's cluster.
+fn with_new_member(
+    name: &'static str,
+    rpcs: &'static str,
+    turn: fn(&mut Session) -> Result<Cost, String>,
+) -> Operation {
+    let turn = move |session: &mut Session| {
+        let new = session.cluster.another(session.cluster.folder.path())?;
+        let own = std::mem::replace(&mut session.cluster, new);
+        session.disturb();
+        let cost = turn(session);
+        session.cluster = own;
+        cost
+    };
+    Operation::new(name, rpcs, turn).only(&[Setup::Single])
+}
+
+/// Times the start of the killed member, until it serves a linearizable read.
+fn start(session: &mut Session) -> Result<Cost, String> {
+    session.time(1, |session, _| session.cluster.restart(0))
+}
+
+pub fn members() -> Vec<Operation> {
+    vec![
+        Operation::new("member-update", "MemberUpdate", |session| {
+            let members = session.prepare("MemberList", &[])?;
+            let member = bytes_field(&members, 2);
+            let request = message! { 1: int_field(member, 1), 2: bytes_field(member, 3) };
+            session.time(20, |session, _| session.call("MemberUpdate", &request))
+        }),
+        Operation::new("member-add-remove", "MemberAdd MemberRemove", |session| {
+            // The ID follows from the URL and the second, and cannot be used again.
+            let ports = (0..10).map(|_| reserve_port()).collect::<Result<Vec<_>, _>>()?;
+            session.cluster.wait_until_stable();
+            session.time(10, |session, number| {
+                let add = message! { 1: format!("http://127.0.0.1:{}", ports[number as usize].1), 2: 1 };
+                let id = int_field(bytes_field(&session.call("MemberAdd", &add)?, 2), 1);
+                session.call("MemberRemove", &message! { 1: id })
+            })
+        }),
+        with_new_member("member-promote", "MemberPromote", |session| {
+            let learner = session.cluster.add_learner(|control| control.is_leader().map(drop))?;
+            let (mut control, request) = (session.cluster.control(0)?, message! { 1: learner.id });
+            control.call(path("Put"), &put(PODS, 0, SMALL_BYTES))?;
+            session.time(1, |session, _| control.call(session.timed("MemberPromote"), &request))
+        }),
+        Operation::new("move-leader", "MoveLeader", |session| {
+            let other = session.cluster.control((session.member + 1) % 3)?;
+            let mut controls = [session.connect()?, other];
+            let ids = [controls[1].member_id()?, controls[0].member_id()?].map(u64::cast_signed);
+            session.time(4, |session, number| {
+                let at = number as usize % 2;
+                controls[at].call(session.timed("MoveLeader"), &message! { 1: ids[at] })
+            })
+        })
+        .only(&[Setup::Leader]),
+        with_new_member("start-empty", "", |session| {
+            session.cluster.kill(0);
+            std::fs::remove_dir_all(session.cluster.data_directory(0)).map_err(|error| error.to_string())?;
+            start(session)
+        }),
+        Operation::new("start-after-kill", "", |session| {
+            session.cluster.kill(0);
+            let cost = start(session)?;
+            session.client = session.connect()?;
+            Ok(cost)
+        })
+        .only(&[Setup::Single]),
+    ]
+}

@@ -1,0 +1,105 @@
+//! etchd's subcommands, and their equivalents in `etcdctl` and `etcdutl`, which lie beside `etcd`.
+
+use std::ffi::OsStr;
+use std::io::{BufRead, BufReader};
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+
+use super::message::{PODS, SETTINGS, key};
+use super::session::{Session, path};
+use super::{Operation, Setup};
+use crate::load::kinds::bytes_field;
+use crate::report::escape::printable;
+use crate::suite::folder::Folder;
+
+/// The server's own program, or etcd's `tool`.
+fn command(session: &Session, tool: &str) -> Result<Command, String> {
+    let link = format!("/proc/{}/exe", session.cluster.pids()[0]);
+    let server = std::fs::read_link(&link).map_err(|error| format!("{link}: {error}"))?;
+    let mut command = Command::new(if session.is_etchd { server } else { server.with_file_name(tool) });
+    // The tools take flags from variables, too.
+    command.env_clear().stdin(Stdio::null()).stdout(Stdio::null());
+    Ok(command)
+}
+
+fn client(session: &Session, arguments: &str) -> Result<Command, String> {
+    let mut command = command(session, "etcdctl")?;
+    command.args(arguments.split(' ')).args(session.cluster.client_flags(session.member));
+    Ok(command)
+}
+
+fn not_run(command: &Command, error: &std::io::Error) -> String {
+    format!("{}: {error}", command.get_program().display())
+}
+
+fn run(command: &mut Command) -> Result<(), String> {
+    let output = command.output().map_err(|error| not_run(command, &error))?;
+    let failed =
+        || format!("{}: {}", output.status, printable(String::from_utf8_lossy(&output.stderr).trim()));
+    output.status.success().then_some(()).ok_or_else(failed)
+}
+
+fn online(name: &'static str, count: u64, arguments: String) -> Operation {
+    Operation::new(name, "", move |session| {
+        let mut command = client(session, &arguments)?;
+        session.time(count, |_, _| run(&mut command))
+    })
+    .only(Setup::GRPC)
+}
+
+fn offline(name: &'static str, arguments: &'static str) -> Operation {
+    Operation::new(name, "", move |session| {
+        let mut command = command(session, "etcdctl")?;
+        command.args(arguments.split(' '));
+        session.time(5, |_, _| run(&mut command))
+    })
+    .only(&[Setup::Single])
+}
+
+fn save_snapshot(session: &mut Session, folder: &Path) -> Result<PathBuf, String> {
+    let (file, mut content) = (folder.join("snapshot.db"), Vec::new());
+    session.disturb();
+    session.client.download(path("Snapshot"), &[], |part| content.extend_from_slice(bytes_field(part, 3)))?;
+    std::fs::write(&file, content).map_err(|error| format!("{}: {error}", file.display()))?;
+    Ok(file)
+}
+
+/// Times a command that reads a snapshot. `words` are those of etchd and of `etcdutl`.
+fn with_snapshot(name: &'static str, words: [&'static str; 2], has_target: bool) -> Operation {
+    Operation::new(name, "", move |session| {
+        let folder = Folder::new(session.cluster.folder.path())?;
+        let (file, target) = (save_snapshot(session, folder.path())?, folder.path().join("data"));
+        let mut command = command(session, "etcdutl")?;
+        command.args(words[usize::from(!session.is_etchd)].split(' ')).arg(file);
+        command.args([OsStr::new("--data-dir"), target.as_os_str()].into_iter().filter(|_| has_target));
+        session.time(1, |_, _| run(&mut command))
+    })
+    .only(&[Setup::Single])
+}
+
+/// Prints the history of the small values, and ends the command after the last event.
+fn watch(session: &mut Session, _: u64) -> Result<(), String> {
+    let mut command = client(session, &format!("watch --prefix {PODS} --rev 1"))?;
+    let mut child = command.stdout(Stdio::piped()).spawn().map_err(|error| not_run(&command, &error))?;
+    let lines = BufReader::new(child.stdout.take().expect("it is piped")).split(b'\n').map_while(Result::ok);
+    let expected = 2 * session.keys as usize;
+    let found = lines.filter(|line| line.starts_with(PODS.as_bytes())).take(expected).count();
+    child.kill().and_then(|()| child.wait()).map_err(|error| not_run(&command, &error))?;
+    (found == expected).then_some(()).ok_or(format!("the command printed {found} of {expected} events"))
+}
+
+pub fn operations() -> Vec<Operation> {
+    vec![
+        online("cli-get", 5, format!("get {}", key(SETTINGS, 0))),
+        online("cli-get-all", 1, format!("get --prefix {PODS}")),
+        online("cli-get-keys-only", 1, format!("get --prefix --keys-only {PODS}")),
+        Operation::new("cli-watch", "", |session| session.time(1, watch)).only(Setup::GRPC),
+        online("cli-put", 5, "put /cli value".to_owned()),
+        online("cli-del", 5, "del /cli".to_owned()),
+        online("cli-endpoint-health", 5, "endpoint health".to_owned()),
+        offline("cli-version", "version"),
+        offline("cli-completion", "completion bash"),
+        with_snapshot("cli-inspect", ["inspect", "snapshot status"], false),
+        with_snapshot("cli-import", ["import", "snapshot restore"], true),
+    ]
+}

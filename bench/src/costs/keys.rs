@@ -1,0 +1,139 @@
+//! Reads and writes of keys.
+
+use super::message::{
+    HUGE_BYTES, LARGE, LARGE_BYTES, PODS, SETTINGS, SMALL_BYTES, key, message, prefix, put, transaction,
+    value,
+};
+use super::session::Session;
+use super::{Operation, Setup};
+use crate::load::kinds::{bytes_field, count_fields, revision};
+
+/// The prefixes of keys that rows create, and of those that they delete.
+const WRITTEN: &str = "/written/";
+const DELETED: &str = "/deleted/";
+/// The fields of `RequestOp`.
+const RANGE: u32 = 1;
+const PUT: u32 = 2;
+const DELETE: u32 = 3;
+
+/// The request for one of the small values.
+fn get(session: &Session, number: u64) -> Vec<u8> {
+    message! { 1: key(PODS, (session.turn * 1_009 + number) % session.keys) }
+}
+
+/// Lists all small values with these options.
+fn list(name: &'static str, count: u64, options: Vec<u8>) -> Operation {
+    Operation::unary(name, "Range", count, move |_, _| [prefix(PODS), options.clone()].concat())
+}
+
+fn stream(name: &'static str, count: u64, request: Vec<u8>, keys: fn(&Session) -> u64) -> Operation {
+    let turn = move |session: &mut Session| {
+        session.time(count, |session, _| {
+            let mut found = 0;
+            session
+                .download("RangeStream", &request, |part| found += count_fields(bytes_field(part, 1), 2))?;
+            (found == keys(session)).then_some(()).ok_or(format!("the stream had {found} keys"))
+        })
+    };
+    Operation::new(name, "RangeStream", turn).only(Setup::GRPC)
+}
+
+pub fn reads() -> Vec<Operation> {
+    let range =
+        |name, count, request: fn(&Session, u64) -> Vec<u8>| Operation::unary(name, "Range", count, request);
+    let txn =
+        |name, count, request: fn(&Session, u64) -> Vec<u8>| Operation::unary(name, "Txn", count, request);
+    fn old(session: &Session) -> Vec<u8> {
+        message! { 4: session.old_revision }
+    }
+    vec![
+        range("get", 500, get),
+        range("get-serializable", 500, |s, n| [get(s, n), message! { 7: 1 }].concat()),
+        range("get-missing", 500, |_, n| message! { 1: key("/missing/", n) }),
+        range("get-old", 500, |s, n| [get(s, n), old(s)].concat()),
+        range("get-5k", 500, |s, n| message! { 1: key(LARGE, n % s.large_keys()) }),
+        range("list-100", 200, |_, _| prefix(SETTINGS)),
+        range("list-5k", 3, |_, _| prefix(LARGE)),
+        range("list-old", 2, |s, _| [prefix(PODS), old(s)].concat()),
+        range("list-page-old", 20, |s, _| [prefix(PODS), old(s), message! { 3: 500 }].concat()),
+        range("list-filtered", 2, |s, _| [prefix(PODS), message! { 11: s.old_revision + 1 }].concat()),
+        list("list-all", 2, Vec::new()),
+        list("list-page", 20, message! { 3: 500 }),
+        list("list-count", 20, message! { 9: 1 }),
+        list("list-keys-only", 3, message! { 8: 1 }),
+        list("list-descending", 2, message! { 5: 2 }),
+        list("list-last", 2, message! { 3: 1, 5: 2 }),
+        list("list-by-version", 2, message! { 5: 1, 6: 1 }),
+        list("list-by-create", 2, message! { 5: 1, 6: 2 }),
+        list("list-by-mod", 2, message! { 5: 2, 6: 3 }),
+        list("list-by-value", 2, message! { 5: 1, 6: 4 }),
+        list("list-by-value-10", 2, message! { 3: 10, 5: 1, 6: 4 }),
+        stream("range-stream-100", 200, prefix(SETTINGS), |_| super::session::SETTING_KEYS),
+        stream("range-stream-all", 2, prefix(PODS), |session| session.keys),
+        txn("txn-get", 500, |s, n| transaction(RANGE, [get(s, n)].into_iter())),
+        txn("txn-get-100", 50, |s, n| transaction(RANGE, (0..100).map(|at| get(s, 100 * n + at)))),
+        txn("txn-list", 2, |_, _| transaction(RANGE, [prefix(PODS)].into_iter())),
+        txn("txn-compare-all", 2, |_, _| message! { 1: message! { 1: 1, 3: PODS, 64: "/pods0" } }),
+    ]
+}
+
+/// Deletes so many keys, one at a time or all at once.
+fn delete(name: &'static str, keys: fn(&Session) -> u64, is_range: bool, options: Vec<u8>) -> Operation {
+    Operation::new(name, "DeleteRange", move |session| {
+        session.fill(DELETED, keys(session), SMALL_BYTES, 0)?;
+        session.time(if is_range { 1 } else { keys(session) }, |session, number| {
+            let keys = if is_range {
+                prefix(DELETED)
+            } else {
+                message! { 1: key(DELETED, number) }
+            };
+            session.call("DeleteRange", &[keys, options.clone()].concat())
+        })
+    })
+}
+
+pub fn writes() -> Vec<Operation> {
+    let put_of =
+        |name, count, request: fn(&Session, u64) -> Vec<u8>| Operation::unary(name, "Put", count, request);
+    let txn =
+        |name, count, request: fn(&Session, u64) -> Vec<u8>| Operation::unary(name, "Txn", count, request);
+    vec![
+        put_of("put-new", 100, |s, n| put(WRITTEN, 100 * s.turn + n, SMALL_BYTES)),
+        put_of("put-existing", 100, |_, n| put(PODS, n, SMALL_BYTES)),
+        put_of("put-prev-kv", 100, |_, n| [put(PODS, n, SMALL_BYTES), message! { 4: 1 }].concat()),
+        put_of("put-ignore-value", 100, |s, n| [get(s, n), message! { 5: 1, 6: 1 }].concat()),
+        put_of("put-5k", 100, |_, n| put(WRITTEN, n, LARGE_BYTES)),
+        put_of("put-1m", 8, |_, _| put(WRITTEN, 0, HUGE_BYTES)),
+        txn("txn-put-100", 20, |_, n| {
+            transaction(PUT, (0..100).map(|at| put(PODS, 100 * n + at, SMALL_BYTES)))
+        }),
+        txn("txn-nested", 100, |_, n| {
+            let inner = |at| transaction(PUT, [put(WRITTEN, 10 * n + at, SMALL_BYTES)].into_iter());
+            transaction(4, (0..10).map(inner))
+        }),
+        Operation::new("txn-update", "Txn", |session| {
+            // As Kubernetes updates an object: compare its revision, and read it if that fails.
+            let (key, value) = (key(WRITTEN, 0), value(0, LARGE_BYTES));
+            let mut known = revision(&session.prepare("Put", &message! { 1: key, 2: value })?);
+            session.time(100, |session, _| {
+                let request = message! {
+                    1: message! { 2: 2, 3: key, 6: known },
+                    2: message! { 2: message! { 1: key, 2: value } },
+                    3: message! { 1: message! { 1: key } },
+                };
+                session.call("Txn", &request).map(|response| known = revision(&response))
+            })
+        }),
+        Operation::new("txn-delete-100", "Txn", |session| {
+            session.fill(DELETED, 2_000, SMALL_BYTES, 0)?;
+            session.time(20, |session, number| {
+                let keys = (0..100).map(|at| message! { 1: key(DELETED, 100 * number + at) });
+                session.call("Txn", &transaction(DELETE, keys))
+            })
+        }),
+        delete("delete", |_| 100, false, Vec::new()),
+        delete("delete-prev-kv", |_| 100, false, message! { 3: 1 }),
+        delete("delete-range", |session| session.keys / 5, true, Vec::new()),
+        delete("delete-range-prev-kv", |session| session.keys / 5, true, message! { 3: 1 }),
+    ]
+}

@@ -1,0 +1,117 @@
+//! Leases, and the locks and elections that are built on them.
+
+use super::message::{SMALL_BYTES, message, put, value};
+use super::session::Session;
+use super::{Operation, Setup};
+use crate::load::kinds::{bytes_field, int_field};
+
+const LEASED: &str = "/leased/";
+/// No lease expires during a run.
+const TTL: i64 = 36_000;
+
+fn grant(session: &mut Session) -> Result<i64, String> {
+    Ok(int_field(&session.prepare("LeaseGrant", &message! { 1: TTL })?, 2))
+}
+
+/// Times an operation with a lease that has so many keys, and revokes the lease afterwards.
+fn with_lease(
+    name: &'static str,
+    rpcs: &'static str,
+    [count, keys]: [u64; 2],
+    operation: fn(&mut Session, i64) -> Result<Vec<u8>, String>,
+) -> Operation {
+    Operation::new(name, rpcs, move |session| {
+        let lease = grant(session)?;
+        session.fill(LEASED, keys, SMALL_BYTES, lease)?;
+        let cost = session.time(count, |session, _| operation(session, lease))?;
+        session.prepare("LeaseRevoke", &message! { 1: lease }).map(|_| cost)
+    })
+}
+
+/// Sends keepalives on one stream, so many at a time.
+fn keepalives(name: &'static str, count: u64, in_flight: usize) -> Operation {
+    let turn = move |session: &mut Session| {
+        let (mut control, request) = (session.connect()?, message! { 1: grant(session)? });
+        control.begin(session.timed("LeaseKeepAlive"), &request);
+        control.watched()?;
+        let requests = vec![request; in_flight];
+        session.time(count, |_, _| {
+            let mut ttls = Vec::new();
+            control.send_more(&requests)?;
+            control.receive_until(|response| {
+                ttls.push(int_field(response, 3));
+                ttls.len() == in_flight
+            })?;
+            ttls.iter().all(|ttl| *ttl == TTL).then_some(()).ok_or("the lease was not renewed".to_owned())
+        })
+    };
+    Operation::new(name, "LeaseKeepAlive", turn).only(Setup::GRPC)
+}
+
+fn campaign(lease: i64) -> Vec<u8> {
+    message! { 1: "/election", 2: lease, 3: value(0, SMALL_BYTES) }
+}
+
+/// Times an operation with the key of an elected leader.
+fn as_leader(
+    name: &'static str,
+    rpcs: &'static str,
+    count: u64,
+    operation: fn(&mut Session, &[u8]) -> Result<Vec<u8>, String>,
+) -> Operation {
+    Operation::new(name, rpcs, move |session| {
+        let lease = grant(session)?;
+        let elected = session.prepare("Campaign", &campaign(lease))?;
+        let cost = session.time(count, |session, _| operation(session, bytes_field(&elected, 2)))?;
+        session.prepare("LeaseRevoke", &message! { 1: lease }).map(|_| cost)
+    })
+}
+
+pub fn operations() -> Vec<Operation> {
+    vec![
+        Operation::unary("lease-grant", "LeaseGrant", 100, |_, _| message! { 1: TTL }),
+        Operation::new("lease-revoke", "LeaseRevoke", |session| {
+            let leases = (0..100).map(|_| grant(session)).collect::<Result<Vec<_>, _>>()?;
+            session.time(100, |session, at| session.call("LeaseRevoke", &message! { 1: leases[at as usize] }))
+        }),
+        Operation::new("lease-revoke-keys", "LeaseRevoke", |session| {
+            let lease = grant(session)?;
+            session.fill(LEASED, session.keys / 5, SMALL_BYTES, lease)?;
+            session.time(1, |session, _| session.call("LeaseRevoke", &message! { 1: lease }))
+        }),
+        with_lease("lease-put", "Put", [100, 0], |session, lease| {
+            session.call("Put", &[put(LEASED, 0, SMALL_BYTES), message! { 3: lease }].concat())
+        }),
+        with_lease("lease-ttl", "LeaseTimeToLive", [300, 0], |session, lease| {
+            session.call("LeaseTimeToLive", &message! { 1: lease })
+        }),
+        with_lease("lease-ttl-keys", "LeaseTimeToLive", [20, 5_000], |session, lease| {
+            session.call("LeaseTimeToLive", &message! { 1: lease, 2: 1 })
+        }),
+        with_lease("lease-keepalive-once", "LeaseKeepAlive", [300, 0], |session, lease| {
+            session.call("LeaseKeepAlive", &message! { 1: lease })
+        }),
+        keepalives("lease-keepalive-stream", 300, 1),
+        keepalives("lease-keepalive-200", 5, 200),
+        Operation::unary("lease-list", "LeaseLeases", 300, |_, _| Vec::new()),
+        with_lease("lock-unlock", "Lock Unlock", [50, 0], |session, lease| {
+            let locked = session.call("Lock", &message! { 1: "/lock", 2: lease })?;
+            session.call("Unlock", &message! { 1: bytes_field(&locked, 2) })
+        }),
+        with_lease("election-campaign-resign", "Campaign Resign", [50, 0], |session, lease| {
+            let elected = session.call("Campaign", &campaign(lease))?;
+            session.call("Resign", &message! { 1: bytes_field(&elected, 2) })
+        }),
+        as_leader("election-proclaim", "Proclaim", 100, |session, leader| {
+            session.call("Proclaim", &message! { 1: leader, 2: value(1, SMALL_BYTES) })
+        }),
+        as_leader("election-leader", "Leader", 300, |session, _| {
+            session.call("Leader", &message! { 1: "/election" })
+        }),
+        as_leader("election-observe", "Observe", 100, |session, _| {
+            let mut control = session.connect()?;
+            control.begin(session.timed("Observe"), &message! { 1: "/election" });
+            control.watched()
+        }),
+    ]
+}

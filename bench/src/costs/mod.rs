@@ -1,0 +1,298 @@
+//! The cost of every operation, on servers that the tool starts itself.
+//!
+//! Owns: the list of operations, the setups that they run in, and the order of the results.
+//! Always true: all servers get the same requests in the same order, and take turns. An operation that fails on
+//! any server, or whose responses differ in size, has no gain.
+//! Not here: throughput and latency under load (`suite`), and the command line (`cli`).
+
+mod admin;
+mod commands;
+mod keys;
+mod leases;
+mod message;
+mod session;
+mod watches;
+
+use std::path::Path;
+
+use serde_derive::Serialize;
+
+use crate::compare::{Ratio, median};
+use crate::report::escape::printable;
+use crate::suite::servers::Program;
+use crate::system;
+use session::{Cost, Session};
+
+/// The CPU gain that every operation should reach, without taking longer.
+pub const CPU_GAIN_TARGET: f64 = 2.0;
+
+/// The servers, and how the client reaches them.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[serde(into = "&'static str")]
+pub enum Setup {
+    /// One member, gRPC without TLS.
+    Single,
+    /// One member, gRPC with mTLS.
+    Mtls,
+    /// One member, JSON over HTTP/1.1.
+    Gateway,
+    /// The leader of three members, without TLS.
+    Leader,
+    /// A follower among three members, with mTLS for clients and peers.
+    Follower,
+}
+
+impl Setup {
+    /// All setups, in the order in which they run.
+    pub const ALL: &[Setup] = &[Setup::Single, Setup::Mtls, Setup::Gateway, Setup::Leader, Setup::Follower];
+    const GRPC: &[Setup] = &[Setup::Single, Setup::Mtls, Setup::Leader, Setup::Follower];
+
+    /// The name on the command line and in results.
+    pub fn name(self) -> &'static str {
+        match self {
+            Setup::Single => "single",
+            Setup::Mtls => "single-mtls",
+            Setup::Gateway => "gateway",
+            Setup::Leader => "leader",
+            Setup::Follower => "follower-mtls",
+        }
+    }
+}
+
+impl From<Setup> for &'static str {
+    fn from(setup: Setup) -> &'static str {
+        setup.name()
+    }
+}
+
+/// Takes one turn of one server.
+type Turn = dyn Fn(&mut Session) -> Result<Cost, String>;
+
+/// Something that is timed.
+pub struct Operation {
+    /// The name by which it is selected.
+    pub name: &'static str,
+    /// The RPCs that it times, separated by spaces. Each turn verifies the list.
+    pub rpcs: &'static str,
+    /// The setups in which it can run.
+    pub setups: &'static [Setup],
+    /// True if etcd has no such operation.
+    is_own: bool,
+    turn: Box<Turn>,
+}
+
+impl Operation {
+    fn new(
+        name: &'static str,
+        rpcs: &'static str,
+        turn: impl Fn(&mut Session) -> Result<Cost, String> + 'static,
+    ) -> Operation {
+        Operation { name, rpcs, setups: Setup::ALL, is_own: false, turn: Box::new(turn) }
+    }
+
+    /// Sends `count` requests, which need no preparation, one at a time.
+    fn unary(
+        name: &'static str,
+        rpc: &'static str,
+        count: u64,
+        request: impl Fn(&Session, u64) -> Vec<u8> + 'static,
+    ) -> Operation {
+        Operation::new(name, rpc, move |session| {
+            session.time(count, |session, number| session.call(rpc, &request(session, number)))
+        })
+    }
+
+    fn only(self, setups: &'static [Setup]) -> Operation {
+        Operation { setups, ..self }
+    }
+
+    /// True if the word is the name or its leading words.
+    pub fn is_named(&self, word: &str) -> bool {
+        self.name.strip_prefix(word).is_some_and(|rest| rest.is_empty() || rest.starts_with('-'))
+    }
+}
+
+/// All operations, in the order in which they run. Those that need the history come before compactions.
+pub fn operations() -> Vec<Operation> {
+    let lists = [
+        keys::reads,
+        watches::operations,
+        admin::status,
+        commands::operations,
+        keys::writes,
+        leases::operations,
+        admin::maintenance,
+        admin::auth,
+        admin::members,
+    ];
+    lists.iter().flat_map(|list| list()).collect()
+}
+
+/// Returns the operations that the words name, or all.
+///
+/// # Errors
+/// Names a word that selects nothing.
+pub fn select(words: &[&str]) -> Result<Vec<Operation>, String> {
+    let mut all = operations();
+    if let Some(word) = words.iter().find(|word| !all.iter().any(|operation| operation.is_named(word))) {
+        return Err(format!("no row is called `{}`; --list shows all rows", printable(word)));
+    }
+    all.retain(|operation| words.is_empty() || words.iter().any(|word| operation.is_named(word)));
+    Ok(all)
+}
+
+/// The result of one operation in one setup.
+#[derive(Serialize)]
+pub struct Row {
+    /// The operation's name.
+    pub name: &'static str,
+    /// Where it ran.
+    pub setup: Setup,
+    /// Microseconds of CPU time per operation, by server and round. A server that lacks it has none.
+    pub cpu_us: [Vec<f64>; 2],
+    /// Microseconds of wall time, likewise.
+    pub wall_us: [Vec<f64>; 2],
+    /// Why it has no values.
+    pub error: Option<String>,
+}
+
+impl Row {
+    /// How many times less CPU and wall time the second server needs.
+    pub fn gains(&self) -> Option<[Ratio; 2]> {
+        let gain = |[first, second]: &[Vec<f64>; 2]| Ratio::of(first, second).filter(|_| !second.is_empty());
+        Some([gain(&self.cpu_us)?, gain(&self.wall_us)?])
+    }
+
+    /// The factor by which the row exceeds the closer of its targets. Below 1, it misses one.
+    pub fn margin(&self) -> Option<f64> {
+        self.gains().map(|[cpu, wall]| (cpu.mean / CPU_GAIN_TARGET).min(wall.mean))
+    }
+
+    /// The medians of both servers' CPU time, and then those of their wall time.
+    pub fn medians(&self) -> [[f64; 2]; 2] {
+        [&self.cpu_us, &self.wall_us].map(|servers| servers.each_ref().map(|rounds| median(rounds)))
+    }
+}
+
+/// Puts failures first, then the worst gains, and last what only one server has.
+pub fn sort(rows: &mut [Row]) {
+    let rank = |row: &Row| if row.error.is_some() { 0.0 } else { row.margin().unwrap_or(f64::INFINITY) };
+    rows.sort_by(|one, other| rank(one).total_cmp(&rank(other)));
+}
+
+/// What the user can set.
+pub struct Settings<'a> {
+    /// Turns of each server in a row.
+    pub rounds: u32,
+    /// The keys in the store.
+    pub keys: u64,
+    /// Where the servers' data are.
+    pub folder: &'a Path,
+}
+
+/// Measures operations in one setup, and gives each row to `look` as soon as it is known.
+///
+/// # Errors
+/// A server can't be started or filled, or the user has interrupted the run.
+pub fn run(
+    programs: &[Program; 2],
+    operations: &[Operation],
+    setup: Setup,
+    settings: &Settings<'_>,
+    mut look: impl FnMut(Row),
+) -> Result<(), String> {
+    let start = |program: &Program| {
+        Session::start(program, setup, settings).map_err(|why| format!("{}: {why}", program.name))
+    };
+    let mut sessions = Vec::new();
+    for operation in operations.iter().filter(|operation| operation.setups.contains(&setup)) {
+        if sessions.is_empty() {
+            sessions = programs.iter().map(start).collect::<Result<_, _>>()?;
+        }
+        let taken = in_turns(operation, programs, &mut sessions, settings.rounds);
+        if system::is_interrupted() {
+            return Err("interrupted".to_owned());
+        }
+        let (costs, error) = taken.map_or_else(|why| (Default::default(), Some(why)), |costs| (costs, None));
+        if error.is_some() {
+            // The servers may now hold different data.
+            sessions.clear();
+        }
+        let values = |of: fn(&Cost) -> f64| costs.each_ref().map(|rounds| rounds.iter().map(of).collect());
+        let (cpu_us, wall_us) = (values(|cost| cost.cpu_us), values(|cost| cost.wall_us));
+        look(Row { name: operation.name, setup, cpu_us, wall_us, error });
+    }
+    Ok(())
+}
+
+fn in_turns(
+    operation: &Operation,
+    programs: &[Program; 2],
+    sessions: &mut [Session],
+    rounds: u32,
+) -> Result<[Vec<Cost>; 2], String> {
+    let mut costs = [Vec::new(), Vec::new()];
+    for at in (0..rounds as usize).flat_map(|round| [round % 2, 1 - round % 2]) {
+        if sessions[at].is_etchd || !operation.is_own {
+            let cost = sessions[at].take_turn(operation);
+            costs[at].push(cost.map_err(|why| format!("{}: {why}", programs[at].name))?);
+        }
+    }
+    match costs[0].iter().zip(&costs[1]).find(|(first, second)| !first.has_similar_response(second)) {
+        Some((first, second)) => {
+            Err(format!("the responses differ: {} and {} bytes", first.response_bytes, second.response_bytes))
+        }
+        None => Ok(costs),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use super::*;
+
+    #[test]
+    fn every_rpc_in_the_schema_has_a_row() {
+        let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../schema");
+        let files =
+            ["etcd", "etchd"].iter().flat_map(|name| root.join(name).read_dir().expect("it is there"));
+        let texts: Vec<String> =
+            files.map(|file| std::fs::read_to_string(file.expect("listed").path()).expect("text")).collect();
+        let lines = texts.iter().flat_map(|text| text.lines());
+        let declared: BTreeSet<&str> =
+            lines.filter_map(|line| line.trim().strip_prefix("rpc ")?.split('(').next()).collect();
+        let timed: BTreeSet<&str> = operations().iter().flat_map(|one| one.rpcs.split_whitespace()).collect();
+        assert_eq!(declared, timed);
+    }
+
+    #[test]
+    fn rows_are_selected_by_their_own_names() {
+        let names =
+            |words: &[&str]| select(words).map(|all| all.iter().map(|it| it.name).collect::<Vec<_>>());
+        let all = names(&[]).expect("no word");
+        assert_eq!(all.iter().collect::<BTreeSet<_>>().len(), all.len());
+        assert_eq!(names(&["compact"]), Ok(vec!["compact", "compact-physical"]));
+        assert_eq!(names(&["compac"]), Err("no row is called `compac`; --list shows all rows".to_owned()));
+    }
+
+    #[test]
+    fn failures_come_first_and_then_the_worst_rows() {
+        let row = |name, cpu: f64, wall: f64| Row {
+            name,
+            setup: Setup::Single,
+            cpu_us: [vec![cpu], vec![1.0]],
+            wall_us: [vec![wall], vec![1.0]],
+            error: None,
+        };
+        let mut rows = [
+            Row { cpu_us: [vec![], vec![1.0]], ..row("own", 1.0, 1.0) },
+            row("good", 9.0, 3.0),
+            row("costly", 1.5, 3.0),
+            row("slow", 9.0, 0.5),
+            Row { error: Some(String::new()), ..row("failed", 9.0, 9.0) },
+        ];
+        sort(&mut rows);
+        assert_eq!(rows.map(|row| row.name), ["failed", "slow", "costly", "good", "own"]);
+    }
+}

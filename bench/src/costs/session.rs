@@ -1,0 +1,227 @@
+//! One server in one setup: its data, its clients, and the clock.
+//!
+//! CPU time is that of all members, and of any command, until the members are idle again. What they would have
+//! used without requests is subtracted.
+
+use std::collections::BTreeSet;
+use std::time::{Duration, Instant};
+
+use etchd_state::api::rpcs::Rpc;
+
+use super::message::{LARGE, LARGE_BYTES, PODS, SETTINGS, SMALL_BYTES, message, put, transaction};
+use super::{Operation, Settings, Setup};
+use crate::control::Control;
+use crate::cost::Sample;
+use crate::suite::certificates::Keys;
+use crate::suite::servers::{Cluster, Layout, Program, Security};
+use crate::{metrics, system};
+
+/// The store has one large value for so many small ones.
+const PODS_PER_LARGE: u64 = 25;
+/// The number of keys below [`SETTINGS`].
+pub const SETTING_KEYS: u64 = 100;
+/// Longer than the 100 ms after which etcd commits its backend.
+const QUIET_TIME: Duration = Duration::from_millis(120);
+/// Members are idle if they use at most this much of a core more than without any requests.
+const QUIET_CORES: f64 = 0.015;
+/// The longest wait for that.
+const QUIET_WAIT_MAX: Duration = Duration::from_secs(20);
+
+/// The cost of one operation.
+#[derive(Clone, Copy)]
+pub struct Cost {
+    pub cpu_us: f64,
+    pub wall_us: f64,
+    /// The size of its unary responses.
+    pub response_bytes: u64,
+}
+
+impl Cost {
+    /// IDs, tokens and versions differ between servers, but not by much.
+    pub fn has_similar_response(&self, other: &Cost) -> bool {
+        let (own, other) = (self.response_bytes, other.response_bytes);
+        own.abs_diff(other) <= 100 + own.max(other) / 20
+    }
+}
+
+pub struct Session {
+    pub cluster: Cluster,
+    pub setup: Setup,
+    pub is_etchd: bool,
+    /// The member that gets the requests.
+    pub member: usize,
+    /// The number of keys below [`PODS`].
+    pub keys: u64,
+    /// The revision at which each of them had its first version.
+    pub old_revision: i64,
+    /// The client that is timed.
+    pub client: Control,
+    /// True once the rows for authentication have created their users.
+    pub has_users: bool,
+    /// The number of earlier turns.
+    pub turn: u64,
+    /// The part of a core that the members use without requests.
+    idle_cores: f64,
+    /// False if anything but a timed operation may have made work for the members.
+    is_quiet: bool,
+    timed_rpcs: BTreeSet<&'static str>,
+    response_bytes: u64,
+}
+
+/// The gRPC path of an RPC.
+pub fn path(rpc: &str) -> &'static str {
+    let mut paths = Rpc::ALL.iter().map(|rpc| rpc.row().path);
+    paths.find(|path| path.rsplit('/').next() == Some(rpc)).expect("rows name only RPCs of the schema")
+}
+
+impl Session {
+    /// Starts the members and fills the store. Settings and small values get two versions each.
+    pub fn start(program: &Program, setup: Setup, settings: &Settings<'_>) -> Result<Session, String> {
+        let members = if matches!(setup, Setup::Leader | Setup::Follower) { 3 } else { 1 };
+        let is_secure = matches!(setup, Setup::Mtls | Setup::Follower);
+        let security = if is_secure { Security::Mutual(Keys::P256) } else { Security::Plain };
+        let layout = Layout { members, security, ..Layout::ALONE };
+        let mut cluster = Cluster::start(program, layout, settings.folder, None)?;
+        let member = (cluster.leader()? + usize::from(setup == Setup::Follower)) % members;
+        let target = cluster.target(member, 1)?;
+        let mut session = Session {
+            is_etchd: metrics::product(&target.endpoints[0], &target.access) == "etchd",
+            client: cluster.control(member)?,
+            cluster,
+            setup,
+            member,
+            keys: settings.keys,
+            old_revision: 0,
+            has_users: false,
+            turn: 0,
+            idle_cores: 0.03,
+            is_quiet: false,
+            timed_rpcs: BTreeSet::new(),
+            response_bytes: 0,
+        };
+        session.fill(SETTINGS, SETTING_KEYS, SMALL_BYTES, 0)?;
+        session.fill(LARGE, session.large_keys(), LARGE_BYTES, 0)?;
+        session.fill(PODS, session.keys, SMALL_BYTES, 0)?;
+        session.old_revision = session.client.revision()?;
+        session.fill(PODS, session.keys, SMALL_BYTES, 0)?;
+        session.fill(SETTINGS, SETTING_KEYS, SMALL_BYTES, 0)?;
+        session.client = session.connect()?;
+        session.wait_until_quiet()?;
+        // The quietest interval, so that deferred work does not count as idling.
+        let intervals: Result<Vec<f64>, String> = (0..8).map(|_| session.busy_cores()).collect();
+        session.idle_cores = intervals?.into_iter().fold(f64::INFINITY, f64::min);
+        Ok(session)
+    }
+
+    /// The number of keys below [`LARGE`].
+    pub fn large_keys(&self) -> u64 {
+        self.keys / PODS_PER_LARGE
+    }
+
+    /// Opens another connection of the kind that is timed.
+    pub fn connect(&self) -> Result<Control, String> {
+        let control = self.cluster.control(self.member)?;
+        Ok(if self.setup == Setup::Gateway { control.into_gateway() } else { control })
+    }
+
+    /// Makes a call that is not timed.
+    pub fn prepare(&mut self, rpc: &str, request: &[u8]) -> Result<Vec<u8>, String> {
+        self.is_quiet = false;
+        self.client.call(path(rpc), request)
+    }
+
+    /// Puts keys, with a lease unless that is 0.
+    pub fn fill(&mut self, prefix: &str, keys: u64, bytes: usize, lease: i64) -> Result<(), String> {
+        let (mut control, lease) = (self.cluster.control(self.member)?, message! { 3: lease });
+        self.is_quiet = false;
+        for first in (0..keys).step_by(100) {
+            let puts =
+                (first..keys.min(first + 100)).map(|at| [put(prefix, at, bytes), lease.clone()].concat());
+            control.call(path("Txn"), &transaction(2, puts))?;
+        }
+        Ok(())
+    }
+
+    /// Notes that the members were given work in another way, which must end before the next measurement.
+    pub fn disturb(&mut self) {
+        self.is_quiet = false;
+    }
+
+    /// The path of an RPC that is timed.
+    pub fn timed(&mut self, rpc: &'static str) -> &'static str {
+        self.timed_rpcs.insert(rpc);
+        path(rpc)
+    }
+
+    /// Makes a unary call that is timed.
+    pub fn call(&mut self, rpc: &'static str, request: &[u8]) -> Result<Vec<u8>, String> {
+        let path = self.timed(rpc);
+        let response = self.client.call(path, request)?;
+        self.response_bytes += response.len() as u64;
+        Ok(response)
+    }
+
+    /// Makes a call that is timed, and gives each message of its response to `look`.
+    pub fn download(
+        &mut self,
+        rpc: &'static str,
+        request: &[u8],
+        look: impl FnMut(&[u8]),
+    ) -> Result<(), String> {
+        let path = self.timed(rpc);
+        self.client.download(path, request, look)
+    }
+
+    pub fn take_turn(&mut self, operation: &Operation) -> Result<Cost, String> {
+        self.timed_rpcs.clear();
+        let cost = (operation.turn)(self);
+        self.turn += 1;
+        // A server's last words say more than the lost connection.
+        let cost = self.cluster.check().and(cost)?;
+        assert_eq!(self.timed_rpcs, operation.rpcs.split_whitespace().collect(), "{}", operation.name);
+        Ok(cost)
+    }
+
+    /// Runs `operation` with each number below `count`, and returns the mean cost.
+    pub fn time<T>(
+        &mut self,
+        count: u64,
+        mut operation: impl FnMut(&mut Session, u64) -> Result<T, String>,
+    ) -> Result<Cost, String> {
+        if !self.is_quiet && !self.cluster.pids().is_empty() {
+            self.wait_until_quiet()?;
+        }
+        self.response_bytes = 0;
+        let (before, commands, began) =
+            (Sample::of(&self.cluster.pids()), system::children_cpu(), Instant::now());
+        (0..count).try_for_each(|number| operation(self, number).map(drop))?;
+        let wall = began.elapsed();
+        self.wait_until_quiet()?;
+        let members = self.cpu_since(&before)? - self.idle_cores * began.elapsed().as_secs_f64();
+        let per_operation = |seconds: f64| seconds * 1e6 / count as f64;
+        Ok(Cost {
+            cpu_us: per_operation(members.max(0.0) + system::children_cpu() - commands),
+            wall_us: per_operation(wall.as_secs_f64()),
+            response_bytes: self.response_bytes / count,
+        })
+    }
+
+    fn cpu_since(&self, before: &Sample) -> Result<f64, String> {
+        let used = Sample::of(&self.cluster.pids()).since(before);
+        Ok(used.ok_or("the server is no longer running")?.cpu_seconds)
+    }
+
+    /// The cores that the members use in the next moment.
+    fn busy_cores(&self) -> Result<f64, String> {
+        let (before, began) = (Sample::of(&self.cluster.pids()), Instant::now());
+        std::thread::sleep(QUIET_TIME);
+        Ok(self.cpu_since(&before)? / began.elapsed().as_secs_f64())
+    }
+
+    fn wait_until_quiet(&mut self) -> Result<(), String> {
+        let began = Instant::now();
+        while self.busy_cores()? > 2.0 * self.idle_cores + QUIET_CORES && began.elapsed() < QUIET_WAIT_MAX {}
+        self.is_quiet = true;
+        Ok(())
+    }
+}

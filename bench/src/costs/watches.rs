@@ -1,0 +1,95 @@
+//! Watches: their creation, live events, and events from the history.
+
+use std::time::Duration;
+
+use super::message::{LARGE, LARGE_BYTES, PODS, SETTINGS, SMALL_BYTES, key, message, prefix, put};
+use super::session::{SETTING_KEYS, Session};
+use super::{Operation, Setup};
+use crate::control::Control;
+use crate::load::kinds::{count_fields, int_field};
+
+const WATCHED: &str = "/watched/";
+/// The field of a response that holds its events.
+const EVENTS: u32 = 11;
+
+fn receive_events(control: &mut Control, count: u64) -> Result<(), String> {
+    let mut found = 0;
+    control.receive_until(|response| {
+        found += count_fields(response, EVENTS);
+        found >= count
+    })
+}
+
+/// Opens a stream with so many equal watchers.
+fn open(session: &mut Session, create: &[u8], watchers: usize) -> Result<Control, String> {
+    let mut control = session.connect()?;
+    session.timed("Watch");
+    session.disturb();
+    control.watch(&vec![message! { 1: create }; watchers], true)?;
+    Ok(control)
+}
+
+/// A put, and its event at each watcher.
+fn live(name: &'static str, count: u64, watchers: usize, bytes: usize, options: Vec<u8>) -> Operation {
+    Operation::new(name, "Put Watch", move |session| {
+        let mut control = open(session, &[prefix(WATCHED), options.clone()].concat(), watchers)?;
+        session.time(count, |session, _| {
+            session.call("Put", &put(WATCHED, 0, bytes))?;
+            receive_events(&mut control, watchers as u64)
+        })
+    })
+}
+
+/// A new connection that watches from the first revision, until it has so many events.
+fn history(name: &'static str, create: Vec<u8>, events: fn(&Session) -> u64) -> Operation {
+    Operation::new(name, "Watch", move |session| {
+        session.time(2, |session, _| {
+            let mut control = session.connect()?;
+            control
+                .begin(session.timed("Watch"), &message! { 1: [create.clone(), message! { 3: 1 }].concat() });
+            receive_events(&mut control, events(session))
+        })
+    })
+}
+
+pub fn operations() -> Vec<Operation> {
+    vec![
+        history("watch-history-key", message! { 1: key(SETTINGS, 0) }, |_| 2),
+        history("watch-history-all", prefix(PODS), |session| 2 * session.keys),
+        history("watch-history-prev-kv", [prefix(PODS), message! { 6: 1 }].concat(), |it| 2 * it.keys),
+        history("watch-history-fragment", [prefix(LARGE), message! { 8: 1 }].concat(), Session::large_keys),
+        Operation::new("watch-history-staggered", "Watch", |session| {
+            // Clients return one after another, as after a restart.
+            let mut control = open(session, &message! { 1: WATCHED }, 1)?;
+            session.time(SETTING_KEYS / 2, |_, number| {
+                std::thread::sleep(Duration::from_millis(10));
+                control.send_more(&[message! { 1: message! { 1: key(SETTINGS, number), 3: 1 } }])?;
+                if number + 1 == SETTING_KEYS / 2 {
+                    receive_events(&mut control, SETTING_KEYS)
+                } else {
+                    Ok(())
+                }
+            })
+        })
+        .only(Setup::GRPC),
+        Operation::new("watch-create-cancel", "Watch", |session| {
+            let mut control = open(session, &message! { 1: WATCHED }, 1)?;
+            session.time(300, |_, number| {
+                control.send_more(&[message! { 1: message! { 1: key(WATCHED, number) } }])?;
+                let id = int_field(&control.watched()?, 2);
+                control.send_more(&[message! { 2: message! { 1: id } }])?;
+                control.receive_until(|response| int_field(response, 4) == 1)
+            })
+        })
+        .only(Setup::GRPC),
+        Operation::new("watch-progress", "Watch", |session| {
+            let mut control = open(session, &message! { 1: WATCHED }, 1)?;
+            session
+                .time(500, |_, _| control.send_more(&[message! { 3: "" }]).and_then(|()| control.watched()))
+        })
+        .only(Setup::GRPC),
+        live("watch-event", 100, 1, SMALL_BYTES, Vec::new()),
+        live("watch-event-5k-prev-kv", 100, 1, LARGE_BYTES, message! { 5: 1, 6: 1 }),
+        live("watch-event-1000", 20, 1_000, SMALL_BYTES, Vec::new()).only(Setup::GRPC),
+    ]
+}
