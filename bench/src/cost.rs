@@ -124,6 +124,11 @@ impl Members {
         self.0.keys().map(|pid| Some(used(*pid)?.memory_bytes).filter(|bytes| *bytes > 0)).sum()
     }
 
+    /// True if this process is one of them.
+    pub fn contains(&self, pid: u32) -> bool {
+        self.0.contains_key(&pid)
+    }
+
     /// The number of processes.
     pub fn count(&self) -> usize {
         self.0.len()

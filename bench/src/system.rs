@@ -57,6 +57,12 @@ pub fn end_with_this_thread(command: &mut Command) {
     unsafe { command.pre_exec(ask) };
 }
 
+/// Kills a child that leads a process group, and everything that it has started.
+pub fn kill_group(child: &Child) {
+    // SAFETY: the call takes no pointers. The id stays that of the group while it has a process.
+    unsafe { libc::killpg(child.id().cast_signed(), libc::SIGKILL) };
+}
+
 /// Stops a program as SIGSTOP does.
 pub fn freeze(child: &Child) {
     // SAFETY: the call takes no pointers. The id stays that of the child until somebody waits for it.

@@ -9,7 +9,7 @@ use super::progress::{Shown, with_progress};
 use super::run::{admit, read_scenario, scenario_options, target_of, target_options};
 use crate::compare::{Contender, Line, ROUNDS_MIN, Runs, compare, lines};
 use crate::report::table::number;
-use crate::report::{html, names};
+use crate::report::{Report, html, names};
 
 /// The options.
 pub fn command() -> Command {
@@ -53,7 +53,8 @@ pub fn command() -> Command {
 /// Compares, and prints the table.
 ///
 /// # Errors
-/// Says what is wrong with the scenario or a server, or that the comparison was interrupted.
+/// Says what is wrong with the scenario or a server, that a round has failed, or that the comparison was
+/// interrupted.
 pub fn main(arguments: &ArgMatches) -> Result<(), String> {
     let (mut scenario, text) = read_scenario(arguments)?;
     let mut contenders = Vec::new();
@@ -74,7 +75,7 @@ pub fn main(arguments: &ArgMatches) -> Result<(), String> {
     crate::system::note_interrupts();
     let measured = with_progress(Shown::Waits, |news| {
         compare(&scenario, &text, &contenders, rounds, news, |round, name, report| {
-            eprintln!("round {} of {rounds}: {name}", round + 1);
+            eprintln!("finished round {} of {rounds}: {name}", round + 1);
             report.warnings.iter().for_each(|warning| eprintln!("  warning: {warning}"));
         })
     })?;
@@ -102,5 +103,10 @@ pub fn main(arguments: &ArgMatches) -> Result<(), String> {
             std::fs::write(file, text).map_err(|error| format!("{}: {error}", file.display()))?;
         }
     }
-    if interrupted { Err(super::INTERRUPTED.to_owned()) } else { Ok(()) }
+    let has_failed = |report: &Report| !report.is_correct() || report.has_only_failures();
+    match measured.iter().find(|runs| runs.reports.iter().any(has_failed)) {
+        _ if interrupted => Err(super::INTERRUPTED.to_owned()),
+        Some(runs) => Err(format!("{}: a check or all requests of a round failed", runs.name)),
+        None => Ok(()),
+    }
 }

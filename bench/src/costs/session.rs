@@ -11,7 +11,7 @@ use etchd_state::api::rpcs::Rpc;
 use super::message::{LARGE, LARGE_BYTES, PODS, SETTINGS, SMALL_BYTES, message, put, transaction};
 use super::{Operation, Settings, Setup};
 use crate::control::Control;
-use crate::cost::Sample;
+use crate::cost::{Members, Sample};
 use crate::suite::certificates::Keys;
 use crate::suite::servers::{Cluster, Layout, Program, Security};
 use crate::{metrics, system};
@@ -84,6 +84,10 @@ impl Session {
         let mut cluster = Cluster::start(program, layout, settings.folder, None)?;
         let member = (cluster.leader()? + usize::from(setup == Setup::Follower)) % members;
         let target = cluster.target(member, 1)?;
+        if !Members::find(&target.endpoints).contains(cluster.pids()[member]) {
+            return Err("the server is a child of the command, so its CPU time would not count; use `exec`"
+                .to_owned());
+        }
         let mut session = Session {
             is_etchd: metrics::product(&target.endpoints[0], &target.access) == "etchd",
             client: cluster.control(member)?,
@@ -198,9 +202,13 @@ impl Session {
         let wall = began.elapsed();
         self.wait_until_quiet()?;
         let members = self.cpu_since(&before)? - self.idle_cores * began.elapsed().as_secs_f64();
+        let cpu = members.max(0.0) + system::children_cpu() - commands;
+        if cpu <= 0.0 {
+            return Err("the CPU time was too small to measure".to_owned());
+        }
         let per_operation = |seconds: f64| seconds * 1e6 / count as f64;
         Ok(Cost {
-            cpu_us: per_operation(members.max(0.0) + system::children_cpu() - commands),
+            cpu_us: per_operation(cpu),
             wall_us: per_operation(wall.as_secs_f64()),
             response_bytes: self.response_bytes / count,
         })

@@ -7,7 +7,7 @@
 use std::ffi::OsString;
 use std::fs::File;
 use std::net::{Ipv4Addr, SocketAddr};
-use std::os::unix::process::ExitStatusExt;
+use std::os::unix::process::{CommandExt, ExitStatusExt};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::sync::mpsc::{RecvTimeoutError, channel};
@@ -124,8 +124,9 @@ struct Member {
 impl Member {
     fn kill(&mut self) {
         if let Some(mut child) = self.child.take() {
+            system::kill_group(&child);
             // It may have ended by itself.
-            drop(child.kill().and_then(|()| child.wait()));
+            drop(child.wait());
         }
     }
 
@@ -294,6 +295,7 @@ impl Cluster {
             self.program
                 .shell(member.group.as_ref())
                 .args(&member.flags)
+                .process_group(0)
                 .stdout(output.try_clone()?)
                 .stderr(output)
                 .spawn()

@@ -290,6 +290,7 @@ impl RangeWalk {
             && inside(version.create, q.min_create_revision, q.max_create_revision)
     }
 
+    #[inline]
     fn take(&mut self, record: RecordRef, version: &Version) {
         let ordinal = u32::try_from(self.fetched).unwrap_or(u32::MAX);
         self.fetched += 1;
@@ -300,21 +301,7 @@ impl RangeWalk {
             Found::InKeyOrder(records) if records.len() >= kept_max => {}
             Found::InKeyOrder(records) => records.push(record),
             Found::Sorted(set) => {
-                let descend = self.query.sort_order == SortOrder::Descend;
-                let mut value = 0..0;
-                let rank = match self.query.sort_target {
-                    // Records are found in key order, so their ordinals give that order.
-                    SortTarget::Key => i64::from(ordinal),
-                    SortTarget::Version => version.version,
-                    SortTarget::Create => version.create,
-                    SortTarget::Mod => version.main,
-                    SortTarget::Value => {
-                        value = record.value_range();
-                        rank_of(&record.kv_bytes()[value.clone()])
-                    }
-                };
-                let ranked =
-                    Ranked { record, rank, value: value.start as u32..value.end as u32, descend, ordinal };
+                let ranked = Ranked::new(record, version, ordinal, &self.query);
                 if set.len() == kept_max {
                     if set.last().is_some_and(|last| *last < ranked) {
                         return;
@@ -401,6 +388,23 @@ fn rank_of(value: &[u8]) -> i64 {
 }
 
 impl Ranked {
+    fn new(record: RecordRef, version: &Version, ordinal: u32, query: &RangeQuery) -> Ranked {
+        let mut value = 0..0;
+        let rank = match query.sort_target {
+            // Records are found in key order, so their ordinals give that order.
+            SortTarget::Key => i64::from(ordinal),
+            SortTarget::Version => version.version,
+            SortTarget::Create => version.create,
+            SortTarget::Mod => version.main,
+            SortTarget::Value => {
+                value = record.value_range();
+                rank_of(&record.kv_bytes()[value.clone()])
+            }
+        };
+        let descend = query.sort_order == SortOrder::Descend;
+        Ranked { record, rank, value: value.start as u32..value.end as u32, descend, ordinal }
+    }
+
     /// `None` if it is empty, so that other orders read no record and compare no bytes.
     fn value(&self) -> Option<&[u8]> {
         let Range { start, end } = self.value;

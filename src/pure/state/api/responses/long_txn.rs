@@ -48,6 +48,14 @@ pub struct LongList<R = RecordRef> {
     pub bytes: usize,
 }
 
+/// Begins to load the first bytes of a record some way after the one at `place`.
+#[inline]
+fn prefetch<R: StoredKv>(records: &[R], place: usize, bytes: usize) {
+    if let Some(later) = records.get(place + PREFETCH_DISTANCE).and_then(R::record) {
+        later.prefetch(bytes);
+    }
+}
+
 impl<R: StoredKv> LongList<R> {
     /// Moves the records out of a response.
     pub fn new(range: &mut RangeResponse<R>) -> LongList<R> {
@@ -60,15 +68,6 @@ impl<R: StoredKv> LongList<R> {
         self.records.as_mut_slice()
     }
 
-    /// Begins to load what is needed of a record some way after the one at `place`.
-    #[inline]
-    fn prefetch(&self, place: usize) {
-        if let Some(later) = self.records.as_slice().get(place + PREFETCH_DISTANCE).and_then(R::record) {
-            let is_whole = self.range.values == Values::Included;
-            later.prefetch(if is_whole { PREFETCH_BYTES_MAX } else { PREFETCH_BYTES_KEYS_ONLY });
-        }
-    }
-
     /// Continues to measure. Returns false if the work was spent before the end.
     pub fn measure(&mut self, work: &mut Work) -> bool {
         // The reference to a record knows its length, but not that of its value.
@@ -79,7 +78,7 @@ impl<R: StoredKv> LongList<R> {
             }
             work.charge(1);
             if self.range.values == Values::Omitted {
-                self.prefetch(self.measured);
+                prefetch(self.records.as_slice(), self.measured, PREFETCH_BYTES_KEYS_ONLY);
             }
             self.bytes += records.iter().map(|record| self.range.record_field_len(record)).sum::<usize>();
             self.measured += records.len();
@@ -96,6 +95,8 @@ impl<R: StoredKv> LongList<R> {
         work: &mut Work,
     ) -> bool {
         let (records, mut done) = (self.records.as_slice(), 0);
+        let prefetch_bytes =
+            if self.range.values == Values::Included { PREFETCH_BYTES_MAX } else { PREFETCH_BYTES_KEYS_ONLY };
         let mut before = body.message_len();
         let is_over = loop {
             if before >= bytes_max || work.is_spent() {
@@ -107,7 +108,7 @@ impl<R: StoredKv> LongList<R> {
                 break false;
             }
             done += 1;
-            self.prefetch(done);
+            prefetch(records, done, prefetch_bytes);
             self.range.encode_record(record, body);
             let bytes = std::mem::replace(&mut before, body.message_len());
             work.charge(1 + ((before - bytes) / BYTES_PER_UNIT) as u32);
