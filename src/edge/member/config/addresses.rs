@@ -263,6 +263,18 @@ mod tests {
     use crate::config::arguments::from_arguments;
 
     #[test]
+    fn peers_are_local_only_if_every_peer_url_is() {
+        for (flag, expected) in [
+            ("--listen-peer-urls=http://127.0.0.2:1,http://[::1]:1,unix://peer:1", true),
+            ("--listen-peer-urls=http://127.0.0.1:1,http://0.0.0.0:2", false),
+            ("--initial-advertise-peer-urls=http://localhost.example:1", false),
+        ] {
+            let config = from_arguments(&[flag.to_owned()]).expect(flag);
+            assert_eq!(config.addresses.has_only_local_peers(), expected, "{flag}");
+        }
+    }
+
+    #[test]
     fn the_peer_source_is_the_first_routable_advertised_address() {
         for (is_on, urls, expected) in [
             (false, "http://192.0.2.1:1", None),

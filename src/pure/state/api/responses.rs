@@ -106,7 +106,6 @@ macro_rules! responses {
 
 responses! {
     ResponseHeader { 1 cluster_id 2 member_id 3 revision 4 raft_term }
-    KeyValue<'a> { 1 key 2 create_revision 3 mod_revision 4 version 5 value 6 lease }
     HeaderOnly { 1 header }
     LeaseGrantResponse { 1 header 2 id 3 ttl }
     LeaseKeepAliveResponse { 1 header 2 id 3 ttl }
@@ -149,18 +148,6 @@ impl ResponseHeader {
     pub const fn nested(revision: Revision) -> ResponseHeader {
         ResponseHeader { cluster_id: 0, member_id: 0, revision, raft_term: 0 }
     }
-}
-
-/// A key with its value, the message `mvccpb.KeyValue`.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[allow(missing_docs, reason = "the fields are etcd's own")]
-pub struct KeyValue<'a> {
-    pub key: &'a [u8],
-    pub create_revision: Revision,
-    pub mod_revision: Revision,
-    pub version: i64,
-    pub value: &'a [u8],
-    pub lease: LeaseId,
 }
 
 /// A response that has only a header, such as CompactionResponse, LeaseRevokeResponse and UnlockResponse.

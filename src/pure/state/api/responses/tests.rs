@@ -1,7 +1,10 @@
 use std::sync::Arc;
 
+use prost::Message;
+
 use super::*;
 use crate::api::codec::encode;
+use crate::api::key_value::KeyValue;
 use crate::api::requests::{Permission, Secret};
 use crate::api::schema::Schema;
 use etchd_stdx::limits::response::RECORD_COPIED_BYTES_MAX;
@@ -17,14 +20,15 @@ struct Fake {
 fn record(key: &str, at: Revision, value: &str) -> Fake {
     let lease = if at % 2 == 0 { 77 } else { 0 };
     let kv = KeyValue {
-        key: key.as_bytes(),
+        key: key.to_owned().into(),
         create_revision: at - 1,
         mod_revision: at,
         version: 2,
-        value: value.as_bytes(),
+        value: value.to_owned().into(),
         lease,
     };
-    Fake { kv: encode(&kv), without_value: encode(&KeyValue { value: b"", ..kv }), tombstone: false }
+    let without_value = KeyValue { value: Default::default(), ..kv.clone() }.encode_to_vec();
+    Fake { kv: kv.encode_to_vec(), without_value, tombstone: false }
 }
 
 impl StoredKv for Fake {
