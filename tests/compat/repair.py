@@ -439,9 +439,9 @@ def copies(server):
         member.again()
         assert "the last writes or the last segment are missing" in await_exit(member) and fingerprint(member) == before
         subprocess.run(["cp", "-a", member.data, stopped], check=True)
-        text = refusal(server, "inspect", stopped, "--export", f"{cluster.folder}/export.db")
+        refused = refusal(server, "inspect", stopped, "--export", f"{cluster.folder}/export.db")
         # The lost writes could have enabled authentication.
-        assert "any changes after revision" in text and "--allow-stale-auth" in text, text
+        assert "any changes after revision" in refused and "--allow-stale-auth" in refused, refused
         assert "it is corrupt" in refusal(server, "recover", stopped, "--yes")
         assert "A copy lacks the last writes" in refusal(server, "recover", live)
         for path in (home(member) / "etchd/log").iterdir():

@@ -474,7 +474,7 @@ fn a_physical_compaction_is_answered_when_its_space_is_back() {
     assert!(!desk.replies().contains(&300));
     assert_eq!(desk.view().kv.compact_revision(), 201, "reads below fail at once");
     while desk.node.wants_cleaning(None) {
-        assert!(desk.node.clean(None), "no pause follows a slice that a client waits for");
+        desk.node.clean(None);
     }
     desk.settle();
     assert!(matches!(desk.reply(300), Reply::Applied(Outcome::Compaction { revision: 201, .. })));
@@ -513,7 +513,7 @@ fn a_physical_compaction_does_not_wait_for_readers() {
     desk.ask(300, Ask::Propose(proposal));
     desk.settle();
     while desk.node.wants_cleaning(Some(20)) {
-        desk.node.clean(Some(20));
+        assert!(desk.node.clean(Some(20)), "no pause follows a slice that a client waits for");
     }
     desk.settle();
     assert!(matches!(desk.reply(300), Reply::Applied(Outcome::Compaction { revision: 51, .. })));
