@@ -19,6 +19,7 @@ use serde_derive::Serialize;
 
 use crate::compare::{Ratio, median};
 use crate::report::escape::printable;
+use crate::suite::catalog::begins_with_words;
 use crate::suite::servers::Program;
 use crate::system;
 use session::{Cost, Session};
@@ -108,7 +109,7 @@ impl Operation {
 
     /// True if the word is the name or its leading words.
     pub fn is_named(&self, word: &str) -> bool {
-        self.name.strip_prefix(word).is_some_and(|rest| rest.is_empty() || rest.starts_with('-'))
+        begins_with_words(self.name, word)
     }
 }
 

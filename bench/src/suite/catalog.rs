@@ -530,7 +530,12 @@ impl Selection {
 }
 
 fn selects(word: &str, row: &Row) -> bool {
-    word == "all" || row.name.strip_prefix(word).is_some_and(|rest| rest.is_empty() || rest.starts_with('-'))
+    word == "all" || begins_with_words(row.name, word)
+}
+
+/// True if `words` is the whole name, or its part before a hyphen.
+pub fn begins_with_words(name: &str, words: &str) -> bool {
+    name.strip_prefix(words).is_some_and(|rest| rest.is_empty() || rest.starts_with('-'))
 }
 
 #[cfg(test)]
