@@ -282,7 +282,7 @@ mod tests {
         segment_with(ENTRIES)
     }
 
-    /// The same with entries up to `last`. The remaining batches have only a new term.
+    /// Like [`segment`], but the batches after the entry `last` hold only a new term.
     fn segment_with(last: u64) -> (Vec<u8>, std::ops::Range<usize>) {
         let identity = Identity { cluster_id: 1, member_id: 2 };
         let (fresh, resume) = NoLog::EMPTY.create(&Config::standard(), 77, identity);

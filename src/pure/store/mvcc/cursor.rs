@@ -96,8 +96,8 @@ impl LogCursor {
         }
     }
 
-    /// Does what [`LogCursor::next`] does, and leaves the record in `slot`, which is empty at first. A walk that keeps the slot between
-    /// calls does not touch the segment's reference count, which costs more than most steps of a walk.
+    /// Like [`LogCursor::next`], but leaves the record in `slot`. The slot must be empty or hold this cursor's
+    /// last record. Reusing it avoids the segment's reference count, which costs more than most steps of a walk.
     #[inline]
     pub(super) fn next_in<'a>(
         &mut self,
