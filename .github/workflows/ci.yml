@@ -22,7 +22,10 @@ jobs:
       - uses: mamba-org/setup-micromamba@v2
         with:
           init-shell: none
-      # The version is pinned because each new clippy adds lints.
-      - run: rustup toolchain install 1.95.0 --profile default && rustup default 1.95.0
+      - uses: actions/setup-python@v5
+        with:
+          python-version-file: .python-version
+      # This is the minimum Rust version. It is pinned because each new clippy adds lints.
+      - run: rustup toolchain install 1.100.1 --profile default && rustup default 1.100.1
       # The tests need root for loop devices, cgroups and network namespaces.
       - run: sudo env "PATH=$PATH" "RUSTUP_HOME=$HOME/.rustup" .ci/run

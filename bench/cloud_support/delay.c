@@ -13,7 +13,6 @@
 #include <linux/if_tun.h>
 #include <linux/ip.h>
 #include <poll.h>
-#include <stdbool.h>
 #include <stdint.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -68,7 +67,7 @@ static void require(bool condition, const char *what) {
     }
 }
 
-static int64_t now_ns(void) {
+static int64_t now_ns() {
     struct timespec time;
     clock_gettime(CLOCK_MONOTONIC, &time);
     return time.tv_sec * SECOND_NS + time.tv_nsec;
@@ -167,7 +166,7 @@ static void handle_request(const struct fuse_in_header *request) {
     case FUSE_INTERRUPT:
         break;  // The kernel expects no response.
     default:
-        respond(id, ENOSYS, NULL, 0);
+        respond(id, ENOSYS, nullptr, 0);
     }
 }
 
@@ -199,7 +198,7 @@ static void complete(const struct operation *operation) {
 static void create_disk(const char *directory) {
     device = open("/dev/fuse", O_RDWR | O_NONBLOCK);
     require(device >= 0, "/dev/fuse");
-    image = mmap(NULL, DISK_BYTES, PROT_READ | PROT_WRITE, MAP_PRIVATE | MAP_ANONYMOUS | MAP_NORESERVE, -1, 0);
+    image = mmap(nullptr, DISK_BYTES, PROT_READ | PROT_WRITE, MAP_PRIVATE | MAP_ANONYMOUS | MAP_NORESERVE, -1, 0);
     require(image != MAP_FAILED, "mmap");
     madvise(image, DISK_BYTES, MADV_HUGEPAGE);
     char options[64];
@@ -233,7 +232,7 @@ static void serve(bool is_disk) {
 
         int64_t wait = head < tail ? max(0, queue[head % QUEUE_LENGTH].due - now_ns()) : SECOND_NS;
         struct pollfd files[] = {{.fd = STDIN_FILENO, .events = POLLIN}, {.fd = device, .events = has_room ? POLLIN : 0}};
-        ppoll(files, 2, &(struct timespec){wait / SECOND_NS, wait % SECOND_NS}, NULL);
+        ppoll(files, 2, &(struct timespec){wait / SECOND_NS, wait % SECOND_NS}, nullptr);
         if (files[0].revents) return;
     }
 }
@@ -243,7 +242,7 @@ int main(int argc, char **argv) {
         fputs("usage: delay disk DIRECTORY SHARED | delay link NAME SHARED\n", stderr);
         return 2;
     }
-    shared = mmap(NULL, sizeof *shared, PROT_READ | PROT_WRITE, MAP_SHARED, open(argv[3], O_RDWR), 0);
+    shared = mmap(nullptr, sizeof *shared, PROT_READ | PROT_WRITE, MAP_SHARED, open(argv[3], O_RDWR), 0);
     require(shared != MAP_FAILED, argv[3]);
     // Real devices do not wait for a CPU. If these calls fail, the caller's check of the model shows the effect.
     setpriority(PRIO_PROCESS, 0, -15);

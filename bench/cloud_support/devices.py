@@ -69,7 +69,7 @@ def workspace() -> Iterator[None]:
     """Redirects temporary files to a private directory, and compiles the emulator into it."""
     with tempfile.TemporaryDirectory(prefix="etchd-cloud-") as directory:
         tempfile.tempdir = directory
-        hosts.run("gcc", "-O2", "-o", emulator_path(), str(pathlib.Path(__file__).with_name("delay.c")))
+        hosts.run("gcc", "-std=c23", "-O2", "-o", emulator_path(), str(pathlib.Path(__file__).with_name("delay.c")))
         yield
 
 

@@ -1,7 +1,10 @@
 // Pins the etcdctl and etcdutl that ship in the drop-in packages. Keep them at the etcd version that the server reports.
 module etchd/etcd-tools
 
-go 1.26.0
+go 1.27.0
+
+// etcd's own release is built with Go 1.26, and the programs have to behave like it.
+godebug default=go1.26
 
 tool (
 	go.etcd.io/etcd/etcdctl/v3

@@ -357,7 +357,7 @@ impl<T: Copy> Connection<T> {
             kind::DATA => return self.handle_data(head, payload, receiver),
             kind::HEADERS | kind::CONTINUATION => return self.handle_headers(head, payload, receiver),
             kind::SETTINGS if !head.has(flag::ACK) => {
-                for one in payload.chunks_exact(6) {
+                for one in payload.as_chunks::<6>().0 {
                     self.handle_setting(u16::from_be_bytes([one[0], one[1]]), number(&one[2..])?);
                 }
                 frame::write_settings_ack(&mut self.output);

@@ -1,6 +1,10 @@
 module etchd/tests/compat
 
-go 1.26.0
+go 1.27.0
+
+// The etcd that is built here is the reference, so it has to behave like the released one. That is built with Go 1.26, and with the
+// versions of grpc and the other modules that etcd names.
+godebug default=go1.26
 
 require (
 	github.com/anishathalye/porcupine v1.1.0

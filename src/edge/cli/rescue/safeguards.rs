@@ -68,7 +68,7 @@ impl Safeguards {
         let bump = self.bump.unwrap_or(if may_lack_writes { REVISION_BUMP_DEFAULT } else { 0 });
         // Later writes need revisions, too.
         let bumped = revision.checked_add(bump).filter(|bumped| bump == 0 || *bumped <= Revision::MAX / 2);
-        let bumped = Some(bumped.ok_or("the revision bump is too large")?).filter(|_| bump > 0);
+        let bumped = (bump > 0).then_some(bumped.ok_or("the revision bump is too large")?);
         notes.extend(bumped.map(|bumped| {
             format!(
                 "the revision moves from {revision} to {bumped} and the history is compacted, so that clients \

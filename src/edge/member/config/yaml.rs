@@ -95,7 +95,7 @@ pub(crate) fn parse(bytes: &[u8]) -> Result<Document, String> {
 /// The text of a file, without its byte order mark.
 fn decoded(bytes: &[u8]) -> Result<String, String> {
     let wide = |unit: fn([u8; 2]) -> u16| {
-        let units: Vec<u16> = bytes[2..].chunks_exact(2).map(|pair| unit([pair[0], pair[1]])).collect();
+        let units: Vec<u16> = bytes[2..].as_chunks().0.iter().copied().map(unit).collect();
         match String::from_utf16(&units) {
             Ok(text) if bytes.len().is_multiple_of(2) => Ok(text),
             _ => Err("invalid UTF-16".to_owned()),

@@ -164,7 +164,7 @@ fn whole_pages(bytes: usize) -> usize {
 pub fn map(bytes: usize) -> Option<NonNull<u8>> {
     let (bytes, is_loading) = (whole_pages(bytes), IS_LOADING.get());
     let count_down = |left: usize| (left > 0).then(|| left.saturating_sub(bytes));
-    let is_paused = SMALL_BYTES_LEFT.fetch_update(Ordering::Relaxed, Ordering::Relaxed, count_down).is_ok();
+    let is_paused = SMALL_BYTES_LEFT.try_update(Ordering::Relaxed, Ordering::Relaxed, count_down).is_ok();
     let is_huge = is_loading || !is_paused && MAPPED_BYTES.load(Ordering::Relaxed) >= HUGE_PAGES_FROM_BYTES;
     let cut = (is_huge && bytes <= REGION_BYTES).then(|| cut_from_region(bytes, is_loading)).flatten();
     let Some(start) = cut else { return map_small(bytes) };

@@ -115,7 +115,7 @@ impl Elf {
         });
         let (table, names) = found.unwrap_or_default();
         const FUNCTION: u8 = 2;
-        let symbols = table.chunks_exact(24).filter(|symbol| symbol[4] & 0xf == FUNCTION);
+        let symbols = table.as_chunks::<24>().0.iter().filter(|symbol| symbol[4] & 0xf == FUNCTION);
         let mut all: Vec<(u64, u64, u32)> = symbols
             .filter_map(|symbol| Some((long(symbol, 8)?, long(symbol, 16)?, word(symbol, 0)?)))
             .collect();

@@ -6,8 +6,7 @@ use std::ops::Range;
 use std::path::{Path, PathBuf};
 
 use framehop::{
-    CacheNative, ExplicitModuleSectionInfo, FrameAddress, MayAllocateDuringUnwind, Module, UnwindRegsNative,
-    Unwinder, UnwinderNative,
+    CacheNative, ExplicitModuleSectionInfo, FrameAddress, Module, UnwindRegsNative, UnwinderNative,
 };
 
 use super::elf::{Elf, Functions};
@@ -37,8 +36,8 @@ impl Code {
 /// The stacks of a profile.
 pub(super) struct Stacks {
     pub code: Vec<Code>,
-    unwinder: UnwinderNative<Vec<u8>, MayAllocateDuringUnwind>,
-    cache: CacheNative<MayAllocateDuringUnwind>,
+    unwinder: UnwinderNative<Vec<u8>>,
+    cache: CacheNative,
     /// The names of the threads.
     pub threads: BTreeMap<i32, String>,
     /// How often each thread was seen with each stack. A stack has the addresses of instructions, the

@@ -56,9 +56,8 @@ fn streams(peers: &Peers, to: usize) -> Vec<ConnectionId> {
 fn messages_travel_on_the_streams_that_their_receiver_has_asked_for() {
     let mut network = Network::new(3, 1);
     network.run(MOMENT);
-    for member in 0..3 {
+    for (member, peers) in network.members.iter().enumerate() {
         for other in (0..3).filter(|other| *other != member) {
-            let peers = &network.members[member];
             assert_eq!(streams(peers, other).len(), 2, "{member} to {other}");
             assert!(peers.connected_since(id(other)).is_some());
         }

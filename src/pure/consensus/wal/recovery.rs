@@ -871,7 +871,7 @@ fn sizes_of<'a>(
 /// Returns true if the rest of a segment starts with zeros, or has blocks from the time when its file had
 /// another number.
 pub(super) fn is_clean_end(number: u64, rest: &[u8]) -> bool {
-    let mut blocks = rest.chunks_exact(BLOCK_BYTES);
+    let mut blocks = rest.as_chunks::<BLOCK_BYTES>().0.iter();
     is_zero(&rest[..rest.len().min(BATCH_HEADER_BYTES)])
         || blocks.any(|block| BatchHeader::decode(block).is_some_and(|batch| batch.segment != number))
 }

@@ -100,7 +100,7 @@ impl ClientTotals {
             let until = paid_until.max(now.0) + SECOND_NANOSECONDS / rate;
             (until <= now.0 + SECOND_NANOSECONDS).then_some(until)
         };
-        match self.paid_until.fetch_update(Ordering::Relaxed, Ordering::Relaxed, pay) {
+        match self.paid_until.try_update(Ordering::Relaxed, Ordering::Relaxed, pay) {
             Ok(_) => Ok(()),
             Err(_) => Err(refusal("this client sends too many requests", "requests-per-second", rate)),
         }

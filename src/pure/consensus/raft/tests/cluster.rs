@@ -414,7 +414,7 @@ impl Cluster {
             let conf = &member.state.conf;
             let leaves_none = change.kind != ConfChangeKind::AddNode && conf.voters == [change.member];
             // A cluster that begins with a learner would have no voters, which never happens at a bootstrap.
-            let change = Some(&change).filter(|_| !leaves_none);
+            let change = (!leaves_none).then_some(&change);
             member.state.conf = raft.apply_conf_change(change).expect("it leaves a voter").clone();
         }
         member.state.applied = (entry.term, entry.index);

@@ -296,7 +296,7 @@ impl Client {
         let number = |bytes: &[u8]| bytes.first_chunk().map(|bytes| u32::from_be_bytes(*bytes));
         match head.kind {
             kind::SETTINGS if !head.has(flag::ACK) => {
-                for one in payload.chunks_exact(6) {
+                for one in payload.as_chunks::<6>().0 {
                     if one[..2] == setting::INITIAL_WINDOW_SIZE.to_be_bytes() {
                         let initial = number(&one[2..]).map_or(0, i64::from);
                         self.windows[1] = self.windows[1].saturating_add(initial - self.initial_window);

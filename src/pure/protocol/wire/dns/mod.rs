@@ -58,7 +58,7 @@ fn encode_question(number: u16, name: &str, kind: TYPE) -> Option<Vec<u8>> {
     let name = Name::new(name).ok()?;
     question.questions.push(Question::new(name, QTYPE::TYPE(kind), QCLASS::CLASS(CLASS::IN), false));
     *question.opt_mut() =
-        Some(OPT { opt_codes: Vec::new(), udp_packet_size: DATAGRAM_BYTES_MAX, version: 0 });
+        Some(OPT { opt_codes: Vec::new(), udp_packet_size: DATAGRAM_BYTES_MAX, version: 0, flags: 0 });
     question.build_bytes_vec().ok()
 }
 

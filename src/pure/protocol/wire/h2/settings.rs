@@ -33,7 +33,7 @@ impl PeerSettings {
         if !payload.len().is_multiple_of(6) {
             return Err(Fault::Connection(Code::FrameSize, "SETTINGS of a wrong length"));
         }
-        for entry in payload.chunks_exact(6) {
+        for entry in payload.as_chunks::<6>().0 {
             let id = u16::from_be_bytes([entry[0], entry[1]]);
             let value = u32::from_be_bytes([entry[2], entry[3], entry[4], entry[5]]);
             match id {

@@ -218,7 +218,7 @@ fn decode_conf_state(text: &[u8]) -> Option<ConfState> {
     };
     // etcd never uses joint consensus, in which two configurations are valid at once.
     let is_joint = ids("voters_outgoing")?.len() + ids("learners_next")?.len() > 0;
-    Some(ConfState { voters: ids("voters")?, learners: ids("learners")? }).filter(|_| !is_joint)
+    (!is_joint).then_some(ConfState { voters: ids("voters")?, learners: ids("learners")? })
 }
 
 impl Downgrade {
