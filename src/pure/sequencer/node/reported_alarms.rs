@@ -7,7 +7,7 @@ use etchd_state::apply::alarms::kind;
 use etchd_state::usage::SizeWalk;
 use etchd_stdx::fetch::Wait;
 use etchd_stdx::limits;
-use etchd_stdx::types::LogIndex;
+use etchd_stdx::types::{LogIndex, Revision};
 use etchd_stdx::work::{Step, Work};
 
 /// Prefixes that the log names when the quota is reached.
@@ -20,13 +20,25 @@ pub(super) struct ReportedAlarms {
     old: Vec<AlarmMember>,
     /// The search for the largest prefixes, after the alarm NOSPACE was reported.
     largest: Option<Box<SizeWalk>>,
+    /// The revision and the compact revision at which the latest search began.
+    searched_at: (Revision, Revision),
+    /// The result of that search. A script that keeps disarming the alarm of a full store makes it recur
+    /// without any write, and must not cause a walk over all records each time.
+    found: Option<Vec<(Vec<u8>, u64)>>,
     wait: Wait,
 }
 
 impl ReportedAlarms {
     /// Begins with the alarms that are active at the start.
     pub(super) fn new(active: Vec<AlarmMember>) -> ReportedAlarms {
-        ReportedAlarms { old: active.clone(), active, largest: None, wait: Wait::default() }
+        ReportedAlarms {
+            old: active.clone(),
+            active,
+            largest: None,
+            searched_at: (0, 0),
+            found: None,
+            wait: Wait::default(),
+        }
     }
 
     /// Reports the alarms that the entry `index` has raised or ended, unless the entry is replayed.
@@ -38,28 +50,37 @@ impl ReportedAlarms {
         if index <= core.reported_to {
             return self.old.extend(raised);
         }
+        raised.iter().for_each(|alarm| core.report(Report::AlarmRaised(*alarm)));
         self.measure_for(&raised, core);
-        raised.into_iter().for_each(|alarm| core.report(Report::AlarmRaised(alarm)));
         ended.into_iter().for_each(|alarm| core.report(Report::AlarmDisarmed(alarm)));
     }
 
     /// Reports the alarms that a snapshot has changed, and gives up the search in the former store.
     pub(super) fn state_replaced(&mut self, core: &mut Core) {
-        self.largest = None;
+        (self.largest, self.found) = (None, None);
         self.changed(core, core.applied);
     }
 
     /// Reports once, when the member has caught up, the alarms that are still active since before the start.
     pub(super) fn report_old(&mut self, core: &mut Core) {
         let old = std::mem::take(&mut self.old);
+        old.iter().for_each(|alarm| core.report(Report::AlarmActive(*alarm)));
         self.measure_for(&old, core);
-        old.into_iter().for_each(|alarm| core.report(Report::AlarmActive(alarm)));
     }
 
-    fn measure_for(&mut self, alarms: &[AlarmMember], core: &Core) {
-        if alarms.iter().any(|alarm| alarm.alarm == kind::NO_SPACE) {
-            self.largest
-                .get_or_insert_with(|| Box::new(SizeWalk::for_largest(core.applier.store().revision())));
+    /// Reports the largest prefixes, now or after a search, if one of these alarms is NOSPACE.
+    pub(super) fn measure_for(&mut self, alarms: &[AlarmMember], core: &mut Core) {
+        if self.largest.is_some() || alarms.iter().all(|alarm| alarm.alarm != kind::NO_SPACE) {
+            return;
+        }
+        let store = core.applier.store();
+        let now = (store.revision(), store.compact_revision());
+        match &self.found {
+            Some(found) if self.searched_at == now => core.report(Report::LargestPrefixes(found.clone())),
+            _ => {
+                (self.searched_at, self.found) = (now, None);
+                self.largest = Some(Box::new(SizeWalk::for_largest(now.0)));
+            }
         }
     }
 
@@ -79,9 +100,8 @@ impl ReportedAlarms {
         let mut work = Work::fetching(limits::slice::CLEAN_UNITS);
         if let Step::Done(sizes) = walk.step(&core.applier.store_mut().view(), &mut work) {
             let largest = sizes.largest().into_iter().take(LARGEST_LOGGED);
-            core.report(Report::LargestPrefixes(
-                largest.map(|row| (row.prefix.clone(), row.bytes)).collect(),
-            ));
+            let found = self.found.insert(largest.map(|row| (row.prefix.clone(), row.bytes)).collect());
+            core.report(Report::LargestPrefixes(found.clone()));
             self.largest = None;
         }
         core.fetch(&mut work, &mut self.wait);

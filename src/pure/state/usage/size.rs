@@ -47,14 +47,11 @@ impl SizeWalk {
 
     /// Walks for a slice. Returns the answer when the walk is complete.
     pub fn step(&mut self, view: &KvView, work: &mut Work) -> Step<SizeResponse> {
-        while !work.is_spent() {
-            match view.step_record(&mut self.cursor, work) {
-                Step::More => break,
-                Step::Done(Some(record)) if record.main() <= self.revision => self.count(view, &record, work),
-                Step::Done(_) => return Step::Done(self.response()),
-            }
-        }
-        Step::More
+        let mut cursor = std::mem::take(&mut self.cursor);
+        let step = view
+            .visit_records(&mut cursor, self.revision, work, |record, work| self.count(view, record, work));
+        self.cursor = cursor;
+        step.map(|()| self.response())
     }
 
     fn count(&mut self, view: &KvView, record: &RecordRef, work: &mut Work) {

@@ -170,6 +170,26 @@ impl KvView {
         cursor.next(&self.table, self.end, self.revision, work).map(|next| next.map(|(_, record)| record))
     }
 
+    /// Passes the records after the cursor to `visit`, up to the revision `last`, until the slice ends. This is
+    /// faster than [`KvView::step_record`] for long walks. `visit` has to charge the work for each record.
+    pub fn visit_records(
+        &self,
+        cursor: &mut LogCursor,
+        last: Revision,
+        work: &mut Work,
+        mut visit: impl FnMut(&RecordRef, &mut Work),
+    ) -> Step<()> {
+        let (last, mut slot) = (last.min(self.revision), None);
+        while !work.is_spent() {
+            match cursor.next_in(&mut slot, self.log(), last, work) {
+                Step::More => break,
+                Step::Done(Some((_, record))) => visit(record, work),
+                Step::Done(None) => return Step::Done(()),
+            }
+        }
+        Step::More
+    }
+
     /// Does what [`KvView::step_record`] does, in one piece. The calling thread waits for a record that lies
     /// in a file.
     pub fn next_record(&self, cursor: &mut LogCursor) -> Option<RecordRef> {

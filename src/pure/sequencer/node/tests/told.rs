@@ -2,6 +2,7 @@
 
 use super::*;
 use etchd_state::api::requests::AlarmRequest;
+use etchd_state::api::responses::AlarmMember;
 use etchd_state::apply::alarms::{action, kind};
 
 fn alarm(action: i32) -> Operation {
@@ -59,6 +60,25 @@ fn a_restart_reports_only_the_alarms_that_are_left() {
     desk.node.core.reported_to = LogIndex(0);
     let over = catches_up(&mut desk, &[action::DEACTIVATE]);
     assert!(matches!(over[..], [Report::AlarmDisarmed(_)]), "{over:?}");
+}
+
+#[test]
+fn a_recurring_alarm_repeats_the_search_for_prefixes_only_after_a_change() {
+    let mut desk = desk();
+    let mut search_after_put = |key: Option<&str>| {
+        key.into_iter().for_each(|key| desk.put(1, key));
+        desk.settle();
+        desk.reports.clear();
+        let Node { core, reported_alarms, .. } = &mut desk.node;
+        reported_alarms.measure_for(&[AlarmMember { member_id: MEMBER, alarm: kind::NO_SPACE }], core);
+        let is_searching = reported_alarms.is_measuring();
+        desk.settle();
+        let [Report::LargestPrefixes(largest)] = &desk.reports[..] else { panic!("{:?}", desk.reports) };
+        (is_searching, largest.len())
+    };
+    assert_eq!(search_after_put(Some("a/1")), (true, 1));
+    assert_eq!(search_after_put(None), (false, 1));
+    assert_eq!(search_after_put(Some("b/1")), (true, 2));
 }
 
 #[test]
