@@ -521,9 +521,13 @@ fn labels_of(rpc: Rpc) -> [(&'static str, &'static str); 3] {
 /// Adds the metrics about RPCs. Every series exists from the start, because `rate()` would miss the first
 /// event of a series that begins at 1.
 fn calls(families: &mut Families, now: &Sources) {
-    let pairs = || Rpc::ALL.iter().zip(&now.shards.calls);
+    // These are most series of a scrape. Sorting their labels is much cheaper than sorting the series.
+    let mut rpcs: Vec<_> = Rpc::ALL.iter().map(|rpc| labels_of(*rpc)).zip(&now.shards.calls).collect();
+    rpcs.sort_unstable_by_key(|(labels, _)| *labels);
+    let mut codes: Vec<_> = CODES.into_iter().zip(0..).collect();
+    codes.sort_unstable();
     let total = |count: fn(&RpcCounts) -> u64| {
-        pairs().map(move |(rpc, counts)| counter(&labels_of(*rpc), count(counts)))
+        rpcs.iter().map(move |(labels, counts)| counter(labels, count(counts)))
     };
     families.add(
         "grpc_server_started_total",
@@ -549,10 +553,9 @@ fn calls(families: &mut Families, now: &Sources) {
         MetricType::HISTOGRAM,
         Rpc::ALL.iter().zip(&now.shards.seconds).map(|(rpc, seconds)| histogram(&labels_of(*rpc), seconds)),
     );
-    let handled = pairs().flat_map(|(rpc, counts)| {
-        CODES.iter().zip(counts.handled).map(|(code, count)| {
-            let [method, service, kind] = labels_of(*rpc);
-            counter(&[("grpc_code", code), method, service, kind], count)
+    let handled = codes.into_iter().flat_map(|(code, number)| {
+        rpcs.iter().map(move |&([method, service, kind], counts)| {
+            counter(&[("grpc_code", code), method, service, kind], counts.handled[number])
         })
     });
     families.add(
