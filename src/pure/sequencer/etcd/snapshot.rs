@@ -207,6 +207,7 @@ enum Next {
     End,
 }
 
+#[inline]
 fn key_of(record: &RecordRef) -> RevisionKey {
     RevisionKey::new(record.main(), record.sub(), record.is_tombstone())
 }

@@ -596,10 +596,12 @@ impl std::fmt::Debug for RecordRef {
     }
 }
 
+#[inline]
 fn u32_at(bytes: &[u8], at: usize) -> u32 {
     u32::from_le_bytes(*bytes[at..].first_chunk().expect("a record has a whole header"))
 }
 
+#[inline]
 fn i64_at(bytes: &[u8], at: usize) -> i64 {
     i64::from_le_bytes(*bytes[at..].first_chunk().expect("a record has a whole header"))
 }

@@ -198,12 +198,12 @@ impl<V: AsRef<[u8]>> Leaf<V> {
     /// Gives all pairs as one page. It is filled up with zeros to the page size, unless it is an inline page
     /// (`id` 0).
     fn take(&mut self, id: u64) -> Vec<Piece<V>> {
-        let elements = std::mem::take(&mut self.elements);
-        let data_at = PAGE_HEADER_BYTES + elements.len() * ELEMENT_BYTES;
+        let count = self.elements.len();
+        let data_at = PAGE_HEADER_BYTES + count * ELEMENT_BYTES;
         let bytes = data_at + std::mem::take(&mut self.data_bytes);
-        let mut head = page_header(id, LEAF, elements.len(), bytes);
-        let mut position = elements.len() * ELEMENT_BYTES;
-        for (flags, key_bytes, value_bytes) in elements {
+        let mut head = page_header(id, LEAF, count, bytes);
+        let mut position = count * ELEMENT_BYTES;
+        for (flags, key_bytes, value_bytes) in self.elements.drain(..) {
             for field in [flags, length(position), key_bytes, value_bytes] {
                 head.extend_from_slice(&field.to_le_bytes());
             }
@@ -211,12 +211,7 @@ impl<V: AsRef<[u8]>> Leaf<V> {
             position = position + key_bytes as usize + value_bytes as usize - ELEMENT_BYTES;
         }
         let mut pieces = vec![Piece::Bytes(head)];
-        for piece in self.data.drain(..) {
-            match piece {
-                Piece::Bytes(bytes) => append(&mut pieces, &bytes),
-                Piece::Value(_) => pieces.push(piece),
-            }
-        }
+        pieces.append(&mut self.data);
         if id != 0 {
             append(&mut pieces, &[0; PAGE_BYTES][..bytes.next_multiple_of(PAGE_BYTES) - bytes]);
         }
@@ -226,10 +221,13 @@ impl<V: AsRef<[u8]>> Leaf<V> {
 
 /// Appends bytes to the last piece if it is a piece of copied bytes.
 fn append<V>(pieces: &mut Vec<Piece<V>>, bytes: &[u8]) {
-    match pieces.last_mut() {
-        Some(Piece::Bytes(last)) => last.extend_from_slice(bytes),
-        _ => pieces.push(Piece::Bytes(bytes.to_vec())),
+    if let Some(Piece::Bytes(last)) = pieces.last_mut() {
+        return last.extend_from_slice(bytes);
     }
+    // Most pieces grow to almost a page.
+    let mut piece = Vec::with_capacity(PAGE_BYTES);
+    piece.extend_from_slice(bytes);
+    pieces.push(Piece::Bytes(piece));
 }
 
 fn length(bytes: usize) -> u32 {

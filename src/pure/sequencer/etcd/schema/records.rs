@@ -18,6 +18,7 @@ const TOMBSTONE_BYTES: usize = 18;
 
 impl RevisionKey {
     /// The key of change number `sub` in the transaction with the revision `main`.
+    #[inline]
     pub fn new(main: Revision, sub: i64, is_tombstone: bool) -> RevisionKey {
         let mut bytes = [b'_'; TOMBSTONE_BYTES];
         bytes[..8].copy_from_slice(&main.to_be_bytes());
@@ -27,6 +28,7 @@ impl RevisionKey {
     }
 
     /// The bytes of the key as they are in the bucket.
+    #[inline]
     pub fn as_bytes(&self) -> &[u8] {
         &self.bytes[..self.length]
     }
