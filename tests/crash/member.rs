@@ -106,7 +106,7 @@ fn data_is_copied_to_another_file_system_if_that_has_room() {
     fs::remove_file(&other).expect("gives the room back");
     let (found, log) = serve(&data, "wednesday");
     assert!(found == "tuesday" && log.contains("the data was moved"), "{log}");
-    assert!(data.join("etchd").is_symlink() && fs::read_dir(&data).expect("lists").count() == 2);
+    assert!(!data.join("etchd").exists() && fs::read_dir(&data).expect("lists").count() == 1);
     assert_eq!(serve(&disk.path, "thursday").0, "wednesday", "the volume has everything");
     disk.unmount();
 }

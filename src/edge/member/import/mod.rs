@@ -73,7 +73,7 @@ pub fn prepare_data_dir(config: &Config, is_listening: bool) -> Result<(), Start
         Relocated::Moved => tracing::warn!(
             data_dir = %data_dir.display(),
             what_to_do = "update backups and scripts that refer to the etchd subdirectory to use member or the whole data directory",
-            "the data was moved to member/etchd; the etchd subdirectory is now a symlink, so a backup of it may be empty"
+            "the data was moved to member/etchd; the etchd subdirectory no longer exists"
         ),
         Relocated::Stays(reason) => tracing::warn!(
             data_dir = %data_dir.display(),

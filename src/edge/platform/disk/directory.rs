@@ -15,7 +15,7 @@ use super::layout::{CHECKPOINTS, Layout, OWN, UNFINISHED_IMPORT, UNFINISHED_TAKE
 use super::lock::{LOCK, lock_member, take_lock};
 use super::paths::{is_there, remove_if_there};
 use super::placeholder;
-use super::relocate::{name_link, remove_leftovers};
+use super::relocate::remove_leftovers;
 use super::rollback::{discard_staged, is_rolling_back};
 use super::segments::LogFiles;
 use super::{
@@ -243,8 +243,7 @@ impl DataDirectory {
             }
         }
         if home != *data_dir {
-            let tidied = name_link(data_dir)
-                .and_then(|()| remove_leftovers(data_dir))
+            let tidied = remove_leftovers(data_dir)
                 .and_then(|()| discard_staged(data_dir, options.wal_dir.as_deref()));
             tidied.map_err(|error| DiskError::Failed {
                 action: "clean up",
@@ -281,7 +280,7 @@ impl DataDirectory {
     }
 
     /// True if an import has written the data, and no server has run with it.
-    pub(super) fn is_fresh_import(&self) -> bool {
+    fn is_fresh_import(&self) -> bool {
         // 0.1 served a directory without a note of its log, but it did not note its members either.
         self.has_checked_members() && self.unserved_log().is_some()
     }

@@ -259,7 +259,6 @@ mod tests {
     use std::sync::Mutex;
 
     use super::*;
-    use crate::disk::layout::{RECEIVED, RECEIVED_MARK};
     use crate::disk::{MEMBER, Scratch};
     use etchd_sequencer::etcd::samples::long_database;
 
@@ -360,13 +359,10 @@ mod tests {
             assert!(fs::read(received.database()).expect("it is there") == database);
             assert_eq!(received.mark().expect("can be looked for"), None);
         }
-        crate::disk::layout::make_link(&scratch.0.join(crate::disk::OWN)).expect("links");
         received.set_mark("mine").expect("marks");
         assert_eq!(received.mark().expect("is there"), Some("mine".to_owned()));
-        let former = scratch.0.join(RECEIVED);
-        assert!(former.join(RECEIVED_MARK).exists() && received.folder().starts_with(scratch.0.join(MEMBER)));
+        assert!(received.folder().starts_with(scratch.0.join(MEMBER)));
         received.unmark().expect("it is there");
-        assert!(!former.is_symlink());
         assert_eq!(received.mark().expect("can be looked for"), None);
         received.remove().expect("it is there");
         assert!(!received.folder().exists());

@@ -6,7 +6,7 @@
 //! member/unfinished-import/
 //! member/unfinished-takeover/
 //! member/to-be-removed/
-//! etchd -> member/etchd         a symlink for releases up to 0.3; new directories have none
+//! etchd -> member/etchd         a symlink that releases up to 0.6 may have left
 //! imported/member/              the data of the etcd that was taken over
 //! ```
 //!
@@ -18,8 +18,7 @@
 //! `relocate` ends it.
 
 use std::fs;
-use std::io;
-use std::os::unix::fs::{MetadataExt, symlink};
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf, absolute};
 
 use super::paths::{is_apart, is_mount_point, is_there};
@@ -144,23 +143,19 @@ fn is_same(one: &Path, other: &Path) -> bool {
     identity(one).is_some_and(|one| Some(one) == identity(other))
 }
 
-/// The link is relative, so that a copy of the data directory does not lead to the original.
 fn link_target() -> PathBuf {
     Path::new(MEMBER).join(OWN)
 }
 
-/// Returns true if this is the link for earlier releases. It is left when `member` is deleted.
+/// True for the `etchd` symlink of releases up to 0.6. It remains when `member` is deleted.
 pub fn is_own_link(path: &Path) -> bool {
     fs::read_link(path).is_ok_and(|target| target == link_target())
 }
 
-/// Makes the link for earlier releases under this name in the data directory.
-pub(super) fn make_link(path: &Path) -> io::Result<()> {
-    symlink(link_target(), path)
-}
-
 #[cfg(test)]
 mod tests {
+    use std::os::unix::fs::symlink;
+
     use super::*;
     use crate::disk::Scratch;
 

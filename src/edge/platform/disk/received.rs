@@ -3,13 +3,11 @@
 use std::fs::{self, DirBuilder, File};
 use std::io;
 use std::os::fd::AsFd;
-use std::os::unix::fs::{DirBuilderExt, MetadataExt, symlink};
+use std::os::unix::fs::{DirBuilderExt, MetadataExt};
 use std::path::{Path, PathBuf};
 
 use super::directory::{read_note, sync_directory, sync_parent, write_file};
-use super::layout::{
-    CHECKPOINTS, MEMBER, OWN, RECEIVED, RECEIVED_MARK as MARK, REPLACED, UNFINISHED_IMPORT, home, is_own_link,
-};
+use super::layout::{CHECKPOINTS, OWN, RECEIVED, RECEIVED_MARK as MARK, REPLACED, UNFINISHED_IMPORT, home};
 use super::paths::{entries, is_apart, is_there};
 use super::{Discarded, Evidence};
 use crate::os::system;
@@ -23,8 +21,6 @@ const DATABASE: &str = "db";
 #[derive(Clone, Debug)]
 pub struct ReceivedFiles {
     folder: PathBuf,
-    /// Where earlier releases look for the folder.
-    former: PathBuf,
 }
 
 fn records_in(own: &Path) -> Vec<PathBuf> {
@@ -34,7 +30,7 @@ fn records_in(own: &Path) -> Vec<PathBuf> {
 impl ReceivedFiles {
     /// The folder in this data directory. It need not exist.
     pub fn new(data_dir: &Path) -> ReceivedFiles {
-        ReceivedFiles { folder: home(data_dir).join(RECEIVED), former: data_dir.join(RECEIVED) }
+        ReceivedFiles { folder: home(data_dir).join(RECEIVED) }
     }
 
     /// Returns the path of the folder.
@@ -145,22 +141,7 @@ impl ReceivedFiles {
 
     /// Writes the marker atomically and durably.
     pub fn set_mark(&self, text: &str) -> io::Result<()> {
-        // From here on the old state does not count, so a release that follows the symlink to it has to find
-        // the new one, too.
-        if is_own_link(&self.former.with_file_name(OWN))
-            && symlink(Path::new(MEMBER).join(RECEIVED), &self.former).is_ok()
-        {
-            sync_parent(&self.former)?;
-        }
         write_file(&self.folder.join(MARK), text)
-    }
-
-    /// Removes the link for earlier releases. They could not make the folder while a link leads nowhere.
-    fn unlink(&self) -> io::Result<()> {
-        if self.former != self.folder && self.former.is_symlink() {
-            fs::remove_file(&self.former)?;
-        }
-        Ok(())
     }
 
     /// Returns the text of the mark, if there is one.
@@ -171,13 +152,11 @@ impl ReceivedFiles {
     /// Removes the mark. The database does not count any more, whatever happens from here on.
     pub fn unmark(&self) -> io::Result<()> {
         fs::remove_file(self.folder.join(MARK))?;
-        sync_directory(&self.folder)?;
-        self.unlink()
+        sync_directory(&self.folder)
     }
 
     /// Removes the folder, if it exists.
     pub(super) fn remove(&self) -> io::Result<()> {
-        self.unlink()?;
         if self.folder.exists() { fs::remove_dir_all(&self.folder) } else { Ok(()) }
     }
 }

@@ -3,14 +3,10 @@
 //! ```text
 //! the note in member/ is rewritten               the former one tells people to empty that folder
 //! etchd/imported/   => imported/                 a backup of member/ should not carry it along
-//! etchd.link -> member/etchd                     made first, because a disk may have no room for it
 //! etchd/            => member/etchd/             from here on the directory has the new layout
-//! etchd.link        => etchd
 //! ```
 //!
-//! Freshly imported data gets no symlink, because it would dangle once `member` is deleted.
-//!
-//! If `member` is on another file system, these steps take the place of the fourth:
+//! If `member` is on another file system, these steps take the place of the last:
 //!
 //! ```text
 //! etchd/ is copied to member/unfinished-move/, synced, and compared with what the disk gives back
@@ -19,8 +15,7 @@
 //! ```
 //!
 //! Always true: the lock is held. After a kill at any step one complete folder counts, and the next start
-//! goes on. Data is removed only if an equal copy exists. An earlier release finds the same data, except
-//! between the last two renames, where it refuses to start.
+//! goes on. Data is removed only if an equal copy exists.
 
 use std::fs::{self, DirBuilder, File, OpenOptions};
 use std::io::{self, ErrorKind, Read, Write};
@@ -29,18 +24,18 @@ use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use super::DiskError;
 use super::directory::sync_directory;
-use super::layout::{DISCARDED, IMPORTED, MEMBER, OWN, RECEIVED, has_former_layout, make_link};
+use super::layout::{DISCARDED, IMPORTED, MEMBER, OWN, RECEIVED, has_former_layout};
 use super::lock::{LOCK, take_lock};
 use super::paths::{is_apart, is_there, move_directory, remove_if_there, set_aside};
 use super::placeholder::{PlaceholderKind, has_earlier_note, has_note, write_placeholder};
-use super::{DataDirectory, DiskError};
 use crate::os::system;
 use etchd_stdx::limits::files::ROOM_AGAIN_BYTES;
 use etchd_stdx::limits::import::SYNC_BYTES;
 use etchd_stdx::limits::log::LOCK_RETRY_MILLISECONDS;
 
-/// The link for earlier releases, before it has its name.
+/// A symlink that releases up to 0.6 leave behind if they are killed during the move.
 const NEW_LINK: &str = "etchd.link";
 /// The original, after it was copied to another file system.
 const COPIED: &str = "etchd.moved";
@@ -106,17 +101,12 @@ impl Relocation {
         if let Err(error) = self.prepare(on_step).and_then(|()| self.leave(on_step)) {
             // A copy must not stay, because the original is going to change.
             self.discard_copy().map_err(|error| failed("remove", &self.to, error))?;
-            drop(remove_if_there(&self.data_dir.join(NEW_LINK)));
             return Ok(Relocated::Stays(error.to_string()));
         }
         on_step("the data has left its former place");
-        let mut finish = || {
-            name_link(&self.data_dir)?;
-            on_step("the link has its name");
-            sync_directory(&self.member)?;
-            sync_directory(&self.data_dir)
-        };
-        finish().map_err(|error| failed("create the symlink", &self.from, error))?;
+        for directory in [&self.member, &self.data_dir] {
+            sync_directory(directory).map_err(|error| failed("sync", directory, error))?;
+        }
         if is_there(&self.data_dir.join(COPIED)) {
             // A process that waits for the lock of the original must not get it, because it would go on with
             // the copy.
@@ -185,12 +175,7 @@ impl Relocation {
             sync_directory(&self.from)?;
             on_step("the data of etcd is outside");
         }
-        remove_leftovers(&self.data_dir)?;
-        if !DataDirectory::unlocked(&self.data_dir, None).is_fresh_import() {
-            make_link(&self.data_dir.join(NEW_LINK))?;
-            on_step("the link is made");
-        }
-        Ok(())
+        remove_leftovers(&self.data_dir)
     }
 
     /// Takes the data from its former place with one rename. After an error it is still there.
@@ -241,12 +226,6 @@ pub fn two_states(data_dir: &Path) -> bool {
 /// data.
 pub fn outlives_member(data_dir: &Path) -> bool {
     has_former_layout(data_dir) && !has_note(data_dir) && !is_there(&data_dir.join(MEMBER))
-}
-
-/// Gives the symlink its final name, if a move has created one.
-pub(super) fn name_link(data_dir: &Path) -> io::Result<()> {
-    let link = data_dir.join(NEW_LINK);
-    if link.is_symlink() { fs::rename(link, data_dir.join(OWN)) } else { Ok(()) }
 }
 
 /// Removes what a move or an earlier release has left beside `member`. The caller has the lock, and no

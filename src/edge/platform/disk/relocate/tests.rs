@@ -6,7 +6,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use etchd_stdx::skip::skip;
 
 use super::*;
-use crate::disk::layout::{RECEIVED_MARK, is_own_link, own_folder};
+use crate::disk::layout::{RECEIVED_MARK, own_folder};
 use crate::disk::{DataDirectory, DiskOptions, Scratch, Syncs};
 
 const EARLIER_NOTE: &str = "The data here belongs to etchd and lies in the folder etchd, beside member.";
@@ -50,10 +50,10 @@ fn listed(folder: &Path) -> Vec<String> {
 
 fn assert_moved(data_dir: &Path) {
     assert_eq!(served_from(&data_dir.join("member/etchd")), whole());
-    assert!(is_own_link(&data_dir.join(OWN)) && has_note(data_dir) && !has_earlier_note(data_dir));
-    assert_eq!(listed(data_dir), [OWN, IMPORTED, MEMBER]);
+    assert!(has_note(data_dir) && !has_earlier_note(data_dir));
+    assert_eq!(listed(data_dir), [IMPORTED, MEMBER]);
     assert_eq!(listed(&data_dir.join(MEMBER)), [OWN, "etchd-mirror", "snap", "wal"]);
-    assert_eq!(listed(&data_dir.join(OWN)), ["data", "log"]);
+    assert_eq!(listed(&own_folder(data_dir)), ["data", "log"]);
     assert_eq!(fs::read_to_string(data_dir.join("imported/member/snap/db")).expect("is kept"), "bolt");
 }
 
@@ -82,9 +82,6 @@ fn kill_at_each_step(volume: Option<&Path>) -> Vec<&'static str> {
         steps.push(step);
         assert_eq!(served_from(&own_folder(data_dir)), whole(), "{step}");
         assert!(!two_states(data_dir) && !has_earlier_note(data_dir), "{step}");
-        // Without the folder, the note makes an earlier release refuse the start.
-        let expected = if step == "the data has left its former place" { None } else { whole() };
-        assert_eq!(served_from(&data_dir.join(OWN)), expected, "{step}");
         assert!(has_note(data_dir));
         start(data_dir).expect("goes on");
         assert_moved(data_dir);
@@ -93,7 +90,7 @@ fn kill_at_each_step(volume: Option<&Path>) -> Vec<&'static str> {
 
 #[test]
 fn a_rename_survives_a_kill_at_each_step() {
-    assert_eq!(kill_at_each_step(None).len(), 5);
+    assert_eq!(kill_at_each_step(None).len(), 3);
 }
 
 #[test]
@@ -105,29 +102,31 @@ fn a_copy_survives_a_kill_at_each_step() {
     }
     let volume = Scratch::below(memory, "volume");
     let steps = kill_at_each_step(Some(&volume.0));
-    assert!(steps.len() == 9 && steps.contains(&"the copy has its name"), "{steps:?}");
+    assert!(steps.len() == 7 && steps.contains(&"the copy has its name"), "{steps:?}");
 }
 
 #[test]
-fn freshly_imported_data_gets_no_symlink() {
+fn the_symlinks_of_earlier_releases_do_not_prevent_a_start() {
     let scratch = Scratch::new("move");
-    unmoved(&scratch.0);
-    DataDirectory::unlocked(&scratch.0, None).note_checked_members().expect("writes");
-    assert_eq!(start(&scratch.0).expect("moves"), Some(Relocated::Moved));
-    assert_eq!(listed(&scratch.0), [IMPORTED, MEMBER]);
+    let data_dir = &scratch.0;
+    unmoved(data_dir);
+    start(data_dir).expect("moves");
+    for (name, target) in [(OWN, OWN), (NEW_LINK, OWN), (RECEIVED, RECEIVED)] {
+        symlink(Path::new(MEMBER).join(target), data_dir.join(name)).expect("links");
+    }
+    assert_eq!(start(data_dir).expect("opens"), None);
+    assert_eq!(served_from(&own_folder(data_dir)), whole());
+    assert_eq!(listed(data_dir), [OWN, IMPORTED, MEMBER]);
 }
 
 #[test]
-fn both_places_have_the_same_lock() {
+fn the_move_excludes_a_server_of_an_earlier_release() {
     let scratch = Scratch::new("move");
     unmoved(&scratch.0);
     let earlier = || take_lock(&scratch.0.join("etchd/LOCK"), Duration::ZERO);
     let relocation = Relocation::begin(&scratch.0).expect("is free").expect("has the former layout");
     assert!(matches!(earlier(), Err(DiskError::Locked { .. })));
     assert_eq!(relocation.carry_out().expect("moves"), Relocated::Moved);
-    let options = DiskOptions { data_dir: scratch.0.clone(), wal_dir: None, syncs: Syncs::On };
-    let _running = DataDirectory::open(&options).expect("opens");
-    assert!(matches!(earlier(), Err(DiskError::Locked { .. })));
 }
 
 #[test]
@@ -151,21 +150,18 @@ fn data_in_both_places_is_told_apart() {
     let scratch = Scratch::new("move");
     let data_dir = &scratch.0;
     let (former, moved) = (data_dir.join(OWN), data_dir.join("member/etchd"));
-    let replace_link = || {
-        fs::remove_file(&former).expect("is a link");
-        copy(&moved, &former, &mut |_| ()).expect("copies");
-    };
+    let duplicate = || copy(&moved, &former, &mut |_| ()).expect("copies");
     unmoved(data_dir);
     start(data_dir).expect("moves");
 
-    // `scp -r` follows links.
-    replace_link();
+    // `scp -r` follows the symlink of an earlier release.
+    duplicate();
     assert!(!two_states(data_dir));
     start(data_dir).expect("takes either");
     assert_moved(data_dir);
 
     // Somebody has put a backup into one of the places.
-    replace_link();
+    duplicate();
     write(&former.join(SEGMENT), "gol");
     assert!(two_states(data_dir));
     assert!(matches!(start(data_dir), Err(DiskError::TwoStates(_))));
@@ -186,6 +182,7 @@ fn a_state_that_an_earlier_release_has_received_goes_with_the_member() {
     let data_dir = &scratch.0;
     unmoved(data_dir);
     start(data_dir).expect("moves");
+    symlink("member/etchd", data_dir.join(OWN)).expect("links");
     write(&data_dir.join(RECEIVED).join(RECEIVED_MARK), "1 2 3 4");
     assert!(has_former_layout(data_dir), "it is installed where it is");
     fs::remove_dir_all(data_dir.join(MEMBER)).expect("deletes the member");
