@@ -253,23 +253,17 @@ fn a_health_check_fails_unless_a_server_answers() {
 }
 
 #[test]
-fn a_write_warns_when_it_falls_back_to_an_earlier_endpoints_flag() {
+fn a_request_falls_back_to_an_earlier_endpoints_flag() {
     let (scratch, port) = (Scratch::new("fallback"), free_port());
     let server = Server::start(&scratch.0.join("data"), port);
     let (live, dead) = (format!("127.0.0.1:{port}"), format!("127.0.0.1:{}", free_port()));
-    let warning = format!("warning: sending the write to {live}, from an earlier --endpoints flag");
     // An unset shell variable leaves the last flag empty.
     for last in [dead.as_str(), ""] {
-        for (line, expected, warnings) in
-            [("put a b", "OK\n", 1), ("get a", "a\nb\n", 0), ("del a", "1\n", 1)]
-        {
-            let done = etchd(&format!("{line} --endpoints={live} --endpoints={last}")).output().unwrap();
-            let errors = String::from_utf8_lossy(&done.stderr);
-            assert_eq!((done.status.code(), &done.stdout[..]), (Some(0), expected.as_bytes()), "{errors}");
-            assert_eq!(errors.matches(warning.as_str()).count(), warnings, "{line}: {errors}");
+        for (line, expected) in [("put a b", "OK\n"), ("get a", "a\nb\n"), ("del a", "1\n")] {
+            let printed = output(&mut etchd(&format!("{line} --endpoints={live} --endpoints={last}")));
+            assert_eq!(printed, expected.as_bytes());
         }
     }
-    // There is no warning if the last flag lists the server that gets the write.
     for flags in [
         format!("--endpoints={dead},{live}"),
         format!("--endpoints={dead} --endpoints={live}"),

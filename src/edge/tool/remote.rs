@@ -72,7 +72,7 @@ pub fn refuse_variables(flags: &[&str]) -> Result<(), String> {
 }
 
 /// Splits a comma-separated endpoint list. Environment files often leave quotes around it.
-pub fn split_endpoints(list: &str) -> impl Iterator<Item = &str> {
+fn split_endpoints(list: &str) -> impl Iterator<Item = &str> {
     list.split(',').map(|piece| piece.trim().trim_matches('"')).filter(|piece| !piece.is_empty())
 }
 

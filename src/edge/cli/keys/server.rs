@@ -13,9 +13,7 @@ use etchd_stdx::limits::keys::{ANSWER_BYTES_MAX, CONNECT_PAUSE_MILLISECONDS};
 use etchd_stdx::text::visible;
 use etchd_tool::command_line::{CommandLine, is_true};
 use etchd_tool::output::complain;
-use etchd_tool::remote::{
-    Attempt, CallError, Servers, call, not_followed, setting, split_endpoints, variable_of,
-};
+use etchd_tool::remote::{Attempt, CallError, Servers, call, not_followed, setting, variable_of};
 
 /// Attempts while all servers refuse the connection, because the command before may just have started one.
 const CONNECT_ROUNDS_MAX: usize = 20;
@@ -61,8 +59,6 @@ fn bytes_max(line: &CommandLine, name: &str) -> Result<Option<usize>, String> {
 pub(super) struct Client {
     pub servers: Servers,
     answer_bytes_max: usize,
-    /// The value of the last `--endpoints` flag, if the flag was repeated.
-    last_endpoints: Option<String>,
 }
 
 impl Client {
@@ -85,7 +81,7 @@ impl Client {
             return Err(not_followed("api"));
         }
         let answer_bytes_max = bytes_max(line, "max-recv-bytes")?.unwrap_or(ANSWER_BYTES_MAX);
-        // As with etcdctl, each --endpoints counts. The last comes first, because 0.4 takes only that one.
+        // As with etcdctl, each --endpoints counts. The last comes first.
         let mut lists: Vec<_> = line.values("endpoints").collect();
         // A script's variable that is not set must not lead to the server of this machine.
         if lists == [""] {
@@ -96,20 +92,7 @@ impl Client {
         if lists.len() > 1 {
             joined.0.push((Some("endpoints"), lists.join(",".as_ref())));
         }
-        let last_endpoints = line.text("endpoints")?.filter(|_| lists.len() > 1).map(str::to_owned);
-        Ok(Client { servers: Servers::of(&joined, TIMEOUT)?, answer_bytes_max, last_endpoints })
-    }
-
-    /// Warns about a write to an endpoint that only an earlier `--endpoints` flag lists. A script written for
-    /// 0.4 may expect the last flag to override that endpoint.
-    fn warn_of_fallback(&self, endpoint: &str) {
-        let Some(last) = &self.last_endpoints else { return };
-        if !split_endpoints(last).any(|listed| listed == endpoint) {
-            complain(&visible(format!(
-                "warning: sending the write to {endpoint}, from an earlier --endpoints flag; repeated flags \
-                 are combined, so pass --endpoints only once to prevent this fallback"
-            )));
-        }
+        Ok(Client { servers: Servers::of(&joined, TIMEOUT)?, answer_bytes_max })
     }
 
     /// Makes one call, and shows its answer. Returns the exit code.
@@ -118,19 +101,14 @@ impl Client {
             Rpc::Range | Rpc::MemberList => Failure::OfServer(why),
             _ => Failure::Final(format!("{why}; the change may or may not have been made")),
         };
-        self.with_any(|endpoint, connection| {
-            if matches!(rpc, Rpc::Put | Rpc::DeleteRange) {
-                self.warn_of_fallback(endpoint);
+        self.with_any(|_, connection| match call(connection, rpc, request) {
+            Ok(answer) => Ok(show(answer)),
+            Err(error) if error.is_of_learner() => Err(Failure::OfServer(error.to_string())),
+            Err(CallError::Failed(why)) => Err(unanswered(why)),
+            Err(CallError::Refused(refusal)) if refusal.code == Code::Unavailable as u32 => {
+                Err(unanswered(refusal.text))
             }
-            match call(connection, rpc, request) {
-                Ok(answer) => Ok(show(answer)),
-                Err(error) if error.is_of_learner() => Err(Failure::OfServer(error.to_string())),
-                Err(CallError::Failed(why)) => Err(unanswered(why)),
-                Err(CallError::Refused(refusal)) if refusal.code == Code::Unavailable as u32 => {
-                    Err(unanswered(refusal.text))
-                }
-                Err(error) => Err(Failure::Final(error.to_string())),
-            }
+            Err(error) => Err(Failure::Final(error.to_string())),
         })
     }
 

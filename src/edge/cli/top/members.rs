@@ -147,11 +147,8 @@ impl<'a> Probe<'a> {
         for _ in 0..self.askers.len() {
             let (endpoint, asker) = &mut self.askers[0];
             let figures = asker.top(window);
-            // etcd, older members and those on other machines still tell their state.
-            let needs_status = match &figures {
-                Ok(report) => report.state.is_none(),
-                Err(failure) => matches!(failure, Failure::IsEtcd | Failure::NotLocal),
-            };
+            // etcd and members on other machines still report their status.
+            let needs_status = matches!(figures, Err(Failure::IsEtcd | Failure::NotLocal));
             let status = needs_status.then(|| asker.status().ok()).flatten();
             let mut answer = Answer::new(endpoint, figures, status);
             match (answer.id, &self.target.listed) {

@@ -60,7 +60,7 @@ pub(crate) struct Document {
 /// # Errors
 /// Returns a text for the operator. It is that of go-yaml for errors that go-yaml has, too.
 pub(crate) fn parse(bytes: &[u8]) -> Result<Document, String> {
-    let mut text = without_tabs_in_empty_lines(&decoded(bytes)?);
+    let mut text = decoded(bytes)?;
     let length = text.len() as u64;
     if !text.ends_with('\n') {
         // Without it, the library panics at the end of a block of text.
@@ -148,14 +148,6 @@ fn text_of(error: &Error) -> String {
         Some(mark) => format!("line {}: {}", mark.line + 1, error.problem()),
         None => error.problem().to_owned(),
     }
-}
-
-/// Empties the lines that consist of blanks alone. A tab there is an error for etcd, though nobody can see
-/// it.
-fn without_tabs_in_empty_lines(text: &str) -> String {
-    let lines = text.split_inclusive('\n');
-    let is_empty = |line: &str| line.contains('\t') && line.bytes().all(|byte| byte.is_ascii_whitespace());
-    lines.map(|line| if is_empty(line) { "\n" } else { line }).collect()
 }
 
 /// A value with its size and origin.
@@ -493,7 +485,7 @@ mod tests {
     /// Files are saved in these forms by editors and under Windows.
     #[test]
     fn encodings_and_ends_of_lines() {
-        let text = "a: \u{e4}\r\nb:\t5 # x\r\n\t\r\nc: d\r\n";
+        let text = "a: \u{e4}\r\nb:\t5 # x\r\n \r\nc: d\r\n";
         let wide = |to_bytes: fn(u16) -> [u8; 2]| -> Vec<u8> {
             std::iter::once(0xfeff).chain(text.encode_utf16()).flat_map(to_bytes).collect()
         };

@@ -343,7 +343,7 @@ impl Context {
         let txn = withdrawal.txn(view.lock_rules);
         #[cfg(any(test, feature = "testing"))]
         let txn = match self.lock_bug {
-            Some(LockBug::DeletesUsedKey) if !withdrawal.is_creator => None,
+            Some(LockBug::DeletesUsedKey | LockBug::LeavesSharedKey) if !withdrawal.is_creator => None,
             Some(LockBug::DeletesUsedKey) => txn.map(|txn| {
                 super::locks::contender::if_created(
                     &withdrawal.key,
@@ -351,7 +351,9 @@ impl Context {
                     txn.success[0].clone(),
                 )
             }),
-            Some(LockBug::LeavesSharedKey) => withdrawal.txn(etchd_consensus::peers::LockRules::Marks),
+            Some(LockBug::LeavesSharedKey) => {
+                txn.map(|txn| etchd_state::api::requests::TxnRequest { failure: Vec::new(), ..txn })
+            }
             _ => txn,
         };
         let Some(txn) = txn else {

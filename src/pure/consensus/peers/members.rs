@@ -41,9 +41,7 @@ pub enum LockRules {
     /// They behave as those of etcd.
     #[default]
     OfEtcd,
-    /// A repeated call marks its key.
-    Marks,
-    /// A call that waits enters again if the clean-up of another one has deleted its key.
+    /// A repeated call marks its key, and a waiting call recreates its key if another call's cleanup deletes it.
     EntersAgain,
 }
 

@@ -100,14 +100,15 @@ impl Receiver {
 }
 
 fn traits_of(head: &Response) -> Traits {
-    let lock_rules = match head.field("x-etchd-marks-locks") {
-        None => LockRules::OfEtcd,
-        Some(b"1") => LockRules::Marks,
+    let lock_version = head.field("x-etchd-marks-locks");
+    let lock_rules = match lock_version {
+        // Version 1 does not recreate deleted keys.
+        None | Some(b"1") => LockRules::OfEtcd,
         Some(_) => LockRules::EntersAgain,
     };
     let avoids_leading = head.field("x-etchd-avoids-leading").is_some();
     let is_same_release = head.field("x-etchd-release") == Some(RELEASE.as_bytes());
-    Traits { lock_rules, avoids_leading, is_same_release, is_etcd: lock_rules == LockRules::OfEtcd }
+    Traits { lock_rules, avoids_leading, is_same_release, is_etcd: lock_version.is_none() }
 }
 
 impl Inbound {

@@ -55,13 +55,12 @@ impl Withdrawal {
         }
         // Next to etcd, the creator deletes a key that calls at etcd share anyway, because they leave no mark.
         // Sparing a marked key that still waits would protect no holder, and would block the lock.
-        let if_waiting = (rules != LockRules::Marks).then(|| self.if_waiting());
         let delete = DeleteRangeRequest { key: self.key.clone(), ..DeleteRangeRequest::default() };
         let is_unused = equals(&self.key, target::MOD, CompareOperand::ModRevision(self.created));
         Some(TxnRequest {
             compare: vec![is_unused],
             success: vec![RequestOp::DeleteRange(delete)],
-            failure: if_waiting.into_iter().map(RequestOp::Txn).collect(),
+            failure: vec![RequestOp::Txn(self.if_waiting())],
         })
     }
 

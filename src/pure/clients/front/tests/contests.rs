@@ -478,19 +478,6 @@ fn a_shared_key_stays_if_it_has_become_the_first_before_the_clean_up() {
     assert_eq!(contest.keys(), ["l/2"]);
 }
 
-/// A waiting call at a member of the last release would fail if its key were deleted.
-#[test]
-fn a_shared_key_stays_beside_members_that_do_not_enter_again() {
-    let mut contest = Contest::new();
-    contest.world.view.lock_rules = LockRules::Marks;
-    (1..=2).for_each(|lease| contest.grant(lease));
-    contest.call("lock/lock", &lock(1));
-    for call in [0, 1].map(|_| contest.call("lock/lock", &lock(2))) {
-        contest.leave(call);
-        assert_eq!(contest.keys(), ["l/1", "l/2"]);
-    }
-}
-
 /// A client that tries again and again on one connection, and gives up at last, must leave nothing behind.
 #[test]
 fn a_clean_up_comes_before_the_next_request_of_its_connection() {
