@@ -16,6 +16,7 @@
 //! | `workers.rs`, `sync.rs` | parallel work, and atomics that the model checker can replace | |
 //! | `simulated_disk.rs`, `skip.rs`, `generated_docs.rs` | test support: a disk that loses power, skip reporting, timing assertions, and the check of generated manual pages | |
 //! | `text.rs` | terminal text: wrapping at 80 columns, and escaping control characters | |
+//! | `percent.rs` | percent-decoding | |
 //! | `types.rs` | numeric types: revision, term, log index and lease ID | |
 //! | `mesh/` | mailboxes, view publication, and epoch-based reclamation | message contents |
 //!
@@ -39,6 +40,7 @@ pub mod limits;
 #[warn(dead_code)]
 pub mod mesh;
 pub mod orphans;
+pub mod percent;
 pub mod pool;
 pub mod prefetch;
 pub mod prng;

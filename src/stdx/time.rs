@@ -1,8 +1,10 @@
-//! Monotonic time as a value, which only `platform::os::clock` and `testing` create, and conversion of days
-//! to dates.
+//! Monotonic time as a value, which only `platform::os::clock` and `testing` create, and the formatting of
+//! times.
 
 use std::ops::Add;
 use std::time::Duration;
+
+use jiff::Timestamp;
 
 /// Nanoseconds since an arbitrary origin that is fixed when the process starts. It never goes back.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -23,19 +25,37 @@ impl Add<Duration> for Monotonic {
     }
 }
 
-/// The year, month and day of a day that is counted from 1970-01-01, in the Gregorian calendar.
-///
-/// The calculation uses years that begin in March, so that the leap day is the last day of a year, and cycles
-/// of 400 years, which have 146,097 days.
-pub fn civil_date(days: u64) -> (u64, u64, u64) {
-    let shifted = days + 719_468;
-    let (cycle, day_of_cycle) = (shifted / 146_097, shifted % 146_097);
-    let year_of_cycle =
-        (day_of_cycle - day_of_cycle / 1_460 + day_of_cycle / 36_524 - day_of_cycle / 146_096) / 365;
-    let day_of_year = day_of_cycle - (365 * year_of_cycle + year_of_cycle / 4 - year_of_cycle / 100);
-    let month_from_march = (5 * day_of_year + 2) / 153;
-    let day = day_of_year - (153 * month_from_march + 2) / 5 + 1;
-    let month = if month_from_march < 10 { month_from_march + 3 } else { month_from_march - 9 };
-    let year = cycle * 400 + year_of_cycle + u64::from(month <= 2);
-    (year, month, day)
+/// The instant at this time since 1970, which formats as UTC. Later times than the year 9999 are clamped.
+pub fn timestamp(unix_time: Duration) -> Timestamp {
+    Timestamp::UNIX_EPOCH.checked_add(unix_time).unwrap_or(Timestamp::MAX)
+}
+
+/// Formats a duration as Go does, such as `1.5ms` or `1h0m0s`.
+pub fn go_duration(duration: Duration) -> String {
+    let (seconds, nanoseconds) = (duration.as_secs(), duration.subsec_nanos());
+    if seconds == 0 {
+        return if nanoseconds == 0 { "0s".to_owned() } else { format!("{duration:?}") };
+    }
+    let fraction = match format!("{nanoseconds:09}").trim_end_matches('0') {
+        "" => String::new(),
+        digits => format!(".{digits}"),
+    };
+    match (seconds / 3_600, seconds / 60 % 60, seconds % 60) {
+        (0, 0, second) => format!("{second}{fraction}s"),
+        (0, minute, second) => format!("{minute}m{second}{fraction}s"),
+        (hour, minute, second) => format!("{hour}h{minute}m{second}{fraction}s"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn durations_are_formatted_as_in_go() {
+        let short = [0, 15, 1_500, 1_234_567, 5_000_000].map(Duration::from_nanos);
+        assert_eq!(short.map(go_duration), ["0s", "15ns", "1.5µs", "1.234567ms", "5ms"]);
+        let long = [1_500, 61_000, 300_000, 3_600_000, 3_661_010].map(Duration::from_millis);
+        assert_eq!(long.map(go_duration), ["1.5s", "1m1s", "5m0s", "1h0m0s", "1h1m1.01s"]);
+    }
 }

@@ -1,4 +1,4 @@
-//! Numbers and times as Go writes them, in the places where the original's output has them.
+//! Numbers as Go writes them, in the places where the original's output has them.
 
 /// A number with the fewest digits that tell it from others, as by `%g`.
 pub fn shortest(value: f64) -> String {
@@ -10,30 +10,6 @@ pub fn shortest(value: f64) -> String {
     }
     let sign = if exponent < 0 { '-' } else { '+' };
     format!("{digits}e{sign}{:02}", exponent.abs())
-}
-
-/// A time as by `time.Duration.String`.
-pub fn duration(nanos: u64) -> String {
-    let part = |whole: u64, unit: &str| {
-        let text = format!("{}.{:09}", nanos / whole, nanos % whole * (1_000_000_000 / whole));
-        format!("{}{unit}", text.trim_end_matches('0').trim_end_matches('.'))
-    };
-    match nanos {
-        0 => "0s".to_owned(),
-        1..1_000 => format!("{nanos}ns"),
-        1_000..1_000_000 => part(1_000, "µs"),
-        1_000_000..1_000_000_000 => part(1_000_000, "ms"),
-        _ => {
-            let (minutes, rest) = (nanos / 60_000_000_000, nanos % 60_000_000_000);
-            let seconds = format!("{}.{:09}", rest / 1_000_000_000, rest % 1_000_000_000);
-            let seconds = seconds.trim_end_matches('0').trim_end_matches('.');
-            match (minutes / 60, minutes % 60) {
-                (0, 0) => format!("{seconds}s"),
-                (0, minutes) => format!("{minutes}m{seconds}s"),
-                (hours, minutes) => format!("{hours}h{minutes}m{seconds}s"),
-            }
-        }
-    }
 }
 
 /// A number of bytes with a decimal unit, as go-humanize writes it.
@@ -75,11 +51,6 @@ mod tests {
     fn as_go_writes_them() {
         let numbers = [0.0, 0.5, 0.000_012_5, 1_234.5, 1_234_567.5].map(shortest);
         assert_eq!(numbers, ["0", "0.5", "1.25e-05", "1234.5", "1.2345675e+06"]);
-        let times = [0, 15, 1_500, 2_000_000, 1_234_567, 1_500_000_000, 61_000_000_000, 3_600_000_000_000];
-        assert_eq!(
-            times.map(duration),
-            ["0s", "15ns", "1.5µs", "2ms", "1.234567ms", "1.5s", "1m1s", "1h0m0s"]
-        );
         assert_eq!([9, 20_480, 1_234_567, 82_854_982].map(bytes), ["9 B", "20 kB", "1.2 MB", "83 MB"]);
         let mut key = [0; 4];
         put_varint(&mut key, 300);

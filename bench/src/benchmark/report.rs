@@ -2,6 +2,9 @@
 
 use std::collections::BTreeMap;
 use std::fmt::Write;
+use std::time::Duration;
+
+use etchd_stdx::time::go_duration;
 
 use super::go;
 use super::samples::{Sample, Samples};
@@ -127,7 +130,7 @@ impl Result {
             let took = all.get(&second).map(Vec::as_slice).unwrap_or_default();
             let average = took.iter().sum::<u64>() / (took.len() as u64).max(1);
             let [min, max] = [took.iter().min(), took.iter().max()].map(|time| time.copied().unwrap_or(0));
-            let times = [min, average, max].map(go::duration).join(",");
+            let times = [min, average, max].map(|nanos| go_duration(Duration::from_nanos(nanos))).join(",");
             writeln!(text, "{second},{times},{}", took.len()).expect("a string takes all");
         }
         text

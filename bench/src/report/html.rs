@@ -2,7 +2,7 @@
 
 use std::fmt::Write;
 
-use etchd_stdx::time::civil_date;
+use etchd_stdx::time::timestamp;
 
 use super::chart::{Axis, Line, draw, key};
 use super::escape::escape;
@@ -138,8 +138,7 @@ fn page(title: &str, about: &str, sections: &[String]) -> String {
 
 /// The day and the time of so many seconds since 1970.
 pub fn date(seconds: u64) -> String {
-    let (year, month, day) = civil_date(seconds / 86_400);
-    format!("{year:04}-{month:02}-{day:02} {:02}:{:02} UTC", seconds / 3_600 % 24, seconds / 60 % 60)
+    timestamp(std::time::Duration::from_secs(seconds)).strftime("%F %H:%M UTC").to_string()
 }
 
 fn warnings(warnings: &[String]) -> String {

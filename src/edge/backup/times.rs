@@ -1,26 +1,32 @@
 //! Times and spans as people write them. All output is in UTC.
 
-use std::path::Path;
 use std::time::Duration;
 use std::{env, fs};
 
-use chrono::{DateTime, Days, FixedOffset, Local, NaiveDate, NaiveTime, TimeZone, Utc};
+use jiff::civil::{self, Date};
+use jiff::fmt::strtime;
+use jiff::tz::TimeZone;
+use jiff::{Timestamp, ToSpan};
 
 use etchd_backup_core::names::Time;
 use etchd_platform::os::clock::Clock;
+use etchd_stdx::time::timestamp;
 use etchd_tool::command_line::CommandLine;
 use etchd_tool::output::complain;
 use etchd_tool::spans;
 
+fn instant(time: Time) -> Timestamp {
+    timestamp(Duration::from_millis(time))
+}
+
 /// A time with its milliseconds, such as `2026-05-04 14:03:20.417`.
 pub(crate) fn exact(time: Time) -> String {
-    let time = DateTime::from_timestamp_millis(time.cast_signed()).unwrap_or(DateTime::<Utc>::MAX_UTC);
-    time.format("%Y-%m-%d %H:%M:%S%.3f").to_string()
+    instant(time).strftime("%F %T%.3f").to_string()
 }
 
 /// A time in the form `2026-05-04T14:03:20.417Z`.
 pub(crate) fn rfc_3339(time: Time) -> String {
-    format!("{}Z", exact(time).replace(' ', "T"))
+    format!("{:.3}", instant(time))
 }
 
 /// A span in the largest unit that gives a whole number, such as `7 days` or `90 minutes`.
@@ -69,44 +75,21 @@ pub(crate) fn span_of(line: &CommandLine, flag: &str) -> Result<Option<Duration>
 /// It is not a time, or it is a local time that is ambiguous, was skipped, or is in an unknown zone.
 pub(crate) fn time_of(line: &CommandLine, flag: &str) -> Result<Option<Time>, String> {
     let Some(text) = line.text(flag)? else { return Ok(None) };
-    let (variable, now) = (env::var_os("TZ"), Clock.unix_millis());
-    let time = match local_zone(variable.as_ref().map(|it| it.to_string_lossy()).as_deref(), SYSTEM_ZONE) {
-        LocalZone::Utc => parse(text, Some(&Utc), now),
-        LocalZone::Known => parse(text, Some(&Local), now),
-        LocalZone::Unknown => parse(text, None::<&Local>, now),
-    };
+    let is_utc = || is_utc_without_tzdata(env::var("TZ").ok().as_deref(), "/etc/localtime");
+    let local = TimeZone::try_system().ok().or_else(|| is_utc().then_some(TimeZone::UTC));
+    let time = parse(text, local.as_ref(), Clock.unix_millis());
     time.map(Some).map_err(|why| format!("--{flag}: {text:?} {why}"))
 }
 
-const SYSTEM_ZONE: &str = "/etc/localtime";
-
-#[derive(Debug, PartialEq)]
-enum LocalZone {
-    /// It is UTC by name, which needs no zone file.
-    Utc,
-    /// [`Local`] has its rules.
-    Known,
-    /// Its rules can't be loaded, and [`Local`] would silently use another zone.
-    Unknown,
-}
-
-/// Classifies the zone in the variable `TZ`, or else the one in the system's zone file.
-fn local_zone(variable: Option<&str>, system_file: &str) -> LocalZone {
+/// True if the variable `TZ`, or else the system's zone file, stands for UTC. Most containers have no tzdata.
+fn is_utc_without_tzdata(variable: Option<&str>, system_file: &str) -> bool {
     const UTC_NAMES: [&str; 6] = ["UTC", "UCT", "GMT", "Greenwich", "Universal", "Zulu"];
     let zone = variable.filter(|zone| *zone != "localtime").unwrap_or(system_file);
     let name = zone.strip_prefix(':').unwrap_or(zone);
-    let is_unconfigured = name == system_file && fs::symlink_metadata(name).is_err();
-    if is_unconfigured || tz::TimeZone::from_posix_tz(zone).is_ok() {
-        return LocalZone::Known;
-    }
-    let is_utc = |path: &Path| {
-        path.file_name().is_some_and(|file| UTC_NAMES.iter().any(|utc| file.eq_ignore_ascii_case(utc)))
-    };
-    if name.is_empty() || is_utc(&fs::read_link(name).unwrap_or_else(|_| name.into())) {
-        LocalZone::Utc
-    } else {
-        LocalZone::Unknown
-    }
+    let is_unconfigured = name.is_empty() || name == system_file && fs::symlink_metadata(name).is_err();
+    let path = fs::read_link(name).unwrap_or_else(|_| name.into());
+    is_unconfigured
+        || path.file_name().is_some_and(|file| UTC_NAMES.iter().any(|utc| file.eq_ignore_ascii_case(utc)))
 }
 
 const UNKNOWN_ZONE: &str = "is a local time, but the time zone in TZ or /etc/localtime is unknown; \
@@ -115,7 +98,7 @@ const UNKNOWN_ZONE: &str = "is a local time, but the time zone in TZ or /etc/loc
 const NO_TIME: &str = "is not a valid time such as 14:03, \"2026-05-04 14:03:20 UTC\", \"yesterday 2pm\" \
     or \"10m ago\"; a time zone must be UTC or an offset such as +02:00";
 
-fn parse(text: &str, local: Option<&impl TimeZone>, now: Time) -> Result<Time, &'static str> {
+fn parse(text: &str, local: Option<&TimeZone>, now: Time) -> Result<Time, &'static str> {
     // A time that is pasted may have been broken over two lines.
     let written = text.split_whitespace().collect::<Vec<_>>().join(" ");
     let text = written.to_ascii_lowercase();
@@ -129,16 +112,18 @@ fn parse(text: &str, local: Option<&impl TimeZone>, now: Time) -> Result<Time, &
     // The sign of an offset follows the time of day, and those of the date come before it.
     let sign = text.find([':', 'm']).and_then(|clock| text[clock..].find(['+', '-']).map(|at| clock + at));
     match (["utc", "gmt", "z"].iter().find_map(|name| text.strip_suffix(name)), sign) {
-        (Some(rest), _) => in_zone(rest, &Utc, now),
+        (Some(rest), _) => in_zone(rest, &TimeZone::UTC, now),
         (None, Some(at)) => {
-            in_zone(&text[..at], &text[at..].parse::<FixedOffset>().map_err(|_| NO_TIME)?, now)
+            let offset =
+                strtime::parse("%z", text[at..].replacen(':', "", 1)).ok().and_then(|parsed| parsed.offset());
+            in_zone(&text[..at], &offset.ok_or(NO_TIME)?.to_time_zone(), now)
         }
         (None, None) => in_zone(&text, local.ok_or(UNKNOWN_ZONE)?, now),
     }
 }
 
-fn in_zone(text: &str, zone: &impl TimeZone, now: Time) -> Result<Time, &'static str> {
-    let present = zone.timestamp_millis_opt(now.cast_signed()).single().ok_or(NO_TIME)?.naive_local();
+fn in_zone(text: &str, zone: &TimeZone, now: Time) -> Result<Time, &'static str> {
+    let present = zone.to_datetime(instant(now));
     let (today, text) = (present.date(), text.trim());
     let text = match ["am", "pm"].iter().find_map(|half| Some((text.strip_suffix(half)?.trim_end(), half))) {
         Some((hour, half)) if !hour.contains(':') => &format!("{hour}:00{half}"),
@@ -152,21 +137,23 @@ fn in_zone(text: &str, zone: &impl TimeZone, now: Time) -> Result<Time, &'static
     };
     let clock = ["%H:%M:%S%.f", "%H:%M", "%I:%M:%S%.f %p", "%I:%M %p"]
         .iter()
-        .find_map(|form| NaiveTime::parse_from_str(clock, form).ok())
+        .find_map(|form| civil::Time::strptime(form, clock).ok())
         .ok_or(NO_TIME)?;
     let day = match day.trim_end_matches([' ', 't']) {
         // Nobody asks a backup for the future.
-        "" if !text.is_empty() => today - Days::new((clock > present.time()).into()),
+        "" if !text.is_empty() => today - i32::from(clock > present.time()).days(),
         "today" => today,
-        "yesterday" => today - Days::new(1),
-        date => NaiveDate::parse_from_str(date, "%Y-%m-%d").map_err(|_| NO_TIME)?,
+        "yesterday" => today - 1.day(),
+        date => Date::strptime("%Y-%m-%d", date).map_err(|_| NO_TIME)?,
     };
-    let time = zone.from_local_datetime(&day.and_time(clock)).single();
-    let time = time.ok_or(
-        "is ambiguous or does not exist in the local time zone, because the clocks were changed; \
+    let time = zone.to_ambiguous_timestamp(day.to_datetime(clock));
+    if time.is_ambiguous() {
+        return Err(
+            "is ambiguous or does not exist in the local time zone, because the clocks were changed; \
             add a zone such as UTC or +02:00",
-    )?;
-    time.timestamp_millis().try_into().map_err(|_| NO_TIME)
+        );
+    }
+    time.unambiguous().ok().and_then(|time| time.as_millisecond().try_into().ok()).ok_or(NO_TIME)
 }
 
 #[cfg(test)]
@@ -176,7 +163,7 @@ mod tests {
 
     #[test]
     fn what_is_printed_can_be_pasted_back() {
-        let (mut prng, west) = (Prng::new(1), FixedOffset::west_opt(5 * 3_600).unwrap());
+        let (mut prng, west) = (Prng::new(1), jiff::tz::offset(-5).to_time_zone());
         for _ in 0..2_000 {
             let time = prng.below(1 << 42);
             for (middle, end) in
@@ -196,37 +183,44 @@ mod tests {
     }
 
     #[test]
-    fn a_zone_without_rules_is_unknown() {
-        use LocalZone::{Known, Unknown, Utc};
+    fn only_utc_is_known_without_tzdata() {
         let directory = tempfile::tempdir().unwrap();
         let path = |name| format!("{}/{name}", directory.path().display());
         std::os::unix::fs::symlink("missing/Europe/Berlin", path("dangling")).unwrap();
         std::os::unix::fs::symlink("missing/Etc/UTC", path("dangling-utc")).unwrap();
         fs::write(path("corrupt"), "TZif").unwrap();
         for (variable, file, expected) in [
-            (Some("Europe/Nowhere"), "absent", Unknown),
-            (Some(":Europe/Nowhere"), "absent", Unknown),
-            (Some("CET-1CEST,M3.5.0,M10.5.0/3"), "dangling", Known),
-            (Some(""), "dangling", Utc),
-            (Some(":/missing/UTC"), "dangling", Utc),
-            (None, "absent", Known),
-            (None, "dangling", Unknown),
-            (None, "dangling-utc", Utc),
-            (None, "corrupt", Unknown),
+            (Some("Europe/Nowhere"), "absent", false),
+            (Some(":Europe/Nowhere"), "absent", false),
+            (Some(""), "dangling", true),
+            (Some(":/missing/UTC"), "dangling", true),
+            (None, "absent", true),
+            (None, "dangling", false),
+            (None, "dangling-utc", true),
+            (None, "corrupt", false),
         ] {
-            assert_eq!(local_zone(variable, &path(file)), expected, "{variable:?} {file}");
+            assert_eq!(is_utc_without_tzdata(variable, &path(file)), expected, "{variable:?} {file}");
         }
     }
 
     #[test]
+    fn a_local_time_that_is_skipped_or_repeated_is_rejected() {
+        let berlin = TimeZone::posix("CET-1CEST,M3.5.0,M10.5.0/3").unwrap();
+        for text in ["2026-03-29 2:30", "2026-10-25 2:30"] {
+            assert!(parse(text, Some(&berlin), 0).unwrap_err().contains("clocks were changed"));
+        }
+        assert_eq!(parse("2026-10-25 3:30", Some(&berlin), 0).map(exact).unwrap(), "2026-10-25 02:30:00.000");
+    }
+
+    #[test]
     fn a_span_before_now_is_read_like_any_other() {
-        assert_eq!(parse("1D AGO", Some(&Utc), 86_400_001), Ok(1));
-        assert!(parse("1M ago", Some(&Utc), 1 << 40).unwrap_err().contains("minutes or months"));
+        assert_eq!(parse("1D AGO", Some(&TimeZone::UTC), 86_400_001), Ok(1));
+        assert!(parse("1M ago", Some(&TimeZone::UTC), 1 << 40).unwrap_err().contains("minutes or months"));
     }
 
     #[test]
     fn times_are_read_as_people_write_them() {
-        let east = FixedOffset::east_opt(2 * 3_600).unwrap();
+        let east = jiff::tz::offset(2).to_time_zone();
         let now = parse("2026-05-04T12:00:00Z", Some(&east), 0).unwrap();
         for (text, expected) in [
             ("13:03", "2026-05-04 11:03:00.000"),

@@ -48,3 +48,16 @@ pub fn quoted_bytes(bytes: &[u8]) -> String {
         format!("$'{}'", bytes.iter().copied().map(escaped).collect::<String>())
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn text_stays_one_shell_word() {
+        assert_eq!(quoted("node1"), "node1");
+        assert_eq!(quoted("http://node1:2380,http://[::1]:2380"), "'http://node1:2380,http://[::1]:2380'");
+        assert_eq!(quoted("a; '$b'\n"), r"$'a\073\040\047\044b\047\012'");
+        assert_eq!(quoted(""), "''");
+    }
+}

@@ -9,7 +9,7 @@ use std::path::PathBuf;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use clap::{Arg, ArgMatches, Command, value_parser};
-use etchd_stdx::time::civil_date;
+use etchd_stdx::time::timestamp;
 
 use super::files;
 use super::run::target_of;
@@ -201,12 +201,8 @@ fn report(
 ) -> Result<String, String> {
     let times = Times::new(samples, total);
     if let Some(folder) = perfdash_folder(arguments)? {
-        let seconds = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
-        let (year, month, day) = civil_date(seconds / 86_400);
-        let (hour, minute, second) = (seconds / 3_600 % 24, seconds / 60 % 60, seconds % 60);
-        let file = folder.join(format!(
-            "EtcdAPI_benchmark_{operation}_{year:04}-{month:02}-{day:02}T{hour:02}:{minute:02}:{second:02}Z.json"
-        ));
+        let now = timestamp(SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default());
+        let file = folder.join(format!("EtcdAPI_benchmark_{operation}_{now:.0}.json"));
         let written = std::fs::write(&file, times.perfdash(operation));
         written.map_err(|error| format!("{}: {error}", file.display()))?;
         print(&format!("Successfully created a JSON perf report at {}\n", file.display()))?;

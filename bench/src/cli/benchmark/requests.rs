@@ -7,6 +7,7 @@ use std::time::Instant;
 use clap::{Arg, ArgMatches, Command, value_parser};
 use etchd_protocol::wire::protobuf::{put_int_field, put_uint_field};
 use etchd_stdx::prng::Prng;
+use etchd_stdx::time::go_duration;
 
 use super::{count, driver, is_on, load, number, print, report, switch, text};
 use crate::benchmark::drive::Driver;
@@ -128,7 +129,7 @@ fn hash(driver: &Driver) -> Result<String, String> {
     Ok(format!(
         "HashKV Summary:\n\tHashKV: {hash}\n\tEndpoint: {}\n\tTime taken to get hashkv: {}\n\tDB size: {}\n",
         driver.first_endpoint(),
-        go::duration(begin.elapsed().as_nanos() as u64),
+        go_duration(begin.elapsed()),
         go::bytes(size.cast_unsigned())
     ))
 }

@@ -101,7 +101,7 @@ impl Client {
             Rpc::Range | Rpc::MemberList => Failure::OfServer(why),
             _ => Failure::Final(format!("{why}; the change may or may not have been made")),
         };
-        self.with_any(|_, connection| match call(connection, rpc, request) {
+        self.with_any(|connection| match call(connection, rpc, request) {
             Ok(answer) => Ok(show(answer)),
             Err(error) if error.is_of_learner() => Err(Failure::OfServer(error.to_string())),
             Err(CallError::Failed(why)) => Err(unanswered(why)),
@@ -114,17 +114,14 @@ impl Client {
 
     /// Tries the work with one server after the other. Returns its exit code, or says what has failed and
     /// returns 1.
-    pub(super) fn with_any(
-        &self,
-        mut work: impl FnMut(&str, &mut Connection) -> Result<i32, Failure>,
-    ) -> i32 {
+    pub(super) fn with_any(&self, mut work: impl FnMut(&mut Connection) -> Result<i32, Failure>) -> i32 {
         let mut failures = Vec::new();
         for _ in 0..CONNECT_ROUNDS_MAX {
             failures.clear();
             for Attempt { endpoint, connection } in self.servers.attempts() {
                 let done = connection.map_err(Failure::OfServer).and_then(|mut connection| {
                     connection.accept_answers_of(self.answer_bytes_max);
-                    work(&endpoint, &mut connection)
+                    work(&mut connection)
                 });
                 match done {
                     Ok(code) => return code,

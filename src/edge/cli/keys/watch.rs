@@ -33,7 +33,7 @@ pub fn watch(line: &CommandLine) -> Result<i32, String> {
         start_revision,
         ..WatchCreateRequest::default()
     }));
-    Ok(Client::of(line)?.with_any(|_, connection| follow(connection, &request, start_revision)))
+    Ok(Client::of(line)?.with_any(|connection| follow(connection, &request, start_revision)))
 }
 
 fn follow(connection: &mut Connection, request: &[u8], start: Revision) -> Result<i32, Failure> {

@@ -17,7 +17,7 @@ use std::ffi::OsString;
 
 use etchd_member::config::{commands, hints};
 use etchd_platform::os::clock::Clock;
-use etchd_stdx::time::civil_date;
+use etchd_stdx::time::timestamp;
 use etchd_tool::command_line::CommandLine;
 use etchd_tool::output::print;
 
@@ -73,6 +73,7 @@ pub fn print_page(line: &CommandLine) -> Result<i32, String> {
 /// seconds since 1970.
 fn date() -> String {
     let of_release = std::env::var("SOURCE_DATE_EPOCH").ok().and_then(|seconds| seconds.parse().ok());
-    let (year, month, day) = civil_date(of_release.unwrap_or_else(|| Clock.unix_time().as_secs()) / 86_400);
-    format!("{year}-{month:02}-{day:02}")
+    timestamp(of_release.map_or_else(|| Clock.unix_time(), std::time::Duration::from_secs))
+        .strftime("%F")
+        .to_string()
 }

@@ -21,7 +21,7 @@ use etchd_state::auth::Auth;
 use etchd_stdx::types::Revision;
 use etchd_store::mvcc::LogCursor;
 use etchd_tool::command_line::CommandLine;
-use etchd_tool::output::print;
+use etchd_tool::output::{print, quoted};
 
 /// A data directory, and the directory of its log if that is elsewhere.
 type Place = (PathBuf, Option<PathBuf>);
@@ -328,17 +328,6 @@ fn shown(member: &Member) -> String {
     }
 }
 
-/// A word that a shell takes as it is.
-fn quoted(word: &str) -> String {
-    let is_plain = |c: char| c.is_ascii_alphanumeric() || "-_.,:/".contains(c);
-    if !word.is_empty() && word.chars().all(is_plain) {
-        return word.to_owned();
-    }
-    // Control characters could change what a terminal shows.
-    let word: String = word.chars().filter(|c| !c.is_control()).collect();
-    format!("'{}'", word.replace('\'', r"'\''"))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -356,11 +345,7 @@ mod tests {
     }
 
     #[test]
-    fn names_stay_words_of_a_command() {
-        assert_eq!(quoted("node1"), "node1");
-        assert_eq!(quoted("http://node1:2380,http://[::1]:2380"), "'http://node1:2380,http://[::1]:2380'");
-        assert_eq!(quoted("a b; rm -r '$HOME'\n"), r"'a b; rm -r '\''$HOME'\'''");
-        assert_eq!(quoted(""), "''");
+    fn control_characters_in_names_are_escaped() {
         let member = Member { id: 0xab, name: "\u{1b}[2Jx".to_owned(), ..Member::default() };
         assert_eq!(shown(&member), r"\u{1b}[2Jx (ab)");
     }

@@ -34,7 +34,7 @@ use self::target::Origin;
 use crate::config::Config;
 use crate::entrance::while_unready;
 use crate::recovery::data_error;
-use crate::start::{StartError, shell_word};
+use crate::start::StartError;
 use etchd_platform::disk::{
     DiskError, Layout, PlaceholderKind, Relocated, Relocation, advice_on, is_inside, outlives_member,
     write_placeholder,
@@ -44,6 +44,7 @@ use etchd_platform::os::system;
 use etchd_sequencer::etcd::import::{self, Import};
 use etchd_sequencer::etcd::source::{Error, Source, check_snapshot};
 use etchd_tool::command_line::CommandLine;
+use etchd_tool::output::quoted;
 
 /// Imports data that a server has to start with and that is not in etchd's form yet: the state that another
 /// member has sent, or the data of an etcd. Moves the data below `member` if it is not there. `is_listening`
@@ -183,7 +184,7 @@ fn chown_command(request: &Request) -> Option<String> {
         std::path::absolute(&request.data_dir).ok()?.ancestors().find_map(|path| path.metadata().ok())?;
     let own = Path::new("/proc/self").metadata().ok()?;
     let places = std::iter::once(&request.data_dir).chain(&request.wal_dir);
-    let places: Vec<String> = places.map(|place| shell_word(&place.to_string_lossy())).collect();
+    let places: Vec<String> = places.map(|place| quoted(&place.to_string_lossy())).collect();
     (![0, own.uid()].contains(&owner.uid()))
         .then(|| format!("chown -R {}:{} {}", owner.uid(), owner.gid(), places.join(" ")))
 }

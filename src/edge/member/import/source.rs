@@ -10,13 +10,13 @@ use std::path::{Path, PathBuf};
 use bytes::Bytes;
 
 use super::{DAMAGED_ADVICE, Failure, failed};
-use crate::start::shell_word;
 use etchd_platform::disk::{default_wal_dir, has_note, own_folder, snap_dir};
 use etchd_platform::os::system::{self, MappedFile};
 use etchd_sequencer::etcd::bolt::{Database, TransactionId};
 use etchd_sequencer::etcd::source::{Files, check_snapshot};
 use etchd_sequencer::etcd::wal::{Segment, SegmentName, hex16};
 use etchd_stdx::types::LogIndex;
+use etchd_tool::output::quoted;
 
 /// What was found at the source's path.
 pub(super) enum Opened {
@@ -167,7 +167,7 @@ fn log_of(database: &Path, log: &Path, oldest: u64) -> Result<Vec<Segment>, Fail
     if !segments.is_empty() {
         return Ok(segments);
     }
-    let import = format!("etchd import {} --data-dir NEW", shell_word(&database.to_string_lossy()));
+    let import = format!("etchd import {} --data-dir NEW", quoted(&database.to_string_lossy()));
     if check_snapshot(&map(database)?).is_ok() {
         let what = format!("{} is a snapshot, which must be restored rather than copied", database.display());
         return Err(Failure::new(what, &format!("Run `{import}`, and start with that directory.")));

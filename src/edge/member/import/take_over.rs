@@ -26,7 +26,7 @@ use super::{DAMAGED_ADVICE, Failure, begin_import, failed, import_to, refused};
 use crate::config::Config;
 use crate::entrance::{self, while_unready};
 use crate::mixing;
-use crate::start::{ROLLBACK_ADVICE, StartError, shell_word};
+use crate::start::{ROLLBACK_ADVICE, StartError};
 use etchd_platform::disk::{
     DiskError, Layout, MEMBER, OWN, UNFINISHED_TAKEOVER, files_of_etcd, has_data_of_etcd,
     has_database_of_etcd, has_former_layout, has_note, has_segments, home, is_mirrored, is_rolling_back,
@@ -38,6 +38,7 @@ use etchd_sequencer::etcd::import::ImportAs;
 use etchd_sequencer::etcd::source::Source;
 use etchd_sequencer::node::MemoryUse;
 use etchd_stdx::limits::memory::EMPTY_MEMBER_BYTES;
+use etchd_tool::output::quoted;
 
 /// Where a takeover keeps the data once it is complete.
 fn staged(data_dir: &Path) -> PathBuf {
@@ -349,7 +350,7 @@ fn partial_change(layout: &Layout) -> Option<Failure> {
             "Nothing was changed. To start without data, delete all of {}, and the files in a separate --wal-dir. To \
              keep the data, run `mkdir -p {}` as the server's user",
             member.display(),
-            shell_word(&database.to_string_lossy())
+            quoted(&database.to_string_lossy())
         );
         Failure::new(what, &advice)
     })

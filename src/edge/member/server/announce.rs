@@ -4,7 +4,6 @@ use std::net::{IpAddr, SocketAddr, ToSocketAddrs};
 use std::thread::Builder;
 
 use crate::config::{Config, Listen, ListenTarget, PEER_URL_DEFAULT};
-use crate::start::shell_word;
 use etchd_clients::front::Serves;
 use etchd_consensus::cluster::{Member, urls};
 use etchd_consensus::wal::Identity;
@@ -13,6 +12,7 @@ use etchd_platform::os::signals::Signal;
 use etchd_platform::reactor::pick::Kind;
 use etchd_platform::tls;
 use etchd_stdx::types::LogIndex;
+use etchd_tool::output::quoted;
 
 /// Logs what is being started. The disk and the network have not been used yet.
 pub(crate) fn start(config: &Config) {
@@ -190,7 +190,7 @@ pub(crate) fn summary(config: &Config, bound: &Bound<'_>, is_new: bool) {
     if !log::is_for_people() {
         return;
     }
-    let program = shell_word(super::program::name());
+    let program = quoted(super::program::name());
     let commands: &[&str] =
         if is_new { &["put greeting hello", "watch greeting --rev=1"] } else { &["size", "top"] };
     let mut tries = match any_client_options(config, bound.clients).as_deref() {
@@ -229,8 +229,7 @@ fn any_client_options(config: &Config, addresses: &[String]) -> Option<String> {
 fn client_options(config: &Config, listen: &Listen, address: &str) -> Option<String> {
     if let ListenTarget::Unix(path) = &listen.target {
         let is_plain = listen.spoken != tls::Security::Tls;
-        return is_plain
-            .then(|| format!("--endpoints={}", shell_word(&format!("unix://{}", path.display()))));
+        return is_plain.then(|| format!("--endpoints={}", quoted(&format!("unix://{}", path.display()))));
     }
     let address = address.replace("[::]", "127.0.0.1").replace("0.0.0.0", "127.0.0.1");
     if listen.spoken != tls::Security::Tls {
@@ -241,7 +240,7 @@ fn client_options(config: &Config, listen: &Listen, address: &str) -> Option<Str
     let authority = tls::proves_itself(&settings.certificate, host) && !settings.asks_clients();
     let certificate = std::path::absolute(&settings.certificate).ok()?;
     authority.then(|| {
-        format!("--endpoints=https://{address} --cacert={}", shell_word(&certificate.display().to_string()))
+        format!("--endpoints=https://{address} --cacert={}", quoted(&certificate.display().to_string()))
     })
 }
 

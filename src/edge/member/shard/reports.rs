@@ -17,7 +17,7 @@ use etchd_sequencer::node::{AutoCompaction, Compared, Disk, Finding, HandOverRea
 use etchd_state::apply::status_of;
 use etchd_state::usage::printable;
 use etchd_stdx::limits::files::ROOM_AGAIN_BYTES;
-use etchd_stdx::time::Monotonic;
+use etchd_stdx::time::{Monotonic, go_duration};
 use etchd_stdx::types::Term;
 use etchd_store::mvcc::HistoryHash;
 
@@ -556,22 +556,6 @@ fn period(kept: AutoCompaction) -> String {
     go_duration(period)
 }
 
-fn go_duration(duration: Duration) -> String {
-    let (seconds, nanoseconds) = (duration.as_secs(), duration.subsec_nanos());
-    if seconds == 0 {
-        return if nanoseconds == 0 { "0s".to_owned() } else { format!("{duration:?}") };
-    }
-    let fraction = match format!("{nanoseconds:09}").trim_end_matches('0') {
-        "" => String::new(),
-        digits => format!(".{digits}"),
-    };
-    match (seconds / 3_600, seconds / 60 % 60, seconds % 60) {
-        (0, 0, second) => format!("{second}{fraction}s"),
-        (0, minute, second) => format!("{minute}m{second}{fraction}s"),
-        (hour, minute, second) => format!("{hour}h{minute}m{second}{fraction}s"),
-    }
-}
-
 /// The time since which no leader is known, and the term. It is `None` when there is a leader, or when the
 /// log has the warning.
 #[derive(Default)]
@@ -623,19 +607,5 @@ mod tests {
     #[test]
     fn only_a_sync_of_more_than_a_second_is_logged() {
         assert_eq!([1, 1_000, 1_001].map(Duration::from_millis).map(log_slow_sync), [false, false, true]);
-    }
-
-    #[test]
-    fn durations_as_go_prints_them() {
-        for (milliseconds, text) in [
-            (0, "0s"),
-            (5, "5ms"),
-            (1_500, "1.5s"),
-            (300_000, "5m0s"),
-            (3_600_000, "1h0m0s"),
-            (3_661_010, "1h1m1.01s"),
-        ] {
-            assert_eq!(go_duration(Duration::from_millis(milliseconds)), text);
-        }
     }
 }

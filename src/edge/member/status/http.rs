@@ -17,7 +17,8 @@ use etchd_protocol::session::{Code, HttpRequest};
 use etchd_protocol::wire::grpc::status::quote;
 use etchd_state::api::status::SPLIT_BRAIN;
 use etchd_state::apply::alarms::kind;
-use etchd_stdx::time::civil_date;
+use etchd_stdx::percent;
+use etchd_stdx::time::timestamp;
 
 /// An active alarm.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -364,24 +365,9 @@ fn has(query: &str, key: &str) -> bool {
 fn pairs(query: &str) -> impl Iterator<Item = (String, String)> + '_ {
     query.split('&').filter(|pair| !pair.is_empty() && !pair.contains(';')).filter_map(|pair| {
         let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
+        let unescape = |text: &str| percent::decode_text(&text.replace('+', " "));
         Some((unescape(name)?, unescape(value)?))
     })
-}
-
-fn unescape(text: &str) -> Option<String> {
-    let mut bytes = Vec::with_capacity(text.len());
-    let mut rest = text.bytes();
-    while let Some(byte) = rest.next() {
-        bytes.push(match byte {
-            b'+' => b' ',
-            b'%' => {
-                let (high, low) = (rest.next()? as char, rest.next()? as char);
-                u8::try_from(high.to_digit(16)? * 16 + low.to_digit(16)?).ok()?
-            }
-            other => other,
-        });
-    }
-    String::from_utf8(bytes).ok()
 }
 
 impl Response {
@@ -413,16 +399,7 @@ pub fn cors_fields(origin: &AllowedOrigin) -> Vec<(&'static str, &str)> {
 
 /// The date in the form `Sat, 21 Nov 2026 12:10:16 GMT` (RFC 9110, section 5.6.7).
 pub fn date(unix_seconds: u64) -> String {
-    // The first day of 1970 was a Thursday.
-    const DAYS: [&str; 7] = ["Thu", "Fri", "Sat", "Sun", "Mon", "Tue", "Wed"];
-    const MONTHS: [&str; 12] =
-        ["Jan", "Feb", "Mar", "Apr", "May", "Jun", "Jul", "Aug", "Sep", "Oct", "Nov", "Dec"];
-    let (days, second) = (unix_seconds / 86_400, unix_seconds % 86_400);
-    let (year, month, day) = civil_date(days);
-    let weekday = DAYS[usize::try_from(days % 7).unwrap_or_default()];
-    let month = MONTHS[usize::try_from(month - 1).unwrap_or_default()];
-    let (hour, minute, second) = (second / 3600, second / 60 % 60, second % 60);
-    format!("{weekday}, {day:02} {month} {year:04} {hour:02}:{minute:02}:{second:02} GMT")
+    timestamp(std::time::Duration::from_secs(unix_seconds)).strftime("%a, %d %b %Y %T GMT").to_string()
 }
 
 /// The results of health requests since the process began.

@@ -8,8 +8,9 @@ use std::time::Duration;
 use crate::config::traces::Traces;
 use etchd_platform::grpc_client::Access;
 use etchd_platform::tls::ClientSettings;
-use etchd_protocol::wire::client::{binary_value, plain, unescaped};
+use etchd_protocol::wire::client::{binary_value, plain};
 use etchd_protocol::wire::otlp::Resource;
+use etchd_stdx::percent;
 
 /// Seconds that the collector has for an answer, unless `OTEL_EXPORTER_OTLP_TIMEOUT` is set.
 const ANSWER_SECONDS: u64 = 10;
@@ -140,7 +141,7 @@ fn header(name: &str, value: &str) -> Option<(String, String)> {
         "transfer-encoding",
         "upgrade",
     ];
-    let (name, value) = (name.to_ascii_lowercase(), unescaped(value.as_bytes()));
+    let (name, value) = (name.to_ascii_lowercase(), percent::decode_lenient(value.as_bytes()));
     let is_name = name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte));
     if !is_name || name.starts_with("grpc-") || RESERVED.contains(&&name[..]) {
         return None;

@@ -18,7 +18,7 @@ mod rotation;
 mod sink;
 mod terminal;
 
-use std::fmt::{self, Write as _};
+use std::fmt;
 use std::sync::OnceLock;
 
 use serde_json::Value;
@@ -39,7 +39,6 @@ pub use self::rotation::Rotation;
 use self::terminal::Terminal;
 use crate::os::clock::Clock;
 pub use etchd_sequencer::node::LogLevel;
-use etchd_stdx::time::civil_date;
 
 /// The target of events that end the process.
 pub const FATAL: &str = "fatal";
@@ -310,18 +309,10 @@ fn line(format: LogFormat, time: &str, level: &str, caller: &str, fields: &Field
 
 /// A time as etcd logs it, such as `2006-01-02T15:04:05.000000Z`.
 pub(crate) fn timestamp(unix_seconds: u64, microseconds: u32) -> String {
-    let (year, month, day) = civil_date(unix_seconds / 86_400);
-    let second = unix_seconds % 86_400;
-    let mut text = String::with_capacity(27);
-    let written = write!(
-        text,
-        "{year:04}-{month:02}-{day:02}T{:02}:{:02}:{:02}.{microseconds:06}Z",
-        second / 3600,
-        second / 60 % 60,
-        second % 60
-    );
-    debug_assert!(written.is_ok(), "writing to a String cannot fail");
-    text
+    format!(
+        "{:.6}",
+        etchd_stdx::time::timestamp(std::time::Duration::new(unix_seconds, microseconds * 1_000))
+    )
 }
 
 #[cfg(test)]

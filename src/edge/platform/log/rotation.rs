@@ -12,7 +12,7 @@ use flate2::Compression;
 use flate2::write::GzEncoder;
 use serde_json::Value;
 
-use etchd_stdx::time::civil_date;
+use etchd_stdx::time::timestamp;
 
 /// When to rotate the file, and which old files to keep (`--log-rotation-config-json`).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -126,11 +126,7 @@ fn old_path(path: &Path, unix_milliseconds: u64) -> PathBuf {
 
 /// A time such as `2026-12-17T14-05-04.123`. The order of these texts is the order of the times.
 fn stamp(unix_milliseconds: u64) -> String {
-    let (year, month, day) = civil_date(unix_milliseconds / DAY_MILLISECONDS);
-    let second = unix_milliseconds / 1_000;
-    let (hour, minute, second) = (second / 3_600 % 24, second / 60 % 60, second % 60);
-    let milliseconds = unix_milliseconds % 1_000;
-    format!("{year:04}-{month:02}-{day:02}T{hour:02}-{minute:02}-{second:02}.{milliseconds:03}")
+    timestamp(std::time::Duration::from_millis(unix_milliseconds)).strftime("%FT%H-%M-%S%.3f").to_string()
 }
 
 /// Removes old files that are too many or too old, and compresses the others if `compress` is set.

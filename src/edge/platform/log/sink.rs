@@ -50,16 +50,8 @@ fn path_of_url(url: &str) -> Result<PathBuf, &'static str> {
     ];
     match faults.into_iter().find(|(is_there, _)| *is_there) {
         Some((_, why)) => Err(why),
-        None => unescaped(path).ok_or("invalid URL escape"),
+        None => {
+            Ok(OsString::from_vec(etchd_stdx::percent::decode(path).or(Err("invalid URL escape"))?).into())
+        }
     }
-}
-
-/// Removes the percent encoding. `None` if there is a `%` without two digits.
-fn unescaped(path: &str) -> Option<PathBuf> {
-    let (mut bytes, mut rest) = (Vec::new(), path.bytes());
-    while let Some(byte) = rest.next() {
-        let mut digit = || char::from(rest.next()?).to_digit(16);
-        bytes.push(if byte == b'%' { u8::try_from(digit()? * 16 + digit()?).ok()? } else { byte });
-    }
-    Some(OsString::from_vec(bytes).into())
 }

@@ -7,16 +7,20 @@
 //! memory.
 //! Not here: io_uring.
 
-use std::ffi::CString;
 use std::io::{self, IoSlice, Read};
 use std::mem::ManuallyDrop;
 use std::net::SocketAddr;
-use std::os::fd::{AsFd, AsRawFd, BorrowedFd, FromRawFd, OwnedFd};
-use std::os::unix::ffi::OsStrExt;
+use std::os::fd::{AsRawFd, BorrowedFd, FromRawFd, OwnedFd};
 use std::path::Path;
 use std::ptr::NonNull;
 use std::sync::OnceLock;
 use std::time::Duration;
+
+use rustix::event::{EventfdFlags, PollFd, PollFlags};
+use rustix::fs::{Access, AtFlags, CWD, FallocateFlags, FlockOperation, IFlags, OFlags, RenameFlags};
+use rustix::io::{Errno, ReadWriteFlags, retry_on_intr};
+use rustix::net::{AddressFamily, RecvFlags, SendFlags, SocketFlags, SocketType, sockopt};
+use rustix::thread::CpuSet;
 
 use etchd_state::usage::ProcessorWaits;
 use etchd_stdx::append::PageSource;
@@ -34,9 +38,7 @@ pub(crate) const HUGE_PAGE_BYTES: usize = 2 << 20;
 
 /// Returns the bytes of a page of this machine's memory: 4 KiB, or 16 or 64 KiB on some arm64 kernels.
 pub(crate) fn page_bytes() -> usize {
-    // SAFETY: the call takes no pointers.
-    let bytes = unsafe { libc::sysconf(libc::_SC_PAGESIZE) };
-    usize::try_from(bytes).expect("the kernel has pages")
+    rustix::param::page_size()
 }
 
 /// Maps whole pages of zeros, which take no memory until they are written to. Returns `None` if there are
@@ -139,10 +141,7 @@ pub(super) fn discard_pages(pages: &[u8]) {
 
 /// Returns the CPU time that the calling thread has used.
 pub(crate) fn thread_cpu_time() -> std::time::Duration {
-    let mut time = libc::timespec { tv_sec: 0, tv_nsec: 0 };
-    // SAFETY: the kernel writes one timespec into `time`, and leaves it at zero if it fails.
-    unsafe { libc::clock_gettime(libc::CLOCK_THREAD_CPUTIME_ID, &raw mut time) };
-    std::time::Duration::new(time.tv_sec.unsigned_abs(), time.tv_nsec as u32)
+    rustix::time::clock_gettime(rustix::time::ClockId::ThreadCPUTime).try_into().unwrap_or_default()
 }
 
 /// Returns how often the calling thread has waited for the disk because it touched a page.
@@ -210,14 +209,10 @@ pub fn look_names_up_without_modules() {
 pub(crate) fn random(bytes: &mut [u8]) {
     let mut filled = 0;
     while filled < bytes.len() {
-        let rest = &mut bytes[filled..];
-        // SAFETY: the kernel writes at most `rest.len()` bytes into `rest`.
-        let result = unsafe { libc::getrandom(rest.as_mut_ptr().cast(), rest.len(), 0) };
-        match check_size(result) {
-            Ok(count) => filled += count,
-            Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
-            Err(error) => panic!("no entropy from getrandom: {error}"),
-        }
+        let count = retry_on_intr(|| {
+            rustix::rand::getrandom(&mut bytes[filled..], rustix::rand::GetRandomFlags::empty())
+        });
+        filled += count.expect("getrandom provides entropy");
     }
 }
 
@@ -278,58 +273,39 @@ impl Drop for MappedFile {
 
 /// Tries to take the exclusive `flock` of a file without waiting. Returns false if somebody else holds it.
 pub fn try_lock(file: BorrowedFd<'_>) -> io::Result<bool> {
-    try_flock(file, libc::LOCK_EX)
+    try_flock(file, FlockOperation::NonBlockingLockExclusive)
 }
 
 /// Tries to take the shared `flock` of a file without waiting. On any file system, this works with a file
 /// that was opened for reading.
 pub fn try_lock_shared(file: BorrowedFd<'_>) -> io::Result<bool> {
-    try_flock(file, libc::LOCK_SH)
+    try_flock(file, FlockOperation::NonBlockingLockShared)
 }
 
-fn try_flock(file: BorrowedFd<'_>, kind: i32) -> io::Result<bool> {
-    // SAFETY: the call takes no pointers.
-    match uninterrupted(|| unsafe { libc::flock(file.as_raw_fd(), kind | libc::LOCK_NB) }) {
-        Ok(_) => Ok(true),
-        Err(error) if error.raw_os_error() == Some(libc::EWOULDBLOCK) => Ok(false),
-        Err(error) => Err(error),
+fn try_flock(file: BorrowedFd<'_>, kind: FlockOperation) -> io::Result<bool> {
+    match retry_on_intr(|| rustix::fs::flock(file, kind)) {
+        Err(Errno::WOULDBLOCK) => Ok(false),
+        result => Ok(result.map(|()| true)?),
     }
 }
 
 /// Atomically swaps two paths. Returns false if the file system or a sandbox does not support that.
 pub(crate) fn exchange(one: &Path, other: &Path) -> io::Result<bool> {
-    let (one, other) =
-        (CString::new(one.as_os_str().as_bytes())?, CString::new(other.as_os_str().as_bytes())?);
-    let (here, flags) = (libc::AT_FDCWD, libc::RENAME_EXCHANGE);
-    // SAFETY: the kernel reads both paths, which live longer than the call.
-    let result =
-        unsafe { libc::syscall(libc::SYS_renameat2, here, one.as_ptr(), here, other.as_ptr(), flags) };
-    match check(result as i32) {
-        Err(error)
-            if matches!(
-                error.raw_os_error(),
-                Some(libc::EINVAL | libc::EOPNOTSUPP | libc::ENOSYS | libc::EPERM | libc::EXDEV)
-            ) =>
-        {
-            Ok(false)
-        }
-        result => result.map(|_| true),
+    match rustix::fs::renameat_with(CWD, one, CWD, other, RenameFlags::EXCHANGE) {
+        Err(Errno::INVAL | Errno::OPNOTSUPP | Errno::NOSYS | Errno::PERM | Errno::XDEV) => Ok(false),
+        result => Ok(result.map(|()| true)?),
     }
 }
 
 /// Reserves space for the first `bytes` bytes of a file, and extends the file to this size.
 pub(crate) fn preallocate(file: BorrowedFd<'_>, bytes: u64) -> io::Result<()> {
-    let bytes = i64::try_from(bytes).map_err(|_| io::Error::from(io::ErrorKind::FileTooLarge))?;
-    // SAFETY: the call takes no pointers.
-    uninterrupted(|| unsafe { libc::fallocate(file.as_raw_fd(), 0, 0, bytes) }).map(drop)
+    Ok(retry_on_intr(|| rustix::fs::fallocate(file, FallocateFlags::empty(), 0, bytes))?)
 }
 
 /// Frees the disk space of a byte range of a file, which then reads as zeros.
 pub(crate) fn punch_hole(file: BorrowedFd<'_>, range: &std::ops::Range<u64>) -> io::Result<()> {
-    let (offset, bytes) = (range.start.cast_signed(), (range.end - range.start).cast_signed());
-    let mode = libc::FALLOC_FL_PUNCH_HOLE | libc::FALLOC_FL_KEEP_SIZE;
-    // SAFETY: the call takes no pointers.
-    uninterrupted(|| unsafe { libc::fallocate(file.as_raw_fd(), mode, offset, bytes) }).map(drop)
+    let mode = FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE;
+    Ok(retry_on_intr(|| rustix::fs::fallocate(file, mode, range.start, range.end - range.start))?)
 }
 
 /// Whether [`write_back`] waits for the disk.
@@ -352,20 +328,12 @@ pub(crate) fn write_back(file: BorrowedFd<'_>, mode: Writeback) -> io::Result<()
 
 /// Removes a file from the kernel's cache, so that the next read comes from the disk.
 pub(crate) fn forget_cached(file: BorrowedFd<'_>) -> io::Result<()> {
-    // SAFETY: the call takes no pointers.
-    match unsafe { libc::posix_fadvise(file.as_raw_fd(), 0, 0, libc::POSIX_FADV_DONTNEED) } {
-        0 => Ok(()),
-        error => Err(io::Error::from_raw_os_error(error)),
-    }
+    Ok(rustix::fs::fadvise(file, 0, None, rustix::fs::Advice::DontNeed)?)
 }
 
 /// Returns the bytes that this process may still allocate on the file system of a file.
 pub fn available_bytes(file: BorrowedFd<'_>) -> io::Result<u64> {
-    let mut status = std::mem::MaybeUninit::<libc::statvfs>::zeroed();
-    // SAFETY: the kernel writes its answer into `status`, which is large enough for it.
-    uninterrupted(|| unsafe { libc::fstatvfs(file.as_raw_fd(), status.as_mut_ptr()) })?;
-    // SAFETY: a statvfs of zeros is valid, so it does not matter whether the kernel has filled it.
-    let status = unsafe { status.assume_init() };
+    let status = retry_on_intr(|| rustix::fs::fstatvfs(file))?;
     if status.f_blocks == 0 {
         // The file system counts no blocks (ramfs, and some in user space). Only a write can show whether
         // there is space.
@@ -388,19 +356,13 @@ fn is_real_root() -> bool {
     static IS: OnceLock<bool> = OnceLock::new();
     *IS.get_or_init(|| {
         let map = std::fs::read_to_string("/proc/self/uid_map").unwrap_or_default();
-        // SAFETY: the call takes no pointers.
-        let user = unsafe { libc::geteuid() };
-        user == 0 && map.split_whitespace().take(2).all(|id| id == "0")
+        rustix::process::geteuid().is_root() && map.split_whitespace().take(2).all(|id| id == "0")
     })
 }
 
 /// Returns the kind of a file's file system, which is one of the kernel's `*_MAGIC` numbers.
 pub(crate) fn file_system_kind(file: BorrowedFd<'_>) -> io::Result<i64> {
-    let mut status = std::mem::MaybeUninit::<libc::statfs>::zeroed();
-    // SAFETY: the kernel writes its answer into `status`, which is large enough for it.
-    uninterrupted(|| unsafe { libc::fstatfs(file.as_raw_fd(), status.as_mut_ptr()) })?;
-    // SAFETY: a statfs of zeros is valid, so it does not matter whether the kernel has filled it.
-    let status = unsafe { status.assume_init() };
+    let status = retry_on_intr(|| rustix::fs::fstatfs(file))?;
     // These numbers have 32 bits, even if the field has more.
     Ok(i64::from(status.f_type as u32))
 }
@@ -408,29 +370,14 @@ pub(crate) fn file_system_kind(file: BorrowedFd<'_>) -> io::Result<i64> {
 /// Makes a file system that copies on write (btrfs) write to this file in place, so that reserved space stays
 /// reserved. The file has to be empty.
 pub(crate) fn write_in_place(file: BorrowedFd<'_>) -> io::Result<()> {
-    /// `FS_NOCOW_FL` of the kernel's `linux/fs.h`, which `chattr +C` sets.
-    const NO_COPY_ON_WRITE: libc::c_int = 0x0080_0000;
-    let mut flags: libc::c_int = 0;
-    // SAFETY: the kernel writes one number into `flags`.
-    uninterrupted(|| unsafe { libc::ioctl(file.as_raw_fd(), libc::FS_IOC_GETFLAGS, &raw mut flags) })?;
-    flags |= NO_COPY_ON_WRITE;
-    // SAFETY: the kernel reads one number.
-    uninterrupted(|| unsafe { libc::ioctl(file.as_raw_fd(), libc::FS_IOC_SETFLAGS, &raw const flags) })
-        .map(drop)
+    let flags = retry_on_intr(|| rustix::fs::ioctl_getflags(file))?;
+    Ok(retry_on_intr(|| rustix::fs::ioctl_setflags(file, flags | IFlags::NOCOW))?)
 }
 
 /// Returns the processors on which the calling thread may run.
 pub fn allowed_cpus() -> Vec<usize> {
-    let mut set = std::mem::MaybeUninit::<libc::cpu_set_t>::zeroed();
-    // SAFETY: the kernel writes at most the given size into `set`.
-    let result = unsafe { libc::sched_getaffinity(0, size_of::<libc::cpu_set_t>(), set.as_mut_ptr()) };
-    if result != 0 {
-        return Vec::new();
-    }
-    // SAFETY: a set of zeros is valid, so it does not matter whether the kernel has filled it.
-    let set = unsafe { set.assume_init() };
-    // SAFETY: the call reads a bit of `set`, and the number is within the set's size.
-    (0..libc::CPU_SETSIZE as usize).filter(|cpu| unsafe { libc::CPU_ISSET(*cpu, &set) }).collect()
+    let Ok(set) = rustix::thread::sched_getaffinity(None) else { return Vec::new() };
+    (0..CpuSet::MAX_CPU).filter(|cpu| set.is_set(*cpu)).collect()
 }
 
 /// Returns true if the process may change the scheduling of its threads. `SystemCallFilter=~@resources` of
@@ -482,17 +429,9 @@ pub fn run_thread_on(cpus: &[usize]) -> io::Result<()> {
     if !may_schedule() {
         return Err(call_is_deadly());
     }
-    let mut set = std::mem::MaybeUninit::<libc::cpu_set_t>::zeroed();
-    // SAFETY: a set of zeros is valid and empty.
-    let set = unsafe { set.assume_init_mut() };
-    for cpu in cpus {
-        assert!(*cpu < libc::CPU_SETSIZE as usize, "a processor that the kernel has named");
-        // SAFETY: the call writes a bit inside `set`.
-        unsafe { libc::CPU_SET(*cpu, set) };
-    }
-    // SAFETY: the kernel reads the given size of `set`.
-    let result = unsafe { libc::sched_setaffinity(0, size_of::<libc::cpu_set_t>(), set) };
-    check(result).map(drop)
+    let mut set = CpuSet::new();
+    cpus.iter().for_each(|cpu| set.set(*cpu));
+    Ok(rustix::thread::sched_setaffinity(None, &set)?)
 }
 
 /// Asks the scheduler to give the calling thread, and the threads that it will start, short time slices soon
@@ -545,46 +484,22 @@ fn change_scheduling(change: impl FnOnce(&mut libc::sched_attr)) -> io::Result<(
 /// addresses, because `net.ipv6.bindv6only` is only the default for sockets that do not set this option
 /// themselves. With `shares_port`, other sockets can be bound there, too, if they also ask for it.
 pub(crate) fn bind_tcp(address: SocketAddr, shares_port: bool) -> io::Result<OwnedFd> {
-    let family = if address.is_ipv4() { libc::AF_INET } else { libc::AF_INET6 };
-    // SAFETY: the call takes no pointers.
-    let socket = unsafe { libc::socket(family, libc::SOCK_STREAM | libc::SOCK_CLOEXEC, 0) };
-    // SAFETY: the descriptor is new, so it has no other owner.
-    let socket = unsafe { OwnedFd::from_raw_fd(check(socket)?) };
-    set_socket_option(socket.as_fd(), libc::SOL_SOCKET, libc::SO_REUSEADDR, 1)?;
+    let family = if address.is_ipv4() { AddressFamily::INET } else { AddressFamily::INET6 };
+    let socket = rustix::net::socket_with(family, SocketType::STREAM, SocketFlags::CLOEXEC, None)?;
+    sockopt::set_socket_reuseaddr(&socket, true)?;
     if shares_port {
-        set_socket_option(socket.as_fd(), libc::SOL_SOCKET, libc::SO_REUSEPORT, 1)?;
+        sockopt::set_socket_reuseport(&socket, true)?;
     }
-    // SAFETY: addresses of zeros are valid.
-    let (mut v4, mut v6): (libc::sockaddr_in, libc::sockaddr_in6) = unsafe { std::mem::zeroed() };
-    let (raw, length): (*const libc::sockaddr, _) = match address {
-        SocketAddr::V4(address) => {
-            v4.sin_family = libc::AF_INET as libc::sa_family_t;
-            v4.sin_port = address.port().to_be();
-            v4.sin_addr.s_addr = u32::from_ne_bytes(address.ip().octets());
-            ((&raw const v4).cast(), size_of_val(&v4))
-        }
-        SocketAddr::V6(address) => {
-            if address.ip().is_unspecified() {
-                set_socket_option(socket.as_fd(), libc::IPPROTO_IPV6, libc::IPV6_V6ONLY, 0)?;
-            }
-            v6.sin6_family = libc::AF_INET6 as libc::sa_family_t;
-            v6.sin6_port = address.port().to_be();
-            v6.sin6_addr.s6_addr = address.ip().octets();
-            v6.sin6_scope_id = address.scope_id();
-            ((&raw const v6).cast(), size_of_val(&v6))
-        }
-    };
-    // SAFETY: the kernel reads `length` bytes of the address, which is valid until the call returns.
-    check(unsafe { libc::bind(socket.as_raw_fd(), raw, length as libc::socklen_t) })?;
+    if address.is_ipv6() && address.ip().is_unspecified() {
+        sockopt::set_ipv6_v6only(&socket, false)?;
+    }
+    rustix::net::bind(&socket, &address)?;
     Ok(socket)
 }
 
 /// Returns an error if this process may not write to a file, or may not make files in a folder.
 pub fn may_write(path: &Path) -> io::Result<()> {
-    let name = CString::new(path.as_os_str().as_bytes())?;
-    // SAFETY: the kernel reads `name`, which ends with a zero byte.
-    let result = unsafe { libc::faccessat(libc::AT_FDCWD, name.as_ptr(), libc::W_OK, libc::AT_EACCESS) };
-    check(result).map(drop)
+    Ok(rustix::fs::accessat(CWD, path, Access::WRITE_OK, AtFlags::EACCESS)?)
 }
 
 /// Keeps all memory that this process touches from now on in the machine's memory, so that it is never
@@ -617,16 +532,12 @@ fn has_capability(number: u32) -> bool {
 
 /// Makes a socket listen, with this many connections in its queue at most.
 pub fn listen(socket: BorrowedFd<'_>, backlog: i32) -> io::Result<()> {
-    // SAFETY: the call takes no pointers.
-    let result = unsafe { libc::listen(socket.as_raw_fd(), backlog) };
-    check(result).map(drop)
+    Ok(rustix::net::listen(socket, backlog)?)
 }
 
 /// Stops reading, writing and listening on a socket, even if other descriptors of it are open.
 pub(crate) fn shut_down(socket: BorrowedFd<'_>) -> io::Result<()> {
-    // SAFETY: the call takes no pointers.
-    let result = unsafe { libc::shutdown(socket.as_raw_fd(), libc::SHUT_RDWR) };
-    check(result).map(drop)
+    Ok(rustix::net::shutdown(socket, rustix::net::Shutdown::Both)?)
 }
 
 /// Sets a socket option whose value is a number.
@@ -657,6 +568,7 @@ pub fn field(text: &str, name: &str) -> Option<u64> {
 /// Returns the limit of open file descriptors, after raising it as far as allowed.
 pub fn raised_descriptor_limit() -> io::Result<u64> {
     let mut limit = libc::rlimit { rlim_cur: 0, rlim_max: 0 };
+    // rustix assumes that this call cannot fail, but a seccomp filter can deny it.
     // SAFETY: the kernel writes one rlimit into `limit`.
     check(unsafe { libc::getrlimit(libc::RLIMIT_NOFILE, &raw mut limit) })?;
     if limit.rlim_cur < limit.rlim_max {
@@ -672,19 +584,13 @@ pub fn raised_descriptor_limit() -> io::Result<u64> {
 /// Makes an eventfd with a count of zero.
 pub fn event() -> io::Result<OwnedFd> {
     // The eventfd is not non-blocking, because a ring's read would then fail with EAGAIN instead of waiting.
-    // SAFETY: the call takes no pointers.
-    let fd = check(unsafe { libc::eventfd(0, libc::EFD_CLOEXEC) })?;
-    // SAFETY: the descriptor is new, so it has no other owner.
-    Ok(unsafe { OwnedFd::from_raw_fd(fd) })
+    Ok(rustix::event::eventfd(0, EventfdFlags::CLOEXEC)?)
 }
 
 /// Makes an eventfd that is a semaphore with a count of zero. A write adds to the count, and a read waits
 /// until it can subtract one.
 pub(crate) fn semaphore() -> io::Result<OwnedFd> {
-    // SAFETY: the call takes no pointers.
-    let fd = check(unsafe { libc::eventfd(0, libc::EFD_CLOEXEC | libc::EFD_SEMAPHORE) })?;
-    // SAFETY: the descriptor is new, so it has no other owner.
-    Ok(unsafe { OwnedFd::from_raw_fd(fd) })
+    Ok(rustix::event::eventfd(0, EventfdFlags::CLOEXEC | EventfdFlags::SEMAPHORE)?)
 }
 
 /// An entry that [`epoll_wait`] fills: a set of `EPOLL*` bits, and the token of the descriptor.
@@ -692,10 +598,7 @@ pub(crate) type Readiness = libc::epoll_event;
 
 /// Makes an epoll instance.
 pub fn epoll() -> io::Result<OwnedFd> {
-    // SAFETY: the call takes no pointers.
-    let fd = check(unsafe { libc::epoll_create1(libc::EPOLL_CLOEXEC) })?;
-    // SAFETY: the descriptor is new, so it has no other owner.
-    Ok(unsafe { OwnedFd::from_raw_fd(fd) })
+    Ok(rustix::event::epoll::create(rustix::event::epoll::CreateFlags::CLOEXEC)?)
 }
 
 /// Adds a descriptor (`EPOLL_CTL_ADD`), or changes the events that are reported for it (`EPOLL_CTL_MOD`).
@@ -729,22 +632,14 @@ pub(crate) fn epoll_wait(
 
 /// Waits until some of the files are readable or closed, and returns the index of the first of them.
 pub fn wait_readable(files: &[BorrowedFd<'_>]) -> io::Result<usize> {
-    let entry =
-        |file: &BorrowedFd<'_>| libc::pollfd { fd: file.as_raw_fd(), events: libc::POLLIN, revents: 0 };
-    let mut entries: Vec<libc::pollfd> = files.iter().map(entry).collect();
-    // SAFETY: the kernel writes only into the entries, whose number it gets.
-    check(unsafe { libc::poll(entries.as_mut_ptr(), entries.len() as libc::nfds_t, -1) })?;
-    Ok(entries.iter().position(|entry| entry.revents != 0).expect("there is no timeout"))
+    let mut entries: Vec<_> = files.iter().map(|file| PollFd::new(file, PollFlags::IN)).collect();
+    rustix::event::poll(&mut entries, None)?;
+    Ok(entries.iter().position(|entry| !entry.revents().is_empty()).expect("there is no timeout"))
 }
 
 /// Accepts a connection from a non-blocking listener. The new socket is non-blocking, too.
 pub fn accept(listener: BorrowedFd<'_>) -> io::Result<OwnedFd> {
-    let flags = libc::SOCK_CLOEXEC | libc::SOCK_NONBLOCK;
-    let (address, length) = (std::ptr::null_mut(), std::ptr::null_mut());
-    // SAFETY: the pointers are null, so the kernel writes no address.
-    let fd = check(unsafe { libc::accept4(listener.as_raw_fd(), address, length, flags) })?;
-    // SAFETY: the descriptor is new, so it has no other owner.
-    Ok(unsafe { OwnedFd::from_raw_fd(fd) })
+    Ok(rustix::net::accept_with(listener, SocketFlags::CLOEXEC | SocketFlags::NONBLOCK)?)
 }
 
 /// Lends a socket as one of the standard library's types. Unlike a duplicate descriptor, this cannot fail
@@ -757,37 +652,28 @@ pub(crate) fn with_socket<S: FromRawFd, T>(socket: BorrowedFd<'_>, call: impl Fn
 
 /// Returns true if a descriptor has `O_NONBLOCK` set.
 pub(crate) fn is_nonblocking(socket: BorrowedFd<'_>) -> bool {
-    // SAFETY: the call takes no pointers.
-    let flags = check(unsafe { libc::fcntl(socket.as_raw_fd(), libc::F_GETFL) });
-    flags.is_ok_and(|flags| flags & libc::O_NONBLOCK != 0)
+    rustix::fs::fcntl_getfl(socket).is_ok_and(|flags| flags.contains(OFlags::NONBLOCK))
 }
 
 /// Receives without blocking, whatever the socket's mode. Zero means that the peer sends nothing more.
 pub fn receive(socket: BorrowedFd<'_>, target: &mut [u8]) -> io::Result<usize> {
-    // SAFETY: the kernel writes at most `target.len()` bytes into `target`.
-    check_size(unsafe {
-        libc::recv(socket.as_raw_fd(), target.as_mut_ptr().cast(), target.len(), libc::MSG_DONTWAIT)
-    })
+    Ok(rustix::net::recv(socket, target, RecvFlags::DONTWAIT)?.0)
 }
 
 /// Sends as many bytes of the pieces as a non-blocking socket takes. It never raises SIGPIPE.
 pub fn send(socket: BorrowedFd<'_>, pieces: &[IoSlice<'_>]) -> io::Result<usize> {
-    // SAFETY: a msghdr of zeros is valid: it has null pointers and zero lengths.
-    let mut header: libc::msghdr = unsafe { std::mem::zeroed() };
-    // According to its documentation, an `IoSlice` has the layout of an iovec.
-    header.msg_iov = pieces.as_ptr().cast_mut().cast();
-    header.msg_iovlen = pieces.len() as _;
-    let flags = libc::MSG_NOSIGNAL | libc::MSG_DONTWAIT;
-    // SAFETY: the kernel reads the header, the vectors and what they point to, all of which outlive the call.
-    check_size(unsafe { libc::sendmsg(socket.as_raw_fd(), &raw const header, flags) })
+    Ok(rustix::net::sendmsg(
+        socket,
+        pieces,
+        &mut Default::default(),
+        SendFlags::NOSIGNAL | SendFlags::DONTWAIT,
+    )?)
 }
 
 /// Writes once at an offset, with `RWF_*` flags. The write may be short.
 pub(crate) fn write_at(file: BorrowedFd<'_>, bytes: &[u8], offset: u64, flags: i32) -> io::Result<usize> {
-    let offset = libc::off_t::try_from(offset).map_err(|_| io::Error::from(io::ErrorKind::FileTooLarge))?;
-    let vector = libc::iovec { iov_base: bytes.as_ptr().cast_mut().cast(), iov_len: bytes.len() };
-    // SAFETY: the kernel reads one vector and the bytes that it points to; both outlive the call.
-    check_size(unsafe { libc::pwritev2(file.as_raw_fd(), &raw const vector, 1, offset, flags) })
+    let flags = ReadWriteFlags::from_bits_retain(flags.cast_unsigned());
+    Ok(rustix::io::pwritev2(file, &[IoSlice::new(bytes)], offset, flags)?)
 }
 
 /// Returns true for errors of an operation that was interrupted or cancelled before its end. They say nothing

@@ -10,6 +10,7 @@ use super::{Refused, refused};
 use etchd_protocol::session::{Code, Meta, Texts};
 use etchd_protocol::wire::grpc::trace_context::TraceContext;
 use etchd_protocol::wire::http::names_proxy;
+use etchd_stdx::percent::decode_text;
 
 /// The prefix of fields that become metadata.
 const METADATA: &str = "grpc-metadata-";
@@ -21,26 +22,11 @@ pub(super) fn path_below(path: &str) -> Option<Cow<'_, str>> {
     if !path.contains('%') {
         return path.strip_prefix("v3/").or_else(|| path.strip_prefix("v3beta/")).map(Cow::Borrowed);
     }
-    if let Some(rest) = decoded(path)?.strip_prefix("v3beta/") {
+    if let Some(rest) = decode_text(path)?.strip_prefix("v3beta/") {
         return Some(Cow::Owned(rest.to_owned()));
     }
     let (first, rest) = path.split_once('/')?;
-    if decoded(first)? == "v3" { decoded(rest).map(Cow::Owned) } else { None }
-}
-
-/// Removes the percent encoding. `None` if there is a `%` without two digits, or if the result is no text.
-fn decoded(path: &str) -> Option<String> {
-    let mut parts = path.split('%');
-    let mut out = parts.next().unwrap_or_default().as_bytes().to_vec();
-    for part in parts {
-        let (digits, rest) = part.as_bytes().split_at_checked(2)?;
-        if !digits.iter().all(u8::is_ascii_hexdigit) {
-            return None;
-        }
-        out.push(u8::from_str_radix(std::str::from_utf8(digits).ok()?, 16).ok()?);
-        out.extend_from_slice(rest);
-    }
-    String::from_utf8(out).ok()
+    if decode_text(first)? == "v3" { decode_text(rest).map(Cow::Owned) } else { None }
 }
 
 /// The header fields of a request. Their names are in lower case.

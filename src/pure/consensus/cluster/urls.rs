@@ -245,15 +245,8 @@ fn check_authority(authority: &str) -> Result<(), String> {
 }
 
 fn check_escapes(text: &str) -> Result<(), String> {
-    let bytes = text.as_bytes();
-    for position in (0..bytes.len()).filter(|&position| bytes[position] == b'%') {
-        let end = (position + 3).min(bytes.len());
-        let escape = &bytes[position..end];
-        if escape.len() < 3 || !escape[1..].iter().all(u8::is_ascii_hexdigit) {
-            return Err(format!("invalid URL escape {:?}", String::from_utf8_lossy(escape)));
-        }
-    }
-    Ok(())
+    let message = |escape| format!("invalid URL escape {:?}", String::from_utf8_lossy(escape));
+    etchd_stdx::percent::decode(text).map(drop).map_err(message)
 }
 
 /// Splits host and port like Go's `net.SplitHostPort`: the port is required, and an IPv6 address

@@ -3,15 +3,14 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use time::OffsetDateTime;
-use time::format_description::well_known::Rfc3339;
+use jiff::Timestamp;
 
 use super::http::Response;
 use crate::cluster::{Member, context, versions};
 use etchd_protocol::wire::protobuf::{
     Reader, Value, bytes_field_len, int_field_len, put_bytes_field, put_int_field, put_message_head,
 };
-use etchd_stdx::time::civil_date;
+use etchd_stdx::time::timestamp;
 use etchd_stdx::types::{LeaseId, Revision};
 use etchd_store::mvcc::HistoryHash;
 
@@ -225,16 +224,11 @@ fn time_to_live(numbers: [(u32, i64); 3], keys: &[Bytes]) -> Vec<u8> {
 /// Reads the time since 1970 from the answer to a probe. etcd writes it in its local time zone.
 pub(super) fn read_clock(body: &[u8]) -> Option<Duration> {
     let answer: serde_json::Value = serde_json::from_slice(body).ok()?;
-    let time = OffsetDateTime::parse(answer.get("Now")?.as_str()?, &Rfc3339).ok()?;
-    Some((time - OffsetDateTime::UNIX_EPOCH).try_into().unwrap_or_default())
+    let time: Timestamp = answer.get("Now")?.as_str()?.parse().ok()?;
+    Some(time.as_duration().try_into().unwrap_or_default())
 }
 
 /// Formats a time as Go does, without trailing zeros in the fraction.
 fn rfc3339(unix_time: Duration) -> String {
-    let seconds = unix_time.as_secs();
-    let (year, month, day) = civil_date(seconds / 86_400);
-    let time = format!("{:02}:{:02}:{:02}", seconds / 3600 % 24, seconds / 60 % 60, seconds % 60);
-    let fraction = format!(".{:09}", unix_time.subsec_nanos());
-    let fraction = fraction.trim_end_matches('0').trim_end_matches('.');
-    format!("{year:04}-{month:02}-{day:02}T{time}{fraction}Z")
+    timestamp(unix_time).to_string()
 }

@@ -24,7 +24,7 @@ use self::sockets::{Sockets, Source};
 use crate::io::{
     Completion, ConnId, CredentialIo, FileIo, Io, LogIo, SendPieces, SetupError, SocketIo, Waker,
 };
-use crate::net::{Acceptors, Dialler, Listener};
+use crate::net::{self, Acceptors, Dialler, Listener};
 use crate::os::buffer::AlignedBuffer;
 use crate::os::clock::Clock;
 use crate::os::system::{self, Readiness};
@@ -234,19 +234,21 @@ impl SocketIo for Epoll {
     }
 
     fn peer_address(&self, conn: ConnId) -> Option<SocketAddr> {
-        self.sockets.peer_address(conn)
+        net::peer_address(self.sockets.socket(conn)?)
     }
 
     fn limit_unacknowledged(&mut self, conn: ConnId, time: Duration) {
-        self.sockets.limit_unacknowledged(conn, time);
+        if let Some(socket) = self.sockets.socket(conn) {
+            net::limit_unacknowledged(socket, time);
+        }
     }
 
     fn is_local(&self, conn: ConnId) -> bool {
-        self.sockets.is_local(conn)
+        self.sockets.socket(conn).is_some_and(net::is_local)
     }
 
     fn local_address(&self, conn: ConnId) -> Option<SocketAddr> {
-        self.sockets.local_address(conn)
+        net::local_address(self.sockets.socket(conn)?)
     }
 
     fn connections(&self) -> usize {
@@ -300,7 +302,7 @@ impl CredentialIo for Epoll {
 #[cfg(test)]
 impl crate::reactor::tests::Inside for Epoll {
     fn socket(&self, conn: ConnId) -> OwnedFd {
-        self.sockets.socket(conn)
+        self.sockets.socket(conn).expect("is open").try_clone_to_owned().expect("has descriptors")
     }
 
     fn log_writes(&mut self) -> &mut crate::disk::LogWrites {

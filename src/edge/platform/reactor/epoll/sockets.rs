@@ -11,13 +11,12 @@
 use std::collections::VecDeque;
 use std::io::{self, IoSlice};
 use std::mem;
-use std::net::SocketAddr;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::time::Duration;
 
 use crate::io::{CloseCause, Completion, ConnId, SendPieces};
 use crate::log::repeats::Repeats;
-use crate::net::{Acceptors, Listener, SendProgress, is_local, local_address, peer_address};
+use crate::net::{Acceptors, Listener, SendProgress};
 use crate::os::buffer::{Pool, ReceivedBytes};
 use crate::os::system;
 use crate::reactor::host::{Fault, Operation};
@@ -119,24 +118,8 @@ impl Sockets {
         self.connections.len()
     }
 
-    pub(super) fn peer_address(&self, conn: ConnId) -> Option<SocketAddr> {
-        peer_address(self.connections.get(conn.0)?.socket.as_fd())
-    }
-
-    /// Lets a connection break when its bytes stay unacknowledged for this long.
-    pub(super) fn limit_unacknowledged(&self, conn: ConnId, time: std::time::Duration) {
-        if let Some(connection) = self.connections.get(conn.0) {
-            crate::net::limit_unacknowledged(connection.socket.as_fd(), time);
-        }
-    }
-
-    /// True if the other end of a connection is on the same machine.
-    pub(super) fn is_local(&self, conn: ConnId) -> bool {
-        self.connections.get(conn.0).is_some_and(|connection| is_local(connection.socket.as_fd()))
-    }
-
-    pub(super) fn local_address(&self, conn: ConnId) -> Option<SocketAddr> {
-        local_address(self.connections.get(conn.0)?.socket.as_fd())
+    pub(super) fn socket(&self, conn: ConnId) -> Option<BorrowedFd<'_>> {
+        Some(self.connections.get(conn.0)?.socket.as_fd())
     }
 
     /// Returns false if the completion names a connection that does not exist any more.
@@ -442,15 +425,6 @@ fn accept(listener: BorrowedFd<'_>, fault: &mut Fault) -> io::Result<OwnedFd> {
     match socket {
         Ok(socket) => fault.pass(Operation::Accept, Ok(0)).map(|_| socket),
         Err(error) => Err(error),
-    }
-}
-
-#[cfg(test)]
-impl Sockets {
-    /// Returns a second descriptor of a connection's socket.
-    pub(super) fn socket(&self, conn: ConnId) -> OwnedFd {
-        let connection = self.connections.get(conn.0).expect("is open");
-        connection.socket.try_clone().expect("has descriptors")
     }
 }
 

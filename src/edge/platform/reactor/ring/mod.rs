@@ -40,7 +40,7 @@ use self::token::Token;
 use crate::io::{
     Completion, ConnId, CredentialIo, FileIo, Io, LogIo, SendPieces, SetupError, SocketIo, Waker,
 };
-use crate::net::{Acceptors, Dialler, Listener};
+use crate::net::{self, Acceptors, Dialler, Listener};
 use crate::os::buffer::{AlignedBuffer, Block};
 use crate::os::clock::Clock;
 use crate::os::system;
@@ -316,19 +316,21 @@ impl SocketIo for Ring {
     }
 
     fn peer_address(&self, conn: ConnId) -> Option<SocketAddr> {
-        self.sockets.peer_address(conn)
+        net::peer_address(self.sockets.socket(conn)?)
     }
 
     fn limit_unacknowledged(&mut self, conn: ConnId, time: Duration) {
-        self.sockets.limit_unacknowledged(conn, time);
+        if let Some(socket) = self.sockets.socket(conn) {
+            net::limit_unacknowledged(socket, time);
+        }
     }
 
     fn is_local(&self, conn: ConnId) -> bool {
-        self.sockets.is_local(conn)
+        self.sockets.socket(conn).is_some_and(net::is_local)
     }
 
     fn local_address(&self, conn: ConnId) -> Option<SocketAddr> {
-        self.sockets.local_address(conn)
+        net::local_address(self.sockets.socket(conn)?)
     }
 
     fn connections(&self) -> usize {
@@ -418,7 +420,7 @@ fn error_of(result: i32) -> io::Error {
 #[cfg(test)]
 impl crate::reactor::tests::Inside for Ring {
     fn socket(&self, conn: ConnId) -> OwnedFd {
-        self.sockets.socket(conn)
+        self.sockets.socket(conn).expect("is open").try_clone_to_owned().expect("has descriptors")
     }
 
     fn log_writes(&mut self) -> &mut crate::disk::LogWrites {

@@ -10,8 +10,7 @@
 
 use std::collections::VecDeque;
 use std::mem;
-use std::net::SocketAddr;
-use std::os::fd::{AsFd, AsRawFd, OwnedFd};
+use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
 use std::time::Duration;
 
 use super::error_of;
@@ -20,7 +19,7 @@ use super::receive::{GROUP, ReceivePool};
 use super::send::SendOperation;
 use super::token::Token;
 use crate::io::{CloseCause, Completion, ConnId, SendPieces};
-use crate::net::{Acceptors, Listener, is_local, local_address, peer_address};
+use crate::net::{Acceptors, Listener};
 use crate::os::system;
 use crate::reactor::host::Operation;
 use etchd_stdx::slab::Slab;
@@ -85,24 +84,8 @@ impl Sockets {
         self.connections.len()
     }
 
-    pub(super) fn peer_address(&self, conn: ConnId) -> Option<SocketAddr> {
-        peer_address(self.connections.get(conn.0)?.socket.as_fd())
-    }
-
-    /// Lets a connection break when its bytes stay unacknowledged for this long.
-    pub(super) fn limit_unacknowledged(&self, conn: ConnId, time: std::time::Duration) {
-        if let Some(connection) = self.connections.get(conn.0) {
-            crate::net::limit_unacknowledged(connection.socket.as_fd(), time);
-        }
-    }
-
-    /// True if the other end of a connection is on the same machine.
-    pub(super) fn is_local(&self, conn: ConnId) -> bool {
-        self.connections.get(conn.0).is_some_and(|connection| is_local(connection.socket.as_fd()))
-    }
-
-    pub(super) fn local_address(&self, conn: ConnId) -> Option<SocketAddr> {
-        local_address(self.connections.get(conn.0)?.socket.as_fd())
+    pub(super) fn socket(&self, conn: ConnId) -> Option<BorrowedFd<'_>> {
+        Some(self.connections.get(conn.0)?.socket.as_fd())
     }
 
     // Accepting.
@@ -357,14 +340,5 @@ impl Connection {
             let target = Token::of_connection(Operation::Receive, conn);
             queue.push_plain(Plain::Cancel(target), Token::of(Operation::Cancel, 0));
         }
-    }
-}
-
-#[cfg(test)]
-impl Sockets {
-    /// Returns a second descriptor of a connection's socket.
-    pub(super) fn socket(&self, conn: ConnId) -> OwnedFd {
-        let connection = self.connections.get(conn.0).expect("is open");
-        connection.socket.try_clone().expect("has descriptors")
     }
 }

@@ -1,6 +1,6 @@
 //! Splits DER into its elements. Callers decide whether data may follow an element, because Go often allows it.
 
-use time::{Date, Month, UtcOffset};
+use jiff::civil::{DateTime, date};
 
 pub(super) const BOOLEAN: u8 = 0x01;
 pub(super) const INTEGER: u8 = 0x02;
@@ -147,10 +147,10 @@ impl<'a> Der<'a> {
             }
             _ => return None,
         };
-        let [month, day, hour, minute, second] = rest;
-        let date = Date::from_calendar_date(year, Month::try_from(month).ok()?, day).ok()?;
-        let local = date.with_hms(hour, minute, second).ok()?.assume_offset(UtcOffset::UTC);
-        Some(local.unix_timestamp() - offset_minutes * 60)
+        let [month, day, hour, minute, second] = rest.map(u8::cast_signed);
+        let local = DateTime::new(year.try_into().ok()?, month, day, hour, minute, second, 0).ok()?;
+        // A `Timestamp` ends before 9999-12-31T23:59:59Z, which certificates use for "never".
+        Some(local.duration_since(date(1970, 1, 1).into()).as_secs() - offset_minutes * 60)
     }
 
     /// An AlgorithmIdentifier: its OID, and its whole parameters element, which is empty if there is none.

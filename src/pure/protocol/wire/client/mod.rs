@@ -415,20 +415,7 @@ pub fn binary_value(bytes: &[u8]) -> String {
 
 /// Decodes gRPC's percent-encoding of a text.
 pub fn plain(encoded: &[u8]) -> String {
-    String::from_utf8_lossy(&unescaped(encoded)).into_owned()
-}
-
-/// Decodes percent-encoding. Invalid escapes are left unchanged.
-pub fn unescaped(encoded: &[u8]) -> Vec<u8> {
-    let (mut plain, mut rest) = (Vec::new(), encoded);
-    while let Some((&byte, after)) = rest.split_first() {
-        let digits =
-            after.get(..2).filter(|_| byte == b'%').and_then(|digits| std::str::from_utf8(digits).ok());
-        let decoded = digits.and_then(|digits| u8::from_str_radix(digits, 16).ok());
-        plain.push(decoded.unwrap_or(byte));
-        rest = if decoded.is_some() { &after[2..] } else { after };
-    }
-    plain
+    String::from_utf8_lossy(&etchd_stdx::percent::decode_lenient(encoded)).into_owned()
 }
 
 #[cfg(test)]
