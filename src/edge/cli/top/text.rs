@@ -1,5 +1,6 @@
 //! Keys and names as a terminal may get them, and their layout in columns.
 
+use unicode_properties::{GeneralCategoryGroup, UnicodeGeneralCategory as _};
 use unicode_width::UnicodeWidthChar as _;
 
 use etchd_state::usage::printable;
@@ -45,9 +46,8 @@ fn is_harmless(letter: char, follows_letter: bool) -> bool {
         | '\u{fe00}'..='\u{fe0f}'
         | '\u{ffa0}'
         | '\u{e0000}'..='\u{e0fff}' => false,
-        // The standard library escapes controls, formats, separators and unassigned codes, and accents only
-        // at the beginning.
-        _ if follows_letter => format!("a{letter}").escape_debug().count() == 2,
+        _ if letter.general_category_group() == GeneralCategoryGroup::Mark => follows_letter,
+        // The standard library escapes controls, formats, separators and unassigned codes.
         _ => letter.escape_debug().len() == 1,
     }
 }
