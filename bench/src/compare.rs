@@ -10,7 +10,7 @@ use serde_derive::Serialize;
 
 use crate::report::table::number;
 use crate::report::{Loop, Report};
-use crate::run::{News, Target, run};
+use crate::run::{RunEvent, Target, run};
 use crate::scenario::Scenario;
 use crate::system;
 
@@ -160,7 +160,7 @@ pub fn compare(
     text: &str,
     contenders: &[Contender],
     rounds: u32,
-    news: &Sender<News>,
+    news: &Sender<RunEvent>,
     mut look: impl FnMut(u32, &str, &Report),
 ) -> Result<Vec<Runs>, String> {
     let mut scenario = scenario.clone();

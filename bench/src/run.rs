@@ -49,7 +49,7 @@ pub struct Target {
 }
 
 /// What an onlooker hears of a run.
-pub enum News {
+pub enum RunEvent {
     /// The servers are asked for their versions, or for the keys that they have.
     Connecting,
     /// Keys with this prefix are put.
@@ -81,7 +81,12 @@ struct Run<'a> {
 ///
 /// # Errors
 /// Says which endpoint can't be used, or why the run could not begin.
-pub fn run(scenario: &Scenario, text: &str, target: &Target, news: &Sender<News>) -> Result<Report, String> {
+pub fn run(
+    scenario: &Scenario,
+    text: &str,
+    target: &Target,
+    news: &Sender<RunEvent>,
+) -> Result<Report, String> {
     run_until(scenario, text, target, news, crate::system::is_interrupted)
 }
 
@@ -89,11 +94,11 @@ fn run_until(
     scenario: &Scenario,
     text: &str,
     target: &Target,
-    news: &Sender<News>,
+    news: &Sender<RunEvent>,
     is_interrupted: fn() -> bool,
 ) -> Result<Report, String> {
     // The receiver may be gone.
-    drop(news.send(News::Connecting));
+    drop(news.send(RunEvent::Connecting));
     // Each endpoint is tried, so that one which can't be reached is named.
     let (mut servers, mut token, mut members) = (Vec::new(), None, target.endpoints.clone());
     for endpoint in &target.endpoints {
@@ -112,15 +117,20 @@ fn run_until(
     let shares = (0..threads).map(|thread| Share { thread, threads, run: seed }).collect();
     let run = Run { scenario, target, clock: Clock::new(), shares, token, is_interrupted };
     for keys in scenario.keys.values().filter(|keys| keys.fill) {
-        drop(news.send(News::Filling(keys.prefix.clone())));
+        drop(news.send(RunEvent::Filling(keys.prefix.clone())));
         run.fill(keys)?;
     }
-    drop(news.send(News::Connecting));
+    drop(news.send(RunEvent::Connecting));
     let before = run.read_before()?;
     let planned = scenario.duration.0 - scenario.warmup.0;
     let interval = (planned / INTERVALS_MAX).max(Duration::from_secs(1));
     let plans = plan::loads(scenario);
-    drop(news.send(News::Begins(plans.iter().map(|load| load.name.clone()).collect(), scenario.duration.0)));
+    drop(
+        news.send(RunEvent::Begins(
+            plans.iter().map(|load| load.name.clone()).collect(),
+            scenario.duration.0,
+        )),
+    );
     let (mut done, story) = run.measure(&before, &members, interval, news)?;
     let Window { begin, end, .. } = story.window;
     // Threads that sleep notice an interrupt later, and send nothing meanwhile.
@@ -141,7 +151,7 @@ fn run_until(
         connections: scenario.connections,
         commands: story.commands.clone(),
     };
-    drop(news.send(News::Checking));
+    drop(news.send(RunEvent::Checking));
     let logs = checks::merge(done.iter_mut().flat_map(|done| done.worker.take_logs()));
     done.iter_mut().for_each(|done| done.worker.count_unread(done.end, &logs));
     let (mut after, mut verdict) = (Keyspace::new(), Verdict::default());
@@ -275,7 +285,7 @@ impl Run<'_> {
         before: &Keyspace,
         members: &[Endpoint],
         interval: Duration,
-        news: &Sender<News>,
+        news: &Sender<RunEvent>,
     ) -> Result<(Vec<Done>, Story), String> {
         let Scenario { warmup, duration, fault, .. } = self.scenario;
         let workers = self.shares.iter().map(|share| {
@@ -453,7 +463,7 @@ fn collect(done: Vec<Done>, after: &Keyspace) -> (Vec<Record>, Vec<(Record, Faul
 }
 
 /// Adds the intervals of all threads, and passes each on when it is whole.
-fn add_ticks(ticks: impl Iterator<Item = Tick>, threads: usize, news: &Sender<News>) {
+fn add_ticks(ticks: impl Iterator<Item = Tick>, threads: usize, news: &Sender<RunEvent>) {
     let mut open: BTreeMap<usize, (usize, Tick)> = BTreeMap::new();
     for tick in ticks {
         let interval = tick.interval;
@@ -469,7 +479,7 @@ fn add_ticks(ticks: impl Iterator<Item = Tick>, threads: usize, news: &Sender<Ne
         };
         if count == threads {
             // The receiver may be gone.
-            drop(news.send(News::Tick(all)));
+            drop(news.send(RunEvent::Tick(all)));
         } else {
             open.insert(interval, (count, all));
         }
@@ -617,7 +627,7 @@ mod tests {
         let text = "duration = '2s'\n[keys.a]\nprefix = '/a/'\ncount = 1\n[[put]]\nkeys = 'a'\nrate = 20\n";
         let (news, heard) = channel();
         std::thread::spawn(move || {
-            heard.iter().find(|news| matches!(news, News::Tick(_)));
+            heard.iter().find(|news| matches!(news, RunEvent::Tick(_)));
             drop(server);
         });
         let report = run(&Scenario::parse(text).expect("it is right"), text, &target, &news).expect("it ran");
@@ -636,7 +646,7 @@ mod tests {
                     [[watch]]\nkeys = 'a'\nwatchers = 1\n[[fault]]\nat = '19s'\nrun = 'exit 1'\n[[fault]]\nat = 0\nrun = 'true'\n";
         let (scenario, (news, heard)) = (Scenario::parse(text).expect("it is right"), channel());
         std::thread::spawn(move || {
-            heard.iter().find(|news| matches!(news, News::Tick(_)));
+            heard.iter().find(|news| matches!(news, RunEvent::Tick(_)));
             IS_INTERRUPTED.store(true, Ordering::Relaxed);
         });
         let run = || run_until(&scenario, text, &target, &news, || IS_INTERRUPTED.load(Ordering::Relaxed));

@@ -7,7 +7,7 @@ use std::str::FromStr;
 use std::sync::mpsc::Sender;
 
 use crate::report::{Report, Requests};
-use crate::run::{News, Target, run};
+use crate::run::{RunEvent, Target, run};
 use crate::scenario::{Scenario, Span};
 
 /// Runs until a search gives up.
@@ -73,7 +73,7 @@ pub fn search(
     text: &str,
     target: &Target,
     promise: &Promise,
-    news: &Sender<News>,
+    news: &Sender<RunEvent>,
     mut look: impl FnMut(&Step),
 ) -> Result<Option<f64>, String> {
     let mut scenario = scenario.clone();

@@ -36,19 +36,19 @@ impl<T> Queue for VecDeque<T> {
 /// One queue for each owner that has values waiting. Each turn takes one value from one owner, so an owner
 /// with many values delays the others by at most one value in each round.
 #[derive(Debug)]
-pub struct Turns<K, Q> {
+pub struct RoundRobinQueue<K, Q> {
     queues: BTreeMap<K, Q>,
     /// Each owner with a queue, once. The front one has the next turn.
     order: VecDeque<K>,
 }
 
-impl<K, Q> Default for Turns<K, Q> {
-    fn default() -> Turns<K, Q> {
-        Turns { queues: BTreeMap::new(), order: VecDeque::new() }
+impl<K, Q> Default for RoundRobinQueue<K, Q> {
+    fn default() -> RoundRobinQueue<K, Q> {
+        RoundRobinQueue { queues: BTreeMap::new(), order: VecDeque::new() }
     }
 }
 
-impl<K: Ord + Clone, Q: Queue> Turns<K, Q> {
+impl<K: Ord + Clone, Q: Queue> RoundRobinQueue<K, Q> {
     /// The queue of an owner, to which the caller adds a value. A new owner gets its turn after all others.
     pub fn of(&mut self, owner: K) -> &mut Q {
         if !self.queues.contains_key(&owner) {
@@ -63,7 +63,7 @@ impl<K: Ord + Clone, Q: Queue> Turns<K, Q> {
     }
 }
 
-impl<K: Ord + Copy, T> Turns<K, VecDeque<T>> {
+impl<K: Ord + Copy, T> RoundRobinQueue<K, VecDeque<T>> {
     /// Takes the next value of the first owner that `may_go` accepts. The owners before it keep their turns.
     pub fn pop_of(&mut self, may_go: impl Fn(K) -> bool) -> Option<T> {
         let owner = self.order.remove(self.order.iter().position(|owner| may_go(*owner))?)?;
@@ -82,7 +82,7 @@ impl<K: Ord + Copy, T> Turns<K, VecDeque<T>> {
     }
 }
 
-impl<K: Ord + Clone, Q: Queue> Queue for Turns<K, Q> {
+impl<K: Ord + Clone, Q: Queue> Queue for RoundRobinQueue<K, Q> {
     type Item = Q::Item;
 
     fn pop(&mut self) -> Option<Q::Item> {
@@ -124,7 +124,8 @@ mod tests {
 
     #[test]
     fn owners_take_turns_and_so_do_owners_of_owners() {
-        let mut turns: Turns<&str, Turns<u32, VecDeque<u32>>> = Turns::default();
+        let mut turns: RoundRobinQueue<&str, RoundRobinQueue<u32, VecDeque<u32>>> =
+            RoundRobinQueue::default();
         for value in 0..4 {
             turns.of("a").of(1).push_back(value);
         }
@@ -137,7 +138,7 @@ mod tests {
 
     #[test]
     fn an_owner_without_values_is_forgotten() {
-        let mut turns: Turns<u32, VecDeque<u32>> = Turns::default();
+        let mut turns: RoundRobinQueue<u32, VecDeque<u32>> = RoundRobinQueue::default();
         for value in 0..9 {
             turns.of(value % 3).push_back(value);
         }

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use crate::load::Tick;
 use crate::report::escape::printable;
 use crate::report::table::{number, time};
-use crate::run::News;
+use crate::run::RunEvent;
 
 /// A step that brings no news for this time says that it still waits.
 const PATIENCE: Duration = Duration::from_secs(3);
@@ -27,7 +27,7 @@ pub enum Shown {
 }
 
 /// Does some work while its progress is printed to stderr.
-pub fn with_progress<R>(shown: Shown, work: impl FnOnce(&Sender<News>) -> R) -> R {
+pub fn with_progress<R>(shown: Shown, work: impl FnOnce(&Sender<RunEvent>) -> R) -> R {
     let (news, heard) = channel();
     std::thread::scope(|scope| {
         if shown != Shown::Nothing {
@@ -39,7 +39,7 @@ pub fn with_progress<R>(shown: Shown, work: impl FnOnce(&Sender<News>) -> R) -> 
     })
 }
 
-fn show(heard: &Receiver<News>, shown: Shown) {
+fn show(heard: &Receiver<RunEvent>, shown: Shown) {
     let (began, mut progress) = (Instant::now(), Progress::default());
     let mut is_interrupted = false;
     loop {
@@ -75,16 +75,16 @@ struct Progress {
 }
 
 impl Progress {
-    fn hear(&mut self, news: News, now: Duration) -> Option<String> {
+    fn hear(&mut self, news: RunEvent, now: Duration) -> Option<String> {
         let (step, since, is_shown) = match news {
-            News::Tick(tick) => return Some(self.interval(&tick)),
-            News::Connecting => ("waiting for the servers".to_owned(), now, false),
-            News::Filling(prefix) => (format!("filling {}*", printable(&prefix)), now, true),
-            News::Begins(names, duration) => {
+            RunEvent::Tick(tick) => return Some(self.interval(&tick)),
+            RunEvent::Connecting => ("waiting for the servers".to_owned(), now, false),
+            RunEvent::Filling(prefix) => (format!("filling {}*", printable(&prefix)), now, true),
+            RunEvent::Begins(names, duration) => {
                 self.names = names;
                 (LAST_ANSWERS.to_owned(), now + duration, false)
             }
-            News::Checking => ("reading back what was written".to_owned(), now, true),
+            RunEvent::Checking => ("reading back what was written".to_owned(), now, true),
         };
         self.step = step;
         self.since = since;
@@ -126,8 +126,10 @@ mod tests {
 
     fn begun() -> Progress {
         let mut progress = Progress::default();
-        progress
-            .hear(News::Begins(vec!["put".into(), "get".into()], Duration::from_secs(10)), Duration::ZERO);
+        progress.hear(
+            RunEvent::Begins(vec!["put".into(), "get".into()], Duration::from_secs(10)),
+            Duration::ZERO,
+        );
         progress
     }
 
@@ -135,7 +137,8 @@ mod tests {
     fn an_interval_without_answers_has_no_percentile() {
         let mut latencies = vec![Histogram::new(2).expect("two digits are valid"); 2];
         latencies[1].record(250).expect("it grows");
-        let line = begun().hear(News::Tick(Tick { interval: 0, latencies, in_flight: 7 }), Duration::ZERO);
+        let line =
+            begun().hear(RunEvent::Tick(Tick { interval: 0, latencies, in_flight: 7 }), Duration::ZERO);
         assert_eq!(line.as_deref(), Some("   1  put 0 p99 -   get 1 p99 0.25 us   waiting 7"));
     }
 
@@ -143,7 +146,7 @@ mod tests {
     fn a_long_wait_is_not_silent() {
         let (mut progress, at) = (begun(), Duration::from_secs);
         let mut lines: Vec<String> = (0..=14).filter_map(|second| progress.remind(at(second))).collect();
-        progress.hear(News::Checking, at(20));
+        progress.hear(RunEvent::Checking, at(20));
         lines.extend((20..=26).filter_map(|second| progress.remind(at(second))));
         let expected = [
             "still waiting for outstanding responses and commands after 3 s",

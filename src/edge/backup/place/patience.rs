@@ -46,15 +46,15 @@ impl Sort {
 }
 
 #[derive(Debug)]
-pub(super) struct Patience {
+pub(super) struct AdaptiveTimeout {
     fixed: Option<Duration>,
     learnt: Mutex<HashMap<Sort, Duration>>,
 }
 
-impl Patience {
+impl AdaptiveTimeout {
     /// With `fixed` it is always that long.
-    pub(crate) fn new(fixed: Option<Duration>) -> Patience {
-        Patience { fixed, learnt: Mutex::default() }
+    pub(crate) fn new(fixed: Option<Duration>) -> AdaptiveTimeout {
+        AdaptiveTimeout { fixed, learnt: Mutex::default() }
     }
 
     pub(crate) fn with(&self, sort: &Sort) -> Duration {
@@ -81,7 +81,7 @@ mod tests {
     #[test]
     fn it_follows_the_silences_of_each_sort() {
         let [short, long] = [1, 1 << 20].map(|bytes| Sort::of(&HttpRequest::new(vec![0; bytes].into())));
-        let patience = Patience::new(None);
+        let patience = AdaptiveTimeout::new(None);
         let after = [10, 30, 90, 25, 25, 0, 0, 0].map(|silence| {
             patience.note(&long, Duration::from_secs(silence));
             assert_eq!(patience.with(&short), SHORTEST);

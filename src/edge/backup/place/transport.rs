@@ -24,7 +24,7 @@ use rustls::ClientConfig;
 use tokio::sync::Notify;
 use tokio::time::timeout;
 
-use super::patience::{Patience, Sort};
+use super::patience::{AdaptiveTimeout, Sort};
 use super::{answers, store_error, trust};
 use etchd_platform::os::clock::Clock;
 use etchd_tool::spans;
@@ -55,7 +55,8 @@ impl HttpConnector for Connector {
         let tls = self.tls.get_or_init(|| trust::config(!is_on(options, Key::NoSystemCertificates))).clone();
         let turn = if is_on(options, Key::RandomizeAddresses) { Clock.entropy_u64() as usize } else { 0 };
         let current = Mutex::new((turn, client(options, &tls, turn)?));
-        let link = Link { options: options.clone(), tls, current, patience: Patience::new(self.timeout) };
+        let link =
+            Link { options: options.clone(), tls, current, patience: AdaptiveTimeout::new(self.timeout) };
         Ok(HttpClient::new(Service(Arc::new(link))))
     }
 }
@@ -66,7 +67,7 @@ struct Link {
     tls: ClientConfig,
     /// The number of the address that is tried first, and the client that does so.
     current: Mutex<(usize, Client)>,
-    patience: Patience,
+    patience: AdaptiveTimeout,
 }
 
 #[derive(Debug)]

@@ -30,7 +30,7 @@ use self::live::Live;
 use self::past::Past;
 use self::plan::Plan;
 use self::preview::Memory;
-use self::wishes::Wishes;
+use self::wishes::UndoOptions;
 use crate::commands::Failure;
 use etchd_platform::grpc_client::Connection;
 use etchd_state::api::rpcs::Rpc;
@@ -41,7 +41,7 @@ use etchd_tool::remote::{Attempt, CallError, Servers, call};
 
 /// Runs the command. The exit code is 1 if the user has agreed to the plan, and a key of it was not written.
 pub(crate) fn run(line: &CommandLine) -> Result<i32, Failure> {
-    let wishes = Wishes::of(line)?;
+    let wishes = UndoOptions::of(line)?;
     let servers = Servers::of(line, Duration::from_secs(30))?;
     let past = Past::read(line, &wishes)?;
     let mut live = Live::open(connect(&servers)?, &past, &wishes.selection)?;

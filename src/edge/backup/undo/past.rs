@@ -1,7 +1,7 @@
 //! The keys that the backup has at both ends of the span to undo.
 
 use super::note;
-use super::wishes::Wishes;
+use super::wishes::UndoOptions;
 use crate::commands::Failure;
 use crate::reading::Backup;
 use crate::selection::Selection;
@@ -34,7 +34,7 @@ impl Past {
     ///
     /// # Errors
     /// It lacks one of the states, their order is wrong, or the first has no key of a prefix or a namespace.
-    pub(crate) fn read(line: &CommandLine, wishes: &Wishes) -> Result<Past, Failure> {
+    pub(crate) fn read(line: &CommandLine, wishes: &UndoOptions) -> Result<Past, Failure> {
         let mut backup = Backup::of(line)?;
         let state = backup.state_at(wishes.start).map_err(Failure::Work)?;
         let mut description = wrapped(&backup.describe(&state, wishes.start), 11);

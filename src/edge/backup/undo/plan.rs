@@ -5,7 +5,7 @@ use std::collections::btree_map::{BTreeMap, Entry};
 use super::live::{Fate, Live, NOW, has_code, unreadable};
 use super::past::Past;
 use super::preview::outdated;
-use super::wishes::Wishes;
+use super::wishes::UndoOptions;
 use crate::commands::Failure;
 use etchd_backup_core::changes::KeyValue;
 use etchd_state::api::status::Code;
@@ -33,7 +33,7 @@ impl<'a> Plan<'a> {
     pub(crate) fn make(
         live: &mut Live<'_>,
         past: &'a Past,
-        wishes: &Wishes,
+        wishes: &UndoOptions,
         previewed_at: Option<Revision>,
     ) -> Result<Plan<'a>, Failure> {
         let former: Vec<&KeyValue> =

@@ -6,7 +6,7 @@ use etchd_backup_core::catalogue::Point;
 use etchd_stdx::types::Revision;
 use etchd_tool::command_line::CommandLine;
 
-pub(super) struct Wishes {
+pub(super) struct UndoOptions {
     /// It has a prefix or a namespace.
     pub selection: Selection,
     /// When the keys were still right.
@@ -22,9 +22,9 @@ pub(super) struct Wishes {
     pub has_chosen_chain: bool,
 }
 
-impl Wishes {
+impl UndoOptions {
     /// Reads the arguments, or says what is wrong with them.
-    pub(crate) fn of(line: &CommandLine) -> Result<Wishes, String> {
+    pub(crate) fn of(line: &CommandLine) -> Result<UndoOptions, String> {
         let (selection, start) = (Selection::of(line)?, point(line)?);
         if selection.prefixes.is_empty() && selection.namespaces.is_empty() {
             return Err("--prefix or --namespace is required; --prefix \"\" selects all keys".to_owned());
@@ -38,7 +38,7 @@ impl Wishes {
         }
         let end = point_of(line, "until-revision", "until")?;
         let previewed_at = revision_of(line, "previewed-at")?;
-        Ok(Wishes {
+        Ok(UndoOptions {
             selection,
             start,
             end,

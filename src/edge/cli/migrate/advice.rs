@@ -17,7 +17,7 @@ const IN_PLACE: &str = "An in-place rollback is simpler: `etchd rollback` conver
     without a membership change or a restore. Add --in-place to see those steps instead.";
 
 /// What the arguments ask for.
-pub(super) struct Wishes {
+pub(super) struct MigrateOptions {
     /// True for the way from etchd to etcd.
     pub goes_back: bool,
     /// True if a rollback converts each member's data instead of replacing the member.
@@ -72,7 +72,7 @@ pub(super) struct Advice {
 }
 
 impl Advice {
-    pub(crate) fn new(facts: &Facts, wishes: &Wishes) -> Advice {
+    pub(crate) fn new(facts: &Facts, wishes: &MigrateOptions) -> Advice {
         let steps = Steps::new(facts, &wishes.etcdctl_flags);
         let (mut advice, awaited) =
             if wishes.goes_back { back(facts, wishes, &steps) } else { forth(facts, wishes, &steps) };
@@ -130,7 +130,7 @@ fn not_started(learner: &Member) -> Option<String> {
 }
 
 /// The advice on the way to etchd, and the learner that belongs to this step although it is no shadow.
-fn forth<'a>(facts: &'a Facts, wishes: &Wishes, steps: &Steps<'_>) -> (Advice, Option<&'a Member>) {
+fn forth<'a>(facts: &'a Facts, wishes: &MigrateOptions, steps: &Steps<'_>) -> (Advice, Option<&'a Member>) {
     let has_begun = facts.voters().any(Member::is_etchd);
     let advice = match (next_voter(facts, false), facts.shadow()) {
         (None, None) => Advice::at(Stage::Done, None, None),
@@ -184,7 +184,7 @@ fn too_early(verdict: Verdict, trial: Duration, now: u64) -> Option<String> {
 }
 
 /// The advice on the way to etcd, and the learner that replaces a voter.
-fn back<'a>(facts: &'a Facts, wishes: &Wishes, steps: &Steps<'_>) -> (Advice, Option<&'a Member>) {
+fn back<'a>(facts: &'a Facts, wishes: &MigrateOptions, steps: &Steps<'_>) -> (Advice, Option<&'a Member>) {
     let voters = facts.voters().count();
     // A voter is away between two commands. If the next one were named then, the cluster would shrink.
     let is_short = voters < wishes.voters.unwrap_or(if wishes.is_in_place { voters } else { voters | 1 });

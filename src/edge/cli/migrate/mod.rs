@@ -23,7 +23,7 @@ mod tests;
 
 use std::time::Duration;
 
-use self::advice::{Advice, Wishes};
+use self::advice::{Advice, MigrateOptions};
 use etchd_tool::command_line::CommandLine;
 use etchd_tool::output::{complain, print};
 use etchd_tool::remote::Servers;
@@ -57,7 +57,7 @@ pub fn run(line: &CommandLine) -> Result<i32, String> {
     Ok(if print(&text) == 0 { advice.exit_code() } else { 1 })
 }
 
-fn wishes(line: &CommandLine) -> Result<Wishes, String> {
+fn wishes(line: &CommandLine) -> Result<MigrateOptions, String> {
     line.limit_words(0)?;
     let time = |text: &str| spans::parse(text).map_err(|why| format!("--after: {text:?} {why}"));
     let count = |text: &str| {
@@ -70,7 +70,7 @@ fn wishes(line: &CommandLine) -> Result<Wishes, String> {
     if is_in_place && !goes_back {
         return Err("--in-place requires --back".to_owned());
     }
-    Ok(Wishes {
+    Ok(MigrateOptions {
         goes_back,
         is_in_place,
         allows_older_etcd: line.is_set("allow-older-etcd")?,

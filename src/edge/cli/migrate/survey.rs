@@ -45,7 +45,8 @@ pub(crate) fn survey(servers: &Servers) -> Result<Facts, Vec<String>> {
     });
     let Some(First { endpoint, mut connection, list, status }) = first.next() else { return Err(failures) };
     // One login is enough, and a member without a leader could not answer its own.
-    let asker = Asker { servers, token: connection.token().map(str::to_owned), committed: status.raft_index };
+    let asker =
+        SurveyClient { servers, token: connection.token().map(str::to_owned), committed: status.raft_index };
     let is_secure = connection.is_secure();
     let ask = |listed: ListedMember| {
         // The published addresses may be out of reach from here, as behind a tunnel.
@@ -96,14 +97,14 @@ fn ask_first<'a>(servers: &Servers, endpoint: &'a str) -> Result<First<'a>, Call
 }
 
 /// Asks the members.
-struct Asker<'a> {
+struct SurveyClient<'a> {
     servers: &'a Servers,
     token: Option<String>,
     /// The last entry that was committed when the survey began.
     committed: u64,
 }
 
-impl Asker<'_> {
+impl SurveyClient<'_> {
     fn connect(&self, endpoint: &str) -> Result<Connection, String> {
         self.servers.connect_with_token(endpoint, self.token.clone())
     }

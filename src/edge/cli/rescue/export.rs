@@ -9,7 +9,7 @@ use std::path::Path;
 use aws_lc_rs::digest::{Context, SHA256};
 
 use super::database::Database;
-use super::{Contents, Resting, Safeguards, read, with_progress};
+use super::{Contents, OfflineDataDir, Safeguards, read, with_progress};
 use etchd_consensus::cluster::survivors::has_all_writes;
 use etchd_member::recovery::OnProgress;
 use etchd_platform::disk::sync_parent;
@@ -41,7 +41,7 @@ pub fn export(
     if fs::symlink_metadata(file).is_ok() {
         return Err(exists(file));
     }
-    let resting = Resting::open(folder, log)?;
+    let resting = OfflineDataDir::open(folder, log)?;
     let parent = file.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
     let place =
         parent.canonicalize().map_err(|error| format!("{} can't be used: {error}", parent.display()))?;

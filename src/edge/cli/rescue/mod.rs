@@ -35,15 +35,15 @@ use etchd_state::apply::replay::replay;
 use etchd_stdx::types::{LogIndex, Revision, Term};
 
 /// A data directory that is only read.
-struct Resting {
+struct OfflineDataDir {
     data: DataDirectory,
     /// The locks of the data and WAL directories keep servers away as long as they are open.
     _locks: [Option<File>; 2],
 }
 
-impl Resting {
+impl OfflineDataDir {
     /// Opens a directory. `log` is the directory of its log if that is elsewhere.
-    fn open(folder: &Path, log: Option<&Path>) -> Result<Resting, String> {
+    fn open(folder: &Path, log: Option<&Path>) -> Result<OfflineDataDir, String> {
         let shown = folder.display();
         if is_rolling_back(folder) {
             return Err(DiskError::UnfinishedRollback(folder.to_owned()).to_string());
@@ -82,7 +82,7 @@ impl Resting {
             ));
         }
         let wal_lock = keep_servers_out(data.log().path(), data.log().path())?;
-        Ok(Resting { data, _locks: [own_lock, wal_lock] })
+        Ok(OfflineDataDir { data, _locks: [own_lock, wal_lock] })
     }
 }
 

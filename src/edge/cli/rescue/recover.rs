@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use super::ask::ask;
 use super::safeguards::Plan;
-use super::{Contents, Resting, Safeguards, lease_ttl_min, read, with_progress};
+use super::{Contents, OfflineDataDir, Safeguards, lease_ttl_min, read, with_progress};
 use etchd_consensus::cluster::survivors::{Survivor, Unfit, Verdict, judge};
 use etchd_consensus::cluster::{Member, context};
 use etchd_consensus::raft::{ConfChange, ConfChangeKind, MemberId};
@@ -59,7 +59,7 @@ fn recover(folders: &[Place], safeguards: &Safeguards, is_agreed: bool) -> Resul
     for (folder, log) in folders {
         // All of them are looked at before anything is said about one, because a server that runs makes all
         // of it pointless.
-        found.push((folder, Resting::open(folder, log.as_deref())?));
+        found.push((folder, OfflineDataDir::open(folder, log.as_deref())?));
     }
     let (mut survivors, mut places, mut auths) = (Vec::new(), Vec::new(), Vec::new());
     let mut has_outdated_copy = false;
@@ -159,7 +159,7 @@ struct Examined {
 }
 
 /// Reads the data of a member.
-fn look(resting: &Resting) -> Result<Examined, String> {
+fn look(resting: &OfflineDataDir) -> Result<Examined, String> {
     let mut contents = read(&resting.data)?;
     if let Some(damage) = contents.lost.first().or(contents.mended.first()) {
         return Err(format!("it is corrupt ({damage})"));

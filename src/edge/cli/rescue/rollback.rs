@@ -4,7 +4,7 @@ use std::io::ErrorKind;
 use std::path::Path;
 
 use super::database::Database;
-use super::{Resting, lease_ttl_min, with_progress};
+use super::{OfflineDataDir, lease_ttl_min, with_progress};
 use etchd_consensus::cluster::releases;
 use etchd_consensus::raft;
 use etchd_consensus::wal::{self, Identity, Outcome};
@@ -128,9 +128,9 @@ fn is_missing(path: &Path) -> bool {
 }
 
 /// Opens a directory that has nothing but etchd's current layout.
-fn open(layout: &Layout) -> Result<Resting, String> {
+fn open(layout: &Layout) -> Result<OfflineDataDir, String> {
     let data_dir = &layout.data_dir;
-    let resting = Resting::open(data_dir, layout.wal_dir.as_deref())?;
+    let resting = OfflineDataDir::open(data_dir, layout.wal_dir.as_deref())?;
     if has_former_layout(data_dir) {
         return Err(
             "the data is not in member/etchd. If --data-dir is the server's, start this etchd release once, \

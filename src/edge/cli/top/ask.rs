@@ -45,15 +45,15 @@ impl fmt::Display for Failure {
 }
 
 /// Asks one server, on one connection for as long as that works.
-pub(super) struct Asker<'a> {
+pub(super) struct UsageClient<'a> {
     servers: &'a Servers,
     endpoint: &'a str,
     connection: Option<Connection>,
 }
 
-impl<'a> Asker<'a> {
-    pub(super) fn new(servers: &'a Servers, endpoint: &'a str) -> Asker<'a> {
-        Asker { servers, endpoint, connection: None }
+impl<'a> UsageClient<'a> {
+    pub(super) fn new(servers: &'a Servers, endpoint: &'a str) -> UsageClient<'a> {
+        UsageClient { servers, endpoint, connection: None }
     }
 
     pub(super) fn top(&mut self, window: Window) -> Result<TopResponse, Failure> {

@@ -13,7 +13,7 @@ use termion::raw::IntoRawMode as _;
 use termion::screen::IntoAlternateScreen as _;
 use termion::{clear, color, cursor, style};
 
-use super::ask::{Asker, Failure};
+use super::ask::{Failure, UsageClient};
 use super::members::{Answer, Probe, Target};
 use super::summary::{Choice, MEASURES, Summary};
 use super::{screen, text};
@@ -32,7 +32,7 @@ const SIZES_PAUSE_MAX: Duration = Duration::from_secs(60);
 /// The time between two looks at the size of the terminal.
 const RESIZE_CHECK: Duration = Duration::from_millis(100);
 
-enum News {
+enum ScreenEvent {
     Answer(usize, Box<Answer>),
     Sizes(SizeResponse),
     Key(Key),
@@ -54,11 +54,11 @@ pub(super) fn run(servers: Servers, targets: Vec<Target>, choice: Choice) -> i32
     let for_signal = sender.clone();
     thread::spawn(move || {
         let keys = io::stdin().keys().map_while(Result::ok).chain([Key::Char('q')]);
-        keys.map(News::Key).try_for_each(|key| sender.send(key).ok())
+        keys.map(ScreenEvent::Key).try_for_each(|key| sender.send(key).ok())
     });
     // A signal ends the view as a key does, so that the terminal is given back.
     let shown = Signals::install().and_then(|mut signals| {
-        signals.on_signal(move || _ = for_signal.send(News::Key(Key::Char('q'))))?;
+        signals.on_signal(move || _ = for_signal.send(ScreenEvent::Key(Key::Char('q'))))?;
         show(answers, choice, &windows, &news)
     });
     match shown {
@@ -76,9 +76,9 @@ fn poll(
     member: usize,
     mut window: Window,
     asked: &Receiver<Window>,
-    news: &Sender<News>,
+    news: &Sender<ScreenEvent>,
 ) {
-    while news.send(News::Answer(member, Box::new(probe.look(window)))).is_ok() {
+    while news.send(ScreenEvent::Answer(member, Box::new(probe.look(window)))).is_ok() {
         match asked.recv_timeout(REFRESH) {
             Ok(other) => window = other,
             Err(RecvTimeoutError::Timeout) => {}
@@ -87,12 +87,13 @@ fn poll(
     }
 }
 
-fn poll_sizes(servers: &Servers, targets: &[Target], news: &Sender<News>) {
+fn poll_sizes(servers: &Servers, targets: &[Target], news: &Sender<ScreenEvent>) {
     loop {
         let began = Clock.now();
-        let ask = |endpoint: &String| Asker::new(servers, endpoint).size(&SizeRequest::for_largest()).ok();
+        let ask =
+            |endpoint: &String| UsageClient::new(servers, endpoint).size(&SizeRequest::for_largest()).ok();
         let mut endpoints = targets.iter().flat_map(|target| &target.endpoints);
-        if endpoints.find_map(ask).is_some_and(|sizes| news.send(News::Sizes(sizes)).is_err()) {
+        if endpoints.find_map(ask).is_some_and(|sizes| news.send(ScreenEvent::Sizes(sizes)).is_err()) {
             return;
         }
         thread::sleep(REFRESH.max(SIZES_PAUSE_FACTOR * Clock.now().since(began)).min(SIZES_PAUSE_MAX));
@@ -103,7 +104,7 @@ fn show(
     mut answers: Vec<Answer>,
     mut choice: Choice,
     windows: &[Sender<Window>],
-    news: &Receiver<News>,
+    news: &Receiver<ScreenEvent>,
 ) -> io::Result<()> {
     let mut terminal = cursor::HideCursor::from(io::stdout().into_raw_mode()?.into_alternate_screen()?);
     let mut sizes = None;
@@ -115,22 +116,23 @@ fn show(
             next = news.recv_timeout(RESIZE_CHECK);
         }
         match next {
-            Ok(News::Answer(member, answer)) => answers[member] = *answer,
-            Ok(News::Sizes(found)) => sizes = Some(found),
-            Ok(News::Key(Key::Char('q') | Key::Ctrl('c' | 'd'))) | Err(RecvTimeoutError::Disconnected) => {
+            Ok(ScreenEvent::Answer(member, answer)) => answers[member] = *answer,
+            Ok(ScreenEvent::Sizes(found)) => sizes = Some(found),
+            Ok(ScreenEvent::Key(Key::Char('q') | Key::Ctrl('c' | 'd')))
+            | Err(RecvTimeoutError::Disconnected) => {
                 return Ok(());
             }
-            Ok(News::Key(Key::Char('t'))) => {
+            Ok(ScreenEvent::Key(Key::Char('t'))) => {
                 choice.window = Window::ALL[(choice.window as usize + 1) % Window::ALL.len()].0;
                 windows.iter().for_each(|member| {
                     member.send(choice.window).expect("its thread runs until the view ends")
                 });
             }
-            Ok(News::Key(Key::Char(letter))) => {
+            Ok(ScreenEvent::Key(Key::Char(letter))) => {
                 let chosen = MEASURES.iter().find(|(_, name)| name.starts_with(letter));
                 choice.measure = chosen.map_or(choice.measure, |(measure, _)| *measure);
             }
-            Ok(News::Key(_)) | Err(RecvTimeoutError::Timeout) => {}
+            Ok(ScreenEvent::Key(_)) | Err(RecvTimeoutError::Timeout) => {}
         }
     }
 }

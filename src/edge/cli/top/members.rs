@@ -1,6 +1,6 @@
 //! Which members `etchd top` shows, where each is reached, and what it has answered.
 
-use super::ask::{Asker, Failure};
+use super::ask::{Failure, UsageClient};
 use super::state::{Trouble, state_of};
 use etchd_state::api::status::NOT_SUPPORTED_FOR_LEARNER;
 use etchd_state::usage::Window;
@@ -47,7 +47,7 @@ impl Target {
 pub(super) fn list(servers: &Servers) -> Result<Vec<Target>, String> {
     let mut failures = Vec::new();
     for endpoint in &servers.endpoints {
-        let mut asker = Asker::new(servers, endpoint);
+        let mut asker = UsageClient::new(servers, endpoint);
         match ask_for_members(&mut asker) {
             Ok((own, members)) => return Ok(targets(members, own, endpoint, asker.is_secure())),
             Err(failure) => failures.push(format!("{endpoint}: {failure}")),
@@ -57,7 +57,7 @@ pub(super) fn list(servers: &Servers) -> Result<Vec<Target>, String> {
 }
 
 /// The id of the member that is asked, and all members.
-fn ask_for_members(asker: &mut Asker<'_>) -> Result<(u64, Vec<ListedMember>), Failure> {
+fn ask_for_members(asker: &mut UsageClient<'_>) -> Result<(u64, Vec<ListedMember>), Failure> {
     let other = |why: &str| Failure::Other(why.to_owned());
     match asker.members() {
         Ok(list) if !list.members.is_empty() => Ok((list.header.member_id, list.members)),
@@ -131,13 +131,13 @@ impl Answer {
 pub(super) struct Probe<'a> {
     target: &'a Target,
     /// One for each address, beginning with the one that is tried first.
-    askers: Vec<(&'a str, Asker<'a>)>,
+    askers: Vec<(&'a str, UsageClient<'a>)>,
 }
 
 impl<'a> Probe<'a> {
     pub(super) fn new(servers: &'a Servers, target: &'a Target) -> Probe<'a> {
         let askers =
-            target.endpoints.iter().map(|endpoint| (endpoint.as_str(), Asker::new(servers, endpoint)));
+            target.endpoints.iter().map(|endpoint| (endpoint.as_str(), UsageClient::new(servers, endpoint)));
         Probe { target, askers: askers.collect() }
     }
 

@@ -16,7 +16,7 @@ mod text;
 use std::io::IsTerminal as _;
 use std::time::Duration;
 
-use self::ask::Asker;
+use self::ask::UsageClient;
 use self::members::{Probe, Target};
 use self::summary::{Choice, MEASURES, Summary};
 use etchd_state::usage::Window;
@@ -58,8 +58,9 @@ fn once(servers: &Servers, targets: &[Target], choice: Choice, is_json: bool) ->
         threads.into_iter().map(|thread| thread.join().expect("asking does not panic")).collect()
     });
     let answering = answers.iter().find(|answer| answer.figures.is_ok());
-    let sizes = answering
-        .and_then(|answer| Asker::new(servers, &answer.endpoint).size(&SizeRequest::for_largest()).ok());
+    let sizes = answering.and_then(|answer| {
+        UsageClient::new(servers, &answer.endpoint).size(&SizeRequest::for_largest()).ok()
+    });
     let has_failed = answers.iter().any(|answer| answer.figures.as_ref().is_err_and(ask::Failure::is_error));
     let summary = Summary::new(&answers, sizes.as_ref(), choice);
     let (mut width, height) = PRINTED_SIZE;

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use super::ask::Asker;
+use super::ask::UsageClient;
 use super::{FORMATS, text};
 use etchd_state::usage::messages::{SizeRequest, SizeResponse, SizeRow};
 use etchd_state::usage::printable;
@@ -32,7 +32,7 @@ pub fn run(line: &CommandLine) -> Result<i32, String> {
     let (is_json, servers) =
         (line.choice("write-out", &FORMATS)?, Servers::of(line, Duration::from_secs(300))?);
     for endpoint in &servers.endpoints {
-        match Asker::new(&servers, endpoint).size(&request) {
+        match UsageClient::new(&servers, endpoint).size(&request) {
             Ok(sizes) if is_json => return Ok(print(&format!("{}\n", json(&request.prefix, &sizes)))),
             Ok(sizes) => return Ok(print(&table(&request.prefix, &sizes))),
             Err(failure) => eprintln!("{endpoint}: {failure}"),

@@ -16,7 +16,7 @@ use etchd_consensus::raft::Raft;
 use etchd_platform::os::memory::Gauge;
 use etchd_platform::tls;
 use etchd_sequencer::node::{self, Node};
-use etchd_state::usage::Board;
+use etchd_state::usage::UsageStats;
 use etchd_stdx::limits;
 use etchd_stdx::mesh::{mailbox, published};
 use etchd_stdx::prng::Prng;
@@ -29,7 +29,7 @@ pub struct CoreParts<S> {
     pub(super) role: Role<S>,
     /// Only if clients can use TLS.
     pub(super) secure: Option<tls::Secure>,
-    pub(super) board: Arc<Board>,
+    pub(super) board: Arc<UsageStats>,
     pub(super) polls: bool,
 }
 

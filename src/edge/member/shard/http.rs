@@ -15,7 +15,7 @@ use etchd_platform::profile::Recording;
 use etchd_protocol::session::{Bound, HttpRequest};
 use etchd_sequencer::node::{Install, View};
 use etchd_state::apply::alarms::kind;
-use etchd_state::usage::Board;
+use etchd_state::usage::UsageStats;
 use etchd_stdx::time::Monotonic;
 
 /// The HTTP requests of a core, and the results of its health checks.
@@ -23,23 +23,23 @@ use etchd_stdx::time::Monotonic;
 pub(crate) struct Http {
     health: HealthCounters,
     /// Requests for metrics or variables that have come since these were last asked for.
-    wanting: Vec<(Asker, Form)>,
+    wanting: Vec<(PendingHttpRequest, Form)>,
     /// Requests that get the metrics or variables that were asked for last.
-    asked: Vec<(Asker, Form)>,
+    asked: Vec<(PendingHttpRequest, Form)>,
     /// The answers to these requests, while they are rendered.
     scrape: Option<Scrape>,
     /// Requests that wait for a CPU profile.
-    profiles: Vec<(Asker, Recording)>,
+    profiles: Vec<(PendingHttpRequest, Recording)>,
     /// Wakes the loop when a profile or a scrape is ready. It is set before the first request.
     pub(super) waker: Option<Waker>,
     /// The member's figures about clients. It is set before the first request.
-    pub(super) board: Arc<Board>,
+    pub(super) board: Arc<UsageStats>,
     /// Requests that wait for ReadIndex, in order.
-    reading: VecDeque<(Asker, Waiting)>,
+    reading: VecDeque<(PendingHttpRequest, Waiting)>,
 }
 
 /// A request that waits for its answer.
-struct Asker {
+struct PendingHttpRequest {
     from: HttpOrigin,
     origin: AllowedOrigin,
 }
@@ -56,7 +56,7 @@ impl Http {
                 front.begin_json(from, &request, cors.chain(date).collect(), view, now);
                 continue;
             }
-            let asker = Asker { from, origin };
+            let asker = PendingHttpRequest { from, origin };
             let step = match served {
                 Ok(()) => respond(&request, from.serves, view),
                 Err(reason) => {
@@ -123,7 +123,7 @@ impl Http {
         });
     }
 
-    fn send(&mut self, front: &mut Front, to: &Asker, now: Monotonic, response: &Response) {
+    fn send(&mut self, front: &mut Front, to: &PendingHttpRequest, now: Monotonic, response: &Response) {
         self.health.record(response);
         send(front, to, now, response);
     }
@@ -193,7 +193,7 @@ fn respond(request: &HttpRequest, serves: Serves, view: &View) -> Step {
     decide(request, serves, &status)
 }
 
-fn send(front: &mut Front, to: &Asker, now: Monotonic, response: &Response) {
+fn send(front: &mut Front, to: &PendingHttpRequest, now: Monotonic, response: &Response) {
     let date = http::date(Clock.unix_millis() / 1_000);
     let fields = fields(response, &to.origin, &date);
     // For a HEAD request, the session sends only the length of the body.

@@ -17,7 +17,7 @@ use super::snapshots::Snapshots;
 use crate::status::metrics::Peer;
 use etchd_consensus::cluster::{Member, urls};
 use etchd_consensus::peers::{
-    self, Answer, ConnectionId, Contact, DialFailed, Effect, PeerRequest, Peers, Question, QuestionId,
+    self, Answer, ConnectionId, Contact, DialFailed, Effect, PeerQuery, PeerRequest, Peers, QuestionId,
 };
 use etchd_consensus::raft::{MemberId, Message, MessageKind};
 use etchd_consensus::wal::Identity;
@@ -25,7 +25,7 @@ use etchd_platform::io::{ConnId, DialError, FileError, Io, SendPieces};
 use etchd_platform::log::repeats::Repeats;
 use etchd_platform::tls::{Clients, Event, Failure, Members, Received, Tunnel};
 use etchd_sequencer::etcd::received::SharedOutputs;
-use etchd_sequencer::node::{Asker, Event as NodeEvent, Node};
+use etchd_sequencer::node::{Event as NodeEvent, Node, QueryOrigin};
 use etchd_state::credentials::jwt::Jwt;
 use etchd_stdx::slab::Key;
 use etchd_stdx::time::Monotonic;
@@ -44,7 +44,7 @@ pub struct Links {
     sockets: BTreeMap<ConnectionId, ConnId>,
     names: BTreeMap<Key, ConnectionId>,
     /// The questions that other members were asked.
-    asked: BTreeMap<QuestionId, (MemberId, Asker)>,
+    asked: BTreeMap<QuestionId, (MemberId, QueryOrigin)>,
     /// Messages that the node wants to be sent.
     messages: Vec<Message>,
     /// Connections with TLS that other members have made, with the rules that decide about them.
@@ -273,7 +273,7 @@ impl Links {
     }
 
     /// Queues a question of the node to another member.
-    pub(super) fn ask(&mut self, member: MemberId, asker: Asker, question: Question, now: Monotonic) {
+    pub(super) fn ask(&mut self, member: MemberId, asker: QueryOrigin, question: PeerQuery, now: Monotonic) {
         self.asked.insert(self.peers.ask(now, member, question), (member, asker));
     }
 
@@ -498,10 +498,10 @@ impl Links {
                 Effect::Removed => return Err(Removed),
                 Effect::Asked { request, question } => {
                     let answer = match question {
-                        Question::Clock => Some(Answer::Clock(io.unix_time())),
+                        PeerQuery::Clock => Some(Answer::Clock(io.unix_time())),
                         question => {
                             let claims = match (&self.jwt, &question) {
-                                (Some(jwt), Question::Promote { token, .. }) => {
+                                (Some(jwt), PeerQuery::Promote { token, .. }) => {
                                     jwt.verify(token, io.unix_time().as_secs())
                                 }
                                 _ => None,

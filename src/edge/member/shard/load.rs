@@ -5,12 +5,12 @@ use std::time::Duration;
 
 use crate::status::metrics::DiskCounts;
 use etchd_clients::front::REPORT_INTERVAL;
-use etchd_state::usage::{Board, LogLoad};
+use etchd_state::usage::{LogLoad, UsageStats};
 use etchd_stdx::time::Monotonic;
 
 /// The totals of a core at its last report.
 pub(super) struct Load {
-    pub(super) board: Arc<Board>,
+    pub(super) board: Arc<UsageStats>,
     reported_at: Monotonic,
     /// `None` before the first report. That one is made at once and has no time, so that clients are not
     /// charged for the start.
@@ -19,7 +19,7 @@ pub(super) struct Load {
 }
 
 impl Load {
-    pub(super) fn new(board: Arc<Board>) -> Load {
+    pub(super) fn new(board: Arc<UsageStats>) -> Load {
         Load { board, reported_at: Monotonic(0), cpu: None, log: LogLoad::default() }
     }
 

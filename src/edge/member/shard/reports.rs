@@ -8,7 +8,7 @@ use crate::start::WRONG_LIST_ADVICE;
 use crate::status::metrics::CODES;
 use etchd_clients::front::{AccessLine, SlowRequests, Warning};
 use etchd_consensus::cluster::major_minor;
-use etchd_consensus::peers::News;
+use etchd_consensus::peers::PeerEvent;
 use etchd_consensus::wal::Identity;
 use etchd_platform::disk::DataDirectory;
 use etchd_platform::log::ROUTINE;
@@ -22,10 +22,10 @@ use etchd_stdx::types::Term;
 use etchd_store::mvcc::HistoryHash;
 
 /// Logs an event about the connection to another member.
-pub(super) fn log_link(news: &News, own: &Identity, now: Monotonic) {
+pub(super) fn log_link(news: &PeerEvent, own: &Identity, now: Monotonic) {
     let (own, cluster) = (format!("{:x}", own.member_id), format!("{:x}", own.cluster_id));
     match news {
-        News::Heard(member) => {
+        PeerEvent::Heard(member) => {
             let peer = format!("{:x}", member.0);
             // Start scripts wait for this line. A member that can be heard has accepted this one as a member
             // of its cluster.
@@ -36,11 +36,11 @@ pub(super) fn log_link(news: &News, own: &Identity, now: Monotonic) {
             );
             tracing::info!(peer_id = peer, "peer became active");
         }
-        News::Silent(member) => tracing::warn!(
+        PeerEvent::Silent(member) => tracing::warn!(
             peer_id = %format_args!("{:x}", member.0),
             "peer became inactive: no messages received; this member keeps trying to reach it"
         ),
-        News::OfOtherCluster { member, cluster: theirs } => tracing::error!(
+        PeerEvent::OfOtherCluster { member, cluster: theirs } => tracing::error!(
             remote_peer_id = %format_args!("{:x}", member.0),
             remote_peer_cluster_id = %format_args!("{theirs:x}"),
             local_member_id = own,
@@ -49,14 +49,14 @@ pub(super) fn log_link(news: &News, own: &Identity, now: Monotonic) {
             what_to_do = "check that --initial-cluster and --initial-cluster-token match the values that the cluster was created with",
             "request sent was ignored by remote peer due to cluster ID mismatch"
         ),
-        News::Stranger { member, cluster: theirs } => tracing::warn!(
+        PeerEvent::Stranger { member, cluster: theirs } => tracing::warn!(
             remote_peer_server_name = %format_args!("{:x}", member.0),
             remote_peer_cluster_id = %format_args!("{theirs:x}"),
             local_member_id = own,
             local_member_cluster_id = cluster,
             "request cluster ID mismatch: a member of another cluster tried to connect to this member"
         ),
-        News::Client => {
+        PeerEvent::Client => {
             static REPEATS: Repeats = Repeats::new();
             if REPEATS.count(String::new(), now).is_some() {
                 tracing::warn!(
@@ -65,14 +65,14 @@ pub(super) fn log_link(news: &News, own: &Identity, now: Monotonic) {
                 );
             }
         }
-        News::SnapshotFailed { member, reason } => tracing::warn!(
+        PeerEvent::SnapshotFailed { member, reason } => tracing::warn!(
             remote_peer_id = %format_args!("{:x}", member.0),
             error = reason,
             what_to_do = "check that the member is reachable at its peer URL and has free disk space; the transfer is \
                           retried with backoff",
             "failed to send database snapshot"
         ),
-        News::ClockBehind { probe, drift } => tracing::warn!(
+        PeerEvent::ClockBehind { probe, drift } => tracing::warn!(
             round_tripper_name = "ROUND_TRIPPER_RAFT_MESSAGE",
             remote_peer_id = %format_args!("{:x}", probe.member.0),
             clock_drift = %go_duration(*drift),

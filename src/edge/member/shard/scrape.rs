@@ -14,7 +14,7 @@ use crate::status::http::{self, Response};
 use crate::status::metrics::{self, Process, Sources};
 use etchd_platform::io::Waker;
 use etchd_platform::os::background;
-use etchd_state::usage::Board;
+use etchd_state::usage::UsageStats;
 use etchd_stdx::time::Monotonic;
 
 /// What a request gets of the numbers that the first core collects.
@@ -33,7 +33,7 @@ impl Scrape {
     /// true if the metrics may name clients and prefixes.
     pub(super) fn begin(
         sources: Arc<Sources>,
-        board: Arc<Board>,
+        board: Arc<UsageStats>,
         has_names: bool,
         forms: BTreeSet<Form>,
         waker: Waker,

@@ -96,10 +96,10 @@ pub enum Step {
 
 /// A request that waits for a linearizable read.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Waiting(Question);
+pub struct Waiting(StatusQuery);
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-enum Question {
+enum StatusQuery {
     Health,
     Checks { kind: &'static str, names: Vec<&'static str>, verbose: bool, status: Status },
 }
@@ -109,8 +109,8 @@ impl Waiting {
     /// `etcdserver: request timed out`.
     pub fn finish(self, read: Result<(), &str>) -> Response {
         match self.0 {
-            Question::Health => health_response(read.err().map(|error| format!("RANGE ERROR:{error}"))),
-            Question::Checks { kind, names, verbose, status } => {
+            StatusQuery::Health => health_response(read.err().map(|error| format!("RANGE ERROR:{error}"))),
+            StatusQuery::Checks { kind, names, verbose, status } => {
                 checks_response(kind, &names, verbose, &status, read)
             }
         }
@@ -287,7 +287,7 @@ fn health(query: &str, status: &Status) -> Step {
     if !status.has_leader {
         return Step::Answer(health_response(Some("RAFT NO LEADER".to_owned())));
     }
-    Step::NeedsRead(Waiting(Question::Health))
+    Step::NeedsRead(Waiting(StatusQuery::Health))
 }
 
 fn health_response(bad: Option<String>) -> Response {
@@ -307,7 +307,7 @@ fn checks(kind: &'static str, names: Vec<&'static str>, query: &str, status: &St
     }
     if names.contains(&LINEARIZABLE_READ) {
         let status = status.clone();
-        return Step::NeedsRead(Waiting(Question::Checks { kind, names, verbose, status }));
+        return Step::NeedsRead(Waiting(StatusQuery::Checks { kind, names, verbose, status }));
     }
     Step::Answer(checks_response(kind, &names, verbose, status, Ok(())))
 }

@@ -33,11 +33,11 @@ pub(crate) struct CredentialJobs {
 
 struct Asked {
     job: CredentialJob,
-    asker: Asker,
+    asker: CredentialRequester,
 }
 
 /// The loop that gets the result.
-struct Asker {
+struct CredentialRequester {
     token: u64,
     answer: Sender<Answer>,
     nudger: Waker,
@@ -73,7 +73,7 @@ impl CredentialJobs {
 
     /// Queues a job.
     pub(crate) fn ask(&self, token: u64, job: CredentialJob) {
-        let asker = Asker { token, answer: self.answer.clone(), nudger: self.nudger.clone() };
+        let asker = CredentialRequester { token, answer: self.answer.clone(), nudger: self.nudger.clone() };
         let asked = Asked { job, asker };
         match queue(&self.processors) {
             Ok(queue) => queue.push(asked),
@@ -94,7 +94,7 @@ impl CredentialJobs {
     }
 }
 
-impl Asker {
+impl CredentialRequester {
     fn tell(self, result: CredentialResult) {
         // A loop that has ended needs no result.
         if self.answer.send((self.token, result)).is_ok() {

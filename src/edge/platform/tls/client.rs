@@ -14,7 +14,7 @@ use rustls::{
 
 use super::identity::Identity;
 use super::outbound::{Connector, ServerVerifier};
-use super::trust::{Bundle, Trusting, authorities};
+use super::trust::{Bundle, TrustStore, authorities};
 use super::{error_text, suites};
 use crate::net::is_over;
 
@@ -41,7 +41,7 @@ pub struct Client {
     /// The CA file as it was at the start, since a pipe cannot be read again.
     first: Vec<u8>,
     /// Set up by the first connection, because most programs never use TLS.
-    trust: OnceLock<Trusting<Connector>>,
+    trust: OnceLock<TrustStore<Connector>>,
 }
 
 /// A connection that encrypts and decrypts its data. The first read or write does the handshake.
@@ -80,14 +80,14 @@ impl Client {
         Ok(Client { settings: settings.clone(), builder, identity, first, trust: OnceLock::new() })
     }
 
-    fn set_up_trust(&self) -> Trusting<Connector> {
+    fn set_up_trust(&self) -> TrustStore<Connector> {
         let builder = self.builder.clone();
         let identity = self.identity.clone().map(|identity| identity as Arc<dyn ResolvesClientCert>);
         let make = move |roots| {
             Connector::new(builder.clone(), ServerVerifier::with(roots, None), identity.clone(), &[b"h2"])
         };
         if self.settings.trusts_all {
-            return Trusting::fixed(make(None));
+            return TrustStore::fixed(make(None));
         }
         let named = self.settings.authorities.clone();
         let read = move || {
@@ -101,7 +101,7 @@ impl Client {
         };
         let initial =
             [Bundle::parse(&plain_text(self.first.clone())).certificates, read().certificates].concat();
-        Trusting::new(initial, move || Arc::new(read()), Vec::new(), move |roots| make(Some(roots)))
+        TrustStore::new(initial, move || Arc::new(read()), Vec::new(), move |roots| make(Some(roots)))
     }
 
     /// Starts TLS with a host on an existing connection.

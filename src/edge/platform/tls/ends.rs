@@ -131,18 +131,18 @@ struct Watched {
 
 /// Something that the log has to say about a certificate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum News {
+enum ExpiryEvent {
     EndsSoon,
     HasEnded,
     Renewed,
 }
 
-impl News {
+impl ExpiryEvent {
     fn text(self) -> &'static str {
         match self {
-            News::Renewed => "a renewed certificate is in use",
-            News::EndsSoon => "a certificate expires soon",
-            News::HasEnded => "a certificate has expired: connections that depend on it will fail",
+            ExpiryEvent::Renewed => "a renewed certificate is in use",
+            ExpiryEvent::EndsSoon => "a certificate expires soon",
+            ExpiryEvent::HasEnded => "a certificate has expired: connections that depend on it will fail",
         }
     }
 }
@@ -170,14 +170,14 @@ impl Watched {
     }
 
     /// Reads the file again if it has changed, and returns what is new.
-    fn look(&mut self, now: u64) -> Option<News> {
+    fn look(&mut self, now: u64) -> Option<ExpiryEvent> {
         // A file that can't be read at the moment is not in use either.
         if let Ok(found) = self.files.get().0
             && self.validity.replace(*found) != Some(*found)
         {
             self.warned = None;
             if !is_due(&found, now) {
-                return Some(News::Renewed);
+                return Some(ExpiryEvent::Renewed);
             }
         }
         let validity = self.validity?;
@@ -189,20 +189,20 @@ impl Watched {
             return None;
         }
         self.warned = Some(now);
-        Some(if validity.end <= now { News::HasEnded } else { News::EndsSoon })
+        Some(if validity.end <= now { ExpiryEvent::HasEnded } else { ExpiryEvent::EndsSoon })
     }
 
-    fn log(&self, news: News, now: u64) {
+    fn log(&self, news: ExpiryEvent, now: u64) {
         let Some(Validity { end, .. }) = self.validity else { return };
         let (flag, file, what_to_do) = (&self.flag, self.path.display(), self.kind.advice());
         let ends = log::timestamp(end, 0);
         match news {
-            News::Renewed => tracing::info!(flag, %file, ends, "{}", news.text()),
-            News::EndsSoon => {
+            ExpiryEvent::Renewed => tracing::info!(flag, %file, ends, "{}", news.text()),
+            ExpiryEvent::EndsSoon => {
                 let days_left = (end - now) / DAY_SECONDS;
                 tracing::warn!(flag, %file, ends, days_left, what_to_do, "{}", news.text());
             }
-            News::HasEnded => tracing::error!(flag, %file, ends, what_to_do, "{}", news.text()),
+            ExpiryEvent::HasEnded => tracing::error!(flag, %file, ends, what_to_do, "{}", news.text()),
         }
     }
 }
@@ -247,11 +247,15 @@ mod tests {
     fn the_log_warns_once_a_day_and_at_the_end() {
         let mut file = watched(365, 31 * DAY_SECONDS);
         assert_eq!(file.look(NOW), None);
-        assert_eq!(file.look(NOW + 2 * DAY_SECONDS), Some(News::EndsSoon));
+        assert_eq!(file.look(NOW + 2 * DAY_SECONDS), Some(ExpiryEvent::EndsSoon));
         assert_eq!(file.look(NOW + 3 * DAY_SECONDS - 1), None);
-        assert_eq!(file.look(NOW + 3 * DAY_SECONDS), Some(News::EndsSoon));
-        assert_eq!(file.look(NOW + 31 * DAY_SECONDS - 1), Some(News::EndsSoon));
-        assert_eq!(file.look(NOW + 31 * DAY_SECONDS), Some(News::HasEnded), "this is not a repetition");
+        assert_eq!(file.look(NOW + 3 * DAY_SECONDS), Some(ExpiryEvent::EndsSoon));
+        assert_eq!(file.look(NOW + 31 * DAY_SECONDS - 1), Some(ExpiryEvent::EndsSoon));
+        assert_eq!(
+            file.look(NOW + 31 * DAY_SECONDS),
+            Some(ExpiryEvent::HasEnded),
+            "this is not a repetition"
+        );
         assert_eq!(file.look(NOW + 31 * DAY_SECONDS + 1), None);
     }
 
@@ -260,7 +264,7 @@ mod tests {
         // They are renewed when a third of their time is left.
         for (days, left) in [(90, 30 * DAY_SECONDS), (1, 8 * 60 * 60)] {
             assert_eq!(watched(days, left).look(NOW), None, "{days} days");
-            assert_eq!(watched(days, left * 2 / 3).look(NOW), Some(News::EndsSoon), "{days} days");
+            assert_eq!(watched(days, left * 2 / 3).look(NOW), Some(ExpiryEvent::EndsSoon), "{days} days");
         }
     }
 }

@@ -18,7 +18,7 @@ use super::outbox::Outbox;
 use super::server::{Server, versions};
 use super::settings::{Callers, Settings};
 use super::suites;
-use super::trust::Trusting;
+use super::trust::TrustStore;
 use super::verifier::Allowed;
 use etchd_consensus::cluster::urls;
 
@@ -36,7 +36,7 @@ pub struct Members {
 /// The certificate and the CAs for outgoing connections.
 struct Outgoing {
     identity: Arc<Identity>,
-    client: Trusting<Connector>,
+    client: TrustStore<Connector>,
 }
 
 impl Outgoing {
@@ -66,9 +66,9 @@ impl Members {
             Connector::new(builder.clone(), verifier, Some(Arc::clone(&shown)), &[])
         };
         let client = match is_generated {
-            true => Trusting::fixed(make(None)),
+            true => TrustStore::fixed(make(None)),
             false => {
-                Trusting::of_settings(settings, server.identities().into(), move |roots| make(Some(roots)))?
+                TrustStore::of_settings(settings, server.identities().into(), move |roots| make(Some(roots)))?
             }
         };
         let outgoing = Arc::new(Outgoing { identity, client });

@@ -18,13 +18,13 @@ use super::files::Files;
 use super::identity::Identity;
 use super::settings::{Callers, Settings, Version};
 use super::tickets::Tickets;
-use super::trust::Trusting;
+use super::trust::TrustStore;
 use super::verifier::{Allowed, Verifier};
 use super::{error_text, suites};
 
 /// The TLS configuration of one kind of listener.
 pub struct Server {
-    pub(super) rules: Trusting<Rules>,
+    pub(super) rules: TrustStore<Rules>,
     callers: Callers,
     identity: Arc<Identity>,
     /// The certificate for outgoing connections, if it is another one.
@@ -110,8 +110,8 @@ impl Server {
         let allowed = Allowed::new(settings, callers);
         let own = std::iter::once(&identity).chain(&outgoing).cloned().collect();
         let rules = match settings.asks_clients() {
-            false => Trusting::fixed(make(None)),
-            true => Trusting::of_settings(settings, own, move |roots| {
+            false => TrustStore::fixed(make(None)),
+            true => TrustStore::of_settings(settings, own, move |roots| {
                 make(Some(Arc::new(Verifier::new(roots, allowed.clone(), &provider))))
             })?,
         };

@@ -108,7 +108,7 @@ pub(super) fn startup_cas(settings: &Settings) -> Result<&[CertificateDer<'stati
 type Read = dyn Fn() -> Arc<Bundle> + Send + Sync;
 
 /// A configuration that depends on the trusted CAs.
-pub(super) struct Trusting<T>(Arc<Shared<T>>);
+pub(super) struct TrustStore<T>(Arc<Shared<T>>);
 
 struct Shared<T> {
     /// `None` if the CAs never change.
@@ -141,7 +141,7 @@ struct Added {
     is_kept: bool,
 }
 
-impl<T: Send + Sync + 'static> Trusting<T> {
+impl<T: Send + Sync + 'static> TrustStore<T> {
     /// Trusts the CA file of these settings, or the system's CAs, which are read only once.
     ///
     /// # Errors
@@ -150,11 +150,11 @@ impl<T: Send + Sync + 'static> Trusting<T> {
         settings: &Settings,
         own: Vec<Arc<Identity>>,
         make: impl Fn(Roots) -> T + Send + Sync + 'static,
-    ) -> Result<Trusting<T>, String> {
+    ) -> Result<TrustStore<T>, String> {
         let initial = startup_cas(settings)?;
         // A pipe can be read only once.
         let Some(path) = settings.authorities.clone().filter(|path| path.is_file() || !path.exists()) else {
-            return Ok(Trusting::fixed(make(Roots::new(initial))));
+            return Ok(TrustStore::fixed(make(Roots::new(initial))));
         };
         let files = Files::new(vec![path.clone()], |contents| Ok(Bundle::parse(&contents[0])));
         let read = move || {
@@ -164,7 +164,7 @@ impl<T: Send + Sync + 'static> Trusting<T> {
             }
             bundle.unwrap_or_default()
         };
-        Ok(Trusting::new(initial.to_vec(), read, own, make))
+        Ok(TrustStore::new(initial.to_vec(), read, own, make))
     }
 
     pub(super) fn new(
@@ -172,16 +172,16 @@ impl<T: Send + Sync + 'static> Trusting<T> {
         read: impl Fn() -> Arc<Bundle> + Send + Sync + 'static,
         own: Vec<Arc<Identity>>,
         make: impl Fn(Roots) -> T + Send + Sync + 'static,
-    ) -> Trusting<T> {
+    ) -> TrustStore<T> {
         let current = Mutex::new(Arc::new(make(Roots::new(&initial))));
         let reloader =
             Reloader { read: Box::new(read), make: Box::new(make), initial, own, state: Mutex::default() };
-        Trusting(Arc::new(Shared { reloader: Some(reloader), current }))
+        TrustStore(Arc::new(Shared { reloader: Some(reloader), current }))
     }
 
     /// A configuration that never changes.
-    pub(super) fn fixed(made: T) -> Trusting<T> {
-        Trusting(Arc::new(Shared { reloader: None, current: Mutex::new(Arc::new(made)) }))
+    pub(super) fn fixed(made: T) -> TrustStore<T> {
+        TrustStore(Arc::new(Shared { reloader: None, current: Mutex::new(Arc::new(made)) }))
     }
 
     /// The configuration for a handshake that begins now. This may block on the files.
@@ -216,7 +216,7 @@ impl<T: Send + Sync + 'static> Trusting<T> {
             loop {
                 thread::sleep(POLL_INTERVAL);
                 let Some(shared) = shared.upgrade() else { return };
-                Trusting(shared).reload(Clock.now());
+                TrustStore(shared).reload(Clock.now());
             }
         };
         thread::Builder::new().name("etchd-ca".into()).spawn(poll).is_ok()

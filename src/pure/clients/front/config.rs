@@ -14,7 +14,7 @@ use etchd_state::api::log_payload::RequestIds;
 use etchd_state::api::rpcs::{Kind, Rpc};
 use etchd_state::credentials::jwt::Jwt;
 use etchd_state::credentials::password;
-use etchd_state::usage::Board;
+use etchd_state::usage::UsageStats;
 use etchd_stdx::limits;
 use etchd_stdx::prng::Prng;
 
@@ -59,7 +59,7 @@ pub struct Config {
     /// its keys.
     pub cancels_denied_watches: bool,
     /// The figures about clients, which all shards of the member share.
-    pub board: Arc<Board>,
+    pub board: Arc<UsageStats>,
     /// How many of a million requests are recorded whose clients are not traced themselves; `None` if
     /// requests are not traced at all (`--enable-distributed-tracing`).
     pub traced_per_million: Option<u32>,

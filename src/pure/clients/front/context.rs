@@ -22,7 +22,7 @@ use super::schedule::Scheduler;
 use super::sequencer::SequencerLink;
 use super::watches::Watches;
 use etchd_protocol::session::{HttpRequest, Pressure, StreamId};
-use etchd_sequencer::node::{Ask, Proposal, Refusal, Reply, View};
+use etchd_sequencer::node::{Proposal, Refusal, Reply, SequencerRequest, View};
 use etchd_state::api::log_payload::{self, Header};
 use etchd_state::api::rpcs::Priority;
 use etchd_state::api::status::{self, Status};
@@ -154,7 +154,7 @@ impl Context {
     }
 
     /// Asks the sequencer on behalf of a call.
-    pub(super) fn ask(&mut self, key: Key, ask: Ask) {
+    pub(super) fn ask(&mut self, key: Key, ask: SequencerRequest) {
         let call = self.calls.get_mut(key).expect("only a call that is there can wait for a reply");
         self.recorder.asks(call, &ask);
         call.outstanding_bytes = self.sequencer.ask(key, ask);
@@ -169,7 +169,7 @@ impl Context {
     pub(super) fn catch_up(&mut self, origin: Origin) {
         if self.early_reads.poll_read_index() {
             let call = self.calls.insert(Call::new(origin, State::CatchUp));
-            self.ask(call, Ask::ReadIndex);
+            self.ask(call, SequencerRequest::ReadIndex);
         }
     }
 
@@ -374,7 +374,7 @@ impl Context {
             is_plain: true,
             until_clean: false,
         };
-        self.ask(key, Ask::Propose(proposal));
+        self.ask(key, SequencerRequest::Propose(proposal));
     }
 
     /// Handles a reply that no client waits for, because it is about a key that a client has left behind, or

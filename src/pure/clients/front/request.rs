@@ -19,7 +19,7 @@ use super::identity::{Identity, StreamUser};
 use super::permitted::Subscriber;
 use crate::watch::{StreamKey, WatchCreate};
 use etchd_protocol::session::{Bound, Meta, Piece, SharedBytes};
-use etchd_sequencer::node::{Ask, Proposal, View};
+use etchd_sequencer::node::{Proposal, SequencerRequest, View};
 use etchd_state::api::codec::Encode;
 use etchd_state::api::log_payload::{self, Header};
 use etchd_state::api::requests::{InternalRequest, Operation};
@@ -281,7 +281,7 @@ impl Admitted<'_, '_> {
     }
 
     /// Passes a question to the sequencer. Its reply goes to a new call with this state.
-    pub(super) fn ask(self, ask: Ask, state: State) -> Handled {
+    pub(super) fn ask(self, ask: SequencerRequest, state: State) -> Handled {
         let call = self.responder.call(state);
         self.responder.context.ask(call, ask);
         Handled(Next::Nothing)
@@ -289,7 +289,7 @@ impl Admitted<'_, '_> {
 
     /// Passes a question to the sequencer. Its reply goes to a new call, whose state gets the admission so
     /// that the request can go on with it.
-    pub(super) fn ask_for(self, ask: Ask, state: impl FnOnce(Admission) -> State) -> Handled {
+    pub(super) fn ask_for(self, ask: SequencerRequest, state: impl FnOnce(Admission) -> State) -> Handled {
         let call = self.responder.call(state(self.admission));
         self.responder.context.ask(call, ask);
         Handled(Next::Nothing)
@@ -297,7 +297,7 @@ impl Admitted<'_, '_> {
 
     /// Asks the sequencer for a change of the members. If the client cancels its call before a leader has the
     /// change, the change is given up.
-    pub(super) fn ask_for_change(self, ask: Ask, member: u64) -> Handled {
+    pub(super) fn ask_for_change(self, ask: SequencerRequest, member: u64) -> Handled {
         let call = self.responder.open_call(State::Members { changed: member });
         self.responder.context.ask(call, ask);
         Handled(Next::Nothing)
@@ -305,7 +305,7 @@ impl Admitted<'_, '_> {
 
     /// Proposes an entry. Its outcome is the answer.
     pub(super) fn propose(self, proposal: Proposal) -> Handled {
-        self.ask(Ask::Propose(proposal), State::Asked)
+        self.ask(SequencerRequest::Propose(proposal), State::Asked)
     }
 
     /// Like [`Admitted::propose`], and counts `response_bytes` against the in-flight limit until the reply
@@ -315,21 +315,21 @@ impl Admitted<'_, '_> {
         let Responder { context, origin, .. } = self.responder;
         let call =
             context.calls.insert(Call { reserved_bytes: response_bytes, ..Call::new(*origin, State::Asked) });
-        context.ask(call, Ask::Propose(proposal));
+        context.ask(call, SequencerRequest::Propose(proposal));
         Handled(Next::Nothing)
     }
 
     /// Proposes an entry for a call that the client can cancel, and whose state gets the admission.
     pub(super) fn propose_for(self, proposal: Proposal, state: impl FnOnce(Admission) -> State) -> Handled {
         let call = self.responder.open_charged_call(state(self.admission));
-        self.responder.context.ask(call, Ask::Propose(proposal));
+        self.responder.context.ask(call, SequencerRequest::Propose(proposal));
         Handled(Next::Nothing)
     }
 
     /// Like [`Admitted::ask_for`], for an answer that may be long and is made in one piece. The request waits
     /// until its connection has no other long answer. The next ones wait for it, but only for a limited time,
     /// because a request that is lost with its leader is answered late.
-    pub(super) fn ask_alone(self, ask: Ask, state: impl FnOnce(Admission) -> State) -> Handled {
+    pub(super) fn ask_alone(self, ask: SequencerRequest, state: impl FnOnce(Admission) -> State) -> Handled {
         let Responder { context, connection, origin, .. } = self.responder;
         debug_assert!(origin.rpc.row().class.is_made_in_one_piece());
         if !connection.may_make(LONG_ANSWERS_MAX) {

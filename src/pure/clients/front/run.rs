@@ -26,7 +26,7 @@ use super::request::{ConnectionScope, Next, Request};
 use super::services::{self, Freshness, Handler, auth, lease};
 use super::superseded;
 use etchd_protocol::session::Meta;
-use etchd_sequencer::node::{Ask, FromSequencer, Install, Reply, View};
+use etchd_sequencer::node::{FromSequencer, Install, Reply, SequencerRequest, View};
 use etchd_state::api::rpcs::Rpc;
 use etchd_state::api::status::{self, Status};
 use etchd_state::credentials::CredentialResult;
@@ -62,7 +62,7 @@ pub(super) fn begin(request: &mut Request<'_>) {
     let ConnectionScope { context, connection, .. } = request.scope();
     connection.charge(&mut call);
     let key = context.calls.insert(call);
-    context.ask(key, Ask::ReadIndex);
+    context.ask(key, SequencerRequest::ReadIndex);
 }
 
 /// How a learner refuses a request. A shadow stays in the list of members for days, and clients of the
@@ -164,7 +164,7 @@ pub(super) fn take_message(scope: &mut ConnectionScope<'_>, stream: Key, message
     connection.charge(&mut call);
     let key = context.calls.insert(call);
     context.calls.get_mut(stream).expect("it was found above").messages_waiting += 1;
-    context.ask(key, Ask::ReadIndex);
+    context.ask(key, SequencerRequest::ReadIndex);
 }
 
 /// Handles a message that has waited for ReadIndex. If ReadIndex failed and the token may still be a good

@@ -9,7 +9,7 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use etchd_sequencer::node::{Ask, Refusal, Reply, Ticket, ToSequencer};
+use etchd_sequencer::node::{Refusal, Reply, SequencerRequest, Ticket, ToSequencer};
 use etchd_stdx::limits::request::{PROPOSAL_BYTES_OUTSTANDING_MAX, PROPOSALS_OUTSTANDING_MAX};
 use etchd_stdx::slab::Key;
 
@@ -73,9 +73,9 @@ impl SequencerLink {
 
     /// Sends a request for a call, whose key becomes the ticket. Returns the number of bytes that are
     /// outstanding until the reply comes.
-    pub(super) fn ask(&mut self, call: Key, ask: Ask) -> usize {
+    pub(super) fn ask(&mut self, call: Key, ask: SequencerRequest) -> usize {
         let bytes = match &ask {
-            Ask::Propose(proposal) => proposal.payload.len(),
+            SequencerRequest::Propose(proposal) => proposal.payload.len(),
             _ => 0,
         };
         self.outstanding.add(bytes);
@@ -88,7 +88,7 @@ impl SequencerLink {
     }
 
     /// Sends a request that belongs to no call.
-    fn ask_for_no_call(&mut self, ask: Ask) {
+    fn ask_for_no_call(&mut self, ask: SequencerRequest) {
         self.outstanding.add(0);
         let ticket = Ticket { shard: self.shard, request: OF_NO_CALL };
         self.requests.push_back(ToSequencer { ticket, ask });
@@ -97,7 +97,7 @@ impl SequencerLink {
     /// Begins to wait for the time when the published view shows everything that any client was told before
     /// this call.
     pub(super) fn begin_read_index(&mut self) {
-        self.ask_for_no_call(Ask::ReadIndex);
+        self.ask_for_no_call(SequencerRequest::ReadIndex);
     }
 
     /// The next result of [`SequencerLink::begin_read_index`].
@@ -116,9 +116,9 @@ impl SequencerLink {
     pub(super) fn poll(&mut self, tokens_used: &mut Vec<Arc<str>>) -> Option<ToSequencer> {
         if !self.is_notifying {
             let notice = if !self.given_up.is_empty() {
-                Some(Ask::GiveUp(std::mem::take(&mut self.given_up)))
+                Some(SequencerRequest::GiveUp(std::mem::take(&mut self.given_up)))
             } else if !tokens_used.is_empty() && self.has_credit() {
-                Some(Ask::TokensUsed(std::mem::take(tokens_used)))
+                Some(SequencerRequest::TokensUsed(std::mem::take(tokens_used)))
             } else {
                 None
             };

@@ -12,7 +12,7 @@ use etchd_protocol::session::{self, MemoryPurpose, Transmit};
 use etchd_protocol::wire::grpc::request;
 use etchd_protocol::wire::h2::frame::kind;
 use etchd_protocol::wire::h2::testkit::{data, frames, headers, hello, raw, window_update};
-use etchd_sequencer::node::{Ask, Reply};
+use etchd_sequencer::node::{Reply, SequencerRequest};
 use etchd_state::api::codec::encode;
 use etchd_state::api::log_payload::RequestIds;
 use etchd_state::api::requests::{PutRequest, RangeRequest, RequestOp, TxnRequest};
@@ -352,10 +352,10 @@ fn a_change_of_the_members_is_given_up_with_its_client() {
     let client = world.connect();
     world.send(client, &call(1, "/etcdserverpb.Cluster/MemberRemove", &[8, 5]));
     let change = world.front.poll_request().expect("the sequencer is asked");
-    assert!(matches!(change.ask, Ask::ChangeMembers(_)));
+    assert!(matches!(change.ask, SequencerRequest::ChangeMembers(_)));
     world.send(client, &raw(kind::RST_STREAM, 0, 1, &8_u32.to_be_bytes()));
     let next = world.front.poll_request().expect("the sequencer is told");
-    assert!(matches!(next.ask, Ask::GiveUp(of) if of == [change.ticket]));
+    assert!(matches!(next.ask, SequencerRequest::GiveUp(of) if of == [change.ticket]));
 }
 
 #[test]
@@ -367,7 +367,9 @@ fn a_keepalive_is_given_up_with_its_stream() {
     let tickets: Vec<_> = world.asked().iter().map(|request| request.ticket).collect();
     world.send(client, &raw(kind::RST_STREAM, 0, 3, &8_u32.to_be_bytes()));
     let asked = world.asked();
-    assert!(matches!(&asked[..], [ToSequencer { ask: Ask::GiveUp(of), .. }] if of[..] == tickets[1..]));
+    assert!(
+        matches!(&asked[..], [ToSequencer { ask: SequencerRequest::GiveUp(of), .. }] if of[..] == tickets[1..])
+    );
 }
 
 /// etcd's alert on failed proposals reads this counter.

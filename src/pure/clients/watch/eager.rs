@@ -35,13 +35,13 @@ const LISTED_MAX: usize = 32;
 /// The streams that have requested progress within the last [`REPEAT_WITHIN`]. Some may be closed.
 #[derive(Default)]
 pub(super) struct EagerProgress {
-    streams: BTreeMap<StreamKey, Asker>,
-    /// Each of them once, by [`Asker::due`].
+    streams: BTreeMap<StreamKey, ProgressRequester>,
+    /// Each of them once, by [`ProgressRequester::due`].
     timers: BTreeSet<(Monotonic, StreamKey)>,
 }
 
 #[derive(Clone, Copy)]
-struct Asker {
+struct ProgressRequester {
     asked_at: Monotonic,
     has_repeated: bool,
     /// The last revision that the stream was considered for, and the time of that.
@@ -51,7 +51,7 @@ struct Asker {
     read: Revision,
 }
 
-impl Asker {
+impl ProgressRequester {
     /// The time of its next notification, or else the time at which it is forgotten.
     fn due(&self) -> Monotonic {
         let spacing = match (self.read > self.told, self.has_repeated) {
@@ -68,14 +68,17 @@ impl EagerProgress {
     /// Notes a progress request, whose answer will have at least this revision.
     pub(crate) fn asked(&mut self, key: StreamKey, revision: Revision, now: Monotonic) {
         let has_repeated = self.streams.contains_key(&key);
-        self.set(key, Asker { asked_at: now, has_repeated, told: revision, told_at: now, read: revision });
+        self.set(
+            key,
+            ProgressRequester { asked_at: now, has_repeated, told: revision, told_at: now, read: revision },
+        );
     }
 
     /// Notes that the stream's connection has read this revision. False if it has not asked lately.
     pub(crate) fn has_read(&mut self, key: StreamKey, read: Revision) -> bool {
         let Some(&asker) = self.streams.get(&key) else { return false };
         if read > asker.read {
-            self.set(key, Asker { read, ..asker });
+            self.set(key, ProgressRequester { read, ..asker });
         }
         true
     }
@@ -106,11 +109,11 @@ impl EagerProgress {
             if delivered > asker.told && now < asker.asked_at + PERIOD {
                 notify(registry, key, delivered);
             }
-            self.set(key, Asker { told: delivered.max(asker.told), told_at: now, ..asker });
+            self.set(key, ProgressRequester { told: delivered.max(asker.told), told_at: now, ..asker });
         }
     }
 
-    fn set(&mut self, key: StreamKey, asker: Asker) {
+    fn set(&mut self, key: StreamKey, asker: ProgressRequester) {
         if let Some(before) = self.streams.insert(key, asker) {
             self.timers.remove(&(before.due(), key));
         }

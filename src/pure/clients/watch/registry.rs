@@ -27,7 +27,7 @@ use foldhash::quality::FixedState;
 
 use super::index::{Class, Index, Interval};
 use super::pages::Pages;
-use super::stream::{Queued, Room, Stream};
+use super::stream::{Queued, Stream, WatchQueueBudget};
 use super::{HubConfig, StreamKey, WatchBug};
 use etchd_stdx::limits::watch::{MESSAGE_OVERHEAD_BYTES, STALLED_QUEUE_MESSAGES};
 use etchd_stdx::slab::Slab;
@@ -216,8 +216,8 @@ impl Registry {
     }
 
     /// How much the streams may queue at the moment.
-    pub(crate) fn room(&self) -> Room {
-        Room {
+    pub(crate) fn room(&self) -> WatchQueueBudget {
+        WatchQueueBudget {
             open_bytes: self.config.queue_bytes_max,
             stalled_bytes: self.config.stalled_queue_bytes,
             stalled_messages: self.config.stalled_messages,

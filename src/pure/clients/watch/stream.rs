@@ -3,7 +3,7 @@
 //! Owns: the ids, the queue, and the watchers that wait for room in it.
 //! Takes: messages, in the order in which the client has to get them.
 //! Gives: the next message.
-//! Always true: the queue is never larger than the bound that held when the last event was added ([`Room`]),
+//! Always true: the queue is never larger than the bound that held when the last event was added ([`WatchQueueBudget`]),
 //! except for one oversized revision and for answers to the client's own requests. While the stream is
 //! congested, no event is queued.
 //! Not here: which events match, and when a watcher catches up.
@@ -90,7 +90,7 @@ pub(super) enum Queued {
 
 /// How much the streams of a shard may queue at the moment.
 #[derive(Clone, Copy)]
-pub(super) struct Room {
+pub(super) struct WatchQueueBudget {
     /// The bytes for one turn on a stream whose client has taken everything before.
     pub open_bytes: usize,
     /// The bytes on a stream whose client has not. Each watch adds to this.
@@ -103,7 +103,7 @@ pub(super) struct Room {
     pub all_bytes: usize,
 }
 
-impl Room {
+impl WatchQueueBudget {
     /// The bytes that a stream may hold if its client does not read. A watcher that is behind also gets this
     /// much at a time.
     pub(crate) fn share(&self, stream: &Stream) -> usize {

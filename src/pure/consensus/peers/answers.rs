@@ -14,7 +14,7 @@ use etchd_stdx::time::timestamp;
 use etchd_stdx::types::{LeaseId, Revision};
 use etchd_store::mvcc::HistoryHash;
 
-/// The node's answer to a [`super::Question`].
+/// The node's answer to a [`super::PeerQuery`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Answer {
     /// The time since 1970.
@@ -120,20 +120,20 @@ pub struct Reply {
 }
 
 impl Reply {
-    /// Returns the member's version from its answer to [`super::Question::Versions`].
+    /// Returns the member's version from its answer to [`super::PeerQuery::Versions`].
     pub fn server_version(&self) -> Option<String> {
         let versions: serde_json::Value = serde_json::from_slice(&self.body).ok()?;
         versions.get("etcdserver")?.as_str().map(str::to_owned)
     }
 
-    /// Returns the members from an answer to [`super::Question::Members`], or `None` if it has none of this
+    /// Returns the members from an answer to [`super::PeerQuery::Members`], or `None` if it has none of this
     /// cluster.
     pub fn members(&self, cluster: u64) -> Option<Vec<Member>> {
         let is_ours = self.status == 200 && self.cluster == Some(cluster);
         if is_ours { context::decode_list(&self.body) } else { None }
     }
 
-    /// Returns the member's revision and the hash from its answer to [`super::Question::HashKv`] of
+    /// Returns the member's revision and the hash from its answer to [`super::PeerQuery::HashKv`] of
     /// `revision`, or `None` if the answer has no hash.
     pub fn hash_kv(&self, revision: Revision) -> Option<(Revision, HistoryHash)> {
         if self.status != 200 {

@@ -10,7 +10,7 @@ use super::calls::{Completed, Purpose};
 use super::connections::Next;
 use super::core::Core;
 use super::effects::{CallFailed, ConnectionId, DialFailed, Effect, QuestionId};
-use super::questions::{Kind, Question};
+use super::questions::{Kind, PeerQuery};
 use crate::raft::MemberId;
 use etchd_stdx::limits::peers::{
     CALL_IDLE_SECONDS, PIPELINED_MAX, QUESTION_CONNECTIONS_MAX, REDIAL_MILLISECONDS,
@@ -23,7 +23,7 @@ const PIPELINED_BUSY: usize = 8;
 
 /// Sends the node's questions, and reports exactly one result for each.
 #[derive(Debug, Default)]
-pub(super) struct Asker {
+pub(super) struct PeerQueryClient {
     pub(super) pools: BTreeMap<PoolId, Pool>,
     last_id: u64,
 }
@@ -49,17 +49,17 @@ pub(super) struct Pool {
 #[derive(Debug)]
 struct Waiting {
     id: QuestionId,
-    question: Question,
+    question: PeerQuery,
     given_up_at: Monotonic,
 }
 
-impl Asker {
+impl PeerQueryClient {
     pub(super) fn ask(
         &mut self,
         core: &mut Core,
         now: Monotonic,
         to: MemberId,
-        question: Question,
+        question: PeerQuery,
     ) -> QuestionId {
         self.last_id += 1;
         let id = QuestionId(self.last_id);

@@ -6,7 +6,7 @@ use bytes::Bytes;
 
 use super::answers::Reply;
 use super::news::Probe;
-use super::questions::Question;
+use super::questions::PeerQuery;
 use crate::raft::{MemberId, Message};
 
 /// Identifies a connection. An id is never used for another one.
@@ -90,7 +90,7 @@ pub enum Effect {
         /// The request that waits for the answer.
         request: PeerRequest,
         /// The question that the node has to answer.
-        question: Question,
+        question: PeerQuery,
     },
     /// The result of a [`super::Peers::ask`].
     Answered {

@@ -5,7 +5,7 @@ use super::core::Core;
 use super::effects::Effect;
 use super::http::{MIN_CLUSTER_VERSION, Response, cluster_of, hex};
 use super::members::Contact;
-use super::questions::{Asks, Question};
+use super::questions::{Asks, PeerQuery};
 use crate::cluster::major_minor;
 use crate::peer_wire::Channel;
 use crate::raft::MemberId;
@@ -22,7 +22,7 @@ pub(super) enum Route {
     /// A snapshot that another member sends.
     Snapshot,
     /// A question that is complete without a body.
-    Question(Question),
+    Question(PeerQuery),
     /// A question that the body contains.
     Asks(Asks),
 }
@@ -45,10 +45,10 @@ pub(super) fn admit(core: &mut Core, request: &Request) -> Result<Route, Respons
         "/raft/snapshot" => {
             only("POST", request).and_then(|()| admit_member(core, request)).map(|()| Route::Snapshot)
         }
-        "/raft/probing" => Ok(Route::Question(Question::Clock)),
-        "/members" => only("GET", request).map(|()| Route::Question(Question::Members)),
-        "/version" => only("GET", request).map(|()| Route::Question(Question::Versions)),
-        "/downgrade/enabled" => only("GET", request).map(|()| Route::Question(Question::IsDowngradeEnabled)),
+        "/raft/probing" => Ok(Route::Question(PeerQuery::Clock)),
+        "/members" => only("GET", request).map(|()| Route::Question(PeerQuery::Members)),
+        "/version" => only("GET", request).map(|()| Route::Question(PeerQuery::Versions)),
+        "/downgrade/enabled" => only("GET", request).map(|()| Route::Question(PeerQuery::IsDowngradeEnabled)),
         "/members/hashkv" => admit_hash_kv(core, request),
         "/leases" => lease(request, Asks::RenewLease),
         "/leases/internal" => lease(request, Asks::LeaseTimeToLive),
@@ -154,7 +154,7 @@ fn promotion(id: &str, request: &Request) -> Result<Route, Response> {
     let is_decimal = id.bytes().all(|digit| digit.is_ascii_digit());
     if is_decimal && let Ok(member) = id.parse().map(MemberId) {
         let token = text(request, "authorization").to_owned();
-        return Ok(Route::Question(Question::Promote { member, token }));
+        return Ok(Route::Question(PeerQuery::Promote { member, token }));
     }
     Err(Response::error(404, &format!("member {id} not found in cluster")))
 }

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use super::counts::Counts;
 use super::effects::DialFailed;
-use super::news::News;
+use super::news::PeerEvent;
 use crate::raft::{MemberId, Message};
 use etchd_stdx::limits::peers::URLS_MAX;
 use etchd_stdx::time::Monotonic;
@@ -23,7 +23,7 @@ pub struct Contact {
 
 /// What a member says about itself at the beginning of its streams. A member of etcd says nothing.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Traits {
+pub struct PeerCapabilities {
     /// What the member's calls of Lock and Campaign can bear.
     pub lock_rules: LockRules,
     /// True if the member has `--avoid-leading`.
@@ -58,9 +58,9 @@ pub(super) struct Peer {
     /// True if there has been a stream to or from the member since it was last reported as gone.
     pub(super) was_reached: bool,
     /// What the member's last stream has said about it.
-    pub(super) traits: Traits,
+    pub(super) traits: PeerCapabilities,
     /// The last news that was reported about the member.
-    pub(super) told: Option<News>,
+    pub(super) told: Option<PeerEvent>,
 }
 
 impl Peer {
@@ -118,9 +118,9 @@ pub(super) struct Members {
     pub(super) counts: BTreeMap<MemberId, Counts>,
     /// True if the members or their streams have changed since the driver has asked.
     pub(super) has_changed: bool,
-    pub(super) news: VecDeque<News>,
+    pub(super) news: VecDeque<PeerEvent>,
     /// The members of other clusters that were reported. Beyond a limit, no further ones are.
-    strangers: BTreeSet<News>,
+    strangers: BTreeSet<PeerEvent>,
 }
 
 impl Members {
@@ -193,15 +193,15 @@ impl Members {
         if is_heard {
             peer.connected_since.get_or_insert(now);
             peer.was_reached = true;
-            self.note_news(id, News::Heard(id));
+            self.note_news(id, PeerEvent::Heard(id));
         } else if peer.connected_since.take().is_some() {
             self.count(id, |counts| counts.disconnections += 1);
-            self.note_news(id, News::Silent(id));
+            self.note_news(id, PeerEvent::Silent(id));
         }
     }
 
     /// Notes the new state of a member.
-    pub(super) fn note_news(&mut self, member: MemberId, news: News) {
+    pub(super) fn note_news(&mut self, member: MemberId, news: PeerEvent) {
         if let Some(peer) = self.known.get_mut(&member)
             && peer.told.replace(news.clone()).as_ref() != Some(&news)
         {
@@ -211,7 +211,7 @@ impl Members {
 
     /// Notes that a member of another cluster was refused.
     pub(super) fn note_stranger(&mut self, member: MemberId, cluster: u64) {
-        let news = News::Stranger { member, cluster };
+        let news = PeerEvent::Stranger { member, cluster };
         if self.strangers.len() < REMOTES_MAX && self.strangers.insert(news.clone()) {
             self.news.push_back(news);
         }

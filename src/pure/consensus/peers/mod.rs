@@ -73,7 +73,7 @@ use crate::raft::{MemberId, Message};
 use etchd_stdx::limits::peers::{ACCEPTED_MAX, STREAM_BYTES_MAX};
 use etchd_stdx::time::Monotonic;
 
-use asking::{Asker, PoolId};
+use asking::{PeerQueryClient, PoolId};
 use calls::{Call, Purpose};
 use connections::{Connection, Connections, Next, Role};
 use core::Core;
@@ -89,9 +89,9 @@ pub use answers::{Answer, LeaseLeft, Reply};
 pub use config::{Config, Timeouts};
 pub use counts::{Counts, Transfers};
 pub use effects::{CallFailed, ConnectionId, DialFailed, Effect, PeerRequest, QuestionId, SnapshotEvent};
-pub use members::{Contact, LockRules, Traits};
-pub use news::{News, Probe};
-pub use questions::Question;
+pub use members::{Contact, LockRules, PeerCapabilities};
+pub use news::{PeerEvent, Probe};
+pub use questions::PeerQuery;
 
 /// All links of a member to the others.
 #[derive(Debug)]
@@ -102,7 +102,7 @@ pub struct Peers {
     /// Asks for the streams of other members, and reads them.
     receiver: Receiver,
     /// Sends the node's questions.
-    asker: Asker,
+    asker: PeerQueryClient,
     /// Measures round trips, and compares clocks.
     prober: Prober,
     /// Sends snapshots. One that arrives belongs to its served connection.
@@ -141,7 +141,7 @@ impl Peers {
             },
             sender: Sender::new(STREAM_BYTES_MAX),
             receiver: Receiver::default(),
-            asker: Asker::default(),
+            asker: PeerQueryClient::default(),
             prober: Prober::default(),
             snapshots: SnapshotSender::default(),
             served: BTreeMap::new(),
@@ -201,13 +201,13 @@ impl Peers {
     }
 
     /// Returns what another member has said about itself.
-    pub fn traits(&self, id: MemberId) -> Traits {
+    pub fn traits(&self, id: MemberId) -> PeerCapabilities {
         // Without a stream, etchd may have replaced that etcd by now.
-        let current = |peer: &members::Peer| Traits {
+        let current = |peer: &members::Peer| PeerCapabilities {
             is_etcd: peer.traits.is_etcd && peer.connected_since.is_some(),
             ..peer.traits
         };
-        self.core.members.known.get(&id).map_or_else(Traits::default, current)
+        self.core.members.known.get(&id).map_or_else(PeerCapabilities::default, current)
     }
 
     /// Returns the counters of each member that this one has ever known, and whether the member is connected
@@ -218,7 +218,7 @@ impl Peers {
 
     /// Returns the next change to report.
     #[inline]
-    pub fn poll_news(&mut self) -> Option<News> {
+    pub fn poll_news(&mut self) -> Option<PeerEvent> {
         self.core.members.news.pop_front()
     }
 
@@ -244,7 +244,7 @@ impl Peers {
     }
 
     /// Asks a member a question. Exactly one [`Effect::Answered`] follows.
-    pub fn ask(&mut self, now: Monotonic, to: MemberId, question: Question) -> QuestionId {
+    pub fn ask(&mut self, now: Monotonic, to: MemberId, question: PeerQuery) -> QuestionId {
         self.asker.ask(&mut self.core, now, to, question)
     }
 

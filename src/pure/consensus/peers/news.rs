@@ -7,7 +7,7 @@ use crate::raft::MemberId;
 
 /// A change. It is reported once, until the state changes again.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum News {
+pub enum PeerEvent {
     /// This member is connected.
     Heard(MemberId),
     /// The connection from this member is lost, or could never be opened.

@@ -8,8 +8,8 @@ use super::calls::{Completed, Purpose};
 use super::connections::Next;
 use super::core::Core;
 use super::effects::Effect;
-use super::news::{News, Probe};
-use super::questions::Question;
+use super::news::{PeerEvent, Probe};
+use super::questions::PeerQuery;
 use crate::raft::MemberId;
 use etchd_stdx::limits::peers::PROBE_SECONDS;
 use etchd_stdx::time::Monotonic;
@@ -41,10 +41,10 @@ impl Prober {
             if *at <= now {
                 *at = now + Duration::from_secs(PROBE_SECONDS);
                 let connection = core.dial_call(now, member, Purpose::Probe);
-                core.request(connection, &Question::Clock.http_request());
+                core.request(connection, &PeerQuery::Clock.http_request());
                 if core.members.known[&member].told.is_none() {
                     // Members that start together have found each other by now.
-                    core.members.note_news(member, News::Silent(member));
+                    core.members.note_news(member, PeerEvent::Silent(member));
                 }
             }
             core.wake(*at);
@@ -67,7 +67,9 @@ impl Prober {
             && self.warn_at.get(&probe.member).is_none_or(|at| *at <= now)
         {
             self.warn_at.insert(probe.member, now + Duration::from_secs(CLOCK_WARNING_SECONDS));
-            core.members.news.push_back(News::ClockBehind { probe, drift: behind - probe.round_trip / 2 });
+            core.members
+                .news
+                .push_back(PeerEvent::ClockBehind { probe, drift: behind - probe.round_trip / 2 });
         }
     }
 }

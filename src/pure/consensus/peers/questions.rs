@@ -12,7 +12,7 @@ use etchd_stdx::types::{LeaseId, Revision};
 
 /// A question to the node or to another member.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Question {
+pub enum PeerQuery {
     /// Asks for the time. Members compare their clocks.
     Clock,
     /// Asks for the members of the cluster.
@@ -84,20 +84,20 @@ impl Asks {
     ///
     /// # Errors
     /// The response with which etcd refuses a body that can't be read.
-    pub(super) fn read(self, body: &[u8]) -> Result<Question, Response> {
+    pub(super) fn read(self, body: &[u8]) -> Result<PeerQuery, Response> {
         let question = match self {
             Asks::HashKv => hash_kv(body),
-            Asks::RenewLease => lease(body).map(|asked| Question::RenewLease(asked.id)).ok(),
+            Asks::RenewLease => lease(body).map(|asked| PeerQuery::RenewLease(asked.id)).ok(),
             Asks::LeaseTimeToLive => lease_time_to_live(body).ok(),
         };
         question.ok_or_else(|| Response::error(400, "error unmarshalling request"))
     }
 }
 
-fn hash_kv(body: &[u8]) -> Option<Question> {
+fn hash_kv(body: &[u8]) -> Option<PeerQuery> {
     let Json::Object(request) = serde_json::from_slice(body).ok()? else { return None };
     let revision = request.get("revision").map_or(Some(0), Json::as_i64)?;
-    Some(Question::HashKv { revision })
+    Some(PeerQuery::HashKv { revision })
 }
 
 /// A LeaseTimeToLiveRequest, or a LeaseKeepAliveRequest, which has only the id.
@@ -120,7 +120,7 @@ fn lease(message: &[u8]) -> Result<LeaseRequest, DecodeError> {
     Ok(asked)
 }
 
-fn lease_time_to_live(message: &[u8]) -> Result<Question, DecodeError> {
+fn lease_time_to_live(message: &[u8]) -> Result<PeerQuery, DecodeError> {
     let mut reader = Reader::new(message);
     let mut asked = LeaseRequest::default();
     while let Some(field) = reader.next()? {
@@ -128,18 +128,18 @@ fn lease_time_to_live(message: &[u8]) -> Result<Question, DecodeError> {
             asked = lease(request)?;
         }
     }
-    Ok(Question::LeaseTimeToLive { lease: asked.id, with_keys: asked.with_keys })
+    Ok(PeerQuery::LeaseTimeToLive { lease: asked.id, with_keys: asked.with_keys })
 }
 
-impl Question {
+impl PeerQuery {
     pub(super) fn kind(&self) -> Kind {
         match self {
-            Question::RenewLease(_) => Kind::Renewal,
-            Question::LeaseTimeToLive { with_keys: false, .. } => Kind::TimeToLive,
-            Question::LeaseTimeToLive { with_keys: true, .. } => Kind::LeaseKeys,
-            Question::Promote { .. } => Kind::Promotion,
-            Question::HashKv { .. } => Kind::Hash,
-            Question::Clock | Question::Members | Question::Versions | Question::IsDowngradeEnabled => {
+            PeerQuery::RenewLease(_) => Kind::Renewal,
+            PeerQuery::LeaseTimeToLive { with_keys: false, .. } => Kind::TimeToLive,
+            PeerQuery::LeaseTimeToLive { with_keys: true, .. } => Kind::LeaseKeys,
+            PeerQuery::Promote { .. } => Kind::Promotion,
+            PeerQuery::HashKv { .. } => Kind::Hash,
+            PeerQuery::Clock | PeerQuery::Members | PeerQuery::Versions | PeerQuery::IsDowngradeEnabled => {
                 Kind::Fact
             }
         }
@@ -148,10 +148,10 @@ impl Question {
     /// Returns whether the answer names the cluster.
     pub(super) fn concerns_cluster(&self) -> bool {
         match self {
-            Question::Clock | Question::Versions => false,
-            Question::RenewLease(_) | Question::LeaseTimeToLive { .. } => false,
-            Question::Members | Question::IsDowngradeEnabled => true,
-            Question::Promote { .. } | Question::HashKv { .. } => true,
+            PeerQuery::Clock | PeerQuery::Versions => false,
+            PeerQuery::RenewLease(_) | PeerQuery::LeaseTimeToLive { .. } => false,
+            PeerQuery::Members | PeerQuery::IsDowngradeEnabled => true,
+            PeerQuery::Promote { .. } | PeerQuery::HashKv { .. } => true,
         }
     }
 
@@ -160,11 +160,11 @@ impl Question {
         let get = |path| HttpRequest::new("GET", path, vec![]);
         let post = |path: &str, body| HttpRequest::new("POST", path, body);
         match self {
-            Question::Clock => get("/raft/probing"),
-            Question::Members => get("/members"),
-            Question::Versions => get("/version"),
-            Question::IsDowngradeEnabled => get("/downgrade/enabled"),
-            Question::Promote { member, token } => {
+            PeerQuery::Clock => get("/raft/probing"),
+            PeerQuery::Members => get("/members"),
+            PeerQuery::Versions => get("/version"),
+            PeerQuery::IsDowngradeEnabled => get("/downgrade/enabled"),
+            PeerQuery::Promote { member, token } => {
                 let mut http_request = post(&format!("/members/promote/{}", member.0), vec![]);
                 // The token comes from a client. One with characters that could end the line is not a token
                 // and is left out.
@@ -172,16 +172,16 @@ impl Question {
                 http_request.fields.extend(is_token.then(|| ("Authorization", token.clone())));
                 http_request
             }
-            Question::HashKv { revision } => {
+            PeerQuery::HashKv { revision } => {
                 let body = format!("{{\"revision\":{revision}}}").into_bytes();
                 HttpRequest::new("GET", "/members/hashkv", body).with("Content-Type", "application/json")
             }
-            Question::RenewLease(lease) => {
+            PeerQuery::RenewLease(lease) => {
                 let mut body = Vec::new();
                 put_int_field(&mut body, 1, *lease);
                 post("/leases", body)
             }
-            Question::LeaseTimeToLive { lease, with_keys } => {
+            PeerQuery::LeaseTimeToLive { lease, with_keys } => {
                 let with_keys = u64::from(*with_keys);
                 let mut body = Vec::new();
                 put_message_head(&mut body, 1, int_field_len(1, *lease) + uint_field_len(2, with_keys));

@@ -8,8 +8,8 @@ use super::connections::{Next, Role, StreamId};
 use super::core::Core;
 use super::effects::{ConnectionId, Effect};
 use super::http::{HttpRequest, cluster_of};
-use super::members::{LockRules, Traits};
-use super::news::News;
+use super::members::{LockRules, PeerCapabilities};
+use super::news::PeerEvent;
 use crate::peer_wire::{Channel, Decoder};
 use crate::raft::{MemberId, Message};
 use etchd_protocol::wire::http1::{Body, Response, take_response};
@@ -79,7 +79,7 @@ impl Receiver {
             core.connections.touch(stream.connection).is_unanswered = false;
             let cluster = cluster_of(head.field("x-etcd-cluster-id"));
             if let Some(cluster) = cluster.filter(|cluster| *cluster != core.config.cluster) {
-                core.members.note_news(id.member, News::OfOtherCluster { member: id.member, cluster });
+                core.members.note_news(id.member, PeerEvent::OfOtherCluster { member: id.member, cluster });
             }
             if head.status == 410 {
                 core.effects.push_back(Effect::Removed);
@@ -99,7 +99,7 @@ impl Receiver {
     }
 }
 
-fn traits_of(head: &Response) -> Traits {
+fn traits_of(head: &Response) -> PeerCapabilities {
     let lock_version = head.field("x-etchd-marks-locks");
     let lock_rules = match lock_version {
         // Version 1 does not recreate deleted keys.
@@ -108,7 +108,7 @@ fn traits_of(head: &Response) -> Traits {
     };
     let avoids_leading = head.field("x-etchd-avoids-leading").is_some();
     let is_same_release = head.field("x-etchd-release") == Some(RELEASE.as_bytes());
-    Traits { lock_rules, avoids_leading, is_same_release, is_etcd: lock_version.is_none() }
+    PeerCapabilities { lock_rules, avoids_leading, is_same_release, is_etcd: lock_version.is_none() }
 }
 
 impl Inbound {

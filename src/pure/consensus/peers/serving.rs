@@ -11,8 +11,8 @@ use super::core::Core;
 use super::effects::{ConnectionId, Effect, PeerRequest};
 use super::gate::{Route, admit};
 use super::http::{Response, refusal};
-use super::news::News;
-use super::questions::Question;
+use super::news::PeerEvent;
+use super::questions::PeerQuery;
 use super::snapshots::Incoming;
 use crate::peer_wire::{Sink, decode_message};
 use etchd_protocol::wire::http1::{Body, Refused, take_request};
@@ -150,7 +150,7 @@ impl Serving {
         }
         let head = take_request(&mut self.input);
         if head.is_err() && self.input.starts_with(b"PRI * HTTP/2") {
-            core.members.news.push_back(News::Client);
+            core.members.news.push_back(PeerEvent::Client);
         }
         let Some((request, body)) = head.map_err(refusal)? else { return Ok(Some(Next::Keep)) };
         let keeps_connection = request.keeps_connection();
@@ -190,7 +190,7 @@ impl Serving {
         Ok(None)
     }
 
-    fn ask_node(&mut self, core: &mut Core, question: Question, keeps_connection: bool) {
+    fn ask_node(&mut self, core: &mut Core, question: PeerQuery, keeps_connection: bool) {
         let number = self.written + self.pending.len() as u64;
         let request = PeerRequest { connection: self.connection, number };
         let is_named = question.concerns_cluster();

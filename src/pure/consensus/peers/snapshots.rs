@@ -10,7 +10,7 @@ use super::connections::{Connection, Next};
 use super::core::Core;
 use super::effects::{ConnectionId, DialFailed, Effect, SnapshotEvent};
 use super::http::{HttpRequest, Response, refusal};
-use super::news::News;
+use super::news::PeerEvent;
 use crate::peer_wire::{Envelope, Sink, SnapshotHead, encode_snapshot_head};
 use crate::raft::{MemberId, Message, MessageKind};
 use etchd_protocol::wire::http1::Body;
@@ -102,7 +102,7 @@ impl SnapshotSender {
         core.members.count(to, |counts| counts.send_failures += 1);
         if core.members.known.contains_key(&to) && self.failures.get(&to) != Some(&reason) {
             self.failures.insert(to, reason.clone());
-            core.members.news.push_back(News::SnapshotFailed { member: to, reason });
+            core.members.news.push_back(PeerEvent::SnapshotFailed { member: to, reason });
         }
         self.finish(core, to, None);
     }

@@ -229,10 +229,10 @@ fn a_member_behind_a_firewall_is_gone_only_when_its_own_connections_end() {
 #[test]
 fn a_stream_tells_the_traits_of_its_sender_and_limits_unacknowledged_bytes() {
     let mut network = Network::new(3, 5);
-    assert_eq!(network.members[0].traits(id(2)), Traits::default());
+    assert_eq!(network.members[0].traits(id(2)), PeerCapabilities::default());
     network.run(MOMENT);
     for (member, avoids_leading) in [(1, false), (2, true)] {
-        let said = Traits {
+        let said = PeerCapabilities {
             lock_rules: LockRules::EntersAgain,
             avoids_leading,
             is_same_release: true,
@@ -258,7 +258,7 @@ fn another_url_is_tried() {
     assert!(network.was_told(0, &Effect::Gone(id(1))));
 }
 
-fn news(network: &mut Network, member: usize) -> Vec<News> {
+fn news(network: &mut Network, member: usize) -> Vec<PeerEvent> {
     std::iter::from_fn(|| network.members[member].poll_news()).collect()
 }
 
@@ -267,13 +267,13 @@ fn who_is_heard_and_who_is_not_is_told_once() {
     let mut network = Network::new(3, 6);
     network.stop(2);
     network.run(Duration::from_secs(1));
-    assert_eq!(news(&mut network, 0), [News::Heard(id(1))]);
+    assert_eq!(news(&mut network, 0), [PeerEvent::Heard(id(1))]);
     network.stop(1);
     network.run(Duration::from_secs(20));
-    assert_eq!(news(&mut network, 0), [News::Silent(id(1)), News::Silent(id(2))]);
+    assert_eq!(news(&mut network, 0), [PeerEvent::Silent(id(1)), PeerEvent::Silent(id(2))]);
     network.start(1, &[contact(0)]);
     network.run(Duration::from_secs(20));
-    assert_eq!(news(&mut network, 0), [News::Heard(id(1))]);
+    assert_eq!(news(&mut network, 0), [PeerEvent::Heard(id(1))]);
 }
 
 #[test]
@@ -287,8 +287,10 @@ fn both_sides_are_told_of_two_clusters_at_one_address() {
         let other = id(1 - member);
         let mut told = news(&mut network, member);
         told.sort_unstable();
-        let expected =
-            [News::OfOtherCluster { member: other, cluster }, News::Stranger { member: other, cluster }];
+        let expected = [
+            PeerEvent::OfOtherCluster { member: other, cluster },
+            PeerEvent::Stranger { member: other, cluster },
+        ];
         assert_eq!(told, expected, "each once");
     }
 }
@@ -430,7 +432,7 @@ fn a_snapshot_that_can_not_be_kept_is_refused_before_its_end() {
     network.run(Duration::from_secs(10));
     assert!(network.was_told(0, &Effect::Snapshot(SnapshotEvent::Sent { to: id(1), is_done: false })));
     let reason = "the peer responded with 500: no space left on device".to_owned();
-    assert!(news(&mut network, 0).contains(&News::SnapshotFailed { member: id(1), reason }));
+    assert!(news(&mut network, 0).contains(&PeerEvent::SnapshotFailed { member: id(1), reason }));
 }
 
 #[test]
@@ -442,7 +444,7 @@ fn the_reason_for_failed_snapshots_is_told_once() {
         network.run(MOMENT);
     }
     let reason = "the member's peer URL refuses connections".to_owned();
-    assert_eq!(news(&mut network, 0), [News::SnapshotFailed { member: id(1), reason }]);
+    assert_eq!(news(&mut network, 0), [PeerEvent::SnapshotFailed { member: id(1), reason }]);
 }
 
 #[test]
@@ -455,7 +457,7 @@ fn a_clock_that_is_more_than_a_second_behind_is_reported_twice_a_minute() {
             let is_right = |drift: &Duration| drift.abs_diff(Duration::from_millis(milliseconds)) < LATENCY;
             let told = news(&mut network, member);
             told.iter()
-                .filter(|news| matches!(news, News::ClockBehind { drift, .. } if is_right(drift)))
+                .filter(|news| matches!(news, PeerEvent::ClockBehind { drift, .. } if is_right(drift)))
                 .count()
         };
         assert_eq!((warnings(0), warnings(1)), (0, expected), "{milliseconds}");

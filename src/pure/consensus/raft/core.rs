@@ -15,7 +15,7 @@ use super::elections::{self, Elections};
 use super::flow::Flow;
 use super::log::Log;
 use super::message::{Message, MessageKind, SnapshotMeta};
-use super::proposals::Stranded;
+use super::proposals::DeferredProposals;
 use super::reads::Reads;
 use super::repair::Repair;
 use super::sole_voter::SoleVoter;
@@ -35,12 +35,12 @@ pub struct Raft {
     pub(super) elections: Elections,
     pub(super) sole_voter: SoleVoter,
     pub(super) reads: Reads,
-    pub(super) stranded: Stranded,
+    pub(super) stranded: DeferredProposals,
     pub(super) flow: Flow,
     /// Bytes of proposals that the stream to the leader still takes.
     pub(super) forwarding_room: usize,
     /// The term, leader and role that were reported last.
-    standing: Standing,
+    standing: LeadershipState,
     /// While this member leads: index of the entry that began its term.
     pub(super) term_start: LogIndex,
     /// The commit index at the last change of members. A member that was removed then may have applied that
@@ -185,7 +185,7 @@ pub enum Role {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Standing {
+struct LeadershipState {
     term: u64,
     leader: u64,
     role: StateRole,
@@ -279,7 +279,7 @@ impl Raft {
     fn new(config: Config, log: Log) -> Raft {
         let (applied, last) = (log.applied(), log.last().1);
         let engine = elections::engine(&config, log);
-        let standing = Standing::of(&engine);
+        let standing = LeadershipState::of(&engine);
         let elections = Elections::new(&config);
         Raft {
             sole_voter: SoleVoter::new(applied, last, config.listened_ticks),
@@ -290,7 +290,7 @@ impl Raft {
             engine,
             elections,
             reads: Reads::default(),
-            stranded: Stranded::default(),
+            stranded: DeferredProposals::default(),
             flow: Flow::default(),
             forwarding_room: usize::MAX,
             standing,
@@ -481,7 +481,7 @@ impl Raft {
         #[cfg(any(test, feature = "testing"))]
         self.commit_too_early();
         self.settle_repair();
-        let standing = Standing::of(&self.engine);
+        let standing = LeadershipState::of(&self.engine);
         if standing != self.standing {
             let before = std::mem::replace(&mut self.standing, standing);
             self.standing_changed(before);
@@ -509,7 +509,7 @@ impl Raft {
         log.committed = log.committed.max(alone).max(by_majority);
     }
 
-    fn standing_changed(&mut self, before: Standing) {
+    fn standing_changed(&mut self, before: LeadershipState) {
         let now = self.standing;
         self.elections.restart(now.leader != 0 || now.role == StateRole::Candidate);
         if self.leads() && (before.role, before.term) != (now.role, now.term) {
@@ -647,8 +647,8 @@ impl Raft {
     }
 }
 
-impl Standing {
-    fn of(engine: &::raft::Raft<Log>) -> Standing {
-        Standing { term: engine.term, leader: engine.leader_id, role: engine.state }
+impl LeadershipState {
+    fn of(engine: &::raft::Raft<Log>) -> LeadershipState {
+        LeadershipState { term: engine.term, leader: engine.leader_id, role: engine.state }
     }
 }

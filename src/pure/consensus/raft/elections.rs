@@ -38,7 +38,7 @@ pub(super) struct Elections {
     /// Ticks without a leader after which the next campaign begins.
     patience: u64,
     /// Set while the leader's process is known to be dead: a shorter patience, valid until a given tick.
-    hurry: Option<Hurry>,
+    hurry: Option<FastElection>,
     /// Ticks that the member waits longer than others, because it avoids leading.
     reluctance: u64,
     /// The last tick at which the member knew a leader, or stood for election.
@@ -62,7 +62,7 @@ pub struct Follower {
 }
 
 #[derive(Clone, Copy, Debug)]
-struct Hurry {
+struct FastElection {
     until: u64,
     patience: u64,
 }
@@ -191,7 +191,7 @@ impl Raft {
         let rank = voters.clone().take_while(|voter| **voter != self.config.id).count() as u64;
         let rank = if self.config.avoids_leading { rank + voters.count() as u64 } else { rank };
         let until = self.elections.now + self.elections.election_ticks;
-        self.elections.hurry = Some(Hurry { until, patience: 1 + rank * RANK_TICKS });
+        self.elections.hurry = Some(FastElection { until, patience: 1 + rank * RANK_TICKS });
         let term = self.engine.term;
         self.engine.become_follower(term, 0);
         if rank == 0 {

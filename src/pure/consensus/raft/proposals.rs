@@ -24,7 +24,7 @@ pub enum ProposeRefused {
 /// Proposals that other members forwarded while there was no leader or leadership was being transferred. They
 /// wait for the next leader.
 #[derive(Debug, Default)]
-pub(super) struct Stranded {
+pub(super) struct DeferredProposals {
     messages: Vec<Message>,
     bytes: usize,
     /// The tick at which the first one arrived. After an election timeout it is almost certain that no client
@@ -86,7 +86,7 @@ impl Raft {
         }
         let is_late = self.elections.now() - self.stranded.since > u64::from(self.config.election_ticks);
         if is_late {
-            self.stranded = Stranded::default();
+            self.stranded = DeferredProposals::default();
         } else if !self.is_between_leaders() {
             for message in std::mem::take(&mut self.stranded).messages {
                 // A refused proposal is treated like one whose message was lost.

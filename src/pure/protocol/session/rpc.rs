@@ -101,7 +101,7 @@ struct Call {
     /// The metadata of the request, until the application takes it.
     meta: Meta,
     assembler: Assembler,
-    rare: Option<Box<Rare>>,
+    rare: Option<Box<ColdFields>>,
 }
 
 impl Default for Call {
@@ -124,7 +124,7 @@ impl Default for Call {
 
 /// Fields that few requests need.
 #[derive(Debug, Default)]
-struct Rare {
+struct ColdFields {
     subtype: Box<[u8]>,
     /// The state of a message that is longer than the stream's window.
     long: Long,
@@ -167,7 +167,7 @@ impl Call {
     /// it.
     fn is_plain(&self) -> bool {
         let is_plain =
-            |rare: &Rare| rare.subtype.is_empty() && rare.http.is_none() && rare.taken_meta_bytes == 0;
+            |rare: &ColdFields| rare.subtype.is_empty() && rare.http.is_none() && rare.taken_meta_bytes == 0;
         self.rare.as_deref().is_none_or(is_plain)
     }
 
@@ -179,7 +179,7 @@ impl Call {
         self.rare.as_ref().map_or(Long::None, |rare| rare.long)
     }
 
-    fn rare(&mut self) -> &mut Rare {
+    fn rare(&mut self) -> &mut ColdFields {
         self.rare.get_or_insert_default()
     }
 }

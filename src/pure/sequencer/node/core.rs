@@ -15,13 +15,13 @@ use super::fatal_error::FatalError;
 use super::injected_bugs::InjectedBugs;
 #[cfg(any(test, feature = "testing"))]
 use super::injected_bugs::MessageLog;
-use super::messages::{Asker, FromSequencer, Refusal, Reply, Ticket};
+use super::messages::{FromSequencer, QueryOrigin, Refusal, Reply, Ticket};
 use super::reports::Report;
 use super::requests::{Requests, Waiter};
 use super::settings::{Operator, SettingsChange, SettingsChanged};
 use super::startup::Startup;
 use etchd_consensus::cluster::Member;
-use etchd_consensus::peers::{LockRules, Question};
+use etchd_consensus::peers::{LockRules, PeerQuery};
 use etchd_consensus::raft::{Entry, MemberId, Raft, RaftStatus, Repair, Role};
 use etchd_consensus::repair::RepairMarker;
 use etchd_state::api::log_payload;
@@ -310,7 +310,7 @@ impl Core {
     }
 
     /// Asks all other members, and returns their number.
-    pub(super) fn ask_others(&mut self, asker: Asker, question: &Question) -> usize {
+    pub(super) fn ask_others(&mut self, asker: QueryOrigin, question: &PeerQuery) -> usize {
         let (own, before) = (self.own_id(), self.effects.len());
         let others = self.applier.members().iter().map(|member| MemberId(member.id));
         let asked = others.filter(|member| *member != own);

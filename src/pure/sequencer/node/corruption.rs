@@ -11,11 +11,11 @@ use std::time::Duration;
 use super::core::Core;
 use super::fatal_error::FatalError;
 use super::hashes::{Hashes, Requester};
-use super::messages::Asker;
+use super::messages::QueryOrigin;
 use super::read_index::{ReadIndex, Reader};
 use super::reports::{Compared, Report};
 use super::startup::Startup;
-use etchd_consensus::peers::{Question, Reply};
+use etchd_consensus::peers::{PeerQuery, Reply};
 use etchd_consensus::raft::MemberId;
 use etchd_state::api::requests::{AlarmRequest, Operation};
 use etchd_state::apply::alarms::{action, kind};
@@ -175,7 +175,7 @@ impl CorruptionChecker {
 
     /// Asks the other members for their hash of the revision for which this member has the hash `own`.
     pub(super) fn compare(&mut self, core: &mut Core, own: HistoryHash) {
-        let awaited = core.ask_others(Asker::Comparison, &Question::HashKv { revision: own.revision });
+        let awaited = core.ask_others(QueryOrigin::Comparison, &PeerQuery::HashKv { revision: own.revision });
         let running = self.running();
         running.own = Some(own);
         running.awaited = awaited;

@@ -4,10 +4,10 @@ use std::sync::Arc;
 
 use std::time::Duration;
 
-use super::messages::{Asker, FromSequencer};
+use super::messages::{FromSequencer, QueryOrigin};
 use super::reports::Report;
 use super::view::View;
-use etchd_consensus::peers::{self, Answer, CallFailed, PeerRequest, Question};
+use etchd_consensus::peers::{self, Answer, CallFailed, PeerQuery, PeerRequest};
 use etchd_consensus::raft::{HardState, MemberId, Message};
 use etchd_consensus::wal::Writer;
 use etchd_state::apply::Applier;
@@ -27,7 +27,7 @@ pub enum Event {
         /// The member that was asked.
         member: MemberId,
         /// The part of this member that has asked.
-        asker: Asker,
+        asker: QueryOrigin,
         /// The answer.
         answer: Result<peers::Reply, CallFailed>,
     },
@@ -35,7 +35,7 @@ pub enum Event {
     /// are away are not in the list.
     Connected(Vec<(MemberId, Monotonic)>),
     /// What the other voters have said about themselves.
-    Voters(Vec<(MemberId, peers::Traits)>),
+    Voters(Vec<(MemberId, peers::PeerCapabilities)>),
     /// The stream to the leader takes this many bytes of proposals now.
     ForwardingRoom(usize),
     /// A message to this member was lost.
@@ -107,9 +107,9 @@ pub enum Effect {
         /// The member to ask.
         member: MemberId,
         /// The part of this member that asks.
-        asker: Asker,
+        asker: QueryOrigin,
         /// The question.
-        question: Question,
+        question: PeerQuery,
     },
     /// Give up the questions to the leader, because it has changed. Each still gets its [`Event::Answered`].
     WithdrawQuestions,

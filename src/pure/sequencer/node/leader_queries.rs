@@ -13,11 +13,11 @@ use super::core::Core;
 use super::effects::Effect;
 use super::leases::Leases;
 use super::membership::Membership;
-use super::messages::{Asker, Recipient, Refusal, Reply, Ticket};
+use super::messages::{QueryOrigin, Recipient, Refusal, Reply, Ticket};
 use super::pending_revokes::PendingRevokes;
 use super::read_index::{ReadIndex, Reader};
 use super::requests::Waiter;
-use etchd_consensus::peers::{self, Answer, CallFailed, LeaseLeft, Question};
+use etchd_consensus::peers::{self, Answer, CallFailed, LeaseLeft, PeerQuery};
 use etchd_state::api::requests::{LeaseCheckpoint, Operation};
 use etchd_state::api::status;
 use etchd_state::lease::Renewal;
@@ -48,7 +48,7 @@ pub(super) struct LeaderQueries {
 struct Waiting {
     number: u64,
     recipient: Recipient,
-    question: Question,
+    question: PeerQuery,
     came: Monotonic,
     /// The last entry that was committed when the question came. When it is applied, this member knows all
     /// leases that were granted or revoked before.
@@ -105,9 +105,9 @@ impl LeaderQueries {
         reads: &mut ReadIndex,
         membership: &mut Membership,
         recipient: Recipient,
-        question: Question,
+        question: PeerQuery,
     ) {
-        if matches!(question, Question::RenewLease(_)) && core.leads() {
+        if matches!(question, PeerQuery::RenewLease(_)) && core.leads() {
             reads.note_keepalive(core.now);
         }
         // Keys are listed only in turns, where earlier questions come first.
@@ -157,7 +157,7 @@ impl LeaderQueries {
             if waiting.ask_at <= core.now {
                 waiting.ask_at = core.now + ASK_AGAIN;
                 if let Some(member) = other {
-                    let (asker, question) = (Asker::Client(waiting.number), waiting.question.clone());
+                    let (asker, question) = (QueryOrigin::Client(waiting.number), waiting.question.clone());
                     core.effects.push_back(Effect::Ask { member, asker, question });
                     self.asked.insert(waiting.number, waiting);
                     continue;
@@ -208,7 +208,7 @@ impl Leader<'_> {
         let Waiting { recipient, question, came, committed, .. } = waiting;
         let Some(deadlines) = self.leases.deadlines.as_mut() else { return false };
         let knows_enough = core.applied >= *committed
-            || matches!(question, Question::RenewLease(id) if core.applier.leases().get(*id).is_some()
+            || matches!(question, PeerQuery::RenewLease(id) if core.applier.leases().get(*id).is_some()
                 && !self.revokes.may_revoke(*id, core.applied, &core.committed, *committed));
         if !knows_enough {
             return false;
@@ -217,12 +217,12 @@ impl Leader<'_> {
             // A former leader could renew a lease whose revoke its successor has committed. etcd accepts that
             // for three heartbeat intervals, and saves this round. Our promise that a renewed lease was not
             // revoked rests on it. It could also report such a lease as alive, or a new one as expired.
-            Question::RenewLease(_) | Question::LeaseTimeToLive { .. }
+            PeerQuery::RenewLease(_) | PeerQuery::LeaseTimeToLive { .. }
                 if !self.reads.has_led_since(core, *came) =>
             {
                 return false;
             }
-            Question::RenewLease(id) => match (deadlines.renew(*id, core.lease_time()), recipient) {
+            PeerQuery::RenewLease(id) => match (deadlines.renew(*id, core.lease_time()), recipient) {
                 (Renewal::Renewed(ttl), _) => {
                     core.counters.leases_renewed += 1;
                     if self.leases.is_time_noted(core, *id) {
@@ -243,8 +243,8 @@ impl Leader<'_> {
                 // The other member asks again until the lease was revoked.
                 (Renewal::Expiring, Recipient::Member(_)) => Reply::Refused(Refusal::NotLeader),
             },
-            Question::LeaseTimeToLive { with_keys: true, .. } if self.listing.is_spent() => return false,
-            Question::LeaseTimeToLive { lease, with_keys } => {
+            PeerQuery::LeaseTimeToLive { with_keys: true, .. } if self.listing.is_spent() => return false,
+            PeerQuery::LeaseTimeToLive { lease, with_keys } => {
                 // The clock may not have been read since the grant or renewal, but time has passed. etcd
                 // therefore reports less than the full TTL.
                 let left = deadlines.remaining_seconds(*lease, core.lease_time() + Duration::from_nanos(1));
@@ -255,7 +255,7 @@ impl Leader<'_> {
                     keys: lease.keys.iter().take_while(|_| *with_keys).map(|(key, _)| key.clone()).collect(),
                 }))
             }
-            Question::Promote { member, .. } => {
+            PeerQuery::Promote { member, .. } => {
                 let Recipient::Client(ticket) = recipient else { unreachable!("a member has its own way") };
                 self.membership.promote(core, *member, Waiter::Client(*ticket));
                 return true;
@@ -274,7 +274,7 @@ fn give_up(core: &mut Core, waiting: &Waiting) {
 }
 
 /// Sends an answer to a client or to another member.
-pub(super) fn tell(core: &mut Core, recipient: Recipient, question: &Question, reply: Reply) {
+pub(super) fn tell(core: &mut Core, recipient: Recipient, question: &PeerQuery, reply: Reply) {
     match recipient {
         Recipient::Client(ticket) => core.reply(ticket, reply),
         Recipient::Member(request) => {
@@ -285,15 +285,15 @@ pub(super) fn tell(core: &mut Core, recipient: Recipient, question: &Question, r
 }
 
 /// The answer to another member that corresponds to this reply to a client.
-fn answer_of(question: &Question, reply: Reply) -> Answer {
+fn answer_of(question: &PeerQuery, reply: Reply) -> Answer {
     match (question, reply) {
         (_, Reply::Renewed(0) | Reply::Remaining(None)) => {
             Answer::Failed { status: 404, text: "lease not found".to_owned() }
         }
-        (Question::RenewLease(lease), Reply::Renewed(ttl_seconds)) => {
+        (PeerQuery::RenewLease(lease), Reply::Renewed(ttl_seconds)) => {
             Answer::LeaseRenewed { lease: *lease, ttl_seconds }
         }
-        (Question::LeaseTimeToLive { lease, .. }, Reply::Remaining(Some(left))) => {
+        (PeerQuery::LeaseTimeToLive { lease, .. }, Reply::Remaining(Some(left))) => {
             let LeaseLeft { ttl_seconds, granted_ttl_seconds, keys } = left;
             Answer::LeaseTimeToLive { lease: *lease, ttl_seconds, granted_ttl_seconds, keys }
         }
@@ -304,34 +304,36 @@ fn answer_of(question: &Question, reply: Reply) -> Answer {
 /// Answers a keepalive, because the remaining time that was noted for the lease is now void.
 pub(super) fn renewed(core: &mut Core, recipient: Recipient, lease: LeaseId) {
     let ttl = core.applier.leases().get(lease).map_or(0, |lease| lease.ttl);
-    tell(core, recipient, &Question::RenewLease(lease), Reply::Renewed(ttl));
+    tell(core, recipient, &PeerQuery::RenewLease(lease), Reply::Renewed(ttl));
 }
 
 /// Answers a question that every member can answer.
-pub(super) fn answer_at_once(core: &Core, question: &Question) -> Answer {
+pub(super) fn answer_at_once(core: &Core, question: &PeerQuery) -> Answer {
     match question {
-        Question::Members => Answer::Members(core.members().to_vec()),
-        Question::Versions => {
+        PeerQuery::Members => Answer::Members(core.members().to_vec()),
+        PeerQuery::Versions => {
             Answer::ClusterVersion(core.applier.cluster_version().map(|version| version.to_string()))
         }
-        Question::IsDowngradeEnabled => Answer::IsDowngradeEnabled(core.applier.downgrade_target().is_some()),
+        PeerQuery::IsDowngradeEnabled => {
+            Answer::IsDowngradeEnabled(core.applier.downgrade_target().is_some())
+        }
         _ => unreachable!("they are answered elsewhere"),
     }
 }
 
 /// The reply to the client for the leader's answer, or `None` if the leader has to be asked again.
-fn reply_of(question: &Question, answer: &peers::Reply) -> Option<Reply> {
+fn reply_of(question: &PeerQuery, answer: &peers::Reply) -> Option<Reply> {
     let is_about = |text: &[u8]| answer.body.windows(text.len()).any(|part| part == text);
     Some(match (question, answer.status) {
-        (Question::Promote { .. }, 200) => Reply::Done,
-        (Question::Promote { .. }, 404) => Reply::Refused(Refusal::MemberNotFound),
-        (Question::Promote { .. }, 412) if is_about(b"in sync") => Reply::Refused(Refusal::LearnerNotReady),
-        (Question::Promote { .. }, 412) if is_about(b"not enough") => {
+        (PeerQuery::Promote { .. }, 200) => Reply::Done,
+        (PeerQuery::Promote { .. }, 404) => Reply::Refused(Refusal::MemberNotFound),
+        (PeerQuery::Promote { .. }, 412) if is_about(b"in sync") => Reply::Refused(Refusal::LearnerNotReady),
+        (PeerQuery::Promote { .. }, 412) if is_about(b"not enough") => {
             Reply::Refused(Refusal::NotEnoughStarted)
         }
-        (Question::Promote { .. }, 412) => Reply::Refused(Refusal::NotLearner),
-        (Question::RenewLease(_), 200) => Reply::Renewed(answer.renewed_seconds()?),
-        (Question::RenewLease(_), 404) => Reply::Renewed(0),
+        (PeerQuery::Promote { .. }, 412) => Reply::Refused(Refusal::NotLearner),
+        (PeerQuery::RenewLease(_), 200) => Reply::Renewed(answer.renewed_seconds()?),
+        (PeerQuery::RenewLease(_), 404) => Reply::Renewed(0),
         // The answer contains the keys, because this member may not know the lease yet, or may know other
         // keys.
         (_, 200) => Reply::Remaining(Some(answer.lease()?)),

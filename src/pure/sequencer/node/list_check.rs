@@ -14,12 +14,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::core::Core;
 use super::effects::Effect;
 use super::fatal_error::FatalError;
-use super::messages::Asker;
+use super::messages::QueryOrigin;
 use super::read_index::{ReadIndex, Reader};
 use super::reports::Report;
 use super::versions;
 use etchd_consensus::cluster::Member;
-use etchd_consensus::peers::Question;
+use etchd_consensus::peers::PeerQuery;
 use etchd_consensus::raft::MemberId;
 use etchd_stdx::time::Monotonic;
 
@@ -86,7 +86,8 @@ impl ListCheck {
         let others =
             core.members().iter().map(|member| MemberId(member.id)).filter(|id| *id != core.own_id());
         let others: Vec<MemberId> = others.filter(|member| self.awaited.insert(*member)).collect();
-        let ask = |member| Effect::Ask { member, asker: Asker::ListCheck, question: Question::Members };
+        let ask =
+            |member| Effect::Ask { member, asker: QueryOrigin::ListCheck, question: PeerQuery::Members };
         core.effects.extend(others.into_iter().map(ask));
     }
 

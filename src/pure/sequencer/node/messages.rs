@@ -24,7 +24,7 @@ pub struct Ticket {
 
 /// The part of this member that has asked another member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Asker {
+pub enum QueryOrigin {
     /// A client's question that only the leader can answer, by its number among those questions.
     Client(u64),
     /// The decision of the leader about the cluster's version, which depends on the versions of the members.
@@ -52,7 +52,7 @@ pub struct ToSequencer {
     /// Names the request. Each ticket gets exactly one reply.
     pub ticket: Ticket,
     /// The kind of the request.
-    pub ask: Ask,
+    pub ask: SequencerRequest,
 }
 
 // Each put is moved several times in this form, and the compiler calls `memcpy` for a value of more than 128
@@ -60,7 +60,7 @@ pub struct ToSequencer {
 const _: () = assert!(size_of::<ToSequencer>() <= 128);
 
 /// The kinds of requests from a shard (see [`ToSequencer`]).
-pub enum Ask {
+pub enum SequencerRequest {
     /// Write this entry to the log and apply it.
     Propose(Proposal),
     /// Reply when the published state shows everything that any client was told before this request.

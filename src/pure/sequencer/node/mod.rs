@@ -71,7 +71,9 @@ pub use fatal_error::FatalError;
 #[cfg(any(test, feature = "testing"))]
 pub use injected_bugs::InjectedBugs;
 pub use memory_use::{MemoryUse, START_BYTES_PER_KEY, memory_to_hold};
-pub use messages::{Ask, Asker, FromSequencer, Proposal, Refusal, Reply, Ticket, ToSequencer};
+pub use messages::{
+    FromSequencer, Proposal, QueryOrigin, Refusal, Reply, SequencerRequest, Ticket, ToSequencer,
+};
 pub use reports::{Compared, Disk, Finding, HandOverReason, Report};
 pub use settings::{
     AccessLogSettings, AutoCompaction, LogLevel, Operator, Settings, SettingsChange, SettingsChanged,
@@ -108,7 +110,7 @@ use storage::Storage;
 use tokens::Tokens;
 use versions::Versions;
 
-use etchd_consensus::peers::{Answer, LockRules, PeerRequest, Question};
+use etchd_consensus::peers::{Answer, LockRules, PeerQuery, PeerRequest};
 use etchd_consensus::raft::{
     Effect as RaftEffect, HardState, MemberId, Message, MessageKind, MessageRefused, Raft, SnapshotMeta,
 };
@@ -287,21 +289,27 @@ impl Node {
         let ToSequencer { ticket, ask } = request;
         let core = &mut self.core;
         match ask {
-            Ask::Propose(proposal) => self.storage.propose(core, ticket, proposal),
-            Ask::ReadIndex if self.storage.is_left_behind(core) => core.refuse(ticket, Refusal::NotHere),
-            Ask::ReadIndex => self.read_index.add(core, Reader::Client(ticket)),
-            Ask::KeepAlive(lease) => {
-                self.ask_leader(Recipient::Client(ticket), Question::RenewLease(lease));
+            SequencerRequest::Propose(proposal) => self.storage.propose(core, ticket, proposal),
+            SequencerRequest::ReadIndex if self.storage.is_left_behind(core) => {
+                core.refuse(ticket, Refusal::NotHere)
             }
-            Ask::TimeToLive { lease, with_keys } => {
-                let question = Question::LeaseTimeToLive { lease, with_keys };
+            SequencerRequest::ReadIndex => self.read_index.add(core, Reader::Client(ticket)),
+            SequencerRequest::KeepAlive(lease) => {
+                self.ask_leader(Recipient::Client(ticket), PeerQuery::RenewLease(lease));
+            }
+            SequencerRequest::TimeToLive { lease, with_keys } => {
+                let question = PeerQuery::LeaseTimeToLive { lease, with_keys };
                 self.ask_leader(Recipient::Client(ticket), question);
             }
-            Ask::Leases => self.leases.ask_for_ids(ticket),
+            SequencerRequest::Leases => self.leases.ask_for_ids(ticket),
             // The checks of a change need the current members.
-            Ask::ChangeMembers(_) if core.is_installing() => core.refuse(ticket, Refusal::NotHere),
-            Ask::ChangeMembers(change) => self.membership.change(core, change, Waiter::Client(ticket)),
-            Ask::GiveUp(tickets) => {
+            SequencerRequest::ChangeMembers(_) if core.is_installing() => {
+                core.refuse(ticket, Refusal::NotHere)
+            }
+            SequencerRequest::ChangeMembers(change) => {
+                self.membership.change(core, change, Waiter::Client(ticket))
+            }
+            SequencerRequest::GiveUp(tickets) => {
                 tickets.iter().for_each(|of| self.membership.give_up(core, *of));
                 let tickets = BTreeSet::from_iter(tickets);
                 self.leader_queries.abandon(|of| tickets.contains(&of));
@@ -310,21 +318,21 @@ impl Node {
                 }
                 core.reply(ticket, Reply::Done);
             }
-            Ask::Promote { learner, token } => {
-                self.ask_leader(Recipient::Client(ticket), Question::Promote { member: learner, token });
+            SequencerRequest::Promote { learner, token } => {
+                self.ask_leader(Recipient::Client(ticket), PeerQuery::Promote { member: learner, token });
             }
-            Ask::MoveLeader(to) => self.hand_over.move_leader(core, ticket, to),
-            Ask::Defragment => {
+            SequencerRequest::MoveLeader(to) => self.hand_over.move_leader(core, ticket, to),
+            SequencerRequest::Defragment => {
                 core.report(Report::Defragmenting);
                 self.storage.defragment(ticket, now);
             }
-            Ask::ChangeSettings(change) => {
+            SequencerRequest::ChangeSettings(change) => {
                 if core.change_settings(*change) {
                     self.auto_compactor.begin(core);
                 }
                 core.reply(ticket, Reply::Done);
             }
-            Ask::TokensUsed(tokens) => {
+            SequencerRequest::TokensUsed(tokens) => {
                 self.tokens.used(&tokens, now);
                 core.reply(ticket, Reply::Done);
             }
@@ -393,20 +401,20 @@ impl Node {
     pub fn answer_member(
         &mut self,
         request: PeerRequest,
-        question: &Question,
+        question: &PeerQuery,
         signed_for: Option<&str>,
         now: Monotonic,
     ) -> Option<Answer> {
         self.core.now = now;
         let core = &mut self.core;
         match question {
-            Question::Promote { member, token } => {
+            PeerQuery::Promote { member, token } => {
                 if !core.leads() || !self.tokens.is_admin(core, signed_for, token) {
                     return Some(Answer::InternalError);
                 }
                 self.membership.promote(core, *member, Waiter::Member(request));
             }
-            Question::RenewLease(_) | Question::LeaseTimeToLive { .. } => {
+            PeerQuery::RenewLease(_) | PeerQuery::LeaseTimeToLive { .. } => {
                 // A member that knows no others may run on an old copy of the asker's leader.
                 if self.leases.deadlines.is_none() || core.members().len() == 1 {
                     return Some(leader_queries::not_primary());
@@ -414,22 +422,22 @@ impl Node {
                 self.ask_leader(Recipient::Member(request), question.clone());
             }
             // A leader raises the alarm CORRUPT for a hash that differs, and skips a member that gives none.
-            Question::HashKv { .. } if core.is_shadow() => {
+            PeerQuery::HashKv { .. } if core.is_shadow() => {
                 return Some(Answer::Failed {
                     status: 400,
                     text: "etchd: a shadow shows no hash".to_owned(),
                 });
             }
-            Question::HashKv { .. } if core.is_installing() => return Some(hashes::outdated()),
-            Question::HashKv { revision } => self.hashes.ask(Requester::Member(request), *revision),
+            PeerQuery::HashKv { .. } if core.is_installing() => return Some(hashes::outdated()),
+            PeerQuery::HashKv { revision } => self.hashes.ask(Requester::Member(request), *revision),
             // Its list may be from the cluster's past, and a corrupt peer would take it for an intact member.
-            Question::Members if core.raft.repair().is_some() => {
+            PeerQuery::Members if core.raft.repair().is_some() => {
                 return Some(Answer::Failed {
                     status: 503,
                     text: "etchd: the member is being repaired".to_owned(),
                 });
             }
-            Question::Clock | Question::Members | Question::Versions | Question::IsDowngradeEnabled => {
+            PeerQuery::Clock | PeerQuery::Members | PeerQuery::Versions | PeerQuery::IsDowngradeEnabled => {
                 return Some(leader_queries::answer_at_once(core, question));
             }
         }
@@ -441,28 +449,28 @@ impl Node {
         self.core.now = now;
         let core = &mut self.core;
         match event {
-            Event::Answered { asker: Asker::Client(number), answer, .. } => {
+            Event::Answered { asker: QueryOrigin::Client(number), answer, .. } => {
                 self.leader_queries.handle_answer(core, &mut self.read_index, number, answer);
             }
-            Event::Answered { asker: Asker::Version, member, answer } => {
+            Event::Answered { asker: QueryOrigin::Version, member, answer } => {
                 if let Some(version) = answer.ok().and_then(|answer| answer.server_version()) {
                     self.versions.handle_version(core, member, &version);
                 }
             }
-            Event::Answered { asker: Asker::Comparison, member, answer } => {
+            Event::Answered { asker: QueryOrigin::Comparison, member, answer } => {
                 self.corruption.handle_hash(core, &mut self.read_index, member, answer.ok().as_ref());
                 self.publish_if(Startup::DataCompared);
             }
-            Event::Answered { asker: Asker::Shadow, member, answer } => {
+            Event::Answered { asker: QueryOrigin::Shadow, member, answer } => {
                 let shadow = self.shadow.as_mut().expect("it has asked");
                 shadow.handle_hash(core, member, answer.ok().as_ref());
             }
-            Event::Answered { asker: Asker::ShadowList, member, answer } => {
+            Event::Answered { asker: QueryOrigin::ShadowList, member, answer } => {
                 let cluster = self.storage.identity().cluster_id;
                 let shadow = self.shadow.as_mut().expect("it has asked");
                 shadow.handle_list(core, member, answer.ok().and_then(|answer| answer.members(cluster)));
             }
-            Event::Answered { asker: Asker::ListCheck, member, answer } => {
+            Event::Answered { asker: QueryOrigin::ListCheck, member, answer } => {
                 let cluster = self.storage.identity().cluster_id;
                 self.list_check.handle_list(member, answer.ok().and_then(|answer| answer.members(cluster)));
             }
@@ -970,7 +978,7 @@ impl Node {
         self.give_up_reads(late, Core::refuse);
         self.leader_queries.leader_changed(&mut self.core);
         for (ticket, lease) in self.leases.leader_changed(&self.core) {
-            self.ask_leader(Recipient::Client(ticket), Question::RenewLease(lease));
+            self.ask_leader(Recipient::Client(ticket), PeerQuery::RenewLease(lease));
         }
     }
 
@@ -1058,9 +1066,9 @@ impl Node {
         leader_queries.turn(core, leases, read_index, membership)
     }
 
-    fn ask_leader(&mut self, recipient: Recipient, question: Question) {
+    fn ask_leader(&mut self, recipient: Recipient, question: PeerQuery) {
         let Node { core, leader_queries, leases, read_index, membership, .. } = self;
-        if let Question::RenewLease(id) = question {
+        if let PeerQuery::RenewLease(id) = question {
             leases.keepalive_came(core, id);
         }
         leader_queries.ask(core, leases, read_index, membership, recipient, question);
@@ -1174,7 +1182,7 @@ impl Node {
             Waiter::FormerMemberRemoved => self.publish_if(Startup::RemovingFormerMembers),
             // A later leader has appended the entry, after it had set the deadline from the old checkpoint.
             Waiter::KeepAlive(recipient, lease, term) if term != core.applied_term => {
-                self.ask_leader(recipient, Question::RenewLease(lease));
+                self.ask_leader(recipient, PeerQuery::RenewLease(lease));
             }
             Waiter::KeepAlive(recipient, lease, _) => leader_queries::renewed(core, recipient, lease),
             Waiter::Published => {
@@ -1200,7 +1208,7 @@ impl Node {
                 }
                 Waiter::KeepAlive(recipient, lease, _) => {
                     let reply = Reply::Refused(core.timeout_refusal());
-                    leader_queries::tell(core, recipient, &Question::RenewLease(lease), reply);
+                    leader_queries::tell(core, recipient, &PeerQuery::RenewLease(lease), reply);
                 }
                 // All entries of this member about itself are proposed again, as in etcd.
                 Waiter::Published => {

@@ -14,10 +14,10 @@ use super::config::ShadowConfig;
 use super::core::Core;
 use super::effects::Effect;
 use super::hashes::{Hashes, Requester};
-use super::messages::Asker;
+use super::messages::QueryOrigin;
 use super::reports::{Finding, Report};
 use etchd_consensus::cluster::{Member, are_same_members};
-use etchd_consensus::peers::{Question, Reply};
+use etchd_consensus::peers::{PeerQuery, Reply};
 use etchd_consensus::raft::{EntryKind, MemberId, Message, MessageKind};
 use etchd_state::api::log_payload;
 use etchd_state::api::requests::Operation;
@@ -260,13 +260,13 @@ impl Shadow {
         for member in voters {
             core.effects.push_back(Effect::Ask {
                 member,
-                asker: Asker::Shadow,
-                question: Question::HashKv { revision },
+                asker: QueryOrigin::Shadow,
+                question: PeerQuery::HashKv { revision },
             });
             core.effects.push_back(Effect::Ask {
                 member,
-                asker: Asker::ShadowList,
-                question: Question::Members,
+                asker: QueryOrigin::ShadowList,
+                question: PeerQuery::Members,
             });
             running.awaited += 2;
         }

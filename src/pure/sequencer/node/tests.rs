@@ -41,7 +41,7 @@ const PEER_REQUEST: PeerRequest = PeerRequest { connection: peers::ConnectionId(
 const MEMBER: u64 = 7;
 
 /// A node with its environment.
-struct Desk {
+struct NodeFixture {
     node: Node,
     now: Monotonic,
     buffer: Vec<u8>,
@@ -90,16 +90,16 @@ enum Seen {
     Reply(u64, Reply),
 }
 
-fn desk_with(config: wal::Config) -> Desk {
+fn desk_with(config: wal::Config) -> NodeFixture {
     desk_as(config, |_| {})
 }
 
-fn desk_as(config: wal::Config, configure: impl FnOnce(&mut Config)) -> Desk {
+fn desk_as(config: wal::Config, configure: impl FnOnce(&mut Config)) -> NodeFixture {
     desk_among(&[MEMBER], config, configure)
 }
 
 /// The node of the first of these members.
-fn desk_among(members: &[u64], config: wal::Config, configure: impl FnOnce(&mut Config)) -> Desk {
+fn desk_among(members: &[u64], config: wal::Config, configure: impl FnOnce(&mut Config)) -> NodeFixture {
     desk_with_raft(members, config, false, configure)
 }
 
@@ -108,7 +108,7 @@ fn desk_with_raft(
     config: wal::Config,
     avoids_leading: bool,
     configure: impl FnOnce(&mut Config),
-) -> Desk {
+) -> NodeFixture {
     let recovery =
         Recovery::new(config, RecoveryStart::WHOLE, Vec::new()).expect("an empty directory is fine");
     let Ok(WalOutcome::NoLog(none)) = recovery.finish(None) else { panic!("there is no log yet") };
@@ -150,7 +150,7 @@ fn desk_with_raft(
     let ids = RequestIds::new(MEMBER, 1);
     let restored = Restored::empty(1, PageSource::HEAP, &[]);
     let node = Node::new(node_config, raft, Writer::resume(config, resume), ids.share(0, 2), restored);
-    Desk {
+    NodeFixture {
         node,
         now: Monotonic(1),
         buffer: Vec::new(),
@@ -174,7 +174,7 @@ fn desk_with_raft(
     }
 }
 
-fn desk() -> Desk {
+fn desk() -> NodeFixture {
     let mut desk = desk_with(wal::Config::standard());
     desk.settle();
     assert!(desk.node.status().is_ready());
@@ -182,7 +182,7 @@ fn desk() -> Desk {
     desk
 }
 
-impl Desk {
+impl NodeFixture {
     /// Runs one turn without completing the current write.
     fn turn(&mut self) {
         self.busy = self.node.turn(self.now);
@@ -206,10 +206,14 @@ impl Desk {
                 Effect::AcceptSnapshot(_) => self.install_jobs.push(None),
                 Effect::InstallSnapshot { has_old_state } => self.install_jobs.push(Some(has_old_state)),
                 Effect::Free(garbage) => garbage.free(),
-                Effect::Ask { member, question: Question::RenewLease(_), .. } => {
+                Effect::Ask { member, question: PeerQuery::RenewLease(_), .. } => {
                     self.renewed_at.push(member.0)
                 }
-                Effect::Ask { member, asker: Asker::Shadow, question: Question::HashKv { revision } } => {
+                Effect::Ask {
+                    member,
+                    asker: QueryOrigin::Shadow,
+                    question: PeerQuery::HashKv { revision },
+                } => {
                     self.asked.push((member.0, revision));
                 }
                 // The other members do not answer.
@@ -262,7 +266,7 @@ impl Desk {
         }
     }
 
-    fn ask(&mut self, request: u64, ask: Ask) {
+    fn ask(&mut self, request: u64, ask: SequencerRequest) {
         self.node.handle_ask(ToSequencer { ticket: Ticket { shard: 0, request }, ask }, self.now);
     }
 
@@ -275,7 +279,7 @@ impl Desk {
 
     fn propose(&mut self, request: u64, operation: Operation) {
         let proposal = self.proposal(operation);
-        self.ask(request, Ask::Propose(proposal));
+        self.ask(request, SequencerRequest::Propose(proposal));
     }
 
     fn put(&mut self, request: u64, key: &str) {
@@ -367,7 +371,10 @@ fn a_write_that_is_given_up_never_reaches_a_later_leader() {
     desk.put(1, "gone");
     desk.put(2, "waits");
     desk.settle();
-    desk.ask(3, Ask::GiveUp(vec![Ticket { shard: 0, request: 1 }, Ticket { shard: 1, request: 2 }]));
+    desk.ask(
+        3,
+        SequencerRequest::GiveUp(vec![Ticket { shard: 0, request: 1 }, Ticket { shard: 1, request: 2 }]),
+    );
     desk.settle();
     assert_eq!(desk.replies(), [1, 3]);
     assert!(matches!(desk.reply(1), Reply::Refused(Refusal::NotProposed)));
@@ -468,8 +475,8 @@ fn a_physical_compaction_is_answered_when_its_space_is_back() {
     let before = desk.node.view().db_bytes_in_use;
     let compaction = Operation::Compaction(CompactionRequest { revision: 201, physical: true });
     let proposal = Proposal { until_clean: true, ..desk.proposal(compaction) };
-    desk.ask(300, Ask::Propose(proposal));
-    desk.ask(301, Ask::Defragment);
+    desk.ask(300, SequencerRequest::Propose(proposal));
+    desk.ask(301, SequencerRequest::Defragment);
     desk.settle();
     assert!(!desk.replies().contains(&300));
     assert_eq!(desk.view().kv.compact_revision(), 201, "reads below fail at once");
@@ -510,7 +517,7 @@ fn a_physical_compaction_does_not_wait_for_readers() {
     desk.settle();
     let compaction = Operation::Compaction(CompactionRequest { revision: 51, physical: true });
     let proposal = Proposal { until_clean: true, ..desk.proposal(compaction) };
-    desk.ask(300, Ask::Propose(proposal));
+    desk.ask(300, SequencerRequest::Propose(proposal));
     desk.settle();
     while desk.node.wants_cleaning(Some(20)) {
         assert!(desk.node.clean(Some(20)), "no pause follows a slice that a client waits for");
@@ -566,19 +573,19 @@ fn an_expired_lease_is_revoked_and_its_keepalive_waits_for_that() {
     desk.propose(2, Operation::Put(put));
     desk.settle();
     desk.now = desk.now + Duration::from_millis(1_900);
-    desk.ask(3, Ask::KeepAlive(5));
-    desk.ask(4, Ask::TimeToLive { lease: 5, with_keys: true });
+    desk.ask(3, SequencerRequest::KeepAlive(5));
+    desk.ask(4, SequencerRequest::TimeToLive { lease: 5, with_keys: true });
     desk.settle();
     assert!(matches!(desk.reply(3), Reply::Renewed(2)));
     let left = LeaseLeft { ttl_seconds: 1, granted_ttl_seconds: 2, keys: vec!["a".into()] };
     assert!(matches!(desk.reply(4), Reply::Remaining(Some(of)) if *of == left));
     desk.now = desk.now + Duration::from_millis(2_100);
-    desk.ask(5, Ask::KeepAlive(5));
+    desk.ask(5, SequencerRequest::KeepAlive(5));
     assert!(desk.seen.iter().all(|seen| !matches!(seen, Seen::Reply(5, _))));
     desk.settle();
     assert!(matches!(desk.reply(5), Reply::Renewed(0)));
     assert_eq!((desk.view().kv.live_keys(), desk.view().kv.revision()), (0, 3));
-    desk.ask(6, Ask::KeepAlive(5));
+    desk.ask(6, SequencerRequest::KeepAlive(5));
     desk.settle();
     assert!(matches!(desk.reply(6), Reply::Renewed(0)));
 }
@@ -592,12 +599,13 @@ fn a_turn_makes_few_long_lists_about_leases_and_a_keepalive_passes_the_others() 
         desk.propose(0, Operation::Put(put));
         desk.settle();
     }
-    for (list, in_a_turn) in
-        [((|| Ask::Leases) as fn() -> Ask, 1), (|| Ask::TimeToLive { lease: 1, with_keys: true }, 2)]
-    {
+    for (list, in_a_turn) in [
+        ((|| SequencerRequest::Leases) as fn() -> SequencerRequest, 1),
+        (|| SequencerRequest::TimeToLive { lease: 1, with_keys: true }, 2),
+    ] {
         desk.seen.clear();
         (1..=9).for_each(|ticket| desk.ask(ticket, list()));
-        desk.ask(0, Ask::KeepAlive(1));
+        desk.ask(0, SequencerRequest::KeepAlive(1));
         desk.turn();
         assert_eq!(desk.replies(), (0..=in_a_turn).collect::<Vec<_>>());
         desk.settle();
@@ -616,9 +624,9 @@ fn a_keepalive_waits_until_the_noted_time_is_void() {
     desk.settle();
     desk.now = desk.now + Duration::from_secs(4);
     desk.settle();
-    let left = |desk: &Desk| desk.view().leases.get(5).expect("it lives").remaining_ttl;
+    let left = |desk: &NodeFixture| desk.view().leases.get(5).expect("it lives").remaining_ttl;
     assert_eq!(left(&desk), 6);
-    desk.ask(2, Ask::KeepAlive(5));
+    desk.ask(2, SequencerRequest::KeepAlive(5));
     desk.turn();
     assert!(desk.seen.iter().all(|seen| !matches!(seen, Seen::Reply(2, _))), "it is not in the log yet");
     desk.settle();
@@ -627,7 +635,7 @@ fn a_keepalive_waits_until_the_noted_time_is_void() {
 
     desk.now = desk.now + Duration::from_secs(4);
     desk.turn();
-    desk.ask(3, Ask::KeepAlive(5));
+    desk.ask(3, SequencerRequest::KeepAlive(5));
     desk.settle();
     assert!(matches!(desk.reply(3), Reply::Renewed(9)));
     assert_eq!(left(&desk), 0, "a time that was on its way into the log is void, too");
@@ -637,7 +645,7 @@ fn a_keepalive_waits_until_the_noted_time_is_void() {
 #[test]
 fn who_leads_no_more_sends_other_members_away() {
     let mut desk = majority::leader();
-    let waits = desk.node.answer_member(PEER_REQUEST, &Question::RenewLease(5), None, desk.now);
+    let waits = desk.node.answer_member(PEER_REQUEST, &PeerQuery::RenewLease(5), None, desk.now);
     assert_eq!(waits, None);
     let heartbeat = Message {
         kind: MessageKind::Heartbeat,
@@ -658,14 +666,14 @@ fn a_follower_passes_on_what_the_leader_knows_of_a_lease() {
     let mut desk = desk_among(&[MEMBER, 8, 9], wal::Config::standard(), |_| {});
     desk.settle();
     desk.is_led_by(8);
-    desk.ask(1, Ask::TimeToLive { lease: 5, with_keys: true });
+    desk.ask(1, SequencerRequest::TimeToLive { lease: 5, with_keys: true });
     desk.node.turn(desk.now);
     let asked = std::iter::from_fn(|| desk.node.poll_effect()).find_map(|effect| match effect {
         Effect::Ask { member, asker, question } => Some((member, asker, question)),
         _ => None,
     });
     let (member, asker, question) = asked.expect("the leader is asked");
-    assert_eq!((member, question), (MemberId(8), Question::LeaseTimeToLive { lease: 5, with_keys: true }));
+    assert_eq!((member, question), (MemberId(8), PeerQuery::LeaseTimeToLive { lease: 5, with_keys: true }));
     // This is a LeaseInternalResponse of etcd with an empty header, the id, the TTL, the granted TTL and two
     // keys.
     let body = b"\x0a\x0e\x0a\x00\x10\x05\x18\x2a\x20\x3c\x2a\x01a\x2a\x01b";
@@ -681,8 +689,8 @@ fn questions_to_a_former_leader_are_withdrawn_and_put_to_the_next_one() {
     let mut desk = desk_among(&[MEMBER, 8, 9], wal::Config::standard(), |_| {});
     desk.settle();
     desk.is_led_by(8);
-    desk.ask(1, Ask::KeepAlive(5));
-    let turn = |desk: &mut Desk| {
+    desk.ask(1, SequencerRequest::KeepAlive(5));
+    let turn = |desk: &mut NodeFixture| {
         desk.node.turn(desk.now);
         std::iter::from_fn(|| desk.node.poll_effect()).collect::<Vec<_>>()
     };
@@ -701,7 +709,7 @@ fn questions_to_a_former_leader_are_withdrawn_and_put_to_the_next_one() {
     desk.now = desk.now + Duration::from_millis(50);
     assert_eq!(asked(turn(&mut desk)), Some((MemberId(9), asker)));
 
-    desk.ask(2, Ask::GiveUp(vec![Ticket { shard: 0, request: 1 }]));
+    desk.ask(2, SequencerRequest::GiveUp(vec![Ticket { shard: 0, request: 1 }]));
     let answer = Err(peers::CallFailed::Lost);
     desk.node.handle_event(Event::Answered { asker, member: MemberId(9), answer }, desk.now);
     desk.now = desk.now + Duration::from_millis(50);
@@ -734,7 +742,10 @@ fn a_membership_change_keeps_its_full_timeout_across_a_leader_change() {
     desk.settle();
     desk.is_led_by(8);
     let (kind, member) = (ConfChangeKind::RemoveNode, MemberId(8));
-    desk.ask(1, Ask::ChangeMembers(ConfChange { id: 77, kind, member, ..ConfChange::default() }));
+    desk.ask(
+        1,
+        SequencerRequest::ChangeMembers(ConfChange { id: 77, kind, member, ..ConfChange::default() }),
+    );
     desk.settle();
     let deadline = desk.now + desk.node.core.request_timeout();
     desk.is_led_by(9);
@@ -753,9 +764,9 @@ fn alarms_apply_to_writes_in_log_order() {
     desk.settle();
     desk.is_elected();
     let alarm = |action| Operation::Alarm(AlarmRequest { action, member_id: 8, alarm: kind::NO_SPACE });
-    let put = |desk: &mut Desk, request, cost| {
+    let put = |desk: &mut NodeFixture, request, cost| {
         let proposal = desk.proposal(Operation::Put(PutRequest { key: "k".into(), ..PutRequest::default() }));
-        desk.ask(request, Ask::Propose(Proposal { cost, ..proposal }));
+        desk.ask(request, SequencerRequest::Propose(Proposal { cost, ..proposal }));
     };
     desk.propose(1, alarm(action::ACTIVATE));
     desk.settle();
@@ -825,7 +836,7 @@ fn a_leader_hands_over_before_it_is_removed() {
                 // The other member repeats its proposal.
                 (0..2).for_each(|_| desk.node.handle_message(forwarded(77)).expect("it is taken"));
             } else {
-                desk.ask(1, Ask::ChangeMembers(change(77)));
+                desk.ask(1, SequencerRequest::ChangeMembers(change(77)));
             }
             desk.settle();
             assert!(desk.sent.contains(&MessageKind::TimeoutNow), "{:?}", desk.sent);
@@ -891,14 +902,14 @@ fn a_keepalive_that_could_not_be_heard_in_time_counts() {
     let blocked = Duration::from_millis(1_900);
     desk.now = desk.now + Duration::from_secs(3);
     desk.node.handle_event(Event::Blocked(blocked), desk.now);
-    desk.ask(1, Ask::KeepAlive(5));
+    desk.ask(1, SequencerRequest::KeepAlive(5));
     desk.settle();
     assert!(matches!(desk.reply(1), Reply::Renewed(2)));
     // The other lease was not renewed, and has got the time of the pause.
     for (ticket, milliseconds, left) in [(2, 800, 2), (3, 700, 1)] {
         desk.now = desk.now + Duration::from_millis(milliseconds);
         desk.settle();
-        desk.ask(ticket, Ask::Leases);
+        desk.ask(ticket, SequencerRequest::Leases);
         desk.settle();
         assert!(matches!(desk.reply(ticket), Reply::Leases(ids) if ids.len() == left));
     }
@@ -952,7 +963,7 @@ fn a_lease_does_not_end_while_its_keepalive_waits_for_the_others() {
     desk.hear(MessageKind::AppendResponse);
     assert_eq!(desk.view().leases.len(), 1);
     desk.now = desk.now + Duration::from_millis(1_800);
-    desk.ask(2, Ask::KeepAlive(5));
+    desk.ask(2, SequencerRequest::KeepAlive(5));
     desk.settle();
     desk.now = desk.now + Duration::from_millis(400);
     desk.settle();
@@ -979,7 +990,7 @@ fn an_idle_log_proves_its_end() {
 #[test]
 fn the_end_mark_follows_every_second_under_load_and_at_a_stop() {
     let mut desk = desk();
-    let marks = |desk: &Desk| {
+    let marks = |desk: &NodeFixture| {
         [false, true].map(|is_last| desk.files.iter().filter(|job| **job == Job::EndMark { is_last }).count())
     };
     for request in 0..35 {
@@ -994,7 +1005,7 @@ fn the_end_mark_follows_every_second_under_load_and_at_a_stop() {
 }
 
 /// Reports what the scrubber would find.
-fn find_damage(desk: &mut Desk, name: FileName, damage: String) {
+fn find_damage(desk: &mut NodeFixture, name: FileName, damage: String) {
     desk.node.handle_event(Event::FileCorrupt(StoredFile::Checkpoint(name), damage), desk.now);
     desk.turn();
 }
@@ -1004,7 +1015,7 @@ fn a_defragmentation_scrubs_the_wal_and_a_corrupt_segment_is_replaced() {
     let mut desk = desk();
     desk.put(1, "a");
     desk.settle();
-    desk.ask(2, Ask::Defragment);
+    desk.ask(2, SequencerRequest::Defragment);
     desk.settle();
     assert!(desk.files.contains(&Job::Checked(StoredFile::Wal(1))), "{:?}", desk.files);
     assert!(desk.reports.contains(&Report::Scrubbed { was_requested: true }));
@@ -1025,13 +1036,13 @@ fn a_damaged_file_is_written_again() {
     let put = PutRequest { key: "a".into(), value: "1".into(), ..PutRequest::default() };
     desk.propose(1, Operation::Put(put));
     desk.settle();
-    desk.ask(2, Ask::Defragment);
+    desk.ask(2, SequencerRequest::Defragment);
     desk.files.clear();
     while desk.node.wants_cleaning(None) {
         desk.node.clean(None);
     }
     desk.settle();
-    let records = |desk: &Desk| -> Vec<FileName> {
+    let records = |desk: &NodeFixture| -> Vec<FileName> {
         let written = desk.files.iter().filter_map(|job| match job {
             Job::Written(name @ FileName::Records(_)) => Some(*name),
             _ => None,
@@ -1098,7 +1109,7 @@ fn removals_are_urgent_only_if_a_client_or_the_log_waits_for_them() {
             desk.turn();
         }
         if defragments {
-            desk.ask(100, Ask::Defragment);
+            desk.ask(100, SequencerRequest::Defragment);
             while desk.node.wants_cleaning(None) {
                 desk.node.clean(None);
             }
@@ -1120,7 +1131,7 @@ fn a_checkpoint_without_room_is_made_later() {
     let mut desk = desk();
     desk.put(1, "a");
     desk.settle();
-    desk.ask(2, Ask::Defragment);
+    desk.ask(2, SequencerRequest::Defragment);
     while desk.node.wants_cleaning(None) {
         desk.node.clean(None);
     }
@@ -1215,7 +1226,7 @@ fn nobody_is_woken_while_a_file_is_looked_at() {
     let mut desk = desk();
     desk.put(1, "a");
     desk.settle();
-    desk.ask(2, Ask::Defragment);
+    desk.ask(2, SequencerRequest::Defragment);
     while desk.node.wants_cleaning(None) {
         desk.node.clean(None);
     }

@@ -11,11 +11,11 @@ use std::time::Duration;
 use super::config::VersionPolicy;
 use super::core::Core;
 use super::fatal_error::FatalError;
-use super::messages::Asker;
+use super::messages::QueryOrigin;
 use super::reports::Report;
 use etchd_consensus::cluster::joining::is_too_old;
 use etchd_consensus::cluster::{major_minor, version_text};
-use etchd_consensus::peers::Question;
+use etchd_consensus::peers::PeerQuery;
 use etchd_consensus::raft::MemberId;
 use etchd_state::api::requests::{DowngradeInfoSet, Operation};
 use etchd_stdx::time::Monotonic;
@@ -54,7 +54,7 @@ impl Versions {
         self.known.retain(|_| !has_version);
         self.ask_at =
             Some(core.now + if has_version { INTERVAL } else { core.config.heartbeat.min(INTERVAL) });
-        core.ask_others(Asker::Version, &Question::Versions);
+        core.ask_others(QueryOrigin::Version, &PeerQuery::Versions);
     }
 
     /// Handles the version of another member, such as `3.5.1`.

@@ -23,7 +23,7 @@ const SHORT_LIST_MAX: i64 = 16;
 
 /// Bytes of memory.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Need {
+pub struct MemoryEstimate {
     /// For keys, versions, records, leases, users and roles, on every member.
     pub data: u64,
     /// For lists in the answer, only on the member that was asked.
@@ -32,9 +32,9 @@ pub struct Need {
     pub adds: bool,
 }
 
-impl std::iter::Sum for Need {
-    fn sum<I: Iterator<Item = Need>>(needs: I) -> Need {
-        needs.fold(Need::default(), |a, b| Need {
+impl std::iter::Sum for MemoryEstimate {
+    fn sum<I: Iterator<Item = MemoryEstimate>>(needs: I) -> MemoryEstimate {
+        needs.fold(MemoryEstimate::default(), |a, b| MemoryEstimate {
             data: a.data + b.data,
             answer: a.answer + b.answer,
             adds: a.adds || b.adds,
@@ -44,7 +44,7 @@ impl std::iter::Sum for Need {
 
 /// The circumstances of an estimate.
 #[derive(Clone, Copy, Debug)]
-pub struct Outlook {
+pub struct EstimateContext {
     /// The number of entries that may be applied first. With any, each branch of a transaction may be taken.
     pub ahead: usize,
     /// The bytes that the need is compared with. Below them an estimate may be far too high, which makes it
@@ -85,7 +85,7 @@ pub fn auth_bytes(auth: &Auth) -> u64 {
     of_users.chain(of_roles).sum()
 }
 
-fn need_of_auth(operation: &AuthOperation) -> Need {
+fn need_of_auth(operation: &AuthOperation) -> MemoryEstimate {
     let data = match operation {
         AuthOperation::UserAdd(add) => auth_item(add.name.len() + add.hashed_password.0.len()),
         AuthOperation::UserChangePassword(change) => auth_item(change.hashed_password.0.len()),
@@ -94,66 +94,76 @@ fn need_of_auth(operation: &AuthOperation) -> Need {
         AuthOperation::RoleGrantPermission(grant) => grant.perm.as_ref().map_or(0, permission_bytes),
         _ => 0,
     };
-    Need { data, answer: 0, adds: data > 0 }
+    MemoryEstimate { data, answer: 0, adds: data > 0 }
 }
 
 impl Applier {
     /// The need of an operation. The end of a lease has none here, because it can't be refused.
-    pub fn need(&self, operation: &Operation, outlook: Outlook) -> Need {
+    pub fn need(&self, operation: &Operation, outlook: EstimateContext) -> MemoryEstimate {
         match operation {
             Operation::Put(put) => self.need_of_put(&PutView::from(put), outlook.ahead),
             Operation::DeleteRange(delete) => self.need_of_deletes(vec![delete], outlook),
             Operation::Txn(txn) => self.need_of_txn(txn, outlook),
-            Operation::LeaseGrant(_) => Need { data: LEASE_BYTES, answer: 0, adds: true },
+            Operation::LeaseGrant(_) => MemoryEstimate { data: LEASE_BYTES, answer: 0, adds: true },
             Operation::Auth(operation) => need_of_auth(operation),
-            _ => Need::default(),
+            _ => MemoryEstimate::default(),
         }
     }
 
     /// The need of a put after at most `ahead` other entries.
-    pub fn need_of_put(&self, put: &PutView<'_>, ahead: usize) -> Need {
+    pub fn need_of_put(&self, put: &PutView<'_>, ahead: usize) -> MemoryEstimate {
         let kept = put.ignore_value.then(|| self.store.live(put.key)).flatten();
         let value_bytes = kept.map_or(put.value.len(), |version| self.store.record(version.addr).kv_len());
         // The lease has a copy of the key.
         let of_lease = if put.lease == 0 { 0 } else { tombstone_bytes(put.key) };
-        Need { data: self.store.put_bytes(put.key, value_bytes, ahead) + of_lease, answer: 0, adds: true }
+        MemoryEstimate {
+            data: self.store.put_bytes(put.key, value_bytes, ahead) + of_lease,
+            answer: 0,
+            adds: true,
+        }
     }
 
-    fn need_of_txn(&self, txn: &TxnRequest, outlook: Outlook) -> Need {
+    fn need_of_txn(&self, txn: &TxnRequest, outlook: EstimateContext) -> MemoryEstimate {
         let foreseen = |result| {
             let is_result = |compare| txn::foresee(compare, self) == Some(result);
             outlook.ahead == 0
                 && if result { txn.compare.iter().all(is_result) } else { txn.compare.iter().any(is_result) }
         };
         let of = |branch, is_ruled_out| {
-            if is_ruled_out { Need::default() } else { self.need_of_branch(branch, outlook) }
+            if is_ruled_out { MemoryEstimate::default() } else { self.need_of_branch(branch, outlook) }
         };
         let (a, b) = (of(&txn.success, foreseen(false)), of(&txn.failure, foreseen(true)));
-        Need { data: a.data.max(b.data), answer: a.answer.max(b.answer), adds: a.adds || b.adds }
+        MemoryEstimate { data: a.data.max(b.data), answer: a.answer.max(b.answer), adds: a.adds || b.adds }
     }
 
-    fn need_of_branch(&self, branch: &[RequestOp], outlook: Outlook) -> Need {
+    fn need_of_branch(&self, branch: &[RequestOp], outlook: EstimateContext) -> MemoryEstimate {
         // Rough estimates must not add up to more than the room.
-        let outlook = Outlook { room: outlook.room / branch.len().max(1) as u64, ..outlook };
+        let outlook = EstimateContext { room: outlook.room / branch.len().max(1) as u64, ..outlook };
         let mut deletes = Vec::new();
         let others = branch.iter().map(|op| match op {
             RequestOp::Put(put) => self.need_of_put(&PutView::from(put), outlook.ahead),
-            RequestOp::Range(range) => Need { answer: self.list_bytes(range, outlook), ..Need::default() },
+            RequestOp::Range(range) => {
+                MemoryEstimate { answer: self.list_bytes(range, outlook), ..MemoryEstimate::default() }
+            }
             RequestOp::Txn(nested) => self.need_of_txn(nested, outlook),
             RequestOp::DeleteRange(delete) => {
                 deletes.push(delete);
-                Need::default()
+                MemoryEstimate::default()
             }
-            RequestOp::None => Need::default(),
+            RequestOp::None => MemoryEstimate::default(),
         });
         let others = others.sum();
         [others, self.need_of_deletes(deletes, outlook)].into_iter().sum()
     }
 
     /// A key that several of the deletes name counts once.
-    fn need_of_deletes(&self, mut deletes: Vec<&DeleteRangeRequest>, outlook: Outlook) -> Need {
+    fn need_of_deletes(
+        &self,
+        mut deletes: Vec<&DeleteRangeRequest>,
+        outlook: EstimateContext,
+    ) -> MemoryEstimate {
         deletes.sort_unstable_by_key(|delete| &delete.key);
-        let (mut need, mut counted_to) = (Need::default(), &bytes::Bytes::new());
+        let (mut need, mut counted_to) = (MemoryEstimate::default(), &bytes::Bytes::new());
         for delete in deletes {
             let keys = key_range((&delete.key).max(counted_to), &delete.range_end);
             if delete.range_end.is_empty() && delete.key < *counted_to {
@@ -169,7 +179,7 @@ impl Applier {
         need
     }
 
-    fn list_bytes(&self, range: &RangeRequest, outlook: Outlook) -> u64 {
+    fn list_bytes(&self, range: &RangeRequest, outlook: EstimateContext) -> u64 {
         if range.count_only {
             return 0;
         }

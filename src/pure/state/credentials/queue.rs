@@ -13,7 +13,7 @@ use bytes::Bytes;
 use super::jobs::{CredentialJob, CredentialResult, TOO_MANY_JOBS};
 use crate::api::status::Status;
 use etchd_stdx::limits::credentials::{JOBS_AT_ONCE, JOBS_WAITING_MAX};
-use etchd_stdx::turns::{Queue, Turns};
+use etchd_stdx::turns::{Queue, RoundRobinQueue};
 
 /// The jobs that wait or are being done. The owner chooses a token for each job, which identifies it.
 #[derive(Debug, Default)]
@@ -22,7 +22,7 @@ pub struct JobQueue {
     short: VecDeque<Asked>,
     /// All other jobs, first by the hash of the user's password, which differs even between users with equal
     /// passwords, and then by client.
-    long: Turns<Bytes, Turns<u64, VecDeque<Asked>>>,
+    long: RoundRobinQueue<Bytes, RoundRobinQueue<u64, VecDeque<Asked>>>,
     /// Jobs that were handed out and have no result yet.
     under_way: Vec<Asked>,
     /// The number of jobs in both queues. Nobody may be waiting for some of them any more.

@@ -168,7 +168,7 @@ impl Figures {
 
 /// The figures of a member.
 #[derive(Default)]
-pub struct Board {
+pub struct UsageStats {
     figures: Mutex<Figures>,
     /// What decides whether greedy clients pause. It needs no lock.
     pub crowding: Arc<Crowding>,
@@ -176,14 +176,14 @@ pub struct Board {
     pub held_keepalives: Arc<()>,
 }
 
-impl fmt::Debug for Board {
+impl fmt::Debug for UsageStats {
     /// Leaves out the figures, which have names of keys and users.
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         formatter.debug_struct("Board").finish_non_exhaustive()
     }
 }
 
-impl Board {
+impl UsageStats {
     fn figures(&self) -> MutexGuard<'_, Figures> {
         self.figures.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -299,7 +299,7 @@ mod tests {
     }
 
     /// Adds a request of ten units of each of these clients.
-    fn add(board: &Board, clients: &[&str], cpu: Duration, now: Monotonic) -> Competition {
+    fn add(board: &UsageStats, clients: &[&str], cpu: Duration, now: Monotonic) -> Competition {
         let mut period = Period::default();
         for name in clients {
             period.clients.add(name.as_bytes(), &[1, 0, 10, 0, 0]);
@@ -310,7 +310,7 @@ mod tests {
 
     #[test]
     fn each_window_has_what_happened_in_it() {
-        let board = Board::default();
+        let board = UsageStats::default();
         (1_000..5_000).for_each(|second| _ = add(&board, &["a"], Duration::ZERO, at(second)));
         let counted = |now| {
             Window::ALL
@@ -324,7 +324,7 @@ mod tests {
 
     #[test]
     fn the_clients_with_the_most_open_watches_are_reported_also_if_they_do_nothing() {
-        let board = Board::default();
+        let board = UsageStats::default();
         let _held = [("a", 2), ("b", 9), ("c", 5), ("d", 0)].map(|(name, watches)| {
             let mut holding = Holding::new(board.client(name.as_bytes(), at(1)), Held::Watches);
             holding.set(watches);
@@ -338,7 +338,7 @@ mod tests {
 
     #[test]
     fn the_time_of_a_core_is_divided_by_the_work() {
-        let board = Board::default();
+        let board = UsageStats::default();
         add(&board, &["a", "a", "b"], Duration::from_micros(3), at(1));
         add(&board, &["c"], Duration::from_secs(1), at(1));
         let report = board.report(Window::Now, 9, at(1));
@@ -349,7 +349,7 @@ mod tests {
 
     #[test]
     fn clients_compete_for_as_long_as_the_other_one_counts_as_active() {
-        let board = Board::default();
+        let board = UsageStats::default();
         let until = |clients: &[&str], second| add(&board, clients, Duration::ZERO, at(second)).for_cores;
         assert_eq!([until(&["a"], 1), until(&["a"], 2)], [at(0); 2]);
         assert_eq!([until(&["b"], 3), until(&["b"], 50)], [at(2 + COMPETITION_SECONDS); 2]);
@@ -359,7 +359,7 @@ mod tests {
     #[test]
     fn a_client_is_forgotten_only_when_it_is_gone_and_its_requests_count_no_more() {
         let (board, limits) =
-            (Board::default(), ClientLimits { requests_per_second: Some(1), ..ClientLimits::NONE });
+            (UsageStats::default(), ClientLimits { requests_per_second: Some(1), ..ClientLimits::NONE });
         let connected = board.client(b"connected", at(1));
         assert!(board.client(b"again", at(1)).admit_request(&limits, at(1)).is_ok());
         (0..100_u8).for_each(|other| drop(board.client(&[other], at(1))));

@@ -1,7 +1,7 @@
 //! The load that each client causes, and its keys. `etchd top`, `etchd size` and the limits for clients use
 //! these figures.
 //!
-//! Owns: the [`Board`] that all cores of a member share, with the heaviest clients and prefixes of the last
+//! Owns: the [`UsageStats`] that all cores of a member share, with the heaviest clients and prefixes of the last
 //! hour and with what each client has open.
 //! Takes: what each core has counted, a few times a second. Gives: reports, whether clients compete, and
 //! whether the machine is crowded.
@@ -18,7 +18,7 @@ pub mod prefixes;
 mod size;
 mod sketch;
 
-pub use board::{Board, Competition, LogLoad, Period, Window};
+pub use board::{Competition, LogLoad, Period, UsageStats, Window};
 pub use client::{ClientLimits, ClientTotals, Held, Holding};
 pub use crowding::{Crowding, LOOK_INTERVAL, ProcessorWaits, WaitJudge};
 pub use latency::Latencies;

@@ -32,7 +32,7 @@ struct Generation {
 }
 
 /// All generations, oldest first.
-pub(super) struct Holds {
+pub(super) struct GarbageGenerations {
     heap: Arc<Heap>,
     generations: VecDeque<Generation>,
     unreachable: Vec<Garbage>,
@@ -41,10 +41,10 @@ pub(super) struct Holds {
     spare: OldNodes,
 }
 
-impl Holds {
-    pub(crate) fn new() -> Holds {
+impl GarbageGenerations {
+    pub(crate) fn new() -> GarbageGenerations {
         let heap = Arc::new(Heap::default());
-        let mut holds = Holds {
+        let mut holds = GarbageGenerations {
             heap,
             generations: VecDeque::new(),
             unreachable: Vec::new(),
@@ -82,7 +82,7 @@ impl Holds {
     }
 
     /// The list for the nodes that are replaced before the next view is taken. It is empty after
-    /// [`Holds::hold`].
+    /// [`GarbageGenerations::hold`].
     pub(crate) fn old_nodes(&mut self) -> &mut OldNodes {
         &mut self.current().nodes
     }

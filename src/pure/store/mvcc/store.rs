@@ -17,7 +17,7 @@ use etchd_stdx::types::{LeaseId, Revision};
 use super::clean::Cleaner;
 use super::cursor::LogCursor;
 use super::footprint::Footprint;
-use super::holds::Holds;
+use super::holds::GarbageGenerations;
 use super::index::{From, Index};
 use super::keys::{KeyHash, Keys};
 use super::load::{Cut, Marks};
@@ -37,7 +37,7 @@ pub struct Store {
     pub(super) keys: Keys,
     pub(super) index: Index,
     pub(super) log: Log,
-    pub(super) holds: Holds,
+    pub(super) holds: GarbageGenerations,
     pub(super) cleaner: Cleaner,
     pub(super) footprint: Footprint,
     pages: Arc<Pages>,
@@ -70,7 +70,7 @@ impl Store {
             keys: Keys::new(hash_seed, pages),
             index: Index::default(),
             log: Log::new(segment_bytes, pages),
-            holds: Holds::new(),
+            holds: GarbageGenerations::new(),
             cleaner: Cleaner::default(),
             footprint: Footprint::default(),
             pages: Arc::default(),

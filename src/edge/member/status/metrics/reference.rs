@@ -10,7 +10,7 @@ use super::{Feature, Process, applies, collect, tests, usage};
 use crate::status::http::{self, Status, Step};
 use etchd_sequencer::node::Applies;
 use etchd_state::api::rpcs::Rpc;
-use etchd_state::usage::{Board, Period};
+use etchd_state::usage::{Period, UsageStats};
 use etchd_stdx::generated_docs::{assert_current, cell};
 use etchd_stdx::histogram::Histogram;
 use etchd_stdx::time::Monotonic;
@@ -33,7 +33,7 @@ fn all_families() -> BTreeMap<String, MetricFamily> {
     let mut families = collect(&now, Some(&Process::default()));
     applies(&mut families, &[Applies { operation: "Put", success: true, seconds }]);
 
-    let (board, mut period) = (Board::default(), Period::default());
+    let (board, mut period) = (UsageStats::default(), Period::default());
     period.clients.add(b"client", &[1; 5]);
     period.prefixes.add(b"/prefix/", &[1; 5]);
     board.add(0, Duration::from_secs(1), period, &[], Monotonic(0));

@@ -7,7 +7,7 @@ use prometheus::proto::MetricType;
 
 use super::{Families, gauge};
 use etchd_state::usage::messages::UsageRow;
-use etchd_state::usage::{Board, Measure, Window, prefixes, printable};
+use etchd_state::usage::{Measure, UsageStats, Window, prefixes, printable};
 use etchd_stdx::limits::usage::NAMES_KEPT;
 use etchd_stdx::time::Monotonic;
 
@@ -26,11 +26,11 @@ fn describe(measure: Measure) -> (&'static str, &'static str) {
 }
 
 /// Returns the text of these families.
-pub fn render(board: &Board, has_names: bool, now: Monotonic) -> String {
+pub fn render(board: &UsageStats, has_names: bool, now: Monotonic) -> String {
     collect(board, has_names, now).encode()
 }
 
-pub(super) fn collect(board: &Board, has_names: bool, now: Monotonic) -> Families {
+pub(super) fn collect(board: &UsageStats, has_names: bool, now: Monotonic) -> Families {
     let (report, mut families) = (board.report(Window::Minute, NAMES_KEPT, now), Families::default());
     for measure in Measure::ALL {
         let (name, what) = describe(measure);
@@ -72,7 +72,7 @@ mod tests {
 
     #[test]
     fn series_are_few_and_names_are_escaped_or_left_out() {
-        let (board, now, mut period) = (Board::default(), Monotonic(0), Period::default());
+        let (board, now, mut period) = (UsageStats::default(), Monotonic(0), Period::default());
         (1..50).for_each(|client| period.clients.add(format!("c{client}").as_bytes(), &[client, 0, 0, 0, 0]));
         period.prefixes.add(b"a\n\x1b\"/", &[7, 0, 0, 0, 0]);
         board.add(0, Duration::ZERO, period, &[], now);

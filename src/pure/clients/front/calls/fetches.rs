@@ -8,12 +8,12 @@ use crate::front::schedule::shares::ClientKey;
 use etchd_stdx::fetch::{Fetch, Wait};
 use etchd_stdx::limits::fetch::{UNDER_WAY_MAX, UNDER_WAY_PER_CLIENT_MAX};
 use etchd_stdx::slab::Key;
-use etchd_stdx::turns::Turns;
+use etchd_stdx::turns::RoundRobinQueue;
 
 /// The fetches of a shard's calls. Some of the calls may have ended.
 #[derive(Default)]
 pub(crate) struct Fetches {
-    waiting: Turns<ClientKey, VecDeque<(ClientKey, Key, Fetch)>>,
+    waiting: RoundRobinQueue<ClientKey, VecDeque<(ClientKey, Key, Fetch)>>,
     under_way: Vec<(ClientKey, Key, Wait)>,
     /// Those of the calls that pin a revision, which are few.
     pinning: Vec<Key>,

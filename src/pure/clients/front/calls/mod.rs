@@ -43,7 +43,7 @@ use etchd_stdx::fetch::Fetch;
 use etchd_stdx::limits::account::LONG_ANSWERS_MAX;
 use etchd_stdx::slab::{Key, Slab};
 use etchd_stdx::time::Monotonic;
-use etchd_stdx::turns::Turns;
+use etchd_stdx::turns::RoundRobinQueue;
 use etchd_stdx::types::{LeaseId, Revision};
 use etchd_stdx::work::Work;
 use etchd_store::mvcc::{HashWalk, RangeWalk};
@@ -67,7 +67,7 @@ pub(crate) struct Calls {
     all: Slab<Call>,
     /// Long reads that wait for a slice. Clients take turns. Each has one turn for its lists of keys, and one
     /// for the rest.
-    reading: Turns<(ClientKey, bool), VecDeque<Key>>,
+    reading: RoundRobinQueue<(ClientKey, bool), VecDeque<Key>>,
     /// Reads that wait for records in files.
     fetches: Fetches,
     #[cfg(any(test, feature = "testing"))]

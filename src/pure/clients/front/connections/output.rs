@@ -13,7 +13,7 @@ use crate::front::schedule::shares::ClientKey;
 use etchd_protocol::session::{Part, Piece, Transmit};
 use etchd_stdx::limits;
 use etchd_stdx::slab::Key;
-use etchd_stdx::turns::{Queue, Turns};
+use etchd_stdx::turns::{Queue, RoundRobinQueue};
 
 /// What the loop has to do for a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -33,9 +33,9 @@ pub enum Outgoing {
 #[derive(Default)]
 pub(crate) struct Output {
     /// Connections that may have something to send.
-    small: Turns<ClientKey, VecDeque<Key>>,
+    small: RoundRobinQueue<ClientKey, VecDeque<Key>>,
     /// Connections that were found to have much to send.
-    large: Turns<ClientKey, VecDeque<Key>>,
+    large: RoundRobinQueue<ClientKey, VecDeque<Key>>,
     /// What the loop has to do before it sends.
     commands: VecDeque<Outgoing>,
 }

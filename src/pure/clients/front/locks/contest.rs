@@ -7,7 +7,7 @@ use crate::front::admission::Wanted;
 use crate::front::calls::State;
 use crate::front::request::{HandlerResult, Request, Responder};
 use crate::front::services::lease;
-use etchd_sequencer::node::{Ask, Reply};
+use etchd_sequencer::node::{Reply, SequencerRequest};
 use etchd_state::api::requests::{CompareOperand, PutRequest, RangeRequest, RequestOp, TxnRequest};
 use etchd_state::api::responses::HeaderOnly;
 use etchd_state::api::rpcs::Rpc;
@@ -29,7 +29,7 @@ pub(crate) fn without_code(status: Status) -> Status {
 pub(crate) fn change(request: &mut Request<'_>, txn: &TxnRequest) -> HandlerResult {
     let mut admitted = request.admit(Wanted::Entry)?;
     let proposal = admitted.proposal(cost::of_txn(txn), |header| log_payload::encode_typed(header, txn))?;
-    Ok(admitted.ask(Ask::Propose(proposal), State::InnerTxn))
+    Ok(admitted.ask(SequencerRequest::Propose(proposal), State::InnerTxn))
 }
 
 /// Answers a request that consists of one transaction.

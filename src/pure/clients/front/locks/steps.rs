@@ -11,7 +11,7 @@ use super::{election, lock};
 use crate::front::calls::{Call, Origin, Slice, State};
 use crate::front::request::{ConnectionScope, Request, Responder};
 use crate::watch::WatchCreate;
-use etchd_sequencer::node::{Ask, Install, Reply};
+use etchd_sequencer::node::{Install, Reply, SequencerRequest};
 use etchd_state::api::rpcs::Rpc;
 use etchd_state::api::status::{self, Code, Status};
 use etchd_state::apply::Outcome;
@@ -95,7 +95,7 @@ pub(crate) fn resume(to: &mut Responder<'_>, mut contender: Box<Contender>) {
         Stage::Found(Some(key), revision) => wait(to, contender, key, revision),
         Stage::Found(None, _) => {
             let call = to.open_charged_call(State::Contender(contender));
-            to.context.ask(call, Ask::ReadIndex);
+            to.context.ask(call, SequencerRequest::ReadIndex);
         }
         Stage::Withdrawn => {
             contender.stage = Stage::Entering;

@@ -25,7 +25,7 @@ use access_log::{AccessLine, AccessLog};
 use counters::Counters;
 use etchd_protocol::session::{Bound, Meta};
 use etchd_protocol::wire::otlp::Span;
-use etchd_sequencer::node::{Ask, FromSequencer, Reply, View};
+use etchd_sequencer::node::{FromSequencer, Reply, SequencerRequest, View};
 use etchd_state::api::log_payload;
 use etchd_state::api::rpcs::Rpc;
 use etchd_state::api::status::{self, Status};
@@ -198,8 +198,8 @@ impl Recorder {
     /// A call sends a request to the sequencer. A write keeps its key, because its message is gone when the
     /// reply comes.
     #[inline]
-    pub(crate) fn asks(&mut self, call: &mut Call, ask: &Ask) {
-        let Ask::Propose(proposal) = ask else { return };
+    pub(crate) fn asks(&mut self, call: &mut Call, ask: &SequencerRequest) {
+        let SequencerRequest::Propose(proposal) = ask else { return };
         let key = match call.origin.rpc {
             Rpc::Put => log_payload::peek_put_key(&proposal.payload),
             rpc @ (Rpc::Txn | Rpc::DeleteRange) => log_payload::peek_txn_or_delete(&proposal.payload)

@@ -40,12 +40,12 @@ use super::sequencer::SequencerLink;
 use etchd_protocol::session::Upcoming;
 use etchd_sequencer::node::View;
 use etchd_state::api::rpcs::{Class, Rpc};
-use etchd_state::usage::{Board, ProcessorWaits};
+use etchd_state::usage::{ProcessorWaits, UsageStats};
 use etchd_stdx::limits::shares::{TURN_UNITS, TURNS_WITHOUT_READS_MAX, URGENT_BYTES_MAX};
 use etchd_stdx::limits::slice::{EVENTS_UNITS, EVENTS_UNITS_PER_TURN, PROPOSAL_UNITS, RANGE_UNITS};
 use etchd_stdx::slab::Key;
 use etchd_stdx::time::Monotonic;
-use etchd_stdx::turns::Turns;
+use etchd_stdx::turns::RoundRobinQueue;
 use etchd_stdx::work::Work;
 use pace::Pace;
 use shares::{ClientKey, Shares};
@@ -64,7 +64,7 @@ pub(crate) struct Scheduler {
     /// True while authentication is on.
     has_users: bool,
     /// The connections whose events wait for credits or for the next turn, and their number.
-    waiting: Turns<ClientKey, VecDeque<Key>>,
+    waiting: RoundRobinQueue<ClientKey, VecDeque<Key>>,
     waiting_count: usize,
     /// The units of work that requests have used in this turn, and since the long reads last had a turn.
     units_of_turn: u32,
@@ -93,7 +93,7 @@ impl Scheduler {
         self.pace.iter_mut().for_each(|pace| pace.set_time(now));
     }
 
-    pub(crate) fn begin_turn(&mut self, view: &View, board: &Board, now: Monotonic) {
+    pub(crate) fn begin_turn(&mut self, view: &View, board: &UsageStats, now: Monotonic) {
         self.units_of_turn = 0;
         self.has_users = view.auth.is_enabled();
         self.shares.begin_turn();

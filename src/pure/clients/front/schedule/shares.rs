@@ -20,7 +20,7 @@ use std::sync::Arc;
 use super::pace::Bucket;
 use crate::front::peer::Peer;
 use crate::front::sequencer::{Outstanding, SequencerLink};
-use etchd_state::usage::{Board, ClientTotals};
+use etchd_state::usage::{ClientTotals, UsageStats};
 use etchd_stdx::limits::shares::{
     APPLY_UNITS_MAX, BYTE_NANOSECONDS, PROPOSAL_NANOSECONDS, SHARED_APPLY_UNITS_MAX, WINDOW_BYTES_MIN,
     WINDOW_PROPOSALS_MIN,
@@ -104,7 +104,7 @@ impl Shares {
         &mut self,
         user: Option<&str>,
         peer: &Peer,
-        board: &Board,
+        board: &UsageStats,
         now: Monotonic,
     ) -> (ClientKey, Arc<ClientTotals>) {
         let name = name_of(user, peer);
@@ -284,7 +284,7 @@ mod tests {
 
     #[test]
     fn a_client_that_has_gone_keeps_its_share_until_its_requests_are_answered() {
-        let (board, now) = (Board::default(), Monotonic(0));
+        let (board, now) = (UsageStats::default(), Monotonic(0));
         let mut shares = Shares::default();
         let (first, _) = shares.join(None, &Peer::default(), &board, now);
         shares.asked(first, 10);
@@ -297,7 +297,7 @@ mod tests {
 
     #[test]
     fn connections_on_more_shards_give_no_larger_window() {
-        let (board, link) = (Board::default(), SequencerLink::new(0));
+        let (board, link) = (UsageStats::default(), SequencerLink::new(0));
         let mut shards = [Shares::default(), Shares::default()];
         let clients = shards.each_mut().map(|shares| {
             shares.quickest = Some(0);
@@ -313,7 +313,7 @@ mod tests {
 
     #[test]
     fn the_window_grows_with_the_time_of_the_quickest_write() {
-        let board = Board::default();
+        let board = UsageStats::default();
         let mut shares = Shares::default();
         let (client, _) = shares.join(None, &Peer::default(), &board, Monotonic(0));
         let mut window_after = |times: &[u64], is_shared| {

@@ -9,7 +9,7 @@ use crate::front::admission::Wanted;
 use crate::front::calls::State;
 use crate::front::calls::login::{Login, NewPassword, Phase};
 use crate::front::request::{Admitted, Handled, HandlerResult, Request, Responder};
-use etchd_sequencer::node::Ask;
+use etchd_sequencer::node::SequencerRequest;
 use etchd_state::api::codec::{Decode, decode_request};
 use etchd_state::api::requests::{
     AuthOperation, AuthUserAddRequest, AuthUserChangePasswordRequest, AuthenticateRequest,
@@ -158,7 +158,7 @@ fn tell_members(to: &mut Responder<'_>, login: Login, token: Secret) -> Result<(
     admitted.check_size(&entry)?;
     let state =
         |admission| State::Login(Box::new(Login { admission, request: kept, revision, phase: Phase::Asked }));
-    admitted.ask_for(Ask::Propose(entry), state);
+    admitted.ask_for(SequencerRequest::Propose(entry), state);
     Ok(())
 }
 

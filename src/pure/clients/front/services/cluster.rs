@@ -7,7 +7,7 @@ use crate::front::admission::Wanted;
 use crate::front::request::{HandlerResult, Request, Responder};
 use etchd_consensus::cluster::{Member, context, member_id, urls};
 use etchd_consensus::raft::{ConfChange, ConfChangeKind, MemberId};
-use etchd_sequencer::node::Ask;
+use etchd_sequencer::node::SequencerRequest;
 use etchd_state::api::codec::{decode, decode_request};
 use etchd_state::api::requests::{
     MemberAddRequest, MemberListRequest, MemberPromoteRequest, MemberRemoveRequest, MemberUpdateRequest,
@@ -51,7 +51,7 @@ pub(crate) fn member_promote(request: &mut Request<'_>) -> HandlerResult {
     let MemberPromoteRequest { id } = decode_request(request.message)?;
     // The leader decides about the promotion, and may need the client's token for that.
     let token = request.meta.token().map(|token| String::from_utf8_lossy(token).into_owned());
-    let ask = Ask::Promote { learner: MemberId(id), token: token.unwrap_or_default() };
+    let ask = SequencerRequest::Promote { learner: MemberId(id), token: token.unwrap_or_default() };
     Ok(request.admit(Wanted::Entry)?.ask_for_change(ask, id))
 }
 
@@ -64,7 +64,7 @@ fn change_members(
     let mut admitted = request.admit(Wanted::Entry)?;
     let id = admitted.context.config.ids.next();
     let change = ConfChange { id, kind, member: MemberId(member), context: context.into() };
-    Ok(admitted.ask_for_change(Ask::ChangeMembers(change), member))
+    Ok(admitted.ask_for_change(SequencerRequest::ChangeMembers(change), member))
 }
 
 /// Answers a change with the resulting list of members.

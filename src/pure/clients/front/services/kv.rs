@@ -13,7 +13,7 @@ use crate::front::calls::range_stream::{Chunk, StreamRead};
 use crate::front::calls::{Call, Slice, State};
 use crate::front::request::{Admitted, HandlerResult, Request, Responder};
 use etchd_protocol::session::{Session, StreamId};
-use etchd_sequencer::node::Ask;
+use etchd_sequencer::node::SequencerRequest;
 use etchd_state::api::codec::{decode, decode_request, decode_txn};
 use etchd_state::api::requests::{
     CompactionRequest, DeleteRangeRequest, GetView, PutView, RangeRequest, RequestOp, TxnRequest,
@@ -303,7 +303,7 @@ pub(crate) fn txn(request: &mut Request<'_>) -> HandlerResult {
     proposal.is_plain = need::is_plain(&txn);
     Ok(match response_bytes(&txn) {
         Some(bytes) => admitted.propose_reserving(proposal, bytes.min(limits::request::RESERVED_BYTES_MAX)),
-        None => admitted.ask_alone(Ask::Propose(proposal), |_| State::Asked),
+        None => admitted.ask_alone(SequencerRequest::Propose(proposal), |_| State::Asked),
     })
 }
 

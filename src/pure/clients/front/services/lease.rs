@@ -7,7 +7,7 @@ use crate::front::admission::Wanted;
 use crate::front::calls::{Call, State};
 use crate::front::request::{ConnectionScope, HandlerResult, Request, Responder};
 use etchd_consensus::peers::LeaseLeft;
-use etchd_sequencer::node::{Ask, Reply};
+use etchd_sequencer::node::{Reply, SequencerRequest};
 use etchd_state::api::codec::{decode, decode_request};
 use etchd_state::api::requests::{
     EmptyRequest, LeaseGrantRequest, LeaseKeepAliveRequest, LeaseRevokeRequest, LeaseTimeToLiveRequest,
@@ -64,7 +64,7 @@ pub(crate) fn revoke(request: &mut Request<'_>) -> HandlerResult {
 pub(crate) fn time_to_live(request: &mut Request<'_>) -> HandlerResult {
     let LeaseTimeToLiveRequest { id: lease, keys } = decode_request(request.message)?;
     let wanted = if keys { Wanted::LeaseKeys(lease) } else { Wanted::Nothing };
-    let ask = Ask::TimeToLive { lease, with_keys: keys };
+    let ask = SequencerRequest::TimeToLive { lease, with_keys: keys };
     let (admitted, state) = (request.admit(wanted)?, |admission| State::TimeToLive { lease, admission });
     Ok(if keys { admitted.ask_alone(ask, state) } else { admitted.ask_for(ask, state) })
 }
@@ -85,7 +85,7 @@ pub(crate) fn answer_time_to_live(to: &mut Responder<'_>, state: &State, left: O
 
 pub(crate) fn leases(request: &mut Request<'_>) -> HandlerResult {
     let EmptyRequest = decode_request(request.message)?;
-    Ok(request.admit(Wanted::AllLeases)?.ask_alone(Ask::Leases, |_| State::Asked))
+    Ok(request.admit(Wanted::AllLeases)?.ask_alone(SequencerRequest::Leases, |_| State::Asked))
 }
 
 pub(crate) fn answer_leases(to: &mut Responder<'_>, ids: &[LeaseId]) {
@@ -121,7 +121,7 @@ pub(crate) fn keep_alive(request: &mut Request<'_>, stream: Key) -> Result<(), S
     // As in etcd, the answer has the revision from before the renewal. Otherwise a client could be told that
     // its lease lived at a revision at which it was already revoked.
     let header = admitted.newest_header();
-    admitted.ask(Ask::KeepAlive(lease), State::Renewal { lease, of: stream, header });
+    admitted.ask(SequencerRequest::KeepAlive(lease), State::Renewal { lease, of: stream, header });
     pace(&mut request.scope(), stream);
     Ok(())
 }

@@ -9,7 +9,7 @@ use crate::front::calls::{Slice, State};
 use crate::front::request::{HandlerResult, Request, Responder};
 use etchd_consensus::raft::MemberId;
 use etchd_protocol::session::Piece;
-use etchd_sequencer::node::{Ask, Disk, View};
+use etchd_sequencer::node::{Disk, SequencerRequest, View};
 use etchd_state::api::codec::{decode, decode_request};
 use etchd_state::api::log_payload;
 use etchd_state::api::requests::{AlarmRequest, EmptyRequest, HashKvRequest, MoveLeaderRequest};
@@ -208,10 +208,10 @@ fn send_blob(to: &mut Responder<'_>, version: &str, blob: Vec<u8>, remaining_byt
 
 pub(crate) fn defragment(request: &mut Request<'_>) -> HandlerResult {
     let EmptyRequest = decode_request(request.message)?;
-    Ok(request.admit(Wanted::Nothing)?.ask(Ask::Defragment, State::Asked))
+    Ok(request.admit(Wanted::Nothing)?.ask(SequencerRequest::Defragment, State::Asked))
 }
 
 pub(crate) fn move_leader(request: &mut Request<'_>) -> HandlerResult {
     let MoveLeaderRequest { target_id } = decode_request(request.message)?;
-    Ok(request.admit(Wanted::Entry)?.ask(Ask::MoveLeader(MemberId(target_id)), State::Asked))
+    Ok(request.admit(Wanted::Entry)?.ask(SequencerRequest::MoveLeader(MemberId(target_id)), State::Asked))
 }

@@ -3,7 +3,7 @@
 use crate::front::admission::Wanted;
 use crate::front::calls::State;
 use crate::front::request::{HandlerResult, Request, Responder};
-use etchd_sequencer::node::{Ask, Operator, SettingsChange};
+use etchd_sequencer::node::{Operator, SequencerRequest, SettingsChange};
 use etchd_state::api::codec::{Encode, decode_request};
 use etchd_state::api::requests::SettingsMessage;
 use etchd_state::api::responses::HeaderOnly;
@@ -16,7 +16,10 @@ pub(crate) fn change(request: &mut Request<'_>) -> HandlerResult {
         client: connection.memory.client().name().clone(),
         address: connection.peer.address.clone(),
     };
-    Ok(admitted.ask(Ask::ChangeSettings(Box::new((SettingsChange::read(&message)?, by))), State::Settings))
+    Ok(admitted.ask(
+        SequencerRequest::ChangeSettings(Box::new((SettingsChange::read(&message)?, by))),
+        State::Settings,
+    ))
 }
 
 /// Answers with all settings that apply now.

@@ -7,7 +7,7 @@ use super::*;
 use etchd_consensus::peers::LeaseLeft;
 use etchd_protocol::session::{Meta, StreamId};
 use etchd_protocol::wire::grpc::head::Texts;
-use etchd_sequencer::node::Ask;
+use etchd_sequencer::node::SequencerRequest;
 use etchd_state::api::requests::{Permission, Secret};
 use etchd_state::api::responses::{AuthAnswer, LeaseTimeToLiveResponse, ResponseHeader};
 use etchd_state::api::status::{self, Status};
@@ -164,7 +164,7 @@ fn a_token_is_waited_for_until_its_login_is_applied() {
     let waiting: Vec<_> = std::iter::from_fn(|| world.front.poll_request()).collect();
     assert_eq!(waiting.len(), 4);
     for asked in waiting {
-        assert!(matches!(asked.ask, Ask::ReadIndex));
+        assert!(matches!(asked.ask, SequencerRequest::ReadIndex));
         let reply = FromSequencer::new(asked.ticket, Reply::ReadIndex);
         world.front.handle_reply(reply, &world.view);
         world.settle();
@@ -276,7 +276,7 @@ fn the_leaders_answer_about_a_lease_is_passed_on_if_the_user_may_see_its_keys() 
         // The lease 5, with its keys.
         world.send(client, &call(stream, "/etcdserverpb.Lease/LeaseTimeToLive", &[0x08, 5, 0x10, 1]));
         let asked = world.front.poll_request().expect("the leader knows it");
-        assert!(matches!(asked.ask, Ask::TimeToLive { lease: 5, with_keys: true }));
+        assert!(matches!(asked.ask, SequencerRequest::TimeToLive { lease: 5, with_keys: true }));
         let keys = vec![Bytes::from(key)];
         let left = LeaseLeft { ttl_seconds: 42, granted_ttl_seconds: 60, keys: keys.clone() };
         let reply = FromSequencer::new(asked.ticket, Reply::Remaining(Some(left)));
@@ -321,7 +321,7 @@ fn a_password_is_compared_again_if_users_changed_meanwhile() {
         world.front.handle_credential_done(token, job.carry_out([3; 16]), &world.view, world.now);
         world.settle();
         let asked = world.front.poll_request().expect("all members are to be told");
-        assert!(matches!(asked.ask, Ask::Propose(_)));
+        assert!(matches!(asked.ask, SequencerRequest::Propose(_)));
         world.view.auth = users(revision);
         let token = Secret("token.1".to_owned());
         let answer = AuthAnswer::Authenticated { user: "anna".into(), token };

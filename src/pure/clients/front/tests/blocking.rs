@@ -136,7 +136,9 @@ fn without_a_leader_the_writes_of_clients_that_have_gone_are_given_up() {
     world.view.leader = 0;
     world.front.context.sequencer.set_credits(3);
     let asked = world.asked();
-    assert!(matches!(&asked[..], [ToSequencer { ask: Ask::GiveUp(of), .. }] if of[..] == tickets[1..]));
+    assert!(
+        matches!(&asked[..], [ToSequencer { ask: SequencerRequest::GiveUp(of), .. }] if of[..] == tickets[1..])
+    );
 }
 
 /// One response has all events of a revision, so nothing bounds its length.

@@ -84,13 +84,13 @@ impl Contest {
     /// Does what the sequencer is asked to, and returns the reply.
     fn carry_out(&mut self, request: ToSequencer) -> FromSequencer {
         let reply = match request.ask {
-            Ask::Propose(proposal) => {
+            SequencerRequest::Propose(proposal) => {
                 let entry = log_payload::decode(&proposal.payload).expect("an entry");
                 self.callers.push((entry.username.clone(), entry.auth_revision));
                 let caller = Caller { name: &entry.username, revision: entry.auth_revision };
                 Reply::Applied(self.apply(caller, entry.operation))
             }
-            Ask::ReadIndex => {
+            SequencerRequest::ReadIndex => {
                 self.read_indexes += 1;
                 Reply::ReadIndex
             }

@@ -126,7 +126,9 @@ fn settings_are_not_changed_through_a_proxy_and_a_change_names_its_client() {
     world.send(client, &[hello(&[]), headers(1, false, &forwarded), data(1, true, &framed(b""))].concat());
     assert_eq!((world.ended(client), world.front.poll_request().is_none()), (vec![1], true));
     world.send(client, &call(3, path, b""));
-    let Some(Ask::ChangeSettings(change)) = world.front.poll_request().map(|request| request.ask) else {
+    let Some(SequencerRequest::ChangeSettings(change)) =
+        world.front.poll_request().map(|request| request.ask)
+    else {
         panic!("the sequencer is asked")
     };
     assert_eq!((&*change.1.client, change.1.address.as_deref()), (&b"::1"[..], Some("::1")));

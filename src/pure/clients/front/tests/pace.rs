@@ -132,7 +132,7 @@ fn modest_requests_and_the_greedy_clients_keepalives_pass_a_pause() {
     assert_eq!(scene.answered(), before + 1);
     let second = scene.world.connect_from("greedy");
     scene.world.send(second, &open_stream(1, "/etcdserverpb.Lease/LeaseKeepAlive", &[b"\x08\x07"]));
-    assert!(matches!(scene.world.asked()[..], [ToSequencer { ask: Ask::KeepAlive(7), .. }]));
+    assert!(matches!(scene.world.asked()[..], [ToSequencer { ask: SequencerRequest::KeepAlive(7), .. }]));
     scene.call(second, RANGE, 1);
     assert_eq!(scene.answered(), before + 1);
 }

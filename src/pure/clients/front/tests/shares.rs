@@ -195,7 +195,7 @@ fn keepalives_pass_their_own_clients_writes_and_so_do_deletes_during_an_alarm() 
     world.send(greedy, &calls(PUT, b"k", 3, 200));
     assert_eq!(world.asked().len(), WINDOW_PROPOSALS_MIN);
     world.send(second, &open_stream(1, "/etcdserverpb.Lease/LeaseKeepAlive", &[b"\x08\x07"]));
-    assert!(matches!(world.asked()[..], [ToSequencer { ask: Ask::KeepAlive(7), .. }]));
+    assert!(matches!(world.asked()[..], [ToSequencer { ask: SequencerRequest::KeepAlive(7), .. }]));
     let delete = calls("/etcdserverpb.KV/DeleteRange", b"k", 3, 1);
     world.send(second, &delete);
     assert_eq!(world.asked().len(), 0);
@@ -379,5 +379,5 @@ fn a_keepalive_overtakes_the_waiting_writes_of_its_connection() {
     world.send(client, &calls(PUT, b"k", 3, 100));
     assert!(world.asked().len() < 100);
     world.send(client, &data(1, false, &framed(&[8, 5])));
-    assert!(matches!(world.asked()[..], [ToSequencer { ask: Ask::KeepAlive(5), .. }]));
+    assert!(matches!(world.asked()[..], [ToSequencer { ask: SequencerRequest::KeepAlive(5), .. }]));
 }

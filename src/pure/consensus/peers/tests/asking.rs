@@ -12,12 +12,12 @@ fn network() -> Network {
     network
 }
 
-fn ask(network: &mut Network, question: Question) -> QuestionId {
+fn ask(network: &mut Network, question: PeerQuery) -> QuestionId {
     network.members[1].ask(network.now, id(0), question)
 }
 
 /// Takes the questions that have arrived at the first member.
-fn arrived(network: &mut Network) -> Vec<(PeerRequest, Question)> {
+fn arrived(network: &mut Network) -> Vec<(PeerRequest, PeerQuery)> {
     let asked = network.told[0].drain(..).filter_map(|(_, effect)| match effect {
         Effect::Asked { request, question } => Some((request, question)),
         _ => None,
@@ -43,7 +43,7 @@ fn thousands_of_keepalives_share_a_few_connections() {
     let before = dials(&network, 1);
     for round in 0..30 {
         for lease in 0..500 {
-            ask(&mut network, Question::RenewLease(lease));
+            ask(&mut network, PeerQuery::RenewLease(lease));
         }
         network.run(Duration::from_millis(100));
         let renewed = results(&mut network).into_values().filter_map(|reply| reply.ok()?.renewed_seconds());
@@ -59,7 +59,8 @@ fn thousands_of_keepalives_share_a_few_connections() {
 fn pipelined_questions_arrive_together_and_each_gets_its_own_answer() {
     let mut network = network();
     let leases = 1..=PIPELINED_MAX as i64 + 10;
-    let asked: Vec<_> = leases.map(|lease| (ask(&mut network, Question::RenewLease(lease)), lease)).collect();
+    let asked: Vec<_> =
+        leases.map(|lease| (ask(&mut network, PeerQuery::RenewLease(lease)), lease)).collect();
     for expected in [PIPELINED_MAX, 10] {
         network.run(MOMENT);
         let questions = arrived(&mut network);
@@ -77,12 +78,12 @@ fn pipelined_questions_arrive_together_and_each_gets_its_own_answer() {
 #[test]
 fn a_slow_answer_holds_up_no_question_of_another_kind() {
     let mut network = network();
-    ask(&mut network, Question::HashKv { revision: 0 });
-    ask(&mut network, Question::LeaseTimeToLive { lease: 1, with_keys: true });
+    ask(&mut network, PeerQuery::HashKv { revision: 0 });
+    ask(&mut network, PeerQuery::LeaseTimeToLive { lease: 1, with_keys: true });
     network.run(MOMENT);
     assert_eq!(arrived(&mut network).len(), 2);
     network.holds_answers = false;
-    let renewal = ask(&mut network, Question::RenewLease(1));
+    let renewal = ask(&mut network, PeerQuery::RenewLease(1));
     network.run(MOMENT);
     assert_eq!(results(&mut network).into_keys().collect::<Vec<_>>(), [renewal]);
 }
@@ -90,11 +91,11 @@ fn a_slow_answer_holds_up_no_question_of_another_kind() {
 #[test]
 fn questions_to_a_silent_leader_are_withdrawn_at_once() {
     let mut network = network();
-    let sent = ask(&mut network, Question::RenewLease(1));
+    let sent = ask(&mut network, PeerQuery::RenewLease(1));
     network.run(MOMENT);
     network.cut = [(0, 1), (1, 0)].into();
-    let unsent = ask(&mut network, Question::LeaseTimeToLive { lease: 1, with_keys: false });
-    let version = ask(&mut network, Question::Versions);
+    let unsent = ask(&mut network, PeerQuery::LeaseTimeToLive { lease: 1, with_keys: false });
+    let version = ask(&mut network, PeerQuery::Versions);
     network.members[1].withdraw_questions(network.now);
     network.run(MOMENT);
     assert_eq!(
@@ -123,7 +124,7 @@ fn each_question_has_one_result_whatever_happens_to_its_connection() {
                 }
                 _ => {}
             }
-            let question = if prng.chance(1, 4) { Question::Versions } else { Question::RenewLease(lease) };
+            let question = if prng.chance(1, 4) { PeerQuery::Versions } else { PeerQuery::RenewLease(lease) };
             asked.push(ask(&mut network, question));
             network.run(Duration::from_millis(prng.below(20)));
             assert!(network.members[1].queues().attempts <= 5, "two streams, a probe and two pools");

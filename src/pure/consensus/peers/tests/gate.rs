@@ -141,27 +141,27 @@ fn posted_messages_are_answered_when_raft_has_them() {
 fn questions_are_understood() {
     let lease = 0x7fff;
     for (question, status, body) in [
-        (Question::Clock, 200, &b"{\"OK\":true,\"Now\":\"1970-01-01T00:00:00.000600001Z\"}\n"[..]),
-        (Question::Members, 200, b"[{\"id\":160,\"peerURLs\":[\"http://m0:2380\"]}]\n"),
+        (PeerQuery::Clock, 200, &b"{\"OK\":true,\"Now\":\"1970-01-01T00:00:00.000600001Z\"}\n"[..]),
+        (PeerQuery::Members, 200, b"[{\"id\":160,\"peerURLs\":[\"http://m0:2380\"]}]\n"),
         (
-            Question::Versions,
+            PeerQuery::Versions,
             200,
             b"{\"etcdserver\":\"3.7.0\",\"etcdcluster\":\"not_decided\",\"storage\":\"unknown\"}",
         ),
-        (Question::IsDowngradeEnabled, 200, b"false"),
+        (PeerQuery::IsDowngradeEnabled, 200, b"false"),
         (
-            Question::Promote { member: id(1), token: "t.1".to_owned() },
+            PeerQuery::Promote { member: id(1), token: "t.1".to_owned() },
             200,
             b"[{\"id\":160,\"peerURLs\":[\"http://m0:2380\"]}]\n",
         ),
         (
-            Question::HashKv { revision: 4 },
+            PeerQuery::HashKv { revision: 4 },
             200,
             b"{\"header\":{\"revision\":9},\"hash\":7,\"compact_revision\":-1,\"hash_revision\":4}",
         ),
-        (Question::RenewLease(lease), 200, b"\x10\xff\xff\x01\x18\x3c"),
+        (PeerQuery::RenewLease(lease), 200, b"\x10\xff\xff\x01\x18\x3c"),
         (
-            Question::LeaseTimeToLive { lease, with_keys: true },
+            PeerQuery::LeaseTimeToLive { lease, with_keys: true },
             200,
             b"\x0a\x0d\x0a\x00\x10\xff\xff\x01\x18\x05\x20\x3c\x2a\x01k",
         ),
@@ -180,12 +180,12 @@ fn questions_are_understood() {
 fn a_question_to_nobody_fails() {
     let mut network = Network::new(2, 1);
     network.stop(0);
-    let refused = network.members[1].ask(network.now, id(0), Question::Members);
+    let refused = network.members[1].ask(network.now, id(0), PeerQuery::Members);
     network.run(SECOND);
     assert!(network.was_told(1, &Effect::Answered { question: refused, reply: Err(CallFailed::Refused) }));
     network.start(0, &[]);
     network.cut = [(0, 1)].into();
-    let lost = network.members[1].ask(network.now, id(0), Question::Members);
+    let lost = network.members[1].ask(network.now, id(0), PeerQuery::Members);
     network.run(10 * SECOND);
     assert!(network.was_told(1, &Effect::Answered { question: lost, reply: Err(CallFailed::Lost) }));
 }

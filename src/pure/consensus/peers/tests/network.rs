@@ -222,7 +222,7 @@ impl Network {
         }
     }
 
-    pub(crate) fn answer(&mut self, member: usize, request: PeerRequest, question: &Question) {
+    pub(crate) fn answer(&mut self, member: usize, request: PeerRequest, question: &PeerQuery) {
         let answer = self.reply(member, question);
         self.members[member].answer(self.now, request, &answer);
     }
@@ -231,19 +231,19 @@ impl Network {
         Duration::from_nanos(self.now.0) + if member == 0 { Duration::ZERO } else { self.others_ahead }
     }
 
-    fn reply(&self, member: usize, question: &Question) -> Answer {
+    fn reply(&self, member: usize, question: &PeerQuery) -> Answer {
         let listed = Member { id: id(member).0, peer_urls: vec![url(member)], ..Member::default() };
         match question {
-            Question::Clock => Answer::Clock(self.clock(member)),
-            Question::Members | Question::Promote { .. } => Answer::Members(vec![listed]),
-            Question::Versions => Answer::ClusterVersion(None),
-            Question::IsDowngradeEnabled => Answer::IsDowngradeEnabled(false),
-            Question::HashKv { revision } => Answer::HashKv {
+            PeerQuery::Clock => Answer::Clock(self.clock(member)),
+            PeerQuery::Members | PeerQuery::Promote { .. } => Answer::Members(vec![listed]),
+            PeerQuery::Versions => Answer::ClusterVersion(None),
+            PeerQuery::IsDowngradeEnabled => Answer::IsDowngradeEnabled(false),
+            PeerQuery::HashKv { revision } => Answer::HashKv {
                 present: 9,
                 hash: HistoryHash { revision: *revision, compact_revision: -1, hash: 7 },
             },
-            Question::RenewLease(lease) => Answer::LeaseRenewed { lease: *lease, ttl_seconds: 60 },
-            Question::LeaseTimeToLive { lease, with_keys } => Answer::LeaseTimeToLive {
+            PeerQuery::RenewLease(lease) => Answer::LeaseRenewed { lease: *lease, ttl_seconds: 60 },
+            PeerQuery::LeaseTimeToLive { lease, with_keys } => Answer::LeaseTimeToLive {
                 lease: *lease,
                 ttl_seconds: 5,
                 granted_ttl_seconds: 60,

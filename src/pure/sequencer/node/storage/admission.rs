@@ -12,12 +12,12 @@ use std::collections::VecDeque;
 
 use bytes::Bytes;
 
-use super::memory::{Memory, Room, Write};
+use super::memory::{Memory, RemainingBudget, Write};
 use crate::node::core::Core;
 use crate::node::messages::{Proposal, Ticket};
 use etchd_consensus::raft::Message;
 use etchd_state::api::log_payload;
-use etchd_state::apply::need::{Need, Outlook};
+use etchd_state::apply::need::{EstimateContext, MemoryEstimate};
 use etchd_stdx::time::Monotonic;
 use etchd_stdx::types::LogIndex;
 
@@ -45,7 +45,7 @@ pub(super) fn bytes_of(message: &Message) -> u64 {
 
 /// True while a new leader can't judge requests, because nothing is reserved for the entries of former
 /// leaders.
-fn awaits_former_entries(core: &Core, room: &Room) -> bool {
+fn awaits_former_entries(core: &Core, room: &RemainingBudget) -> bool {
     room.needs_exact_admission() && core.leads() && core.applied_term != core.raft.term()
 }
 
@@ -62,7 +62,7 @@ pub(super) enum Verdict {
 
 /// What the other parts of the storage know when a request is judged.
 #[derive(Clone, Copy)]
-pub(super) struct Prospects {
+pub(super) struct ReclaimStatus {
     /// False while the disk is full, so that no checkpoint makes room.
     pub has_checkpoints: bool,
     /// True while the cleaner gives memory back.
@@ -90,7 +90,7 @@ impl Admission {
         core: &Core,
         memory: &Memory,
         proposal: &Proposal,
-        prospects: Prospects,
+        prospects: ReclaimStatus,
     ) -> Verdict {
         let Some(room) = memory.room() else { return Verdict::Fits(0) };
         match room.estimate(proposal.payload.len() as u64, self.reserved(core)) {
@@ -106,7 +106,7 @@ impl Admission {
         core: &Core,
         memory: &Memory,
         message: &Message,
-        prospects: Prospects,
+        prospects: ReclaimStatus,
     ) -> Verdict {
         let Some(room) = memory.room() else { return Verdict::Fits(0) };
         let verdict = match (room.estimate(bytes_of(message), self.reserved(core)), &message.entries[..]) {
@@ -139,15 +139,16 @@ impl Admission {
         memory: &Memory,
         payload: &Bytes,
         is_own: bool,
-        prospects: Prospects,
+        prospects: ReclaimStatus,
     ) -> Verdict {
         let (room, reserved) = (memory.room().expect("the caller has looked"), self.reserved(core));
         let request = log_payload::decode(payload).ok();
         let need_after = |ahead| {
-            let outlook = Outlook { ahead, room: room.for_writes(core, true, is_own) };
-            let need =
-                request.as_ref().map_or_else(Need::default, |of| core.applier.need(&of.operation, outlook));
-            Need { answer: if is_own { need.answer } else { 0 }, ..need }
+            let outlook = EstimateContext { ahead, room: room.for_writes(core, true, is_own) };
+            let need = request
+                .as_ref()
+                .map_or_else(MemoryEstimate::default, |of| core.applier.need(&of.operation, outlook));
+            MemoryEstimate { answer: if is_own { need.answer } else { 0 }, ..need }
         };
         let now = need_after(0);
         let rule = if is_own { memory.rules().put } else { memory.rules().entry };
@@ -169,7 +170,7 @@ impl Admission {
             return Verdict::Waits;
         }
         let unapplied = core.raft.last_index().0.saturating_sub(core.applied.0) as usize;
-        let Need { data, answer, adds } =
+        let MemoryEstimate { data, answer, adds } =
             if reserved == 0 { now } else { need_after(1 + unapplied + core.requests.waiters()) };
         let fits = |bytes, room| bytes == 0 || reserved + bytes <= room;
         let fits_beside_others = reserved < room.budget.in_flight_max

@@ -6,11 +6,11 @@
 use std::collections::VecDeque;
 
 use super::admission::bytes_of;
-use super::memory::{Memory, Room};
+use super::memory::{Memory, RemainingBudget};
 use crate::node::core::Core;
 use etchd_consensus::raft::{Entry, EntryKind, Message};
 use etchd_state::api::log_payload;
-use etchd_state::apply::need::{Need, Outlook};
+use etchd_state::apply::need::{EstimateContext, MemoryEstimate};
 use etchd_stdx::types::LogIndex;
 
 /// The bytes that the entries of one message will need when they are applied.
@@ -68,7 +68,7 @@ impl Appends {
     /// Cuts the message at the first entry that does not fit. Returns the bytes that the new entries before
     /// it need, and the bytes that this entry needs.
     #[cold]
-    fn truncate(&self, core: &Core, room: &Room, message: &mut Message) -> (u64, Option<u64>) {
+    fn truncate(&self, core: &Core, room: &RemainingBudget, message: &mut Message) -> (u64, Option<u64>) {
         let (room, last, mut bytes) = (room.for_appends(core), core.raft.last_index(), 0);
         for (position, entry) in message.entries.iter().enumerate().filter(|(_, entry)| entry.index > last) {
             // Uncommitted entries of earlier terms commit only together, so none can wait for another.
@@ -77,7 +77,7 @@ impl Appends {
             } else {
                 (entry.index.0.saturating_sub(core.applied.next().0) as usize, self.reserved_bytes + bytes)
             };
-            let need = need_of(core, entry, Outlook { ahead, room });
+            let need = need_of(core, entry, EstimateContext { ahead, room });
             if need.adds && reserved + need.data > room {
                 message.entries.truncate(position);
                 return (bytes, Some(need.data));
@@ -100,7 +100,9 @@ impl Appends {
     }
 }
 
-fn need_of(core: &Core, entry: &Entry, outlook: Outlook) -> Need {
+fn need_of(core: &Core, entry: &Entry, outlook: EstimateContext) -> MemoryEstimate {
     let request = (entry.kind == EntryKind::Normal).then(|| log_payload::decode(&entry.payload).ok());
-    request.flatten().map_or_else(Need::default, |request| core.applier.need(&request.operation, outlook))
+    request
+        .flatten()
+        .map_or_else(MemoryEstimate::default, |request| core.applier.need(&request.operation, outlook))
 }

@@ -28,7 +28,7 @@ use crate::node::memory_use::{MemoryUse, start_bytes};
 use crate::node::reports::Report;
 use etchd_consensus::raft::Entry;
 use etchd_state::api::requests::{Operation, PutView};
-use etchd_state::apply::need::{self, LEASE_BYTES, Outlook};
+use etchd_state::apply::need::{self, EstimateContext, LEASE_BYTES};
 use etchd_stdx::limits::memory::{LIMIT_BYTES_MIN, PLAIN_GROWTH_MAX};
 use etchd_stdx::time::Monotonic;
 use etchd_stdx::types::Term;
@@ -40,7 +40,7 @@ const INTERVAL_WHILE_SMALL: Duration = Duration::from_secs(10);
 
 /// The budget of the last measurement, and what has been used of it.
 #[derive(Clone, Copy)]
-pub(super) struct Room {
+pub(super) struct RemainingBudget {
     pub budget: Budget,
     /// The store's `grown_bytes` at the measurement.
     grown_bytes_before: u64,
@@ -48,7 +48,7 @@ pub(super) struct Room {
     received_bytes: u64,
 }
 
-impl Room {
+impl RemainingBudget {
     /// Bytes that the store, entries and requests have taken since the measurement.
     fn spent(&self, core: &Core) -> u64 {
         core.applier.store().grown_bytes() - self.grown_bytes_before + self.received_bytes
@@ -145,7 +145,7 @@ struct Marks {
 #[derive(Default)]
 pub(crate) struct Memory {
     state: State,
-    room: Option<Room>,
+    room: Option<RemainingBudget>,
     auth_size: Option<AuthSize>,
     blocked: Option<Blocked>,
     marks: Marks,
@@ -180,7 +180,7 @@ impl Memory {
     }
 
     /// What the last measurement has left, if there was one.
-    pub(super) fn room(&self) -> Option<&Room> {
+    pub(super) fn room(&self) -> Option<&RemainingBudget> {
         self.room.as_ref()
     }
 
@@ -263,7 +263,7 @@ impl Memory {
             is_starting: !core.is_ready(),
             is_single_member: core.raft.is_alone(),
             previous: self.room.as_ref().filter(|_| !self.is_store_replaced).map(
-                |Room { budget, .. }| Previous {
+                |RemainingBudget { budget, .. }| Previous {
                     data: budget.data,
                     overhead: budget.overhead,
                     age: core.now.since(self.marks.at),
@@ -276,7 +276,7 @@ impl Memory {
     pub(super) fn measured(&mut self, core: &mut Core, memory: MemoryUse, around: Circumstances<'_>) -> bool {
         let usage = self.usage(core, memory, &around);
         let (budget, store) = (Budget::new(memory, usage), core.applier.store());
-        let mut room = Room { budget, grown_bytes_before: store.grown_bytes(), received_bytes: 0 };
+        let mut room = RemainingBudget { budget, grown_bytes_before: store.grown_bytes(), received_bytes: 0 };
         self.blocked
             .take_if(|blocked| blocked.is_obsolete(core) || blocked.bytes <= room.for_entry(blocked.step));
         let Circumstances { log, checkpoints, is_cleaning, written, .. } = around;
@@ -344,7 +344,7 @@ impl Memory {
     }
 
     /// Changes the state, and tells the operator what has changed for clients.
-    fn enter(&mut self, core: &mut Core, state: State, room: Room) {
+    fn enter(&mut self, core: &mut Core, state: State, room: RemainingBudget) {
         let before = std::mem::replace(&mut self.state, state);
         let was_short = before.rules().put == Write::Refused;
         self.room = Some(room);
@@ -406,11 +406,11 @@ impl Memory {
         let (need, step) = match operation {
             Operation::LeaseRevoke(revoke) => {
                 let data = core.applier.leases().get(revoke.id).map_or(0, |lease| lease.tombstones_bytes);
-                (need::Need { data, ..need::Need::default() }, Step::RevokeLease)
+                (need::MemoryEstimate { data, ..need::MemoryEstimate::default() }, Step::RevokeLease)
             }
             Operation::Txn(txn) if most <= left && need::is_plain(txn) => return MayApply::Yes,
             Operation::DeleteRange(_) if most <= left => return MayApply::Yes,
-            _ => (core.applier.need(operation, Outlook { ahead: 0, room: left }), Step::Apply),
+            _ => (core.applier.need(operation, EstimateContext { ahead: 0, room: left }), Step::Apply),
         };
         let small = room.budget.of_margin(RESPONSE_MIN);
         let for_answer = room.budget.response_max.saturating_sub(room.spent(core));
@@ -420,7 +420,7 @@ impl Memory {
         if need.answer <= small || !is_answered() || core.bugs().applies_anything {
             return MayApply::Yes;
         }
-        if let Some(Room { budget, .. }) = &mut self.room {
+        if let Some(RemainingBudget { budget, .. }) = &mut self.room {
             budget.response_max = budget.response_max.saturating_sub(need.answer);
         }
         self.is_outdated = true;

@@ -27,14 +27,14 @@ mod scrubber;
 
 use std::mem::replace;
 
-use admission::{Admission, Prospects, Request, Verdict};
+use admission::{Admission, ReclaimStatus, Request, Verdict};
 use appends::Appends;
 use checkpoints::Checkpoints;
 use cleaner::Cleaner;
 use disarm::Disarm;
 use eviction::Eviction;
 use log::Log;
-use memory::{Circumstances, Cleaning, Room, Write};
+use memory::{Circumstances, Cleaning, RemainingBudget, Write};
 pub(super) use memory::{MayApply, Memory};
 use quota::Quota;
 use reserve::Reserve;
@@ -237,8 +237,8 @@ impl Storage {
     }
 
     #[inline]
-    fn prospects(&self) -> Prospects {
-        Prospects { has_checkpoints: !self.is_disk_full(), is_cleaning: self.cleaner.is_at_work() }
+    fn prospects(&self) -> ReclaimStatus {
+        ReclaimStatus { has_checkpoints: !self.is_disk_full(), is_cleaning: self.cleaner.is_at_work() }
     }
 
     /// True if the disk or the memory has no room for the entries of the leader. The other members continue
@@ -302,7 +302,8 @@ impl Storage {
     /// True if proposals of other members have to wait here for the next leader. Raft would not have them
     /// judged if that is this member.
     fn holds_for_next_leader(&self, core: &Core) -> bool {
-        core.raft.is_between_leaders() && self.memory.room().is_some_and(Room::needs_exact_admission)
+        core.raft.is_between_leaders()
+            && self.memory.room().is_some_and(RemainingBudget::needs_exact_admission)
     }
 
     /// Judges the proposals of another member. If they do not fit, that member has more room than this one,

@@ -8,7 +8,7 @@ const LIMIT: u64 = 800_000;
 
 const VALUE_BYTES: usize = 60_000;
 
-impl Desk {
+impl NodeFixture {
     /// Tells the node a use of memory that consists of its records, if it asks.
     fn measure(&mut self, budget: u64) {
         let store = self.node.core.applier.store();
@@ -27,7 +27,7 @@ impl Desk {
             ..PutRequest::default()
         };
         let proposal = Proposal { cost: VALUE_BYTES as u64, ..self.proposal(Operation::Put(put)) };
-        self.ask(request, Ask::Propose(proposal));
+        self.ask(request, SequencerRequest::Propose(proposal));
     }
 
     /// Lets all records move to their files.
@@ -41,7 +41,7 @@ impl Desk {
     }
 }
 
-fn desk_with_files() -> Desk {
+fn desk_with_files() -> NodeFixture {
     let mut desk = desk();
     desk.put_large(1);
     desk.settle();
@@ -50,7 +50,7 @@ fn desk_with_files() -> Desk {
 }
 
 /// A member with more records in memory than may wait for a checkpoint.
-fn crowded_desk() -> Desk {
+fn crowded_desk() -> NodeFixture {
     let mut desk = desk();
     for request in 1..=6 {
         desk.put_large(request);
@@ -123,7 +123,7 @@ fn writes_that_run_ahead_go_on_with_each_file_of_a_checkpoint() {
 }
 
 /// A member with 720 KB of live records in files, each of which also has a dead record.
-fn fragmented_desk() -> Desk {
+fn fragmented_desk() -> NodeFixture {
     let mut desk = desk_as(wal::Config::standard(), |config| config.clean_units = 8);
     desk.node.testing().set_record_segment_bytes(100_000);
     desk.settle();
@@ -139,7 +139,7 @@ fn fragmented_desk() -> Desk {
     desk
 }
 
-impl Desk {
+impl NodeFixture {
     /// Cleans for as long as the node wants to, while no file job completes.
     fn clean_ahead_of_disk(&mut self) {
         self.measure(0);
@@ -156,13 +156,13 @@ impl Desk {
 #[test]
 fn the_cleaner_waits_for_a_checkpoint_before_puts_do() {
     let mut desk = fragmented_desk();
-    desk.ask(201, Ask::Defragment);
+    desk.ask(201, SequencerRequest::Defragment);
     for request in 300..340 {
         desk.clean_ahead_of_disk();
         assert!(request > 300 || desk.node.storage.cleaner.is_in_pass(), "the cleaner has paused");
         let put = Operation::Put(PutRequest { key: format!("{request}").into(), ..PutRequest::default() });
         let proposal = Proposal { cost: 100, ..desk.proposal(put) };
-        desk.ask(request, Ask::Propose(proposal));
+        desk.ask(request, SequencerRequest::Propose(proposal));
         desk.turn();
         assert!(desk.in_flight.is_some(), "put {request} does not wait for the checkpoint");
         for _ in 0..4 {
@@ -176,7 +176,7 @@ fn the_cleaner_waits_for_a_checkpoint_before_puts_do() {
 #[test]
 fn the_cleaner_does_not_wait_for_a_checkpoint_that_has_no_room() {
     let mut desk = fragmented_desk();
-    desk.ask(201, Ask::Defragment);
+    desk.ask(201, SequencerRequest::Defragment);
     desk.clean_ahead_of_disk();
     desk.node.handle_file_done(JobToken::Checkpoint, Err(NoSpace), desk.now);
     desk.measure(0);

@@ -2,9 +2,9 @@
 
 use super::majority::leader;
 use super::*;
-use etchd_consensus::peers::Traits;
+use etchd_consensus::peers::PeerCapabilities;
 
-impl Desk {
+impl NodeFixture {
     /// Lets these members answer a heartbeat, and confirm the whole log.
     fn is_followed_by(&mut self, members: &[u64]) {
         for member in members {
@@ -16,7 +16,10 @@ impl Desk {
     }
 
     fn hears_of_avoiders(&mut self, members: &[u64]) {
-        let traits = |id: u64| Traits { avoids_leading: members.contains(&id), ..Traits::default() };
+        let traits = |id: u64| PeerCapabilities {
+            avoids_leading: members.contains(&id),
+            ..PeerCapabilities::default()
+        };
         self.node.handle_event(Event::Voters([8, 9].map(|id| (MemberId(id), traits(id))).into()), self.now);
     }
 
@@ -41,7 +44,7 @@ impl Desk {
 
 #[test]
 fn a_leader_that_stops_chooses_a_member_that_runs_and_wants_to_lead() {
-    let stopped = |prepare: fn(&mut Desk)| {
+    let stopped = |prepare: fn(&mut NodeFixture)| {
         let mut desk = leader();
         desk.is_followed_by(&[8, 9]);
         prepare(&mut desk);
@@ -51,7 +54,7 @@ fn a_leader_that_stops_chooses_a_member_that_runs_and_wants_to_lead() {
     assert_eq!(stopped(|_| {}), [(9, HandOverReason::Stop)]);
     assert_eq!(stopped(|desk| desk.hears_of_avoiders(&[9])), [(8, HandOverReason::Stop)]);
     assert_eq!(stopped(|desk| desk.hears_of_avoiders(&[8, 9])), [(9, HandOverReason::Stop)]);
-    let has_just_stopped = |desk: &mut Desk| {
+    let has_just_stopped = |desk: &mut NodeFixture| {
         desk.is_followed_by(&[8]);
         desk.node.handle_event(Event::Unreachable(MemberId(9)), desk.now);
     };
@@ -80,7 +83,7 @@ fn all_calls_that_move_the_leader_are_answered() {
         let mut desk = leader();
         desk.is_followed_by(&[8, 9]);
         for (request, to) in [(1, 9), (2, 8), (3, 8)] {
-            desk.ask(request, Ask::MoveLeader(MemberId(to)));
+            desk.ask(request, SequencerRequest::MoveLeader(MemberId(to)));
         }
         assert_eq!(desk.hand_overs(), [(9, HandOverReason::Operator), (8, HandOverReason::Operator)]);
         desk.is_led_by(8);
@@ -101,7 +104,7 @@ fn a_member_that_stops_waits_for_its_requests_only_if_a_majority_is_there() {
         let mut desk = leader();
         desk.is_followed_by(&[8]);
         desk.put(1, "a");
-        desk.ask(2, Ask::ReadIndex);
+        desk.ask(2, SequencerRequest::ReadIndex);
         desk.settle();
         if !has_majority {
             desk.is_followed_by(&[]);

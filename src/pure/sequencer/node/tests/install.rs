@@ -8,7 +8,7 @@ use etchd_state::auth::{Auth, User};
 const POSITION: (Term, LogIndex) = (Term(5), LogIndex(100));
 
 /// Lets Raft accept a snapshot from member 8.
-pub(super) fn accept(desk: &mut Desk) {
+pub(super) fn accept(desk: &mut NodeFixture) {
     let conf_state = desk.node.core.raft.conf_state().clone();
     let snapshot = Some(SnapshotMeta { conf_state, term: POSITION.0, index: POSITION.1 });
     let message = Message { snapshot, ..message(MessageKind::Snapshot, 8, POSITION.0) };
@@ -16,7 +16,7 @@ pub(super) fn accept(desk: &mut Desk) {
     desk.sent.clear();
 }
 
-fn replace_wal(desk: &mut Desk) {
+fn replace_wal(desk: &mut NodeFixture) {
     desk.settle();
     assert_eq!(desk.install_jobs.pop(), Some(None));
     let hard_state = HardState { term: POSITION.0, vote: MemberId(0), commit: POSITION.1 };
@@ -29,7 +29,7 @@ fn replace_wal(desk: &mut Desk) {
 }
 
 /// Delivers the snapshot's state, which is at revision 50.
-fn load(desk: &mut Desk, auth: Auth) {
+fn load(desk: &mut NodeFixture, auth: Auth) {
     let mut state = Restored { applied: POSITION, ..Restored::empty(1, PageSource::HEAP, &[]) };
     state.replicated.members = Arc::clone(desk.node.status().members());
     state.replicated.auth = auth;
@@ -39,7 +39,7 @@ fn load(desk: &mut Desk, auth: Auth) {
 }
 
 /// Appends and commits the entry that follows the snapshot.
-fn append(desk: &mut Desk, entry: Entry) {
+fn append(desk: &mut NodeFixture, entry: Entry) {
     let (term, index) = POSITION;
     let entries = vec![Entry { term, index: index.next(), ..entry }];
     let append = message(MessageKind::Append, 8, term);

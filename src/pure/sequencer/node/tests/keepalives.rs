@@ -12,10 +12,10 @@ fn a_member_that_installs_a_snapshot_forwards_keepalives_to_the_current_leader()
     let mut desk = majority::leader();
     install::accept(&mut desk);
     desk.settle();
-    desk.ask(1, Ask::KeepAlive(5));
+    desk.ask(1, SequencerRequest::KeepAlive(5));
     desk.settle();
     desk.node.handle_message(message(MessageKind::Heartbeat, 9, Term(6))).unwrap();
-    desk.ask(2, Ask::KeepAlive(5));
+    desk.ask(2, SequencerRequest::KeepAlive(5));
     desk.settle();
     assert_eq!(desk.renewed_at, [8, 9]);
 }
@@ -27,8 +27,8 @@ fn a_keepalive_is_repeated_if_the_next_leader_has_begun_with_the_old_checkpoint(
     desk.propose(2, Operation::LeaseCheckpoint(vec![LeaseCheckpoint { id: 5, remaining_ttl: 20 }]));
     desk.settle();
     desk.hear(MessageKind::AppendResponse);
-    desk.ask(3, Ask::MoveLeader(MemberId(8)));
-    desk.ask(4, Ask::KeepAlive(5));
+    desk.ask(3, SequencerRequest::MoveLeader(MemberId(8)));
+    desk.ask(4, SequencerRequest::KeepAlive(5));
     desk.settle();
     desk.is_answered_by(9, MessageKind::HeartbeatResponse, desk.heartbeat_context.clone());
     desk.is_led_by(8);
@@ -50,16 +50,16 @@ fn only_overlapping_keepalives_wait_to_share_a_round() {
     desk.propose(1, Operation::LeaseGrant(LeaseGrantRequest::new(600, 5)));
     desk.settle();
     desk.hear(MessageKind::AppendResponse);
-    let pass = |desk: &mut Desk, micros| {
+    let pass = |desk: &mut NodeFixture, micros| {
         desk.now = desk.now + Duration::from_micros(micros);
         desk.settle();
     };
-    let renew = |desk: &mut Desk, request| {
+    let renew = |desk: &mut NodeFixture, request| {
         pass(desk, 10);
-        desk.ask(request, Ask::KeepAlive(5));
+        desk.ask(request, SequencerRequest::KeepAlive(5));
         desk.settle();
     };
-    let confirm = |desk: &mut Desk| {
+    let confirm = |desk: &mut NodeFixture| {
         desk.is_answered_by(9, MessageKind::HeartbeatResponse, desk.heartbeat_context.clone());
         desk.replies().last().copied().expect("the grant was answered")
     };

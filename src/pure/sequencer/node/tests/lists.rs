@@ -5,7 +5,7 @@ use super::*;
 const ELECTION: Duration = Duration::from_secs(1);
 
 /// A member that takes itself for the only voter beside these learners.
-fn doubting(learners: &[u64]) -> Desk {
+fn doubting(learners: &[u64]) -> NodeFixture {
     let mut desk = desk_with(wal::Config::standard());
     let changes = [MEMBER].iter().chain(learners).zip(1..).map(|(id, index)| {
         let kind = if *id == MEMBER { ConfChangeKind::AddNode } else { ConfChangeKind::AddLearnerNode };
@@ -30,7 +30,7 @@ fn listed(id: u64, is_learner: bool) -> Member {
     Member { id, is_learner, peer_urls: vec![format!("http://m:{id}")], ..Member::default() }
 }
 
-impl Desk {
+impl NodeFixture {
     fn waits(&mut self, time: Duration) {
         let end = self.now + time;
         while self.now < end {
@@ -43,10 +43,16 @@ impl Desk {
     fn is_listed(&mut self, member: u64, change: fn(&mut [Member])) {
         let mut members = self.node.status().members().to_vec();
         change(&mut members);
-        self.is_told_members(member, Asker::ListCheck, 9, &members);
+        self.is_told_members(member, QueryOrigin::ListCheck, 9, &members);
     }
 
-    pub(super) fn is_told_members(&mut self, member: u64, asker: Asker, cluster: u64, members: &[Member]) {
+    pub(super) fn is_told_members(
+        &mut self,
+        member: u64,
+        asker: QueryOrigin,
+        cluster: u64,
+        members: &[Member],
+    ) {
         let members: Vec<Vec<u8>> = members.iter().map(context::encode).collect();
         let body = [b"[", &members.join(&b',')[..], b"]"].concat().into();
         let answer = Ok(peers::Reply { status: 200, cluster: Some(cluster), body });
@@ -71,7 +77,7 @@ fn a_member_leads_only_when_all_learners_but_one_have_agreed() {
     desk.waits(10 * ELECTION);
     desk.is_listed(10, |_| {});
     let members = Arc::clone(desk.node.status().members());
-    desk.is_told_members(9, Asker::ListCheck, 1234, &members);
+    desk.is_told_members(9, QueryOrigin::ListCheck, 1234, &members);
     assert!(desk.is_held_back(), "9 is of another cluster, and it would be a majority of three with 8");
     desk.is_listed(9, |_| {});
     assert!(desk.node.status().is_ready() && !desk.node.status().has_confirmed_members());
@@ -133,7 +139,7 @@ fn a_member_that_was_only_behind_goes_on_when_it_has_the_promotion() {
 fn a_new_learner_without_a_list_contradicts_nothing() {
     let mut desk = doubting(&[8]);
     desk.waits(ELECTION / 10);
-    desk.is_told_members(8, Asker::ListCheck, 9, &[]);
+    desk.is_told_members(8, QueryOrigin::ListCheck, 9, &[]);
     desk.waits(3 * ELECTION);
     assert!(desk.node.status().leads());
 }

@@ -2,7 +2,7 @@
 
 use super::*;
 
-pub(super) fn leader() -> Desk {
+pub(super) fn leader() -> NodeFixture {
     let mut desk = desk_among(&[MEMBER, 8, 9], wal::Config::standard(), |_| {});
     desk.settle();
     desk.is_elected();
@@ -10,7 +10,7 @@ pub(super) fn leader() -> Desk {
     desk
 }
 
-impl Desk {
+impl NodeFixture {
     /// Delivers the answer of a member that has the whole log, and runs turns without completing the current
     /// write.
     pub(super) fn is_answered_by(&mut self, member: u64, kind: MessageKind, context: Bytes) {
@@ -28,7 +28,7 @@ impl Desk {
     /// Asks for a linearizable read a millisecond from now, and returns the context of the newest heartbeat.
     fn read(&mut self, request: u64) -> Bytes {
         self.now = self.now + Duration::from_millis(1);
-        self.ask(request, Ask::ReadIndex);
+        self.ask(request, SequencerRequest::ReadIndex);
         self.settle();
         self.heartbeat_context.clone()
     }
@@ -50,7 +50,7 @@ fn rounds_of_reads_overlap_and_none_serves_a_later_read() {
 fn a_read_that_has_just_missed_a_round_waits_only_for_its_end() {
     let mut desk = leader();
     let first = desk.read(1);
-    desk.ask(2, Ask::ReadIndex);
+    desk.ask(2, SequencerRequest::ReadIndex);
     desk.settle();
     assert_eq!(desk.heartbeat_context, first, "it is too early for a second round");
     desk.receive_answer(8, MessageKind::HeartbeatResponse, first.clone());
@@ -101,7 +101,7 @@ fn a_keepalive_that_waits_for_a_revoke_is_passed_to_the_next_leader() {
     desk.settle();
     desk.hear(MessageKind::AppendResponse);
     desk.now = desk.now + Duration::from_millis(2_100);
-    desk.ask(2, Ask::KeepAlive(5));
+    desk.ask(2, SequencerRequest::KeepAlive(5));
     desk.settle();
     desk.is_answered_by(8, MessageKind::HeartbeatResponse, desk.heartbeat_context.clone());
     assert_eq!(desk.node.testing().queues().expiring, 1);
@@ -137,7 +137,7 @@ fn a_read_is_given_up_if_it_waits_for_a_disk_that_stands_still() {
     desk.is_answered_by(8, MessageKind::AppendResponse, Bytes::new());
     desk.is_answered_by(9, MessageKind::AppendResponse, Bytes::new());
     desk.now = desk.now + Duration::from_millis(100);
-    desk.ask(0, Ask::ReadIndex);
+    desk.ask(0, SequencerRequest::ReadIndex);
     desk.turn();
     desk.is_answered_by(8, MessageKind::HeartbeatResponse, desk.heartbeat_context.clone());
     let until = desk.now + desk.node.core.request_timeout();

@@ -45,7 +45,7 @@ fn thousand_keys() -> Operation {
     Operation::Txn(txn((0..1_000).map(|nth| RequestOp::Put(put(key(nth)))).collect()))
 }
 
-impl Desk {
+impl NodeFixture {
     /// Lets time pass, and tells the node that it uses so much beside its log, once what its next start needs
     /// is added.
     fn uses(&mut self, used: u64, after: Duration) {
@@ -76,7 +76,7 @@ impl Desk {
             _ => 0,
         };
         let proposal = Proposal { cost, ..self.proposal(operation) };
-        self.ask(request, Ask::Propose(proposal));
+        self.ask(request, SequencerRequest::Propose(proposal));
     }
 
     fn refused(&mut self, request: u64) -> Option<Refusal> {
@@ -99,13 +99,13 @@ impl Desk {
     }
 }
 
-fn desk_with_keys() -> Desk {
+fn desk_with_keys() -> NodeFixture {
     let mut desk = desk();
     assert_eq!(desk.refusal_of(0, thousand_keys()), None);
     desk
 }
 
-fn follower_with_keys() -> Desk {
+fn follower_with_keys() -> NodeFixture {
     let mut desk = follower(None);
     assert!(desk.follows(thousand_keys()));
     desk
@@ -305,7 +305,7 @@ fn a_follower_stops_waiting_for_the_put_of_a_former_leader() {
 #[test]
 fn a_follower_that_can_not_store_a_snapshot_sends_its_readers_away_until_it_has_caught_up() {
     let mut desk = follower_with_keys();
-    desk.ask(1, Ask::ReadIndex);
+    desk.ask(1, SequencerRequest::ReadIndex);
     desk.node.handle_event(Event::SnapshotRefused(desk.node.core.applied.next()), desk.now);
     desk.settle();
     assert_eq!((desk.refused(1), desk.view().is_left_behind), (Some(Refusal::NotHere), true));

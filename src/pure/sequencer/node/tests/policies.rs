@@ -30,10 +30,10 @@ fn the_member_compacts_by_itself() {
 #[test]
 fn a_checkpoint_follows_a_burst_of_writes_in_the_next_pause() {
     let mut desk = desk();
-    let segments = |desk: &Desk| {
+    let segments = |desk: &NodeFixture| {
         desk.files.iter().filter(|job| matches!(job, Job::Written(FileName::Records(_)))).count()
     };
-    let burst_and_wait = |desk: &mut Desk, puts: u64, time: Duration| {
+    let burst_and_wait = |desk: &mut NodeFixture, puts: u64, time: Duration| {
         (0..puts).for_each(|n| desk.put(n, &"k".repeat(1_000)));
         desk.settle();
         let end = desk.now + time;
@@ -61,7 +61,7 @@ fn shutdown_waits_for_the_checkpoint_after_a_learner_is_added_or_rejected() {
             Member { id, is_learner: true, peer_urls: vec![format!("http://m:{id}")], ..Member::default() };
         let context = context::encode(&learner).into();
         let change = ConfChange { id, kind: ConfChangeKind::AddLearnerNode, member: MemberId(id), context };
-        desk.ask(id, Ask::ChangeMembers(change));
+        desk.ask(id, SequencerRequest::ChangeMembers(change));
         for _ in 0..10 {
             desk.turn();
             desk.complete_write();
@@ -82,12 +82,12 @@ fn cleaning_has_its_turn_between_the_hashes_that_other_members_ask_for() {
     (0..200).for_each(|n| desk.put(n, "a"));
     let compaction = Operation::Compaction(CompactionRequest { revision: 150, physical: true });
     let proposal = Proposal { until_clean: true, ..desk.proposal(compaction) };
-    desk.ask(200, Ask::Propose(proposal));
+    desk.ask(200, SequencerRequest::Propose(proposal));
     desk.settle();
     for _ in 0..3 {
         assert!(
             desk.node
-                .answer_member(PEER_REQUEST, &Question::HashKv { revision: 0 }, None, desk.now)
+                .answer_member(PEER_REQUEST, &PeerQuery::HashKv { revision: 0 }, None, desk.now)
                 .is_none()
         );
     }
@@ -101,20 +101,20 @@ fn cleaning_has_its_turn_between_the_hashes_that_other_members_ask_for() {
 }
 
 /// A node with a quota of this many bytes.
-fn desk_of(quota: u64) -> Desk {
+fn desk_of(quota: u64) -> NodeFixture {
     let mut desk = desk_as(wal::Config::standard(), |config| config.settings.quota_bytes = Some(quota));
     desk.settle();
     desk.seen.clear();
     desk
 }
 
-impl Desk {
+impl NodeFixture {
     /// Requests a put of this many bytes, which needs room.
     fn put_if_room(&mut self, request: u64, key: &str, bytes: usize) {
         let value = vec![b'v'; bytes];
         let put = PutRequest { key: key.to_owned().into(), value: value.into(), ..PutRequest::default() };
         let proposal = Proposal { cost: 256 + bytes as u64, ..self.proposal(Operation::Put(put)) };
-        self.ask(request, Ask::Propose(proposal));
+        self.ask(request, SequencerRequest::Propose(proposal));
         self.settle();
     }
 
@@ -148,7 +148,7 @@ fn a_full_quota_raises_the_alarm_and_an_operator_ends_it() {
     let compaction = Operation::Compaction(CompactionRequest { revision: 10, physical: false });
     desk.propose(102, compaction);
     desk.settle();
-    desk.ask(103, Ask::Defragment);
+    desk.ask(103, SequencerRequest::Defragment);
     desk.clean();
     assert!(desk.view().db_bytes < 1_200);
     let disarm = AlarmRequest { action: action::DEACTIVATE, member_id: MEMBER, alarm: kind::NO_SPACE };
@@ -283,7 +283,7 @@ fn other_members_are_told_hashes_as_etcd_tells_them() {
     }
     desk.settle();
     let mut ask = |revision| {
-        let waits = desk.node.answer_member(PEER_REQUEST, &Question::HashKv { revision }, None, desk.now);
+        let waits = desk.node.answer_member(PEER_REQUEST, &PeerQuery::HashKv { revision }, None, desk.now);
         assert_eq!(waits, None);
         desk.clean();
         desk.answers.pop().expect("it is told")
@@ -300,7 +300,7 @@ fn other_members_are_told_hashes_as_etcd_tells_them() {
     desk.propose(100, Operation::Compaction(CompactionRequest { revision: 5, physical: false }));
     desk.settle();
     let mut ask = |revision| {
-        desk.node.answer_member(PEER_REQUEST, &Question::HashKv { revision }, None, desk.now);
+        desk.node.answer_member(PEER_REQUEST, &PeerQuery::HashKv { revision }, None, desk.now);
         desk.clean();
         desk.answers.pop().expect("it is told")
     };
@@ -315,7 +315,7 @@ fn hashes_of_compactions_are_taken_before_anything_goes_and_ten_are_remembered()
         desk.put(n, &format!("k{}", n % 3));
     }
     desk.settle();
-    let hash_at = |desk: &mut Desk, revision| {
+    let hash_at = |desk: &mut NodeFixture, revision| {
         let view = desk.node.view().kv;
         let mut walk = HashWalk::new(&view, revision);
         match walk.step(&view, &mut Work::new(u32::MAX)) {

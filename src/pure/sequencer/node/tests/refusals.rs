@@ -5,7 +5,7 @@ use super::*;
 use etchd_state::api::requests::{AlarmRequest, LeaseCheckpoint};
 use etchd_state::apply::alarms::{action, kind};
 
-impl Desk {
+impl NodeFixture {
     fn refusal(&mut self, request: u64) -> Refusal {
         self.settle();
         let Reply::Refused(refusal) = self.reply(request) else { panic!("{request} was not refused") };
@@ -34,7 +34,7 @@ fn a_new_member_needs_a_url_of_its_own_and_a_cluster_that_it_can_reach() {
         let context =
             context::encode(&Member { id, peer_urls: vec![url.into()], ..Member::default() }).into();
         let change = ConfChange { id, kind: ConfChangeKind::AddNode, member: MemberId(id), context };
-        desk.ask(id, Ask::ChangeMembers(change));
+        desk.ask(id, SequencerRequest::ChangeMembers(change));
         assert_eq!(desk.refusal(id), refusal);
     }
 }
@@ -44,7 +44,7 @@ fn a_write_over_the_quota_is_refused_if_its_alarm_is_never_committed() {
     let mut desk = leader();
     desk.node.core.config.settings.quota_bytes = Some(1_000);
     let proposal = Proposal { cost: 2_000, ..desk.proposal(Operation::Put(PutRequest::default())) };
-    desk.ask(1, Ask::Propose(proposal));
+    desk.ask(1, SequencerRequest::Propose(proposal));
     desk.clean();
     assert!(desk.replies().is_empty(), "it waits for the alarm");
     desk.now = desk.now + desk.node.core.request_timeout();
@@ -61,7 +61,7 @@ fn a_keepalive_does_not_wait_for_a_revoke_that_an_alarm_prevents() {
     desk.propose(2, Operation::Alarm(alarm));
     desk.settle();
     desk.now = desk.now + Duration::from_millis(2_100);
-    desk.ask(3, Ask::KeepAlive(5));
+    desk.ask(3, SequencerRequest::KeepAlive(5));
     assert_eq!(desk.node.testing().queues().expiring, 1);
     desk.node.testing().hold_applies(false);
     assert_eq!(desk.refusal(3), Refusal::Corrupt);
@@ -74,7 +74,7 @@ fn a_keepalive_fails_if_the_checkpoint_of_its_lease_is_not_made_void() {
     desk.propose(2, Operation::LeaseCheckpoint(vec![LeaseCheckpoint { id: 5, remaining_ttl: 30 }]));
     desk.settle();
     desk.hear(MessageKind::AppendResponse);
-    desk.ask(3, Ask::KeepAlive(5));
+    desk.ask(3, SequencerRequest::KeepAlive(5));
     desk.settle();
     desk.is_answered_by(8, MessageKind::HeartbeatResponse, desk.heartbeat_context.clone());
     assert_eq!(desk.node.testing().queues().waiting, 1);

@@ -6,7 +6,7 @@ pub(super) fn large_put() -> Operation {
     Operation::Put(PutRequest { key: "a".into(), value: vec![b'v'; 60_000].into(), ..PutRequest::default() })
 }
 
-impl Desk {
+impl NodeFixture {
     /// Lets member 8 send so many committed entries as the leader. Returns the index of the last one.
     pub(super) fn gets_entries(&mut self, count: u64, kind: EntryKind, payload: Bytes) -> LogIndex {
         let raft = &self.node.core.raft;
@@ -42,7 +42,7 @@ impl Desk {
     }
 }
 
-pub(super) fn follower(quota_bytes: Option<u64>) -> Desk {
+pub(super) fn follower(quota_bytes: Option<u64>) -> NodeFixture {
     let mut desk = desk_among(&[MEMBER, 8, 9], wal::Config::standard(), |config| {
         config.settings.quota_bytes = quota_bytes
     });
@@ -54,7 +54,7 @@ pub(super) fn follower(quota_bytes: Option<u64>) -> Desk {
 #[test]
 fn a_learner_over_its_quota_warns_and_raises_no_alarm() {
     let mut desk = follower(Some(100_000));
-    let becomes = |desk: &mut Desk, kind| {
+    let becomes = |desk: &mut NodeFixture, kind| {
         let change = ConfChange { id: 0, kind, member: MemberId(MEMBER), context: Bytes::new() };
         desk.node.core.raft.apply_conf_change(Some(&change)).expect("there are other voters");
     };

@@ -9,7 +9,7 @@ const DELAY: Duration = Duration::from_secs(30);
 const HOUR: Duration = Duration::from_secs(3_600);
 const VOTERS: [u64; 3] = [8, 9, 10];
 
-fn shadow() -> Desk {
+fn shadow() -> NodeFixture {
     let mut desk = desk_among(&[8, 9, 10], wal::Config::standard(), |_| {});
     let began = (desk.now, Duration::from_secs(1_000));
     let config = ShadowConfig { delay: DELAY, present_interval: HOUR, began };
@@ -32,7 +32,7 @@ fn put(key: &'static str) -> Operation {
     Operation::Put(PutRequest { key: key.into(), value: "v".into(), ..PutRequest::default() })
 }
 
-impl Desk {
+impl NodeFixture {
     fn changes(&mut self, kind: ConfChangeKind, context: Vec<u8>) {
         let change = ConfChange { id: 0, kind, member: MemberId(MEMBER), context: context.into() };
         assert!(self.is_sent(EntryKind::ConfChange, change.encode()));
@@ -60,7 +60,7 @@ impl Desk {
     /// Answers both questions to a voter, which has the members of the shadow.
     fn is_told(&mut self, member: u64, hash: Option<HistoryHash>) {
         let members = Arc::clone(self.node.status().members());
-        self.is_told_members(member, Asker::ShadowList, 9, &members);
+        self.is_told_members(member, QueryOrigin::ShadowList, 9, &members);
         self.is_told_hash(member, hash.map(|hash| (hash.revision, hash)));
     }
 
@@ -71,7 +71,7 @@ impl Desk {
             peers::Reply { status: 200, cluster: None, body: body.to_string().into() }
         });
         self.node.handle_event(
-            Event::Answered { member: MemberId(member), asker: Asker::Shadow, answer },
+            Event::Answered { member: MemberId(member), asker: QueryOrigin::Shadow, answer },
             self.now,
         );
         self.settle();
@@ -122,13 +122,13 @@ fn results(verdict: Verdict) -> [u64; 3] {
 #[test]
 fn a_shadow_proposes_nothing_and_shows_no_hash_until_it_has_a_vote() {
     let mut desk = shadow();
-    let disturbs = |desk: &mut Desk| {
+    let disturbs = |desk: &mut NodeFixture| {
         let alarm = AlarmRequest { action: action::ACTIVATE, member_id: MEMBER, alarm: kind::CORRUPT };
         desk.node.core.propose(Operation::Alarm(alarm), None);
         desk.put(1, "a");
         desk.settle();
         let refusal =
-            desk.node.answer_member(PEER_REQUEST, &Question::HashKv { revision: 0 }, None, desk.now);
+            desk.node.answer_member(PEER_REQUEST, &PeerQuery::HashKv { revision: 0 }, None, desk.now);
         desk.clean();
         (desk.sent.contains(&MessageKind::Propose), refusal.is_none() && !desk.answers.is_empty())
     };
@@ -160,13 +160,13 @@ fn a_difference_stays_and_a_failed_comparison_is_not_equal() {
 fn equal_hashes_count_only_if_the_shadow_catches_up_and_has_the_same_members() {
     let mut desk = shadow();
     desk.passes_comparison();
-    let compares = |desk: &mut Desk, ahead: Revision, change: fn(&mut Vec<Member>)| {
+    let compares = |desk: &mut NodeFixture, ahead: Revision, change: fn(&mut Vec<Member>)| {
         assert!(desk.follows(put("b")));
         let (own, mut members) = (desk.compacts(), desk.node.status().members().to_vec());
         assert_eq!(desk.asks_within(DELAY).len(), 3);
         change(&mut members);
         for voter in VOTERS {
-            desk.is_told_members(voter, Asker::ShadowList, 9, &members);
+            desk.is_told_members(voter, QueryOrigin::ShadowList, 9, &members);
             desk.is_told_hash(voter, Some((own.revision + ahead, own)));
         }
     };
@@ -230,9 +230,10 @@ fn the_present_stands_in_for_a_compaction_that_proves_nothing() {
 fn a_verdict_is_written_again_when_the_disk_has_room() {
     let mut desk = shadow();
     assert_eq!(desk.asks_within(DELAY).len(), 1);
-    desk.is_told_members(9, Asker::ShadowList, 9, &[]);
+    desk.is_told_members(9, QueryOrigin::ShadowList, 9, &[]);
     let answer = Err(peers::CallFailed::Lost);
-    desk.node.handle_event(Event::Answered { member: MemberId(9), asker: Asker::Shadow, answer }, desk.now);
+    desk.node
+        .handle_event(Event::Answered { member: MemberId(9), asker: QueryOrigin::Shadow, answer }, desk.now);
     desk.turn();
     assert!(
         desk.jobs.pop().is_some_and(|(token, _)| token == JobToken::Verdict) && !desk.node.is_idle(desk.now)

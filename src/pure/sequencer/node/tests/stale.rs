@@ -20,15 +20,15 @@ fn a_leader_confirms_its_leadership_before_it_reports_a_ttl() {
     desk.propose(1, Operation::LeaseGrant(LeaseGrantRequest::new(600, 5)));
     desk.settle();
     desk.hear(MessageKind::AppendResponse);
-    desk.ask(2, Ask::TimeToLive { lease: 5, with_keys: false });
-    desk.ask(3, Ask::TimeToLive { lease: 6, with_keys: true });
+    desk.ask(2, SequencerRequest::TimeToLive { lease: 5, with_keys: false });
+    desk.ask(3, SequencerRequest::TimeToLive { lease: 6, with_keys: true });
     desk.settle();
     assert_eq!(desk.replies(), [1]);
     desk.is_answered_by(8, MessageKind::HeartbeatResponse, desk.heartbeat_context.clone());
     assert!(matches!((desk.reply(2), desk.reply(3)), (Reply::Remaining(Some(_)), Reply::Remaining(None))));
 }
 
-impl Desk {
+impl NodeFixture {
     /// Delivers a message from a member that the sole voter does not know. Returns whether it is superseded then.
     fn hears_stranger(&mut self, kind: MessageKind) -> bool {
         let message =
@@ -77,7 +77,10 @@ fn data_counts_as_restored_until_there_is_a_second_voter() {
         let peer_urls = vec!["http://localhost:8".into()];
         let member = Member { id: 8, peer_urls, is_learner: stays_restored, ..Member::default() };
         let context = context::encode(&member).into();
-        desk.ask(1, Ask::ChangeMembers(ConfChange { id: 77, kind, member: MemberId(8), context }));
+        desk.ask(
+            1,
+            SequencerRequest::ChangeMembers(ConfChange { id: 77, kind, member: MemberId(8), context }),
+        );
         desk.settle();
         desk.turn();
         let has_grown = desk.reports.iter().any(|report| matches!(report, Report::RestoredClusterGrew));

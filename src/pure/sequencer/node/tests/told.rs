@@ -26,7 +26,7 @@ fn changes_of_a_member_and_of_the_version_are_reported() {
     let moved = Member { id: MEMBER, peer_urls: vec!["http://localhost:8".into()], ..Member::default() };
     let context = context::encode(&moved).into();
     let update = ConfChange { id: 71, kind: ConfChangeKind::UpdateNode, member: MemberId(MEMBER), context };
-    desk.ask(1, Ask::ChangeMembers(update));
+    desk.ask(1, SequencerRequest::ChangeMembers(update));
     desk.settle();
     desk.propose(2, Operation::ClusterVersionSet("3.6.0".to_owned()));
     desk.settle();
@@ -42,7 +42,7 @@ fn a_restart_reports_only_the_alarms_that_are_left() {
     desk.reports.clear();
     // All entries that follow count as those that the log had at the start.
     desk.node.core.reported_to = LogIndex(u64::MAX);
-    let catches_up = |desk: &mut Desk, alarms: &[i32]| {
+    let catches_up = |desk: &mut NodeFixture, alarms: &[i32]| {
         for action in alarms {
             desk.propose(u64::from(action.unsigned_abs()), alarm(*action));
             desk.settle();
@@ -84,20 +84,20 @@ fn a_recurring_alarm_repeats_the_search_for_prefixes_only_after_a_change() {
 #[test]
 fn linearizable_reads_without_a_confirmation_count() {
     let mut desk = desk_among(&[MEMBER, 8, 9], wal::Config::standard(), |_| {});
-    let counts = |desk: &Desk| {
+    let counts = |desk: &NodeFixture| {
         let counters = desk.node.status().counters();
         (counters.read_indexes_failed, counters.slow_read_indexes)
     };
     desk.settle();
     desk.is_led_by(8);
-    desk.ask(1, Ask::ReadIndex);
+    desk.ask(1, SequencerRequest::ReadIndex);
     desk.settle();
     assert_eq!(counts(&desk), (0, 0));
     desk.is_led_by(9);
     assert_eq!(counts(&desk), (1, 0), "etcd would have refused it");
     // The next one is given up a little later, and both count as one.
     desk.now = desk.now + Duration::from_secs(1);
-    desk.ask(2, Ask::ReadIndex);
+    desk.ask(2, SequencerRequest::ReadIndex);
     desk.settle();
     for _ in 0..10 {
         desk.now = desk.now + Duration::from_secs(1);

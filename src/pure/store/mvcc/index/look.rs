@@ -14,7 +14,7 @@ use etchd_stdx::work::Work;
 
 /// The index at one moment, borrowed from its owner.
 #[derive(Clone, Copy)]
-pub(in super::super) struct Look<'a> {
+pub(in super::super) struct IndexRef<'a> {
     leaves: &'a [Arc<[Leaf]>],
     inners: &'a [Arc<[Inner]>],
     root: Root,
@@ -43,9 +43,9 @@ struct Count<'w> {
     work: &'w mut Work,
 }
 
-impl<'a> Look<'a> {
-    pub(super) fn new(leaves: &'a [Arc<[Leaf]>], inners: &'a [Arc<[Inner]>], root: Root) -> Look<'a> {
-        Look { leaves, inners, root }
+impl<'a> IndexRef<'a> {
+    pub(super) fn new(leaves: &'a [Arc<[Leaf]>], inners: &'a [Arc<[Inner]>], root: Root) -> IndexRef<'a> {
+        IndexRef { leaves, inners, root }
     }
 
     fn leaf(self, id: Id) -> &'a Leaf {
@@ -179,9 +179,9 @@ impl<'a> Look<'a> {
     }
 }
 
-/// An iterator over keys in order; see [`Look::live_from`].
+/// An iterator over keys in order; see [`IndexRef::live_from`].
 pub(in super::super) struct Live<'a> {
-    look: Look<'a>,
+    look: IndexRef<'a>,
     revision: Revision,
     /// For each level above the leaves, beginning with the lowest: a node, and the place of its next subtree.
     path: [(Id, u32); HEIGHT_MAX],

@@ -26,7 +26,7 @@ mod slab;
 #[cfg(all(test, not(etchd_loom)))]
 mod tests;
 
-pub(super) use look::{From, Look};
+pub(super) use look::{From, IndexRef};
 pub(super) use numbers::{shared_length, start_at};
 
 use inner::{Inner, Totals};
@@ -120,8 +120,8 @@ impl Index {
     }
 
     /// The present state, for reading between two changes.
-    pub(crate) fn look(&self) -> Look<'_> {
-        Look::new(self.leaves.blocks(), self.inners.blocks(), self.root)
+    pub(crate) fn look(&self) -> IndexRef<'_> {
+        IndexRef::new(self.leaves.blocks(), self.inners.blocks(), self.root)
     }
 
     /// Takes the removed entries that are still used by the index, which must not be used any more.
@@ -131,7 +131,7 @@ impl Index {
 }
 
 impl IndexView {
-    pub(crate) fn look(&self) -> Look<'_> {
-        Look::new(&self.leaves, &self.inners, self.root)
+    pub(crate) fn look(&self) -> IndexRef<'_> {
+        IndexRef::new(&self.leaves, &self.inners, self.root)
     }
 }

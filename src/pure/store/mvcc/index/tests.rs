@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use super::change::Fences;
 use super::*;
-use crate::mvcc::holds::{Hold, Holds};
+use crate::mvcc::holds::{GarbageGenerations, Hold};
 use crate::mvcc::versions::Garbage;
 use crate::mvcc::{Addr, Version};
 use etchd_stdx::append::PageSource;
@@ -62,7 +62,7 @@ struct Held {
 
 struct World {
     index: Index,
-    holds: Holds,
+    holds: GarbageGenerations,
     model: Model,
     revision: Revision,
     /// No key is read at a lower revision.
@@ -82,7 +82,7 @@ impl World {
     fn new(seed: u64) -> World {
         World {
             index: Index::default(),
-            holds: Holds::new(),
+            holds: GarbageGenerations::new(),
             model: Model::new(),
             revision: 1,
             cleaned_to: 0,
@@ -164,7 +164,7 @@ impl World {
         let mut former = std::mem::replace(&mut self.index, index);
         // Nodes of the former index are not known to the new one.
         former.take_separating().for_each(|entry| self.holds.discard(Garbage::Entry { entry }));
-        self.holds = Holds::new();
+        self.holds = GarbageGenerations::new();
     }
 }
 
