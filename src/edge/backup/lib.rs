@@ -9,7 +9,7 @@
 //! |---|---|---|
 //! | `commands.rs`, `times.rs` | arguments, and human-readable times | |
 //! | `selection.rs`, `kubernetes.rs` | key selection, and identifying the Kubernetes object stored under a key | |
-//! | `place/` | backup storage: directories and S3 | what is stored |
+//! | `storage/` | backup storage: directories and S3 | what is stored |
 //! | `envelope.rs` | each object's checksum, compression and encryption | its contents |
 //! | `run/` | `etchd-backup run`: threads, cluster RPCs, logging and metrics | scheduling |
 //! | `reading.rs` | reports the state at a revision or time, or why there is none | how it is chosen |
@@ -22,9 +22,9 @@ pub(crate) mod envelope;
 pub(crate) mod history;
 pub(crate) mod kubernetes;
 pub(crate) mod list;
-pub(crate) mod place;
 pub(crate) mod reading;
 pub(crate) mod restore;
+pub(crate) mod storage;
 // `tests/unused` needs this one to be private, because the core has a room of the same name.
 mod run;
 pub(crate) mod selection;

@@ -3,8 +3,8 @@
 
 use crate::commands::Failure;
 use crate::envelope::Identities;
-use crate::place::Place;
 use crate::source::Reader;
+use crate::storage::Place;
 use crate::times::{exact, time_of};
 use etchd_backup_core::catalogue::{Catalogue, Chain, Point, Position, Span};
 use etchd_backup_core::choice::{Choice, Doubt, Refusal, Warning};

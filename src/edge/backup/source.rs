@@ -6,7 +6,7 @@ use std::os::fd::AsFd;
 use bytes::Bytes;
 
 use crate::envelope::{Identities, Unreadable, scratch_failed, scratch_file};
-use crate::place::Place;
+use crate::storage::Place;
 use etchd_backup_core::changes::Changes;
 use etchd_backup_core::names::Object;
 use etchd_backup_core::replay::{Problem, Source};

@@ -10,7 +10,7 @@
 //! | `status/` | `metrics`, and the HTTP health and version endpoints | connections |
 //! | `start.rs` | startup failures and exit reasons, with advice for the operator | detecting them |
 //! | `recovery/` | loads the checkpoint and WAL at startup, and creates a new WAL | formats |
-//! | `entrance/` | listeners, their certificates, and responses before the server is ready | connections once it is ready |
+//! | `listeners/` | listeners, their certificates, and responses before the server is ready | connections once it is ready |
 //! | `shard/` | a thread's event loop, and the wiring between threads | logic |
 //! | `server/` | the server lifecycle, from startup to shutdown | each thread's work |
 //! | `traces/` | exports request spans to an OpenTelemetry collector | sampling |
@@ -56,14 +56,14 @@
 //! | The commit shown by `--version` | `scripts/commit` |
 //! | Exit codes | `server/program.rs` |
 //! | How long shutdown waits for clients | `shard/mod.rs` |
-//! | Responses to clients and probes before the server is ready | `entrance/unready.rs` |
+//! | Responses to clients and probes before the server is ready | `listeners/unready.rs` |
 
 pub mod config;
 pub mod discovery;
-pub mod entrance;
 pub mod examine;
 pub mod housekeeping;
 pub mod import;
+pub mod listeners;
 pub(crate) mod mixing;
 pub(crate) mod peer_client;
 pub mod recovery;

@@ -47,7 +47,7 @@
 //! | Peer certificate and source address verification | `tls/members.rs`, `tls/address.rs` |
 //! | The certificate that the server presents | `tls/identity.rs` |
 //! | Reloading renewed certificates | `tls/files.rs` |
-//! | Certificate expiry warnings | `tls/ends.rs` |
+//! | Certificate expiry warnings | `tls/expiry.rs` |
 //! | Making WAL writes durable (fsync) | `disk/flush.rs` |
 //! | Prioritizing the WAL over other file writes, and which of those bypass the page cache | `disk/bulk.rs` and `disk/throttle.rs`, with the policy in `pure/store/pacing.rs`; `is_short_lived` in `pure/store/mvcc/segments.rs` chooses the segments |
 //! | When the store uses huge pages | `os/huge_pages.rs` |

@@ -41,7 +41,7 @@
 //! | When a new member starts serving | `node/startup.rs` defines the steps, and `publish_if` in `node/mod.rs` runs them |
 //! | Verifying a suspect member list, and which of etcd's lists is authoritative | `node/list_check.rs`; `etcd/membership.rs` |
 //! | Exiting after removal from the cluster | `has_left` in `node/membership.rs` if the local log has the removal; `pure/consensus/peers/receiving.rs` if only peers report it |
-//! | When to transfer leadership, and to which member | `node/hand_over.rs` |
+//! | When to transfer leadership, and to which member | `node/leader_transfer.rs` |
 //! | Cluster version and downgrades | `node/versions.rs`; `pure/clients/front/services/downgrade.rs` accepts or rejects a downgrade |
 //! | Tick and heartbeat intervals, and counting late heartbeats | `node/raft_clock.rs` |
 //! | Corruption checks between members | `node/corruption.rs` |

@@ -32,7 +32,7 @@ pub(crate) use self::take_over::{etcd_member_count, is_takeover_due};
 pub(crate) use self::take_over::{has_v2_keys, is_interrupted};
 use self::target::Origin;
 use crate::config::Config;
-use crate::entrance::while_unready;
+use crate::listeners::while_unready;
 use crate::recovery::data_error;
 use crate::start::StartError;
 use etchd_platform::disk::{

@@ -24,7 +24,7 @@ use super::source::{self, Opened};
 use super::target::{Target, imported_state};
 use super::{DAMAGED_ADVICE, Failure, begin_import, failed, import_to, refused};
 use crate::config::Config;
-use crate::entrance::{self, while_unready};
+use crate::listeners::{self, while_unready};
 use crate::mixing;
 use crate::start::{ROLLBACK_ADVICE, StartError};
 use etchd_platform::disk::{
@@ -127,7 +127,7 @@ pub(crate) fn etcd_member_count(layout: &Layout) -> Option<usize> {
 
 fn check_peers(config: &Config, opened: &Opened) -> Result<(), StartError> {
     let Some(Source { member: Some(own), tables, .. }) = read(opened) else { return Ok(()) };
-    mixing::check_takeover(config, own.member.0, &tables, entrance::existing_tls_members(config).as_ref())
+    mixing::check_takeover(config, own.member.0, &tables, listeners::existing_tls_members(config).as_ref())
 }
 
 /// The flags of a start that decide whether it accepts a data directory.

@@ -14,9 +14,9 @@ use super::program::{Exit, print};
 use super::repair;
 use crate::config::options::{Form, Options};
 use crate::config::{Bootstrap, Config, settings};
-use crate::entrance;
 use crate::examine::{Found, UNCHECKED, examine};
 use crate::import::StartFlags;
+use crate::listeners;
 use crate::tls_preflight::{self, Obstacle, Scope};
 use etchd_platform::disk::{DataDirectory, MEMBER, bytes_below, has_former_layout, is_in_use};
 use etchd_platform::log::LogOutput;
@@ -79,7 +79,7 @@ fn judge(config: &Config) -> Report {
     if is_new {
         check_members(config, &mut report);
         let checked =
-            super::join::check_etcd_members(config, entrance::existing_tls_members(config).as_ref());
+            super::join::check_etcd_members(config, listeners::existing_tls_members(config).as_ref());
         report.problems.extend(checked.err().map(|error| error.to_string()));
     }
     if let Some(warning) = crate::shortage::quota_warning(config.sequencer.quota_bytes, memory::measure()) {
@@ -90,13 +90,13 @@ fn judge(config: &Config) -> Report {
         report
             .add("server", "a running server is using this data directory; stop it before you start another");
     }
-    entrance::check_files(config, &mut |result| report.judge("certificate", result));
+    listeners::check_files(config, &mut |result| report.judge("certificate", result));
     // As with etcd, a server starts with them.
     for text in tls::warnings(super::used_certificates(config)) {
         report.add(WARNING, text);
     }
     check_tls(config, data, &mut report);
-    entrance::check_addresses(config, &mut |result| match result {
+    listeners::check_addresses(config, &mut |result| match result {
         Err(text) if is_running => report.add("address", text),
         result => report.judge("address", result),
     });

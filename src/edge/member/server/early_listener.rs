@@ -9,7 +9,7 @@ use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
 use crate::config::Config;
-use crate::entrance;
+use crate::listeners;
 use crate::start::{PEER_ADDRESS, StartError};
 use etchd_platform::net::Listener;
 use etchd_platform::os::clock::Clock;
@@ -19,7 +19,7 @@ use etchd_stdx::time::Monotonic;
 /// Binds the peer addresses.
 pub(super) fn bind_peers(config: &Config) -> Result<Vec<Listener>, StartError> {
     let targets = config.addresses.listen_peers(&config.security).map_err(StartError::Bootstrap)?;
-    entrance::listen(targets.iter().map(|(target, _)| target), PEER_ADDRESS, config.addresses.shares_ports)
+    listeners::listen(targets.iter().map(|(target, _)| target), PEER_ADDRESS, config.addresses.shares_ports)
 }
 
 /// Listeners whose connections are only noticed. Dropping it closes them.

@@ -11,7 +11,7 @@ use crate::config::discovery::Source;
 use crate::config::security::Tls;
 use crate::config::{Bootstrap, Config, first_address, have_same_urls};
 use crate::discovery;
-use crate::entrance::Entrance;
+use crate::listeners::Entrance;
 use crate::mixing;
 use crate::peer_client::{SHORT_TIMEOUT, get, not_a_member, request};
 use crate::start::StartError;

@@ -26,10 +26,10 @@ use self::threads::CoreThreads;
 use crate::config::flags::{GATES, Gate};
 use crate::config::threads::receive_buffers_max;
 use crate::config::{Config, Listen};
-use crate::entrance::{self, Entrance, connections_max};
 use crate::housekeeping::Housekeeping;
 use crate::housekeeping::quota::QuotaNote;
 use crate::import;
+use crate::listeners::{self, Entrance, connections_max};
 use crate::recovery::{self, Log, data_error, log_is_gone, raft_error};
 use crate::shard::assemble::{Wiring, assemble};
 use crate::shard::{Links, Loop, Stopped};
@@ -366,7 +366,7 @@ fn links(
     };
     let accepted = match &secure {
         Some(secure) => {
-            entrance::handshakes("peer", secure.server(), limits::tls::MEMBER_THREADS, 1, spoken)?
+            listeners::handshakes("peer", secure.server(), limits::tls::MEMBER_THREADS, 1, spoken)?
                 .clients(waker)
         }
         None => tls::Clients::default(),
@@ -444,7 +444,7 @@ fn run_member<I: HostIo>(
         ..config.sequencer.policy(has_data, leaves_others)
     });
     marker.into_iter().for_each(|marker| core.sequencer().node.start_repair(marker));
-    core.sequencer().keeps_listeners = entrance::held::are_wanted(&config);
+    core.sequencer().keeps_listeners = listeners::held::are_wanted(&config);
     core.sequencer().folders = (&files(&config)).into();
     core.sequencer().housekeeping = Some(housekeeping);
     let peer_addresses = addresses(&peer_listeners);
@@ -504,7 +504,7 @@ fn run_member<I: HostIo>(
         && core.sequencer().node.status().stops_alone()
     {
         // The listeners for other members come first.
-        entrance::held::hand_over(core.io().take_listeners().into_iter().skip(peer_addresses.len()));
+        listeners::held::hand_over(core.io().take_listeners().into_iter().skip(peer_addresses.len()));
     }
     Ok(ended(&config, stopped, core))
 }

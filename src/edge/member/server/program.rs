@@ -8,7 +8,7 @@ use std::sync::OnceLock;
 use super::{announce, check};
 use crate::config::options::{self, Command, Files, Notice, Options, OptionsError};
 use crate::config::{self, Config, Host, commands};
-use crate::entrance;
+use crate::listeners;
 use crate::start::{StartError, Stop};
 use etchd_consensus::cluster::ETCD_VERSION;
 use etchd_platform::disk::may_have_data;
@@ -123,7 +123,7 @@ pub fn run_with(
             Exit::Code(1)
         }
         Ok(Command::Serve(options, notices)) => start(&options, notices, |config| {
-            entrance::held::inherit(held, &entrance::client_addresses(&config));
+            listeners::held::inherit(held, &listeners::client_addresses(&config));
             serve(config)
         }),
         Ok(Command::Check(options, mut notices, form)) => {

@@ -14,8 +14,8 @@
 mod address;
 mod certificate;
 mod client;
-mod ends;
 mod error_text;
+mod expiry;
 mod files;
 mod generated;
 mod handshake;
@@ -39,8 +39,8 @@ mod x509;
 
 pub use certificate::proves_itself;
 pub use client::{Client, ClientSettings, ClientStream, Mismatch, plain_text, read_again};
-pub use ends::{CertificateEnds, Used, warnings};
 pub use error_text::{Failure, of_certificate as certificate_error_text, quoted};
+pub use expiry::{CertificateEnds, Used, warnings};
 pub use generated::generate;
 pub use members::{Members, Received, Tunnel};
 pub use outbound::ServerVerifier;

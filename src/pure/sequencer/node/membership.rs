@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use super::core::Core;
 use super::effects::Effect;
-use super::hand_over::HandOver;
+use super::leader_transfer::HandOver;
 use super::messages::{Refusal, Ticket};
 use super::read_index::{ReadIndex, Reader};
 use super::reports::{HandOverReason, Report};

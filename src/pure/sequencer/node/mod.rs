@@ -27,11 +27,11 @@ mod effects;
 mod fatal_error;
 mod foreign_leader;
 mod group_commit;
-mod hand_over;
 mod hashes;
 mod injected_bugs;
 mod install;
 mod leader_queries;
+mod leader_transfer;
 mod leases;
 mod list_check;
 mod membership;
@@ -89,10 +89,10 @@ use core::Stop;
 use corruption::CorruptionChecker;
 use data_age::DataAge;
 use foreign_leader::ForeignLeader;
-use hand_over::HandOver;
 use hashes::{Hashes, Requester};
 use install::Installer;
 use leader_queries::LeaderQueries;
+use leader_transfer::HandOver;
 use leases::Leases;
 use list_check::ListCheck;
 use membership::Membership;
@@ -878,7 +878,7 @@ impl Node {
         core.raft.resume();
         self.give_up_requests(self.core.now, Core::refuse);
         if self.core.stop == Stop::Finishing
-            && (!hand_over::may_commit(&self.core) || self.core.is_installing())
+            && (!leader_transfer::may_commit(&self.core) || self.core.is_installing())
         {
             self.leader_queries.give_up_all(&mut self.core);
             self.give_up_all();

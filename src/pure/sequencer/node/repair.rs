@@ -6,7 +6,7 @@
 
 use super::core::Core;
 use super::fatal_error::FatalError;
-use super::hand_over::HandOver;
+use super::leader_transfer::HandOver;
 use super::reports::{HandOverReason, Report};
 use etchd_consensus::repair::{RepairMarker, RepairStage};
 use etchd_consensus::wal::Identity;

@@ -23,9 +23,9 @@ use etchd_stdx::fetch::cold::Cache;
 use etchd_store::files::{FileJob, FileName, StoredFile};
 
 mod files;
-mod hand_overs;
 mod install;
 mod keepalives;
+mod leader_transfers;
 mod lists;
 mod majority;
 mod memory;

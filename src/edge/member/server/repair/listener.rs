@@ -9,7 +9,7 @@ use std::thread::sleep;
 use std::time::Duration;
 
 use crate::config::Config;
-use crate::entrance::{self, Awake};
+use crate::listeners::{self, Awake};
 use crate::server::early_listener::bind_peers;
 use crate::start::{PEER_ADDRESS, StartError};
 use etchd_consensus::cluster::Member;
@@ -49,7 +49,7 @@ impl PeerListener {
         };
         let spoken = targets.iter().map(|(_, spoken)| *spoken).collect();
         let secure =
-            members.map(|members| entrance::handshakes("peer", members.server(), MEMBER_THREADS, 1, spoken));
+            members.map(|members| listeners::handshakes("peer", members.server(), MEMBER_THREADS, 1, spoken));
         let secure = secure.transpose()?.map(|secure| secure.clients(Waker::new(Arc::new(Awake))));
         Ok(PeerListener {
             sockets: listeners.iter().map(socket).collect::<Result<_, _>>()?,

@@ -15,7 +15,7 @@ use self::listener::PeerListener;
 use super::early_listener::EarlyListener;
 use super::join::request_members;
 use crate::config::Config;
-use crate::entrance::{Entrance, Unready};
+use crate::listeners::{Entrance, Unready};
 use crate::peer_client::SHORT_TIMEOUT;
 use crate::recovery::{self, Decision, Diagnosis, Log, RepairStore, data_error};
 use crate::start::{DAMAGED_ADVICE, StartError};

@@ -42,7 +42,7 @@ use scrubber::Scrubber;
 
 use super::core::{Core, Stop};
 use super::fatal_error::FatalError;
-use super::hand_over::HandOver;
+use super::leader_transfer::HandOver;
 use super::memory_use::MemoryUse;
 use super::messages::{Proposal, Refusal, Reply, Ticket};
 use super::reports::HandOverReason;
