@@ -1,10 +1,7 @@
 module etchd/tests/compat
 
-go 1.27.0
-
-// The etcd that is built here is the reference, so it has to behave like the released one. That is built with Go 1.26, and with the
-// versions of grpc and the other modules that etcd names.
-godebug default=go1.26
+// The versions of Go, grpc and the other modules are those of etcd's release, because the etcd that is built here is the reference.
+go 1.26.0
 
 require (
 	github.com/anishathalye/porcupine v1.1.0
