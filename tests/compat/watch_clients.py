@@ -425,7 +425,8 @@ def report(case, binary):
 
 def passes(case, server):
     """Uses a process for each server, because the client libraries leave threads that reconnect forever."""
-    runs = [multiprocessing.Process(target=report, args=(case, binary)) for binary in (servers.ETCD, server)]
+    context = multiprocessing.get_context("fork")
+    runs = [context.Process(target=report, args=(case, binary)) for binary in (servers.ETCD, server)]
     for run in runs:
         run.start()
     for run in runs:
