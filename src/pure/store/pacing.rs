@@ -16,10 +16,12 @@ const THROTTLE_PERIOD: Duration = Duration::from_secs(1);
 /// itself after a slower one. So it follows the fast writes, which had the disk to themselves.
 const BASELINE_FALL: u32 = 8;
 const BASELINE_RISE: u32 = 128;
-/// The scrubber pauses this many times as long as a read took.
-const SCRUB_PAUSE_FACTOR: u32 = 19;
-/// The size of its reads beside WAL writes. Larger ones raise the p99 of puts by more than a tenth.
-const SCRUB_BYTES: usize = 32 << 10;
+/// While the WAL is idle, the scrubber pauses this many times as long as a read took.
+const SCRUB_IDLE_FACTOR: u32 = 19;
+/// Otherwise, about one WAL write in this many may overlap a read. That is too few to move their p99.
+const SCRUB_BUSY_FACTOR: u32 = 500;
+/// The longest such pause, with which a pass still reads about 40 GB a day.
+const SCRUB_PAUSE_MAX: Duration = Duration::from_millis(500);
 
 /// What is known about recent WAL writes.
 #[derive(Clone, Copy, Debug, Default)]
@@ -74,10 +76,13 @@ impl Pacing {
         self.wal_bytes
     }
 
-    /// The pace of the scrubber, for which nothing waits.
-    pub fn scrub_pace(&self, now: Monotonic) -> Pace {
-        let chunk_bytes = if now < self.idle_at { SCRUB_BYTES } else { WRITE_BYTES };
-        Pace { chunk_bytes, pause_factor: SCRUB_PAUSE_FACTOR }
+    /// The scrubber's pause after a read that `took` this long. Nothing waits for the scrubber.
+    pub fn scrub_pause(&self, took: Duration, now: Monotonic) -> Duration {
+        match self.baseline.filter(|_| now < self.idle_at) {
+            // A write overlaps the read if it begins during the read, or less than its own duration earlier.
+            Some(write) => ((took + write) * SCRUB_BUSY_FACTOR).min(SCRUB_PAUSE_MAX),
+            None => Pace { chunk_bytes: WRITE_BYTES, pause_factor: SCRUB_IDLE_FACTOR }.pause(took),
+        }
     }
 
     /// The pace of a job that becomes urgent when [`Pacing::wal_bytes`] reaches `urgent_at`.
@@ -110,12 +115,12 @@ mod tests {
     }
 
     #[test]
-    fn the_scrubber_reads_less_at_a_time_beside_wal_writes() {
+    fn the_scrubber_pauses_longer_beside_wal_writes() {
         let mut wal = Wal::default();
         wal.write(1, 4_096, 100);
-        let paces = [wal.1, wal.1 + THROTTLE_PERIOD].map(|now| wal.0.scrub_pace(now));
-        assert_eq!(paces.map(|pace| pace.chunk_bytes), [32 << 10, 256 << 10]);
-        assert_eq!(paces[0].pause(Duration::from_micros(100)), Duration::from_micros(1_900));
+        let pause = |micros, now| wal.0.scrub_pause(Duration::from_micros(micros), now).as_micros();
+        assert_eq!([300, 9_000].map(|took| pause(took, wal.1)), [200_000, 500_000]);
+        assert_eq!([100, 9_000].map(|took| pause(took, wal.1 + THROTTLE_PERIOD)), [1_900, 20_000]);
     }
 
     #[test]

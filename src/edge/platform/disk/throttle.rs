@@ -8,7 +8,10 @@ use std::time::Duration;
 
 use crate::os::clock::Clock;
 use etchd_stdx::time::Monotonic;
-use etchd_store::pacing::{Pace, Pacing};
+use etchd_store::pacing::Pacing;
+
+/// The longest time for which a pause delays a shutdown.
+const CANCEL_POLL: Duration = Duration::from_millis(50);
 
 #[derive(Default)]
 struct Shared {
@@ -55,28 +58,34 @@ impl Throttle {
     /// Runs one step of I/O, which is given its size in bytes, and pauses if the WAL needs that. Returns how
     /// long the step took.
     pub(super) fn step(&self, step: impl FnOnce(usize) -> io::Result<()>) -> io::Result<Duration> {
-        self.step_at(|pacing, now| pacing.pace(self.urgent_at, now), step)
-    }
-
-    /// Like [`Throttle::step`], but always pauses, as the scrubber does.
-    pub(super) fn scrub_step(&self, step: impl FnOnce(usize) -> io::Result<()>) -> io::Result<()> {
-        self.step_at(Pacing::scrub_pace, step).map(drop)
-    }
-
-    fn step_at(
-        &self,
-        pace: impl FnOnce(&Pacing, Monotonic) -> Pace,
-        step: impl FnOnce(usize) -> io::Result<()>,
-    ) -> io::Result<Duration> {
-        if self.shared.is_cancelled.load(Ordering::Relaxed) {
-            return Err(io::Error::from_raw_os_error(libc::ECANCELED));
-        }
-        let pacing = *self.shared.pacing.lock().unwrap_or_else(PoisonError::into_inner);
         let begun = Clock.now();
-        let pace = pace(&pacing, begun);
+        let pace = self.pacing()?.pace(self.urgent_at, begun);
         step(pace.chunk_bytes)?;
         let took = Clock.now().since(begun);
         sleep(pace.pause(took));
         Ok(took)
+    }
+
+    /// Runs one read of the scrubber, and then pauses.
+    pub(super) fn scrub_step<T>(&self, read: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
+        let begun = Clock.now();
+        let result = read()?;
+        let ended = Clock.now();
+        loop {
+            let now = Clock.now();
+            let left = self.pacing()?.scrub_pause(ended.since(begun), now).saturating_sub(now.since(ended));
+            if left.is_zero() {
+                return Ok(result);
+            }
+            sleep(left.min(CANCEL_POLL));
+        }
+    }
+
+    /// The latest pacing, unless the jobs were cancelled.
+    fn pacing(&self) -> io::Result<Pacing> {
+        if self.shared.is_cancelled.load(Ordering::Relaxed) {
+            return Err(io::Error::from_raw_os_error(libc::ECANCELED));
+        }
+        Ok(*self.shared.pacing.lock().unwrap_or_else(PoisonError::into_inner))
     }
 }

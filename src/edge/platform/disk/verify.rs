@@ -68,11 +68,9 @@ impl UncachedReader {
     }
 
     fn fill(&mut self) -> io::Result<()> {
-        self.throttle.scrub_step(|wanted| {
-            let bytes = self.file.read(&mut self.chunk.room()[..wanted])?;
-            (self.unread, self.is_at_end) = (0..bytes, bytes < wanted);
-            Ok(())
-        })
+        let bytes = self.throttle.scrub_step(|| self.file.read(&mut self.chunk.room()[..WRITE_BYTES]))?;
+        (self.unread, self.is_at_end) = (0..bytes, bytes < WRITE_BYTES);
+        Ok(())
     }
 }
 

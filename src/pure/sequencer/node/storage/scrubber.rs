@@ -23,7 +23,7 @@ const FIND_PAUSE: Duration = Duration::from_secs(60);
 pub(super) struct Scrubber {
     /// The rest of the pass, the next file last. Files that are written meanwhile wait for the next pass.
     queue: Vec<StoredFile>,
-    /// The pause between two files, or `None` in a requested pass.
+    /// The time between the starts of two files, or `None` in a requested pass.
     pause: Option<Duration>,
     is_requested: bool,
     check_at: Option<Monotonic>,
@@ -115,7 +115,8 @@ impl Scrubber {
         // A request has ended the pass that the file belonged to.
         let is_abandoned = self.is_requested && self.pause.is_some();
         if matches!(token, JobToken::Check(_)) && !is_abandoned {
-            self.check_at = Some(core.now + self.pause.unwrap_or_default());
+            // The time spent reading counts toward the pause, so that a slow pass still takes only a day.
+            self.check_at = self.check_at.map(|due| (due + self.pause.unwrap_or_default()).max(core.now));
             self.end_pass_if_done(core);
         }
     }
