@@ -16,12 +16,17 @@ use crate::{metrics, system};
 /// The keys and the bytes of their values: 1 GB, whatever `--keys` says.
 const KEYS: u64 = 250_000;
 const LARGE_VALUE_BYTES: usize = 4_000;
-/// Short passes alternate with quiet times, because a machine's p99 drifts by more than the scrubber may add.
-const SCRUB_KEYS: u64 = 10_000;
+/// Enough data for a pass to outlast the timed window.
+const SCRUB_KEYS: u64 = 30_000;
+/// Short windows with and without a pass alternate, because a machine's p99 drifts by more than the scrubber may add.
 const SCRUB_PASSES: usize = 9;
-const SCRUBBED: &str = "\netchd_scrub_last_completed_timestamp_seconds";
+const SCRUB_WINDOW: Duration = Duration::from_secs(3);
+/// The puts that precede each window are not timed. `Defragment` also writes a checkpoint, which ends in that time.
+const SCRUB_WARMUP: Duration = Duration::from_secs(2);
+const SCRUBBED: &str = "
+etchd_scrub_last_completed_timestamp_seconds";
 /// The time between two requests for that metric, and the longest wait for it to change.
-const SCRUB_POLL: Duration = Duration::from_millis(500);
+const SCRUB_POLL: Duration = Duration::from_millis(200);
 const SCRUB_TIME: Duration = Duration::from_secs(600);
 
 fn fill(subject: &mut Subject<'_>, keys: u64) -> Result<(), String> {
@@ -62,7 +67,7 @@ pub fn follower(subject: &mut Subject<'_>) -> Values {
     Ok(vec![took.as_secs_f64() * 1e6, cpu * 1e6])
 }
 
-/// The p99 of puts during a requested pass of etchd's scrubber, divided by that in an equal time afterwards.
+/// The p99 of puts during a requested pass of etchd's scrubber, divided by that just before the pass.
 /// It is the median of several passes.
 pub fn beside_scrubber(subject: &mut Subject<'_>) -> Values {
     fill(subject, SCRUB_KEYS)?;
@@ -70,26 +75,30 @@ pub fn beside_scrubber(subject: &mut Subject<'_>) -> Values {
     let scrubbed = || number_after(&metrics::read(&target.endpoints[0], &target.access).ok()?, SCRUBBED);
     let requests = puts(Which::Hot, VALUE_BYTES);
     let (mut control, mut ratios) = (warm(subject, &requests)?, Vec::new());
-    // Both sides poll the metrics.
-    let mut p99_until = |is_over: &dyn Fn(Option<u64>) -> bool| {
-        let began = Instant::now();
-        let ((), took) = calls_during(&mut control, &requests, None, || {
-            while !is_over(scrubbed()) {
-                if began.elapsed() > SCRUB_TIME || system::is_interrupted() {
-                    return Err("the scrubber did not finish".to_owned());
-                }
-                std::thread::sleep(SCRUB_POLL);
-            }
+    let mut put_for = |time| {
+        let wait = || {
+            std::thread::sleep(time);
             Ok(())
-        })?;
-        Ok::<_, String>((quantile(&took, 0.99), began.elapsed()))
+        };
+        calls_during(&mut control, &requests, None, wait).map(|((), took)| quantile(&took, 0.99))
     };
+    let mut p99 = || put_for(SCRUB_WARMUP).and_then(|_| put_for(SCRUB_WINDOW));
     for _ in 0..SCRUB_PASSES {
         let Some(before) = scrubbed() else { return Ok(vec![f64::NAN]) };
+        let quiet = p99()?;
         subject.cluster.control(0)?.call("/etcdserverpb.Maintenance/Defragment", &[])?;
-        let (loud, pass) = p99_until(&|now| now != Some(before))?;
+        ratios.push(p99()? / quiet);
+        if scrubbed() != Some(before) {
+            return Err("the scrubber finished before the timed puts did".to_owned());
+        }
+        // Without writes, the rest of the pass is fast.
         let began = Instant::now();
-        ratios.push(loud / p99_until(&|_| began.elapsed() + SCRUB_POLL / 2 >= pass)?.0);
+        while scrubbed() == Some(before) {
+            if began.elapsed() > SCRUB_TIME || system::is_interrupted() {
+                return Err("the scrubber did not finish".to_owned());
+            }
+            std::thread::sleep(SCRUB_POLL);
+        }
     }
     Ok(vec![median(&ratios)])
 }
