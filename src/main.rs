@@ -27,7 +27,7 @@ fn dispatch() {
     let words = arguments.get(1..).unwrap_or_default();
     std::process::exit(match find_command(COMMANDS, words) {
         Some((command, rest)) if is_etcdctl && command.is_of_etcdctl() => {
-            run("etcdctl", command, &rest).unwrap_or_else(|problem| keys::etcdctl::refuse(&problem))
+            run("etcdctl", command, &rest).unwrap_or_else(|problem| keys::etcdctl::reject(&problem))
         }
         _ if is_etcdctl => keys::etcdctl::without_command(words),
         Some((command, rest)) => run("etchd", command, &rest).unwrap_or_else(|problem| {

@@ -19,7 +19,7 @@ mod crash {
     pub(crate) mod system;
 
     mod cores;
-    mod damage;
+    mod corruption;
     mod disk;
     mod edges;
     mod failover;
@@ -34,7 +34,7 @@ mod crash {
     mod options;
     mod power;
     mod reads;
-    mod refusals;
+    mod rejections;
     mod released;
     mod start;
     mod stop;

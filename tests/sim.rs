@@ -130,7 +130,7 @@ fn parse(mut words: impl Iterator<Item = String>) -> Result<Arguments, String> {
             }
             "--without" => {
                 for name in words.next().unwrap_or_default().split(',') {
-                    let known = REMOVABLE_FAULTS.iter().position(|(trouble, _)| *trouble == name);
+                    let known = REMOVABLE_FAULTS.iter().position(|(condition, _)| *condition == name);
                     arguments.without |= 1 << known.ok_or(format!("{name} is no trouble"))?;
                 }
             }
@@ -249,8 +249,8 @@ fn show_plan(seed: u64, injected_bug: Option<InjectedBug>, without: u64) {
 }
 
 /// The names of kinds of trouble, as `--without` takes them.
-fn names_of(troubles: u64) -> String {
-    let names = REMOVABLE_FAULTS.iter().enumerate().filter(|(number, _)| troubles >> number & 1 == 1);
+fn names_of(conditions: u64) -> String {
+    let names = REMOVABLE_FAULTS.iter().enumerate().filter(|(number, _)| conditions >> number & 1 == 1);
     names.map(|(_, (name, _))| *name).collect::<Vec<_>>().join(",")
 }
 
@@ -446,13 +446,13 @@ fn injected_bugs(tally: &mut Tally, bugs: &[InjectedBug]) {
 
 /// Judges the pairs of histories that show that each checker can pass and fail.
 fn unit_histories(tally: &mut Tally) {
-    let (before, judged) = (tally.failed, histories::judge_all());
+    let (before, checked) = (tally.failed, histories::check_all());
     let mut counts: BTreeMap<&str, u32> = BTreeMap::new();
-    for judged in &judged {
-        *counts.entry(judged.checker).or_default() += 1;
-        tally.count(judged.problem.is_none());
-        if let Some(problem) = &judged.problem {
-            println!("{}: {}: {problem}", judged.checker, judged.name);
+    for checked in &checked {
+        *counts.entry(checked.checker).or_default() += 1;
+        tally.count(checked.problem.is_none());
+        if let Some(problem) = &checked.problem {
+            println!("{}: {}: {problem}", checked.checker, checked.name);
         }
     }
     let counts: Vec<String> = counts.iter().map(|(checker, count)| format!("{checker} {count}")).collect();

@@ -52,9 +52,9 @@ fn check(rule: fn()) {
 }
 
 /// The tracked files below `folder` with this extension, sorted.
-fn files(folder: &str, extension: &str) -> Vec<PathBuf> {
+fn files(directory: &str, extension: &str) -> Vec<PathBuf> {
     let is_wanted =
-        |path: &&PathBuf| path.starts_with(folder) && path.extension().is_some_and(|e| e == extension);
+        |path: &&PathBuf| path.starts_with(directory) && path.extension().is_some_and(|e| e == extension);
     TRACKED.iter().filter(is_wanted).cloned().collect()
 }
 
@@ -133,8 +133,8 @@ fn pure_sees_no_clock_thread_or_file() {
 
 /// The folders of all crates below `src`.
 fn crates() -> Vec<String> {
-    let folder = |manifest: PathBuf| manifest.parent().expect("is in a folder").display().to_string();
-    files("src", "toml").into_iter().map(folder).collect()
+    let directory = |manifest: PathBuf| manifest.parent().expect("is in a folder").display().to_string();
+    files("src", "toml").into_iter().map(directory).collect()
 }
 
 /// The crate that a file below `src` belongs to, and the rest of its path.
@@ -146,10 +146,10 @@ fn crate_of(file: &str) -> Option<(&str, &str)> {
 /// The module of a file, after the folder of its crate: `mvcc`, `io` (a file beside the folders), or one in a
 /// group of modules, such as `wire/h2`.
 fn module_of(file: &str) -> Option<String> {
-    let (folder, rest) = crate_of(file.trim_end_matches(".rs"))?;
+    let (directory, rest) = crate_of(file.trim_end_matches(".rs"))?;
     let names: Vec<&str> = rest.split('/').collect();
     let depth = if ["wire", "os", "reactor"].contains(&names[0]) { 2 } else { 1 };
-    Some(format!("{folder}/{}", names[..depth.min(names.len())].join("/")))
+    Some(format!("{directory}/{}", names[..depth.min(names.len())].join("/")))
 }
 
 /// What one module sees must not see it, not even by a third one: each can be read, and tested, without those
@@ -238,7 +238,7 @@ fn expand(rest: &mut std::iter::Peekable<std::str::Chars<'_>>, mut path: String,
 /// path.
 fn target(file: &str, path: &str, files: &BTreeSet<String>) -> Option<String> {
     let mut module = match file.strip_suffix("/mod.rs") {
-        Some(folder) => folder.to_owned(),
+        Some(directory) => directory.to_owned(),
         None => file.trim_end_matches(".rs").to_owned(),
     };
     let mut found = None;
@@ -401,24 +401,24 @@ fn places(text: &str) -> impl Iterator<Item = &str> {
 fn the_map_names_every_crate_and_each_crate_its_modules() {
     let map = read(Path::new("src/README.md"));
     let mut complaints = Vec::new();
-    for folder in crates() {
-        if !map.contains(&format!("({}/lib.rs)", &folder["src/".len()..])) {
-            complaints.push(format!("{folder}: link its lib.rs in src/README.md"));
+    for directory in crates() {
+        if !map.contains(&format!("({}/lib.rs)", &directory["src/".len()..])) {
+            complaints.push(format!("{directory}: link its lib.rs in src/README.md"));
         }
-        let text = read(&Path::new(&folder).join("lib.rs"));
+        let text = read(&Path::new(&directory).join("lib.rs"));
         for module in code(&text).filter_map(|(_, line)| line.strip_suffix(';')?.rsplit_once("mod ")) {
             if !places(&text).any(|place| place.split(['/', '.']).next() == Some(module.1)) {
-                complaints.push(format!("{folder}/lib.rs: say in the header what {} is for", module.1));
+                complaints.push(format!("{directory}/lib.rs: say in the header what {} is for", module.1));
             }
         }
         // A folder in a module is named by its path, or in the row of the folder above it.
-        for file in files(&folder, "rs").iter().filter_map(|path| path.to_str()?.strip_suffix("/mod.rs")) {
-            let inner = &file[folder.len() + 1..];
+        for file in files(&directory, "rs").iter().filter_map(|path| path.to_str()?.strip_suffix("/mod.rs")) {
+            let inner = &file[directory.len() + 1..];
             let Some((above, name)) = inner.rsplit_once('/') else { continue };
             let is_row =
                 |line: &str| line.contains(&format!("`{above}/`")) && line.contains(&format!("`{name}`"));
             if !text.contains(&format!("`{inner}/")) && !text.lines().any(is_row) {
-                complaints.push(format!("{folder}/lib.rs: say in the header what {inner} is for"));
+                complaints.push(format!("{directory}/lib.rs: say in the header what {inner} is for"));
             }
         }
     }
@@ -431,11 +431,11 @@ fn the_map_and_the_headers_of_crates_name_only_what_exists() {
     let everywhere = || crates().into_iter().chain(["src".into(), String::new()]).collect();
     let headers = crates()
         .into_iter()
-        .map(|folder| (format!("{folder}/lib.rs"), vec![folder, "src".into(), String::new()]));
+        .map(|directory| (format!("{directory}/lib.rs"), vec![directory, "src".into(), String::new()]));
     let mut complaints = Vec::new();
-    for (file, folders) in headers.chain([("src/README.md".to_owned(), everywhere())]) {
+    for (file, directories) in headers.chain([("src/README.md".to_owned(), everywhere())]) {
         for place in places(&read(Path::new(&file))) {
-            if !folders.iter().any(|folder| is_tracked(&Path::new(folder).join(place))) {
+            if !directories.iter().any(|directory| is_tracked(&Path::new(directory).join(place))) {
                 complaints.push(format!("{file} names {place}, which git does not track"));
             }
         }
@@ -453,8 +453,8 @@ fn no_stub_and_no_forgotten_debugging() {
         concat!("#[ign", "ore"),
     ];
     let mut complaints = Vec::new();
-    for folder in ["src", "tests"] {
-        for path in files(folder, "rs") {
+    for directory in ["src", "tests"] {
+        for path in files(directory, "rs") {
             for (number, line) in read(&path).lines().enumerate() {
                 for token in banned.iter().filter(|t| line.contains(**t)) {
                     complaints.push(format!(

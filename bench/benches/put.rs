@@ -25,7 +25,7 @@ fn codec(criterion: &mut Criterion) {
                 let mut transmit = Transmit::new(1 << 20, 64);
                 let mut client = Client::new("/etcdserverpb.KV/Put");
                 session.handle_bytes(Monotonic(0), &client.hello());
-                let (mut request, mut answer) = (Duration::ZERO, Duration::ZERO);
+                let (mut request, mut response) = (Duration::ZERO, Duration::ZERO);
                 for _ in 0..rounds {
                     let bytes = client.requests((0..TOGETHER).map(|_| &message[..]));
                     let mut streams = Vec::with_capacity(TOGETHER);
@@ -50,9 +50,9 @@ fn codec(criterion: &mut Criterion) {
                     session.poll_transmit(&mut transmit);
                     black_box(transmit.len());
                     transmit.clear();
-                    answer += start.elapsed();
+                    response += start.elapsed();
                 }
-                if part.starts_with("put request") { request } else { answer }
+                if part.starts_with("put request") { request } else { response }
             });
         });
     }

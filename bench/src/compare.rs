@@ -160,7 +160,7 @@ pub fn compare(
     text: &str,
     contenders: &[Contender],
     rounds: u32,
-    news: &Sender<RunEvent>,
+    events: &Sender<RunEvent>,
     mut look: impl FnMut(u32, &str, &Report),
 ) -> Result<Vec<Runs>, String> {
     let mut scenario = scenario.clone();
@@ -169,7 +169,7 @@ pub fn compare(
     let mut whole = 0;
     'rounds: for round in 0..rounds {
         for (contender, runs) in contenders.iter().zip(&mut measured) {
-            let report = run(&scenario, text, &contender.target, news);
+            let report = run(&scenario, text, &contender.target, events);
             if system::is_interrupted() {
                 break 'rounds;
             }

@@ -20,8 +20,8 @@ const TIME: Duration = Duration::from_millis(500);
 ///
 /// # Errors
 /// The folder can't be written to.
-pub fn measure(folder: &Path, times: &mut Histogram<u64>) -> io::Result<()> {
-    let path = folder.join(format!(".etchd-bench-{}", std::process::id()));
+pub fn measure(directory: &Path, times: &mut Histogram<u64>) -> io::Result<()> {
+    let path = directory.join(format!(".etchd-bench-{}", std::process::id()));
     let result = File::create_new(&path).and_then(|file| write(&file, times));
     result.and(remove_file(&path))
 }
@@ -45,10 +45,10 @@ fn write(file: &File, times: &mut Histogram<u64>) -> io::Result<()> {
 /// # Errors
 /// The file can't be read so.
 pub fn direct_read(path: &Path, offset: u64) -> io::Result<Duration> {
-    let (file, mut room) =
+    let (file, mut space) =
         (File::options().read(true).custom_flags(libc::O_DIRECT).open(path)?, [0; 2 * WRITE_BYTES]);
-    let (skipped, began) = (room.as_ptr().align_offset(WRITE_BYTES), Instant::now());
-    file.read_at(&mut room[skipped..][..WRITE_BYTES], offset - offset % WRITE_BYTES as u64)
+    let (skipped, began) = (space.as_ptr().align_offset(WRITE_BYTES), Instant::now());
+    file.read_at(&mut space[skipped..][..WRITE_BYTES], offset - offset % WRITE_BYTES as u64)
         .map(|_| began.elapsed())
 }
 
@@ -66,8 +66,8 @@ impl DirectFile {
     ///
     /// # Errors
     /// The folder can't be written to, or its file system has no direct writes.
-    pub fn new(folder: &Path) -> io::Result<DirectFile> {
-        let path = folder.join("direct");
+    pub fn new(directory: &Path) -> io::Result<DirectFile> {
+        let path = directory.join("direct");
         std::fs::write(&path, vec![1; FILE_BYTES as usize])?;
         let file = File::options().write(true).custom_flags(libc::O_DIRECT | libc::O_DSYNC).open(&path);
         let file = remove_file(&path).and(file)?;
@@ -103,12 +103,12 @@ mod tests {
 
     #[test]
     fn times_are_measured_and_nothing_stays() {
-        let folder = std::env::temp_dir().join(format!("etchd-bench-disk-{}", std::process::id()));
-        std::fs::create_dir(&folder).expect("it is new");
+        let directory = std::env::temp_dir().join(format!("etchd-bench-disk-{}", std::process::id()));
+        std::fs::create_dir(&directory).expect("it is new");
         let mut times = Histogram::new_with_max(60_000_000_000, 3).expect("the bounds are valid");
-        measure(&folder, &mut times).expect("it can be written to");
+        measure(&directory, &mut times).expect("it can be written to");
         assert!(!times.is_empty() && times.min() > 0);
-        std::fs::remove_dir(&folder).expect("it is empty again");
-        assert!(measure(&folder, &mut times).is_err());
+        std::fs::remove_dir(&directory).expect("it is empty again");
+        assert!(measure(&directory, &mut times).is_err());
     }
 }

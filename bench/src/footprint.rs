@@ -112,7 +112,7 @@ mod tests {
     }
 
     #[test]
-    fn writing_among_the_objects_of_kubernetes_is_refused() {
+    fn writing_among_the_objects_of_kubernetes_is_rejected() {
         const PUTS: &str = "fill = false\n[[put]]\nkeys = 'a'\nrate = 1\n";
         const GETS: &str = "[[get]]\nkeys = 'a'\nrate = 1\n";
         let server = listen(Stub::new(0, &[], None));

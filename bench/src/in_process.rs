@@ -226,7 +226,7 @@ impl Server {
     pub fn turn(&mut self) -> usize {
         self.now = self.now + Duration::from_micros(100);
         while let Some(request) = self.front.poll_request() {
-            self.node.handle_ask(request, self.now);
+            self.node.handle_sequencer_request(request, self.now);
         }
         // Proposes and writes; then, as if the next turn, applies.
         let mut more = true;
@@ -276,9 +276,9 @@ impl Server {
                 | Effect::AcceptSnapshot(_)
                 | Effect::InstallSnapshot { .. }
                 | Effect::Free(_)
-                | Effect::Ask { .. }
-                | Effect::WithdrawQuestions
-                | Effect::Answer(..) => unreachable!("it is alone"),
+                | Effect::Query { .. }
+                | Effect::WithdrawQueries
+                | Effect::Response(..) => unreachable!("it is alone"),
             }
         }
     }

@@ -15,7 +15,7 @@ const PATH: &str = "/metrics";
 /// The time for the connection, and for each part of the answer.
 const TIMEOUT: Duration = Duration::from_secs(2);
 /// Bytes of the longest answer that is read.
-const ANSWER_BYTES_MAX: u32 = 64 << 20;
+const RESPONSE_BYTES_MAX: u32 = 64 << 20;
 /// The only stream of a connection.
 const STREAM: u32 = 1;
 
@@ -46,23 +46,23 @@ pub fn product(endpoint: &Endpoint, access: &Access) -> &'static str {
 fn by_http1(mut socket: TcpStream, authority: &str) -> io::Result<Vec<u8>> {
     write!(socket, "GET {PATH} HTTP/1.1\r\nHost: {authority}\r\nConnection: close\r\n\r\n")?;
     let mut text = Vec::new();
-    socket.take(ANSWER_BYTES_MAX.into()).read_to_end(&mut text)?;
+    socket.take(RESPONSE_BYTES_MAX.into()).read_to_end(&mut text)?;
     Ok(text)
 }
 
 fn by_http2(mut stream: impl Read + Write, authority: &str) -> io::Result<Vec<u8>> {
     let mut request = PREFACE.to_vec();
-    frame::write_settings(&mut request, &[(setting::INITIAL_WINDOW_SIZE, ANSWER_BYTES_MAX)]);
-    frame::write_window_update(&mut request, 0, ANSWER_BYTES_MAX - INITIAL_WINDOW);
+    frame::write_settings(&mut request, &[(setting::INITIAL_WINDOW_SIZE, RESPONSE_BYTES_MAX)]);
+    frame::write_window_update(&mut request, 0, RESPONSE_BYTES_MAX - INITIAL_WINDOW);
     frame::write_headers(&mut request, STREAM, &get_block(authority, PATH), true);
     stream.write_all(&request).and_then(|()| stream.flush())?;
-    let (mut answer, mut text) = (stream.take(ANSWER_BYTES_MAX.into()), Vec::new());
+    let (mut response, mut text) = (stream.take(RESPONSE_BYTES_MAX.into()), Vec::new());
     loop {
         let mut head = [0; HEAD_BYTES];
-        answer.read_exact(&mut head)?;
+        response.read_exact(&mut head)?;
         let head = FrameHead::parse(&head);
         let mut payload = vec![0; head.length as usize];
-        answer.read_exact(&mut payload)?;
+        response.read_exact(&mut payload)?;
         match head.kind {
             kind::DATA => {
                 text.extend(frame::without_padding(head, &payload).map_err(|_| io::ErrorKind::InvalidData)?);
@@ -95,16 +95,16 @@ mod tests {
         let session = ServerConnection::new(certificates.server_config()).expect("the settings are whole");
         let server = std::thread::spawn(move || {
             let mut stream = StreamOwned::new(session, listener.accept().expect("a client comes").0);
-            let (mut request, mut answer) = (vec![0; 1_000], Vec::new());
+            let (mut request, mut response) = (vec![0; 1_000], Vec::new());
             let count = stream.read(&mut request).expect("the request comes");
             // This frame has the same flag as the end of a stream.
-            frame::write_settings_ack(&mut answer);
-            frame::write_headers(&mut answer, STREAM, &[0x88], false);
+            frame::write_settings_ack(&mut response);
+            frame::write_headers(&mut response, STREAM, &[0x88], false);
             for (part, is_last) in [("syncs 1", false), ("2\n", true)] {
-                frame::write_data_head(&mut answer, STREAM, part.len(), is_last);
-                answer.extend(part.bytes());
+                frame::write_data_head(&mut response, STREAM, part.len(), is_last);
+                response.extend(part.bytes());
             }
-            stream.write_all(&answer).expect("the client waits");
+            stream.write_all(&response).expect("the client waits");
             String::from_utf8_lossy(&request[..count]).into_owned()
         });
         let endpoints = [url.parse().expect("an address")];

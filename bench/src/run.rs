@@ -85,20 +85,20 @@ pub fn run(
     scenario: &Scenario,
     text: &str,
     target: &Target,
-    news: &Sender<RunEvent>,
+    events: &Sender<RunEvent>,
 ) -> Result<Report, String> {
-    run_until(scenario, text, target, news, crate::system::is_interrupted)
+    run_until(scenario, text, target, events, crate::system::is_interrupted)
 }
 
 fn run_until(
     scenario: &Scenario,
     text: &str,
     target: &Target,
-    news: &Sender<RunEvent>,
+    events: &Sender<RunEvent>,
     is_interrupted: fn() -> bool,
 ) -> Result<Report, String> {
     // The receiver may be gone.
-    drop(news.send(RunEvent::Connecting));
+    drop(events.send(RunEvent::Connecting));
     // Each endpoint is tried, so that one which can't be reached is named.
     let (mut servers, mut token, mut members) = (Vec::new(), None, target.endpoints.clone());
     for endpoint in &target.endpoints {
@@ -117,21 +117,21 @@ fn run_until(
     let shares = (0..threads).map(|thread| Share { thread, threads, run: seed }).collect();
     let run = Run { scenario, target, clock: Clock::new(), shares, token, is_interrupted };
     for keys in scenario.keys.values().filter(|keys| keys.fill) {
-        drop(news.send(RunEvent::Filling(keys.prefix.clone())));
+        drop(events.send(RunEvent::Filling(keys.prefix.clone())));
         run.fill(keys)?;
     }
-    drop(news.send(RunEvent::Connecting));
+    drop(events.send(RunEvent::Connecting));
     let before = run.read_before()?;
     let planned = scenario.duration.0 - scenario.warmup.0;
     let interval = (planned / INTERVALS_MAX).max(Duration::from_secs(1));
     let plans = plan::loads(scenario);
     drop(
-        news.send(RunEvent::Begins(
+        events.send(RunEvent::Begins(
             plans.iter().map(|load| load.name.clone()).collect(),
             scenario.duration.0,
         )),
     );
-    let (mut done, story) = run.measure(&before, &members, interval, news)?;
+    let (mut done, story) = run.measure(&before, &members, interval, events)?;
     let Window { begin, end, .. } = story.window;
     // Threads that sleep notice an interrupt later, and send nothing meanwhile.
     let due_until = done.iter().map(|done| done.due_until).min().unwrap_or(end);
@@ -151,17 +151,17 @@ fn run_until(
         connections: scenario.connections,
         commands: story.commands.clone(),
     };
-    drop(news.send(RunEvent::Checking));
+    drop(events.send(RunEvent::Checking));
     let logs = checks::merge(done.iter_mut().flat_map(|done| done.worker.take_logs()));
     done.iter_mut().for_each(|done| done.worker.count_unread(done.end, &logs));
     let (mut after, mut verdict) = (Keyspace::new(), Verdict::default());
     // What clients felt is worth knowing also if no server is left.
     let checked = run.check(logs, &before, &mut after, &mut verdict);
-    let are_ends_checked = scenario.watch.is_empty() || are_answered(&done);
+    let are_ends_checked = scenario.watch.is_empty() || have_responses(&done);
     let (loads, watches) = collect(done, &after);
     let records: Vec<(&str, &Record)> = plans.iter().map(|load| load.name.as_str()).zip(&loads).collect();
     let seconds = (due_until - begin).div_ceil(1_000) as f64 / 1e6;
-    let answered = loads.iter().map(|record| record.latency.len() - record.unanswered).sum();
+    let responded = loads.iter().map(|record| record.latency.len() - record.unanswered).sum();
     let mut report = Report {
         format: FORMAT,
         name: scenario.title(),
@@ -174,7 +174,7 @@ fn run_until(
         requests: plans.iter().zip(&loads).map(|(load, record)| requests(load, record, seconds)).collect(),
         watches: Vec::new(),
         verdict,
-        cost: story.used.and_then(|used| cost_of(used, answered)),
+        cost: story.used.and_then(|used| cost_of(used, responded)),
         memory: story.memory,
         disturbances: disturbances(&faults, &ran, &story.window, &records),
         disk: None,
@@ -285,7 +285,7 @@ impl Run<'_> {
         before: &Keyspace,
         members: &[Endpoint],
         interval: Duration,
-        news: &Sender<RunEvent>,
+        events: &Sender<RunEvent>,
     ) -> Result<(Vec<Done>, Story), String> {
         let Scenario { warmup, duration, fault, .. } = self.scenario;
         let workers = self.shares.iter().map(|share| {
@@ -303,7 +303,7 @@ impl Run<'_> {
         let nanos = |time: Duration| time.as_nanos() as Nanos;
         let has_failed = &AtomicBool::new(false);
         std::thread::scope(|scope| {
-            scope.spawn(|| add_ticks(heard.into_iter(), self.shares.len(), news));
+            scope.spawn(|| add_ticks(heard.into_iter(), self.shares.len(), events));
             let beside = scope.spawn(move || {
                 // Without a beginning there was an error, which the threads tell.
                 let begin = begun.recv().ok()?;
@@ -395,7 +395,7 @@ impl Run<'_> {
         after: &mut Keyspace,
         verdict: &mut Verdict,
     ) -> Result<(), String> {
-        logs.values_mut().for_each(|log| log.judge(verdict));
+        logs.values_mut().for_each(|log| log.evaluate(verdict));
         for (prefix, earlier) in before {
             let keys = self.scenario.keys.values().filter(|keys| keys.prefix == **prefix);
             let value_bytes = keys.map(|keys| keys.value_size.0).max().unwrap_or(0);
@@ -441,14 +441,14 @@ fn cost_of(used: Difference, requests: u64) -> Option<Cost> {
 }
 
 /// True if no thread has given up waiting for answers.
-fn are_answered(done: &[Done]) -> bool {
+fn have_responses(done: &[Done]) -> bool {
     done.iter().all(|done| done.worker.is_done(done.end, 0))
 }
 
 /// Adds what the threads have recorded. `after` has the keys at the end.
 fn collect(done: Vec<Done>, after: &Keyspace) -> (Vec<Record>, Vec<(Record, Faults)>) {
     // A write without an answer may have been made after the watchers had ended, so its event is not missing.
-    let after = if are_answered(&done) { after } else { &Keyspace::new() };
+    let after = if have_responses(&done) { after } else { &Keyspace::new() };
     let mut outcomes = done.into_iter().map(|done| done.worker.finish(done.end, after));
     let first = outcomes.next().expect("there is a thread");
     let (mut loads, mut watches) = (first.loads, first.watches);
@@ -463,7 +463,7 @@ fn collect(done: Vec<Done>, after: &Keyspace) -> (Vec<Record>, Vec<(Record, Faul
 }
 
 /// Adds the intervals of all threads, and passes each on when it is whole.
-fn add_ticks(ticks: impl Iterator<Item = Tick>, threads: usize, news: &Sender<RunEvent>) {
+fn add_ticks(ticks: impl Iterator<Item = Tick>, threads: usize, events: &Sender<RunEvent>) {
     let mut open: BTreeMap<usize, (usize, Tick)> = BTreeMap::new();
     for tick in ticks {
         let interval = tick.interval;
@@ -479,7 +479,7 @@ fn add_ticks(ticks: impl Iterator<Item = Tick>, threads: usize, news: &Sender<Ru
         };
         if count == threads {
             // The receiver may be gone.
-            drop(news.send(RunEvent::Tick(all)));
+            drop(events.send(RunEvent::Tick(all)));
         } else {
             open.insert(interval, (count, all));
         }
@@ -625,12 +625,12 @@ mod tests {
         let endpoints = vec![server.endpoint.parse().expect("an address")];
         let target = Target { endpoints, access: Access::default(), threads: 1 };
         let text = "duration = '2s'\n[keys.a]\nprefix = '/a/'\ncount = 1\n[[put]]\nkeys = 'a'\nrate = 20\n";
-        let (news, heard) = channel();
+        let (events, heard) = channel();
         std::thread::spawn(move || {
-            heard.iter().find(|news| matches!(news, RunEvent::Tick(_)));
+            heard.iter().find(|events| matches!(events, RunEvent::Tick(_)));
             drop(server);
         });
-        let report = run(&Scenario::parse(text).expect("it is right"), text, &target, &news).expect("it ran");
+        let report = run(&Scenario::parse(text).expect("it is right"), text, &target, &events).expect("it ran");
         assert!(report.requests[0].latency.count() > 0);
         assert!(report.warnings.iter().any(|warning| warning.contains("were not checked")), "{report:?}");
         assert!(report.is_correct(), "a server that can't be asked is not blamed");
@@ -644,12 +644,12 @@ mod tests {
         let target = Target { endpoints, access: Access::default(), threads: 2 };
         let text = "duration = '20s'\n[keys.a]\nprefix = '/a/'\ncount = 1\n[[put]]\nkeys = 'a'\nrate = 100\n\
                     [[watch]]\nkeys = 'a'\nwatchers = 1\n[[fault]]\nat = '19s'\nrun = 'exit 1'\n[[fault]]\nat = 0\nrun = 'true'\n";
-        let (scenario, (news, heard)) = (Scenario::parse(text).expect("it is right"), channel());
+        let (scenario, (events, heard)) = (Scenario::parse(text).expect("it is right"), channel());
         std::thread::spawn(move || {
-            heard.iter().find(|news| matches!(news, RunEvent::Tick(_)));
+            heard.iter().find(|events| matches!(events, RunEvent::Tick(_)));
             IS_INTERRUPTED.store(true, Ordering::Relaxed);
         });
-        let run = || run_until(&scenario, text, &target, &news, || IS_INTERRUPTED.load(Ordering::Relaxed));
+        let run = || run_until(&scenario, text, &target, &events, || IS_INTERRUPTED.load(Ordering::Relaxed));
         let report = run().expect("a second was measured");
         assert!(
             report.interrupted && report.seconds >= 1.0 && in_time(report.seconds < 15.0),
@@ -666,7 +666,7 @@ mod tests {
 
     /// The key has a new version at the end, of which the watcher has not heard.
     #[test]
-    fn the_event_of_a_write_without_an_answer_is_not_missing() {
+    fn the_event_of_a_write_without_a_response_is_not_missing() {
         let scenario = Scenario::parse(TEXT).expect("it is right");
         let keys = |versions: &[(u64, i64)]| {
             let baseline = Baseline { revision: 1, versions: versions.iter().copied().collect() };

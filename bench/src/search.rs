@@ -73,7 +73,7 @@ pub fn search(
     text: &str,
     target: &Target,
     promise: &Promise,
-    news: &Sender<RunEvent>,
+    events: &Sender<RunEvent>,
     mut look: impl FnMut(&Step),
 ) -> Result<Option<f64>, String> {
     let mut scenario = scenario.clone();
@@ -83,13 +83,13 @@ pub fn search(
         rate.ok_or_else(|| format!("`{}` needs a `rate` for the search to start from", promise.load))?;
     let mut measure = |rate: f64| -> Result<Step, String> {
         *scenario.rate_mut(&promise.load).expect("it was there") = Some(rate);
-        let report = run(&scenario, text, target, news)?;
+        let report = run(&scenario, text, target, events)?;
         if report.interrupted {
             return Err("interrupted".to_owned());
         }
         // They are there from now on.
         scenario.keys.values_mut().for_each(|keys| keys.fill = false);
-        let step = judge(&report, promise, rate)?;
+        let step = evaluate(&report, promise, rate)?;
         look(&step);
         Ok(step)
     };
@@ -97,7 +97,7 @@ pub fn search(
 }
 
 /// Compares a run with the promise.
-fn judge(report: &Report, promise: &Promise, rate: f64) -> Result<Step, String> {
+fn evaluate(report: &Report, promise: &Promise, rate: f64) -> Result<Step, String> {
     let load = report.requests.iter().find(|load| load.name == promise.load).expect("the scenario has it");
     let Requests { latency, errors, unanswered, .. } = load;
     let failures = errors.values().sum::<u64>();

@@ -48,13 +48,13 @@ pub fn children_cpu() -> f64 {
 
 /// Lets the kernel kill a program when the thread ends that starts it, so that no server outlives the tool.
 pub fn end_with_this_thread(command: &mut Command) {
-    let ask = || {
+    let request = || {
         // SAFETY: the call takes no pointers.
         let result = unsafe { libc::prctl(libc::PR_SET_PDEATHSIG, libc::SIGKILL) };
         if result == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
     };
     // SAFETY: the closure makes one system call, and neither allocates nor locks.
-    unsafe { command.pre_exec(ask) };
+    unsafe { command.pre_exec(request) };
 }
 
 /// Kills a child that leads a process group, and everything that it has started.

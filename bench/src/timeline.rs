@@ -11,7 +11,7 @@ use crate::scenario::Fault;
 use crate::threads::Clock;
 
 /// The time for which a command may go on after the end of the run.
-const PATIENCE: Duration = Duration::from_secs(60);
+const WAIT_MAX: Duration = Duration::from_secs(60);
 /// How often a wait looks whether the run is interrupted.
 const SLEEP_MAX: Duration = Duration::from_millis(100);
 /// How often a command is asked whether it is over.
@@ -48,7 +48,7 @@ pub fn run(
     clock: Clock,
     is_interrupted: fn() -> bool,
 ) -> Vec<Option<Ran>> {
-    let is_awaited = move || clock.now() < end + PATIENCE.as_nanos() as Nanos && !is_interrupted();
+    let is_awaited = move || clock.now() < end + WAIT_MAX.as_nanos() as Nanos && !is_interrupted();
     std::thread::scope(|scope| {
         let threads: Vec<_> = faults
             .iter()

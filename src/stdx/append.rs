@@ -163,7 +163,7 @@ pub trait Backing: Debug + Send + Sync {
     fn load(&self, bytes: &[u8]);
 
     /// Ends the process, because the record at this offset of the buffer is not what was written.
-    fn damaged(&self, buffer: &[u8], offset: usize) -> !;
+    fn abort_on_corruption(&self, buffer: &[u8], offset: usize) -> !;
 
     /// Tells the simulator that the bytes are read now.
     #[cfg(any(test, feature = "testing"))]
@@ -364,7 +364,7 @@ impl Appender {
     }
 
     /// The number of bytes that can still be appended.
-    pub fn room(&self) -> usize {
+    pub fn spare_capacity(&self) -> usize {
         self.buffer.capacity - self.len
     }
 
@@ -372,7 +372,7 @@ impl Appender {
     /// position of the first byte. The parts must not exceed the room.
     pub fn append(&mut self, parts: &[&[u8]]) -> usize {
         let total: usize = parts.iter().map(|part| part.len()).sum();
-        assert!(total <= self.room(), "the caller has looked at the room");
+        assert!(total <= self.spare_capacity(), "the caller has looked at the room");
         let offset = self.len;
         if total >= POPULATED_BYTES_MIN {
             self.populate(offset + total);
@@ -405,14 +405,14 @@ impl Appender {
     /// # Errors
     /// Those of `fill`. Nothing becomes visible then.
     pub fn append_with<E>(&mut self, fill: impl FnOnce(&mut [u8]) -> Result<usize, E>) -> Result<(), E> {
-        self.buffer.lives.change(self.len, self.room());
+        self.buffer.lives.change(self.len, self.spare_capacity());
         // SAFETY: `self.len <= capacity`, so the result is inside of the allocation or one past its end.
         let target = unsafe { self.buffer.start.as_ptr().add(self.len) };
         // SAFETY: the rest of the allocation has been initialized with zeros from the beginning. No reader
         // sees it, and nobody else writes it because `self` is the only writer.
-        let rest = unsafe { std::slice::from_raw_parts_mut(target, self.room()) };
+        let rest = unsafe { std::slice::from_raw_parts_mut(target, self.spare_capacity()) };
         let filled = fill(rest)?;
-        assert!(filled <= self.room(), "no more is filled than there was room");
+        assert!(filled <= self.spare_capacity(), "no more is filled than there was room");
         self.len += filled;
         self.buffer.len.store(self.len, Ordering::Release);
         Ok(())
@@ -616,7 +616,7 @@ mod tests {
             let offset = appender.append(&[&number.to_le_bytes(), &(!number).to_be_bytes()]);
             assert_eq!(offset as u64, number * 16);
         }
-        assert_eq!(appender.room(), 0);
+        assert_eq!(appender.spare_capacity(), 0);
         reader.join().expect("the reader saw only whole appends");
     }
 

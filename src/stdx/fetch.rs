@@ -39,17 +39,17 @@ pub(crate) fn load(extents: &[Extent]) {
 #[must_use]
 pub struct Fetch {
     extents: Vec<Extent>,
-    is_under_way: Arc<()>,
+    is_in_flight: Arc<()>,
 }
 
 impl Fetch {
     pub(crate) fn new(extents: Vec<Extent>) -> Fetch {
-        Fetch { extents, is_under_way: Arc::default() }
+        Fetch { extents, is_in_flight: Arc::default() }
     }
 
     /// The wait for this fetch.
     pub fn wait(&self) -> Wait {
-        Wait(Arc::downgrade(&self.is_under_way))
+        Wait(Arc::downgrade(&self.is_in_flight))
     }
 
     /// Reads the bytes from the disk on the calling thread. The loop that has asked has to be woken
@@ -173,7 +173,7 @@ pub mod cold {
             self.pages(bytes).iter().for_each(|until| until.store(self.cache.now.load(Relaxed) + 1, Relaxed));
         }
 
-        fn damaged(&self, _: &[u8], offset: usize) -> ! {
+        fn abort_on_corruption(&self, _: &[u8], offset: usize) -> ! {
             panic!("the record at byte {offset} is corrupt")
         }
 

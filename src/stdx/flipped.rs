@@ -46,7 +46,7 @@ pub fn find(bytes: usize, stored: u32, computed: u32) -> Option<Flipped> {
 
 /// Puts the single flipped bit of `content` right, whose checksum was `stored`. Returns false and changes
 /// nothing if the damage is greater. `checksum` computes the checksum of such bytes.
-pub fn mend(content: &mut [u8], stored: u32, checksum: impl Fn(&[u8]) -> u32) -> bool {
+pub fn repair(content: &mut [u8], stored: u32, checksum: impl Fn(&[u8]) -> u32) -> bool {
     match find(content.len(), stored, checksum(content)) {
         None => return false,
         Some(Flipped::Checksum) => {}
@@ -69,24 +69,24 @@ mod tests {
             let checksum = |bytes: &[u8]| crc32c::crc32c_append(crc32c::crc32c(b"seed"), bytes);
             let stored = checksum(&whole);
             for bit in 0..8 * length {
-                let mut damaged = whole.clone();
-                damaged[bit / 8] ^= 1 << (bit % 8);
+                let mut corrupt = whole.clone();
+                corrupt[bit / 8] ^= 1 << (bit % 8);
                 assert!(
-                    mend(&mut damaged, stored, checksum) && damaged == whole,
+                    repair(&mut corrupt, stored, checksum) && corrupt == whole,
                     "bit {bit} of {length} bytes"
                 );
             }
             for bit in 0..32 {
                 let mut same = whole.clone();
                 assert!(
-                    mend(&mut same, stored ^ 1 << bit, checksum) && same == whole,
+                    repair(&mut same, stored ^ 1 << bit, checksum) && same == whole,
                     "bit {bit} of the checksum"
                 );
             }
-            let mut damaged = whole.clone();
-            damaged[0] ^= 3;
-            let before = damaged.clone();
-            assert!(!mend(&mut damaged, stored, checksum) && damaged == before, "two bits are too many");
+            let mut corrupt = whole.clone();
+            corrupt[0] ^= 3;
+            let before = corrupt.clone();
+            assert!(!repair(&mut corrupt, stored, checksum) && corrupt == before, "two bits are too many");
         }
     }
 }

@@ -10,7 +10,7 @@ pub mod request {
     pub const CLIENT_VERSIONS_MAX: usize = 64;
     /// Bytes of answers that may wait on a stream while its client keeps sending requests. When more wait,
     /// the stream's next requests wait, too.
-    pub const UNREAD_ANSWERS_BYTES_MAX: usize = 256 * 1024;
+    pub const UNREAD_RESPONSES_BYTES_MAX: usize = 256 * 1024;
     /// Bytes of a marshalled log entry, the default of `--max-request-bytes`. A larger request is refused
     /// with `etcdserver: request is too large`.
     pub const REQUEST_BYTES_MAX_DEFAULT: usize = 1_572_864;
@@ -77,11 +77,11 @@ pub mod account {
     /// requests; a single answer may keep more if the key space makes it that long. When they keep more, the
     /// next long answer waits, while short ones are still made. The requests that wait for this reason may
     /// take half as much, too. When they take more, all requests of the connection wait.
-    pub const ANSWERS_BYTES_MAX: usize = 1 << 20;
+    pub const RESPONSES_BYTES_MAX: usize = 1 << 20;
     /// Long answers of a connection that are made at the same time. Further ones wait in the same way. The
     /// long answer of a transaction and the lists about leases are made in one piece, with no other long
     /// answer beside them.
-    pub const LONG_ANSWERS_MAX: u32 = 4;
+    pub const LONG_RESPONSES_MAX: u32 = 4;
     /// Milliseconds for which the other long answers of a connection wait for such an answer. After that
     /// they are made beside it, because a proposal that was lost with its leader stays unanswered for a
     /// long time.
@@ -499,9 +499,9 @@ pub mod log {
     /// Bytes that are reserved in a segment whose successor could not be created, for hard states and for the
     /// leader's own entries. When only the reserve is left, proposals are refused with `etcdserver: no
     /// space`, and writing waits for the next segment.
-    pub const ROOM_RESERVE_BYTES: u64 = 128 << 10;
+    pub const SPACE_RESERVE_BYTES: u64 = 128 << 10;
 
-    const _: () = assert!(ROOM_RESERVE_BYTES < SEGMENT_BYTES_FIRST / 2);
+    const _: () = assert!(SPACE_RESERVE_BYTES < SEGMENT_BYTES_FIRST / 2);
     const _: () = assert!((BATCH_BYTES_MAX as u64) < SEGMENT_BYTES);
     const _: () = assert!(ENTRY_BYTES_MAX < u32::MAX as usize - BATCH_BYTES_MAX);
     /// WAL write buffers that are reused: one is written while the other is filled. When both are in use, a
@@ -589,7 +589,7 @@ pub mod files {
     pub const RESERVE_BYTES: u64 = 24 << 20;
     /// Bytes that have to be free on a full disk before data may be added again: the reserve and a segment of
     /// the log.
-    pub const ROOM_AGAIN_BYTES: u64 = RESERVE_BYTES + super::log::SEGMENT_BYTES;
+    pub const RESUME_SPACE_BYTES: u64 = RESERVE_BYTES + super::log::SEGMENT_BYTES;
     /// Bytes of a segment that a start reads at a time. They have to stay in the processor's cache until they
     /// are checked.
     pub const READ_BYTES: usize = 256 << 10;
@@ -785,7 +785,7 @@ pub mod peers {
     pub const CALL_IDLE_SECONDS: u64 = 4;
     /// Connections to a member for each kind of question. They are opened one after the other, and only while
     /// the existing ones are busy. Further questions wait.
-    pub const QUESTION_CONNECTIONS_MAX: usize = 16;
+    pub const QUERY_CONNECTIONS_MAX: usize = 16;
     /// Questions with short answers that are unanswered on one connection. A member sends no more, and reads
     /// no more.
     pub const PIPELINED_MAX: usize = 256;
@@ -798,7 +798,7 @@ pub mod peers {
     pub const ACCEPTED_MAX: usize = 4_096;
     /// Bytes of the body of a question from another member. A longer one is refused with 413, and the
     /// connection is closed.
-    pub const QUESTION_BYTES_MAX: usize = 64 << 10;
+    pub const QUERY_BYTES_MAX: usize = 64 << 10;
     /// URLs of a member. Further ones are not used.
     pub const URLS_MAX: usize = 16;
     /// Bytes of an outgoing snapshot in one write. Each write costs a system call here and a wakeup there.
@@ -841,10 +841,10 @@ pub mod import {
     pub const SYNC_BYTES: usize = 4 << 20;
     /// Bytes of free disk space that an import in place needs in addition to the size of the database, for
     /// the log's first segments.
-    pub const ROOM_BYTES: u64 = 64 << 20;
+    pub const FREE_SPACE_BYTES: u64 = 64 << 20;
     /// Bytes of free disk space that a snapshot from a peer needs in addition to its size. The new WAL takes
     /// half of them before the old state is deleted.
-    pub const SNAPSHOT_ROOM_BYTES: u64 = 4 * super::log::SEGMENT_BYTES_FIRST;
+    pub const SNAPSHOT_SPACE_BYTES: u64 = 4 * super::log::SEGMENT_BYTES_FIRST;
     /// Bytes of memory in the segments that an import has converted but not written yet.
     pub const WORKING_BYTES: u64 = 40 << 20;
 }
@@ -866,7 +866,7 @@ pub mod memory {
     pub const MARGIN_BYTES_MAX: u64 = 256 << 20;
     /// Bytes of memory that a shard's growing lists or events have to hold before one of them is given up for
     /// lack of memory.
-    pub const LARGE_ANSWER_BYTES_MIN: usize = 1 << 20;
+    pub const LARGE_RESPONSE_BYTES_MIN: usize = 1 << 20;
     /// Bytes for each nanosecond by which such answers are taken to grow at most, on all cores together.
     pub const GROWTH_BYTES_PER_NANOSECOND_MAX: u64 = 8;
     /// A plain request takes at most this many times its size in memory, beside one more version for each key
@@ -879,9 +879,9 @@ pub mod fetch {
     /// Threads that wait for the disk on behalf of all loops.
     pub const THREADS: usize = 16;
     /// Fetches for the calls of one shard that are under way. Further ones wait, and clients take turns.
-    pub const UNDER_WAY_MAX: usize = 2 * THREADS;
+    pub const IN_FLIGHT_MAX: usize = 2 * THREADS;
     /// Those of them that one client may have, so that another one always finds a thread.
-    pub const UNDER_WAY_PER_CLIENT_MAX: usize = THREADS - 2;
+    pub const IN_FLIGHT_PER_CLIENT_MAX: usize = THREADS - 2;
     /// Records that an operation requires at a time. The disk reads them side by side.
     pub const RECORDS_MAX: usize = 64;
     /// Bytes that an operation requires at a time, unless one record is longer. A write of the log may have
@@ -908,7 +908,7 @@ pub mod logging {
 /// Bounds of `etchd get`, `put`, `del` and `watch`.
 pub mod keys {
     /// Bytes of an answer, as many as etcdctl takes. A longer answer is an error.
-    pub const ANSWER_BYTES_MAX: usize = i32::MAX as usize;
+    pub const RESPONSE_BYTES_MAX: usize = i32::MAX as usize;
     /// Bytes of a value from the standard input, far more than a server takes by default. A longer value is
     /// an error.
     pub const VALUE_BYTES_MAX: usize = 256 << 20;
@@ -925,7 +925,7 @@ pub mod discovery {
     /// recommended by DNS Flag Day 2020). A longer answer is requested by TCP.
     pub const DATAGRAM_BYTES_MAX: u16 = 1_232;
     /// Bytes of a discovery service's answer, enough for thousands of members. A longer answer is an error.
-    pub const ANSWER_BYTES_MAX: usize = 1 << 20;
+    pub const RESPONSE_BYTES_MAX: usize = 1 << 20;
 }
 
 /// Bounds on traces, which are sent to a collector (`--enable-distributed-tracing`).

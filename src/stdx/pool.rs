@@ -131,7 +131,7 @@ impl Pool {
             offset
         };
         head.live += 1;
-        if !head.has_room() {
+        if !head.has_space() {
             blocks.unlink(head);
         }
         // SAFETY: the place lies in the block.
@@ -181,12 +181,12 @@ impl Pool {
         let mut blocks = lock(shared, size);
         // SAFETY: the lock of the block is held.
         let head = unsafe { &mut *block };
-        let had_room = head.has_room();
+        let had_space = head.has_space();
         // SAFETY: nobody uses the object any more. Its memory has room for a number, and is aligned for it.
         unsafe { memory.cast::<u32>().write(head.freed) };
         head.freed = offset as u32;
         head.live -= 1;
-        if !had_room {
+        if !had_space {
             blocks.link(head);
         }
         let is_alone = blocks.first == block && head.next.is_null();
@@ -311,7 +311,7 @@ impl Size {
 }
 
 impl Block {
-    fn has_room(&self) -> bool {
+    fn has_space(&self) -> bool {
         self.freed != 0 || self.unused as usize + self.size as usize <= BLOCK_BYTES
     }
 

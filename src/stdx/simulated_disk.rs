@@ -138,7 +138,7 @@ enum NameChange {
     Link(String, u64),
     Unlink(String),
     Rename(String, String),
-    RenameFolder(String, String),
+    RenameDir(String, String),
 }
 
 impl NameChange {
@@ -155,7 +155,7 @@ impl NameChange {
                     names.insert(target.clone(), file);
                 }
             }
-            NameChange::RenameFolder(source, target) => {
+            NameChange::RenameDir(source, target) => {
                 let moved: Vec<String> = names_in(names.keys(), source).map(str::to_owned).collect();
                 for name in moved {
                     let file = names.remove(&format!("{source}{name}")).expect("it was just seen");
@@ -316,14 +316,14 @@ impl SimDisk {
 
     /// Moves all files of a folder to another one at once. The name of a folder is a prefix of the names
     /// of its files and ends with a slash. Files without such a prefix are in the folder with the empty name.
-    pub fn rename_folder(&mut self, source: &str, target: &str) {
-        self.change_names(NameChange::RenameFolder(source.to_owned(), target.to_owned()));
+    pub fn rename_dir(&mut self, source: &str, target: &str) {
+        self.change_names(NameChange::RenameDir(source.to_owned(), target.to_owned()));
         self.trace.push(Op::Rename { source: source.to_owned(), target: target.to_owned() });
     }
 
     /// The names of all files in a folder, without the prefix of the folder.
-    pub fn names_in(&self, folder: &str) -> impl Iterator<Item = &str> {
-        names_in(self.names.keys(), folder)
+    pub fn names_in(&self, directory: &str) -> impl Iterator<Item = &str> {
+        names_in(self.names.keys(), directory)
     }
 
     /// Removes a file.
@@ -431,8 +431,8 @@ impl SimDisk {
     }
 }
 
-fn names_in<'a>(names: impl Iterator<Item = &'a String>, folder: &str) -> impl Iterator<Item = &'a str> {
-    names.filter_map(move |name| name.strip_prefix(folder)).filter(|name| !name.contains('/'))
+fn names_in<'a>(names: impl Iterator<Item = &'a String>, directory: &str) -> impl Iterator<Item = &'a str> {
+    names.filter_map(move |name| name.strip_prefix(directory)).filter(|name| !name.contains('/'))
 }
 
 fn sector_range(sector: usize, file_bytes: usize) -> std::ops::Range<usize> {
@@ -484,12 +484,12 @@ mod tests {
     }
 
     #[test]
-    fn a_folder_moves_as_a_whole() {
+    fn a_dir_moves_as_a_whole() {
         for (kept, expected) in [(1, ["a", "new/b"]), (2, ["former/a", "new/b"]), (3, ["b", "former/a"])] {
             let mut disk = disk_with_file();
             disk.create("new/b", 512).unwrap();
-            disk.rename_folder("", "former/");
-            disk.rename_folder("new/", "");
+            disk.rename_dir("", "former/");
+            disk.rename_dir("new/", "");
             assert_eq!(disk.names_in("").collect::<Vec<_>>(), ["b"]);
             disk.power_cut(kept, |_| Survival::New);
             assert_eq!(disk.names().collect::<Vec<_>>(), expected);

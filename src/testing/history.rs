@@ -63,11 +63,11 @@ pub struct Found {
 /// The content of an answer without its header.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[allow(missing_docs, reason = "the names are etcd's own")]
-pub enum Answer {
+pub enum ResponseBody {
     Range(Found),
     Put(Option<KeyValue>),
     Delete { deleted: i64, previous: Vec<KeyValue> },
-    Txn { succeeded: bool, answers: Vec<Answer> },
+    Txn { succeeded: bool, responses: Vec<ResponseBody> },
     Compact,
     Grant { id: LeaseId, ttl: i64 },
     Revoke,
@@ -79,20 +79,20 @@ pub enum Outcome {
     /// The client does not know whether the call took effect.
     Unknown,
     /// The call did not take effect and never will.
-    Refused(Refusal),
+    Rejected(Rejection),
     /// The call took effect.
-    Answered {
+    Responded {
         /// The revision in the header of the answer.
         revision: Revision,
         /// The answer without its header.
-        answer: Answer,
+        response: ResponseBody,
     },
 }
 
 /// The definite errors that the checkers distinguish.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[allow(missing_docs, reason = "the names are etcd's own")]
-pub enum Refusal {
+pub enum Rejection {
     Compacted,
     FutureRevision,
     LeaseNotFound,
@@ -129,8 +129,8 @@ impl Call {
     /// The revision in the header of the answer, if there was an answer.
     pub fn revision(&self) -> Option<Revision> {
         match &self.outcome {
-            Outcome::Answered { revision, .. } => Some(*revision),
-            Outcome::Unknown | Outcome::Refused(_) => None,
+            Outcome::Responded { revision, .. } => Some(*revision),
+            Outcome::Unknown | Outcome::Rejected(_) => None,
         }
     }
 }
@@ -188,7 +188,7 @@ pub struct LockCall {
     pub returned: Time,
     /// The revision of the answer, if there was one: that of the leader's key for Campaign, and otherwise
     /// that of the header.
-    pub told: Option<Revision>,
+    pub reported: Option<Revision>,
 }
 
 /// A change that a watch reports.
@@ -242,13 +242,13 @@ pub struct Watch {
     /// The revision of the `created` response, or `None` if that response never arrived.
     pub created: Option<Revision>,
     /// True if the client asked for the end of the watch.
-    pub cancel_asked: bool,
+    pub cancel_requested: bool,
     /// All responses, in the order in which they arrived.
     pub responses: Vec<WatchResponse>,
     /// When the connection ended; `None` if it was open to the end of the run.
     pub closed: Option<Time>,
     /// True if the client sent a progress request at the very end of the run, when nothing else was going on.
-    pub asked_at_end: bool,
+    pub requested_at_end: bool,
     /// How the client has continued with a new watch, if it has.
     pub resumed: Option<Resumption>,
     /// True after a response that etcd would not have sent, and that only the end of the stream justifies.

@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
-use super::history::{Answer, Change, Found, KeyValue, Request};
+use super::history::{ResponseBody, Change, Found, KeyValue, Request};
 use etchd_state::api::requests::{
     Compare, CompareOperand, DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest,
 };
@@ -66,23 +66,23 @@ impl Model {
 
     /// The right answer to a request that is evaluated directly after `revision`, and the changes that it
     /// makes.
-    pub fn evaluate(&self, request: &Request, revision: Revision) -> (Answer, Vec<Change>) {
+    pub fn evaluate(&self, request: &Request, revision: Revision) -> (ResponseBody, Vec<Change>) {
         let mut draft = Draft { model: self, revision, after: BTreeMap::new(), changes: Vec::new() };
-        let answer = match request {
-            Request::Range(range) => Answer::Range(draft.range(range)),
+        let response = match request {
+            Request::Range(range) => ResponseBody::Range(draft.range(range)),
             Request::Put(put) => draft.put(put),
             Request::Delete(delete) => draft.delete(delete),
             Request::Txn(txn) => draft.txn(txn),
-            Request::Compact(_) => Answer::Compact,
-            Request::Grant(grant) => Answer::Grant { id: grant.id, ttl: grant.ttl },
+            Request::Compact(_) => ResponseBody::Compact,
+            Request::Grant(grant) => ResponseBody::Grant { id: grant.id, ttl: grant.ttl },
             Request::Revoke(revoke) => {
                 for key in self.attached(revoke.id, revision) {
                     draft.remove(&key);
                 }
-                Answer::Revoke
+                ResponseBody::Revoke
             }
         };
-        (answer, draft.changes)
+        (response, draft.changes)
     }
 }
 
@@ -136,7 +136,7 @@ impl Draft<'_> {
         Found { kvs, more, count }
     }
 
-    fn put(&mut self, request: &PutRequest) -> Answer {
+    fn put(&mut self, request: &PutRequest) -> ResponseBody {
         let before = self.get(&request.key);
         let main = self.revision + 1;
         let kv = KeyValue {
@@ -149,7 +149,7 @@ impl Draft<'_> {
         };
         self.after.insert(request.key.clone(), Some(kv.clone()));
         self.changes.push(Change { is_delete: false, kv });
-        Answer::Put(before.filter(|_| request.prev_kv))
+        ResponseBody::Put(before.filter(|_| request.prev_kv))
     }
 
     fn remove(&mut self, key: &Bytes) {
@@ -158,26 +158,26 @@ impl Draft<'_> {
         self.changes.push(Change { is_delete: true, kv });
     }
 
-    fn delete(&mut self, request: &DeleteRangeRequest) -> Answer {
+    fn delete(&mut self, request: &DeleteRangeRequest) -> ResponseBody {
         let found = self.interval(&request.key, &request.range_end);
         for kv in &found {
             self.remove(&kv.key);
         }
         let deleted = i64::try_from(found.len()).expect("few keys");
-        Answer::Delete { deleted, previous: if request.prev_kv { found } else { Vec::new() } }
+        ResponseBody::Delete { deleted, previous: if request.prev_kv { found } else { Vec::new() } }
     }
 
-    fn txn(&mut self, request: &TxnRequest) -> Answer {
+    fn txn(&mut self, request: &TxnRequest) -> ResponseBody {
         let succeeded = request.compare.iter().all(|compare| self.compare(compare));
         let ops = if succeeded { &request.success } else { &request.failure };
-        let answers = ops.iter().filter_map(|op| self.op(op)).collect();
-        Answer::Txn { succeeded, answers }
+        let responses = ops.iter().filter_map(|op| self.op(op)).collect();
+        ResponseBody::Txn { succeeded, responses }
     }
 
-    fn op(&mut self, op: &RequestOp) -> Option<Answer> {
+    fn op(&mut self, op: &RequestOp) -> Option<ResponseBody> {
         match op {
             RequestOp::None => None,
-            RequestOp::Range(range) => Some(Answer::Range(self.range(range))),
+            RequestOp::Range(range) => Some(ResponseBody::Range(self.range(range))),
             RequestOp::Put(put) => Some(self.put(put)),
             RequestOp::DeleteRange(delete) => Some(self.delete(delete)),
             RequestOp::Txn(txn) => Some(self.txn(txn)),
@@ -226,8 +226,8 @@ mod tests {
         let kv = model.get(b"a", 3).expect("there");
         assert_eq!((kv.create_revision, kv.mod_revision, kv.version), (2, 3, 2));
         let delete = DeleteRangeRequest { key: "a".into(), range_end: "c".into(), prev_kv: true };
-        let (answer, changes) = model.evaluate(&Request::Delete(delete), 4);
-        assert!(matches!(answer, Answer::Delete { deleted: 2, .. }));
+        let (response, changes) = model.evaluate(&Request::Delete(delete), 4);
+        assert!(matches!(response, ResponseBody::Delete { deleted: 2, .. }));
         model.commit(&changes);
         assert_eq!((model.get(b"a", 5), model.get(b"a", 2).map(|kv| kv.version)), (None, Some(1)));
     }

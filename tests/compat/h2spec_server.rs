@@ -113,7 +113,7 @@ fn resolve(path: &[u8]) -> Resolved {
     }
 }
 
-fn answer(session: &mut Session, now: Monotonic, event: SessionEvent) {
+fn respond(session: &mut Session, now: Monotonic, event: SessionEvent) {
     match event {
         SessionEvent::Call { stream, route: 0, message, .. } => session.send_unary(stream, &message),
         SessionEvent::Call { stream, route: 1, message, .. } => {
@@ -140,7 +140,7 @@ fn answer(session: &mut Session, now: Monotonic, event: SessionEvent) {
         | SessionEvent::Request { .. }
         | SessionEvent::Cancelled { .. }
         | SessionEvent::DeadlineExceeded { .. }
-        | SessionEvent::Room { .. }
+        | SessionEvent::Writable { .. }
         | SessionEvent::Undone { .. } => {}
     }
 }
@@ -158,7 +158,7 @@ fn session(mut socket: TcpStream) {
     socket.set_nodelay(true).expect("delay can be turned off");
     loop {
         while let Some(event) = session.poll_event() {
-            answer(&mut session, now(start), event);
+            respond(&mut session, now(start), event);
         }
         if !send_all(&mut socket, &mut transmit, |t| session.poll_transmit(t)) || session.wants_close() {
             return;

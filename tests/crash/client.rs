@@ -20,7 +20,7 @@ use etchd_state::api::requests::{
 };
 
 /// The longest wait in any test. Even on a busy machine an answer arrives within this time.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
+pub(crate) const WAIT_MAX: Duration = Duration::from_secs(60);
 
 /// gRPC's code for a full store.
 pub(crate) const RESOURCE_EXHAUSTED: u32 = 8;
@@ -119,13 +119,13 @@ impl Client {
             Endpoint::Tcp(port) => {
                 let socket = TcpStream::connect(("127.0.0.1", *port))?;
                 socket.set_nodelay(true)?;
-                socket.set_read_timeout(Some(PATIENCE))?;
-                socket.set_write_timeout(Some(PATIENCE))?;
+                socket.set_read_timeout(Some(WAIT_MAX))?;
+                socket.set_write_timeout(Some(WAIT_MAX))?;
                 Box::new(socket)
             }
             Endpoint::Unix(path) => {
                 let socket = UnixStream::connect(path)?;
-                socket.set_read_timeout(Some(PATIENCE))?;
+                socket.set_read_timeout(Some(WAIT_MAX))?;
                 Box::new(socket)
             }
         };
@@ -235,11 +235,11 @@ impl Client {
     /// Makes a unary call and returns its answer.
     pub(crate) fn unary(&mut self, path: &str, message: &impl Encode) -> Result<Vec<u8>, Failure> {
         let stream = self.call(path, message).map_err(Failure::Connection)?;
-        let mut answer = Vec::new();
+        let mut response = Vec::new();
         loop {
             match self.next().map_err(Failure::Connection)? {
-                Event::Message(at, message) if at == stream => answer = message,
-                Event::End(at, Status { code: 0, .. }) if at == stream => return Ok(answer),
+                Event::Message(at, message) if at == stream => response = message,
+                Event::End(at, Status { code: 0, .. }) if at == stream => return Ok(response),
                 Event::End(at, status) if at == stream => return Err(Failure::Status(status)),
                 _ => {}
             }
@@ -372,13 +372,13 @@ pub(crate) fn nested(message: &[u8], number: u32) -> Vec<&[u8]> {
 }
 
 /// A field in the header of an answer: 1 is the cluster id, 2 the member id, 3 the revision, 4 the term.
-pub(crate) fn header(answer: &[u8], number: u32) -> i64 {
-    nested(answer, 1).first().map_or(0, |header| integer(header, number))
+pub(crate) fn header(response: &[u8], number: u32) -> i64 {
+    nested(response, 1).first().map_or(0, |header| integer(header, number))
 }
 
 /// The revision in the header of an answer.
-pub(crate) fn revision(answer: &[u8]) -> i64 {
-    header(answer, 3)
+pub(crate) fn revision(response: &[u8]) -> i64 {
+    header(response, 3)
 }
 
 /// A key with its value, as an answer contains it.
@@ -448,8 +448,8 @@ pub(crate) fn watch_everything() -> WatchRequest {
 }
 
 /// The keys in the answer to a range.
-pub(crate) fn keys(answer: &[u8]) -> Vec<KeyValue> {
-    nested(answer, 2).into_iter().map(KeyValue::decode).collect()
+pub(crate) fn keys(response: &[u8]) -> Vec<KeyValue> {
+    nested(response, 2).into_iter().map(KeyValue::decode).collect()
 }
 
 /// The index and the term of the log, from the server's status.
@@ -460,8 +460,8 @@ pub(crate) fn raft_position(client: &mut Client) -> (i64, i64) {
 
 /// Grants a lease with this TTL in seconds, and returns its id.
 pub(crate) fn grant(client: &mut Client, ttl: i64) -> i64 {
-    let answer = client.unary(path::GRANT, &LeaseGrantRequest::new(ttl, 0)).expect("the lease is granted");
-    integer(&answer, 2)
+    let response = client.unary(path::GRANT, &LeaseGrantRequest::new(ttl, 0)).expect("the lease is granted");
+    integer(&response, 2)
 }
 
 /// A compaction that is answered only when the space is free.
@@ -470,18 +470,18 @@ pub(crate) fn compaction(revision: i64) -> CompactionRequest {
 }
 
 /// Asks for a path over HTTP/1 and returns the whole answer.
-pub(crate) fn ask(port: u16, path: &str) -> String {
+pub(crate) fn send_request(port: u16, path: &str) -> String {
     exchange(port, &format!("GET {path} HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n"))
 }
 
 /// Sends a request over HTTP/1, which has to ask for the end of the connection, and returns the whole answer.
 pub(crate) fn exchange(port: u16, request: &str) -> String {
     let mut socket = TcpStream::connect(("127.0.0.1", port)).expect("it listens");
-    socket.set_read_timeout(Some(PATIENCE)).expect("is set");
+    socket.set_read_timeout(Some(WAIT_MAX)).expect("is set");
     // The request is sent in one piece. A server that closes the connection after the first bytes would
     // otherwise reset it when it gets more.
     socket.write_all(request.as_bytes()).expect("writes");
-    let mut answer = Vec::new();
-    socket.read_to_end(&mut answer).expect("the server answers and closes");
-    String::from_utf8_lossy(&answer).into_owned()
+    let mut response = Vec::new();
+    socket.read_to_end(&mut response).expect("the server answers and closes");
+    String::from_utf8_lossy(&response).into_owned()
 }

@@ -13,9 +13,9 @@ use etchd_state::api::requests::{
 use etchd_stdx::prng::Prng;
 use etchd_testing::checkers::replay;
 use etchd_testing::history::{
-    Answer, Call, Change, GroundTruth, History, Life, Outcome, Published, Request, Time,
+    ResponseBody, Call, Change, GroundTruth, History, Life, Outcome, Published, Request, Time,
 };
-use etchd_testing::world::answers;
+use etchd_testing::world::responses;
 
 use super::client::{Client, Failure, get, path, revision};
 use super::load::{Expected, Load};
@@ -80,29 +80,29 @@ fn client(number: usize, mut connections: Vec<Client>, began: Instant) -> Vec<Ca
         let invoked = now();
         let message = perform(&mut connections[connection], &request).expect("the server answers");
         let returned = now();
-        let (revision, answer) = answers::answer(&request, &message);
-        let outcome = Outcome::Answered { revision, answer };
+        let (revision, response) = responses::decode_response(&request, &message);
+        let outcome = Outcome::Responded { revision, response };
         Call { client: number, life: 0, invoked, returned, request, outcome }
     });
     calls.collect()
 }
 
 /// When each revision was requested, which is the earliest time at which it can have been published.
-fn asked(history: &History) -> BTreeMap<i64, Time> {
-    let mut asked = BTreeMap::new();
+fn requested(history: &History) -> BTreeMap<i64, Time> {
+    let mut requested = BTreeMap::new();
     for call in &history.calls {
-        let Outcome::Answered { revision, answer } = &call.outcome else { continue };
-        let has_written = match answer {
-            Answer::Put(_) => true,
-            Answer::Delete { deleted, .. } => *deleted > 0,
-            Answer::Txn { succeeded, .. } => *succeeded,
+        let Outcome::Responded { revision, response } = &call.outcome else { continue };
+        let has_written = match response {
+            ResponseBody::Put(_) => true,
+            ResponseBody::Delete { deleted, .. } => *deleted > 0,
+            ResponseBody::Txn { succeeded, .. } => *succeeded,
             _ => false,
         };
         if has_written {
-            assert!(asked.insert(*revision, call.invoked).is_none(), "two calls wrote revision {revision}");
+            assert!(requested.insert(*revision, call.invoked).is_none(), "two calls wrote revision {revision}");
         }
     }
-    asked
+    requested
 }
 
 /// The request for a watch of all keys with their whole history.
@@ -116,19 +116,19 @@ fn watch_from_the_start() -> WatchRequest {
 }
 
 /// The log of revisions, as a watch of all keys reports it.
-fn truth(server: &Server, asked: &BTreeMap<i64, Time>, upto: i64) -> GroundTruth {
+fn truth(server: &Server, requested: &BTreeMap<i64, Time>, upto: i64) -> GroundTruth {
     let mut watcher = server.connect();
     let stream = watcher.open(path::WATCH, &watch_from_the_start()).expect("the watch opens");
     let mut truth = GroundTruth::default();
     truth.lives.push(Life { ready: 0, ended: Time::MAX });
     while truth.revision() < upto {
         let message = watcher.next_message(stream).expect("the watch goes on");
-        for event in answers::watch(&message).events {
+        for event in responses::watch(&message).events {
             if event.kv.mod_revision > truth.revision() {
                 assert_eq!(event.kv.mod_revision, truth.revision() + 1, "a revision is missing");
                 // A revision is never published before the one that precedes it.
                 let earliest = truth.revisions.last().map_or(0, |before| before.at);
-                let at = asked[&event.kv.mod_revision].max(earliest);
+                let at = requested[&event.kv.mod_revision].max(earliest);
                 truth.revisions.push(Published { at, changes: Vec::new() });
             }
             let changes = &mut truth.revisions.last_mut().expect("it was just pushed").changes;
@@ -149,12 +149,12 @@ fn with_a_stale_read(history: &History, truth: &GroundTruth) -> Option<History> 
         history.calls.iter().any(has_written)
     };
     let (number, stale) = history.calls.iter().enumerate().find_map(|(number, call)| {
-        let Outcome::Answered { revision, answer: Answer::Range(_) } = &call.outcome else { return None };
+        let Outcome::Responded { revision, response: ResponseBody::Range(_) } = &call.outcome else { return None };
         if *revision < 3 || !is_late(call, *revision) {
             return None;
         }
         let before = replay.model.evaluate(&call.request, revision - 1).0;
-        Some((number, Outcome::Answered { revision: revision - 1, answer: before }))
+        Some((number, Outcome::Responded { revision: revision - 1, response: before }))
     })?;
     let mut history = history.clone();
     history.calls[number].outcome = stale;
@@ -183,7 +183,7 @@ fn one_client_on_several_shards_sees_one_order() {
         let mut history = History { calls: calls.collect(), ..History::default() };
         history.calls.sort_by_key(|call| call.invoked);
         let upto = history.calls.iter().filter_map(Call::revision).max().expect("there were calls");
-        let truth = truth(&server, &asked(&history), upto);
+        let truth = truth(&server, &requested(&history), upto);
         let (_, violations) = replay::replay(&history, &truth);
         assert!(violations.is_empty(), "{} violations, first {:?}", violations.len(), violations[0]);
         for shard in 1..shards {
@@ -227,7 +227,7 @@ fn watch(mut watcher: Client, stream: u32, upto: Arc<Mutex<Option<i64>>>) -> i64
     let mut last = 1;
     loop {
         let message = watcher.next_message(stream).expect("the watch goes on");
-        for event in answers::watch(&message).events {
+        for event in responses::watch(&message).events {
             let revision = event.kv.mod_revision;
             assert!(revision == last || revision == last + 1, "from {last} to {revision}");
             last = revision;
@@ -263,10 +263,10 @@ fn a_stopped_process_goes_on_and_a_killed_one_has_lost_nothing() {
     }
     // Every watcher has to see everything that was written up to here, while the load continues.
     let mut client = server.connect();
-    let answer = client.unary(path::RANGE, &get(b"nothing")).expect("the server goes on");
-    *upto.lock().expect("not poisoned") = Some(revision(&answer));
+    let response = client.unary(path::RANGE, &get(b"nothing")).expect("the server goes on");
+    *upto.lock().expect("not poisoned") = Some(revision(&response));
     for watcher in watchers {
-        assert!(watcher.join().expect("a watcher") >= revision(&answer));
+        assert!(watcher.join().expect("a watcher") >= revision(&response));
     }
     server.kill();
     let (reports, newest) = load.join();

@@ -13,12 +13,12 @@ use etchd_state::api::requests::{
 use etchd_stdx::skip::skip;
 
 use super::client::{
-    Client, Failure, PATIENCE, RESOURCE_EXHAUSTED, ask, compaction, get, grant, integer, keys, nested, path,
+    Client, Failure, WAIT_MAX, RESOURCE_EXHAUSTED, send_request, compaction, get, grant, integer, keys, nested, path,
     put, puts, revision,
 };
 use super::load::{Expected, Load};
-use super::server::{Server, on, refused};
-use super::system::{FileSystem, free_port, refuse_calls};
+use super::server::{Server, on, rejected};
+use super::system::{FileSystem, free_port, reject_calls};
 
 /// Room for some segments of the log, but not for two generations of record files.
 const DISK_BYTES: u64 = 112 << 20;
@@ -52,17 +52,17 @@ fn take_the_rest(disk: &FileSystem) {
 /// Puts until there has been no room for so long that everything that could free some has run. Returns the
 /// keys that were written.
 fn fill(client: &mut Client, first: usize, value: &[u8]) -> Vec<(usize, i64)> {
-    let (mut taken, mut refused_since) = (Vec::new(), None);
+    let (mut taken, mut rejected_since) = (Vec::new(), None);
     for count in first.. {
         assert!(count < first + 4_000, "the disk is never full");
         match client.unary(path::PUT, &put(&key(count), value)) {
-            Ok(answer) => {
-                taken.push((count, revision(&answer)));
-                refused_since = None;
+            Ok(response) => {
+                taken.push((count, revision(&response)));
+                rejected_since = None;
             }
             Err(failure) => {
                 assert!(is_full(&failure), "{failure:?}");
-                if refused_since.get_or_insert_with(Instant::now).elapsed() > Duration::from_secs(10) {
+                if rejected_since.get_or_insert_with(Instant::now).elapsed() > Duration::from_secs(10) {
                     break;
                 }
                 std::thread::sleep(Duration::from_millis(20));
@@ -74,8 +74,8 @@ fn fill(client: &mut Client, first: usize, value: &[u8]) -> Vec<(usize, i64)> {
 
 fn check(client: &mut Client, expected: &[(usize, i64)], value: &[u8]) {
     for (count, at) in expected {
-        let answer = client.unary(path::RANGE, &get(&key(*count))).expect("reads go on");
-        let found = keys(&answer);
+        let response = client.unary(path::RANGE, &get(&key(*count))).expect("reads go on");
+        let found = keys(&response);
         assert_eq!((found.len(), found[0].mod_revision), (1, *at), "key {count}");
         assert!(found[0].value == value, "key {count}");
     }
@@ -111,7 +111,7 @@ fn the_volume_can_be_unmounted_right_after_a_clean_stop() {
 }
 
 #[test]
-fn a_log_on_a_full_btrfs_has_the_room_that_was_reserved() {
+fn a_log_on_a_full_btrfs_has_the_space_that_was_reserved() {
     let disk = match FileSystem::btrfs("btrfs", 512 << 20) {
         Ok(disk) => disk,
         Err(reason) => return skip(&format!("no btrfs can be made here: {reason}")),
@@ -129,27 +129,27 @@ fn a_log_on_a_full_btrfs_has_the_room_that_was_reserved() {
 }
 
 /// Whether the status, the metrics, the list of alarms and `/health` say that a disk is full.
-fn told_of(client: &mut Client, port: u16) -> [bool; 4] {
+fn reported_of(client: &mut Client, port: u16) -> [bool; 4] {
     let status = client.unary(path::STATUS, &EmptyRequest).expect("the server says its status");
     let errors = nested(&status, 8);
-    let metrics = ask(port, "/metrics");
+    let metrics = send_request(port, "/metrics");
     let full = metrics.lines().filter(|line| line.starts_with("etchd_disk_full{") && line.ends_with(" 1"));
     let alarms = client.unary(path::ALARM, &AlarmRequest::default()).expect("the server lists its alarms");
     // As with an alarm of the quota, so that etcd's runbooks and alerts work.
     let alarm = nested(&alarms, 2).iter().any(|alarm| integer(alarm, 2) == 1);
     let is_listed = errors.iter().any(|error| error.ends_with(b"alarm:NOSPACE")) && alarm;
-    let is_unhealthy = ask(port, "/health").contains(r#"{"health":"false","reason":"ALARM NOSPACE"}"#);
-    let is_told = errors.iter().any(|error| {
+    let is_unhealthy = send_request(port, "/health").contains(r#"{"health":"false","reason":"ALARM NOSPACE"}"#);
+    let is_reported = errors.iter().any(|error| {
         error.starts_with(b"no space on the disk that holds the ")
             && error.ends_with(b": at least 40 MiB must be free")
     });
-    [is_told, full.count() == 1, is_listed, is_unhealthy]
+    [is_reported, full.count() == 1, is_listed, is_unhealthy]
 }
 
 /// On a full disk the server refuses every request that adds data, however little. It accepts requests that
 /// free space, so that deletes and a compaction make room again. It can also be restarted in between.
 #[test]
-fn a_full_disk_refuses_writes_until_there_is_room() {
+fn a_full_disk_rejects_writes_until_there_is_space() {
     let mut disk = match FileSystem::new("full", DISK_BYTES) {
         Ok(disk) => disk,
         Err(reason) => return skip(&format!("a file system of its own can't be made here: {reason}")),
@@ -161,7 +161,7 @@ fn a_full_disk_refuses_writes_until_there_is_room() {
     let value = vec![b'v'; 256 * 1024];
     let mut expected = fill(&mut client, 0, &value);
     println!("full after {} puts", expected.len());
-    let refuses_more = |client: &mut Client| {
+    let rejects_more = |client: &mut Client| {
         let failures = [
             client.unary(path::PUT, &put(b"another", b"x")),
             client.unary(path::TXN, &puts([put(b"another", b"x")])),
@@ -171,8 +171,8 @@ fn a_full_disk_refuses_writes_until_there_is_room() {
             assert!(is_full(&failure.expect_err("there is no room")));
         }
     };
-    refuses_more(&mut client);
-    assert_eq!(told_of(&mut client, port), [true; 4], "everything shows it");
+    rejects_more(&mut client);
+    assert_eq!(reported_of(&mut client, port), [true; 4], "everything shows it");
     let (log, path) = (server.log(), format!("{}/member/etchd/", data.display()));
     assert!(log.lines().any(|line| line.contains("no space on the disk") && line.contains(&path)), "{log}");
     check(&mut client, &expected, &value);
@@ -196,12 +196,12 @@ fn a_full_disk_refuses_writes_until_there_is_room() {
         newest = revision(&client.unary(path::DELETE, &delete).expect("a delete gives room back"));
     }
     client.unary(path::COMPACT, &compaction(newest)).expect("a compaction gives room back");
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + WAIT_MAX;
     while client.unary(path::PUT, &put(b"room", &value)).is_err_and(|failure| is_full(&failure)) {
         assert!(Instant::now() < deadline, "writes do not go on:\n{}", server.log());
         std::thread::sleep(Duration::from_millis(20));
     }
-    assert_eq!(told_of(&mut client, port), [false; 4], "there is room again");
+    assert_eq!(reported_of(&mut client, port), [false; 4], "there is room again");
     server.kill();
     let server = Server::start(&data, port);
     check(&mut server.connect(), &kept, &value);
@@ -209,7 +209,7 @@ fn a_full_disk_refuses_writes_until_there_is_room() {
 
     // There is not even room for the first start of a new member, which has to say so.
     take_the_rest(&disk);
-    let (code, log) = refused(&mut on(&disk.path.join("other"), port));
+    let (code, log) = rejected(&mut on(&disk.path.join("other"), port));
     assert_eq!(code, Some(1), "{log}");
     assert!(
         log.to_lowercase().contains("no space left") && log.to_lowercase().contains("free space"),
@@ -263,7 +263,7 @@ fn a_failed_writeback_ends_the_process_before_the_checkpoint_counts() {
     for (error, fails) in [(libc::EIO, true), (libc::ENOSYS, false)] {
         let (data, port, value) = (disk.path.join(error.to_string()), free_port(), vec![b'v'; 200_000]);
         let mut command = on(&data, port);
-        refuse_calls(&mut command, &[libc::SYS_sync_file_range], error);
+        reject_calls(&mut command, &[libc::SYS_sync_file_range], error);
         let mut server = Server::start_with(&mut command, port);
         let written = revision(&server.connect().unary(path::PUT, &put(&key(0), &value)).expect("puts"));
         assert_eq!(server.connect().unary(path::DEFRAGMENT, &EmptyRequest).is_err(), fails);

@@ -9,9 +9,9 @@ use std::process::Command;
 use etchd_stdx::skip::skip;
 
 use super::client::{get, keys, path, put};
-use super::server::{Server, bare_program, directed, refused};
+use super::server::{Server, bare_program, directed, rejected};
 use super::system::{
-    FileSystem, NOBODY, Scratch, as_nobody, contain, free_port, harden, is_root, refuse_io_uring,
+    FileSystem, NOBODY, Scratch, as_nobody, contain, free_port, harden, is_root, reject_io_uring,
 };
 
 const FALLS_BACK: &str = "falling back to epoll, which has similar latency and uses up to 20% more CPU: ";
@@ -66,10 +66,10 @@ fn without_io_uring_epoll_serves_and_says_why() {
         let data = scratch.0.join("data");
         let start = |arguments: &[&str]| {
             let mut command = with(on(&data, port), arguments);
-            refuse_io_uring(&mut command, number);
+            reject_io_uring(&mut command, number);
             command
         };
-        let (code, log) = refused(&mut start(&["--io", "uring"]));
+        let (code, log) = rejected(&mut start(&["--io", "uring"]));
         assert_eq!(code, Some(1), "{log}");
         assert!(log.contains(reason) && log.contains(fix) && log.contains("without --io=uring"), "{log}");
         assert!(!data.exists(), "nothing was made");
@@ -164,8 +164,8 @@ fn the_fast_paths_are_named_at_the_start() {
         let log = serves(&|| with(on(&scratch.0.join("data"), port), &["--io", kind]), port);
         let (name, in_use, not_in_use) = announced(&log);
         assert!(name.ends_with(kind), "{name}");
-        let told = |path: &&str| in_use.iter().chain(&not_in_use).filter(|name| name == path).count();
-        assert!(ALL.iter().all(|path| told(path) == 1), "{in_use:?} {not_in_use:?}");
+        let reported = |path: &&str| in_use.iter().chain(&not_in_use).filter(|name| name == path).count();
+        assert!(ALL.iter().all(|path| reported(path) == 1), "{in_use:?} {not_in_use:?}");
         println!("{name}: {in_use:?}, not {not_in_use:?}");
         for path in &ALL[..3] {
             assert_eq!(in_use.iter().any(|name| name == path), kind == "uring", "{path}");

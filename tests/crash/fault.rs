@@ -77,14 +77,14 @@ fn nothing_is_acknowledged_after_a_failed_log_write() {
 
 fn end_by_failed_writes<I: HostIo + Faults>() {
     const GOOD: i64 = 10;
-    type Damage = fn(i32) -> i32;
-    let damages: [(&str, Damage); 4] = [
+    type Corrupter = fn(i32) -> i32;
+    let corruptions: [(&str, Corrupter); 4] = [
         ("EIO", |_| -libc::EIO),
         ("ENOSPC", |_| -libc::ENOSPC),
         ("ECANCELED", |_| -libc::ECANCELED),
         ("short", |written| written - 4_096),
     ];
-    for (name, damage) in damages {
+    for (name, corruption) in corruptions {
         let scratch = Scratch::new("fault");
         let too_many = Arc::new(AtomicBool::new(false));
         let mut core = core::<I>(scratch.0.join("data"), Arc::clone(&too_many));
@@ -99,7 +99,7 @@ fn end_by_failed_writes<I: HostIo + Faults>() {
         let (is_armed, good) = (Arc::clone(&armed), AtomicI64::new(GOOD));
         core.io().set_fault_hook(Some(Box::new(move |operation, result| {
             let counts = operation == Operation::LogWrite && is_armed.load(Ordering::SeqCst);
-            if counts && good.fetch_sub(1, Ordering::SeqCst) <= 0 { damage(result) } else { result }
+            if counts && good.fetch_sub(1, Ordering::SeqCst) <= 0 { corruption(result) } else { result }
         })));
         // Puts are sent one at a time, so that each is one log write.
         let waker = core.io().waker();

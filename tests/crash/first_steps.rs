@@ -148,7 +148,7 @@ fn the_log_keeps_its_form_for_whoever_may_depend_on_it() {
 }
 
 #[test]
-fn first_mistakes_get_short_answers() {
+fn first_mistakes_get_short_responses() {
     for (line, code, part) in [
         ("help", 0, "\n  watch "),
         ("help put", 0, "etchd put KEY [VALUE]"),
@@ -224,16 +224,16 @@ fn keys_are_written_read_and_deleted_as_with_etcdctl() {
 }
 
 #[test]
-fn a_health_check_fails_unless_a_server_answers() {
+fn a_health_check_fails_unless_a_server_responds() {
     let (scratch, port, dead) = (Scratch::new("health"), free_port(), free_port());
     assert!(complaint(&mut client(dead, "get health")).contains("Start a server with etchd"));
     let server = Server::start(&scratch.0.join("data"), port);
     assert_eq!(output(&mut etchd(&format!("get health --endpoints 127.0.0.1:{dead},127.0.0.1:{port}"))), b"");
     // A server that takes connections and never answers.
     let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-    let (first, patience) = (silent.local_addr().unwrap(), "--command-timeout 200ms");
+    let (first, timeout) = (silent.local_addr().unwrap(), "--command-timeout 200ms");
     assert!(
-        complaint(&mut etchd(&format!("get health --endpoints {first} {patience}")))
+        complaint(&mut etchd(&format!("get health --endpoints {first} {timeout}")))
             .contains("timed out waiting for a response")
     );
     // This one greets its client with the settings of HTTP/2, so that it gets the request.
@@ -302,16 +302,16 @@ fn a_stream_outlives_idle_times_but_not_a_silent_server() {
     let (scratch, port) = (Scratch::new("idle"), free_port());
     let server =
         Server::start_with(on(&scratch.0.join("data"), port).arg("--grpc-keepalive-min-time=1ms"), port);
-    let (patience, security) = (Duration::from_secs(1), tls::ClientSettings::default());
+    let (timeout, security) = (Duration::from_secs(1), tls::ClientSettings::default());
     let tls = tls::Client::new(&security).unwrap();
     let access =
-        Access { dial_timeout: patience, request_timeout: patience, login: None, security, is_secure: false };
+        Access { dial_timeout: timeout, request_timeout: timeout, login: None, security, is_secure: false };
     let mut connection = Connection::open(&access, &tls, &format!("127.0.0.1:{port}")).ok().unwrap();
     let request = WatchRequest::Create(WatchCreateRequest { key: "a".into(), ..Default::default() });
     connection.open_stream(path::WATCH, &encode(&request)).unwrap().unwrap();
     let mut writer = server.connect();
     let writer = std::thread::spawn(move || {
-        std::thread::sleep(patience + patience / 2);
+        std::thread::sleep(timeout + timeout / 2);
         writer.unary(path::PUT, &put(b"a", b"late")).unwrap();
     });
     assert!(connection.next_message(QUIET).unwrap().unwrap().ends_with(b"late"));

@@ -9,7 +9,7 @@ use etchd_state::api::requests::{DeleteRangeRequest, EmptyRequest, HashKvRequest
 use etchd_stdx::skip::skip;
 
 use super::client::{
-    Client, Endpoint, Failure, PATIENCE, RESOURCE_EXHAUSTED, compaction, everything, get, integer, keys,
+    Client, Endpoint, Failure, WAIT_MAX, RESOURCE_EXHAUSTED, compaction, everything, get, integer, keys,
     nested, path, put, puts, revision,
 };
 use super::server::{Server, directed, is_contained, on, program_path};
@@ -25,8 +25,8 @@ impl Group {
     fn new(name: &str) -> std::io::Result<Group> {
         let top = Path::new("/sys/fs/cgroup");
         let top = if top.join("memory").is_dir() { top.join("memory") } else { top.to_owned() };
-        let folder = top.join(format!("etchd-test-{name}-{}", std::process::id()));
-        fs::create_dir(&folder).map(|()| Group(folder))
+        let directory = top.join(format!("etchd-test-{name}-{}", std::process::id()));
+        fs::create_dir(&directory).map(|()| Group(directory))
     }
 
     /// Makes a group with this limit, or reports that the test can't run.
@@ -76,8 +76,8 @@ fn hash(client: &mut Client) -> i64 {
     integer(&client.unary(path::HASH_KV, &HashKvRequest { revision: 0 }).expect("it hashes"), 2)
 }
 
-fn lacks_memory(answer: &Result<Vec<u8>, Failure>) -> bool {
-    matches!(answer, Err(Failure::Status(status)) if status.code == RESOURCE_EXHAUSTED && status.text.contains("memory"))
+fn lacks_memory(response: &Result<Vec<u8>, Failure>) -> bool {
+    matches!(response, Err(Failure::Status(status)) if status.code == RESOURCE_EXHAUSTED && status.text.contains("memory"))
 }
 
 #[test]
@@ -100,9 +100,9 @@ fn values_of_three_times_the_memory_are_served_compacted_and_kept() {
     for nth in (0..COUNT).step_by(16) {
         let delete =
             DeleteRangeRequest { key: key(nth).into(), prev_kv: true, ..DeleteRangeRequest::default() };
-        let answer = client.unary(path::DELETE, &delete).expect("it deletes");
-        assert!(nested(nested(&answer, 3)[0], 5)[0] == value(nth), "{nth}");
-        newest = revision(&answer);
+        let response = client.unary(path::DELETE, &delete).expect("it deletes");
+        assert!(nested(nested(&response, 3)[0], 5)[0] == value(nth), "{nth}");
+        newest = revision(&response);
     }
     client.unary(path::COMPACT, &compaction(newest)).expect("it compacts");
     client
@@ -124,16 +124,16 @@ fn values_of_three_times_the_memory_are_served_compacted_and_kept() {
 }
 
 #[test]
-fn writes_are_refused_before_the_keys_fill_the_memory() {
+fn writes_are_rejected_before_the_keys_fill_the_memory() {
     let Some(group) = Group::with_limit("keys", 128 << 20) else { return };
     let (scratch, port) = (Scratch::new("limited-keys"), free_port());
     let data = scratch.0.join("data");
     let mut server = Server::start_with(&mut group.server(&data, port), port);
     let mut client = server.connect();
     let key = |nth: usize| [format!("{nth:05}").as_bytes(), &[b'k'; BYTES]].concat();
-    let refusal = (0..200 * VALUES_PER_MIB)
+    let rejection = (0..200 * VALUES_PER_MIB)
         .find_map(|count| Some((count, client.unary(path::PUT, &put(&key(count), b"")).err()?)));
-    let Some((taken, Failure::Status(status))) = refusal else { panic!("{refusal:?}:\n{}", server.log()) };
+    let Some((taken, Failure::Status(status))) = rejection else { panic!("{rejection:?}:\n{}", server.log()) };
     assert!(
         status.code == RESOURCE_EXHAUSTED && taken > 64 * VALUES_PER_MIB,
         "cached files must not count: {taken}, {status:?}"
@@ -146,8 +146,8 @@ fn writes_are_refused_before_the_keys_fill_the_memory() {
         let list =
             |mut client: Client| client.unary(path::RANGE, &RangeRequest { keys_only: true, ..everything() });
         for lister in [(); 8].map(|()| server.connect()).map(|client| scope.spawn(move || list(client))) {
-            let answer = lister.join().expect("it does not panic");
-            assert!(lacks_memory(&answer), "{:?}:\n{}", answer.err(), server.log());
+            let response = lister.join().expect("it does not panic");
+            assert!(lacks_memory(&response), "{:?}:\n{}", response.err(), server.log());
         }
     });
     let page = RangeRequest { keys_only: true, limit: 10, ..everything() };
@@ -166,7 +166,7 @@ fn writes_are_refused_before_the_keys_fill_the_memory() {
         let newest = revision(&client.unary(path::DELETE, &delete).expect("a delete adds nothing"));
         client.unary(path::COMPACT, &compaction(newest)).expect("a compaction gives memory back");
     }
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + WAIT_MAX;
     while client.unary(path::PUT, &put(b"room", b"")).is_err() {
         assert!(Instant::now() < deadline, "writes do not go on:\n{}", server.log());
         std::thread::sleep(Duration::from_millis(20));

@@ -30,7 +30,7 @@ pub(crate) struct Report {
     /// The number of calls without an answer that the server had accepted according to its GOAWAY.
     pub dropped: usize,
     /// True if a GOAWAY has arrived.
-    pub told_to_go: bool,
+    pub is_sent_away: bool,
 }
 
 /// A counter of the acknowledged writes of all writers.
@@ -99,12 +99,12 @@ fn write(endpoint: &Endpoint, name: &str, value_bytes: usize, done: &Count) -> R
     // If the server is killed early, the connection may end at any point.
     let Ok(mut client) = Client::connect(endpoint) else { return report };
     let mut random = Prng::new(name.bytes().fold(7, |sum, byte| sum * 31 + u64::from(byte)));
-    let mut under_way: HashMap<u32, Write> = HashMap::new();
-    let mut answers: HashMap<u32, i64> = HashMap::new();
+    let mut in_flight: HashMap<u32, Write> = HashMap::new();
+    let mut responses: HashMap<u32, i64> = HashMap::new();
     let mut last_stream = 0;
     for count in 0_u64.. {
         let mut failed = false;
-        if !report.told_to_go {
+        if !report.is_sent_away {
             let bytes = random.next_u64() as usize % value_bytes;
             let mut value = format!("{name}/{count}/").into_bytes();
             value.resize(value.len() + bytes, b'a' + (count % 26) as u8);
@@ -119,19 +119,19 @@ fn write(endpoint: &Endpoint, name: &str, value_bytes: usize, done: &Count) -> R
                 (client.call(path::PUT, &put(&keys[0], &value)), keys)
             };
             match stream {
-                Ok(stream) => drop(under_way.insert(stream, Write { keys, value })),
+                Ok(stream) => drop(in_flight.insert(stream, Write { keys, value })),
                 Err(_) => {
                     failed = true;
                     report.unknown.push(Write { keys, value });
                 }
             }
         }
-        while !failed && (under_way.len() >= DEPTH || client.has_events() || report.told_to_go) {
+        while !failed && (in_flight.len() >= DEPTH || client.has_events() || report.is_sent_away) {
             match client.next() {
-                Ok(Event::Message(stream, answer)) => drop(answers.insert(stream, revision(&answer))),
+                Ok(Event::Message(stream, response)) => drop(responses.insert(stream, revision(&response))),
                 Ok(Event::End(stream, status)) => {
-                    let write = under_way.remove(&stream).expect("an answer to something sent");
-                    match answers.remove(&stream) {
+                    let write = in_flight.remove(&stream).expect("an answer to something sent");
+                    match responses.remove(&stream) {
                         Some(revision) if status.code == 0 => {
                             report.acknowledged.push((write, revision));
                             done.add_one();
@@ -140,7 +140,7 @@ fn write(endpoint: &Endpoint, name: &str, value_bytes: usize, done: &Count) -> R
                     }
                 }
                 Ok(Event::GoAway(last)) => {
-                    report.told_to_go = true;
+                    report.is_sent_away = true;
                     last_stream = last;
                 }
                 Err(_) => failed = true,
@@ -150,18 +150,18 @@ fn write(endpoint: &Endpoint, name: &str, value_bytes: usize, done: &Count) -> R
             break;
         }
     }
-    if report.told_to_go {
-        report.dropped = under_way.keys().filter(|stream| **stream <= last_stream).count();
+    if report.is_sent_away {
+        report.dropped = in_flight.keys().filter(|stream| **stream <= last_stream).count();
     }
-    report.unknown.extend(under_way.into_values());
+    report.unknown.extend(in_flight.into_values());
     report
 }
 
 fn read(endpoint: &Endpoint) -> i64 {
     let mut newest = 0;
     let Ok(mut client) = Client::connect(endpoint) else { return newest };
-    while let Ok(answer) = client.unary(path::RANGE, &get(b"nothing")) {
-        let seen = revision(&answer);
+    while let Ok(response) = client.unary(path::RANGE, &get(b"nothing")) {
+        let seen = revision(&response);
         assert!(seen >= newest, "the revision went from {newest} back to {seen}");
         newest = seen;
     }
@@ -205,13 +205,13 @@ impl Expected {
     /// Every write raises the revision by one, and no write overwrites another. The revisions of all keys
     /// therefore have no gap.
     pub(crate) fn check(&mut self, client: &mut Client) {
-        let answer = client.unary(path::RANGE, &everything()).expect("the server reads");
-        let newest = revision(&answer);
+        let response = client.unary(path::RANGE, &everything()).expect("the server reads");
+        let newest = revision(&response);
         assert!(newest >= self.newest, "revision {} was seen, now it is {newest}", self.newest);
         self.newest = newest;
         let mut found: BTreeMap<Vec<u8>, (Vec<u8>, i64)> = BTreeMap::new();
         let mut by_revision: BTreeMap<i64, Vec<Vec<u8>>> = BTreeMap::new();
-        for kv in keys(&answer) {
+        for kv in keys(&response) {
             assert_eq!((kv.version, kv.lease), (1, 0), "{kv:?}");
             by_revision.entry(kv.mod_revision).or_default().push(kv.key.clone());
             found.insert(kv.key, (kv.value, kv.mod_revision));

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use etchd_state::api::requests::EmptyRequest;
 
-use super::client::{Client, PATIENCE, ask, get, keys, path, put};
+use super::client::{Client, WAIT_MAX, send_request, get, keys, path, put};
 use super::server::{Server, on};
 use super::system::{Scratch, free_port, kill_at_calls};
 
@@ -22,8 +22,8 @@ fn with_mapped_keys(command: &mut Command, port: u16) -> (Server, Client) {
     let mut client = server.connect();
     [b"a", b"b"].iter().for_each(|key| drop(client.unary(path::PUT, &put(*key, &VALUE)).expect("it puts")));
     client.unary(path::DEFRAGMENT, &EmptyRequest).expect("it waits for a checkpoint");
-    let deadline = Instant::now() + PATIENCE;
-    while !ask(port, "/metrics").contains("\netchd_store_bytes{place=\"memory\"} 0\n") {
+    let deadline = Instant::now() + WAIT_MAX;
+    while !send_request(port, "/metrics").contains("\netchd_store_bytes{place=\"memory\"} 0\n") {
         assert!(Instant::now() < deadline, "nothing is mapped:\n{}", server.log());
         std::thread::sleep(Duration::from_millis(10));
     }
@@ -32,7 +32,7 @@ fn with_mapped_keys(command: &mut Command, port: u16) -> (Server, Client) {
 
 /// Damages the file behind a second key. The server has to end when it reads that key, and not before.
 /// Returns its log.
-fn ends_at(name: &str, damage: impl FnOnce(&File, u64)) -> String {
+fn ends_at(name: &str, corruption: impl FnOnce(&File, u64)) -> String {
     let (scratch, port) = (Scratch::new(name), free_port());
     let (mut server, mut client) = with_mapped_keys(&mut on(&scratch.0.join("data"), port), port);
     let files = fs::read_dir(scratch.0.join("data/member/etchd/data")).expect("it is there");
@@ -42,7 +42,7 @@ fn ends_at(name: &str, damage: impl FnOnce(&File, u64)) -> String {
         .find(|file| is_records(file))
         .expect("it was written");
     let opened = File::options().write(true).open(&file).expect("it is there");
-    damage(&opened, opened.metadata().expect("it is there").len() - 100_000);
+    corruption(&opened, opened.metadata().expect("it is there").len() - 100_000);
 
     assert_eq!(keys(&client.unary(path::RANGE, &get(b"a")).expect("it is whole"))[0].value, VALUE);
     assert!(client.unary(path::RANGE, &get(b"b")).is_err());

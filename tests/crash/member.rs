@@ -8,7 +8,7 @@ use std::process::Command;
 use etchd_stdx::skip::skip;
 
 use super::client::{get, keys, path, put};
-use super::server::{Server, on, refused};
+use super::server::{Server, on, rejected};
 use super::system::{FileSystem, Scratch, free_port};
 
 /// Starts a server, and returns the value of the key and the log. Then the key gets the next value.
@@ -31,7 +31,7 @@ fn unmove(data: &Path) {
 }
 
 #[test]
-fn the_folder_member_is_the_data() {
+fn the_dir_member_is_the_data() {
     let scratch = Scratch::new("member");
     let (data, copy) = (scratch.0.join("data"), scratch.0.join("copy"));
     let member = data.join("member");
@@ -45,7 +45,7 @@ fn the_folder_member_is_the_data() {
 
     assert!(!log.contains("is missing, but"), "{log}");
     fs::remove_dir_all(member.join("snap")).expect("deletes it");
-    let (_, log) = refused(&mut on(&data, free_port()));
+    let (_, log) = rejected(&mut on(&data, free_port()));
     assert!(log.contains("member/snap/db was deleted") && log.contains("mkdir -p"), "{log}");
     fs::create_dir_all(member.join("snap/db")).expect("follows the advice");
     assert_eq!(serve(&data, "wednesday").0, "wednesday");
@@ -82,7 +82,7 @@ fn a_wal_dir_in_member_is_the_usual_place() {
 }
 
 #[test]
-fn data_is_copied_to_another_file_system_if_that_has_room() {
+fn data_is_copied_to_another_file_system_if_that_has_space() {
     let mut disk = match FileSystem::new("member", 112 << 20) {
         Ok(disk) => disk,
         Err(reason) => return skip(&format!("a file system of its own can't be made here: {reason}")),

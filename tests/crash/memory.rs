@@ -30,7 +30,7 @@ fn overwrite(client: &mut Client, round: usize) -> i64 {
             begun += 1;
         }
         match client.next().expect("the server answers") {
-            Event::Message(_, answer) => newest = newest.max(revision(&answer)),
+            Event::Message(_, response) => newest = newest.max(revision(&response)),
             Event::End(stream, status) => {
                 assert_eq!(status.code, 0, "{status:?}");
                 waiting.retain(|other| *other != stream);
@@ -100,9 +100,9 @@ fn a_large_checkpoint_is_loaded_whole_and_its_memory_comes_back() {
     assert!(old_bytes > HUGE_PAGES_FROM_BYTES as u64);
     client.unary(path::DEFRAGMENT, &CompactionRequest::default()).expect("a checkpoint is made");
     let list = |client: &mut Client, revision| {
-        let answer =
+        let response =
             client.unary(path::RANGE, &RangeRequest { revision, ..everything() }).expect("is answered");
-        let records = nested(&answer, 2);
+        let records = nested(&response, 2);
         assert_eq!(records.len(), KEYS);
         records.concat()
     };
@@ -122,9 +122,9 @@ fn a_large_checkpoint_is_loaded_whole_and_its_memory_comes_back() {
     server.stop();
 }
 
-fn files(folder: &Path) -> Vec<(PathBuf, u64)> {
+fn files(directory: &Path) -> Vec<(PathBuf, u64)> {
     let mut found = Vec::new();
-    for entry in std::fs::read_dir(folder).expect("can be listed") {
+    for entry in std::fs::read_dir(directory).expect("can be listed") {
         let entry = entry.expect("can be read");
         // A file may be removed while the folder is read.
         let Ok(metadata) = entry.metadata() else { continue };
@@ -137,6 +137,6 @@ fn files(folder: &Path) -> Vec<(PathBuf, u64)> {
     found
 }
 
-fn bytes_of_files(folder: &Path) -> u64 {
-    files(folder).iter().map(|(_, bytes)| bytes).sum()
+fn bytes_of_files(directory: &Path) -> u64 {
+    files(directory).iter().map(|(_, bytes)| bytes).sum()
 }

@@ -11,10 +11,10 @@ use etchd_state::api::requests::{AlarmRequest, EmptyRequest};
 use etchd_state::apply::alarms::{action, kind};
 
 use super::client::{
-    Client, Endpoint, Failure, PATIENCE, UNIMPLEMENTED, ask, compaction, get, integer, nested, path, put,
+    Client, Endpoint, Failure, WAIT_MAX, UNIMPLEMENTED, send_request, compaction, get, integer, nested, path, put,
     revision, watch_everything,
 };
-use super::server::{Init, Server, on, program, refused};
+use super::server::{Init, Server, on, program, rejected};
 use super::system::{Scratch, free_port, signal};
 
 const ALARM: &str = "/etcdserverpb.Maintenance/Alarm";
@@ -47,8 +47,8 @@ fn a_log_that_nobody_reads_holds_nobody_up() {
     let (scratch, port) = (Scratch::new("unread-log"), free_port());
     let (mut reader, mut log) = std::io::pipe().expect("makes a pipe");
     // SAFETY: fcntl with F_SETPIPE_SZ takes no pointers.
-    let room = unsafe { libc::fcntl(log.as_raw_fd(), libc::F_SETPIPE_SZ, 4_096) };
-    let filler = vec![b'\n'; usize::try_from(room).expect("the pipe has a size")];
+    let space = unsafe { libc::fcntl(log.as_raw_fd(), libc::F_SETPIPE_SZ, 4_096) };
+    let filler = vec![b'\n'; usize::try_from(space).expect("the pipe has a size")];
     log.write_all(&filler).expect("there is room for it");
     let socket = scratch.0.join("notify");
     let init = Init::at(&socket);
@@ -95,29 +95,29 @@ fn addresses_serve_whom_they_are_for() {
     command.arg(format!("--listen-metrics-urls=http://127.0.0.1:{metrics}"));
     let server = Server::start_with(&mut command, port);
     server.connect().unary(path::PUT, &put(b"key", b"value")).expect("the put is done");
-    assert!(!ask(port, "/version").starts_with("HTTP/1.1 200"), "gRPC alone");
+    assert!(!send_request(port, "/version").starts_with("HTTP/1.1 200"), "gRPC alone");
 
-    assert!(ask(http, "/version").starts_with("HTTP/1.1 200"));
-    assert!(ask(http, "/metrics").contains("\netcd_server_has_leader 1\n"));
+    assert!(send_request(http, "/version").starts_with("HTTP/1.1 200"));
+    assert!(send_request(http, "/metrics").contains("\netcd_server_has_leader 1\n"));
     let mut misled = Client::connect(&Endpoint::Tcp(http)).expect("it listens");
-    let refused = misled.unary(path::PUT, &put(b"key", b"value"));
-    let Err(Failure::Status(status)) = refused else { panic!("no gRPC there: {refused:?}") };
+    let rejected = misled.unary(path::PUT, &put(b"key", b"value"));
+    let Err(Failure::Status(status)) = rejected else { panic!("no gRPC there: {rejected:?}") };
     assert_eq!(status.code, UNIMPLEMENTED, "{status:?}");
 
-    assert!(ask(metrics, "/metrics").contains("\netcd_server_has_leader 1\n"));
-    let health = ask(metrics, "/health");
+    assert!(send_request(metrics, "/metrics").contains("\netcd_server_has_leader 1\n"));
+    let health = send_request(metrics, "/health");
     assert!(health.ends_with("{\"health\":\"true\",\"reason\":\"\"}"), "{health}");
     assert!(!health.contains("Access-Control"), "{health}");
     for path in ["/livez", "/readyz"] {
-        assert!(ask(metrics, path).starts_with("HTTP/1.1 200"), "{path}");
+        assert!(send_request(metrics, path).starts_with("HTTP/1.1 200"), "{path}");
     }
-    assert!(ask(metrics, "/version").starts_with("HTTP/1.1 404"));
+    assert!(send_request(metrics, "/version").starts_with("HTTP/1.1 404"));
     server.stop();
 }
 
 /// `--log-outputs`: the log goes to standard output and to a file, and not to standard error.
 #[test]
-fn the_log_goes_where_it_is_told() {
+fn the_log_goes_where_it_is_notified() {
     let (scratch, port) = (Scratch::new("outputs"), free_port());
     let file = scratch.0.join("log");
     let mut command = on(&scratch.0.join("data"), port);
@@ -134,7 +134,7 @@ fn the_log_goes_where_it_is_told() {
     assert_eq!(std::fs::read_to_string(scratch.0.join("stdout")).expect("the same"), log);
 
     let mut command = on(&scratch.0.join("data"), port);
-    let (code, log) = refused(command.args(["--log-outputs", "/nonexistent/log"]));
+    let (code, log) = rejected(command.args(["--log-outputs", "/nonexistent/log"]));
     assert_eq!(code, Some(1), "{log}");
     assert!(log.contains("open sink") && log.contains("no such file or directory"), "{log}");
 }
@@ -192,11 +192,11 @@ fn a_full_quota_is_ended_as_etcd_documents_it() {
     let server = start();
     let mut client = server.connect();
     let page = [b'b'; 4_096];
-    let refused = (0..100).find_map(|_| client.unary(path::PUT, &put(b"key", &page)).err());
-    let Some(Failure::Status(status)) = refused else { panic!("never full: {refused:?}") };
+    let rejected = (0..100).find_map(|_| client.unary(path::PUT, &put(b"key", &page)).err());
+    let Some(Failure::Status(status)) = rejected else { panic!("never full: {rejected:?}") };
     assert_eq!((status.code, status.text.as_str()), (8, "etcdserver: mvcc: database space exceeded"));
-    assert!(ask(port, "/health").ends_with("{\"health\":\"false\",\"reason\":\"ALARM NOSPACE\"}\n"));
-    assert!(ask(port, "/readyz").starts_with("HTTP/1.1 200"));
+    assert!(send_request(port, "/health").ends_with("{\"health\":\"false\",\"reason\":\"ALARM NOSPACE\"}\n"));
+    assert!(send_request(port, "/readyz").starts_with("HTTP/1.1 200"));
     drop(client);
     server.stop();
 
@@ -214,7 +214,7 @@ fn a_full_quota_is_ended_as_etcd_documents_it() {
     let disarm = AlarmRequest { member_id, alarm: kind::NO_SPACE, ..alarm(action::DEACTIVATE) };
     client.unary(ALARM, &disarm).expect("disarms");
     client.unary(path::PUT, &put(b"key", &page)).expect("there is room again");
-    assert!(ask(port, "/metrics").contains("\netcd_server_quota_backend_bytes 53248\n"));
+    assert!(send_request(port, "/metrics").contains("\netcd_server_quota_backend_bytes 53248\n"));
     drop(client);
     server.stop();
 }
@@ -275,15 +275,15 @@ fn requests_are_timed_and_their_ends_are_counted() {
     let labels = "{grpc_method=\"Watch\",grpc_service=\"etcdserverpb.Watch\",grpc_type=\"bidi_stream\"}";
     let started = format!("\ngrpc_server_started_total{labels} 1\n");
     let ended = format!("grpc_server_handled_total{{grpc_code=\"Canceled\",{} 1\n", &labels[1..]);
-    let metrics = ask(port, "/metrics");
+    let metrics = send_request(port, "/metrics");
     assert!(metrics.contains(&started) && !metrics.contains(&ended), "it is open");
     drop(client);
-    let deadline = Instant::now() + PATIENCE;
-    while !ask(port, "/metrics").contains(&ended) {
+    let deadline = Instant::now() + WAIT_MAX;
+    while !send_request(port, "/metrics").contains(&ended) {
         assert!(Instant::now() < deadline, "it is never counted");
     }
     let labels = "{grpc_method=\"Put\",grpc_service=\"etcdserverpb.KV\",grpc_type=\"unary\"}";
-    assert!(ask(port, "/metrics").contains(&format!("\ngrpc_server_handling_seconds_count{labels} 1\n")));
+    assert!(send_request(port, "/metrics").contains(&format!("\ngrpc_server_handling_seconds_count{labels} 1\n")));
     server.stop();
 }
 
@@ -309,7 +309,7 @@ fn settings_change_while_the_server_runs() {
     server.wait_line(
         r#""client":"127.0.0.1","remote-addr":"127.0.0.1","changed":"log-level=debug quota-backend-bytes=1""#,
     );
-    let refused = server.connect().unary(path::PUT, &put(b"key", b"value"));
-    assert!(matches!(refused, Err(Failure::Status(_))), "{refused:?}");
+    let rejected = server.connect().unary(path::PUT, &put(b"key", b"value"));
+    assert!(matches!(rejected, Err(Failure::Status(_))), "{rejected:?}");
     assert_eq!(set(&["log-level=loud"]).0, Some(2));
 }

@@ -26,13 +26,13 @@ fn set_all(client: &mut Client, value: &str) -> usize {
 
 /// Reads answers until `count` calls have succeeded. Returns the answer of `stream`, and the newest revision.
 fn finish(client: &mut Client, count: usize, stream: u32) -> (Vec<u8>, i64) {
-    let (mut ended, mut newest, mut answer) = (0, 0, Vec::new());
+    let (mut ended, mut newest, mut response) = (0, 0, Vec::new());
     while ended < count {
         match client.next().expect("the server answers") {
             Event::Message(of, message) => {
                 newest = newest.max(revision(&message));
                 if of == stream {
-                    answer = message;
+                    response = message;
                 }
             }
             Event::End(_, status) => {
@@ -42,7 +42,7 @@ fn finish(client: &mut Client, count: usize, stream: u32) -> (Vec<u8>, i64) {
             Event::GoAway(_) => panic!("nobody asked the server to stop"),
         }
     }
-    (answer, newest)
+    (response, newest)
 }
 
 /// Sends a range at an older revision together with the compaction that removes this revision.
@@ -59,8 +59,8 @@ fn a_long_range_is_one_instant_under_a_compaction() {
         let old = RangeRequest { revision: before, ..everything() };
         let range = client.call(path::RANGE, &old).expect("the server reads");
         client.call(path::COMPACT, &compaction(newest)).expect("the server reads");
-        let (answer, _) = finish(&mut client, 2, range);
-        let found = keys(&answer);
+        let (response, _) = finish(&mut client, 2, range);
+        let found = keys(&response);
         assert_eq!(found.len(), KEYS, "nothing is missing, nothing came twice");
         let value = format!("round {}", round - 1);
         assert!(found.iter().all(|kv| kv.value == value.as_bytes()), "all of it is from before");
@@ -87,8 +87,8 @@ fn a_small_read_overtakes_large_ones() {
     client.flush().expect("sends");
     let mut other = server.connect();
     for _ in 0..100 {
-        let answer = other.unary(path::RANGE, &get(b"key/00000007")).expect("the server reads");
-        assert_eq!(keys(&answer).len(), 1);
+        let response = other.unary(path::RANGE, &get(b"key/00000007")).expect("the server reads");
+        assert_eq!(keys(&response).len(), 1);
     }
     let mut order = Vec::new();
     while order.len() < LISTS + 1 {

@@ -15,27 +15,27 @@ use super::client::exchange;
 use super::server::{Server, bare_program, on};
 use super::system::{Scratch, free_port};
 
-fn folder() -> PathBuf {
+fn directory() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/crash/released")
 }
 
 /// Sends a request to the JSON gateway and returns the answer.
-fn ask(port: u16, path: &str, body: &Value, token: Option<&str>) -> Value {
+fn send_request(port: u16, path: &str, body: &Value, token: Option<&str>) -> Value {
     let (body, token) = (body.to_string(), token.map(|token| format!("Authorization: {token}\r\n")));
     let length = body.len();
     let request = format!(
         "POST /v3/{path} HTTP/1.1\r\nHost: etchd\r\nConnection: close\r\nContent-Length: {length}\r\n{}\r\n{body}",
         token.unwrap_or_default()
     );
-    let answer = exchange(port, &request);
-    let (_, answer) = answer.split_once("\r\n\r\n").expect("there is a head");
-    serde_json::from_str(answer).unwrap_or_else(|error| panic!("{path}: {error} in {answer}"))
+    let response = exchange(port, &request);
+    let (_, response) = response.split_once("\r\n\r\n").expect("there is a head");
+    serde_json::from_str(response).unwrap_or_else(|error| panic!("{path}: {error} in {response}"))
 }
 
 /// The part of an answer that stays the same after a restart. Terms, remaining times of leases and client
 /// URLs are left out. Of an error, the code and the message remain.
-fn lasting(answer: &Value) -> Value {
-    match answer {
+fn lasting(response: &Value) -> Value {
+    match response {
         Value::Object(fields) => {
             let lasts = |name: &str| !["raft_term", "TTL", "clientURLs", "error", "details"].contains(&name);
             fields
@@ -51,14 +51,14 @@ fn lasting(answer: &Value) -> Value {
 
 fn opens(name: &str) {
     let scratch = Scratch::new("released");
-    let packed = folder().join(format!("{name}.tar.gz"));
+    let packed = directory().join(format!("{name}.tar.gz"));
     let unpacked = Command::new("tar").arg("-xzf").arg(&packed).arg("-C").arg(&scratch.0).status();
     assert!(unpacked.expect("there is a tar").success());
     let data = scratch.0.join("data");
-    let told = fs::read_to_string(folder().join(format!("{name}.json"))).expect("is there");
-    let told: Value = serde_json::from_str(&told).expect("is JSON");
-    let answers = told["answers"].as_array().expect("is a list");
-    assert!(!answers.is_empty());
+    let reported = fs::read_to_string(directory().join(format!("{name}.json"))).expect("is there");
+    let reported: Value = serde_json::from_str(&reported).expect("is JSON");
+    let responses = reported["answers"].as_array().expect("is a list");
+    assert!(!responses.is_empty());
 
     // The second start reads what the first one has written.
     for life in 1..=2 {
@@ -68,14 +68,14 @@ fn opens(name: &str) {
 
         let port = free_port();
         let server = Server::start_with(on(&data, port).args(["--name", "released"]), port);
-        let token = told["password"].as_str().map(|password| {
-            let answer = ask(port, "auth/authenticate", &json!({"name": "root", "password": password}), None);
-            answer["token"].as_str().unwrap_or_else(|| panic!("{name}: {answer}")).to_owned()
+        let token = reported["password"].as_str().map(|password| {
+            let response = send_request(port, "auth/authenticate", &json!({"name": "root", "password": password}), None);
+            response["token"].as_str().unwrap_or_else(|| panic!("{name}: {response}")).to_owned()
         });
-        for question in answers {
-            let (path, body) = (question["path"].as_str().expect("is text"), &question["body"]);
-            let answer = ask(port, path, body, token.as_deref());
-            assert_eq!(lasting(&answer), lasting(&question["answer"]), "{name}, life {life}: {path} {body}");
+        for query in responses {
+            let (path, body) = (query["path"].as_str().expect("is text"), &query["body"]);
+            let response = send_request(port, path, body, token.as_deref());
+            assert_eq!(lasting(&response), lasting(&query["answer"]), "{name}, life {life}: {path} {body}");
         }
         server.stop();
         // Releases up to 41adab2 have left a plain file `member` here.
@@ -85,7 +85,7 @@ fn opens(name: &str) {
 
 #[test]
 fn the_data_of_each_release_opens_whole() {
-    let files = fs::read_dir(folder()).expect("is there").map(|entry| entry.expect("is there").file_name());
+    let files = fs::read_dir(directory()).expect("is there").map(|entry| entry.expect("is there").file_name());
     let names = files.filter_map(|file| Some(file.to_str()?.strip_suffix(".tar.gz")?.to_owned()));
     let names: BTreeSet<String> = names.collect();
     let released = [

@@ -8,7 +8,7 @@ use std::process::{Child, Command, ExitStatus, Stdio};
 use std::sync::{Arc, Condvar, Mutex, PoisonError};
 use std::time::Instant;
 
-use super::client::{Client, Endpoint, PATIENCE};
+use super::client::{Client, Endpoint, WAIT_MAX};
 use super::system::{contain, signal};
 
 /// The lines that a server has written to its standard error.
@@ -128,7 +128,7 @@ impl Server {
     }
 
     fn find_line(&self, text: &str) -> Result<String, String> {
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + WAIT_MAX;
         let mut lines = self.log.lines.lock().unwrap_or_else(PoisonError::into_inner);
         let mut seen = 0;
         loop {
@@ -173,7 +173,7 @@ impl Server {
 
     /// Waits for the end of the process. Fails if a line with this text appears first.
     fn wait_exit_unless(&mut self, text: &str) -> ExitStatus {
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + WAIT_MAX;
         let mut lines = self.log.lines.lock().unwrap_or_else(PoisonError::into_inner);
         while !lines.1 {
             let left = deadline.saturating_duration_since(Instant::now());
@@ -253,7 +253,7 @@ impl Drop for Server {
 }
 
 /// Starts a server that has to refuse its start. Returns its exit code and its log.
-pub(crate) fn refused(command: &mut Command) -> (Option<i32>, String) {
+pub(crate) fn rejected(command: &mut Command) -> (Option<i32>, String) {
     let mut server = Server::spawn(command, Endpoint::Tcp(0));
     let status = server.wait_exit_unless(READY);
     (status.code(), server.log())
@@ -266,7 +266,7 @@ impl Init {
     /// Listens on a socket at this path.
     pub(crate) fn at(socket: &Path) -> Init {
         let init = UnixDatagram::bind(socket).expect("binds");
-        init.set_read_timeout(Some(PATIENCE)).expect("is set");
+        init.set_read_timeout(Some(WAIT_MAX)).expect("is set");
         Init(init)
     }
 

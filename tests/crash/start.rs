@@ -12,8 +12,8 @@ use etchd_state::api::requests::EmptyRequest;
 use etchd_stdx::skip::skip;
 
 use super::client::{Client, Endpoint, get, header, keys, path, put, raft_position};
-use super::server::{Server, bare_program, directed, on, program, refused};
-use super::system::{Scratch, free_port, refuse_calls};
+use super::server::{Server, bare_program, directed, on, program, rejected};
+use super::system::{Scratch, free_port, reject_calls};
 
 /// The ids that etcd gives to a cluster with one member named `default` at `http://localhost:2380`.
 const CLUSTER_ID: u64 = 14_841_639_068_965_178_418;
@@ -79,14 +79,14 @@ fn a_start_without_flags() {
 /// the clone belongs to another user.
 fn short_hash(revision: &str) -> Option<String> {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
-    let asked = Command::new("git").args(["rev-parse", "--verify", revision]).current_dir(root).output();
-    let asked = asked.ok().filter(|asked| asked.status.success() && root.join(".git").exists())?;
-    Some(String::from_utf8_lossy(&asked.stdout[..9]).into_owned())
+    let requested = Command::new("git").args(["rev-parse", "--verify", revision]).current_dir(root).output();
+    let requested = requested.ok().filter(|requested| requested.status.success() && root.join(".git").exists())?;
+    Some(String::from_utf8_lossy(&requested.stdout[..9]).into_owned())
 }
 
 /// `--version`, and the exit codes of commands that can't start a server.
 #[test]
-fn answers_and_exit_codes_without_a_server() {
+fn responses_and_exit_codes_without_a_server() {
     let output = program().arg("--version").output().expect("the program runs");
     let text = String::from_utf8(output.stdout).expect("text");
     let names: Vec<&str> = text.lines().map(|line| line.split(':').next().unwrap_or_default()).collect();
@@ -100,9 +100,9 @@ fn answers_and_exit_codes_without_a_server() {
         assert_eq!(short_hash(if is_prebuilt { commit } else { "HEAD" }).as_deref(), Some(commit), "{text}");
     }
     assert_eq!(output.status.code(), Some(0));
-    let (code, log) = refused(program().arg("--bogus"));
+    let (code, log) = rejected(program().arg("--bogus"));
     assert_eq!(code, Some(2), "{log}");
-    let (code, log) = refused(program().args(["--shards", "1025"]));
+    let (code, log) = rejected(program().args(["--shards", "1025"]));
     assert_eq!(code, Some(1), "{log}");
     assert!(log.contains("--shards must be <=1024"), "{log}");
 }
@@ -120,18 +120,18 @@ fn limited(limits: &str, data: &Path, port: u16) -> Command {
 #[test]
 fn a_limit_on_the_size_of_files_is_named() {
     let (scratch, port) = (Scratch::new("file-size"), free_port());
-    let (code, log) = refused(&mut limited("ulimit -f 1000", &scratch.0.join("data"), port));
+    let (code, log) = rejected(&mut limited("ulimit -f 1000", &scratch.0.join("data"), port));
     assert_eq!(code, Some(1), "{log}");
     assert!(log.contains("file too large"), "{log}");
 }
 
 /// If the limit of open files leaves none for clients, the server refuses to start, in etcd's words.
 #[test]
-fn a_limit_of_open_files_without_room_for_clients_is_refused() {
+fn a_limit_of_open_files_without_space_for_clients_is_rejected() {
     for limit in [64, 150] {
         let scratch = Scratch::new("few");
         let data = scratch.0.join("data");
-        let (code, log) = refused(&mut limited(&format!("ulimit -n {limit}"), &data, free_port()));
+        let (code, log) = rejected(&mut limited(&format!("ulimit -n {limit}"), &data, free_port()));
         assert_eq!(code, Some(1), "{log}");
         let line = log.lines().find(|line| line.contains("\"level\":\"fatal\"")).expect("says why");
         let line: serde_json::Value = serde_json::from_str(line).expect("JSON");
@@ -155,7 +155,7 @@ fn a_soft_limit_of_open_files_is_raised() {
 
 /// If the limit of open files makes the server turn clients away, the log says so.
 #[test]
-fn clients_beyond_the_limit_of_open_files_are_told_of() {
+fn clients_beyond_the_limit_of_open_files_are_notified_of() {
     let (scratch, port) = (Scratch::new("many"), free_port());
     let server = Server::start_with(&mut limited("ulimit -n 152", &scratch.0.join("data"), port), port);
     let served = [server.connect(), server.connect()];
@@ -176,10 +176,10 @@ fn clients_beyond_the_limit_of_open_files_are_told_of() {
 /// If there are too many shards for the limit of open files, the advice has to fit epoll: there is no other
 /// implementation to recommend.
 #[test]
-fn epoll_without_descriptors_is_refused_with_advice_that_fits() {
+fn epoll_without_descriptors_is_rejected_with_advice_that_fits() {
     let scratch = Scratch::new("queues");
     let mut command = limited("ulimit -n 160", &scratch.0.join("data"), free_port());
-    let (code, log) = refused(command.args(["--shards", "128", "--io", "epoll"]));
+    let (code, log) = rejected(command.args(["--shards", "128", "--io", "epoll"]));
     assert_eq!(code, Some(1), "{log}");
     let line = log.lines().find(|line| line.contains("\"level\":\"fatal\"")).expect("says why");
     assert!(line.contains("ulimit -n") && line.contains("lower --shards"), "{line}");
@@ -189,7 +189,7 @@ fn epoll_without_descriptors_is_refused_with_advice_that_fits() {
 /// The filter allows io_uring to be set up and refuses one of its other calls. Epoll serves, and one log line
 /// gives the reason and the remedy. With `--io uring` the server refuses to start with the same words.
 #[test]
-fn a_refused_call_of_io_uring_is_like_io_uring_refused() {
+fn a_rejected_call_of_io_uring_is_like_io_uring_rejected() {
     const ALLOW: &str = "seccomp profile that allows io_uring_setup, io_uring_enter and io_uring_register";
     for (call, number, reason, fix) in [
         (libc::SYS_io_uring_enter, libc::EPERM, "failed to receive with io_uring", ALLOW),
@@ -203,10 +203,10 @@ fn a_refused_call_of_io_uring_is_like_io_uring_refused() {
         let data = scratch.0.join("data");
         let start = || {
             let mut command = directed(bare_program(), &data, port);
-            refuse_calls(&mut command, &[call], number);
+            reject_calls(&mut command, &[call], number);
             command
         };
-        let (code, log) = refused(start().args(["--io", "uring"]));
+        let (code, log) = rejected(start().args(["--io", "uring"]));
         assert_eq!(code, Some(1), "{log}");
         let lines: Vec<&str> = log.lines().collect();
         let [_, fatal] = lines[..] else { panic!("the start and its end: {log}") };
@@ -248,13 +248,13 @@ fn a_unix_socket_is_served() {
     server.kill();
     assert!(scratch.0.join("localhost:23790").exists(), "a killed server leaves its file");
     let server = start();
-    let answer = server.connect().unary(path::RANGE, &get(b"key")).expect("the server reads");
-    assert_eq!(keys(&answer)[0].value, b"value");
+    let response = server.connect().unary(path::RANGE, &get(b"key")).expect("the server reads");
+    assert_eq!(keys(&response)[0].value, b"value");
     server.stop();
 }
 
 /// Answers the questions of a member that joins, each after a pause.
-fn answer_slowly(listener: &TcpListener, members: &str) {
+fn respond_slowly(listener: &TcpListener, members: &str) {
     for stream in listener.incoming() {
         let mut stream = stream.expect("a member connects");
         let head = BufReader::new(&stream).lines().map_while(Result::ok).take_while(|line| !line.is_empty());
@@ -275,17 +275,17 @@ fn answer_slowly(listener: &TcpListener, members: &str) {
 /// The kernel interrupts the wait for an answer when it cleans up the ring with which the start has tried
 /// io_uring.
 #[test]
-fn a_new_member_waits_for_the_answers_of_a_distant_one() {
+fn a_new_member_waits_for_the_responses_of_a_distant_one() {
     let scratch = Scratch::new("distant");
     let listener = TcpListener::bind("127.0.0.1:0").expect("there is a port");
     let other = format!("http://{}", listener.local_addr().expect("it is bound"));
     let own = "http://127.0.0.1:1";
     let members =
         format!(r#"[{{"id":1,"name":"a","peerURLs":["{other}"]}},{{"id":2,"peerURLs":["{own}"]}}]"#);
-    std::thread::spawn(move || answer_slowly(&listener, &members));
+    std::thread::spawn(move || respond_slowly(&listener, &members));
     let mut command = on(&scratch.0.join("data"), free_port());
     command.args(["--name=b", "--initial-cluster-state=existing", "--initial-advertise-peer-urls", own]);
-    let (_, log) = refused(command.arg(format!("--initial-cluster=a={other},b={own}")));
+    let (_, log) = rejected(command.arg(format!("--initial-cluster=a={other},b={own}")));
     // Only the answer to its last question tells it this.
     assert!(log.contains("the cluster is being downgraded"), "{log}");
 }

@@ -27,12 +27,12 @@ fn a_signal_stops_it_gracefully() {
         let stream = watcher.open(path::WATCH, &watch_everything()).expect("the watch opens");
         watcher.next_message(stream).expect("the watch is created");
         let watcher = std::thread::spawn(move || {
-            let (mut told, mut ended) = (false, false);
+            let (mut reported, mut ended) = (false, false);
             while let Ok(event) = watcher.next() {
-                told |= matches!(event, Event::GoAway(_));
+                reported |= matches!(event, Event::GoAway(_));
                 ended |= matches!(event, Event::End(at, _) if at == stream);
             }
-            (told, ended)
+            (reported, ended)
         });
         // A client that reads nothing, not even the GOAWAY, is disconnected at the end of the drain.
         let silent = (round == 2).then(|| {
@@ -50,7 +50,7 @@ fn a_signal_stops_it_gracefully() {
         assert!(in_time(took < DRAIN_AT_MOST), "the stop took {took:?}");
         let (reports, newest) = load.join();
         for report in &reports {
-            assert!(report.told_to_go, "every client gets a GOAWAY");
+            assert!(report.is_sent_away, "every client gets a GOAWAY");
             assert_eq!(report.dropped, 0, "every call that was taken is answered");
         }
         assert_eq!(

@@ -249,12 +249,12 @@ fn error(number: i32) -> u32 {
 }
 
 /// Makes all calls of io_uring fail with this error for the program of `command`. All other calls work.
-pub(crate) fn refuse_io_uring(command: &mut Command, number: i32) {
-    refuse_calls(command, &IO_URING, number);
+pub(crate) fn reject_io_uring(command: &mut Command, number: i32) {
+    reject_calls(command, &IO_URING, number);
 }
 
 /// Makes these calls fail with this error for the program of `command`. All other calls work.
-pub(crate) fn refuse_calls(command: &mut Command, calls: &[libc::c_long], number: i32) {
+pub(crate) fn reject_calls(command: &mut Command, calls: &[libc::c_long], number: i32) {
     let mut filter = Filter::new();
     calls.iter().for_each(|call| filter.on(*call, error(number)));
     filter.otherwise(libc::SECCOMP_RET_ALLOW);

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use etchd_stdx::skip::skip;
 
-use super::client::{Endpoint, PATIENCE, ask};
+use super::client::{Endpoint, WAIT_MAX, send_request};
 use super::server::{Init, Server, on};
 use super::system::{Scratch, free_port};
 
@@ -27,19 +27,19 @@ fn member_of(urls: &[String], number: usize, data: &Path, port: u16) -> Command 
 }
 
 /// Sends a request to an address for monitoring as soon as something listens there.
-fn ask_when_bound(port: u16, path: &str) -> String {
-    let deadline = Instant::now() + PATIENCE;
+fn request_when_bound(port: u16, path: &str) -> String {
+    let deadline = Instant::now() + WAIT_MAX;
     while std::net::TcpStream::connect(("127.0.0.1", port)).is_err() {
         assert!(Instant::now() < deadline, "nothing listens at {port}");
         std::thread::sleep(Duration::from_millis(10));
     }
-    ask(port, path)
+    send_request(port, path)
 }
 
 /// `--listen-metrics-urls` answers probes and Prometheus while a member waits for a quorum, on its first
 /// start and on a later one, and while it waits for a discovery service.
 #[test]
-fn monitoring_is_answered_before_the_member_serves() {
+fn monitoring_gets_a_response_before_the_member_serves() {
     let (scratch, port) = (Scratch::new("waiting"), free_port());
     let service = format!("http://127.0.0.1:{}", free_port());
     let data = scratch.0.join("data");
@@ -64,9 +64,9 @@ fn monitoring_is_answered_before_the_member_serves() {
                 ("/metrics", 200, "\netcd_server_has_leader 0\n"),
                 ("/health", 503, "RAFT NO LEADER"),
             ] {
-                let answer = ask_when_bound(metrics, path);
-                let is_right = answer.starts_with(&format!("HTTP/1.1 {code} ")) && answer.contains(text);
-                assert!(is_right, "{path} {moment}: {answer}\n{}", server.log());
+                let response = request_when_bound(metrics, path);
+                let is_right = response.starts_with(&format!("HTTP/1.1 {code} ")) && response.contains(text);
+                assert!(is_right, "{path} {moment}: {response}\n{}", server.log());
             }
             server.wait_line(waits);
         }
@@ -76,7 +76,7 @@ fn monitoring_is_answered_before_the_member_serves() {
 
 /// systemd ends a start that sends no message for 90 s, so a member that waits has to send some.
 #[test]
-fn systemd_is_told_that_the_start_goes_on() {
+fn systemd_is_notified_that_the_start_goes_on() {
     let (scratch, port) = (Scratch::new("systemd"), free_port());
     let socket = scratch.0.join("notify");
     let init = Init::at(&socket);

@@ -6,11 +6,11 @@ use std::net::TcpStream;
 use etchd_protocol::wire::h2::frame::{self, PREFACE, kind};
 
 use super::hostile::{GROWTH_BYTES_MAX, Target, serve};
-use crate::crash::client::PATIENCE;
+use crate::crash::client::WAIT_MAX;
 
 fn connect(port: u16) -> TcpStream {
     let socket = TcpStream::connect(("127.0.0.1", port)).expect("the server takes connections");
-    socket.set_read_timeout(Some(PATIENCE)).expect("sockets have timeouts");
+    socket.set_read_timeout(Some(WAIT_MAX)).expect("sockets have timeouts");
     socket
 }
 
@@ -120,18 +120,18 @@ fn pipelined_requests() {
     let mut socket = connect(target.port);
     let mut reader = socket.try_clone().expect("descriptors are left");
     let requests = b"GET /version HTTP/1.1\r\nHost: a\r\n\r\n".repeat(1_000);
-    let answers = std::thread::scope(|scope| {
+    let responses = std::thread::scope(|scope| {
         let reading = scope.spawn(move || {
-            let (mut answers, mut buffer, mut last) = (0, vec![0; 64 * 1024], Vec::new());
-            while answers < REQUESTS {
+            let (mut responses, mut buffer, mut last) = (0, vec![0; 64 * 1024], Vec::new());
+            while responses < REQUESTS {
                 let count = reader.read(&mut buffer).expect("it answers");
-                assert!(count > 0, "after {answers} answers");
+                assert!(count > 0, "after {responses} answers");
                 last.extend_from_slice(&buffer[..count]);
-                answers += last.windows(9).filter(|window| window == b"HTTP/1.1 ").count();
+                responses += last.windows(9).filter(|window| window == b"HTTP/1.1 ").count();
                 let kept = last.len().min(8);
                 last.drain(..last.len() - kept);
             }
-            answers
+            responses
         });
         for _ in 0..REQUESTS / 1_000 {
             socket.write_all(&requests).expect("it reads");
@@ -139,7 +139,7 @@ fn pipelined_requests() {
         serve(&target.server, 1_000);
         reading.join().expect("the reader ends")
     });
-    assert_eq!(answers, REQUESTS);
+    assert_eq!(responses, REQUESTS);
     let grown = target.growth_bytes();
     println!("pipelined: grew {} KiB", grown >> 10);
     assert!(grown <= GROWTH_BYTES_MAX, "it grew by {grown} bytes");

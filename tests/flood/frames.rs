@@ -19,7 +19,7 @@ fn pings() {
 }
 
 #[test]
-fn ping_acks_that_nobody_asked_for() {
+fn ping_acks_that_nobody_requested() {
     let attack = Attack::beyond("cheap_frames");
     flood("ping-acks", &attack, |wire| wire.raw(kind::PING, flag::ACK, 0, &[7; 8]));
 }
@@ -32,7 +32,7 @@ fn settings() {
 }
 
 #[test]
-fn settings_acks_that_nobody_asked_for() {
+fn settings_acks_that_nobody_requested() {
     let attack = Attack::beyond("cheap_frames");
     flood("settings-acks", &attack, |wire| wire.raw(kind::SETTINGS, flag::ACK, 0, &[]));
 }

@@ -14,7 +14,7 @@ use etchd_protocol::wire::h2::frame::{self, FrameHead, HEAD_BYTES, PREFACE, flag
 use etchd_state::api::requests::RangeRequest;
 use etchd_stdx::limits;
 
-use crate::crash::client::{PATIENCE, ask, path, put, puts};
+use crate::crash::client::{WAIT_MAX, send_request, path, put, puts};
 use crate::crash::server::{Server, on};
 use crate::crash::system::{Scratch, free_port};
 
@@ -218,7 +218,7 @@ impl Target {
         serve(&server, 200);
         touch_receive_buffers(&server);
         put_listed(&server, keys);
-        ask(port, "/metrics");
+        send_request(port, "/metrics");
         let baseline = server.resident_bytes();
         Target { server, port, baseline, scratch }
     }
@@ -236,7 +236,7 @@ impl Target {
     /// How often a bound was reached, from the metrics.
     pub(crate) fn breaches(&self, bound: &str) -> u64 {
         let line = format!("etchd_client_bounds_reached_total{{bound=\"{bound}\"}} ");
-        let text = ask(self.port, "/metrics");
+        let text = send_request(self.port, "/metrics");
         let value = text.lines().find_map(|l| l.strip_prefix(&line));
         value.unwrap_or_else(|| panic!("no {line}in\n{text}")).parse().expect("a number")
     }
@@ -246,7 +246,7 @@ impl Target {
     fn wait_idle(&self, growth_bytes_max: u64) {
         let begun = Instant::now();
         let mut before = self.processor_seconds();
-        while begun.elapsed() < PATIENCE && self.growth_bytes() < HOPELESS * growth_bytes_max {
+        while begun.elapsed() < WAIT_MAX && self.growth_bytes() < HOPELESS * growth_bytes_max {
             std::thread::sleep(IDLE);
             let now = self.processor_seconds();
             if now - before < IDLE.as_secs_f64() / 10.0 {
@@ -257,14 +257,14 @@ impl Target {
     }
 
     fn processor_seconds(&self) -> f64 {
-        let text = ask(self.port, "/metrics");
+        let text = send_request(self.port, "/metrics");
         let value = text.lines().find_map(|line| line.strip_prefix("process_cpu_seconds_total "));
         value.expect("the process is measured").parse().expect("a number")
     }
 
     /// All bounds that were reached, for error messages.
     pub(crate) fn breaches_all(&self) -> Vec<String> {
-        let text = ask(self.port, "/metrics");
+        let text = send_request(self.port, "/metrics");
         let lines = text.lines().filter_map(|line| line.strip_prefix("etchd_client_bounds_reached_total"));
         lines.filter(|line| !line.ends_with(" 0")).map(str::to_owned).collect()
     }
@@ -350,8 +350,8 @@ fn run(target: &Target, attack: &Attack, served: &AtomicBool, mut fill: impl FnM
     while goes_on(wire.frames, attack, served) {
         seen.connections += 1;
         let socket = TcpStream::connect(("127.0.0.1", target.port)).expect("the server takes connections");
-        let patience = if attack.reads && !attack.waits { PATIENCE } else { STUCK };
-        socket.set_write_timeout(Some(patience)).expect("sockets have timeouts");
+        let timeout = if attack.reads && !attack.waits { WAIT_MAX } else { STUCK };
+        socket.set_write_timeout(Some(timeout)).expect("sockets have timeouts");
         let reader = attack.reads.then(|| read(socket.try_clone().expect("descriptors are left")));
         wire.stream = 1;
         wire.out.clear();

@@ -141,7 +141,7 @@ fn watches_that_come_and_go() {
 /// Watches that are created while no answer is read. The server creates further ones only when the answers
 /// are read.
 #[test]
-fn watches_whose_answers_are_not_read() {
+fn watches_whose_responses_are_not_read() {
     let create = create(0);
     // The client ignores the window of its stream.
     let settings = vec![(setting::INITIAL_WINDOW_SIZE, 0)];
@@ -156,7 +156,7 @@ fn watches_whose_answers_are_not_read() {
 
 /// One watch that is created and cancelled again and again, while no answer is read.
 #[test]
-fn watches_that_come_and_go_and_answers_are_not_read() {
+fn watches_that_come_and_go_and_responses_are_not_read() {
     let create = create(7);
     let cancel = encode(&WatchRequest::Cancel(WatchCancelRequest { watch_id: 7 }));
     let settings = vec![(setting::INITIAL_WINDOW_SIZE, 0)];
@@ -182,10 +182,10 @@ fn watches_in_one_go() {
     frame::write_settings(&mut wire.out, &[]);
     frame::write_settings_ack(&mut wire.out);
     wire.call(path::WATCH, &[]);
-    let (say, told) = mpsc::channel();
+    let (say, reported) = mpsc::channel();
     let mut reading = socket.try_clone().expect("descriptors are left");
     let reader = std::thread::spawn(move || {
-        let (mut answers, mut created) = (Assembler::default(), 0);
+        let (mut responses, mut created) = (Assembler::default(), 0);
         while created < WATCHES {
             let mut head = [0; HEAD_BYTES];
             reading.read_exact(&mut head).expect("the server answers");
@@ -195,7 +195,7 @@ fn watches_in_one_go() {
             assert!(!matches!(head.kind, kind::RST_STREAM | kind::GOAWAY), "{payload:?}");
             let mut rest = &payload[..];
             while head.kind == kind::DATA && !rest.is_empty() {
-                let whole = answers.feed(&mut rest, 1 << 20).expect("answers are short");
+                let whole = responses.feed(&mut rest, 1 << 20).expect("answers are short");
                 created += usize::from(whole.is_some());
             }
             say.send((head, payload)).expect("the writer waits for it");
@@ -213,7 +213,7 @@ fn watches_in_one_go() {
         }
         socket.write_all(&wire.out).expect("the server reads");
         wire.out.clear();
-        let Ok((head, payload)) = told.recv() else { break };
+        let Ok((head, payload)) = reported.recv() else { break };
         match head.kind {
             kind::WINDOW_UPDATE => {
                 let increment = payload.iter().fold(0, |sum, byte| sum << 8 | usize::from(*byte));

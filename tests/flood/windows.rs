@@ -28,7 +28,7 @@ fn window_updates_of_zero() {
 
 /// CVE-2019-9511 and CVE-2019-9517: the client requests answers and does not take them.
 #[test]
-fn answers_that_are_not_taken() {
+fn responses_that_are_not_taken() {
     let message = encode(&everything());
     let attack = Attack { settings: vec![(setting::INITIAL_WINDOW_SIZE, 0)], ..Attack::beyond("streams") };
     flood("untaken-answers", &attack, |wire| {

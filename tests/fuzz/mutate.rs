@@ -140,7 +140,7 @@ pub(crate) fn log(prng: &mut Prng, input: &mut [u8]) {
         }
     }
     if prng.chance(9, 10) {
-        mend(input);
+        repair(input);
     }
 }
 
@@ -194,7 +194,7 @@ fn walk(input: &[u8], mut each: impl FnMut(usize, usize)) {
 }
 
 /// Makes all checksums right.
-fn mend(input: &mut [u8]) {
+fn repair(input: &mut [u8]) {
     let mut batch = 0;
     for (at, bytes) in places(input) {
         let (place, sum) = match bytes {
@@ -227,17 +227,17 @@ mod tests {
     /// The checksums are those of the log itself: a valid log does not change, and one without its checksums
     /// is repaired.
     #[test]
-    fn sums_are_mended() {
+    fn sums_are_repaired() {
         for whole in super::super::seeds::of("log") {
             let mut same = whole.clone();
-            mend(&mut same);
+            repair(&mut same);
             assert!(same == whole);
             for (at, bytes) in places(&whole) {
                 let sum = at + if bytes == SEGMENT_HEADER { 12 } else { 0 };
                 same[sum..sum + 4].fill(0);
             }
             assert!(same != whole);
-            mend(&mut same);
+            repair(&mut same);
             assert!(same == whole);
         }
     }

@@ -24,18 +24,18 @@ pub(crate) fn unpack(packed: &[u8]) -> Vec<Vec<u8>> {
 }
 
 /// Writes each input into a file of its own.
-pub(crate) fn write_out(folder: &Path, inputs: &[Vec<u8>]) {
-    fs::create_dir_all(folder).expect("makes the folder");
+pub(crate) fn write_out(directory: &Path, inputs: &[Vec<u8>]) {
+    fs::create_dir_all(directory).expect("makes the folder");
     for (nth, input) in inputs.iter().enumerate() {
-        fs::write(folder.join(format!("seed-{nth:04}")), input).expect("writes a seed");
+        fs::write(directory.join(format!("seed-{nth:04}")), input).expect("writes a seed");
     }
 }
 
 /// Packs the files of a folder, the shortest first, until the packed file has reached the size that is worth
 /// keeping.
-pub(crate) fn pack(folder: &Path, target: &Path) {
+pub(crate) fn pack(directory: &Path, target: &Path) {
     const BYTES_MAX: usize = 24 * 1024;
-    let files = fs::read_dir(folder).expect("lists the inputs").map(|file| file.expect("lists").path());
+    let files = fs::read_dir(directory).expect("lists the inputs").map(|file| file.expect("lists").path());
     let mut inputs: Vec<Vec<u8>> = files.map(|path| fs::read(path).expect("reads an input")).collect();
     inputs.sort_by_key(|input| (input.len(), input.clone()));
     inputs.dedup();

@@ -87,11 +87,11 @@ fn fuzz(name: &str) {
             }
         }
     }
-    if let Ok(folder) = std::env::var("ETCHD_FUZZ_SEEDS") {
-        pack::write_out(&Path::new(&folder).join(name), &inputs);
+    if let Ok(directory) = std::env::var("ETCHD_FUZZ_SEEDS") {
+        pack::write_out(&Path::new(&directory).join(name), &inputs);
     }
-    if let Ok(folder) = std::env::var("ETCHD_FUZZ_PACK") {
-        pack::pack(&Path::new(&folder).join(format!("{name}-least")), &corpus.join("found.gz"));
+    if let Ok(directory) = std::env::var("ETCHD_FUZZ_PACK") {
+        pack::pack(&Path::new(&directory).join(format!("{name}-least")), &corpus.join("found.gz"));
         return;
     }
     let check = checker(target);

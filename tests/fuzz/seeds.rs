@@ -37,9 +37,9 @@ pub(crate) fn of(target: &str) -> Vec<Vec<u8>> {
             etcd_files([NEW_DATABASE, NEW_SNAPSHOT, NEW_LOG]),
         ],
         "peers" => links(),
-        "services" => vec![answers_of_services()],
+        "services" => vec![responses_of_services()],
         "names" => {
-            vec![answer_of_names(), b"nameserver 10.0.0.1\nsearch a b.\noptions ndots:3 timeout:1".to_vec()]
+            vec![response_of_names(), b"nameserver 10.0.0.1\nsearch a b.\noptions ndots:3 timeout:1".to_vec()]
         }
         "json" => bodies_in_json(),
         "backups" => vec![backup()],
@@ -136,7 +136,7 @@ fn connections() -> Vec<Vec<u8>> {
     vec![out, bomb, requests_over_http1().remove(0)]
 }
 
-fn answers_of_services() -> Vec<u8> {
+fn responses_of_services() -> Vec<u8> {
     let mut out = Vec::new();
     frame::write_settings(&mut out, &[(setting::INITIAL_WINDOW_SIZE, 1_000)]);
     // A response header, and a key with its revision and its value.
@@ -150,22 +150,22 @@ fn answers_of_services() -> Vec<u8> {
         raw(&mut out, kind::CONTINUATION, flag::END_HEADERS, stream, second);
         raw(&mut out, kind::PING, 0, 0, &[1; 8]);
     }
-    let refusal = status::trailers_only_block(200, b"", status::Code::NotFound, "none, 100 %");
-    raw(&mut out, kind::HEADERS, end, 7, &refusal);
+    let rejection = status::trailers_only_block(200, b"", status::Code::NotFound, "none, 100 %");
+    raw(&mut out, kind::HEADERS, end, 7, &rejection);
     raw(&mut out, kind::RST_STREAM, 0, 7, &[0; 4]);
     raw(&mut out, kind::GOAWAY, 0, 0, &[0, 0, 0, 7, 0, 0, 0, 0]);
     out
 }
 
 /// An answer with an alias, and with a record of the service whose name is [`NAME`].
-fn answer_of_names() -> Vec<u8> {
-    let mut answer = dns::ask(7, NAME).expect("it is a name");
-    let question_bytes = answer.len() - 11;
-    answer[2..12].copy_from_slice(&[0x81, 0x80, 0, 1, 0, 2, 0, 0, 0, 1]);
+fn response_of_names() -> Vec<u8> {
+    let mut response = dns::query(7, NAME).expect("it is a name");
+    let query_bytes = response.len() - 11;
+    response[2..12].copy_from_slice(&[0x81, 0x80, 0, 1, 0, 2, 0, 0, 0, 1]);
     let records = b"\xc0\x0c\0\x05\0\x01\0\0\0\x3c\0\x04\x01c\xc0\x0c\xc0\x0c\0\x21\0\x01\0\0\0\x3c\0\x0a\0\x01\0\x02\x09\x4c\x01d\xc0\x0c";
-    answer.splice(question_bytes..question_bytes, records.iter().copied());
-    assert!(matches!(dns::read_answer(7, NAME, &answer, true), dns::Answer::Services(_)));
-    answer
+    response.splice(query_bytes..query_bytes, records.iter().copied());
+    assert!(matches!(dns::read_answer(7, NAME, &response, true), dns::Answer::Services(_)));
+    response
 }
 
 fn requests_over_http1() -> Vec<Vec<u8>> {
@@ -360,7 +360,7 @@ fn links() -> Vec<Vec<u8>> {
     let to = |kind| Message { kind, to: MemberId(1), from: MemberId(2), term: Term(3), ..Message::default() };
     let said = |choice: u8, bytes: Vec<u8>| [vec![choice], bytes].concat();
     let mut member_2 = member(2);
-    let asks_for_streams = carry_out(&mut member_2).1;
+    let requests_streams = carry_out(&mut member_2).1;
     member_2.send(NOW, vec![to(MessageKind::Vote)]);
     let posts = carry_out(&mut member_2).1;
     let conf_state = ConfState { voters: vec![MemberId(2)], learners: vec![MemberId(1)] };
@@ -380,5 +380,5 @@ fn links() -> Vec<Vec<u8>> {
     let next = Message { index: LogIndex(3), log_term: Term(3), ..to(MessageKind::Append) };
     member_2.send(NOW, vec![append, next]);
     let appends = carry_out(&mut member_2).1;
-    vec![said(0, asks_for_streams), said(0, posts), said(0, sends_snapshot), said(1, appends)]
+    vec![said(0, requests_streams), said(0, posts), said(0, sends_snapshot), said(1, appends)]
 }

@@ -14,11 +14,11 @@ use etchd_clients::front::resolve;
 use etchd_clients::gateway;
 use etchd_clients::gateway::socket::SocketText;
 use etchd_consensus::cluster::registry::{self, Registry};
-use etchd_consensus::peers::{self, Answer, ConnectionId, Contact, Effect, Peers, SnapshotEvent};
+use etchd_consensus::peers::{self, PeerResponse, ConnectionId, Contact, Effect, Peers, SnapshotEvent};
 use etchd_consensus::raft::MemberId;
 use etchd_consensus::repair::RepairMarker;
 use etchd_consensus::wal::{
-    self, Outcome, Recovery, RecoveryStart, Refused, SEGMENT_HEADER_BYTES, SegmentBlock,
+    self, Outcome, Recovery, RecoveryStart, Rejected, SEGMENT_HEADER_BYTES, SegmentBlock,
 };
 use etchd_member::config::Host;
 use etchd_member::config::options::{self, Command};
@@ -122,7 +122,7 @@ fn connection(input: &[u8], protocols: Protocols) {
         rest = after;
         loop {
             match session.poll_event() {
-                Some(event) => answer(&mut session, event, turn, now),
+                Some(event) => respond(&mut session, event, turn, now),
                 None if session.handle_unread(now) => {}
                 None => break,
             }
@@ -193,7 +193,7 @@ impl JsonMessage for Verbatim {
     }
 }
 
-fn answer(session: &mut Session, event: SessionEvent, turn: usize, now: Monotonic) {
+fn respond(session: &mut Session, event: SessionEvent, turn: usize, now: Monotonic) {
     match event {
         SessionEvent::Call { stream, message, .. } => match turn % 4 {
             0 => {}
@@ -232,7 +232,7 @@ fn answer(session: &mut Session, event: SessionEvent, turn: usize, now: Monotoni
         SessionEvent::Request { .. }
         | SessionEvent::Cancelled { .. }
         | SessionEvent::DeadlineExceeded { .. }
-        | SessionEvent::Room { .. }
+        | SessionEvent::Writable { .. }
         | SessionEvent::Undone { .. } => {}
     }
 }
@@ -502,7 +502,7 @@ pub(crate) fn records(input: &[u8]) {
     drop(rebuild(marks, vec![segment], None, 1, pages));
 }
 
-fn recover(input: &[u8]) -> Result<(), Refused> {
+fn recover(input: &[u8]) -> Result<(), Rejected> {
     let images: Vec<Bytes> = input.chunks(SEGMENT_BYTES as usize).map(Bytes::copy_from_slice).collect();
     let head = |bytes: &Bytes| bytes[..bytes.len().min(SEGMENT_HEADER_BYTES)].to_vec();
     let blocks = images.iter().zip(1..).map(|(image, number)| SegmentBlock { number, bytes: head(image) });
@@ -586,9 +586,9 @@ pub(crate) fn carry_out(peers: &mut Peers) -> (Vec<ConnectionId>, Vec<u8>) {
                 written.extend(pieces.concat());
                 peers.handle_written(NOW, connection);
             }
-            Effect::Asked { request, .. } => peers.answer(NOW, request, &Answer::InternalError),
+            Effect::Requested { request, .. } => peers.respond(NOW, request, &PeerResponse::InternalError),
             Effect::Snapshot(SnapshotEvent::Ends(connection)) => {
-                peers.answer_snapshot(NOW, connection, Ok(()))
+                peers.respond_to_snapshot(NOW, connection, Ok(()))
             }
             Effect::Snapshot(SnapshotEvent::Wanted(to)) => peers.send_snapshot_part(to, &Bytes::new()),
             Effect::Snapshot(SnapshotEvent::Part { connection, bytes }) => {
@@ -603,17 +603,17 @@ pub(crate) fn carry_out(peers: &mut Peers) -> (Vec<ConnectionId>, Vec<u8>) {
 /// The answers of a discovery service to several calls. They arrive in parts.
 pub(crate) fn services(input: &[u8]) {
     let mut client = Client::new("a:1".to_owned(), false);
-    let (mut rest, mut turn, mut is_answered) = (input, input.len(), true);
+    let (mut rest, mut turn, mut has_response) = (input, input.len(), true);
     while !rest.is_empty() {
-        if is_answered && client.call("/a.B/C", &[("token", "t")], b"message").is_err() {
+        if has_response && client.call("/a.B/C", &[("token", "t")], b"message").is_err() {
             return;
         }
         turn = turn.wrapping_mul(31).wrapping_add(7);
         let (part, after) = rest.split_at((1 + turn % 500).min(rest.len()));
-        let Ok(answer) = client.receive(part) else { return };
-        is_answered = answer.is_some();
-        if let Some(Ok(message)) = answer {
-            assert!(message.len() <= etchd_stdx::limits::discovery::ANSWER_BYTES_MAX);
+        let Ok(respond) = client.receive(part) else { return };
+        has_response = respond.is_some();
+        if let Some(Ok(message)) = respond {
+            assert!(message.len() <= etchd_stdx::limits::discovery::RESPONSE_BYTES_MAX);
             let registry = Registry::new("t", 1);
             drop(registry::read_entries(&message).map(|entries| registry.registration_state(entries, 2)));
             drop(login::read_token(&message));
@@ -660,11 +660,11 @@ struct Unreadable;
 
 impl replay::Source for Unreadable {
     fn load(&self, base: &Object, _: &[Object]) -> Result<(Bytes, Vec<Bytes>), Problem> {
-        Err(Problem::damaged(base)(String::new()))
+        Err(Problem::corrupt(base)(String::new()))
     }
 
     fn changes(&self, objects: &[Object]) -> impl Iterator<Item = Result<Changes, Problem>> {
-        objects.iter().map(|object| Err(Problem::damaged(object)(String::new())))
+        objects.iter().map(|object| Err(Problem::corrupt(object)(String::new())))
     }
 }
 

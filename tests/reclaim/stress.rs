@@ -30,7 +30,7 @@ const VALUE_BYTES: usize = 700;
 /// The writer waits for readers that are further behind than this number of revisions.
 const LAG_MAX: Revision = 400;
 /// The run has failed if there was no progress for this time.
-const PATIENCE: Duration = Duration::from_secs(60);
+const WAIT_MAX: Duration = Duration::from_secs(60);
 
 /// One change of a key.
 #[derive(Clone, Copy)]
@@ -417,7 +417,7 @@ fn pass_messages(count: usize, progress: &AtomicU64) {
     let sleeps = [Sleep::new(), Sleep::new()];
     let here = thread::current();
     thread::scope(|scope| {
-        let answering = scope.spawn(|| {
+        let responding = scope.spawn(|| {
             let mut seen = 0;
             while seen < count {
                 while let Some(boxed) = from_here.receive() {
@@ -433,27 +433,27 @@ fn pass_messages(count: usize, progress: &AtomicU64) {
                 }
             }
         });
-        let (mut sent, mut answered) = (0, 0);
-        while answered < count {
-            while sent < count && sent - answered < CREDITS {
+        let (mut sent, mut responded) = (0, 0);
+        while responded < count {
+            while sent < count && sent - responded < CREDITS {
                 assert!(there.send(Box::new(sent)).is_ok(), "there is room for all credits");
                 sent += 1;
                 if sleeps[1].notify(notice::CALLED) {
-                    answering.thread().unpark();
+                    responding.thread().unpark();
                 }
             }
             while let Some(boxed) = from_there.receive() {
-                assert_eq!(*boxed, answered);
-                answered += 1;
+                assert_eq!(*boxed, responded);
+                responded += 1;
             }
             progress.fetch_add(1, Ordering::Relaxed);
-            if answered < sent && (sent == count || sent - answered == CREDITS) {
+            if responded < sent && (sent == count || sent - responded == CREDITS) {
                 sleep(&sleeps[0]);
             }
         }
         // The thread sanitizer recognises the end of a thread only by an explicit `join`, not by the end of
         // the scope.
-        answering.join().expect("the other thread ends");
+        responding.join().expect("the other thread ends");
     });
 }
 
@@ -472,11 +472,11 @@ fn watch_over(progress: Arc<AtomicU64>) {
         loop {
             let now = progress.load(Ordering::Relaxed);
             if now == before {
-                eprintln!("nothing goes on for {PATIENCE:?}: a deadlock or a lost wake");
+                eprintln!("nothing goes on for {WAIT_MAX:?}: a deadlock or a lost wake");
                 std::process::exit(1);
             }
             before = now;
-            thread::sleep(PATIENCE);
+            thread::sleep(WAIT_MAX);
         }
     });
 }

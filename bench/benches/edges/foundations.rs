@@ -19,7 +19,7 @@ use std::task::{Poll, Waker};
 use std::time::Instant;
 
 use bytes::Bytes;
-use etchd_bench::suite::folder::Folder;
+use etchd_bench::suite::directory::Directory;
 use etchd_bench::system::{cpu_of, own_cpu};
 use etchd_platform::disk::{DataDirectory, DiskOptions, Syncs};
 use etchd_platform::io::{Completion, SendPieces};
@@ -38,15 +38,15 @@ const ANY: &str = "127.0.0.1:0";
 /// What a server is told.
 struct Job<'a> {
     /// Gets the address at which it listens.
-    tell: mpsc::Sender<SocketAddr>,
+    report: mpsc::Sender<SocketAddr>,
     /// The folder of the log, if messages have to be durable.
-    folder: Option<&'a Path>,
+    directory: Option<&'a Path>,
 }
 
 impl Job<'_> {
     /// The log of the runtimes, whose blocks are written already, as those of our segments are.
     fn file(&self) -> Option<File> {
-        let path = self.folder?.join("log");
+        let path = self.directory?.join("log");
         if !path.exists() {
             std::fs::write(&path, vec![0; SEGMENT_BYTES as usize]).expect("writes");
         }
@@ -61,25 +61,25 @@ fn place(block: u64) -> u64 {
 
 /// Memory, and the place in it at which a block begins that is aligned for direct writes.
 fn aligned_block() -> (Vec<u8>, usize) {
-    let room = vec![0; 2 * BLOCK];
-    let first = room.as_ptr().align_offset(BLOCK);
-    (room, first)
+    let space = vec![0; 2 * BLOCK];
+    let first = space.as_ptr().align_offset(BLOCK);
+    (space, first)
 }
 
 /// Runs a server, and clients that each have one message under way.
-fn cost(serve: fn(Job<'_>), folder: Option<&Path>) -> Cost {
+fn cost(serve: fn(Job<'_>), directory: Option<&Path>) -> Cost {
     std::thread::scope(|scope| {
-        let (tell, address) = mpsc::channel();
-        scope.spawn(move || serve(Job { tell, folder }));
+        let (report, address) = mpsc::channel();
+        scope.spawn(move || serve(Job { report, directory }));
         let address = address.recv().expect("it listens");
         let connect = |_| TcpStream::connect(address).expect("connects");
         let mut clients: Vec<TcpStream> = (0..CONNECTIONS).map(connect).collect();
         let mut exchange = |number: usize| {
-            let (message, mut answer) = ([number as u8; MESSAGE_BYTES], [0; MESSAGE_BYTES]);
+            let (message, mut response) = ([number as u8; MESSAGE_BYTES], [0; MESSAGE_BYTES]);
             clients.iter_mut().for_each(|client| client.write_all(&message).expect("sends"));
             for client in &mut clients {
-                client.read_exact(&mut answer).expect("receives");
-                assert_eq!(answer, message);
+                client.read_exact(&mut response).expect("receives");
+                assert_eq!(response, message);
             }
         };
         // Connections and helper threads are made meanwhile.
@@ -93,8 +93,8 @@ fn cost(serve: fn(Job<'_>), folder: Option<&Path>) -> Cost {
 }
 
 fn on_our_edge<I: HostIo>(make: fn(HostOptions) -> I, job: &Job<'_>) {
-    let data = job.folder.map(|folder| {
-        let options = DiskOptions { data_dir: folder.join("data"), wal_dir: None, syncs: Syncs::On };
+    let data = job.directory.map(|directory| {
+        let options = DiskOptions { data_dir: directory.join("data"), wal_dir: None, syncs: Syncs::On };
         let data = DataDirectory::open(&options).expect("opens");
         if data.log().segments().expect("lists").is_empty() {
             data.log().create_segment(1, SEGMENT_BYTES).expect("creates");
@@ -104,7 +104,7 @@ fn on_our_edge<I: HostIo>(make: fn(HostOptions) -> I, job: &Job<'_>) {
     let listener = Listener::bind(&ListenAddress::Tcp(ANY.parse().expect("an address"))).expect("binds");
     let ListenAddress::Tcp(address) = *listener.address() else { panic!("not TCP") };
     let mut io = make(HostOptions::new(vec![listener], data));
-    job.tell.send(address).expect("somebody waits");
+    job.report.send(address).expect("somebody waits");
     let (mut received, mut writing, mut ready) = (Vec::new(), Vec::new(), VecDeque::new());
     let (mut out, mut sending, mut pieces, mut gone, mut blocks) =
         (Vec::new(), Vec::new(), SendPieces::default(), 0, 0);
@@ -123,7 +123,7 @@ fn on_our_edge<I: HostIo>(make: fn(HostOptions) -> I, job: &Job<'_>) {
                 other => panic!("unexpected {other:?}"),
             }
         }
-        if job.folder.is_none() {
+        if job.directory.is_none() {
             ready.extend(received.drain(..));
         }
         while ready.front().is_some_and(|(conn, _)| !sending.contains(conn))
@@ -159,7 +159,7 @@ struct Log {
 
 impl Log {
     fn new(job: &Job<'_>) -> Rc<Log> {
-        Rc::new(Log { is_used: job.folder.is_some(), ..Log::default() })
+        Rc::new(Log { is_used: job.directory.is_some(), ..Log::default() })
     }
 
     /// Waits until a message is durable.
@@ -210,17 +210,17 @@ fn on_monoio(job: Job<'_>) {
         let (listener, log) = (monoio::net::TcpListener::bind(ANY).expect("binds"), Log::new(&job));
         if let Some(file) = job.file() {
             let (file, log) = (monoio::fs::File::from_std(file).expect("takes it"), log.clone());
-            let (mut room, first) = aligned_block();
+            let (mut space, first) = aligned_block();
             let write = async move |bytes: &[u8], at| {
-                room[first..first + bytes.len()].copy_from_slice(bytes);
+                space[first..first + bytes.len()].copy_from_slice(bytes);
                 let (result, block) =
-                    file.write_at(std::mem::take(&mut room).slice(first..first + BLOCK), at).await;
+                    file.write_at(std::mem::take(&mut space).slice(first..first + BLOCK), at).await;
                 assert_eq!(result.expect("writes"), BLOCK);
-                room = block.into_inner();
+                space = block.into_inner();
             };
             monoio::spawn(async move { log.write_all(write).await });
         }
-        job.tell.send(listener.local_addr().expect("has one")).expect("somebody waits");
+        job.report.send(listener.local_addr().expect("has one")).expect("somebody waits");
         let mut tasks = Vec::new();
         for _ in 0..CONNECTIONS {
             let (mut socket, log) = (listener.accept().await.expect("accepts").0, log.clone());
@@ -246,9 +246,9 @@ fn on_glommio(job: Job<'_>) {
 
     glommio::LocalExecutor::default().run(async {
         let (listener, log) = (glommio::net::TcpListener::bind(ANY).expect("binds"), Log::new(&job));
-        if let Some(folder) = job.file().and(job.folder) {
+        if let Some(directory) = job.file().and(job.directory) {
             let mut options = glommio::io::OpenOptions::new();
-            let file = options.write(true).custom_flags(libc::O_DSYNC).dma_open(folder.join("log")).await;
+            let file = options.write(true).custom_flags(libc::O_DSYNC).dma_open(directory.join("log")).await;
             let (file, log) = (file.expect("opens"), log.clone());
             let write = async move |bytes: &[u8], at| {
                 let mut block = file.alloc_dma_buffer(BLOCK);
@@ -257,7 +257,7 @@ fn on_glommio(job: Job<'_>) {
             };
             glommio::spawn_local(async move { log.write_all(write).await }).detach();
         }
-        job.tell.send(listener.local_addr().expect("has one")).expect("somebody waits");
+        job.report.send(listener.local_addr().expect("has one")).expect("somebody waits");
         let mut tasks = Vec::new();
         for _ in 0..CONNECTIONS {
             let (mut socket, log) = (listener.accept().await.expect("accepts"), log.clone());
@@ -284,17 +284,17 @@ fn on_tokio(job: Job<'_>) {
     tokio::task::LocalSet::new().block_on(&runtime, async {
         let (listener, log) = (tokio::net::TcpListener::bind(ANY).await.expect("binds"), Log::new(&job));
         if let Some(file) = job.file() {
-            let (file, log, (mut room, first)) = (Arc::new(file), log.clone(), aligned_block());
+            let (file, log, (mut space, first)) = (Arc::new(file), log.clone(), aligned_block());
             // tokio writes files on a thread of its pool.
             let write = async move |bytes: &[u8], at| {
-                room[first..first + bytes.len()].copy_from_slice(bytes);
-                let (file, lent) = (file.clone(), std::mem::take(&mut room));
+                space[first..first + bytes.len()].copy_from_slice(bytes);
+                let (file, lent) = (file.clone(), std::mem::take(&mut space));
                 let write = move || file.write_all_at(&lent[first..first + BLOCK], at).map(|()| lent);
-                room = tokio::task::spawn_blocking(write).await.expect("does not panic").expect("writes");
+                space = tokio::task::spawn_blocking(write).await.expect("does not panic").expect("writes");
             };
             tokio::task::spawn_local(async move { log.write_all(write).await });
         }
-        job.tell.send(listener.local_addr().expect("has one")).expect("somebody waits");
+        job.report.send(listener.local_addr().expect("has one")).expect("somebody waits");
         let mut tasks = Vec::new();
         for _ in 0..CONNECTIONS {
             let (mut socket, log) = (listener.accept().await.expect("accepts").0, log.clone());
@@ -315,16 +315,16 @@ fn on_tokio(job: Job<'_>) {
 
 pub fn foundations() {
     let parent = std::env::var_os("BENCH_DIR").map_or_else(std::env::temp_dir, Into::into);
-    let folder = Folder::new(&parent).expect("makes a directory");
-    for (what, folder) in [("echo", None), ("echo and sync", Some(folder.path()))] {
+    let directory = Directory::new(&parent).expect("makes a directory");
+    for (what, directory) in [("echo", None), ("echo and sync", Some(directory.path()))] {
         compare(
             &format!("foundations: {what}, {CONNECTIONS} connections, {MESSAGE_BYTES} B"),
             &[
-                ("our reactor", &|| cost(|job| on_our_edge(ring_all, &job), folder)),
-                ("our epoll edge", &|| cost(|job| on_our_edge(epoll, &job), folder)),
-                ("monoio", &|| cost(on_monoio, folder)),
-                ("glommio", &|| cost(on_glommio, folder)),
-                ("tokio", &|| cost(on_tokio, folder)),
+                ("our reactor", &|| cost(|job| on_our_edge(ring_all, &job), directory)),
+                ("our epoll edge", &|| cost(|job| on_our_edge(epoll, &job), directory)),
+                ("monoio", &|| cost(on_monoio, directory)),
+                ("glommio", &|| cost(on_glommio, directory)),
+                ("tokio", &|| cost(on_tokio, directory)),
             ],
         );
     }

@@ -127,13 +127,13 @@ fn echo<I: HostIo>(io: &mut I) {
 
 fn echo_cost<I: HostIo>(make: impl Fn(HostOptions) -> I + Send + Copy, bytes: usize, depth: usize) -> Cost {
     thread::scope(|scope| {
-        let (tell, address) = mpsc::channel::<SocketAddr>();
+        let (report, address) = mpsc::channel::<SocketAddr>();
         let server = scope.spawn(move || {
             let any = ListenAddress::Tcp("127.0.0.1:0".parse().expect("an address"));
             let listener = Listener::bind(&any).expect("binds");
             let ListenAddress::Tcp(address) = *listener.address() else { panic!("not TCP") };
             let mut io = make(HostOptions::new(vec![listener], None));
-            tell.send(address).expect("somebody waits");
+            report.send(address).expect("somebody waits");
             let (cpu, start) = (thread_cpu(), Instant::now());
             echo(&mut io);
             let unit = 1.0 / MESSAGES as f64;
@@ -142,10 +142,10 @@ fn echo_cost<I: HostIo>(make: impl Fn(HostOptions) -> I + Send + Copy, bytes: us
         let address = address.recv().expect("it listens");
         let connect = |_| TcpStream::connect(address).expect("connects");
         let mut clients: Vec<TcpStream> = (0..CONNECTIONS).map(connect).collect();
-        let (message, mut answer) = (vec![7; bytes * depth], vec![0; bytes * depth]);
+        let (message, mut response) = (vec![7; bytes * depth], vec![0; bytes * depth]);
         for _ in 0..MESSAGES / CONNECTIONS / depth {
             clients.iter_mut().for_each(|client| client.write_all(&message).expect("sends"));
-            clients.iter_mut().for_each(|client| client.read_exact(&mut answer).expect("receives"));
+            clients.iter_mut().for_each(|client| client.read_exact(&mut response).expect("receives"));
         }
         drop(clients);
         server.join().expect("serves")
@@ -176,9 +176,9 @@ fn ring_all(options: HostOptions) -> Ring {
 
 /// Runs two event loops that wake each other in turn.
 fn wake_cost<I: HostIo>(make: impl Fn(HostOptions) -> I + Send + Sync + Copy) -> Cost {
-    let play = |first: bool, tell: mpsc::Sender<_>, other: mpsc::Receiver<_>| {
+    let play = |first: bool, report: mpsc::Sender<_>, other: mpsc::Receiver<_>| {
         let mut io = make(HostOptions::new(Vec::new(), None));
-        tell.send(io.waker()).expect("the other lives");
+        report.send(io.waker()).expect("the other lives");
         let other = other.recv().expect("the other lives");
         let (cpu, start, mut out) = (thread_cpu(), Instant::now(), Vec::new());
         if first {
@@ -242,10 +242,10 @@ fn log_cost<I: HostIo + Faults>(make: impl Fn(HostOptions) -> I, disk: Disk<'_>)
         data.log().create_segment(1, SEGMENT_BYTES).expect("creates");
     }
     let mut io = make(HostOptions::new(Vec::new(), Some(data)));
-    let mut refuse = !disk.flag;
+    let mut reject = !disk.flag;
     io.set_fault_hook(Some(Box::new(move |operation, result| {
-        let refused = operation == Operation::LogWrite && std::mem::take(&mut refuse);
-        if refused { REFUSED } else { result }
+        let rejected = operation == Operation::LogWrite && std::mem::take(&mut reject);
+        if rejected { REFUSED } else { result }
     })));
     let mut out = Vec::new();
     let mut write = |io: &mut I, number: u64| {

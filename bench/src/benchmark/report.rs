@@ -38,9 +38,9 @@ pub struct Result {
 impl Result {
     /// The result of requests that took so many nanoseconds together.
     pub fn new(samples: Samples, total: u64) -> Result {
-        let mut latencies: Vec<f64> = samples.answered.iter().map(|one| one.took as f64 / 1e9).collect();
+        let mut latencies: Vec<f64> = samples.responded.iter().map(|one| one.took as f64 / 1e9).collect();
         latencies.sort_unstable_by(f64::total_cmp);
-        Result { total: total as f64 / 1e9, samples: samples.answered, errors: samples.errors, latencies }
+        Result { total: total as f64 / 1e9, samples: samples.responded, errors: samples.errors, latencies }
     }
 
     /// Each percentile of the report with its latency, or 0 if there are too few requests to tell.
@@ -155,8 +155,8 @@ mod tests {
 
     fn result() -> Result {
         let sample = |number: u64| Sample { began: number * 10_000_000, took: number * 1_000_000 };
-        let answered = (1..=200).rev().map(sample).collect();
-        Result::new(Samples { answered, errors: [("oops".to_owned(), 2)].into() }, 4_000_000_000)
+        let responded = (1..=200).rev().map(sample).collect();
+        Result::new(Samples { responded, errors: [("oops".to_owned(), 2)].into() }, 4_000_000_000)
     }
 
     /// The original writes this for the same requests.
@@ -212,10 +212,10 @@ Error distribution:
     }
 
     #[test]
-    fn no_answers_and_equal_ones() {
+    fn no_responses_and_equal_ones() {
         assert_eq!(Result::new(Samples::default(), 1).text(Form::default()), "");
-        let answered = vec![Sample { began: 0, took: 0 }; 3];
-        let text = Result::new(Samples { answered, ..Samples::default() }, 1).text(Form::default());
+        let responded = vec![Sample { began: 0, took: 0 }; 3];
+        let text = Result::new(Samples { responded, ..Samples::default() }, 1).text(Form::default());
         assert!(text.contains("  0.0000 [3]\t|∎"), "{text}");
     }
 }

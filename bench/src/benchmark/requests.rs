@@ -9,7 +9,7 @@ use crate::load::Nanos;
 use crate::load::kinds::slots::Slots;
 use crate::load::kinds::{Call, Kind, Times, bytes_field, for_each_field, int_field, path, revision};
 use crate::load::plan::Share;
-use crate::wire::Refusal;
+use crate::wire::Rejection;
 
 /// Keys of a page, as Kubernetes' watch cache reads them.
 const PAGE_KEYS: u64 = 10_000;
@@ -35,12 +35,12 @@ const CODES: [&str; 17] = [
 ];
 
 /// The text that etcd's client gives an error.
-pub fn error_text(refusal: &Refusal) -> String {
-    if refusal.text.starts_with("etcdserver: ") {
-        return refusal.text.clone();
+pub fn error_text(rejection: &Rejection) -> String {
+    if rejection.text.starts_with("etcdserver: ") {
+        return rejection.text.clone();
     }
-    let code = CODES.get(refusal.code as usize).copied().unwrap_or("Unknown");
-    format!("rpc error: code = {code} desc = {}", refusal.text)
+    let code = CODES.get(rejection.code as usize).copied().unwrap_or("Unknown");
+    format!("rpc error: code = {code} desc = {}", rejection.text)
 }
 
 /// Requests of one call each. `write` appends the message, and gives the path and the number of the report.
@@ -63,14 +63,14 @@ impl<W: FnMut(&mut Vec<u8>) -> (&'static str, usize) + Send> Kind for Simple<W> 
         Call { path, note: self.calls.add((report, None)) }
     }
 
-    fn answer(&mut self, times: Times, note: u64, _message: &[u8]) {
+    fn on_response(&mut self, times: Times, note: u64, _message: &[u8]) {
         // A stream's last message ends the time.
         self.calls.get(note).1 = Some(times);
     }
 
-    fn refused(&mut self, note: u64, refusal: &Refusal) {
+    fn rejected(&mut self, note: u64, rejection: &Rejection) {
         let report = self.calls.get(note).0;
-        self.reports[report].fail(error_text(refusal));
+        self.reports[report].fail(error_text(rejection));
     }
 
     fn next(&mut self, note: u64, is_ok: bool, _message: &mut Vec<u8>) -> Option<Call> {
@@ -211,7 +211,7 @@ impl Kind for Pages {
         Call { path: path::RANGE, note: self.lists.add(list) }
     }
 
-    fn answer(&mut self, times: Times, note: u64, message: &[u8]) {
+    fn on_response(&mut self, times: Times, note: u64, message: &[u8]) {
         let list = self.lists.get(note);
         list.times = Some(times);
         if list.revision == 0 {
@@ -230,8 +230,8 @@ impl Kind for Pages {
         }
     }
 
-    fn refused(&mut self, _note: u64, refusal: &Refusal) {
-        self.report.fail(error_text(refusal));
+    fn rejected(&mut self, _note: u64, rejection: &Rejection) {
+        self.report.fail(error_text(rejection));
     }
 
     fn next(&mut self, note: u64, is_ok: bool, message: &mut Vec<u8>) -> Option<Call> {

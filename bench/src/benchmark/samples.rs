@@ -18,7 +18,7 @@ pub struct Sample {
 #[derive(Clone, Debug, Default)]
 pub struct Samples {
     /// The answered ones, in no order.
-    pub answered: Vec<Sample>,
+    pub responded: Vec<Sample>,
     /// How many of the others had each error.
     pub errors: BTreeMap<String, u64>,
 }
@@ -40,7 +40,7 @@ impl Own {
 
     /// Adds an answered request.
     pub fn add(&mut self, began: Nanos, ended: Nanos) {
-        self.samples.answered.push(Sample { began, took: ended.saturating_sub(began) });
+        self.samples.responded.push(Sample { began, took: ended.saturating_sub(began) });
     }
 
     /// Adds a failed request.
@@ -52,7 +52,7 @@ impl Own {
 impl Drop for Own {
     fn drop(&mut self) {
         let mut all = self.all.lock().unwrap_or_else(PoisonError::into_inner);
-        all.answered.append(&mut self.samples.answered);
+        all.responded.append(&mut self.samples.responded);
         for (error, count) in std::mem::take(&mut self.samples.errors) {
             *all.errors.entry(error).or_default() += count;
         }

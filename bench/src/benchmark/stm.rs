@@ -11,7 +11,7 @@ use crate::load::Nanos;
 use crate::load::keys::range_end;
 use crate::load::kinds::slots::Slots;
 use crate::load::kinds::{Call, Kind, Times, bytes_field, for_each_field, int_field, path, revision};
-use crate::wire::{Follow, Refusal};
+use crate::wire::{Follow, Rejection};
 
 /// The path of deletes, which nothing else here makes.
 const DELETE: &str = "/etcdserverpb.KV/DeleteRange";
@@ -190,8 +190,8 @@ impl Running {
     }
 
     /// Notes a key as a RangeResponse in a transaction has it.
-    fn note_read(&mut self, key: Vec<u8>, answer: &[u8]) {
-        self.reads.insert(key, (int_field(bytes_field(answer, 2), 3), revision(answer)));
+    fn note_read(&mut self, key: Vec<u8>, response: &[u8]) {
+        self.reads.insert(key, (int_field(bytes_field(response, 2), 3), revision(response)));
     }
 }
 
@@ -249,13 +249,13 @@ fn commit(settings: Settings, running: &Running, random: &mut Prng, message: &mu
 }
 
 /// The answers to the operations of a transaction, without their kinds.
-fn operations(answer: &[u8]) -> Vec<&[u8]> {
+fn operations(response: &[u8]) -> Vec<&[u8]> {
     let mut found = Vec::new();
-    for_each_field(answer, |number, value| {
+    for_each_field(response, |number, value| {
         if let (3, Value::Bytes(operation)) = (number, value) {
             for_each_field(operation, |_, value| {
-                if let Value::Bytes(answer) = value {
-                    found.push(answer);
+                if let Value::Bytes(response) = value {
+                    found.push(response);
                 }
             });
         }
@@ -291,17 +291,17 @@ impl Kind for Stm {
         self.call(note, message)
     }
 
-    fn answer(&mut self, times: Times, note: u64, message: &[u8]) {
+    fn on_response(&mut self, times: Times, note: u64, message: &[u8]) {
         let running = self.running.get(note);
         running.times = Some(times);
         match running.step {
             Step::Lock => running.owner = bytes_field(message, 2).to_vec(),
             Step::Enter => {
                 let has_made = int_field(message, 2) != 0;
-                let answers = operations(message);
-                let own = answers.first().map(|answer| bytes_field(answer, 2)).unwrap_or_default();
+                let responses = operations(message);
+                let own = responses.first().map(|response| bytes_field(response, 2)).unwrap_or_default();
                 running.created = if has_made { revision(message) } else { int_field(own, 2) };
-                let first = answers.get(1).map(|answer| bytes_field(answer, 2)).unwrap_or_default();
+                let first = responses.get(1).map(|response| bytes_field(response, 2)).unwrap_or_default();
                 let is_first = int_field(first, 2) == 0 || int_field(first, 2) == running.created;
                 running.before = (!is_first).then(Default::default);
             }
@@ -317,12 +317,12 @@ impl Kind for Stm {
                 }
             }),
             Step::Read => {
-                let answers = operations(message);
+                let responses = operations(message);
                 let next = running.keys.iter().find(|key| !running.reads.contains_key(*key)).cloned();
-                if let (Some(key), Some(answer)) = (next, answers.first()) {
-                    running.note_read(key, answer);
+                if let (Some(key), Some(response)) = (next, responses.first()) {
+                    running.note_read(key, response);
                     if self.settings.isolation.is_serializable() && running.base == 0 {
-                        running.base = revision(answer);
+                        running.base = revision(response);
                     }
                 }
             }
@@ -331,8 +331,8 @@ impl Kind for Stm {
                 let known: Vec<Vec<u8>> = std::mem::take(&mut running.reads).into_keys().collect();
                 running.base = 0;
                 if !running.has_succeeded && self.settings.isolation.is_serializable() {
-                    for (key, answer) in known.into_iter().zip(operations(message)) {
-                        running.note_read(key, answer);
+                    for (key, response) in known.into_iter().zip(operations(message)) {
+                        running.note_read(key, response);
                     }
                 }
             }
@@ -345,9 +345,9 @@ impl Kind for Stm {
         if running.step == Step::Wait && running.before.is_none() { Follow::Cancel } else { Follow::Wait }
     }
 
-    fn refused(&mut self, note: u64, refusal: &Refusal) {
+    fn rejected(&mut self, note: u64, rejection: &Rejection) {
         self.running.get(note).has_failed = true;
-        self.report.fail(error_text(refusal));
+        self.report.fail(error_text(rejection));
     }
 
     fn next(&mut self, note: u64, is_ok: bool, message: &mut Vec<u8>) -> Option<Call> {

@@ -11,7 +11,7 @@ use super::samples::Own;
 use crate::load::Nanos;
 use crate::load::kinds::slots::Slots;
 use crate::load::kinds::{Call, Kind, Times, for_each_field, int_field, path};
-use crate::wire::{Follow, Refusal};
+use crate::wire::{Follow, Rejection};
 
 /// The watchers of one stream.
 #[derive(Clone, Debug, Default)]
@@ -72,7 +72,7 @@ struct Running {
     number: u64,
     stream: Stream,
     /// When the watcher was asked for that is not created yet.
-    asked: Option<Nanos>,
+    requested: Option<Nanos>,
     /// True if the next watcher can be asked for.
     is_next: bool,
     seen: Vec<Seen>,
@@ -107,18 +107,18 @@ impl Kind for Watching {
         let number = self.number;
         self.number += 1;
         let note =
-            self.running.add(Running { number, stream, asked: None, is_next: false, seen: Vec::new() });
+            self.running.add(Running { number, stream, requested: None, is_next: false, seen: Vec::new() });
         Call { path: path::WATCH, note }
     }
 
-    fn answer(&mut self, times: Times, note: u64, message: &[u8]) {
+    fn on_response(&mut self, times: Times, note: u64, message: &[u8]) {
         let running = self.running.get(note);
         let watcher = (running.number, int_field(message, 2));
         let (mut is_canceled, mut reason) = (false, String::new());
         for_each_field(message, |number, value| match (number, value) {
             (3, Value::Varint(1)) => {
-                self.report.add(running.asked.unwrap_or(times.began), times.ended);
-                running.asked = Some(times.ended);
+                self.report.add(running.requested.unwrap_or(times.began), times.ended);
+                running.requested = Some(times.ended);
                 running.is_next = true;
                 self.progress.created.fetch_add(1, Ordering::SeqCst);
             }
@@ -139,7 +139,7 @@ impl Kind for Watching {
         {
             return Follow::Send(create);
         }
-        let has_all = running.stream.keys.is_empty() && running.asked.is_some();
+        let has_all = running.stream.keys.is_empty() && running.requested.is_some();
         if has_all && running.seen.len() as u64 >= running.stream.events {
             Follow::Cancel
         } else {
@@ -147,8 +147,8 @@ impl Kind for Watching {
         }
     }
 
-    fn refused(&mut self, _note: u64, refusal: &Refusal) {
-        self.fail(error_text(refusal));
+    fn rejected(&mut self, _note: u64, rejection: &Rejection) {
+        self.fail(error_text(rejection));
     }
 
     fn next(&mut self, note: u64, _is_ok: bool, _message: &mut Vec<u8>) -> Option<Call> {

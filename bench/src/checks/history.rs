@@ -32,16 +32,16 @@ impl Seen {
 }
 
 /// Judges the operations of keys with one prefix.
-pub fn judge(prefix: &str, seen: &mut [Seen], verdict: &mut Verdict) {
+pub fn evaluate(prefix: &str, seen: &mut [Seen], verdict: &mut Verdict) {
     seen.sort_by_key(|one| (one.key, one.began));
     verdict.operations += seen.len() as u64;
     for of_key in seen.chunk_by(|one, next| one.key == next.key) {
-        judge_key(prefix, of_key, verdict);
+        check_key(prefix, of_key, verdict);
     }
 }
 
 /// Judges the operations of one key, which are in the order of their beginnings.
-fn judge_key(prefix: &str, seen: &[Seen], verdict: &mut Verdict) {
+fn check_key(prefix: &str, seen: &[Seen], verdict: &mut Verdict) {
     let mut by_end: Vec<&Seen> = seen.iter().collect();
     by_end.sort_by_key(|one| one.ended);
     let (mut over, mut newest) = (by_end.into_iter().peekable(), i64::MIN);
@@ -81,7 +81,7 @@ mod tests {
             })
             .collect();
         let mut verdict = Verdict::default();
-        judge("/a/", &mut seen, &mut verdict);
+        evaluate("/a/", &mut seen, &mut verdict);
         verdict.contradictions
     }
 

@@ -187,8 +187,8 @@ pub fn merge(logs: impl IntoIterator<Item = Log>) -> BTreeMap<String, Log> {
 
 impl Log {
     /// Judges everything but the writes that have to be found at the end.
-    pub fn judge(&mut self, verdict: &mut Verdict) {
-        history::judge(&self.prefix, &mut self.seen, verdict);
+    pub fn evaluate(&mut self, verdict: &mut Verdict) {
+        history::evaluate(&self.prefix, &mut self.seen, verdict);
         self.holds.sort_by_key(|hold| (hold.lock, hold.from));
         for pair in self.holds.windows(2) {
             if pair[0].lock == pair[1].lock && pair[1].from < pair[0].to {

@@ -73,8 +73,8 @@ pub fn main(arguments: &ArgMatches) -> Result<(), String> {
     admit(&mut scenario, contenders.iter().map(|one| &one.target), arguments)?;
     let rounds = *arguments.get_one::<u32>("rounds").expect("it has a default");
     crate::system::note_interrupts();
-    let measured = with_progress(Shown::Waits, |news| {
-        compare(&scenario, &text, &contenders, rounds, news, |round, name, report| {
+    let measured = with_progress(Shown::Waits, |events| {
+        compare(&scenario, &text, &contenders, rounds, events, |round, name, report| {
             eprintln!("finished round {} of {rounds}: {name}", round + 1);
             report.warnings.iter().for_each(|warning| eprintln!("  warning: {warning}"));
         })

@@ -97,10 +97,10 @@ pub fn main(arguments: &ArgMatches) -> Result<(), String> {
     let settings = Settings {
         rounds: *arguments.get_one("rounds").expect("it has a default"),
         keys: *arguments.get_one("keys").expect("it has a default"),
-        folder: arguments.get_one::<PathBuf>("folder").expect("it has a default"),
+        directory: arguments.get_one::<PathBuf>("folder").expect("it has a default"),
     };
     files::check(arguments, &["json"])?;
-    let (servers, machine) = describe(&programs, settings.folder)?;
+    let (servers, machine) = describe(&programs, settings.directory)?;
     system::note_interrupts();
     let mut rows = Vec::new();
     let ran = setups.iter().try_for_each(|setup| {

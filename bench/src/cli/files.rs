@@ -41,12 +41,12 @@ pub fn try_file(file: &Path) -> io::Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::suite::folder::Folder;
+    use crate::suite::directory::Directory;
 
     #[test]
     fn the_scenario_is_not_overwritten_under_another_name() {
-        let folder = Folder::new(&std::env::temp_dir()).expect("it can be made");
-        let named = |name: &str| folder.path().join(name).into_os_string();
+        let directory = Directory::new(&std::env::temp_dir()).expect("it can be made");
+        let named = |name: &str| directory.path().join(name).into_os_string();
         fs::write(named("s.toml"), "").expect("it can be written");
         let checked = |html| {
             let words = ["run".into(), named("s.toml"), "--html".into(), named(html)];
@@ -58,12 +58,12 @@ mod tests {
 
     #[test]
     fn a_try_changes_nothing() {
-        let folder = Folder::new(&std::env::temp_dir()).expect("it can be made");
-        let tried = |name: &str| try_file(&folder.path().join(name)).map_err(|error| error.kind());
-        fs::write(folder.path().join("old"), "kept").expect("it can be written");
+        let directory = Directory::new(&std::env::temp_dir()).expect("it can be made");
+        let tried = |name: &str| try_file(&directory.path().join(name)).map_err(|error| error.kind());
+        fs::write(directory.path().join("old"), "kept").expect("it can be written");
         assert_eq!([tried("old"), tried("new")], [Ok(()), Ok(())]);
         assert_eq!([tried("no/new"), tried(".")], [Err(ErrorKind::NotFound), Err(ErrorKind::IsADirectory)]);
-        let sizes: Vec<u64> = folder.files().iter().map(|(_, about)| about.len()).collect();
+        let sizes: Vec<u64> = directory.files().iter().map(|(_, about)| about.len()).collect();
         assert_eq!(sizes, [4]);
     }
 }

@@ -9,11 +9,11 @@ use crate::report::table::{number, time};
 use crate::run::RunEvent;
 
 /// A step that brings no news for this time says that it still waits.
-const PATIENCE: Duration = Duration::from_secs(3);
+const WAIT_MAX: Duration = Duration::from_secs(3);
 /// How often that is looked at.
 const LOOK: Duration = Duration::from_millis(100);
 /// The step that follows the load.
-const LAST_ANSWERS: &str = "waiting for outstanding responses and commands";
+const LAST_RESPONSES: &str = "waiting for outstanding responses and commands";
 
 /// How much is shown.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -28,13 +28,13 @@ pub enum Shown {
 
 /// Does some work while its progress is printed to stderr.
 pub fn with_progress<R>(shown: Shown, work: impl FnOnce(&Sender<RunEvent>) -> R) -> R {
-    let (news, heard) = channel();
+    let (events, heard) = channel();
     std::thread::scope(|scope| {
         if shown != Shown::Nothing {
             scope.spawn(move || show(&heard, shown));
         }
-        let result = work(&news);
-        drop(news);
+        let result = work(&events);
+        drop(events);
         result
     })
 }
@@ -49,8 +49,8 @@ fn show(heard: &Receiver<RunEvent>, shown: Shown) {
             eprintln!("interrupted: partial results follow; press Ctrl-C again to exit immediately");
         }
         let line = match heard.recv_timeout(LOOK) {
-            Ok(news) => {
-                let line = progress.hear(news, began.elapsed());
+            Ok(events) => {
+                let line = progress.hear(events, began.elapsed());
                 if shown == Shown::All { line } else { None }
             }
             Err(RecvTimeoutError::Timeout) => progress.remind(began.elapsed()),
@@ -75,14 +75,14 @@ struct Progress {
 }
 
 impl Progress {
-    fn hear(&mut self, news: RunEvent, now: Duration) -> Option<String> {
-        let (step, since, is_shown) = match news {
+    fn hear(&mut self, events: RunEvent, now: Duration) -> Option<String> {
+        let (step, since, is_shown) = match events {
             RunEvent::Tick(tick) => return Some(self.interval(&tick)),
             RunEvent::Connecting => ("waiting for the servers".to_owned(), now, false),
             RunEvent::Filling(prefix) => (format!("filling {}*", printable(&prefix)), now, true),
             RunEvent::Begins(names, duration) => {
                 self.names = names;
-                (LAST_ANSWERS.to_owned(), now + duration, false)
+                (LAST_RESPONSES.to_owned(), now + duration, false)
             }
             RunEvent::Checking => ("reading back what was written".to_owned(), now, true),
         };
@@ -111,7 +111,7 @@ impl Progress {
     /// Says now and then that a step goes on, so that a frozen server does not look like a frozen tool.
     fn remind(&mut self, now: Duration) -> Option<String> {
         let waited = now.saturating_sub(self.since);
-        (waited >= PATIENCE * (self.reminders + 1)).then(|| {
+        (waited >= WAIT_MAX * (self.reminders + 1)).then(|| {
             self.reminders += 1;
             format!("still {} after {} s", self.step, waited.as_secs())
         })
@@ -134,7 +134,7 @@ mod tests {
     }
 
     #[test]
-    fn an_interval_without_answers_has_no_percentile() {
+    fn an_interval_without_responses_has_no_percentile() {
         let mut latencies = vec![Histogram::new(2).expect("two digits are valid"); 2];
         latencies[1].record(250).expect("it grows");
         let line =

@@ -182,18 +182,18 @@ pub fn main(arguments: &ArgMatches) -> Result<(), String> {
     let file = |name: &str| arguments.get_one::<PathBuf>(name);
     let mut syncs = Histogram::new_with_max(60_000_000_000, 3).expect("the bounds are valid");
     let mut measure_disk = || match file("disk") {
-        Some(folder) => {
-            disk::measure(folder, &mut syncs).map_err(|error| format!("{}: {error}", folder.display()))
+        Some(directory) => {
+            disk::measure(directory, &mut syncs).map_err(|error| format!("{}: {error}", directory.display()))
         }
         None => Ok(()),
     };
     measure_disk()?;
     crate::system::note_interrupts();
     let shown = if arguments.get_flag("quiet") { Shown::Nothing } else { Shown::All };
-    let mut report = with_progress(shown, |news| run(&scenario, &text, &target, news))?;
+    let mut report = with_progress(shown, |events| run(&scenario, &text, &target, events))?;
     measure_disk()?;
     report.disk = file("disk")
-        .map(|folder| Disk { folder: folder.display().to_string(), syncs: Distribution::from(&syncs) });
+        .map(|directory| Disk { directory: directory.display().to_string(), syncs: Distribution::from(&syncs) });
     print!("{}", table::table(&report));
     let save = |name: &str, write: fn(&Report) -> String| match file(name) {
         Some(file) => {

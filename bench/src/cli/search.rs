@@ -37,8 +37,8 @@ pub fn main(arguments: &ArgMatches) -> Result<(), String> {
     admit(&mut scenario, [&target], arguments)?;
     system::note_interrupts();
     let mut kept: Option<f64> = None;
-    let found = with_progress(Shown::Waits, |news| {
-        search(&scenario, &text, &target, promise, news, |step| {
+    let found = with_progress(Shown::Waits, |events| {
+        search(&scenario, &text, &target, promise, events, |step| {
             if step.is_kept {
                 // After a rate that was kept, the search tries only higher ones.
                 kept = Some(step.rate);

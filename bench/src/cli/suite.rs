@@ -104,13 +104,13 @@ pub fn programs(arguments: &ArgMatches) -> Result<Vec<Program>, String> {
 }
 
 /// The conditions of a run. It warns if the machine is busy.
-pub fn describe(programs: &[Program], folder: &Path) -> Result<(Vec<Server>, Machine), String> {
+pub fn describe(programs: &[Program], directory: &Path) -> Result<(Vec<Server>, Machine), String> {
     let mut servers = Vec::new();
     for one in programs {
-        let command = without_folder(&one.command).to_owned();
+        let command = without_dir(&one.command).to_owned();
         servers.push(Server { name: one.name.clone(), command, version: one.version()? });
     }
-    let machine = Machine::look(folder)?;
+    let machine = Machine::look(directory)?;
     if machine.busy > BUSY_MAX {
         eprintln!("warning: other processes are using {:.0} % of the CPUs", machine.busy * 100.0);
     }
@@ -118,7 +118,7 @@ pub fn describe(programs: &[Program], folder: &Path) -> Result<(Vec<Server>, Mac
 }
 
 /// A command without the folder of its program, which means nothing to readers of the result.
-fn without_folder(command: &str) -> &str {
+fn without_dir(command: &str) -> &str {
     let end = command.find(' ').unwrap_or(command.len());
     command[..end].rfind('/').map_or(command, |at| &command[at + 1..])
 }
@@ -126,7 +126,7 @@ fn without_folder(command: &str) -> &str {
 fn list(keys: u64) {
     for group in GROUPS {
         for measurement in group.measurements {
-            let note = if measurement.when.is_asked() { " (optional)" } else { "" };
+            let note = if measurement.when.is_requested() { " (optional)" } else { "" };
             for row in measurement.rows {
                 println!(
                     "{:<26} {}{note}",
@@ -178,7 +178,7 @@ pub fn main(arguments: &ArgMatches) -> Result<(), String> {
         keys: *arguments.get_one("keys").expect("it has a default"),
         time: *arguments.get_one("time").expect("it has a default"),
         threads: threads(arguments),
-        folder: arguments.get_one::<PathBuf>("folder").expect("it has a default").clone(),
+        directory: arguments.get_one::<PathBuf>("folder").expect("it has a default").clone(),
         benchmark: arguments.get_one::<PathBuf>("benchmark").cloned(),
     };
     if arguments.get_flag("list") {
@@ -193,7 +193,7 @@ pub fn main(arguments: &ArgMatches) -> Result<(), String> {
         page::around_marks(&read(file)?).map_err(|why| format!("{}: {why}", file.display()))?;
     }
     files::check(arguments, &["json", "markdown", "svg", "headlines"])?;
-    let (servers, machine) = describe(&programs, &settings.folder)?;
+    let (servers, machine) = describe(&programs, &settings.directory)?;
     system::note_interrupts();
     let name = |server: usize| &programs[server].name;
     let gains =
@@ -257,7 +257,7 @@ mod tests {
     fn servers_and_their_commands() {
         let two = program("two= /opt/etchd --shards=2 --wal-dir /a/b").expect("it is one");
         assert_eq!(
-            (two.name.as_str(), without_folder(&two.command)),
+            (two.name.as_str(), without_dir(&two.command)),
             ("two", "etchd --shards=2 --wal-dir /a/b")
         );
         for text in ["etchd", "=etchd", "a=", "etchd --shards=2"] {

@@ -32,7 +32,7 @@ use crate::load::keys::{key_number, range_end};
 use crate::load::kinds::{bytes_field, for_each_field, int_field, path, revision};
 use crate::load::order::Baseline;
 use crate::wire::gateway::Head;
-use crate::wire::{Connection, Either, Headers, Protocol, Receiver, Refusal};
+use crate::wire::{Connection, Either, Headers, Protocol, Receiver, Rejection};
 
 const STATUS: &str = "/etcdserverpb.Maintenance/Status";
 const AUTHENTICATE: &str = "/etcdserverpb.Auth/Authenticate";
@@ -202,7 +202,7 @@ pub struct Control {
     authority: String,
     is_secure: bool,
     /// True as soon as the server has sent a message or the end of a call.
-    has_answered: bool,
+    has_responded: bool,
     token: Option<String>,
     buffer: Vec<u8>,
 }
@@ -218,17 +218,17 @@ type Look<'a> = dyn FnMut(&[u8]) -> bool + 'a;
 
 /// Collects the answer of one call.
 #[derive(Default)]
-struct Answer<'a> {
+struct ResponseCollector<'a> {
     look: Option<&'a mut Look<'a>>,
     is_enough: bool,
     /// The last message, unless `look` gets them.
     message: Vec<u8>,
     messages: usize,
     /// How the call has ended. Of several calls it is the best end.
-    end: Option<Result<(), Refusal>>,
+    end: Option<Result<(), Rejection>>,
 }
 
-impl Receiver<()> for Answer<'_> {
+impl Receiver<()> for ResponseCollector<'_> {
     fn message(&mut self, (): &mut (), message: &[u8]) {
         match &mut self.look {
             Some(look) => self.is_enough |= look(message),
@@ -237,7 +237,7 @@ impl Receiver<()> for Answer<'_> {
         self.messages += 1;
     }
 
-    fn end(&mut self, (): (), result: Result<(), Refusal>) {
+    fn end(&mut self, (): (), result: Result<(), Rejection>) {
         if !matches!(self.end, Some(Ok(()))) {
             self.end = Some(result);
         }
@@ -252,15 +252,15 @@ impl Control {
     pub fn open(endpoint: &Endpoint, access: &Access) -> Result<Control, String> {
         let mut control = Control::dial(endpoint, access, None)?;
         let Some(user) = &access.login else { return Ok(control) };
-        match control.try_call(AUTHENTICATE, &login::ask_token(&user.user, &user.password))? {
-            Ok(answer) => {
-                let token = login::read_token(&answer)
+        match control.try_call(AUTHENTICATE, &login::request_token(&user.user, &user.password))? {
+            Ok(response) => {
+                let token = login::read_token(&response)
                     .map_err(|_| format!("{}: malformed authentication response", endpoint.authority))?;
                 Control::dial(endpoint, access, Some(token))
             }
             // The server accepts everybody.
-            Err(refusal) if refusal.text == AUTH_NOT_ENABLED.message => Ok(control),
-            Err(refusal) => Err(format!("{}: {}", endpoint.authority, refusal.text)),
+            Err(rejection) if rejection.text == AUTH_NOT_ENABLED.message => Ok(control),
+            Err(rejection) => Err(format!("{}: {}", endpoint.authority, rejection.text)),
         }
     }
 
@@ -292,7 +292,7 @@ impl Control {
             socket: kept,
             authority,
             is_secure,
-            has_answered: false,
+            has_responded: false,
             token,
             buffer,
         })
@@ -306,7 +306,7 @@ impl Control {
     ///
     /// # Errors
     /// The connection is lost.
-    pub fn with_patience(self) -> Result<Control, String> {
+    pub fn with_timeout(self) -> Result<Control, String> {
         self.set_timeout(LONG_TIMEOUT).map(|()| self)
     }
 
@@ -354,7 +354,7 @@ impl Control {
 
     /// Says why the connection is over.
     fn loss(&self, why: &str) -> String {
-        if self.has_answered {
+        if self.has_responded {
             format!("{}: {why}", self.authority)
         } else {
             format!("{}: {why}. {}", self.authority, hints::for_early_end(self.is_secure))
@@ -362,7 +362,7 @@ impl Control {
     }
 
     /// Sends what waits, and receives once. Gives false if nothing has come in time.
-    fn exchange(&mut self, answer: &mut Answer<'_>) -> Result<bool, String> {
+    fn exchange(&mut self, response: &mut ResponseCollector<'_>) -> Result<bool, String> {
         self.send()?;
         let count = match self.stream.read(&mut self.buffer) {
             Ok(0) => return Err(self.loss(CLOSED)),
@@ -370,32 +370,32 @@ impl Control {
             Err(error) if error.kind() == ErrorKind::WouldBlock => return Ok(false),
             result => result.map_err(|error| self.failure(&error))?,
         };
-        let received = self.connection.receive(&self.buffer[..count], answer);
-        self.has_answered |= answer.messages > 0 || answer.end.is_some();
+        let received = self.connection.receive(&self.buffer[..count], response);
+        self.has_responded |= response.messages > 0 || response.end.is_some();
         match received {
-            Err(why) if answer.end.is_none() => Err(self.loss(why)),
+            Err(why) if response.end.is_none() => Err(self.loss(why)),
             _ => Ok(true),
         }
     }
 
     /// Receives until a call has ended, or so many messages are there.
-    fn receive(&mut self, messages: usize) -> Result<Answer<'static>, String> {
-        self.receive_into(Answer::default(), messages)
+    fn receive(&mut self, messages: usize) -> Result<ResponseCollector<'static>, String> {
+        self.receive_into(ResponseCollector::default(), messages)
     }
 
-    fn receive_into<'a>(&mut self, mut answer: Answer<'a>, messages: usize) -> Result<Answer<'a>, String> {
-        while answer.end.is_none() && answer.messages < messages && !answer.is_enough {
-            if !self.exchange(&mut answer)? {
+    fn receive_into<'a>(&mut self, mut response: ResponseCollector<'a>, messages: usize) -> Result<ResponseCollector<'a>, String> {
+        while response.end.is_none() && response.messages < messages && !response.is_enough {
+            if !self.exchange(&mut response)? {
                 return Err(self.failure(&ErrorKind::WouldBlock.into()));
             }
         }
         self.send()?;
-        Ok(answer)
+        Ok(response)
     }
 
-    fn try_call(&mut self, path: &'static str, message: &[u8]) -> Result<Result<Vec<u8>, Refusal>, String> {
+    fn try_call(&mut self, path: &'static str, message: &[u8]) -> Result<Result<Vec<u8>, Rejection>, String> {
         self.connection.call(path, message, true, ());
-        let Answer { message, end, .. } = self.receive(usize::MAX)?;
+        let ResponseCollector { message, end, .. } = self.receive(usize::MAX)?;
         Ok(end.expect("only the end stops it").map(|()| message))
     }
 
@@ -405,8 +405,8 @@ impl Control {
     /// None succeeds for a long time, or the connection is lost.
     pub fn insist(mut self, path: &'static str, message: &[u8], every: Duration) -> Result<(), String> {
         self.set_timeout(every)?;
-        let (began, mut due, mut answer) = (Instant::now(), Instant::now(), Answer::default());
-        while !matches!(answer.end, Some(Ok(()))) {
+        let (began, mut due, mut response) = (Instant::now(), Instant::now(), ResponseCollector::default());
+        while !matches!(response.end, Some(Ok(()))) {
             if began.elapsed() > LONG_TIMEOUT {
                 return Err(self.failure(&ErrorKind::WouldBlock.into()));
             }
@@ -414,7 +414,7 @@ impl Control {
                 self.connection.call(path, message, true, ());
                 due = Instant::now() + every;
             }
-            self.exchange(&mut answer)?;
+            self.exchange(&mut response)?;
         }
         Ok(())
     }
@@ -457,9 +457,9 @@ impl Control {
     /// # Errors
     /// The server sends none, or ends the stream before that.
     pub fn receive_until(&mut self, mut is_last: impl FnMut(&[u8]) -> bool) -> Result<(), String> {
-        let answer =
-            self.receive_into(Answer { look: Some(&mut is_last), ..Answer::default() }, usize::MAX)?;
-        answer
+        let response =
+            self.receive_into(ResponseCollector { look: Some(&mut is_last), ..ResponseCollector::default() }, usize::MAX)?;
+        response
             .is_enough
             .then_some(())
             .ok_or_else(|| format!("{}: the server closed a stream", self.authority))
@@ -480,8 +480,8 @@ impl Control {
             look(message);
             false
         };
-        let end = self.receive_into(Answer { look: Some(&mut look), ..Answer::default() }, usize::MAX)?.end;
-        end.expect("only the end stops it").map_err(|refusal| format!("{}: {}", self.authority, refusal.text))
+        let end = self.receive_into(ResponseCollector { look: Some(&mut look), ..ResponseCollector::default() }, usize::MAX)?.end;
+        end.expect("only the end stops it").map_err(|rejection| format!("{}: {}", self.authority, rejection.text))
     }
 
     /// Waits for a message of a watch, and gives the newest. It is empty if the watch has ended.
@@ -497,8 +497,8 @@ impl Control {
     /// # Errors
     /// The server gives no answer, or refuses the call.
     pub fn call(&mut self, path: &'static str, message: &[u8]) -> Result<Vec<u8>, String> {
-        let answer = self.try_call(path, message)?;
-        answer.map_err(|refusal| format!("{}: {}", self.authority, refusal.text))
+        let response = self.try_call(path, message)?;
+        response.map_err(|rejection| format!("{}: {}", self.authority, rejection.text))
     }
 
     /// The version that the server says it has. It is empty if the server refuses to tell it.
@@ -568,13 +568,13 @@ impl Control {
         // No key is empty, and a server refuses to read from there.
         let mut from = if prefix.is_empty() { vec![0] } else { prefix.as_bytes().to_vec() };
         loop {
-            let answer = match self.try_call(path::RANGE, &ask_page(prefix, &from, PAGE_KEYS, 0, true))? {
-                Ok(answer) => answer,
-                Err(refusal) if refusal.text == PERMISSION_DENIED.message => return Ok(None),
-                Err(refusal) => return Err(format!("{}: {}", self.authority, refusal.text)),
+            let response = match self.try_call(path::RANGE, &request_page(prefix, &from, PAGE_KEYS, 0, true))? {
+                Ok(response) => response,
+                Err(rejection) if rejection.text == PERMISSION_DENIED.message => return Ok(None),
+                Err(rejection) => return Err(format!("{}: {}", self.authority, rejection.text)),
             };
             let mut found = None;
-            let next = read_page(&answer, |kv| {
+            let next = read_page(&response, |kv| {
                 let key = bytes_field(kv, 1);
                 if found.is_none() && fits(key) {
                     found = Some(key.to_vec());
@@ -604,12 +604,12 @@ impl Control {
             (PAGE_BYTES / (bytes + prefix.len() + KEY_OVERHEAD_BYTES)).clamp(1, PAGE_KEYS)
         });
         loop {
-            let request = ask_page(prefix, &from, page, baseline.revision, value_bytes.is_none());
-            let answer = self.call(path::RANGE, &request)?;
+            let request = request_page(prefix, &from, page, baseline.revision, value_bytes.is_none());
+            let response = self.call(path::RANGE, &request)?;
             if baseline.revision == 0 {
-                baseline.revision = revision(&answer);
+                baseline.revision = revision(&response);
             }
-            let next = read_page(&answer, |kv| {
+            let next = read_page(&response, |kv| {
                 if let Some(key) = key_number(prefix, bytes_field(kv, 1)) {
                     let version = int_field(kv, 4);
                     baseline.versions.insert(key, version);
@@ -625,7 +625,7 @@ impl Control {
 }
 
 /// The request for up to `count` keys with a prefix, beginning at `from`. The revision 0 is the newest.
-fn ask_page(prefix: &str, from: &[u8], count: usize, revision: i64, is_keys_only: bool) -> Vec<u8> {
+fn request_page(prefix: &str, from: &[u8], count: usize, revision: i64, is_keys_only: bool) -> Vec<u8> {
     let mut request = Vec::new();
     put_bytes_field(&mut request, 1, from);
     put_bytes_field(&mut request, 2, &range_end(prefix.as_bytes()));
@@ -636,9 +636,9 @@ fn ask_page(prefix: &str, from: &[u8], count: usize, revision: i64, is_keys_only
 }
 
 /// Shows each pair of a page to `look`, and gives the key at which the next page begins, if there is one.
-fn read_page(answer: &[u8], mut look: impl FnMut(&[u8])) -> Option<Vec<u8>> {
+fn read_page(response: &[u8], mut look: impl FnMut(&[u8])) -> Option<Vec<u8>> {
     let (mut has_more, mut next) = (false, None);
-    for_each_field(answer, |number, value| match (number, value) {
+    for_each_field(response, |number, value| match (number, value) {
         (2, Value::Bytes(kv)) => {
             next = Some([bytes_field(kv, 1), &[0]].concat());
             look(kv);

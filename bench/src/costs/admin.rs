@@ -190,7 +190,7 @@ fn with_new_member(
     turn: fn(&mut Session) -> Result<Cost, String>,
 ) -> Operation {
     let turn = move |session: &mut Session| {
-        let new = session.cluster.another(session.cluster.folder.path())?;
+        let new = session.cluster.another(session.cluster.directory.path())?;
         let own = std::mem::replace(&mut session.cluster, new);
         session.disturb();
         let cost = turn(session);

@@ -10,7 +10,7 @@ use super::session::{Session, path};
 use super::{Operation, Setup};
 use crate::load::kinds::bytes_field;
 use crate::report::escape::printable;
-use crate::suite::folder::Folder;
+use crate::suite::directory::Directory;
 
 /// The server's own program, or etcd's `tool`.
 fn command(session: &Session, tool: &str) -> Result<Command, String> {
@@ -56,8 +56,8 @@ fn offline(name: &'static str, arguments: &'static str) -> Operation {
     .only(&[Setup::Single])
 }
 
-fn save_snapshot(session: &mut Session, folder: &Path) -> Result<PathBuf, String> {
-    let (file, mut content) = (folder.join("snapshot.db"), Vec::new());
+fn save_snapshot(session: &mut Session, directory: &Path) -> Result<PathBuf, String> {
+    let (file, mut content) = (directory.join("snapshot.db"), Vec::new());
     session.disturb();
     session.client.download(path("Snapshot"), &[], |part| content.extend_from_slice(bytes_field(part, 3)))?;
     std::fs::write(&file, content).map_err(|error| format!("{}: {error}", file.display()))?;
@@ -67,8 +67,8 @@ fn save_snapshot(session: &mut Session, folder: &Path) -> Result<PathBuf, String
 /// Times a command that reads a snapshot. `words` are those of etchd and of `etcdutl`.
 fn with_snapshot(name: &'static str, words: [&'static str; 2], has_target: bool) -> Operation {
     Operation::new(name, "", move |session| {
-        let folder = Folder::new(session.cluster.folder.path())?;
-        let (file, target) = (save_snapshot(session, folder.path())?, folder.path().join("data"));
+        let directory = Directory::new(session.cluster.directory.path())?;
+        let (file, target) = (save_snapshot(session, directory.path())?, directory.path().join("data"));
         let mut command = command(session, "etcdutl")?;
         command.args(words[usize::from(!session.is_etchd)].split(' ')).arg(file);
         command.args([OsStr::new("--data-dir"), target.as_os_str()].into_iter().filter(|_| has_target));

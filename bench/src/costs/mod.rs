@@ -188,7 +188,7 @@ pub struct Settings<'a> {
     /// The keys in the store.
     pub keys: u64,
     /// Where the servers' data are.
-    pub folder: &'a Path,
+    pub directory: &'a Path,
 }
 
 /// Measures operations in one setup, and gives each row to `look` as soon as it is known.

@@ -81,7 +81,7 @@ impl Session {
         let is_secure = matches!(setup, Setup::Mtls | Setup::Follower);
         let security = if is_secure { Security::Mutual(Keys::P256) } else { Security::Plain };
         let layout = Layout { members, security, ..Layout::ALONE };
-        let mut cluster = Cluster::start(program, layout, settings.folder, None)?;
+        let mut cluster = Cluster::start(program, layout, settings.directory, None)?;
         let member = (cluster.leader()? + usize::from(setup == Setup::Follower)) % members;
         let target = cluster.target(member, 1)?;
         if !Members::find(&target.endpoints).contains(cluster.pids()[member]) {

@@ -30,7 +30,7 @@ pub use stamp::{STAMP_BYTES, Values};
 pub use watchers::Watchers;
 
 use crate::checks::Log;
-use crate::wire::{ConnectionError, Either, Follow, Protocol, Receiver, Refusal, UNAVAILABLE};
+use crate::wire::{ConnectionError, Either, Follow, Protocol, Receiver, Rejection, UNAVAILABLE};
 use kinds::{Call, Kind, Times, path};
 use order::{Baseline, Faults};
 
@@ -402,7 +402,7 @@ impl Worker {
                 && let Some(due) = load.source.pace.due().filter(|due| *due <= now)
             {
                 load.source.pace.begin();
-                load.record.never_answered(&window, due, now, 1);
+                load.record.never_responded(&window, due, now, 1);
             }
         }
         Outcome {
@@ -417,7 +417,7 @@ impl Receiver<Purpose> for State {
         match *call {
             Purpose::Request { load, due, began, note, .. } => {
                 let times = Times { due, began, ended: self.now };
-                self.loads[load].source.kind.answer(times, note, message);
+                self.loads[load].source.kind.on_response(times, note, message);
             }
             Purpose::Watch(watcher) => self.watchers.handle(watcher, message, &self.window, self.now),
         }
@@ -430,7 +430,7 @@ impl Receiver<Purpose> for State {
         }
     }
 
-    fn end(&mut self, call: Purpose, result: Result<(), Refusal>) {
+    fn end(&mut self, call: Purpose, result: Result<(), Rejection>) {
         let (load, due, note) = match call {
             Purpose::Watch(_) if self.is_over => return,
             Purpose::Watch(watcher) => return self.watchers.ended(watcher, result, &self.window, self.now),
@@ -442,10 +442,10 @@ impl Receiver<Purpose> for State {
         let hangs = self.is_over || self.now >= self.window.begin + self.window.interval;
         let due = if hangs && running.source.pace.is_closed() { due.max(self.window.begin) } else { due };
         if self.is_over {
-            return running.record.never_answered(&self.window, due, self.now, 1);
+            return running.record.never_responded(&self.window, due, self.now, 1);
         }
-        if let Err(refusal) = &result {
-            running.source.kind.refused(note, refusal);
+        if let Err(rejection) = &result {
+            running.source.kind.rejected(note, rejection);
         }
         let mut message = Vec::new();
         if let Some(next) = running.source.kind.next(note, result.is_ok(), &mut message) {
@@ -454,14 +454,14 @@ impl Receiver<Purpose> for State {
         }
         match result {
             Ok(()) => {
-                running.record.answered(&self.window, due, self.now);
+                running.record.note_response(&self.window, due, self.now);
                 if let Some(unread) = self.unread
                     && due >= self.window.begin
                 {
                     running.record.unread.saturating_record(unread);
                 }
             }
-            Err(refusal) => running.record.failed(&self.window, due, refusal.text),
+            Err(rejection) => running.record.failed(&self.window, due, rejection.text),
         }
         self.in_flight -= 1;
         running.ended += 1;

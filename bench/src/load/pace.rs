@@ -173,12 +173,12 @@ mod tests {
         let mut pace = Pace::closed(2).limited(10.0, 2).at_most(5);
         pace.start(100, Nanos::MAX);
         let mut begun = Vec::new();
-        for answered in [101, 102, 150] {
+        for responded in [101, 102, 150] {
             while let Some(due) = pace.due() {
                 begun.push(due);
                 pace.begin();
             }
-            pace.finish(answered);
+            pace.finish(responded);
         }
         begun.extend(pace.due());
         assert_eq!(begun, [100, 100, 110, 120, 150]);

@@ -65,7 +65,7 @@ impl Default for Record {
 
 impl Record {
     /// Notes an answer, if its request counts.
-    pub fn answered(&mut self, window: &Window, due: Nanos, now: Nanos) {
+    pub fn note_response(&mut self, window: &Window, due: Nanos, now: Nanos) {
         self.add_times(window, due, now, 1);
         if let Some(since) = now.checked_sub(window.begin) {
             add_at(&mut self.arrivals, (since / window.interval) as usize, 1);
@@ -110,7 +110,7 @@ impl Record {
     }
 
     /// Notes so many requests that have no answer at the end, or events that are unread, if they count.
-    pub fn never_answered(&mut self, window: &Window, due: Nanos, now: Nanos, count: u32) {
+    pub fn never_responded(&mut self, window: &Window, due: Nanos, now: Nanos, count: u32) {
         if due >= window.begin && count > 0 {
             self.unanswered += u64::from(count);
             self.add_times(window, due, now, count);
@@ -155,7 +155,7 @@ mod tests {
     fn an_outage_leaves_a_gap_among_the_arrivals() {
         let (window, mut record) = (Window { begin: 10, end: 50, interval: 10 }, Record::default());
         for due in [10, 20, 30, 40] {
-            record.answered(&window, due, if due == 10 { 11 } else { 45 });
+            record.note_response(&window, due, if due == 10 { 11 } else { 45 });
         }
         assert_eq!((record.arrivals, record.series.len()), (vec![1, 0, 0, 3], 4));
     }

@@ -83,7 +83,7 @@ fn simulate_in_steps(text: &str, duration: Nanos, mut stub: Stub, step: Nanos) -
                 let logs = merge(worker.take_logs());
                 worker.count_unread(last, &logs);
                 for mut log in logs.into_values() {
-                    log.judge(&mut verdict);
+                    log.evaluate(&mut verdict);
                     let values = Values::new(share.run, 256);
                     stub.for_each_key(&log.prefix.clone(), |found| {
                         log.find(found, &Versions::default(), &values, &mut verdict);
@@ -148,7 +148,7 @@ fn a_tool_that_is_late() {
 }
 
 #[test]
-fn a_server_that_stops_answering() {
+fn a_server_that_stops_responding() {
     let text = "[[put]]\nkeys = 'a'\nrate = 100\n";
     let outcome = simulate(text, 2 * SECOND, Stub::new(5 * MS, &[(SECOND, 60 * SECOND)], None));
     let record = &outcome.loads[0];
@@ -207,7 +207,7 @@ fn events_that_slow_watchers_leave_unread_count_up_to_the_end() {
 }
 
 #[test]
-fn a_server_that_tells_watchers_something_wrong() {
+fn a_server_that_sends_watchers_wrong_events() {
     let none = Faults::default();
     for (wrong, expected) in [
         (Wrong::Dropped(50), Faults { missing: 1, ..none }),
@@ -245,7 +245,7 @@ fn a_server_that_keeps_its_promises() {
 }
 
 #[test]
-fn a_server_that_loses_a_write_or_answers_stale() {
+fn a_server_that_loses_a_write_or_serves_stale_data() {
     let puts = "[[put]]\nkeys = 'a'\nrate = 200\npick = 'sequential'\n[[get]]\nkeys = 'a'\nrate = 400\n";
     let found = |wrong| {
         let verdict = verdict(puts, Some(wrong));

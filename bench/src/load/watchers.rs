@@ -10,7 +10,7 @@ use super::kinds::for_each_field;
 use super::order::{Baseline, Faults, Order};
 use super::record::{Record, Window};
 use super::stamp::due_of;
-use super::{Nanos, Refusal, UNAVAILABLE};
+use super::{Nanos, Rejection, UNAVAILABLE};
 use crate::checks::Log;
 
 /// The time after which a watcher tries again.
@@ -119,7 +119,7 @@ impl Watchers {
                     order.event(key, event.version, event.revision);
                 }
                 if let Some(due) = due_of(self.run, event.value) {
-                    record.answered(window, due, now);
+                    record.note_response(window, due, now);
                 }
             }
             _ => {}
@@ -130,13 +130,13 @@ impl Watchers {
     }
 
     /// Handles the end of a watcher's stream.
-    pub fn ended(&mut self, watcher: usize, result: Result<(), Refusal>, window: &Window, now: Nanos) {
-        let refusal =
-            result.err().unwrap_or(Refusal { code: UNAVAILABLE, text: "the server ended the watch".into() });
-        if refusal.code == UNAVAILABLE {
+    pub fn ended(&mut self, watcher: usize, result: Result<(), Rejection>, window: &Window, now: Nanos) {
+        let rejection =
+            result.err().unwrap_or(Rejection { code: UNAVAILABLE, text: "the server ended the watch".into() });
+        if rejection.code == UNAVAILABLE {
             self.retries.push((now + RETRY, watcher));
         }
-        self.records[self.watchers[watcher].group].failed(window, now, refusal.text);
+        self.records[self.watchers[watcher].group].failed(window, now, rejection.text);
     }
 
     /// Counts the events that slow watchers have not read, with the time up to `now`. Without them the result
@@ -153,7 +153,7 @@ impl Watchers {
             for event in log.events() {
                 if let Some(revisions) = next.get(&Some(event.key)).or_else(|| next.get(&None)) {
                     let behind = revisions.partition_point(|next| *next <= event.revision);
-                    record.never_answered(window, event.due, now, behind as u32);
+                    record.never_responded(window, event.due, now, behind as u32);
                 }
             }
         }

@@ -109,7 +109,7 @@ mod tests {
         let window = Window { begin: 5 * SECOND, end: 15 * SECOND, interval: SECOND };
         let mut record = Record::default();
         for second in 5..15 {
-            record.answered(&window, second * SECOND, second * SECOND + 1_000 * (second + 1));
+            record.note_response(&window, second * SECOND, second * SECOND + 1_000 * (second + 1));
             record.failed(&window, second * SECOND, "no".into());
         }
         let fault =

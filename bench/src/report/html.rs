@@ -409,7 +409,7 @@ fn what_was_run(heading: &str, report: &Report) -> String {
             None => "not measured; use --disk FOLDER".to_owned(),
             Some(disk) => format!(
                 "{}: a durable 4 KiB write took {} at p50 and {} at p99",
-                escape(&disk.folder),
+                escape(&disk.directory),
                 time(disk.syncs.at(0.5)),
                 time(disk.syncs.at(0.99))
             ),

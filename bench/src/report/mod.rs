@@ -140,7 +140,8 @@ pub struct Cost {
 #[serde(deny_unknown_fields)]
 pub struct Disk {
     /// Where the file was.
-    pub folder: String,
+    #[serde(rename = "folder")]
+    pub directory: String,
     /// The time of a write of 4 KiB with its sync.
     pub syncs: Distribution,
 }
@@ -270,7 +271,7 @@ impl Report {
 #[cfg(test)]
 mod tests {
     #[test]
-    fn requests_without_an_answer_are_no_success() {
+    fn requests_without_a_response_are_no_success() {
         let mut report = super::sample::report();
         assert!(!report.has_only_failures());
         report.requests[0].unanswered = report.requests[0].latency.count();

@@ -29,7 +29,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_tell_things_apart() {
+    fn names_distinguish_things() {
         assert_eq!(check("servers", ["old", "new one"]), Ok(()));
         for (name, why) in [("old", "two servers are called `old`"), (" ", "empty"), ("a\nb", "`a\\nb`")] {
             assert!(check("servers", ["old", name]).is_err_and(|said| said.contains(why)), "{name}");

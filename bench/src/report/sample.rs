@@ -65,7 +65,7 @@ pub fn report() -> Report {
             faults: Faults { missing: 7, ..Faults::default() },
             errors: errors(),
         }],
-        disk: Some(Disk { folder: EVIL.to_owned(), syncs: times(5) }),
+        disk: Some(Disk { directory: EVIL.to_owned(), syncs: times(5) }),
         verdict: Verdict { examples: vec![EVIL.to_owned()], ..Verdict::default() },
         cost: None,
         memory: vec![1 << 20, 2 << 20],

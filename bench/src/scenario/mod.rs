@@ -507,7 +507,7 @@ mod tests {
 
     const SMALL: &str = "duration = '2s'\n[keys.a]\nprefix = '/a/'\ncount = 10\n";
 
-    fn refusal(more: &str) -> String {
+    fn rejection(more: &str) -> String {
         Scenario::parse(&format!("{SMALL}{more}")).expect_err("it is refused")
     }
 
@@ -527,9 +527,9 @@ mod tests {
 
     #[test]
     fn ready_made_scenarios_are_right() {
-        let folder = concat!(env!("CARGO_MANIFEST_DIR"), "/scenarios");
+        let directory = concat!(env!("CARGO_MANIFEST_DIR"), "/scenarios");
         let mut count = 0;
-        for file in std::fs::read_dir(folder).expect("the folder can be listed") {
+        for file in std::fs::read_dir(directory).expect("the folder can be listed") {
             let path = file.expect("it can be read").path();
             let text = std::fs::read_to_string(&path).expect("it is text");
             if let Err(why) = Scenario::parse(&text) {
@@ -555,32 +555,32 @@ mod tests {
 
     #[test]
     fn what_is_wrong_is_named() {
-        let unknown = refusal("[[put]]\nkeys = 'a'\nrat = 10\n");
+        let unknown = rejection("[[put]]\nkeys = 'a'\nrat = 10\n");
         assert!(unknown.contains("line 7") && unknown.contains("unknown field `rat`"), "{unknown}");
-        let unknown = refusal("[[poot]]\nkeys = 'a'\n");
+        let unknown = rejection("[[poot]]\nkeys = 'a'\n");
         assert!(unknown.contains("unknown field `poot`"), "{unknown}");
-        assert!(refusal("").contains("no requests"));
+        assert!(rejection("").contains("no requests"));
         let locks = Scenario::parse(&format!("gateway = true\n{SMALL}[[lock]]\nkeys = 'a'\nrate = 1"));
         assert!(locks.is_err_and(|why| why.contains("can't use the gateway")));
-        assert!(refusal("[keys.b]\nprefix = '/a/'\ncount = 1\n").contains("the same `prefix`"));
+        assert!(rejection("[keys.b]\nprefix = '/a/'\ncount = 1\n").contains("the same `prefix`"));
         let lease = "[[lease]]\nkeys = 'a'\nrate = 1\n";
-        assert!(refusal(&format!("{lease}[[put]]\nkeys = 'a'\nrate = 1\n")).contains("by another load"));
-        assert!(refusal(&format!("{lease}ttl = '10ms'\n")).contains("at least 1 second"));
-        assert!(refusal(&format!("{lease}[[fault]]\nat = 2\nrun = 'x'\n")).contains("before the end"));
-        assert!(refusal(&format!("{lease}[[watch]]\nkeys = 'a'\nwatchers = 0\n")).contains("`watchers` of"));
-        assert!(refusal(&format!("{lease}{lease}")).contains("are called `lease`"));
-        assert!(refusal(&format!("{lease}name = ''\n")).contains("an empty name"));
+        assert!(rejection(&format!("{lease}[[put]]\nkeys = 'a'\nrate = 1\n")).contains("by another load"));
+        assert!(rejection(&format!("{lease}ttl = '10ms'\n")).contains("at least 1 second"));
+        assert!(rejection(&format!("{lease}[[fault]]\nat = 2\nrun = 'x'\n")).contains("before the end"));
+        assert!(rejection(&format!("{lease}[[watch]]\nkeys = 'a'\nwatchers = 0\n")).contains("`watchers` of"));
+        assert!(rejection(&format!("{lease}{lease}")).contains("are called `lease`"));
+        assert!(rejection(&format!("{lease}name = ''\n")).contains("an empty name"));
         let watch = "[[watch]]\nkeys = 'a'\nwatchers = 1\n";
-        assert!(refusal(&format!("{lease}name = 'watch'\n{watch}")).contains("are called `watch`"));
-        assert!(refusal("[[txn]]\nkeys = 'a'\nrate = 1\nputs = 11\n").contains("more `puts`"));
-        assert!(refusal("[[txn]]\nkeys = 'a'\nrate = 1\nputs = 0\n").contains("1 to 128"));
-        assert!(refusal("[[put]]\nkeys = 'b'\nrate = 1\n").contains("key set `b`; defined key sets: `a`"));
-        assert!(refusal("[[put]]\nkeys = 'a'\n").contains("either `rate`"));
-        assert!(refusal("[[put]]\nkeys = 'a'\nrate = 1e-300\n").contains("1e-6 to 1e8 requests"));
+        assert!(rejection(&format!("{lease}name = 'watch'\n{watch}")).contains("are called `watch`"));
+        assert!(rejection("[[txn]]\nkeys = 'a'\nrate = 1\nputs = 11\n").contains("more `puts`"));
+        assert!(rejection("[[txn]]\nkeys = 'a'\nrate = 1\nputs = 0\n").contains("1 to 128"));
+        assert!(rejection("[[put]]\nkeys = 'b'\nrate = 1\n").contains("key set `b`; defined key sets: `a`"));
+        assert!(rejection("[[put]]\nkeys = 'a'\n").contains("either `rate`"));
+        assert!(rejection("[[put]]\nkeys = 'a'\nrate = 1e-300\n").contains("1e-6 to 1e8 requests"));
         assert!(Scenario::parse("duration = 0\n[keys]").is_err_and(|why| why.contains("greater than 0")));
-        assert!(refusal("[[put]]\nkeys = 'a'\nrate = 1\nconcurrency = 1\n").contains("either `rate`"));
+        assert!(rejection("[[put]]\nkeys = 'a'\nrate = 1\nconcurrency = 1\n").contains("either `rate`"));
         assert!(
-            refusal("value_size = 3\n[[put]]\nkeys = 'a'\nrate = 1\n[[watch]]\nkeys = 'a'\nwatchers = 1\n")
+            rejection("value_size = 3\n[[put]]\nkeys = 'a'\nrate = 1\n[[watch]]\nkeys = 'a'\nwatchers = 1\n")
                 .contains("at least 16")
         );
     }

@@ -182,7 +182,7 @@ impl Stub {
         for _ in 0..self.waiting.len() {
             let one = self.waiting.pop_front().expect("as many are there");
             if one.at <= now {
-                self.answer(one);
+                self.respond(one);
             } else {
                 self.waiting.push_back(one);
             }
@@ -212,9 +212,9 @@ impl Stub {
         }
     }
 
-    fn answer(&mut self, request: Waiting) {
+    fn respond(&mut self, request: Waiting) {
         let Waiting { link, stream, route, message, .. } = request;
-        let answer = match route {
+        let response = match route {
             PUT => {
                 self.revision += 1;
                 self.put(&message);
@@ -223,9 +223,9 @@ impl Stub {
             RANGE => self.range(&message),
             TXN => self.transact(&message),
             RANGE_STREAM => {
-                let mut answer = Vec::new();
-                put_bytes_field(&mut answer, 1, &self.range(&message));
-                return self.send_only(link, stream, &answer);
+                let mut response = Vec::new();
+                put_bytes_field(&mut response, 1, &self.range(&message));
+                return self.send_only(link, stream, &response);
             }
             GRANT => {
                 let mut granted = self.header();
@@ -260,9 +260,9 @@ impl Stub {
                 self.header()
             }
             AUTHENTICATE => {
-                let mut answer = self.header();
-                put_bytes_field(&mut answer, 2, b"token");
-                answer
+                let mut response = self.header();
+                put_bytes_field(&mut response, 2, b"token");
+                response
             }
             WATCH => {
                 let create = bytes_field(&message, 1);
@@ -278,7 +278,7 @@ impl Stub {
                 status
             }
         };
-        self.sessions[link].send_unary(stream, &answer);
+        self.sessions[link].send_unary(stream, &response);
     }
 
     /// Sends the only message of a stream.
@@ -288,9 +288,9 @@ impl Stub {
     }
 
     fn give_lock(&mut self, name: &[u8], link: usize, stream: StreamId) {
-        let mut answer = self.header();
-        put_bytes_field(&mut answer, 2, name);
-        self.sessions[link].send_unary(stream, &answer);
+        let mut response = self.header();
+        put_bytes_field(&mut response, 2, name);
+        self.sessions[link].send_unary(stream, &response);
     }
 
     /// Does the operations of a transaction if the last change of each compared key was at the expected
@@ -309,9 +309,9 @@ impl Stub {
         // All of them have the same revision.
         self.revision += i64::from(!operations.is_empty());
         operations.iter().for_each(|put| self.put(put));
-        let mut answer = self.header();
-        put_uint_field(&mut answer, 2, u64::from(holds));
-        answer
+        let mut response = self.header();
+        put_uint_field(&mut response, 2, u64::from(holds));
+        response
     }
 
     fn header(&self) -> Vec<u8> {
@@ -383,7 +383,7 @@ impl Stub {
 
     fn range(&self, message: &[u8]) -> Vec<u8> {
         let (first, end, limit) = (bytes_field(message, 1), bytes_field(message, 2), int_field(message, 3));
-        let mut answer = self.header();
+        let mut response = self.header();
         if let (true, Some(Wrong::Stale(since)), Some(entry)) =
             (end.is_empty(), self.wrong, self.keys.get(&first))
             && self.puts >= since
@@ -392,17 +392,17 @@ impl Stub {
             put_bytes_field(&mut kv, 1, &first);
             put_int_field(&mut kv, 3, entry.before.0);
             put_bytes_field(&mut kv, 5, &entry.before.1);
-            put_bytes_field(&mut answer, 2, &kv);
-            return answer;
+            put_bytes_field(&mut response, 2, &kv);
+            return response;
         }
         let keys: Vec<&Vec<u8>> = match end.is_empty() {
             true => self.keys.keys().filter(|key| **key == first).collect(),
             false => self.keys.range(first..).map(|(key, _)| key).take_while(|key| **key < end).collect(),
         };
         let shown = if limit == 0 { keys.len() } else { keys.len().min(limit as usize) };
-        keys[..shown].iter().for_each(|key| put_bytes_field(&mut answer, 2, &self.kv(key)));
-        put_uint_field(&mut answer, 3, u64::from(shown < keys.len()));
-        put_int_field(&mut answer, 4, keys.len() as i64);
-        answer
+        keys[..shown].iter().for_each(|key| put_bytes_field(&mut response, 2, &self.kv(key)));
+        put_uint_field(&mut response, 3, u64::from(shown < keys.len()));
+        put_int_field(&mut response, 4, keys.len() as i64);
+        response
     }
 }

@@ -59,20 +59,20 @@ pub enum When {
     /// Once, because it would only repeat itself, or takes long.
     Once,
     /// In each round, but only if one of its rows is asked for.
-    Asked,
+    Requested,
     /// Once, and only if one of its rows is asked for.
-    AskedOnce,
+    RequestedOnce,
 }
 
 impl When {
     /// True if it is made in one round only.
     pub fn is_once(self) -> bool {
-        matches!(self, When::Once | When::AskedOnce)
+        matches!(self, When::Once | When::RequestedOnce)
     }
 
     /// True if it is left out by default.
-    pub fn is_asked(self) -> bool {
-        matches!(self, When::Asked | When::AskedOnce)
+    pub fn is_requested(self) -> bool {
+        matches!(self, When::Requested | When::RequestedOnce)
     }
 }
 
@@ -165,7 +165,7 @@ pub const GROUPS: &[Group] = &[
                 "cluster-open-get-p50", Microseconds, "get latency p50, 3 members, 1,000/s";
                 "cluster-open-get-p99", Microseconds, "get latency p99, 3 members, 1,000/s";
             } => rates::get;
-            rates::follower_get, Asked {
+            rates::follower_get, Requested {
                 "follower-get-p50", Microseconds, "follower get latency p50, 1,000/s with random arrivals";
                 "follower-get-p99", Microseconds, "follower get latency p99, 1,000/s with random arrivals";
                 "follower-get-tail", Multiple, "follower get latency, p99 divided by p50";
@@ -211,7 +211,7 @@ pub const GROUPS: &[Group] = &[
         title: "One key",
         measurements: measurements! {
             loads::idle, Once { "idle-cpu", Microseconds, "idle CPU time per second"; }
-            clients::lone_get, Asked { "lone-get-p50", Microseconds, "get latency p50, single client"; }
+            clients::lone_get, Requested { "lone-get-p50", Microseconds, "get latency p50, single client"; }
             loads::get, EachRound {
                 "get-hot-cpu", Microseconds, "CPU per get, one key";
                 "get-hot-rate", PerSecond, "get throughput, one key";
@@ -220,10 +220,10 @@ pub const GROUPS: &[Group] = &[
                 "lone-put-p50", Microseconds, "put latency p50, single client";
                 "lone-put-p99", Microseconds, "put latency p99, single client";
             }
-            clients::above_disk, Asked {
+            clients::above_disk, Requested {
                 "above-disk", Microseconds, "put latency minus a durable 4 KiB write, p50, single client";
             }
-            clients::second_above_disk, Asked {
+            clients::second_above_disk, Requested {
                 "second-above-disk", Microseconds, "put latency minus a durable 4 KiB write, p50, the server's second client";
             }
             loads::put_hot, EachRound {
@@ -262,7 +262,7 @@ pub const GROUPS: &[Group] = &[
                 "put-new-cpu", Microseconds, "CPU per put, new keys";
                 "put-new-rate", PerSecond, "put throughput, new keys";
             }
-            store::defragmented, Asked {
+            store::defragmented, Requested {
                 "defragmented-memory", Bytes, "memory per key after compaction and defragmentation";
                 "defragmented-files", Bytes, "disk space per key after compaction and defragmentation";
             }
@@ -288,24 +288,24 @@ pub const GROUPS: &[Group] = &[
             loads::old_page, EachRound {
                 "page-older-cpu", Microseconds, "CPU per 500-key page at an older revision, 1,000 keys created since";
             }
-            beside::get_beside_lists, Asked {
+            beside::get_beside_lists, Requested {
                 "beside-lists-get", Multiple, "get p99 while 16 clients list a tenth of the keys";
             }
             beside::put_beside_lists, EachRound {
                 "beside-lists-put", Multiple, "put p99 while 16 clients list a tenth of the keys";
             }
-            beside::nice_lists, Asked {
+            beside::nice_lists, Requested {
                 "beside-nice-lists-get", Multiple, "get p99 with the listing clients at nice 19, to isolate the server's share";
                 "beside-nice-lists-put", Multiple, "put p99 with the listing clients at nice 19";
             }
             beside::snapshot, EachRound { "beside-snapshot", Multiple, "put p99 during a snapshot transfer"; }
-            beside::other_snapshot, Asked {
+            beside::other_snapshot, Requested {
                 "beside-other-snapshot", Multiple, "put p99 while another server on the machine sends an equally large snapshot";
             }
-            beside::compaction, Asked {
+            beside::compaction, Requested {
                 "beside-compaction", Multiple, "put p99 during a compaction of {keys} versions";
             }
-            beside::checkpoint, Asked { "beside-checkpoint", Multiple, "put p99 during an etchd checkpoint"; }
+            beside::checkpoint, Requested { "beside-checkpoint", Multiple, "put p99 during an etchd checkpoint"; }
         },
         ..ONE_KEY
     },
@@ -316,14 +316,14 @@ pub const GROUPS: &[Group] = &[
                 "watch-cpu", Microseconds, "CPU per event, 1,000 watchers on one key, 100 puts/s";
                 "watch-p99", Microseconds, "event delay p99, same load";
             }
-            loads::slow_watch, Asked { "slow-watch-cpu", Microseconds, "CPU per event, watchers reading at 1 MiB/s"; }
+            loads::slow_watch, Requested { "slow-watch-cpu", Microseconds, "CPU per event, watchers reading at 1 MiB/s"; }
             beside::stalled_watchers, EachRound {
                 "beside-stalled-watchers", Multiple, "put p50 with 1,000 stalled watchers on the key";
             }
-            beside::stalled_connections, Asked {
+            beside::stalled_connections, Requested {
                 "beside-stalled-connections", Multiple, "put p50 with 1,000 stalled watchers on separate connections";
             }
-            beside::other_watchers, Asked {
+            beside::other_watchers, Requested {
                 "beside-other-watchers", Multiple, "CPU per put with watchers on other keys, twice as many as --keys";
             }
         },
@@ -332,7 +332,7 @@ pub const GROUPS: &[Group] = &[
     Group {
         title: "Watchers",
         measurements: measurements! {
-            fan_out::event, Asked {
+            fan_out::event, Requested {
                 "fan-out-get", Microseconds, "maximum get latency during event fan-out to 5,000 connections";
                 "fan-out-last", Microseconds, "time from put to delivery on the last connection";
                 "fan-out-cpu", Microseconds, "fan-out CPU per connection";
@@ -343,10 +343,10 @@ pub const GROUPS: &[Group] = &[
     Group {
         title: "Greedy clients",
         measurements: measurements! {
-            greedy::writers, Asked {
+            greedy::writers, Requested {
                 "greedy-writers", Multiple, "throughput of each of two writers (nice 19, 1,024 in flight) relative to one with 256";
             }
-            greedy::neighbours, Asked {
+            greedy::neighbours, Requested {
                 "greedy-get", Multiple, "get p99 with greedy clients at nice 19: a lister (2,000 B times --keys), a writer and watch churn";
                 "greedy-keepalive", Multiple, "keepalive p99 with the greedy clients";
                 "greedy-put", Multiple, "put p99 with the greedy clients";
@@ -380,7 +380,7 @@ pub const GROUPS: &[Group] = &[
     Group {
         title: "A new member",
         measurements: measurements! {
-            store::join, Asked {
+            store::join, Requested {
                 "join-cpu", Microseconds, "CPU of both members until a second member has received 200 MB and serves reads";
                 "join-whole-cpu", Microseconds, "CPU of both members until they are idle again";
             }
@@ -391,7 +391,7 @@ pub const GROUPS: &[Group] = &[
         title: "Corruption",
         layout: THREE,
         measurements: measurements! {
-            repair::follower, Asked {
+            repair::follower, Requested {
                 "repair-time", Microseconds, "time until a corrupt follower with 1 GB serves again; etcd's is replaced";
                 "repair-cpu", Microseconds, "CPU of all three members until then";
             }
@@ -401,7 +401,7 @@ pub const GROUPS: &[Group] = &[
     Group {
         title: "Corruption",
         measurements: measurements! {
-            repair::beside_scrubber, Asked {
+            repair::beside_scrubber, Requested {
                 "beside-scrubber", Multiple, "put p99 during a requested pass of etchd's scrubber";
             }
         },
@@ -445,7 +445,7 @@ pub const GROUPS: &[Group] = &[
         title: "TLS",
         layout: secure(Security::Mutual(Keys::Rsa)),
         measurements: measurements! {
-            clients::crowd, Asked {
+            clients::crowd, Requested {
                 "crowd-rsa-cpu", Microseconds, "CPU for 1,000 clients connecting simultaneously, mTLS with RSA 2048";
                 "crowd-rsa-time", Microseconds, "time to serve all 1,000 clients";
                 "crowd-rsa-p99", Microseconds, "put p99 at 200/s while the clients connect";
@@ -457,7 +457,7 @@ pub const GROUPS: &[Group] = &[
         title: "TLS",
         layout: Layout { security: Security::Mutual(Keys::P256), ..THREE },
         measurements: measurements! {
-            rates::huge_put, Asked {
+            rates::huge_put, Requested {
                 "huge-put-cpu", Microseconds, "CPU per 30 KB put, total for 3 members, client and peer mTLS";
                 "huge-put-rate", PerSecond, "30 KB put throughput, 64 in flight";
             }
@@ -469,16 +469,16 @@ pub const GROUPS: &[Group] = &[
         keys: cold::keys,
         memory_bytes: Some(cold::memory_bytes),
         measurements: measurements! {
-            cold::lone_get, Asked {
+            cold::lone_get, Requested {
                 "cold-get-p50", Microseconds, "random get p50, single client, {keys} keys with 4 KiB values";
                 "cold-get-disk-p50", Microseconds, "4 KiB disk read p50, interleaved with those gets";
                 "cold-get-hot-p50", Microseconds, "cached get p50, interleaved with those gets";
             }
-            cold::get, Asked {
+            cold::get, Requested {
                 "cold-get-rate", PerSecond, "random get throughput, 64 in flight";
                 "cold-get-cpu", Microseconds, "CPU per random get";
             }
-            cold::list, Asked {
+            cold::list, Requested {
                 "cold-list-time", Microseconds, "time to list 4.8 % of the keys, widely scattered, in 48 requests";
                 "cold-list-loud-time", Microseconds, "list time while a single client writes";
                 "cold-list-quiet-put", Microseconds, "put p99, single client";
@@ -486,19 +486,19 @@ pub const GROUPS: &[Group] = &[
                 "cold-list-quiet-get", Microseconds, "get p99, single client, one key";
                 "cold-list-get", Microseconds, "get p99 during the list";
             }
-            cold::faults, AskedOnce {
+            cold::faults, RequestedOnce {
                 "cold-faults", Count, "major page faults in etchd's serving threads per million keys read above";
             }
-            cold::start, Asked { "cold-start", Microseconds, "startup time after kill -9"; }
-            cold::join, AskedOnce {
+            cold::start, Requested { "cold-start", Microseconds, "startup time after kill -9"; }
+            cold::join, RequestedOnce {
                 "cold-join", Microseconds, "time until a new member with the same memory limit serves all keys";
             }
-            cold::put, Asked {
+            cold::put, Requested {
                 "steady-put-cpu", Microseconds, "CPU per random put, {keys} keys with 4 KiB values, 1,024 in flight";
                 "steady-put-written", Bytes, "bytes written per random put";
                 "steady-compaction", Microseconds, "compaction time after 50,000 random puts";
             }
-            cold::limit, AskedOnce {
+            cold::limit, RequestedOnce {
                 "cold-limit", Bytes, "memory limit: an eighth of the data, doubled after each OOM kill";
             }
         },
@@ -525,7 +525,7 @@ impl Selection {
 
     /// True if a row of a measurement is selected.
     pub fn has(&self, measurement: &Measurement, row: &Row) -> bool {
-        self.0.iter().any(|word| selects(word, row)) || self.0.is_empty() && !measurement.when.is_asked()
+        self.0.iter().any(|word| selects(word, row)) || self.0.is_empty() && !measurement.when.is_requested()
     }
 }
 

@@ -7,7 +7,7 @@ use rcgen::{
     PKCS_ECDSA_P256_SHA256, PKCS_RSA_SHA256,
 };
 
-use super::folder::Folder;
+use super::directory::Directory;
 
 /// The kind of the keys of all certificates.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -19,7 +19,7 @@ pub enum Keys {
 }
 
 /// Certificates in a folder of their own, which is removed with them.
-pub struct Certificates(Folder);
+pub struct Certificates(Directory);
 
 impl Certificates {
     /// Makes an authority, and a certificate for a server at 127.0.0.1 and for the client `root`.
@@ -27,7 +27,7 @@ impl Certificates {
     /// # Errors
     /// Says which file can't be written.
     pub fn new(parent: &Path, keys: Keys) -> Result<Certificates, String> {
-        let certificates = Certificates(Folder::new(parent)?);
+        let certificates = Certificates(Directory::new(parent)?);
         for (name, text) in files(keys).map_err(|error| format!("cannot create a certificate: {error}"))? {
             let file = certificates.file(&name);
             std::fs::write(&file, text).map_err(|error| format!("{}: {error}", file.display()))?;

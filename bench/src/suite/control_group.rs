@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 
 /// A group of version 1 or 2. It is removed when it is dropped, if no process is left in it.
 pub struct ControlGroup {
-    folder: PathBuf,
+    directory: PathBuf,
     /// Its limit in bytes.
     pub bytes: u64,
 }
@@ -26,14 +26,14 @@ impl ControlGroup {
             .map(|(_, path)| top.join("memory").join(path));
         let parent =
             own.into_iter().chain([top.join("memory")]).find(|path| path.is_dir()).unwrap_or(top.to_owned());
-        let folder = parent.join(format!(
+        let directory = parent.join(format!(
             "etchd-bench-{}-{}",
             std::process::id(),
             MADE.fetch_add(1, Ordering::Relaxed)
         ));
-        fs::create_dir(&folder)
+        fs::create_dir(&directory)
             .map_err(|error| format!("cannot create a cgroup in {}: {error}", parent.display()))?;
-        let mut group = ControlGroup { folder, bytes };
+        let mut group = ControlGroup { directory, bytes };
         group.limit(bytes).map(|()| group)
     }
 
@@ -42,20 +42,20 @@ impl ControlGroup {
     /// # Errors
     /// The group has no controller for memory.
     pub fn limit(&mut self, bytes: u64) -> Result<(), String> {
-        let is_v2 = self.folder.join("memory.max").exists();
-        let file = self.folder.join(if is_v2 { "memory.max" } else { "memory.limit_in_bytes" });
+        let is_v2 = self.directory.join("memory.max").exists();
+        let file = self.directory.join(if is_v2 { "memory.max" } else { "memory.limit_in_bytes" });
         self.bytes = bytes;
         fs::write(&file, bytes.to_string()).map_err(|error| format!("{}: {error}", file.display()))
     }
 
     /// The file to which a process writes its id to join the group.
-    pub fn entrance(&self) -> PathBuf {
-        self.folder.join("cgroup.procs")
+    pub fn procs_file(&self) -> PathBuf {
+        self.directory.join("cgroup.procs")
     }
 }
 
 impl Drop for ControlGroup {
     fn drop(&mut self) {
-        drop(fs::remove_dir(&self.folder));
+        drop(fs::remove_dir(&self.directory));
     }
 }

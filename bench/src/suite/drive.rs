@@ -103,7 +103,7 @@ impl Kind for Numbered {
         Call { path: requests.path, note }
     }
 
-    fn answer(&mut self, _times: Times, note: u64, message: &[u8]) {
+    fn on_response(&mut self, _times: Times, note: u64, message: &[u8]) {
         if !(self.common.requests.is_right)(note, message) {
             self.common.wrong.fetch_add(1, Ordering::Relaxed);
         }
@@ -136,15 +136,15 @@ pub fn send(
     shape: Shape,
     until: Until,
 ) -> Result<Spent, String> {
-    let revision = || Control::open(&target.endpoints[0], &target.access)?.with_patience()?.revision();
+    let revision = || Control::open(&target.endpoints[0], &target.access)?.with_timeout()?.revision();
     let first = revision()?;
-    let (answered, seconds, before) = exchange(target, pids, requests, shape, until)?;
+    let (responded, seconds, before) = exchange(target, pids, requests, shape, until)?;
     let used = at_rest(pids).since(&before).ok_or("the server is no longer running")?;
     let made = revision()? - first;
-    if requests.are_writes && made != answered.cast_signed() {
-        return Err(format!("{answered} writes created {made} revisions"));
+    if requests.are_writes && made != responded.cast_signed() {
+        return Err(format!("{responded} writes created {made} revisions"));
     }
-    Ok(Spent { requests: answered as f64, seconds, used })
+    Ok(Spent { requests: responded as f64, seconds, used })
 }
 
 /// Does the same, but ends with the last answer. Gives the number of requests, their seconds, and what the
@@ -164,9 +164,9 @@ pub fn exchange(
         Until::Time(duration) => (u64::MAX, duration),
     };
     let pace = |share: Share| Pace::closed(share.of(shape.connections) * shape.streams);
-    let Sent { answered, seconds, before, .. } =
+    let Sent { responded, seconds, before, .. } =
         run(target, pids, requests, shape.connections, (total, duration), pace)?;
-    Ok((answered, seconds, before))
+    Ok((responded, seconds, before))
 }
 
 /// Sends so many requests in an open loop, `rate` of them in a second, and gives their latencies.
@@ -200,7 +200,7 @@ pub fn at_random(
 
 /// What a load has left.
 struct Sent {
-    answered: u64,
+    responded: u64,
     seconds: f64,
     before: Sample,
     record: Record,
@@ -245,12 +245,12 @@ fn run(
     let done = threads::run(workers.collect(), Clock::new(), &orders, &channel().0)?;
     let begin = begins.recv().map_err(|_| "the load did not start")?;
     let seconds = (done.iter().map(|done| done.end).max().unwrap_or(begin) - begin) as f64 / 1e9;
-    let (mut answered, mut all) = (0, Record::default());
+    let (mut responded, mut all) = (0, Record::default());
     for mut record in
         done.into_iter().flat_map(|done| done.worker.finish(done.end, &Default::default()).loads)
     {
         if requests.may_time_out {
-            answered += record.errors.remove(TIMED_OUT).unwrap_or(0);
+            responded += record.errors.remove(TIMED_OUT).unwrap_or(0);
         }
         if let Some((why, count)) = record.errors.first_key_value() {
             return Err(format!("{count} requests failed with `{}`", printable(why)));
@@ -258,14 +258,14 @@ fn run(
         if record.unanswered > 0 {
             return Err(format!("{} requests were never answered", record.unanswered));
         }
-        answered += record.latency.len();
+        responded += record.latency.len();
         all.add(&record);
     }
     if let wrong @ 1.. = common.wrong.load(Ordering::Relaxed) {
-        return Err(format!("{wrong} of {answered} responses were incorrect"));
+        return Err(format!("{wrong} of {responded} responses were incorrect"));
     }
     let before = common.before.get().ok_or("the duration was too short for a single request")?;
-    Ok(Sent { answered, seconds, before: before.clone(), record: all })
+    Ok(Sent { responded, seconds, before: before.clone(), record: all })
 }
 
 /// Makes the request with this number and waits for its answer. Gives the microseconds that it took.
@@ -276,10 +276,10 @@ pub fn call(control: &mut Control, requests: &Requests, number: u64) -> Result<f
     let mut message = Vec::new();
     (requests.write)(number, &mut message);
     let began = Instant::now();
-    let answer = control.call(requests.path, &message);
+    let response = control.call(requests.path, &message);
     let took = began.elapsed().as_secs_f64() * 1e6;
-    match answer {
-        Ok(answer) if (requests.is_right)(number, &answer) => Ok(took),
+    match response {
+        Ok(response) if (requests.is_right)(number, &response) => Ok(took),
         Ok(_) => Err("a response was incorrect".to_owned()),
         Err(why) if requests.may_time_out && why.ends_with(TIMED_OUT) => Ok(took),
         Err(why) => Err(why),
@@ -311,7 +311,7 @@ mod tests {
     }
 
     #[test]
-    fn only_right_answers_give_a_figure() {
+    fn only_right_responses_give_a_figure() {
         let server = listen(Stub::new(0, &[], None));
         let endpoints = vec![server.endpoint.parse().expect("an address")];
         let target = Target { endpoints, access: Access::default(), threads: 2 };

@@ -26,7 +26,7 @@ use crate::system;
 /// The leader looks this often whether it has to end.
 const LOOK: Duration = Duration::from_millis(50);
 /// A header with the revision 1.
-const ANSWER: &[u8] = b"\x0a\x02\x18\x01";
+const RESPONSE: &[u8] = b"\x0a\x02\x18\x01";
 const READ: u16 = 0;
 const WRITE: u16 = 1;
 
@@ -36,7 +36,7 @@ const WRITE: u16 = 1;
 /// A file or a socket fails, or `measure` does.
 pub fn with_floor<T>(
     members: usize,
-    folder: &Path,
+    directory: &Path,
     threads: u32,
     measure: impl FnOnce(&Target) -> Result<T, String>,
 ) -> Result<T, String> {
@@ -47,13 +47,13 @@ pub fn with_floor<T>(
     std::thread::scope(|scope| {
         let mut followers = Vec::new();
         for _ in 1..members {
-            let (own, file) = (TcpStream::connect(address), DirectFile::new(folder));
+            let (own, file) = (TcpStream::connect(address), DirectFile::new(directory));
             let (own, file) = (own.map_err(failed)?, file.map_err(failed)?);
             followers.push(accept(&listener).map_err(failed)?);
             // It ends with its connection, and the leader reports its failure.
             scope.spawn(move || follow(own, file));
         }
-        let (file, clients, calls) = (DirectFile::new(folder).map_err(failed)?, Vec::new(), VecDeque::new());
+        let (file, clients, calls) = (DirectFile::new(directory).map_err(failed)?, Vec::new(), VecDeque::new());
         let leader = Leader { file, followers, clients, calls, batches: 0, confirmed: 0 };
         let served = scope.spawn(|| leader.serve(&listener, &is_over));
         let measured = measure(&target);
@@ -117,10 +117,10 @@ impl Leader {
             }
             let has_batch = self.calls.len() > before;
             // Earlier batches do not wait for the write of this one.
-            self.answer(&mut transmit);
+            self.respond(&mut transmit);
             if has_batch {
                 self.replicate(bytes)?;
-                self.answer(&mut transmit);
+                self.respond(&mut transmit);
             }
             if ready[0] {
                 let resolve = |called: &[u8]| Resolved::Rpc {
@@ -165,11 +165,11 @@ impl Leader {
         self.file.write_bytes(bytes)
     }
 
-    fn answer(&mut self, transmit: &mut Transmit) {
+    fn respond(&mut self, transmit: &mut Transmit) {
         let done = self.calls.iter().take_while(|(batch, ..)| *batch <= self.confirmed).count();
         for (_, place, stream) in self.calls.drain(..done) {
             if let Some((_, session)) = &mut self.clients[place] {
-                session.send_unary(stream, ANSWER);
+                session.send_unary(stream, RESPONSE);
             }
         }
         for (socket, session) in self.clients.iter_mut().flatten() {
@@ -186,14 +186,14 @@ mod tests {
     use super::*;
     use crate::cost::Sample;
     use crate::suite::drive;
-    use crate::suite::folder::Folder;
+    use crate::suite::directory::Directory;
     use crate::suite::requests::{Which, puts};
 
     #[test]
     fn each_member_writes_what_is_put() {
         // The folder for temporary files may be in memory, where nothing counts as written.
         let program = std::env::current_exe().expect("it is known");
-        let folder = Folder::new(program.parent().expect("it has one")).expect("it can be made");
+        let directory = Directory::new(program.parent().expect("it has one")).expect("it can be made");
         let (count, bytes, own) = (20, 100_000, [std::process::id()]);
         for members in [1, 3] {
             let measure = |target: &Target| {
@@ -201,9 +201,9 @@ mod tests {
                 let times = drive::at_rate(target, &puts(Which::Hot, bytes), 100.0, count)?;
                 Ok((times.count(), Sample::of(&own).since(&before).and_then(|used| used.written_bytes)))
             };
-            let (answered, written) = with_floor(members, folder.path(), 1, measure).expect("it serves");
+            let (responded, written) = with_floor(members, directory.path(), 1, measure).expect("it serves");
             let majority = members as u64 / 2 + 1;
-            assert!(answered == count && written >= Some(majority * count * bytes as u64), "{written:?}");
+            assert!(responded == count && written >= Some(majority * count * bytes as u64), "{written:?}");
         }
     }
 }

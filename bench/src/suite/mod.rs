@@ -11,7 +11,7 @@ pub mod certificates;
 mod control_group;
 mod drive;
 mod floor;
-pub mod folder;
+pub mod directory;
 pub mod machine;
 mod measure;
 pub mod page;
@@ -29,7 +29,7 @@ use crate::report::table::number;
 use crate::system;
 use catalog::{GROUPS, Group, Measurement, Selection};
 use floor::with_floor;
-use folder::Folder;
+use directory::Directory;
 use measure::Subject;
 use result::Figure;
 use servers::{Cluster, Program};
@@ -45,7 +45,7 @@ pub struct Settings {
     /// Threads of the load generator.
     pub threads: u32,
     /// Where the servers' data are.
-    pub folder: PathBuf,
+    pub directory: PathBuf,
     /// etcd's own `benchmark`, if it is there.
     pub benchmark: Option<PathBuf>,
 }
@@ -102,7 +102,7 @@ fn check_interrupt() -> Result<(), String> {
 
 fn start<'a>(program: &Program, group: &Group, settings: &'a Settings) -> Result<Subject<'a>, String> {
     let memory_bytes = group.memory_bytes.map(|bytes| bytes(settings.keys));
-    let started = Cluster::start(program, group.layout, &settings.folder, memory_bytes)
+    let started = Cluster::start(program, group.layout, &settings.directory, memory_bytes)
         .and_then(|cluster| Subject::new(cluster, settings, (group.keys)(settings.keys)));
     check_interrupt()?;
     started.map_err(|why| format!("{}: {why}", program.name))
@@ -142,10 +142,10 @@ fn in_turns(
             }
         }
         if let Some(load) = measurement.floor {
-            let (members, folder) = (group.layout.members, Folder::new(&settings.folder)?);
+            let (members, directory) = (group.layout.members, Directory::new(&settings.directory)?);
             taken
                 .floor
-                .push(with_floor(members, folder.path(), settings.threads, |floor| load(floor, settings))?);
+                .push(with_floor(members, directory.path(), settings.threads, |floor| load(floor, settings))?);
         }
     }
     Ok(taken)

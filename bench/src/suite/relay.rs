@@ -73,7 +73,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_answer_takes_a_round_trip_and_the_end_arrives() {
+    fn a_response_takes_a_round_trip_and_the_end_arrives() {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).expect("a port is free");
         let relay = Relay::to(listener.local_addr().expect("it has one").port()).expect("a port is free");
         let mut near = TcpStream::connect((Ipv4Addr::LOCALHOST, relay.port)).expect("it listens");

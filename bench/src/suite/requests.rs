@@ -38,7 +38,7 @@ const PAGE_KEYS: u64 = 500;
 /// Appends the message of the request with this number.
 type Write = dyn Fn(u64, &mut Vec<u8>) + Send + Sync;
 /// True if the answer to the request with this number is right.
-type Judge = dyn Fn(u64, &[u8]) -> bool + Send + Sync;
+type ResponseCheck = dyn Fn(u64, &[u8]) -> bool + Send + Sync;
 
 /// Requests that are numbered from 0.
 #[derive(Clone)]
@@ -48,7 +48,7 @@ pub struct Requests {
     /// Makes a request.
     pub write: Arc<Write>,
     /// Judges an answer.
-    pub is_right: Arc<Judge>,
+    pub is_right: Arc<ResponseCheck>,
     /// True if each of them makes a revision.
     pub are_writes: bool,
     /// True if a write counts whose answer is a timeout, provided that the server has made it all the same.
@@ -59,7 +59,7 @@ pub struct Requests {
 impl Requests {
     /// These requests with a looser check, for which any answer with a revision is right.
     pub fn of_any_value(self) -> Requests {
-        Requests { is_right: Arc::new(|_, answer| revision(answer) > 0), ..self }
+        Requests { is_right: Arc::new(|_, response| revision(response) > 0), ..self }
     }
 }
 
@@ -116,13 +116,13 @@ fn writes(path: &'static str, write: Arc<Write>) -> Requests {
     Requests {
         path,
         write,
-        is_right: Arc::new(|_, answer| revision(answer) > 0),
+        is_right: Arc::new(|_, response| revision(response) > 0),
         are_writes: true,
         may_time_out: false,
     }
 }
 
-fn reads(write: Arc<Write>, is_right: Arc<Judge>) -> Requests {
+fn reads(write: Arc<Write>, is_right: Arc<ResponseCheck>) -> Requests {
     Requests { path: path::RANGE, write, is_right, are_writes: false, may_time_out: false }
 }
 
@@ -152,8 +152,8 @@ pub fn transactions(keys: Range<u64>, value_bytes: usize) -> (Requests, u64) {
 /// Linearizable reads of one key each, which has to be there with its own value.
 pub fn gets(which: Which) -> Requests {
     let write = move |request, message: &mut Vec<u8>| write_key_field(which.number(request), message);
-    let is_right = move |request, answer: &[u8]| {
-        crate::load::stamp::due_of(1, bytes_field(bytes_field(answer, 2), 5)) == Some(which.number(request))
+    let is_right = move |request, response: &[u8]| {
+        crate::load::stamp::due_of(1, bytes_field(bytes_field(response, 2), 5)) == Some(which.number(request))
     };
     reads(Arc::new(write), Arc::new(is_right))
 }
@@ -167,7 +167,7 @@ pub fn keepalives(control: &mut Control) -> Result<Requests, String> {
     put_int_field(&mut grant, 1, LEASE_SECONDS);
     let lease = int_field(&control.call(path::GRANT, &grant)?, 2);
     let write = move |_, message: &mut Vec<u8>| put_int_field(message, 1, lease);
-    let is_right = |_, answer: &[u8]| int_field(answer, 3) == LEASE_SECONDS;
+    let is_right = |_, response: &[u8]| int_field(response, 3) == LEASE_SECONDS;
     Ok(Requests { path: path::KEEP_ALIVE, ..reads(Arc::new(write), Arc::new(is_right)) })
 }
 
@@ -215,14 +215,14 @@ pub fn lists(list: List, keys: u64, at: i64) -> Requests {
     if list != List::Namespace {
         (1..counts.len()).rev().for_each(|at| counts[at - 1] += counts[at]);
     }
-    let is_right = move |request, answer: &[u8]| {
-        let (count, found) = (counts[first(request) as usize], count_fields(answer, 2));
+    let is_right = move |request, response: &[u8]| {
+        let (count, found) = (counts[first(request) as usize], count_fields(response, 2));
         let expected = match list {
             List::Count | List::SerializableCount => 0,
             List::Last(_) | List::Namespace => count,
             List::Page => count.min(PAGE_KEYS),
         };
-        (found, int_field(answer, 4)) == (expected, count.cast_signed())
+        (found, int_field(response, 4)) == (expected, count.cast_signed())
     };
     reads(Arc::new(write), Arc::new(is_right))
 }

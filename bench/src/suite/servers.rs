@@ -18,7 +18,7 @@ use socket2::{Domain, Socket, Type};
 
 use super::certificates::{Certificates, Keys};
 use super::control_group::ControlGroup;
-use super::folder::Folder;
+use super::directory::Directory;
 use super::relay::Relay;
 use crate::control::{Access, ClientSettings, Control, Endpoint, Login};
 use crate::load::kinds::{bytes_field, int_field, path};
@@ -63,7 +63,7 @@ impl Program {
     fn shell(&self, group: Option<&ControlGroup>) -> Command {
         let mut shell = Command::new("/bin/sh");
         let (enter, name) =
-            group.map_or(("", "sh".into()), |group| ("echo $$ > \"$0\" && ", group.entrance()));
+            group.map_or(("", "sh".into()), |group| ("echo $$ > \"$0\" && ", group.procs_file()));
         shell.arg("-c").arg(format!("{enter}exec {} \"$@\"", self.command)).arg(name).stdin(Stdio::null());
         system::end_with_this_thread(&mut shell);
         shell
@@ -155,7 +155,7 @@ pub struct Cluster {
     // The members end before their files are removed.
     members: Vec<Member>,
     /// Holds the data of all members.
-    pub folder: Folder,
+    pub directory: Directory,
     _certificates: Option<Certificates>,
     /// Keeps the members' ports free while a member does not run.
     _ports: Vec<Socket>,
@@ -174,7 +174,7 @@ pub struct Learner {
     /// The time from its start until it served.
     took: Duration,
     _ports: [Socket; 2],
-    _folder: Folder,
+    _dir: Directory,
 }
 
 impl Cluster {
@@ -190,7 +190,7 @@ impl Cluster {
         memory_bytes: Option<u64>,
     ) -> Result<Cluster, String> {
         let Layout { members: count, is_far, security } = layout;
-        let folder = Folder::new(parent)?;
+        let directory = Directory::new(parent)?;
         let certificates = match security {
             Security::Plain => None,
             Security::Tls | Security::Token => Some(Certificates::new(parent, Keys::P256)?),
@@ -247,11 +247,11 @@ impl Cluster {
             .to_vec();
             flags.extend(matches!(security, Security::Mutual(_)).then(|| "--client-cert-auth".into()));
             flags.extend(has_peer_tls.then(|| "--peer-client-cert-auth".into()));
-            let data = ("--data-dir", folder.path().join(format!("m{number}")));
+            let data = ("--data-dir", directory.path().join(format!("m{number}")));
             for (flag, file) in files.iter().chain([&data]) {
                 flags.extend([flag.into(), file.into()]);
             }
-            let output = folder.path().join(format!("m{number}.output"));
+            let output = directory.path().join(format!("m{number}.output"));
             members.push(Member {
                 flags,
                 endpoint: url.parse()?,
@@ -264,7 +264,7 @@ impl Cluster {
         let mut cluster = Cluster {
             program,
             members,
-            folder,
+            directory,
             _certificates: certificates,
             _ports: holders,
             _relays: relays,
@@ -393,7 +393,7 @@ impl Cluster {
 
     /// A member's data directory.
     pub fn data_directory(&self, member: usize) -> PathBuf {
-        self.folder.path().join(format!("m{member}"))
+        self.directory.path().join(format!("m{member}"))
     }
 
     /// Removes a killed member with this ID, deletes its data, and adds it again.
@@ -492,8 +492,8 @@ impl Cluster {
         &mut self,
         serves: impl Fn(&mut Control) -> Result<(), String>,
     ) -> Result<Learner, String> {
-        let ([(client_socket, client), (peer_socket, peer)], folder) =
-            ([reserve_port()?, reserve_port()?], Folder::new(self.folder.path())?);
+        let ([(client_socket, client), (peer_socket, peer)], directory) =
+            ([reserve_port()?, reserve_port()?], Directory::new(self.directory.path())?);
         let [client, peer] = [client, peer].map(|port| format!("http://127.0.0.1:{port}"));
         let mut flags = self.members[0].flags.clone();
         let first = flags
@@ -505,17 +505,17 @@ impl Cluster {
             "--name=new --listen-client-urls={client} --advertise-client-urls={client} --listen-peer-urls={peer} \
              --initial-advertise-peer-urls={peer} --initial-cluster={first},new={peer} --initial-cluster-state=existing --data-dir"
         );
-        flags.extend(own.split(' ').map(OsString::from).chain([folder.path().join("data").into()]));
+        flags.extend(own.split(' ').map(OsString::from).chain([directory.path().join("data").into()]));
         let (mut add, mut remove) = (Vec::new(), Vec::new());
         put_bytes_field(&mut add, 1, peer.as_bytes());
         put_uint_field(&mut add, 2, 1);
         let added = self.control(0)?.call("/etcdserverpb.Cluster/MemberAdd", &add)?;
         let id = int_field(bytes_field(&added, 2), 1);
         let group = self.memory_bytes().map(ControlGroup::new).transpose()?;
-        let output = folder.path().join("output");
+        let output = directory.path().join("output");
         self.members.push(Member { flags, endpoint: client.parse()?, output, child: None, group });
         match self.join(1, 0, serves) {
-            Ok(took) => Ok(Learner { id, took, _ports: [client_socket, peer_socket], _folder: folder }),
+            Ok(took) => Ok(Learner { id, took, _ports: [client_socket, peer_socket], _dir: directory }),
             Err(why) => {
                 // A member that was killed for its memory gets another attempt.
                 put_int_field(&mut remove, 1, id);
@@ -564,7 +564,7 @@ impl Cluster {
     /// Says why that fails.
     pub fn control(&self, member: usize) -> Result<Control, String> {
         let Target { endpoints, access, .. } = self.target(member, 1)?;
-        Control::open(&endpoints[0], &access)?.with_patience()
+        Control::open(&endpoints[0], &access)?.with_timeout()
     }
 }
 
@@ -609,7 +609,7 @@ mod tests {
 
     #[test]
     fn a_server_that_ends_is_quoted_and_leaves_nothing() {
-        let outer = Folder::new(&std::env::temp_dir()).expect("it can be made");
+        let outer = Directory::new(&std::env::temp_dir()).expect("it can be made");
         // The shell must not read the name of the data directory.
         let parent = outer.path().join("a b$(exit 1);'");
         std::fs::create_dir(&parent).expect("it is new");

@@ -24,7 +24,7 @@ use monoio::{FusionRuntime, IoUringDriver, LegacyDriver, RuntimeBuilder};
 use crate::control::{Access, Endpoint};
 use crate::load::{Nanos, Role, Tick, Window, Worker};
 use crate::system::own_cpu;
-use socket::{Connected, Reader, Wish, Writer};
+use socket::{Connected, Reader, ConnectOptions, Writer};
 use system::Alarm;
 
 /// The time for a connection, with the handshake of TLS.
@@ -396,9 +396,9 @@ async fn connect(shared: &Shared, link: usize, endpoint: usize) -> std::io::Resu
         Role::Shared | Role::Watcher | Role::Fresh => None,
     };
     let session = shared.access.session(endpoint).map_err(std::io::Error::other)?;
-    let wish = Wish { endpoint, session, bytes_per_second, is_uring: shared.is_uring };
+    let options = ConnectOptions { endpoint, session, bytes_per_second, is_uring: shared.is_uring };
     let alarm = Alarm::new()?;
-    let (mut connecting, mut late) = (pin!(socket::connect(wish)), pin!(alarm.sleep(CONNECT_TIMEOUT)));
+    let (mut connecting, mut late) = (pin!(socket::connect(options)), pin!(alarm.sleep(CONNECT_TIMEOUT)));
     poll_fn(|context| match connecting.as_mut().poll(context) {
         Poll::Ready(result) => Poll::Ready(result),
         Poll::Pending => late.as_mut().poll(context).map(|()| Err(std::io::ErrorKind::TimedOut.into())),

@@ -33,7 +33,7 @@ pub struct Connected {
 }
 
 /// What a new connection has to be like.
-pub struct Wish<'a> {
+pub struct ConnectOptions<'a> {
     /// The server.
     pub endpoint: &'a Endpoint,
     /// The keys of an encrypted connection, before it has begun.
@@ -45,8 +45,8 @@ pub struct Wish<'a> {
 }
 
 /// Connects to a server.
-pub async fn connect(wish: Wish<'_>) -> io::Result<Connected> {
-    let Wish { endpoint, session, bytes_per_second, is_uring } = wish;
+pub async fn connect(options: ConnectOptions<'_>) -> io::Result<Connected> {
+    let ConnectOptions { endpoint, session, bytes_per_second, is_uring } = options;
     let new = endpoint.socket()?;
     // The kernel must not receive much more than the slow reader has read.
     let read_bytes = match bytes_per_second {

@@ -2,7 +2,7 @@
 
 use std::collections::{HashMap, VecDeque};
 
-use etchd_protocol::wire::client::{Refusal, plain};
+use etchd_protocol::wire::client::{Rejection, plain};
 use etchd_protocol::wire::grpc::message::{PREFIX_BYTES, prefix};
 use etchd_protocol::wire::h2::frame::{
     self, FrameHead, HEAD_BYTES, INITIAL_WINDOW, PREFACE, WINDOW_MAX, flag, kind, setting,
@@ -45,7 +45,7 @@ pub trait Receiver<T> {
     }
 
     /// Receives the end of a call, with the status if it is not OK.
-    fn end(&mut self, call: T, result: Result<(), Refusal>);
+    fn end(&mut self, call: T, result: Result<(), Rejection>);
 }
 
 /// The state of a connection, and the calls that are under way on it.
@@ -244,7 +244,7 @@ impl<T: Copy> Connection<T> {
     /// others are sent again.
     pub fn restart(&mut self, why: &str, receiver: &mut impl Receiver<T>) {
         for (_, stream) in self.streams.drain() {
-            receiver.end(stream.call, Err(Refusal { code: UNAVAILABLE, text: why.to_owned() }));
+            receiver.end(stream.call, Err(Rejection { code: UNAVAILABLE, text: why.to_owned() }));
         }
         self.headers.restart();
         self.decoder = Decoder::default();
@@ -276,8 +276,8 @@ impl<T: Copy> Connection<T> {
             let mut sent = 0;
             loop {
                 let rest = &stream.unsent[sent..];
-                let room = self.window.min(stream.window).clamp(0, FRAME_BYTES_MAX as i64) as usize;
-                let part = &rest[..rest.len().min(room)];
+                let space = self.window.min(stream.window).clamp(0, FRAME_BYTES_MAX as i64) as usize;
+                let part = &rest[..rest.len().min(space)];
                 if part.is_empty() {
                     break;
                 }
@@ -387,8 +387,8 @@ impl<T: Copy> Connection<T> {
             kind::GOAWAY => {
                 self.is_leaving = true;
                 let last = number(payload)? & 0x7fff_ffff;
-                let refused: Vec<u32> = self.streams.keys().copied().filter(|id| *id > last).collect();
-                for id in refused {
+                let rejected: Vec<u32> = self.streams.keys().copied().filter(|id| *id > last).collect();
+                for id in rejected {
                     self.end(
                         id,
                         Err((UNAVAILABLE, "the server is closing the connection".to_owned())),
@@ -521,7 +521,7 @@ impl<T: Copy> Connection<T> {
                 // The server has answered before the request was whole.
                 frame::write_reset(&mut self.output, id, etchd_protocol::wire::h2::error::Code::Cancel);
             }
-            receiver.end(stream.call, result.map_err(|(code, text)| Refusal { code, text }));
+            receiver.end(stream.call, result.map_err(|(code, text)| Rejection { code, text }));
             self.start_waiting();
         }
     }

@@ -9,7 +9,7 @@ use etchd_state::api::rpcs::Rpc;
 use etchd_state::api::schema::SchemaRpc;
 use serde_json::Value as Json;
 
-use super::{ConnectionError, Receiver, Refusal, UNAVAILABLE, json};
+use super::{ConnectionError, Receiver, Rejection, UNAVAILABLE, json};
 
 /// gRPC's code for an error without a better one.
 const UNKNOWN: u32 = 2;
@@ -49,7 +49,7 @@ struct Current<T> {
     response: Option<(Response, Body)>,
     /// The part of the body that is not handled yet.
     body: Vec<u8>,
-    refusal: Option<Refusal>,
+    rejection: Option<Rejection>,
 }
 
 impl<T: Copy> Gateway<T> {
@@ -86,7 +86,7 @@ impl<T: Copy> Gateway<T> {
         {
             self.output.extend_from_slice(request.as_bytes());
             self.begun = Some(call);
-            self.current = Some(Current { call, rpc, response: None, body: Vec::new(), refusal: None });
+            self.current = Some(Current { call, rpc, response: None, body: Vec::new(), rejection: None });
         }
     }
 
@@ -110,7 +110,7 @@ impl<T: Copy> Gateway<T> {
     /// is sent.
     pub fn restart(&mut self, why: &str, receiver: &mut impl Receiver<T>) {
         if let Some(current) = self.current.take() {
-            receiver.end(current.call, Err(Refusal { code: UNAVAILABLE, text: why.to_owned() }));
+            receiver.end(current.call, Err(Rejection { code: UNAVAILABLE, text: why.to_owned() }));
         }
         self.input.clear();
         self.output.clear();
@@ -146,8 +146,8 @@ impl<T: Copy> Gateway<T> {
         } else if is_whole {
             current.handle(status, &text, receiver);
         }
-        if let Some(Current { call, refusal, .. }) = self.current.take_if(|_| is_whole) {
-            receiver.end(call, refusal.map_or(Ok(()), Err));
+        if let Some(Current { call, rejection, .. }) = self.current.take_if(|_| is_whole) {
+            receiver.end(call, rejection.map_or(Ok(()), Err));
             if !is_kept {
                 return Err("the server is closing the connection");
             }
@@ -169,8 +169,8 @@ impl<T> Current<T> {
         let error = if json["error"].is_object() { &json["error"] } else { &json };
         let code = error["code"].as_u64().and_then(|code| u32::try_from(code).ok()).unwrap_or(UNKNOWN);
         let other = || format!("the response with HTTP status {status} is not etcd gateway JSON");
-        self.refusal =
-            Some(Refusal { code, text: error["message"].as_str().map_or_else(other, str::to_owned) });
+        self.rejection =
+            Some(Rejection { code, text: error["message"].as_str().map_or_else(other, str::to_owned) });
     }
 }
 
@@ -194,8 +194,8 @@ mod tests {
             self.messages.push((*call, message.to_vec()));
         }
 
-        fn end(&mut self, call: u8, result: Result<(), Refusal>) {
-            self.ends.push((call, result.map_err(|refusal| (refusal.code, refusal.text))));
+        fn end(&mut self, call: u8, result: Result<(), Rejection>) {
+            self.ends.push((call, result.map_err(|rejection| (rejection.code, rejection.text))));
         }
     }
 
@@ -204,7 +204,7 @@ mod tests {
     }
 
     /// The bytes come one by one.
-    fn answer(gateway: &mut Gateway<u8>, text: &str) -> Heard {
+    fn decode_response(gateway: &mut Gateway<u8>, text: &str) -> Heard {
         let mut heard = Heard::default();
         text.bytes().for_each(|byte| gateway.receive(&[byte], &mut heard).expect("it is HTTP"));
         heard
@@ -231,15 +231,15 @@ mod tests {
             "{request}"
         );
         let body = "{\"header\":{\"member_id\":\"18446744073709551615\",\"revision\":\"7\"},\n\"kvs\":[{\"value\":\"AP8=\"}]}";
-        let heard = answer(&mut gateway, &response(200, body));
+        let heard = decode_response(&mut gateway, &response(200, body));
         let [(1, message)] = &heard.messages[..] else { panic!("the first call has one message") };
         assert_eq!((revision(message), bytes_field(bytes_field(message, 2), 5)), (7, &[0, 255][..]));
         assert_eq!(heard.ends, [(1, Ok(()))]);
         assert!(sent(&mut gateway).ends_with(&format!(r#"{{"success":[{{"request_range":{json}}}]}}"#)));
-        let heard = answer(&mut gateway, &response(400, r#"{"code":3,"message":"no"}"#));
+        let heard = decode_response(&mut gateway, &response(400, r#"{"code":3,"message":"no"}"#));
         assert_eq!((heard.messages.len(), heard.ends), (0, vec![(2, Err((3, "no".to_owned())))]));
         gateway.call(path::RANGE, &get, 3);
-        let heard = answer(&mut gateway, &response(200, r#"{"kvs":[{"value":5}]}"#));
+        let heard = decode_response(&mut gateway, &response(200, r#"{"kvs":[{"value":5}]}"#));
         assert!(matches!(&heard.ends[..], [(3, Err((UNKNOWN, why)))] if why.contains("gateway JSON")));
     }
 
@@ -251,15 +251,15 @@ mod tests {
         let chunk = |text: &str| format!("{:x}\r\n{text}\r\n", text.len());
         let head = "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n".to_owned();
         let heard =
-            answer(&mut gateway, &(head + &chunk("{\"result\":{\"created\":true}}\n{\"result\":{\"ev")));
+            decode_response(&mut gateway, &(head + &chunk("{\"result\":{\"created\":true}}\n{\"result\":{\"ev")));
         assert_eq!((heard.messages.len(), int_field(&heard.messages[0].1, 3)), (1, 1));
-        let heard = answer(
+        let heard = decode_response(
             &mut gateway,
             &chunk("ents\":[{\"type\":\"DELETE\",\"kv\":{\"mod_revision\":\"9\"}}]}}\n"),
         );
         assert_eq!(int_field(bytes_field(bytes_field(&heard.messages[0].1, 11), 2), 3), 9);
         let heard =
-            answer(&mut gateway, &(chunk("{\"error\":{\"code\":14,\"message\":\"gone\"}}\n") + &chunk("")));
+            decode_response(&mut gateway, &(chunk("{\"error\":{\"code\":14,\"message\":\"gone\"}}\n") + &chunk("")));
         assert_eq!(heard.ends, [(1, Err((UNAVAILABLE, "gone".to_owned())))]);
         let mut heard = Heard::default();
         gateway.restart("lost", &mut heard);

@@ -13,7 +13,7 @@ mod json;
 mod protocol;
 
 pub use connection::{Connection, ConnectionError, Follow, Receiver, UNAVAILABLE};
-pub use etchd_protocol::wire::client::Refusal;
+pub use etchd_protocol::wire::client::Rejection;
 pub use headers::{Headers, get_block};
 pub use json::rpc;
 pub use protocol::{Either, Protocol};

@@ -31,18 +31,18 @@ fn head(object: &Object) -> String {
 /// # Errors
 /// A text that says what to do.
 pub(crate) fn scratch_file() -> Result<File, String> {
-    tempfile::tempfile_in(scratch_folder()).map_err(scratch_failed)
+    tempfile::tempfile_in(scratch_dir()).map_err(scratch_failed)
 }
 
-fn scratch_folder() -> PathBuf {
-    std::env::var_os("TMPDIR").filter(|folder| !folder.is_empty()).map_or("/var/tmp".into(), PathBuf::from)
+fn scratch_dir() -> PathBuf {
+    std::env::var_os("TMPDIR").filter(|directory| !directory.is_empty()).map_or("/var/tmp".into(), PathBuf::from)
 }
 
 /// Explains the error of a [`scratch_file`].
 pub(crate) fn scratch_failed(error: io::Error) -> String {
     format!(
         "can't write a temporary file in {:?}: {error}; set TMPDIR to use another directory",
-        scratch_folder()
+        scratch_dir()
     )
 }
 
@@ -141,7 +141,7 @@ impl<W: Write> Sealer<W> {
 /// Why an object has given no contents. Each text follows the name of the object, and is safe in a terminal.
 #[derive(Debug)]
 pub(crate) enum Unreadable {
-    Damaged(String),
+    Corrupt(String),
     /// No object of its chain can be read: the key is wrong, or the format is a later one.
     Locked(String),
     /// The output has failed, which is not the fault of the object.
@@ -200,33 +200,33 @@ impl Identities {
             Err(DecryptError::NoMatchingKeys) => {
                 Err(Unreadable::Locked("is not encrypted to the key in --identity".to_owned()))
             }
-            Err(error) => Err(damaged(error)),
+            Err(error) => Err(corrupt(error)),
         }
     }
 }
 
-fn damaged(why: impl ToString) -> Unreadable {
-    Unreadable::Damaged(format!("is corrupt or truncated: {}", visible(why.to_string())))
+fn corrupt(why: impl ToString) -> Unreadable {
+    Unreadable::Corrupt(format!("is corrupt or truncated: {}", visible(why.to_string())))
 }
 
 fn unpack(object: &Object, input: impl Read, output: &mut impl Write) -> Result<u64, Unreadable> {
     let (mut input, expected, mut first) =
         (BufReader::with_capacity(256 << 10, MultiGzDecoder::new(input)), head(object), Vec::new());
-    input.by_ref().take(expected.len() as u64).read_until(b'\n', &mut first).map_err(damaged)?;
+    input.by_ref().take(expected.len() as u64).read_until(b'\n', &mut first).map_err(corrupt)?;
     if first != expected.as_bytes() {
         // The checksum of gzip tells damage from a later format.
-        io::copy(&mut input, &mut io::sink()).map_err(damaged)?;
+        io::copy(&mut input, &mut io::sink()).map_err(corrupt)?;
         return Err(match String::from_utf8_lossy(&first).split(' ').collect::<Vec<_>>()[..] {
-            [MAGIC, VERSION, ..] => Unreadable::Damaged("was written under another name".to_owned()),
+            [MAGIC, VERSION, ..] => Unreadable::Corrupt("was written under another name".to_owned()),
             [MAGIC, version, ..] => Unreadable::Locked(format!(
                 "has format version {version:?}, which needs a newer etchd-backup"
             )),
-            _ => damaged("invalid object header"),
+            _ => corrupt("invalid object header"),
         });
     }
     let (mut sum, mut held, mut length) = (Context::new(&SHA256), Vec::new(), 0);
     sum.update(&first);
-    while let part @ [_, ..] = input.fill_buf().map_err(damaged)? {
+    while let part @ [_, ..] = input.fill_buf().map_err(corrupt)? {
         let taken = part.len();
         held.extend_from_slice(part);
         input.consume(taken);
@@ -236,7 +236,7 @@ fn unpack(object: &Object, input: impl Read, output: &mut impl Write) -> Result<
         output.write_all(contents.as_slice()).map_err(Unreadable::Output)?;
         length += contents.len() as u64;
     }
-    if sum.finish().as_ref() == held { Ok(length) } else { Err(damaged("checksum mismatch")) }
+    if sum.finish().as_ref() == held { Ok(length) } else { Err(corrupt("checksum mismatch")) }
 }
 
 #[cfg(test)]

@@ -96,7 +96,7 @@ pub(crate) fn run(line: &CommandLine) -> Result<i32, Failure> {
 impl Log<'_> {
     /// True if a time between these two is wanted, by the last setting of the clock or by that of their own
     /// moment.
-    fn is_asked(&self, from: Time, to: Time) -> bool {
+    fn is_requested(&self, from: Time, to: Time) -> bool {
         let overlaps = |[one, other]: [Time; 2]| one.min(other) <= self.until && self.since <= one.max(other);
         let then = |steps: &Steps| [from, to].map(|time| steps.shown_then(steps.steady(time)));
         overlaps([from, to]) || self.steps.as_ref().map(then).is_some_and(overlaps)
@@ -106,7 +106,7 @@ impl Log<'_> {
     /// that is left.
     fn gap(&mut self, chain: Chain<'_>, before: Span, after: Span) -> Result<(), Failure> {
         let (last, first) = (before.last, after.first);
-        if !self.is_asked(last.time, first.time) {
+        if !self.is_requested(last.time, first.time) {
             return Ok(());
         }
         if Lineage::of(&self.backup.catalogue, [before, after], Depth::Keys(&self.backup.reader))
@@ -144,7 +144,7 @@ impl Log<'_> {
         self.remark(&text, None)?;
         let changes = self.backup.reader.load(base, &[]).and_then(|(database, _)| {
             Changes::in_base(&database, known_after + 1..=first.revision, times)
-                .map_err(Problem::damaged(base))
+                .map_err(Problem::corrupt(base))
         });
         self.events(chain, base, changes).map(drop)
     }
@@ -154,12 +154,12 @@ impl Log<'_> {
         for unbroken in chain.changes.chunk_by(|one, next| one.last == next.after) {
             let first = Position { revision: unbroken[0].after, time: steps.shown(unbroken[0].time) };
             self.loss(reached, first)?;
-            let is_asked = |object: &&Object| {
+            let is_requested = |object: &&Object| {
                 let from = reached.time;
                 reached = Position { revision: object.last, time: steps.shown(object.time) };
-                object.after < object.last && self.is_asked(from, reached.time)
+                object.after < object.last && self.is_requested(from, reached.time)
             };
-            let objects: Vec<Object> = unbroken.iter().filter(is_asked).copied().collect();
+            let objects: Vec<Object> = unbroken.iter().filter(is_requested).copied().collect();
             for ((object, changes), done) in objects.iter().zip(backup.reader.changes(&objects)).zip(0..) {
                 if !std::mem::replace(&mut is_named, true) {
                     self.remark(
@@ -174,7 +174,7 @@ impl Log<'_> {
             }
         }
         // A base can reach the place before the changes that lead to it.
-        match reached.revision < extent.last.revision && self.is_asked(reached.time, extent.last.time) {
+        match reached.revision < extent.last.revision && self.is_requested(reached.time, extent.last.time) {
             true => self.hole(reached, extent.last),
             false => Ok(()),
         }
@@ -188,7 +188,7 @@ impl Log<'_> {
         changes: Result<Changes, Problem>,
     ) -> Result<bool, Failure> {
         let is_unsure = chain.bases.first() == Some(object);
-        match changes.and_then(|it| self.lines(chain, &it, is_unsure).map_err(Problem::damaged(object))) {
+        match changes.and_then(|it| self.lines(chain, &it, is_unsure).map_err(Problem::corrupt(object))) {
             Ok(lines) => self.show(&lines).map(|()| true),
             Err(Problem::Other(why)) => Err(Failure::Work(why)),
             Err(problem @ Problem::Object(_, _, is_of_chain)) => {
@@ -203,7 +203,7 @@ impl Log<'_> {
         let (mut text, steps) = (String::new(), chain.steps());
         for commit in &changes.commits {
             let (revision, time) = (commit.revision, steps.shown(commit.latest));
-            for event in commit.events.iter().filter(|_| is_unsure || self.is_asked(time, time)) {
+            for event in commit.events.iter().filter(|_| is_unsure || self.is_requested(time, time)) {
                 let (key, kind) = (event.key_value()?.key, if event.is_delete { "DELETE" } else { "PUT" });
                 if !self.selection.has(&key) {
                     continue;
@@ -224,7 +224,7 @@ impl Log<'_> {
 
     /// Shows the hole between two objects of a chain, if there is one.
     fn loss(&mut self, last: Position, next: Position) -> Result<(), Failure> {
-        if last.revision >= next.revision || !self.is_asked(last.time, next.time) {
+        if last.revision >= next.revision || !self.is_requested(last.time, next.time) {
             return Ok(());
         }
         self.has_failed = true;

@@ -66,7 +66,7 @@ mod tests {
         let words = ["shop", "shop-2", "specs", "endpoints", "services", "pods", "namespaces"];
         let mut prng = Prng::new(1);
         for _ in 0..5_000 {
-            let [kind, namespace, name, asked] = [(); 4].map(|()| words[prng.below(7) as usize]);
+            let [kind, namespace, name, requested] = [(); 4].map(|()| words[prng.below(7) as usize]);
             for (path, owner) in [
                 (format!("pods/{namespace}/{name}"), Some(namespace)),
                 (format!("services/specs/{namespace}/{name}"), Some(namespace)),
@@ -77,8 +77,8 @@ mod tests {
                 (format!("clusterroles/{name}"), None),
                 (format!("tenant/{kind}/{namespace}/{name}"), None),
             ] {
-                let is_of = Resource::of(path.as_bytes()).is_some_and(|it| it.is_of(asked));
-                assert_eq!(is_of, owner == Some(asked), "{path} and {asked}");
+                let is_of = Resource::of(path.as_bytes()).is_some_and(|it| it.is_of(requested));
+                assert_eq!(is_of, owner == Some(requested), "{path} and {requested}");
             }
         }
         assert_eq!([&b""[..], b"health", b"a.b/c", b"pods/\xff/a"].map(Resource::of), [const { None }; 4]);

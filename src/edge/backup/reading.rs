@@ -7,7 +7,7 @@ use crate::source::Reader;
 use crate::storage::Place;
 use crate::times::{exact, time_of};
 use etchd_backup_core::catalogue::{Catalogue, Chain, Point, Position, Span};
-use etchd_backup_core::choice::{Choice, Doubt, Refusal, Warning};
+use etchd_backup_core::choice::{Choice, Doubt, Rejection, Warning};
 use etchd_backup_core::names::{ChainId, Object, Time};
 use etchd_backup_core::replay::State;
 use etchd_platform::os::clock::Clock;
@@ -97,10 +97,10 @@ impl Backup {
         let mut choice = Choice { catalogue, source: &self.reader, now, warnings: Vec::new() };
         let found = choice.state_at(point);
         choice.warnings.iter().for_each(|it| complain(&format!("warning: {}", warning(it))));
-        found.map_err(|refusal| match refusal {
-            Refusal::Absent(point, cause) => self.absence(point, cause.map(|cause| cause.text())),
-            Refusal::Ambiguous(doubt, spans) => ambiguity(&doubt, &spans),
-            Refusal::ClockSet(chain, revisions) => {
+        found.map_err(|rejection| match rejection {
+            Rejection::Absent(point, cause) => self.absence(point, cause.map(|cause| cause.text())),
+            Rejection::Ambiguous(doubt, spans) => ambiguity(&doubt, &spans),
+            Rejection::ClockSet(chain, revisions) => {
                 let line = |revision| format!("\n  --chain {} --revision {revision}", name(chain));
                 format!(
                     "this time is ambiguous because the backup process's clock was changed. Find the \
@@ -108,7 +108,7 @@ impl Backup {
                     revisions.into_iter().map(line).collect::<String>()
                 )
             }
-            Refusal::Failed(why) => why,
+            Rejection::Failed(why) => why,
         })
     }
 
@@ -121,7 +121,7 @@ impl Backup {
     pub(crate) fn describe(&self, state: &State, point: Point) -> String {
         let Position { revision, time } = state.table.reached();
         let mut text = match point {
-            Point::Time(asked) => format!("time       {} UTC\n", exact(asked)),
+            Point::Time(requested) => format!("time       {} UTC\n", exact(requested)),
             _ => String::new(),
         };
         text += &format!(

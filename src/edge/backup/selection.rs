@@ -31,12 +31,12 @@ impl Selection {
         });
         let root = line.text("etcd-prefix")?;
         // kube-apiserver, too, adds the slashes that are missing and drops double ones.
-        let folders = root.unwrap_or("registry").split('/').filter(|folder| !folder.is_empty());
+        let directories = root.unwrap_or("registry").split('/').filter(|directory| !directory.is_empty());
         let selection = Selection {
             prefixes: all("prefix"),
             namespaces: namespaces.collect::<Result<_, _>>()?,
             excluded: all("exclude"),
-            root: folders.fold("/".to_owned(), |path, folder| path + folder + "/"),
+            root: directories.fold("/".to_owned(), |path, directory| path + directory + "/"),
         };
         match (selection.namespaces.is_empty(), selection.prefixes.is_empty()) {
             // Some would expect the prefix to narrow the namespace, and others to add to it.

@@ -24,7 +24,7 @@ pub(crate) struct Reader {
 
 fn problem(object: &Object, unreadable: Unreadable) -> Problem {
     match unreadable {
-        Unreadable::Damaged(why) => Problem::Object(*object, why, false),
+        Unreadable::Corrupt(why) => Problem::Object(*object, why, false),
         Unreadable::Locked(why) => Problem::Object(*object, why, true),
         Unreadable::Output(error) => Problem::Other(scratch_failed(error)),
     }
@@ -70,28 +70,28 @@ impl Reader {
 impl Source for Reader {
     /// Reads the objects into a temporary file, and maps that.
     fn load(&self, base: &Object, changes: &[Object]) -> Result<(Bytes, Vec<Bytes>), Problem> {
-        let no_room = |error| Problem::Other(scratch_failed(error));
+        let no_space = |error| Problem::Other(scratch_failed(error));
         let mut file = Bounded(BufWriter::new(scratch_file().map_err(Problem::Other)?), self.bytes_max);
         let (base_bytes, mut lengths) = (self.read_base(base, &mut file)? as usize, Vec::new());
         let mut progress = Progress::on_terminal(Unit::Objects);
         for ((_, contents), done) in self.contents(changes).zip(0..) {
             progress.note("reading changes", done, changes.len() as u64);
             let contents = contents?;
-            file.write_all(&contents).map_err(no_room)?;
+            file.write_all(&contents).map_err(no_space)?;
             lengths.push(contents.len());
         }
         progress.end();
-        let file = file.0.into_inner().map_err(|error| no_room(error.into_error()))?;
-        let mut rest = Bytes::from_owner(Mapped(MappedFile::new(file.as_fd()).map_err(no_room)?));
+        let file = file.0.into_inner().map_err(|error| no_space(error.into_error()))?;
+        let mut rest = Bytes::from_owner(Mapped(MappedFile::new(file.as_fd()).map_err(no_space)?));
         let snapshot = rest.split_to(base_bytes);
         let database =
-            check_snapshot(&snapshot).map_err(|error| Problem::damaged(base)(error.to_string()))?;
+            check_snapshot(&snapshot).map_err(|error| Problem::corrupt(base)(error.to_string()))?;
         Ok((snapshot.slice_ref(database), lengths.into_iter().map(|bytes| rest.split_to(bytes)).collect()))
     }
 
     fn changes(&self, objects: &[Object]) -> impl Iterator<Item = Result<Changes, Problem>> {
         self.contents(objects)
-            .map(|(object, contents)| Changes::of(object, contents?).map_err(Problem::damaged(object)))
+            .map(|(object, contents)| Changes::of(object, contents?).map_err(Problem::corrupt(object)))
     }
 }
 

@@ -55,15 +55,15 @@ pub(crate) fn in_words(span: Duration) -> String {
 /// It is no such span.
 pub(crate) fn span_of(line: &CommandLine, flag: &str) -> Result<Option<Duration>, String> {
     let read = |text: &str| {
-        spans::above_zero(flag, text).or_else(|refusal| {
+        spans::above_zero(flag, text).or_else(|rejection| {
             if flag != "keep" {
-                return Err(refusal);
+                return Err(rejection);
             }
             // A backup with `--keep 6M` has to start after an upgrade, and the longer meaning loses nothing.
             let months = spans::above_zero(flag, &text.replace('M', "months")).ok();
             months
-                .inspect(|_| complain(&format!("warning: {refusal}. Interpreting it as months")))
-                .ok_or(refusal)
+                .inspect(|_| complain(&format!("warning: {rejection}. Interpreting it as months")))
+                .ok_or(rejection)
         })
     };
     line.text(flag)?.map(read).transpose()

@@ -120,7 +120,7 @@ fn read_all(backup: &Backup) -> Result<Vec<Problem>, String> {
     for Chain { bases, changes, .. } in backup.catalogue.chains() {
         let bases = bases.iter().map(|base| backup.reader.read_base(base, &mut sink()).map(drop));
         let read = changes.iter().zip(backup.reader.changes(changes));
-        let changes = read.map(|(object, changes)| check(changes?).map_err(Problem::damaged(object)));
+        let changes = read.map(|(object, changes)| check(changes?).map_err(Problem::corrupt(object)));
         for result in bases.chain(changes) {
             done += 1;
             progress.note("checking objects", done, backup.catalogue.objects().len() as u64);

@@ -29,9 +29,9 @@ use etchd_tool::command_line::CommandLine;
 /// # Errors
 /// What is wrong with the arguments.
 pub fn run(line: &CommandLine) -> Result<i32, String> {
-    let folder = match line.words()[..] {
-        [folder] => Path::new(folder),
-        ref folders => return Err(format!("expected one data directory, got {}", folders.len())),
+    let directory = match line.words()[..] {
+        [directory] => Path::new(directory),
+        ref directories => return Err(format!("expected one data directory, got {}", directories.len())),
     };
     let path = |flag| match line.value(flag) {
         Some(value) if value.is_empty() => Err(format!("--{flag} needs a value")),
@@ -42,20 +42,20 @@ pub fn run(line: &CommandLine) -> Result<i32, String> {
     if safeguards != Safeguards::default() && path("export")?.is_none() {
         return Err("--bump-revision, --root-password-file and --allow-stale-auth need --export".to_owned());
     }
-    if folder.is_file() {
+    if directory.is_file() {
         if log.is_some() || path("export")?.is_some() {
             return Err(format!(
                 "{} is a file, but these flags apply only to a data directory",
-                folder.display()
+                directory.display()
             ));
         }
-        return Ok(inspect_snapshot(folder));
+        return Ok(inspect_snapshot(directory));
     }
     if let Some(file) = path("export")? {
-        return Ok(save(folder, log, file, &safeguards));
+        return Ok(save(directory, log, file, &safeguards));
     }
     let mut report = String::new();
-    let found = examine(&Layout::resolve(folder, log), StartFlags::default(), &mut report);
+    let found = examine(&Layout::resolve(directory, log), StartFlags::default(), &mut report);
     let (verdict, code) = match found {
         Ok(Found::Own(verdict)) => (verdict, 0),
         Ok(Found::Unchecked) => (UNCHECKED.to_owned(), 3),
@@ -63,7 +63,7 @@ pub fn run(line: &CommandLine) -> Result<i32, String> {
             ("etcd data: etchd will import it at startup and keep the original".to_owned(), 0)
         }
         Ok(Found::Nothing) => {
-            (format!("{} has no data; a server started there will be empty", folder.display()), 1)
+            (format!("{} has no data; a server started there will be empty", directory.display()), 1)
         }
         Ok(Found::Repairable(problem)) => {
             (format!("a start would need a repair from the peers: {problem}"), 1)
@@ -106,8 +106,8 @@ fn print(report: &str) -> i32 {
 }
 
 /// Saves the data as a snapshot.
-fn save(folder: &Path, log: Option<&Path>, file: &Path, safeguards: &Safeguards) -> i32 {
-    match rescue::export(folder, log, file, safeguards) {
+fn save(directory: &Path, log: Option<&Path>, file: &Path, safeguards: &Safeguards) -> i32 {
+    match rescue::export(directory, log, file, safeguards) {
         Ok(Exported { report, is_whole: true }) => print(&report),
         Ok(Exported { report, is_whole: false }) => 3.max(print(&format!(
             "{report}verdict      not everything could be read. A key whose last change was lost has its \

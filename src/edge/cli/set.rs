@@ -36,8 +36,8 @@ pub fn run(line: &CommandLine) -> Result<i32, String> {
 }
 
 fn send(servers: &Servers, endpoint: &str, change: &SettingsMessage) -> Result<SettingsMessage, String> {
-    let answer = servers.connect(endpoint)?.call(CHANGE, &encode(change))?.map_err(|refusal| refusal.text)?;
-    decode(&answer.into()).map_err(|error| format!("failed to decode the response: {error}"))
+    let response = servers.connect(endpoint)?.call(CHANGE, &encode(change))?.map_err(|rejection| rejection.text)?;
+    decode(&response.into()).map_err(|error| format!("failed to decode the response: {error}"))
 }
 
 /// Reads settings such as `log-level=debug` as the flags of a server, so that values and errors are the same.

@@ -8,10 +8,10 @@ use std::fmt::Write;
 
 use crate::import::{self, StartFlags};
 use crate::recovery::{self, DataStore, RecoverError, raft_error, recover_error};
-use etchd_consensus::raft::StartRefused;
+use etchd_consensus::raft::StartRejected;
 use etchd_consensus::wal::Outcome;
 use etchd_platform::disk::{
-    DataDirectory, DiskError, Layout, ReceivedFiles, has_data_of_etcd, has_former_layout, own_folder,
+    DataDirectory, DiskError, Layout, ReceivedFiles, has_data_of_etcd, has_former_layout, own_directory,
 };
 use etchd_platform::log::progress::{Progress, Unit};
 use etchd_state::checkpoint::{Manifest, Restore, Restored};
@@ -40,30 +40,30 @@ pub enum Found {
 /// # Errors
 /// Returns why a start would refuse the directory.
 pub fn examine(layout: &Layout, flags: StartFlags, report: &mut String) -> Result<Found, String> {
-    let folder = &layout.data_dir;
-    if let Some(problem) = import::refusal_in(layout, flags) {
+    let directory = &layout.data_dir;
+    if let Some(problem) = import::rejection_in(layout, flags) {
         return Err(problem);
     }
     // Until the install is finished, the checkpoint and the WAL do not belong together.
-    if ReceivedFiles::new(folder).mark().is_ok_and(|mark| mark.is_some()) {
+    if ReceivedFiles::new(directory).mark().is_ok_and(|mark| mark.is_some()) {
         return Ok(Found::Own("a snapshot from a peer is being installed: startup finishes that".to_owned()));
     }
-    if own_folder(folder).exists() {
-        if has_former_layout(folder) {
+    if own_directory(directory).exists() {
+        if has_former_layout(directory) {
             line(
                 report,
                 "layout",
                 "the data is in the etchd subdirectory: startup moves it to member/etchd if possible",
             );
         }
-        let data = DataDirectory::unlocked(folder, layout.wal_dir.as_deref());
+        let data = DataDirectory::unlocked(directory, layout.wal_dir.as_deref());
         return match inspect(layout, &data, flags, report) {
             Ok(Found::Repairable(problem)) | Err(problem) if flags.leaves_others => Err(problem),
             Err(problem) if data.evidence().has_marker() => Ok(Found::Repairable(problem)),
             found => found,
         };
     }
-    Ok(if has_data_of_etcd(folder) || import::is_interrupted(folder) {
+    Ok(if has_data_of_etcd(directory) || import::is_interrupted(directory) {
         Found::OfEtcd
     } else {
         Found::Nothing
@@ -77,11 +77,11 @@ fn inspect(
     flags: StartFlags,
     report: &mut String,
 ) -> Result<Found, String> {
-    let told = |error: DiskError| error.to_string();
-    let refusal =
+    let reported = |error: DiskError| error.to_string();
+    let rejection =
         |is_repairable, problem| if is_repairable { Ok(Found::Repairable(problem)) } else { Err(problem) };
-    data.refuse_outdated_log().map_err(told)?;
-    let mut names = data.names().map_err(told)?;
+    data.reject_outdated_log().map_err(reported)?;
+    let mut names = data.names().map_err(reported)?;
     names.sort_unstable();
     match Restore::newest(&names) {
         None => line(report, "checkpoint", "none: all data is in the WAL"),
@@ -92,8 +92,8 @@ fn inspect(
             }
         }
     }
-    let segments = if data.log().path().exists() { data.segments().map_err(told)? } else { Vec::new() };
-    if let Some(former) = data.former_log().map_err(told)?
+    let segments = if data.log().path().exists() { data.segments().map_err(reported)? } else { Vec::new() };
+    if let Some(former) = data.former_log().map_err(reported)?
         && segments.is_empty()
     {
         line(report, "what to do", &recovery::missing_log_advice());
@@ -103,7 +103,7 @@ fn inspect(
             data.log().path().display()
         );
         let is_lost = recovery::may_replace_log(layout, data, &former);
-        return refusal(is_lost && recovery::is_repairable(data, &RecoverError::LogMissing), problem);
+        return rejection(is_lost && recovery::is_repairable(data, &RecoverError::LogMissing), problem);
     }
     let sizes: Vec<String> =
         segments.iter().map(|(number, bytes)| format!("{number:x} ({} MiB)", bytes >> 20)).collect();
@@ -121,7 +121,7 @@ fn inspect(
             let is_repairable = recovery::is_repairable(data, &error);
             let error = recover_error(error, data);
             line(report, "what to do", &error.advice());
-            return refusal(is_repairable, error.to_string());
+            return rejection(is_repairable, error.to_string());
         }
     };
     if restored.identity.is_some() {
@@ -141,7 +141,7 @@ fn inspect(
     let is_doubtful = recovery::may_have_wrong_members(&restored, start.as_ref())
         && !data.has_checked_members()
         && !flags.leaves_others;
-    let judge = || {
+    let check = || {
         if let Some(learners_max) = flags.learners_max
             && is_doubtful
         {
@@ -153,11 +153,11 @@ fn inspect(
             recovery::check_own_membership(&restored, start, log.identity)?;
         }
         match start.map(|start| start.check()) {
-            Some(Err(StartRefused::NoVoter)) if flags.leaves_others => Ok(()),
+            Some(Err(StartRejected::NoVoter)) if flags.leaves_others => Ok(()),
             checked => checked.unwrap_or(Ok(())).map_err(raft_error),
         }
     };
-    if let Err(error) = judge() {
+    if let Err(error) = check() {
         line(report, "what to do", &error.advice());
         return Err(error.to_string());
     }

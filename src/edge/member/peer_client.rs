@@ -34,7 +34,7 @@ pub(crate) fn request(
     timeout: Duration,
 ) -> Result<(Response, Vec<u8>), Failure> {
     let socket = dial(url, timeout).map_err(|why| match why {
-        DialFailed::Refused => "connection refused".to_owned(),
+        DialFailed::Rejected => "connection refused".to_owned(),
         _ => "the host is unknown or does not respond".to_owned(),
     })?;
     // The functions that are called here work for Unix sockets, too.
@@ -87,8 +87,8 @@ pub(crate) fn request(
             head = take_response(&mut input).map_err(|_| not_a_member())?;
         }
         let Some((_, body)) = &mut head else { continue };
-        let room = FRAME_BYTES_MAX - content.len();
-        if body.take(&mut input, room, |part| content.extend_from_slice(part)).map_err(|_| not_a_member())? {
+        let space = FRAME_BYTES_MAX - content.len();
+        if body.take(&mut input, space, |part| content.extend_from_slice(part)).map_err(|_| not_a_member())? {
             break head.take().expect("it has come").0;
         }
     };

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 
 use crate::config::ConfigError;
 use etchd_platform::io::SetupError;
-use etchd_platform::log::{FATAL, REFUSAL};
+use etchd_platform::log::{FATAL, REJECTION};
 use etchd_platform::net::reason;
 use etchd_platform::os::signals::Signal;
 use etchd_platform::reactor::pick::Kind;
@@ -22,7 +22,7 @@ pub const CLIENT_ADDRESS: &str = "--listen-client-urls and --advertise-client-ur
 /// The flag that sets where other members reach it.
 pub const PEER_ADDRESS: &str = "--listen-peer-urls";
 
-pub use etchd_platform::os::mapped::DAMAGED_ADVICE;
+pub use etchd_platform::os::mapped::CORRUPTION_ADVICE;
 
 /// What to do about a list of members that lacks a vote. The member may have committed entries alone, so its
 /// data can't be trusted.
@@ -135,7 +135,7 @@ impl StartError {
                 "free space on that disk, or choose another directory with --data-dir".to_owned()
             }
             // With another directory, the server would begin with an empty cluster.
-            StartError::Data { doing, .. } if doing.starts_with("read") => DAMAGED_ADVICE.to_owned(),
+            StartError::Data { doing, .. } if doing.starts_with("read") => CORRUPTION_ADVICE.to_owned(),
             StartError::Data { .. } => {
                 "check the disk, or choose another directory with --data-dir".to_owned()
             }
@@ -152,7 +152,7 @@ impl StartError {
                 "follow the advice in the error, or lower --shards, because each shard needs its own queues"
                     .to_owned()
             }
-            StartError::Corrupt(_) => DAMAGED_ADVICE.to_owned(),
+            StartError::Corrupt(_) => CORRUPTION_ADVICE.to_owned(),
             StartError::Preflight { advice, .. } | StartError::Other { advice, .. } => advice.clone(),
         }
     }
@@ -162,7 +162,7 @@ impl StartError {
     pub fn log(&self, has_data: bool) {
         if has_data && !matches!(self, StartError::Corrupt(_)) || matches!(self, StartError::Preflight { .. })
         {
-            return tracing::error!(target: REFUSAL, error = %self, what_to_do = %self.advice(), "{FAILED}");
+            return tracing::error!(target: REJECTION, error = %self, what_to_do = %self.advice(), "{FAILED}");
         }
         if let StartError::FewDescriptors { limit, reserved } = self {
             return tracing::error!(

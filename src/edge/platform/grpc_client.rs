@@ -11,12 +11,12 @@ use std::os::fd::OwnedFd;
 use std::time::Duration;
 
 use crate::net::{
-    Deadline, DeadlineStream, NO_ANSWER, addresses, dial, dial_address, finish_call, is_over, reason,
+    Deadline, DeadlineStream, NO_RESPONSE, addresses, dial, dial_address, finish_call, is_over, reason,
 };
 use crate::tls::{self, Mismatch};
 use etchd_consensus::cluster::urls;
 use etchd_consensus::peers::DialFailed;
-use etchd_protocol::wire::client::{Answer, Client};
+use etchd_protocol::wire::client::{CallResult, Client};
 use etchd_state::api::login;
 use etchd_state::api::status::{AUTH_FAILED, AUTH_NOT_ENABLED};
 
@@ -84,7 +84,7 @@ impl fmt::Debug for Login {
 /// Why there is no connection.
 pub enum OpenError {
     /// The server refuses the user or the password, with this text.
-    LoginRefused(String),
+    LoginRejected(String),
     /// The settings for TLS do not fit the server. The text says what has happened.
     Tls(Mismatch, String),
     /// A later attempt may succeed.
@@ -118,7 +118,7 @@ impl Stream {
             Stream::Tls(stream) => Mismatch::find(stream, error),
         };
         let text = text.unwrap_or_else(|| match error.kind() {
-            _ if is_over(error) => NO_ANSWER.to_owned(),
+            _ if is_over(error) => NO_RESPONSE.to_owned(),
             io::ErrorKind::UnexpectedEof => "the server closed the connection".to_owned(),
             _ => reason(error),
         });
@@ -131,7 +131,7 @@ impl Stream {
 
 fn not_dialled(reason: DialFailed) -> OpenError {
     OpenError::Failed(match reason {
-        DialFailed::Refused => REFUSED.to_owned(),
+        DialFailed::Rejected => REFUSED.to_owned(),
         DialFailed::Other => NOT_CONNECTED.to_owned(),
     })
 }
@@ -184,7 +184,7 @@ impl Connection {
         let mut connection = if url.scheme.is_unix() {
             greet(dial(url.as_str(), access.dial_timeout).map_err(not_dialled)?)?
         } else {
-            Connection::first_to_answer(authority, access.dial_timeout, greet)?
+            Connection::first_to_respond(authority, access.dial_timeout, greet)?
         };
         if let Some(login) = &access.login {
             // etcd's client counts the login as a part of the connection, so its users raise that limit for
@@ -198,7 +198,7 @@ impl Connection {
 
     /// Tries the addresses of a name in turn. The kernel accepts connections for a process that hangs, so
     /// only a greeting counts.
-    fn first_to_answer(
+    fn first_to_respond(
         authority: &str,
         dial_timeout: Duration,
         greet: impl Fn(OwnedFd) -> Result<Connection, OpenError>,
@@ -260,21 +260,21 @@ impl Connection {
     }
 
     fn log_in(&mut self, user: &Login) -> Result<(), OpenError> {
-        let request = login::ask_token(&user.user, &user.password);
-        let unanswered = |why: String| match &*why {
-            NO_ANSWER => OpenError::Failed(format!("{why} to the login request, which needs a quorum")),
+        let request = login::request_token(&user.user, &user.password);
+        let outstanding = |why: String| match &*why {
+            NO_RESPONSE => OpenError::Failed(format!("{why} to the login request, which needs a quorum")),
             _ => OpenError::Failed(why),
         };
-        match self.call(AUTHENTICATE, &request).map_err(unanswered)? {
-            Ok(answer) => {
-                self.add_metadata(login::read_token(&answer).map(|token| (TOKEN.to_owned(), token)))
+        match self.call(AUTHENTICATE, &request).map_err(outstanding)? {
+            Ok(response) => {
+                self.add_metadata(login::read_token(&response).map(|token| (TOKEN.to_owned(), token)))
             }
             // Authentication is off, so the server accepts everybody.
-            Err(refusal) if refusal.text == AUTH_NOT_ENABLED.message => {}
-            Err(refusal) if refusal.text == AUTH_FAILED.message => {
-                return Err(OpenError::LoginRefused(refusal.text));
+            Err(rejection) if rejection.text == AUTH_NOT_ENABLED.message => {}
+            Err(rejection) if rejection.text == AUTH_FAILED.message => {
+                return Err(OpenError::LoginRejected(rejection.text));
             }
-            Err(refusal) => return Err(OpenError::Failed(refusal.text)),
+            Err(rejection) => return Err(OpenError::Failed(rejection.text)),
         }
         Ok(())
     }
@@ -283,14 +283,14 @@ impl Connection {
     ///
     /// # Errors
     /// Returns the reason why the connection can't be used any more.
-    pub fn call(&mut self, path: &str, request: &[u8]) -> Result<Answer, String> {
+    pub fn call(&mut self, path: &str, request: &[u8]) -> Result<CallResult, String> {
         self.client.call(path, &pairs(&self.metadata), request)?;
         self.wait(self.timeout).inspect_err(|_| self.note_failure())
     }
 
     /// Changes the bound on the bytes of an answer, which is 1 MiB at first.
-    pub fn accept_answers_of(&mut self, bytes_max: usize) {
-        self.client.accept_answers_of(bytes_max);
+    pub fn set_response_bytes_max(&mut self, bytes_max: usize) {
+        self.client.set_response_bytes_max(bytes_max);
     }
 
     /// Makes a call that has a stream of answers, and waits for the first one. The server ends the stream
@@ -298,7 +298,7 @@ impl Connection {
     ///
     /// # Errors
     /// Returns the reason why the connection can't be used any more.
-    pub fn open_stream(&mut self, path: &str, request: &[u8]) -> Result<Answer, String> {
+    pub fn open_stream(&mut self, path: &str, request: &[u8]) -> Result<CallResult, String> {
         let mut metadata = pairs(&self.metadata);
         metadata.push(("hasleader", "true"));
         self.client.open_stream(path, &metadata, request, false)?;
@@ -310,7 +310,7 @@ impl Connection {
     ///
     /// # Errors
     /// Returns the reason why the connection can't be used any more.
-    pub fn open_download(&mut self, path: &str, quiet: Duration) -> Result<Answer, String> {
+    pub fn open_download(&mut self, path: &str, quiet: Duration) -> Result<CallResult, String> {
         self.client.open_stream(path, &pairs(&self.metadata), &[], true)?;
         self.next_message(quiet)
     }
@@ -331,18 +331,18 @@ impl Connection {
     ///
     /// # Errors
     /// Returns the reason why the connection can't be used any more.
-    pub fn next_message(&mut self, quiet: Duration) -> Result<Answer, String> {
-        if let Some(answer) = self.client.receive(&[])? {
-            return Ok(answer);
+    pub fn next_message(&mut self, quiet: Duration) -> Result<CallResult, String> {
+        if let Some(response) = self.client.receive(&[])? {
+            return Ok(response);
         }
         loop {
             match self.wait(quiet) {
-                Err(why) if why == NO_ANSWER => self.client.ping(),
+                Err(why) if why == NO_RESPONSE => self.client.ping(),
                 other => return other,
             }
             match self.wait(self.timeout) {
-                Err(why) if why == NO_ANSWER && !self.client.is_silent() => {}
-                Err(why) if why == NO_ANSWER => {
+                Err(why) if why == NO_RESPONSE && !self.client.is_silent() => {}
+                Err(why) if why == NO_RESPONSE => {
                     self.note_failure();
                     return Err("the server stopped responding".to_owned());
                 }
@@ -356,7 +356,7 @@ impl Connection {
         self.address.into_iter().for_each(addresses::note_failure);
     }
 
-    fn wait(&mut self, time: Duration) -> Result<Answer, String> {
+    fn wait(&mut self, time: Duration) -> Result<CallResult, String> {
         finish_call(&mut self.client, self.stream.until(Deadline::after(time)))
     }
 }

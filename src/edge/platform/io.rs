@@ -121,7 +121,7 @@ pub struct DialError {
 
 impl From<DialFailed> for DialError {
     fn from(kind: DialFailed) -> DialError {
-        let reason = if kind == DialFailed::Refused { "connection refused" } else { "connection failed" };
+        let reason = if kind == DialFailed::Rejected { "connection refused" } else { "connection failed" };
         DialError { kind, reason: reason.to_owned() }
     }
 }
@@ -152,7 +152,7 @@ pub enum FileError {
     /// tried again later.
     NoSpace,
     /// A file does not hold what was written. The text describes the difference.
-    Damaged(String),
+    Corrupt(String),
     /// These files are not there.
     Missing(BTreeSet<StoredFile>),
     /// Any other error. It is final, because what is on the disk is unknown.
@@ -164,7 +164,7 @@ impl From<FileError> for io::Error {
     fn from(error: FileError) -> io::Error {
         match error {
             FileError::NoSpace => io::Error::from_raw_os_error(libc::ENOSPC),
-            FileError::Damaged(damage) => io::Error::other(damage),
+            FileError::Corrupt(corruption) => io::Error::other(corruption),
             FileError::Missing(_) => io::ErrorKind::NotFound.into(),
             FileError::Failed(error) => error,
         }
@@ -491,7 +491,7 @@ mod tests {
     }
 
     #[test]
-    fn a_refused_call_of_io_uring_has_its_fix() {
+    fn a_rejected_call_of_io_uring_has_its_fix() {
         let of = |number| SetupError::of_uring("receive with io_uring", io::Error::from_raw_os_error(number));
         for (number, advice) in [
             (libc::EPERM, "allows io_uring_setup, io_uring_enter and io_uring_register"),

@@ -17,7 +17,7 @@ use crate::messages::LeaseTimeToLiveResponse;
 use crate::spans;
 use etchd_platform::grpc_client::{Access, Connection, Login, OpenError, TOKEN};
 use etchd_platform::tls::{self, Mismatch};
-use etchd_protocol::wire::client::{Answer, Refusal};
+use etchd_protocol::wire::client::{CallResult, Rejection};
 use etchd_state::api::codec::encode;
 use etchd_state::api::requests::LeaseTimeToLiveRequest;
 use etchd_state::api::rpcs::Rpc;
@@ -66,7 +66,7 @@ pub fn not_followed(flag: &str) -> String {
 ///
 /// # Errors
 /// A text that names the first one that is.
-pub fn refuse_variables(flags: &[&str]) -> Result<(), String> {
+pub fn reject_variables(flags: &[&str]) -> Result<(), String> {
     let is_set = |flag: &&&str| of_environment(&variable_of(flag)).is_some_and(|value| !value.is_empty());
     flags.iter().find(is_set).map_or(Ok(()), |flag| Err(not_followed(flag)))
 }
@@ -169,10 +169,10 @@ impl Servers {
     /// # Errors
     /// What is wrong with the arguments, or with the files that they name.
     pub fn of(line: &CommandLine, usual_timeout: Duration) -> Result<Servers, String> {
-        refuse_variables(&["discovery-srv", "auth-jwt-token"])?;
+        reject_variables(&["discovery-srv", "auth-jwt-token"])?;
         let (endpoints, mut access) = read(line, usual_timeout, &of_environment)?;
         if let Some(login) = access.login.as_mut().filter(|login| login.password.is_empty()) {
-            login.password = ask_password()?;
+            login.password = prompt_for_password()?;
         }
         let tls = tls::Client::new(&access.security).map_err(|why| with_flag(&why, &access.security))?;
         Ok(Servers { endpoints, tls: Arc::new(tls), access })
@@ -254,7 +254,7 @@ impl Servers {
             self.check_way_of_credentials(endpoint)?;
         }
         Connection::open(access, &self.tls, endpoint).map_err(|error| match error {
-            OpenError::LoginRefused(why) | OpenError::Failed(why) => visible(why),
+            OpenError::LoginRejected(why) | OpenError::Failed(why) => visible(why),
             OpenError::Tls(mismatch, why) => {
                 visible(advice(&mismatch, &why, endpoint, &self.access.security))
             }
@@ -276,7 +276,7 @@ pub enum CallError {
     /// The connection can't be used any more. The server may have done what was asked.
     Failed(String),
     /// The server has answered with an error.
-    Refused(Refusal),
+    Rejected(Rejection),
     /// The server does not know the call.
     Unimplemented,
 }
@@ -285,7 +285,7 @@ impl CallError {
     /// True if a learner has refused the call. It does so before it looks at the request, so nothing was
     /// done.
     pub fn is_of_learner(&self) -> bool {
-        matches!(self, CallError::Refused(refusal) if refusal.text == NOT_SUPPORTED_FOR_LEARNER.message)
+        matches!(self, CallError::Rejected(rejection) if rejection.text == NOT_SUPPORTED_FOR_LEARNER.message)
     }
 }
 
@@ -293,7 +293,7 @@ impl fmt::Display for CallError {
     /// Writes text that is safe in a terminal.
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            CallError::Failed(why) | CallError::Refused(Refusal { text: why, .. }) => {
+            CallError::Failed(why) | CallError::Rejected(Rejection { text: why, .. }) => {
                 formatter.write_str(&visible(why))
             }
             CallError::Unimplemented => formatter.write_str("the server does not implement this RPC"),
@@ -317,12 +317,12 @@ pub fn call<A: Message + Default>(
 ///
 /// # Errors
 /// Why there is no answer.
-pub fn decode<A: Message + Default>(answer: Result<Answer, String>) -> Result<A, CallError> {
-    match answer.map_err(CallError::Failed)? {
-        Ok(answer) => A::decode(&answer[..])
+pub fn decode<A: Message + Default>(response: Result<CallResult, String>) -> Result<A, CallError> {
+    match response.map_err(CallError::Failed)? {
+        Ok(response) => A::decode(&response[..])
             .map_err(|error| CallError::Failed(format!("cannot decode the response: {error}"))),
-        Err(refusal) if refusal.code == Code::Unimplemented as u32 => Err(CallError::Unimplemented),
-        Err(refusal) => Err(CallError::Refused(refusal)),
+        Err(rejection) if rejection.code == Code::Unimplemented as u32 => Err(CallError::Unimplemented),
+        Err(rejection) => Err(CallError::Rejected(rejection)),
     }
 }
 
@@ -331,9 +331,9 @@ pub fn decode<A: Message + Default>(answer: Result<Answer, String>) -> Result<A,
 /// # Errors
 /// Why there is no answer.
 pub fn granted_ttl(connection: &mut Connection, id: LeaseId) -> Result<Option<i64>, CallError> {
-    let answer: LeaseTimeToLiveResponse =
+    let response: LeaseTimeToLiveResponse =
         call(connection, Rpc::LeaseTimeToLive, &encode(&LeaseTimeToLiveRequest { id, keys: false }))?;
-    Ok(Some(answer.granted_ttl).filter(|ttl| *ttl > 0))
+    Ok(Some(response.granted_ttl).filter(|ttl| *ttl > 0))
 }
 
 /// The first key and the end of the range of all keys with a prefix.
@@ -386,10 +386,10 @@ fn advice(mismatch: &Mismatch, why: &str, endpoint: &str, security: &tls::Client
                 hosts.join(", ")
             )
         }
-        (Mismatch::ClientRefused, _) if security.identity[0].as_os_str().is_empty() => {
+        (Mismatch::ClientRejected, _) if security.identity[0].as_os_str().is_empty() => {
             "the server requires a client certificate: add --cert and --key".to_owned()
         }
-        (Mismatch::ClientRefused, _) => format!(
+        (Mismatch::ClientRejected, _) => format!(
             "the server rejected --cert {} ({why}); see the server log for the reason",
             security.identity[0].display()
         ),
@@ -397,7 +397,7 @@ fn advice(mismatch: &Mismatch, why: &str, endpoint: &str, security: &tls::Client
 }
 
 /// Reads a password from the standard input, as etcdctl does. A terminal does not show it.
-fn ask_password() -> Result<String, String> {
+fn prompt_for_password() -> Result<String, String> {
     let mut input = std::io::stdin().lock();
     let line = if input.is_terminal() {
         eprint!("Password: ");

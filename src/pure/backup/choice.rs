@@ -23,7 +23,7 @@ const LAST_OBJECTS: usize = 4;
 
 /// Why there is no state.
 #[derive(Debug)]
-pub enum Refusal {
+pub enum Rejection {
     /// No chain has this point, perhaps because of this object.
     Absent(Point, Option<Problem>),
     /// The user has to choose among these.
@@ -80,7 +80,7 @@ impl<S: Source> Choice<'_, S> {
     ///
     /// # Errors
     /// There is no such state, or more than one.
-    pub fn state_at(&mut self, point: Point) -> Result<State, Refusal> {
+    pub fn state_at(&mut self, point: Point) -> Result<State, Rejection> {
         let mut spans = self.catalogue.spans();
         spans.sort_by_key(|span| Reverse((span.last.time, span.chain)));
         let (span, state) = match point {
@@ -94,8 +94,8 @@ impl<S: Source> Choice<'_, S> {
         Ok(state)
     }
 
-    fn newest(&mut self, spans: &[Span]) -> Result<(Span, State), Refusal> {
-        let latest = *spans.first().ok_or(Refusal::Absent(Point::Newest, None))?;
+    fn newest(&mut self, spans: &[Span]) -> Result<(Span, State), Rejection> {
+        let latest = *spans.first().ok_or(Rejection::Absent(Point::Newest, None))?;
         require_one_id(spans.iter().filter(|it| it.overlaps(&latest)))?;
         let of_cluster = spans.iter().rev().filter(|it| it.chain.cluster == latest.chain.cluster);
         let highest = *of_cluster.max_by_key(|it| it.last.revision).expect("the latest is one");
@@ -111,24 +111,24 @@ impl<S: Source> Choice<'_, S> {
             self.warnings.push(Warning::Overtaken(latest));
             span = highest;
         } else if latest.last.time > self.now.saturating_add(AHEAD_MAX) {
-            return Err(Refusal::Ambiguous(Doubt::Times, vec![latest, highest]));
+            return Err(Rejection::Ambiguous(Doubt::Times, vec![latest, highest]));
         }
         let chain = self.catalogue.chain(span.chain);
         if let Some([_, later]) = chain.missing().last().filter(|[_, later]| later.last > span.last.revision)
         {
             let last = chain.changes.last().unwrap_or(later).last;
-            return Err(Refusal::Absent(Point::Revision(last), None));
+            return Err(Rejection::Absent(Point::Revision(last), None));
         }
         // The latest state may be that of a cluster which has lost its data, and started empty.
         if let Some(higher) = spans.iter().find(|it| it.last.revision > span.last.revision) {
-            return Err(Refusal::Ambiguous(Doubt::Rewound, vec![span, *higher]));
+            return Err(Rejection::Ambiguous(Doubt::Rewound, vec![span, *higher]));
         }
         let is_other = |it: &&Span| it.chain.cluster != span.chain.cluster;
         self.warnings.extend(spans.iter().find(is_other).copied().map(Warning::Other));
         Ok((span, self.read(span.chain, Point::Revision(span.last.revision))?))
     }
 
-    fn at_revision(&mut self, spans: &[Span], revision: Revision) -> Result<(Span, State), Refusal> {
+    fn at_revision(&mut self, spans: &[Span], revision: Revision) -> Result<(Span, State), Rejection> {
         let point = Point::Revision(revision);
         let having = require_one_id(spans.iter().filter(|span| span.distance(point) == 0))?;
         let Some((span, others)) = having.split_first() else { return self.in_history(spans, revision) };
@@ -140,11 +140,11 @@ impl<S: Source> Choice<'_, S> {
     }
 
     /// Finds a revision that no run has watched in the history of a later base.
-    fn in_history(&mut self, spans: &[Span], revision: Revision) -> Result<(Span, State), Refusal> {
+    fn in_history(&mut self, spans: &[Span], revision: Revision) -> Result<(Span, State), Rejection> {
         let having =
             require_one_id(spans.iter().filter(|it| (it.oldest..it.first.revision).contains(&revision)))?;
         let point = Point::Revision(revision);
-        let span = *having.iter().min_by_key(|it| it.first).ok_or(Refusal::Absent(point, None))?;
+        let span = *having.iter().min_by_key(|it| it.first).ok_or(Rejection::Absent(point, None))?;
         let state = self.read(span.chain, point)?;
         let earlier = spans.iter().filter(|it| {
             it.chain.cluster == span.chain.cluster && (span.oldest..revision).contains(&it.last.revision)
@@ -159,7 +159,7 @@ impl<S: Source> Choice<'_, S> {
         Ok((span, state))
     }
 
-    fn at_time(&mut self, spans: &[Span], time: Time) -> Result<(Span, State), Refusal> {
+    fn at_time(&mut self, spans: &[Span], time: Time) -> Result<(Span, State), Rejection> {
         let having = require_one_id(spans.iter().filter(|span| {
             let steps = self.catalogue.chain(span.chain).steps();
             steps.moments(time).into_iter().any(|at| span.distance(Point::Time(steps.shown(at))) == 0)
@@ -176,7 +176,7 @@ impl<S: Source> Choice<'_, S> {
         {
             // Another run has seen the next revision by then.
             if state.next.is_some_and(|(earliest, _)| earliest > latest.saturating_add(SKEW_MAX)) {
-                return Err(Refusal::Ambiguous(Doubt::Times, having));
+                return Err(Rejection::Ambiguous(Doubt::Times, having));
             }
             state.next = state.next.or(Some((latest, latest)));
             latest = Time::MAX;
@@ -189,7 +189,7 @@ impl<S: Source> Choice<'_, S> {
     }
 
     /// The state of a span at the earliest moment that a time may mean, and the latest such moment.
-    fn read_time(&mut self, span: &Span, time: Time) -> Result<(State, Time), Refusal> {
+    fn read_time(&mut self, span: &Span, time: Time) -> Result<(State, Time), Rejection> {
         let chain = self.catalogue.chain(span.chain);
         let moments = chain.steps().moments(time);
         let (earliest, latest) = (moments[0], moments[moments.len() - 1]);
@@ -202,7 +202,7 @@ impl<S: Source> Choice<'_, S> {
         revisions.dedup();
         let is_far = latest - earliest > SKEW_MAX;
         if is_unknown || is_far && revisions.len() > 1 {
-            return Err(Refusal::ClockSet(span.chain, revisions));
+            return Err(Rejection::ClockSet(span.chain, revisions));
         }
         let mut state = self.read(span.chain, Point::Time(earliest))?;
         let shows_no_change =
@@ -233,13 +233,13 @@ impl<S: Source> Choice<'_, S> {
 
     /// Nobody knows when the revisions of a gap were made, so each of its times gives the state before them,
     /// as unsure.
-    fn in_gap(&mut self, time: Time) -> Result<(Span, State), Refusal> {
+    fn in_gap(&mut self, time: Time) -> Result<(Span, State), Rejection> {
         let mut gaps = self.catalogue.gaps();
         gaps.retain(|gap| gap.has(time));
         require_one_id(gaps.iter().map(|gap| &gap.before))?;
-        let gap = gaps.pop().filter(|gap| gap.is_filled()).ok_or(Refusal::Absent(Point::Time(time), None))?;
+        let gap = gaps.pop().filter(|gap| gap.is_filled()).ok_or(Rejection::Absent(Point::Time(time), None))?;
         if self.lacks_notes(gap.before.chain) {
-            return Err(Refusal::ClockSet(gap.before.chain, vec![gap.before.last.revision]));
+            return Err(Rejection::ClockSet(gap.before.chain, vec![gap.before.last.revision]));
         }
         let mut state = self.read(gap.before.chain, Point::Revision(gap.before.last.revision))?;
         self.compare(&gap.before, Some(&state), &gap.after)?;
@@ -250,7 +250,7 @@ impl<S: Source> Choice<'_, S> {
 
     /// Chains that ran at the same time are of one history only if they have the same contents. Those beside
     /// the chosen one have to, and of any others that do not, the user is warned.
-    fn check_twins(&mut self, spans: &[Span], span: &Span, state: &State) -> Result<(), Refusal> {
+    fn check_twins(&mut self, spans: &[Span], span: &Span, state: &State) -> Result<(), Rejection> {
         let spans: Vec<&Span> = spans.iter().filter(|it| it.chain.cluster == span.chain.cluster).collect();
         let extents: Vec<_> = spans.iter().map(|it| self.catalogue.chain(it.chain).extent()).collect();
         let mut is_compared = false;
@@ -263,7 +263,7 @@ impl<S: Source> Choice<'_, S> {
             let is_beside = one == span && one.overlaps(other);
             match lineage(Depth::Events(self.source)) {
                 Lineage::Different(_) if one == span => {
-                    return Err(Refusal::Ambiguous(Doubt::Keys, vec![*one, *other]));
+                    return Err(Rejection::Ambiguous(Doubt::Keys, vec![*one, *other]));
                 }
                 // Twins may get the same writes for a while. All keys cost a restore, so they are compared
                 // only once without need.
@@ -330,7 +330,7 @@ impl<S: Source> Choice<'_, S> {
     }
 
     /// Requires the same keys at the last revision that two spans have in common.
-    fn compare(&mut self, span: &Span, known: Option<&State>, other: &Span) -> Result<(), Refusal> {
+    fn compare(&mut self, span: &Span, known: Option<&State>, other: &Span) -> Result<(), Rejection> {
         self.compare_at(span.last.revision.min(other.last.revision), span, known, other)
     }
 
@@ -342,11 +342,11 @@ impl<S: Source> Choice<'_, S> {
         span: &Span,
         known: Option<&State>,
         other: &Span,
-    ) -> Result<(), Refusal> {
+    ) -> Result<(), Rejection> {
         let both = [*span, *other];
         if both.iter().any(|it| !(it.oldest..=it.last.revision).contains(&revision)) {
             if !self.lags_behind(span, other) && !self.lags_behind(other, span) {
-                return Err(Refusal::Ambiguous(Doubt::Times, both.to_vec()));
+                return Err(Rejection::Ambiguous(Doubt::Times, both.to_vec()));
             }
             self.warn_of_other(other);
             return Ok(());
@@ -359,37 +359,37 @@ impl<S: Source> Choice<'_, S> {
         };
         match read(other)?.table.difference(&own.table) {
             None => Ok(()),
-            Some(_) => Err(Refusal::Ambiguous(Doubt::Keys, both.to_vec())),
+            Some(_) => Err(Rejection::Ambiguous(Doubt::Keys, both.to_vec())),
         }
     }
 
     /// Replays a chain up to a revision or a steady time. If a base is damaged, an earlier one is used.
-    fn read(&mut self, chain: ChainId, point: Point) -> Result<State, Refusal> {
+    fn read(&mut self, chain: ChainId, point: Point) -> Result<State, Rejection> {
         let (steps, mut cause) = (self.catalogue.chain(chain).steps(), None);
         while let Some(plan) = self.catalogue.chain(chain).plan(point) {
             self.warnings.extend(cause.take().map(Warning::Bypassed));
             match replay(self.source, plan, point) {
                 Ok(state) => return Ok(state),
-                Err(Problem::Other(why)) => return Err(Refusal::Failed(why)),
+                Err(Problem::Other(why)) => return Err(Rejection::Failed(why)),
                 Err(problem) => cause.insert(problem).remove_from(self.catalogue),
             }
         }
         let point = if let Point::Time(time) = point { Point::Time(steps.shown(time)) } else { point };
-        Err(Refusal::Absent(point, cause))
+        Err(Rejection::Absent(point, cause))
     }
 }
 
-fn require_one_id<'a>(spans: impl Iterator<Item = &'a Span>) -> Result<Vec<Span>, Refusal> {
+fn require_one_id<'a>(spans: impl Iterator<Item = &'a Span>) -> Result<Vec<Span>, Rejection> {
     let spans: Vec<Span> = spans.copied().collect();
     let is_one = spans.iter().all(|span| span.chain.cluster == spans[0].chain.cluster);
-    if is_one { Ok(spans) } else { Err(Refusal::Ambiguous(Doubt::Clusters, spans)) }
+    if is_one { Ok(spans) } else { Err(Rejection::Ambiguous(Doubt::Clusters, spans)) }
 }
 
 /// If one of several spans can't be read, the user may still choose another one.
-fn among(refusal: Refusal, spans: &[Span]) -> Refusal {
-    match refusal {
-        Refusal::Absent(_, Some(problem)) if spans.len() > 1 => {
-            Refusal::Ambiguous(Doubt::Unreadable(problem), spans.to_vec())
+fn among(rejection: Rejection, spans: &[Span]) -> Rejection {
+    match rejection {
+        Rejection::Absent(_, Some(problem)) if spans.len() > 1 => {
+            Rejection::Ambiguous(Doubt::Unreadable(problem), spans.to_vec())
         }
         other => other,
     }
@@ -398,7 +398,7 @@ fn among(refusal: Refusal, spans: &[Span]) -> Refusal {
 #[cfg(test)]
 mod tests {
     use super::Point::{Newest, Revision, Time};
-    use super::{Choice, Point, Refusal, Warning};
+    use super::{Choice, Point, Rejection, Warning};
     use crate::catalogue::tests::catalogue;
     use crate::replay::tests::Storage;
 
@@ -408,8 +408,8 @@ mod tests {
         let mut choice = Choice { catalogue, source, now: 1_000, warnings: Vec::new() };
         let state = match choice.state_at(point) {
             Ok(state) => state,
-            Err(Refusal::Absent(..)) => return "absent".to_owned(),
-            Err(Refusal::Ambiguous(doubt, _)) => return format!("ambiguous {doubt:?}"),
+            Err(Rejection::Absent(..)) => return "absent".to_owned(),
+            Err(Rejection::Ambiguous(doubt, _)) => return format!("ambiguous {doubt:?}"),
             Err(other) => panic!("{other:?}"),
         };
         let mut text = format!("{}:{}", state.chain.began, state.table.reached().revision);

@@ -23,7 +23,7 @@ pub enum Problem {
 
 impl Problem {
     /// Makes the problem of an object whose contents are wrong.
-    pub fn damaged(object: &Object) -> impl Fn(String) -> Problem {
+    pub fn corrupt(object: &Object) -> impl Fn(String) -> Problem {
         move |why| Problem::Object(*object, format!("is corrupt: {why}"), false)
     }
 
@@ -75,11 +75,11 @@ pub struct State {
 /// One of them can't be read.
 pub fn replay(source: &impl Source, plan: Plan<'_>, point: Point) -> Result<State, Problem> {
     let (database, contents) = source.load(&plan.base, plan.changes)?;
-    let mut table = Table::new(&plan.base, &database, point).map_err(Problem::damaged(&plan.base))?;
+    let mut table = Table::new(&plan.base, &database, point).map_err(Problem::corrupt(&plan.base))?;
     let (mut next, mut complete_until) = (None, None);
     for (object, contents) in plan.changes.iter().zip(contents) {
-        let changes = Changes::of(object, contents).map_err(Problem::damaged(object))?;
-        next = next.or(table.apply_until(&changes, point).map_err(Problem::damaged(object))?);
+        let changes = Changes::of(object, contents).map_err(Problem::corrupt(object))?;
+        next = next.or(table.apply_until(&changes, point).map_err(Problem::corrupt(object))?);
         complete_until = changes.complete_until;
     }
     let next = match point {
@@ -165,7 +165,7 @@ pub(crate) mod tests {
                 return Err(Problem::Other("too large".to_owned()));
             }
             if self.corrupt == Some(base.time) {
-                return Err(Problem::damaged(base)("bad checksum".to_owned()));
+                return Err(Problem::corrupt(base)("bad checksum".to_owned()));
             }
             let changes = changes.iter().map(|it| self.contents(it).encode_to_vec().into()).collect();
             Ok((database(&self.contents(&Object { after: 1, ..*base }).commits, None), changes))

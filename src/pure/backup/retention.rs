@@ -70,7 +70,7 @@ struct Age {
 
 /// What becomes of a chain.
 #[derive(Clone, Copy, PartialEq)]
-enum Fate {
+enum Disposition {
     Stays,
     /// It loses the states that are too old, but not its last one.
     Trimmed,
@@ -104,14 +104,14 @@ impl Retention {
             (self.entries(catalogue, own, now), Expired::default(), BTreeMap::new());
         for entry in &entries {
             let Entry { chain, .. } = entry;
-            let fate =
-                if chain.id == own { Fate::Trimmed } else { self.fate(entry, &entries, catalogue, source) };
-            match fate {
-                Fate::Stays => {}
-                Fate::Goes => drop(cuts.insert(chain.id, None)),
-                fate => {
+            let outcome =
+                if chain.id == own { Disposition::Trimmed } else { self.outcome(entry, &entries, catalogue, source) };
+            match outcome {
+                Disposition::Stays => {}
+                Disposition::Goes => drop(cuts.insert(chain.id, None)),
+                outcome => {
                     cuts.extend(self.first_needed(entry).map(|base| (chain.id, Some(base))));
-                    if fate == Fate::Noted {
+                    if outcome == Disposition::Noted {
                         expired.notes.extend(chain.bases.last().map(|it| Object { kind: Kind::Kept, ..*it }));
                     }
                 }
@@ -156,52 +156,52 @@ impl Retention {
     }
 
     /// The fate of another chain than the run's own.
-    fn fate(
+    fn outcome(
         &self,
         entry: &Entry<'_>,
         all: &[Entry<'_>],
         catalogue: &Catalogue,
         source: &impl Source,
-    ) -> Fate {
+    ) -> Disposition {
         let (extent, age) = (entry.extent, entry.age.millis);
         let others = || all.iter().filter(|it| it.chain.id != entry.chain.id);
         let later = || others().filter(|it| it.extent.first.time > extent.last.time);
         let next = later().filter(|it| it.span.is_some()).min_by_key(|it| it.extent.first.time);
         let is_replaced = age >= self.keep && next.is_some_and(|next| next.age_of_start() >= self.keep);
-        let Some(span) = entry.span else { return if is_replaced { Fate::Goes } else { Fate::Stays } };
+        let Some(span) = entry.span else { return if is_replaced { Disposition::Goes } else { Disposition::Stays } };
         #[cfg(feature = "testing")]
         if self.trusts_ids && age >= self.keep {
-            return Fate::Goes;
+            return Disposition::Goes;
         }
         let mut following =
             later().filter(|it| next.is_none_or(|next| it.extent.first.time <= next.extent.first.time));
         let differs =
             |other: &Entry<'_>, depth| Lineage::of(catalogue, [span, other.extent], depth).is_different();
         if !entry.chain.is_kept() && following.any(|it| differs(it, Depth::Names)) {
-            return Fate::Noted;
+            return Disposition::Noted;
         }
         let mut beside = others().filter(|it| it.extent.overlaps(&extent)).peekable();
         if age < self.keep {
             // A run that goes on may keep its chain for longer.
             let has_ended = beside.peek().is_none() && Duration::from_millis(age) >= SILENCE_OF_ENDED;
-            return if has_ended { Fate::Trimmed } else { Fate::Stays };
+            return if has_ended { Disposition::Trimmed } else { Disposition::Stays };
         }
         if entry.chain.is_kept() {
-            return Fate::Trimmed;
+            return Disposition::Trimmed;
         }
-        let mut fate = if is_replaced && let Some(next) = next {
-            if differs(next, Depth::Keys(source)) { Fate::Noted } else { Fate::Goes }
+        let mut outcome = if is_replaced && let Some(next) = next {
+            if differs(next, Depth::Keys(source)) { Disposition::Noted } else { Disposition::Goes }
         } else {
-            Fate::Trimmed
+            Disposition::Trimmed
         };
         for other in beside {
             if Lineage::of(catalogue, [extent, other.extent], Depth::Keys(source)) != Lineage::Same {
-                fate = Fate::Noted;
+                outcome = Disposition::Noted;
             } else if other.span.is_some_and(|it| (it.last, it.chain) > (span.last, span.chain)) {
-                return Fate::Goes;
+                return Disposition::Goes;
             }
         }
-        fate
+        outcome
     }
 
     /// The newest base from which a chain gives all states that are not too old, and its last state.

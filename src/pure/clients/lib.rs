@@ -28,7 +28,7 @@
 //! | RangeStream chunk size | `front/calls/range_stream.rs` |
 //! | When a read must contact the leader | `front/run.rs`; `front/services/freshness.rs` has the freshness that a read can require |
 //! | When a serializable read of a future revision waits | `front/calls/early_reads.rs` |
-//! | When a request queues behind others on its connection | `front/connections/long_answers.rs` |
+//! | When a request queues behind others on its connection | `front/connections/long_responses.rs` |
 //! | Request counting, logging and tracing | `front/record/mod.rs` |
 //! | Detecting a slow request | `front/record/slow_log.rs`; `edge/member/shard/reports.rs` logs it |
 //! | Request scheduling, and each client's share of a loop iteration | `front/schedule/mod.rs` |

@@ -30,7 +30,7 @@
 //! | Forwarding writes to the leader, and their in-flight limit | `raft/proposals.rs` |
 //! | Routing peer messages to connections | `peers/sending.rs` |
 //! | Dialing peers, and connect timeouts | `peers/receiving.rs` requests streams, `peers/members.rs` picks the URL, and `peers/connections.rs` has the deadlines; `edge/platform/net/dial.rs` connects, or `testing/world/dials.rs` in the simulator |
-//! | Connection sharing for keepalives and other peer requests | `peers/asking.rs`; `peers/serving.rs` keeps responses in order |
+//! | Connection sharing for keepalives and other peer requests | `peers/querying.rs`; `peers/serving.rs` keeps responses in order |
 //! | Flow control for slow members, and snapshot retries | `raft/flow.rs` |
 //! | Peer clock drift warnings | `peers/probes.rs` |
 //! | Handling a closed peer connection, and detecting a dead member | `end` in `peers/mod.rs`; `take_gone` in `peers/members.rs` |

@@ -68,7 +68,7 @@ impl<T> Ring<T> {
 
 impl<T> Sender<T> {
     /// The number of values that can be sent now. The receiver can only increase it.
-    pub fn room(&self) -> usize {
+    pub fn spare_capacity(&self) -> usize {
         let tail = self.ring.tail.0.load(Ordering::Relaxed);
         let head = self.ring.head.0.load(Ordering::Acquire);
         self.ring.slots.len() - (tail - head)
@@ -79,7 +79,7 @@ impl<T> Sender<T> {
     /// # Errors
     /// Returns the value if the mailbox is full.
     pub fn send(&mut self, value: T) -> Result<(), T> {
-        if self.room() == 0 {
+        if self.spare_capacity() == 0 {
             return Err(value);
         }
         let tail = self.ring.tail.0.load(Ordering::Relaxed);
@@ -132,12 +132,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn full_and_empty_are_told() {
+    fn full_and_empty_are_reported() {
         let (mut sender, mut receiver) = mailbox(2);
         assert!(receiver.is_empty() && receiver.receive().is_none());
         assert_eq!((sender.send("a"), sender.send("b"), sender.send("c")), (Ok(()), Ok(()), Err("c")));
         assert_eq!(receiver.receive(), Some("a"));
-        assert_eq!(sender.room(), 1);
+        assert_eq!(sender.spare_capacity(), 1);
         assert_eq!(sender.send("d"), Ok(()));
         assert_eq!(
             (receiver.receive(), receiver.receive(), receiver.receive()),

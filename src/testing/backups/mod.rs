@@ -1,4 +1,4 @@
-//! Runs of a backup beside models of clusters and of a place. `judge.rs` and `users.rs` are their checker.
+//! Runs of a backup beside models of clusters and of a place. `checks.rs` and `users.rs` are their checker.
 //!
 //! Owns: the true time, the clusters, the place, and the machines of the runs.
 //! Always true: runs, retention and restores decide with the code of the product.
@@ -11,7 +11,7 @@
 //! The place loses objects and answers, fills up, and fails in the middle of a pass of retention.
 
 mod cluster;
-mod judge;
+mod checks;
 mod place;
 mod users;
 
@@ -78,7 +78,7 @@ struct Plan {
 
 /// Work that is under way.
 enum Work {
-    Asked(Effect),
+    Requested(Effect),
     /// A snapshot of this history, with the revision that was read before it. With `true` its contents are
     /// fixed.
     Snapshot(ChainId, Now, usize, Revision, bool),
@@ -155,7 +155,7 @@ struct World {
     /// When each base was taken.
     taken: BTreeMap<Object, Time>,
     /// When the place last lost an object.
-    damaged_at: Time,
+    corrupt_at: Time,
     counts: BTreeMap<&'static str, u64>,
     violations: Vec<Violation>,
 }
@@ -207,7 +207,7 @@ pub fn run(seed: u64, bug: Option<InjectedBug>) -> world::Report {
         place: Place::default(),
         chains: BTreeMap::new(),
         taken: BTreeMap::new(),
-        damaged_at: 0,
+        corrupt_at: 0,
         counts: EVENTS.map(|event| (event, 0)).into(),
         violations: Vec::new(),
     };
@@ -283,23 +283,23 @@ impl World {
         (0..self.clusters.len()).for_each(|nth| self.step_cluster(nth));
         self.step_place();
         for nth in 0..self.machines.len() {
-            self.trouble_machine(nth);
+            self.inject_machine_fault(nth);
             if self.machines[nth].process.starts_at <= self.now {
                 self.step_process(nth);
-                self.judge_alert(nth);
+                self.check_alert(nth);
                 self.step_stop(nth);
             }
         }
         if self.now.is_multiple_of(30_000) {
-            self.judge_choices();
+            self.check_choices();
         }
         if self.now == if self.config.keep.is_some() { CALM } else { END } {
-            self.judge_revisions();
-            self.judge_namespaced();
+            self.check_revisions();
+            self.check_namespaced();
         }
         if self.now == END {
-            self.judge_end();
-            self.judge_ttls();
+            self.check_end();
+            self.check_ttls();
             self.check_final_users();
         }
     }
@@ -331,10 +331,10 @@ impl World {
             self.place.away_until = self.soon();
         }
         if self.plan.fills_up && self.has_fault(1_000) {
-            self.place.room = Some(self.place.objects.len());
+            self.place.space = Some(self.place.objects.len());
         }
         // What retention can't remove, an operator makes room for.
-        self.place.room.take_if(|_| self.now >= CALM);
+        self.place.space.take_if(|_| self.now >= CALM);
         if self.plan.loses_objects && self.has_fault(700) {
             let among = if self.prng.chance(1, 2) { 5 } else { self.place.objects.len() as u64 + 1 };
             let Some(&lost) = self.place.objects.keys().nth_back(self.prng.below(among) as usize) else {
@@ -344,11 +344,11 @@ impl World {
                 true => self.place.objects.insert(lost, None),
                 false => self.place.objects.remove(&lost),
             };
-            self.damaged_at = self.now;
+            self.corrupt_at = self.now;
         }
     }
 
-    fn trouble_machine(&mut self, nth: usize) {
+    fn inject_machine_fault(&mut self, nth: usize) {
         if self.has_fault(1_200) {
             let config = Config { seed: self.prng.next_u64(), ..self.config };
             self.machines[nth].process = Process::new(config, self.bug, self.soon());
@@ -396,7 +396,7 @@ impl World {
                     process.watch =
                         Some((watch, self.clusters[*cluster].histories.len() - 1, (watch.from, 0)));
                 }
-                effect => self.later(nth, Work::Asked(effect)),
+                effect => self.later(nth, Work::Requested(effect)),
             }
         }
         if let Some(chain) = self.machines[nth].process.chain
@@ -462,7 +462,7 @@ impl World {
                 }
                 return machine.handle(outcome, now);
             }
-            Work::Asked(Effect::Probe(_, with_users)) => Outcome::Probed(server.map(|()| {
+            Work::Requested(Effect::Probe(_, with_users)) => Outcome::Probed(server.map(|()| {
                 let (at, shown) = std::mem::replace(&mut process.probed, (now, revision));
                 if revision < shown {
                     let restores = cluster.histories.iter().map(|it| it.since).filter(|it| *it > at);
@@ -471,24 +471,24 @@ impl World {
                 process.probed_users = with_users.then(|| cluster.current_users());
                 Probe { cluster: cluster.id, revision, users: process.probed_users }
             })),
-            Work::Asked(Effect::AskTtls(_, ids)) => {
+            Work::Requested(Effect::RequestTtls(_, ids)) => {
                 let lease =
                     |id| Some(Lease { id, ttl: *cluster.newest().ttls.get(&id)?, ..Lease::default() });
                 Outcome::Ttls(server.map(|()| ids.into_iter().filter_map(lease).collect()))
             }
-            Work::Asked(Effect::TakeBase(_, chain, asked)) => {
+            Work::Requested(Effect::TakeBase(_, chain, requested)) => {
                 process.users = Some(cluster.current_users());
-                return self.later(nth, Work::Snapshot(chain, asked, history, revision, false));
+                return self.later(nth, Work::Snapshot(chain, requested, history, revision, false));
             }
             Work::Snapshot(_, _, of, ..) if of != history || server.is_err() => {
                 Outcome::BaseTaken(Err("cut".to_owned()))
             }
-            Work::Snapshot(chain, asked, _, after, false) => {
+            Work::Snapshot(chain, requested, _, after, false) => {
                 process.snapshot = cluster.snapshot();
-                return self.later(nth, Work::Snapshot(chain, asked, history, after, true));
+                return self.later(nth, Work::Snapshot(chain, requested, history, after, true));
             }
-            Work::Snapshot(chain, asked, _, after, true) => {
-                let time = asked.at(monotonic);
+            Work::Snapshot(chain, requested, _, after, true) => {
+                let time = requested.at(monotonic);
                 let object =
                     Object { chain, kind: Kind::Base, after, last: revision, time, is_encrypted: false };
                 self.taken.insert(object, now);
@@ -499,41 +499,41 @@ impl World {
                     oldest: cluster.compacted,
                 }))
             }
-            Work::Asked(Effect::StoreBase(object)) => {
+            Work::Requested(Effect::StoreBase(object)) => {
                 let snapshot = process.snapshot.clone();
                 let stored = place.and_then(|()| self.store(object, snapshot));
-                return self.answer(nth, stored, Outcome::BaseStored);
+                return self.respond(nth, stored, Outcome::BaseStored);
             }
-            Work::Asked(Effect::Store(object, contents)) => {
+            Work::Requested(Effect::Store(object, contents)) => {
                 let stored = place.and_then(|()| self.store(object, contents));
-                return self.answer(nth, stored, Outcome::Stored);
+                return self.respond(nth, stored, Outcome::Stored);
             }
-            Work::Asked(Effect::Check(base, changes)) => Outcome::Checked(place.map(|()| {
+            Work::Requested(Effect::Check(base, changes)) => Outcome::Checked(place.map(|()| {
                 process.checked_at = [now, process.checked_at[0], process.checked_at[1]];
                 [base].iter().chain(&changes).map(|object| self.place.length(object)).collect()
             })),
-            Work::Asked(Effect::Prune(_)) | Work::Removal(_) if place.is_err() => Outcome::Pruned(place),
-            Work::Asked(Effect::Prune(own)) => {
-                let mut folder = Place { is_large: self.config.seed.is_multiple_of(2), ..self.place.clone() };
-                folder.objects.retain(|object, _| object.chain.cluster == own.cluster);
+            Work::Requested(Effect::Prune(_)) | Work::Removal(_) if place.is_err() => Outcome::Pruned(place),
+            Work::Requested(Effect::Prune(own)) => {
+                let mut directory = Place { is_large: self.config.seed.is_multiple_of(2), ..self.place.clone() };
+                directory.objects.retain(|object, _| object.chain.cluster == own.cluster);
                 let empty: Vec<Object> =
-                    folder.objects.keys().copied().filter(|it| folder.length(it) == Some(0)).collect();
+                    directory.objects.keys().copied().filter(|it| directory.length(it) == Some(0)).collect();
                 let expired =
-                    process.retention.expired((&folder.catalogue(), &empty), &folder, own, monotonic);
-                self.judge_removal(&expired.objects);
+                    process.retention.expired((&directory.catalogue(), &empty), &directory, own, monotonic);
+                self.check_removal(&expired.objects);
                 return self.later(nth, Work::Removal(expired));
             }
             Work::Removal(expired) => {
                 let removed = self.remove(expired);
-                return self.answer(nth, removed, Outcome::Pruned);
+                return self.respond(nth, removed, Outcome::Pruned);
             }
-            Work::Asked(other) => unreachable!("{other:?} takes no time"),
+            Work::Requested(other) => unreachable!("{other:?} takes no time"),
         };
         self.later(nth, Work::Done(outcome));
     }
 
     /// Sends an answer of the place. Some are cut off, and some never come.
-    fn answer<T>(
+    fn respond<T>(
         &mut self,
         nth: usize,
         result: Result<T, String>,
@@ -550,7 +550,7 @@ impl World {
     }
 
     fn store(&mut self, object: Object, contents: Bytes) -> Result<u64, String> {
-        if self.place.room.is_some_and(|room| self.place.objects.len() >= room) {
+        if self.place.space.is_some_and(|space| self.place.objects.len() >= space) {
             return Err("full".to_owned());
         }
         if self

@@ -14,7 +14,7 @@ pub(super) struct Place {
     /// An object that was cut to nothing has no contents.
     pub objects: BTreeMap<Object, Option<Bytes>>,
     /// The number of objects for which it has room, if it can be full.
-    pub room: Option<usize>,
+    pub space: Option<usize>,
     /// It does not answer before this time.
     pub away_until: Time,
     /// True if no state can be loaded, as for the run of a large cluster.
@@ -36,7 +36,7 @@ impl Place {
 
     fn get(&self, object: &Object) -> Result<Bytes, Problem> {
         let found = self.objects.get(object).ok_or_else(|| Problem::Other("it is gone".to_owned()))?;
-        found.clone().ok_or_else(|| Problem::damaged(object)("it is empty".to_owned()))
+        found.clone().ok_or_else(|| Problem::corrupt(object)("it is empty".to_owned()))
     }
 }
 
@@ -49,6 +49,6 @@ impl Source for Place {
     }
 
     fn changes(&self, objects: &[Object]) -> impl Iterator<Item = Result<Changes, Problem>> {
-        objects.iter().map(|object| Changes::of(object, self.get(object)?).map_err(Problem::damaged(object)))
+        objects.iter().map(|object| Changes::of(object, self.get(object)?).map_err(Problem::corrupt(object)))
     }
 }

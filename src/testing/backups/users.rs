@@ -28,7 +28,7 @@ impl World {
         let Some(stopped) = process.run.stop(clocks.monotonic) else { return };
         if let Some(chain) = process.chain.filter(|_| stopped == Stopped::Complete)
             && !self.plan.restores
-            && self.damaged_at == 0
+            && self.corrupt_at == 0
             && let Some(state) = self.newest_of(chain)
         {
             // The run does not wait for a cluster that is slow or away.
@@ -58,7 +58,7 @@ impl World {
     /// Checks the users of a state that was chosen for a point.
     pub(super) fn check_users(&mut self, catalogue: &Catalogue, state: &State, point: Point) {
         let cluster = &self.clusters[self.chains[&state.chain].cluster];
-        if cluster.histories.len() > 1 || self.plan.sets_clocks || self.damaged_at > 0 {
+        if cluster.histories.len() > 1 || self.plan.sets_clocks || self.corrupt_at > 0 {
             return;
         }
         let (own, current) = (state.table.users(), cluster.current_users());
@@ -89,11 +89,11 @@ impl World {
         for machine in self.machines.iter().filter(|it| self.clusters[it.cluster].away_until < self.now) {
             let Some(state) = machine.process.chain.and_then(|chain| self.newest_of(chain)) else { continue };
             let is_current = state.table.users() == self.clusters[machine.cluster].current_users();
-            let is_refused = state.stale_users(&self.place, &catalogue, Point::Newest).is_some();
+            let is_rejected = state.stale_users(&self.place, &catalogue, Point::Newest).is_some();
             let may_wait = self.config.base_interval.as_secs() > 60;
-            if is_current == is_refused || is_refused && !may_wait {
+            if is_current == is_rejected || is_rejected && !may_wait {
                 wrong.push(format!(
-                    "{} ends with {:?}; refused: {is_refused}",
+                    "{} ends with {:?}; refused: {is_rejected}",
                     state.chain,
                     state.table.users()
                 ));

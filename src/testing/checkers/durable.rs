@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 
 use super::locks::is_of_lock;
-use crate::history::{Answer, Call, Change, GroundTruth, History, Outcome, Request, Violation};
+use crate::history::{ResponseBody, Call, Change, GroundTruth, History, Outcome, Request, Violation};
 use etchd_state::api::requests::{PutRequest, RequestOp, TxnRequest};
 use etchd_stdx::types::Revision;
 
@@ -87,17 +87,17 @@ fn puts(request: &Request) -> Vec<&PutRequest> {
 /// every put in the log belongs to a request that was not refused.
 pub fn ledger(history: &History, truth: &GroundTruth) -> Vec<Violation> {
     let mut violations = Vec::new();
-    let mut asked: BTreeSet<(&Bytes, &Bytes)> = BTreeSet::new();
+    let mut requested: BTreeSet<(&Bytes, &Bytes)> = BTreeSet::new();
     for call in &history.calls {
-        if !matches!(call.outcome, Outcome::Refused(_)) {
-            asked.extend(puts(&call.request).into_iter().map(|put| (&put.key, &put.value)));
+        if !matches!(call.outcome, Outcome::Rejected(_)) {
+            requested.extend(puts(&call.request).into_iter().map(|put| (&put.key, &put.value)));
         }
         violations.extend(lost(call, truth));
     }
     for (at, published) in truth.revisions.iter().enumerate().filter(|(_, published)| !is_of_lock(published))
     {
         for change in published.changes.iter().filter(|change| !change.is_delete) {
-            if !asked.contains(&(&change.kv.key, &change.kv.value)) {
+            if !requested.contains(&(&change.kv.key, &change.kv.value)) {
                 let text = format!("revision {} has a put of {:?} that nobody made", at + 2, change.kv.key);
                 violations.push(Violation::new("C8", text));
             }
@@ -107,13 +107,13 @@ pub fn ledger(history: &History, truth: &GroundTruth) -> Vec<Violation> {
 }
 
 fn lost(call: &Call, truth: &GroundTruth) -> Option<Violation> {
-    let Outcome::Answered { revision, answer } = &call.outcome else { return None };
+    let Outcome::Responded { revision, response } = &call.outcome else { return None };
     let changes = truth.at(*revision).map_or(&[][..], |published| &published.changes);
-    let there = match (&call.request, answer) {
+    let there = match (&call.request, response) {
         (Request::Put(put), _) => changes
             .iter()
             .any(|change| !change.is_delete && change.kv.key == put.key && change.kv.value == put.value),
-        (Request::Delete(_), Answer::Delete { deleted, .. }) if *deleted > 0 => {
+        (Request::Delete(_), ResponseBody::Delete { deleted, .. }) if *deleted > 0 => {
             changes.iter().filter(|change| change.is_delete).count() as i64 == *deleted
         }
         // For all other answers it is enough that their revision existed.
@@ -165,15 +165,15 @@ pub fn monotone(history: &History, truth: &GroundTruth) -> Vec<Violation> {
             violations.push(Violation::new("C10", format!("{:?} came before {:?}", pair[0], pair[1])));
         }
     }
-    let answered = |call: &&Call| matches!(call.outcome, Outcome::Answered { .. });
-    for compact in history.calls.iter().filter(answered) {
+    let responded = |call: &&Call| matches!(call.outcome, Outcome::Responded { .. });
+    for compact in history.calls.iter().filter(responded) {
         let Request::Compact(request) = &compact.request else { continue };
         let seen = truth.seen.iter().rev().find(|seen| seen.at <= compact.returned);
         if seen.is_none_or(|seen| seen.compact_revision < request.revision) {
             let text = format!("a compaction at {} was acknowledged and is not shown", request.revision);
             violations.push(Violation::new("C10", text));
         }
-        for call in history.calls.iter().filter(answered).filter(|call| call.invoked > compact.returned) {
+        for call in history.calls.iter().filter(responded).filter(|call| call.invoked > compact.returned) {
             let below = match &call.request {
                 // A member that lags behind may not know of the compaction yet.
                 Request::Range(range) if range.serializable && call.life != compact.life => false,

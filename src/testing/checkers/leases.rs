@@ -1,7 +1,7 @@
 //! C7: a lease never expires early, expires soon after it is due, and can't be renewed after its end.
 //! LeaseTimeToLive reports it from its grant to its end, and at no other time.
 
-use crate::history::{Answer, GroundTruth, History, LeaseLife, Outcome, Renewal, Request, Time, Violation};
+use crate::history::{ResponseBody, GroundTruth, History, LeaseLife, Outcome, Renewal, Request, Time, Violation};
 use crate::model::Model;
 use etchd_stdx::types::LeaseId;
 
@@ -60,7 +60,7 @@ fn left(life: &LeaseLife, ready: Time, ttl: Time, truth: &GroundTruth) -> Time {
 pub(super) fn is_revoked(history: &History, lease: LeaseId, by: Time) -> bool {
     history.calls.iter().any(|call| {
         let revokes = matches!(&call.request, Request::Revoke(revoke) if revoke.id == lease);
-        revokes && call.invoked <= by && !matches!(call.outcome, Outcome::Refused(_))
+        revokes && call.invoked <= by && !matches!(call.outcome, Outcome::Rejected(_))
     })
 }
 
@@ -73,7 +73,7 @@ fn early(history: &History, truth: &GroundTruth, life: &LeaseLife) -> Option<Vio
     let gone = life.gone.filter(|gone| !is_revoked(history, life.id, *gone))?;
     let grants = history.calls.iter().filter_map(|call| match &call.outcome {
         // A later grant of the same id has made another lease.
-        Outcome::Answered { answer: Answer::Grant { id, ttl }, .. } if *id == life.id => {
+        Outcome::Responded { response: ResponseBody::Grant { id, ttl }, .. } if *id == life.id => {
             (call.invoked <= life.from).then_some((call.invoked, *ttl))
         }
         _ => None,

@@ -10,7 +10,7 @@ const CALLS_MIN: usize = 10;
 /// A call is judged only if it began this long before clients asked for the last work.
 const CHANCE: Time = 2 * SECOND;
 /// If a minority is faulty, the other members have to answer every call within this time.
-pub const ANSWER_MAX: Time = 4 * SECOND;
+pub const RESPONSE_MAX: Time = 4 * SECOND;
 /// Two election timeouts to be sure that the disk hangs, and one and a half to hand over the leadership.
 const LATE_MAX: Time = 7 * SECOND / 2;
 /// A removed member has to stop within this time, because it learns of its removal when it next reaches
@@ -27,9 +27,9 @@ pub fn check(history: &History, truth: &GroundTruth) -> Vec<Violation> {
 }
 
 fn is_stuck(history: &History, truth: &GroundTruth) -> Option<Violation> {
-    let is_judged = |invoked: Time| invoked >= truth.settled && invoked + CHANCE + truth.slack < truth.rest;
+    let is_checked = |invoked: Time| invoked >= truth.settled && invoked + CHANCE + truth.slack < truth.rest;
     let of_core = |call: &&Call| !truth.faulty_lives.contains(&call.life);
-    let calls: Vec<_> = history.calls.iter().filter(of_core).filter(|call| is_judged(call.invoked)).collect();
+    let calls: Vec<_> = history.calls.iter().filter(of_core).filter(|call| is_checked(call.invoked)).collect();
     let is_stuck = calls.len() >= CALLS_MIN && calls.iter().all(|call| call.outcome == Outcome::Unknown);
     is_stuck.then(|| {
         let text = format!(
@@ -45,8 +45,8 @@ fn is_stuck(history: &History, truth: &GroundTruth) -> Option<Violation> {
 fn waits(history: &History, truth: &GroundTruth) -> Option<Violation> {
     let is_late = |call: &&Call| {
         let waited = call.returned.min(truth.ended).saturating_sub(call.invoked);
-        let is_judged = call.invoked >= truth.settled && !truth.faulty_lives.contains(&call.life);
-        is_judged && waited >= ANSWER_MAX
+        let is_checked = call.invoked >= truth.settled && !truth.faulty_lives.contains(&call.life);
+        is_checked && waited >= RESPONSE_MAX
     };
     if truth.faulty_lives.is_empty() {
         return None;

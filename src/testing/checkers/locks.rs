@@ -20,7 +20,7 @@ struct Tenure<'a> {
     /// The revision of the deletion, and when that was published.
     deleted: Option<(Revision, Time)>,
     /// The revisions that calls were told with their yes.
-    told: Vec<Revision>,
+    reported: Vec<Revision>,
 }
 
 impl Tenure<'_> {
@@ -66,22 +66,22 @@ pub fn check(history: &History, truth: &GroundTruth) -> Vec<Violation> {
     let mut wrong = Vec::new();
     let mut tenures = tenures(history, truth, &mut wrong);
     for call in history.lock_calls.iter().filter(|call| call.rpc != LockRpc::Release) {
-        let Some(told) = call.told else { continue };
+        let Some(reported) = call.reported else { continue };
         let is_meant = |tenure: &Tenure<'_>| {
             *tenure.key == call.key
-                && tenure.exists_at(told)
-                && (call.rpc == LockRpc::Lock || tenure.created == told)
+                && tenure.exists_at(reported)
+                && (call.rpc == LockRpc::Lock || tenure.created == reported)
         };
-        let Some(meant) = tenures.iter().position(is_meant).filter(|_| told <= truth.revision()) else {
+        let Some(meant) = tenures.iter().position(is_meant).filter(|_| reported <= truth.revision()) else {
             wrong.push(format!("{call:?} was told a revision that its key does not have"));
             continue;
         };
-        tenures[meant].told.push(told);
-        wrong.extend(judge_yes(call, &tenures[meant], &tenures, truth));
+        tenures[meant].reported.push(reported);
+        wrong.extend(check_lock_grant(call, &tenures[meant], &tenures, truth));
     }
     for tenure in &tenures {
-        wrong.extend(judge_deletion(tenure, &tenures, history, truth));
-        wrong.extend(judge_revisions(tenure, &tenures));
+        wrong.extend(check_deletion(tenure, &tenures, history, truth));
+        wrong.extend(check_revisions(tenure, &tenures));
     }
     wrong.into_iter().map(|text| Violation::new("C15", text)).collect()
 }
@@ -92,10 +92,10 @@ fn tenures<'a>(history: &History, truth: &'a GroundTruth, wrong: &mut Vec<String
     for (revision, published) in (2..).zip(&truth.revisions) {
         for change in published.changes.iter().filter(|change| change.kv.key.starts_with(PREFIX.as_bytes())) {
             let (key, lease) = (&change.kv.key, change.kv.lease);
-            let asks = |call: &LockCall| {
+            let requests = |call: &LockCall| {
                 call.rpc != LockRpc::Release && call.key == key && call.invoked <= published.at
             };
-            if !change.is_delete && !history.lock_calls.iter().any(asks) {
+            if !change.is_delete && !history.lock_calls.iter().any(requests) {
                 wrong.push(format!("revision {revision} puts {key:?}, which nobody had asked for"));
             }
             match tenures.iter_mut().rev().find(|tenure| tenure.key == key && tenure.deleted.is_none()) {
@@ -107,7 +107,7 @@ fn tenures<'a>(history: &History, truth: &'a GroundTruth, wrong: &mut Vec<String
                     created: revision,
                     is_shared: false,
                     deleted: None,
-                    told: Vec::new(),
+                    reported: Vec::new(),
                 }),
             }
         }
@@ -116,7 +116,7 @@ fn tenures<'a>(history: &History, truth: &'a GroundTruth, wrong: &mut Vec<String
 }
 
 /// A key has to be the oldest one of its lock at some moment of the call that is told yes.
-fn judge_yes(call: &LockCall, own: &Tenure<'_>, all: &[Tenure<'_>], truth: &GroundTruth) -> Option<String> {
+fn check_lock_grant(call: &LockCall, own: &Tenure<'_>, all: &[Tenure<'_>], truth: &GroundTruth) -> Option<String> {
     if own.deleted.is_some_and(|(_, at)| at < call.invoked) {
         return Some(format!("{call:?} was told yes for a key that was gone before it began"));
     }
@@ -132,7 +132,7 @@ fn judge_yes(call: &LockCall, own: &Tenure<'_>, all: &[Tenure<'_>], truth: &Grou
 
 /// Only a release or the end of its lease may delete a key that a client holds, or that several calls have
 /// used and that is the first in line.
-fn judge_deletion(
+fn check_deletion(
     tenure: &Tenure<'_>,
     all: &[Tenure<'_>],
     history: &History,
@@ -140,14 +140,14 @@ fn judge_deletion(
 ) -> Option<String> {
     let (revision, at) = tenure.deleted?;
     let waits = all.iter().any(|other| other.exists_at(revision) && tenure.is_behind(other));
-    let which = match (tenure.told.is_empty(), tenure.is_shared && !waits) {
+    let which = match (tenure.reported.is_empty(), tenure.is_shared && !waits) {
         (false, _) => "whose client was told yes",
         (true, true) => "which several calls have used",
         (true, false) => return None,
     };
     let is_released = history.lock_calls.iter().any(|call| {
         let releases = call.rpc == LockRpc::Release && call.key == tenure.key;
-        releases && call.invoked <= at && call.told.is_none_or(|told| told == revision)
+        releases && call.invoked <= at && call.reported.is_none_or(|reported| reported == revision)
     });
     let has_ended = truth.leases.iter().any(|life| life.id == tenure.lease && life.gone == Some(at));
     // A lease that is revoked and granted again within one turn never disappears from the views.
@@ -162,9 +162,9 @@ fn judge_deletion(
 }
 
 /// Each revision that a holder is told has to be above all that the holders before it were told.
-fn judge_revisions(tenure: &Tenure<'_>, all: &[Tenure<'_>]) -> Option<String> {
-    let least = tenure.told.iter().min()?;
-    let before = all.iter().filter(|other| tenure.is_behind(other)).flat_map(|other| &other.told).max()?;
+fn check_revisions(tenure: &Tenure<'_>, all: &[Tenure<'_>]) -> Option<String> {
+    let least = tenure.reported.iter().min()?;
+    let before = all.iter().filter(|other| tenure.is_behind(other)).flat_map(|other| &other.reported).max()?;
     (before >= least)
         .then(|| format!("{:?} was told revision {least}, and a holder before it {before}", tenure.key))
 }

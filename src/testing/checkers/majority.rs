@@ -3,7 +3,7 @@
 //! makes the leader wait, and loses no message.
 
 use super::leases::{is_revoked, shortest_life};
-use super::liveness::ANSWER_MAX;
+use super::liveness::RESPONSE_MAX;
 use crate::history::{Call, GroundTruth, History, Majority, Outcome, Renewal, Request, Time, Violation};
 
 const SECOND: Time = 1_000_000_000;
@@ -24,12 +24,12 @@ pub fn check(history: &History, truth: &GroundTruth) -> Vec<Violation> {
 }
 
 fn takes_no_write(history: &History, truth: &GroundTruth, majority: &Majority) -> Option<String> {
-    let is_judged = |call: &&Call| {
+    let is_checked = |call: &&Call| {
         let is_in_time =
-            call.invoked >= majority.from + RECOVERY_MAX && call.invoked + ANSWER_MAX <= majority.until;
+            call.invoked >= majority.from + RECOVERY_MAX && call.invoked + RESPONSE_MAX <= majority.until;
         is_in_time && matches!(call.request, Request::Put(_)) && !truth.silent_lives.contains(&call.life)
     };
-    let call = history.calls.iter().filter(is_judged).find(|call| call.outcome == Outcome::Unknown)?;
+    let call = history.calls.iter().filter(is_checked).find(|call| call.outcome == Outcome::Unknown)?;
     Some(format!(
         "a put at {} was not taken, although a majority was healthy since {}",
         call.invoked, majority.from

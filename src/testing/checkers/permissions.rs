@@ -4,7 +4,7 @@
 
 use super::replay::may_be_stale;
 use crate::history::{
-    AccessPeriod, GroundTruth, Guest, History, Outcome, Refusal, Request, ResponseKind, Violation, Watch,
+    AccessPeriod, GroundTruth, Guest, History, Outcome, Rejection, Request, ResponseKind, Violation, Watch,
 };
 use etchd_state::api::requests::{Permission, RequestOp, TxnRequest};
 use etchd_stdx::types::Revision;
@@ -17,9 +17,9 @@ pub fn check(history: &History, truth: &GroundTruth) -> Vec<Violation> {
     let wrong = calls.filter(|call| match call.outcome {
         // A member that lags behind may not know of the role yet.
         _ if may_be_stale(&call.request) => false,
-        Outcome::Answered { .. } => !allows(&guest.grants, &call.request),
-        Outcome::Refused(Refusal::Denied) => allows(&guest.grants, &call.request),
-        Outcome::Refused(_) | Outcome::Unknown => false,
+        Outcome::Responded { .. } => !allows(&guest.grants, &call.request),
+        Outcome::Rejected(Rejection::Denied) => allows(&guest.grants, &call.request),
+        Outcome::Rejected(_) | Outcome::Unknown => false,
     });
     let text =
         |what: &dyn std::fmt::Debug, call| format!("{what:?} came to {call:?} with {:?}", guest.grants);

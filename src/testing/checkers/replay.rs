@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::locks::is_of_lock;
 use crate::history::{
-    Answer, Call, GroundTruth, History, Outcome, Published, Refusal, Request, Time, Violation,
+    ResponseBody, Call, GroundTruth, History, Outcome, Published, Rejection, Request, Time, Violation,
 };
 use crate::model::Model;
 use etchd_state::api::requests::{RangeRequest, RequestOp, TxnRequest};
@@ -76,7 +76,7 @@ pub fn replay(history: &History, truth: &GroundTruth) -> (Replay, Vec<Violation>
     let mut replay = Replay { model: Model::default(), writers: Vec::new() };
     // Revisions that only calls with an unknown result can explain, together with these calls.
     let mut unheard: Vec<(Revision, Vec<usize>)> = Vec::new();
-    judge_others(history, &response, &replay.model, None, &mut violations);
+    check_others(history, &response, &replay.model, None, &mut violations);
     for published in &truth.revisions {
         let revision = replay.model.revision() + 1;
         let mut writer = find_writer(history, truth, &replay.model, &response, published);
@@ -84,10 +84,10 @@ pub fn replay(history: &History, truth: &GroundTruth) -> (Replay, Vec<Violation>
             writer = Writer::Contender;
         } else if writer == Writer::Unexplained {
             let makers = unheard_makers(history, &replay.model, published);
-            // A call may have the right effect and a wrong answer. `judge_others` reports the wrong answer
+            // A call may have the right effect and a wrong answer. `check_others` reports the wrong answer
             // below.
             writer = if makers.is_empty() {
-                told_maker(history, &replay.model, &response, published)
+                reported_maker(history, &replay.model, &response, published)
             } else {
                 Writer::Unheard
             };
@@ -95,14 +95,14 @@ pub fn replay(history: &History, truth: &GroundTruth) -> (Replay, Vec<Violation>
                 Writer::Unheard => unheard.push((revision, makers)),
                 Writer::Unexplained => {
                     violations.push(unexplained(revision, published));
-                    violations.extend(refused_writer(history, &replay.model, published));
+                    violations.extend(rejected_writer(history, &replay.model, published));
                 }
                 Writer::Call(_) | Writer::Expiry(_) | Writer::Contender => {}
             }
         }
         replay.model.commit(&published.changes);
         replay.writers.push(writer);
-        judge_others(history, &response, &replay.model, Some(writer), &mut violations);
+        check_others(history, &response, &replay.model, Some(writer), &mut violations);
     }
     for ((revision, _), call) in unheard.iter().zip(assign(&unheard)) {
         let at = usize::try_from(revision - 2).expect("a revision of the log");
@@ -117,7 +117,7 @@ pub fn replay(history: &History, truth: &GroundTruth) -> (Replay, Vec<Violation>
     }
     violations.extend(real_time(history, &replay));
     violations.extend(outside_of_calls(history, truth, &replay));
-    violations.extend(refusals(history, truth));
+    violations.extend(rejections(history, truth));
     (replay, violations)
 }
 
@@ -127,12 +127,12 @@ fn keys_of(published: &Published) -> Vec<String> {
 }
 
 /// True if the answer of a call is the one that the model gives.
-fn agrees(call: &Call, right: &Answer) -> bool {
-    let Outcome::Answered { answer, .. } = &call.outcome else { return false };
-    match (answer, right) {
+fn agrees(call: &Call, right: &ResponseBody) -> bool {
+    let Outcome::Responded { response, .. } = &call.outcome else { return false };
+    match (response, right) {
         // The server raises a short TTL to its minimum.
-        (Answer::Grant { id, ttl }, Answer::Grant { id: wanted, ttl: least }) => id == wanted && ttl >= least,
-        (answer, right) => answer == right,
+        (ResponseBody::Grant { id, ttl }, ResponseBody::Grant { id: wanted, ttl: least }) => id == wanted && ttl >= least,
+        (response, right) => response == right,
     }
 }
 
@@ -173,7 +173,7 @@ fn find_writer(
 
 /// Finds a call that was answered with this revision and has exactly its changes, even if the rest of its
 /// answer is wrong.
-fn told_maker(
+fn reported_maker(
     history: &History,
     model: &Model,
     response: &BTreeMap<Revision, Vec<usize>>,
@@ -222,10 +222,10 @@ fn assign(unheard: &[(Revision, Vec<usize>)]) -> Vec<Option<usize>> {
 }
 
 /// Reports a call that got a definite error although it made the revision.
-fn refused_writer(history: &History, model: &Model, published: &Published) -> Option<Violation> {
+fn rejected_writer(history: &History, model: &Model, published: &Published) -> Option<Violation> {
     let made = |call: &&Call| {
-        let refused = matches!(call.outcome, Outcome::Refused(_)) && call.invoked <= published.at;
-        refused && makes(call, model, published)
+        let rejected = matches!(call.outcome, Outcome::Rejected(_)) && call.invoked <= published.at;
+        rejected && makes(call, model, published)
     };
     let call = history.calls.iter().find(made)?;
     let revision = model.revision() + 1;
@@ -273,7 +273,7 @@ fn ended_lease(truth: &GroundTruth, model: &Model, published: &Published) -> Opt
 
 /// Judges the calls that were answered with the model's revision and did not make it. They must not have
 /// changed anything.
-fn judge_others(
+fn check_others(
     history: &History,
     response: &BTreeMap<Revision, Vec<usize>>,
     model: &Model,
@@ -396,29 +396,29 @@ fn named_revisions(request: &Request) -> Vec<Revision> {
 }
 
 /// Every definite error needs a reason.
-fn refusals(history: &History, truth: &GroundTruth) -> Vec<Violation> {
+fn rejections(history: &History, truth: &GroundTruth) -> Vec<Violation> {
     let mut violations = Vec::new();
     for call in &history.calls {
-        let Outcome::Refused(refusal) = &call.outcome else { continue };
-        let asked = named_revisions(&call.request);
-        let legal = match refusal {
-            Refusal::Compacted => history.calls.iter().any(|other| {
+        let Outcome::Rejected(rejection) = &call.outcome else { continue };
+        let requested = named_revisions(&call.request);
+        let legal = match rejection {
+            Rejection::Compacted => history.calls.iter().any(|other| {
                 let Request::Compact(compact) = &other.request else { return false };
                 // A compaction at the current compact revision is refused too.
                 let least = compact.revision - i64::from(!matches!(call.request, Request::Compact(_)));
-                let is_gone = asked.iter().any(|asked| *asked <= least);
+                let is_gone = requested.iter().any(|requested| *requested <= least);
                 is_gone && other.invoked < call.returned && !std::ptr::eq(other, call)
             }),
-            Refusal::FutureRevision => {
+            Rejection::FutureRevision => {
                 // For a serializable read only revisions that the same member has shown count as known.
                 let is_known = |other: &&Call| {
                     other.returned < call.invoked && (other.life == call.life || !may_be_stale(&call.request))
                 };
                 let known = history.calls.iter().filter(is_known);
                 let highest_shown = known.filter_map(Call::revision).max().unwrap_or(1);
-                asked.into_iter().any(|asked| asked > highest_shown)
+                requested.into_iter().any(|requested| requested > highest_shown)
             }
-            Refusal::LeaseNotFound => named_leases(&call.request).into_iter().any(|lease| {
+            Rejection::LeaseNotFound => named_leases(&call.request).into_iter().any(|lease| {
                 let sure = |life: &&crate::history::LeaseLife| {
                     life.id == lease
                         && life.from < call.invoked
@@ -430,7 +430,7 @@ fn refusals(history: &History, truth: &GroundTruth) -> Vec<Violation> {
                     let ends_it = match &other.request {
                         Request::Revoke(revoke) => revoke.id == lease,
                         Request::Grant(grant) => {
-                            grant.id == lease && !matches!(other.outcome, Outcome::Refused(_))
+                            grant.id == lease && !matches!(other.outcome, Outcome::Rejected(_))
                         }
                         _ => false,
                     };
@@ -439,7 +439,7 @@ fn refusals(history: &History, truth: &GroundTruth) -> Vec<Violation> {
                 lease != 0
                     && (!truth.leases.iter().any(|life| sure(&life)) || history.calls.iter().any(is_replaced))
             }),
-            Refusal::LeaseExists => {
+            Rejection::LeaseExists => {
                 let Request::Grant(grant) = &call.request else { return violations };
                 truth.leases.iter().any(|life| {
                     life.id == grant.id
@@ -447,17 +447,17 @@ fn refusals(history: &History, truth: &GroundTruth) -> Vec<Violation> {
                         && life.gone.is_none_or(|gone| gone >= call.invoked)
                 })
             }
-            Refusal::NoSpace => call.request.is_mutation(),
-            Refusal::NotTaken => true,
+            Rejection::NoSpace => call.request.is_mutation(),
+            Rejection::NotTaken => true,
             // Checker C11 judges whether the refusal was right.
-            Refusal::Denied => truth.guest.as_ref().is_some_and(|guest| guest.client == call.client),
-            Refusal::UsersChanged => truth.guest.is_some(),
-            Refusal::Other => false,
+            Rejection::Denied => truth.guest.as_ref().is_some_and(|guest| guest.client == call.client),
+            Rejection::UsersChanged => truth.guest.is_some(),
+            Rejection::Other => false,
         };
         if !legal {
             violations.push(Violation::new(
                 "C1",
-                format!("{:?} was refused as {refusal:?} for no reason", call.request),
+                format!("{:?} was refused as {rejection:?} for no reason", call.request),
             ));
         }
     }

@@ -27,8 +27,8 @@ pub fn check(history: &History, truth: &GroundTruth) -> Vec<Violation> {
     let is_open = |_: &String| !steady.has_barrier;
     let found = [
         ("C24", unwanted_key(history, truth, steady, &lines).filter(is_open)),
-        ("C25", unanswered(history, steady)),
-        ("C25", untold_holder(history, truth, steady, &lines).filter(is_open)),
+        ("C25", outstanding(history, steady)),
+        ("C25", unreported_holder(history, truth, steady, &lines).filter(is_open)),
         ("C26", lost_leader(truth, steady)),
     ];
     found.into_iter().filter_map(|(checker, text)| Some(Violation::new(checker, text?))).collect()
@@ -39,8 +39,8 @@ pub fn check(history: &History, truth: &GroundTruth) -> Vec<Violation> {
 struct Share(usize, usize);
 
 impl Share {
-    fn add(&mut self, is_answered: bool) {
-        *self = Share(self.0 + usize::from(is_answered), self.1 + 1);
+    fn add(&mut self, has_response: bool) {
+        *self = Share(self.0 + usize::from(has_response), self.1 + 1);
     }
 
     /// `None` if there are too few calls to tell.
@@ -49,7 +49,7 @@ impl Share {
     }
 }
 
-fn unanswered(history: &History, steady: &Steady) -> Option<String> {
+fn outstanding(history: &History, steady: &Steady) -> Option<String> {
     // The puts, the linearizable reads and the keepalives of each life of a member.
     let mut lives: BTreeMap<usize, [Share; 3]> = BTreeMap::new();
     for call in history.calls.iter().filter(|call| steady.has(call.invoked)) {
@@ -65,19 +65,19 @@ fn unanswered(history: &History, steady: &Steady) -> Option<String> {
     }
     lives.into_iter().filter(|(_, [puts, ..])| puts.is_steady() == Some(true)).find_map(|(life, shares)| {
         let kinds = [("linearizable reads", shares[1]), ("keepalives", shares[2])];
-        let (kind, Share(answered, all)) =
+        let (kind, Share(responded, all)) =
             kinds.into_iter().find(|(_, share)| share.is_steady() == Some(false))?;
-        Some(format!("life {life} answers its puts, but only {answered} of {all} {kind}"))
+        Some(format!("life {life} answers its puts, but only {responded} of {all} {kind}"))
     })
 }
 
-fn untold_holder(
+fn unreported_holder(
     history: &History,
     truth: &GroundTruth,
     steady: &Steady,
     lines: &Lines<'_>,
 ) -> Option<String> {
-    let calls = history.lock_calls.iter().filter(|call| call.rpc != LockRpc::Release && call.told.is_none());
+    let calls = history.lock_calls.iter().filter(|call| call.rpc != LockRpc::Release && call.reported.is_none());
     calls.filter(|call| steady.has(call.invoked)).find_map(|call| {
         let ended = call.returned.min(truth.ended);
         let since = ended.checked_sub(PROMPT + truth.slack).filter(|since| *since >= call.invoked)?;

@@ -220,12 +220,12 @@ impl WatchChecker<'_> {
         if let Some((at, compact_revision)) = canceled {
             let next = start.max(last + 1);
             let compacted =
-                compact_revision > next && self.compactions(at).any(|asked| asked >= compact_revision);
+                compact_revision > next && self.compactions(at).any(|requested| requested >= compact_revision);
             let guest = self.truth.guest.as_ref().filter(|guest| guest.watches.contains(&self.number));
             let denied = self.watch.is_denied
                 && compact_revision >= next
                 && guest.is_some_and(|guest| guest.was_denied(self.watch));
-            if !compacted && !denied && (compact_revision > 0 || !self.watch.cancel_asked) {
+            if !compacted && !denied && (compact_revision > 0 || !self.watch.cancel_requested) {
                 let text = format!(
                     "canceled with compact revision {compact_revision} for no reason, next was {next}"
                 );
@@ -308,7 +308,7 @@ impl WatchChecker<'_> {
                 ResponseKind::Canceled { .. } => return,
             }
         }
-        if self.watch.asked_at_end && self.watch.closed.is_none() && mark < self.truth.revision() {
+        if self.watch.requested_at_end && self.watch.closed.is_none() && mark < self.truth.revision() {
             let text =
                 format!("idle at the end, asked, and its bookmark is {mark} of {}", self.truth.revision());
             violations.push(self.wrong("C5", text));

@@ -160,6 +160,6 @@ impl World {
                 return self.call(client, Request::Compact(CompactionRequest { revision, physical: false }));
             }
         };
-        self.ask(client, &format!("/etcdserverpb.{method}"), &message)
+        self.send_request(client, &format!("/etcdserverpb.{method}"), &message)
     }
 }

@@ -2,13 +2,13 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use super::answers;
+use super::responses;
 use super::contests::OpenCall;
 use super::streams::{Cause, PAUSE_MIN};
 use super::watch_style::WatchStyle;
 use super::wire::{ServerEvent, Wire};
 use super::{Event, MILLI, Phase, SECOND, World};
-use crate::history::{Call, Outcome, Refusal, Renewal, Request, ResponseKind, Time, Watch, WatchResponse};
+use crate::history::{Call, Outcome, Rejection, Renewal, Request, ResponseKind, Time, Watch, WatchResponse};
 use crate::injected_bug::InjectedBug;
 use etchd_state::api::codec::{Encode, encode};
 use etchd_state::api::requests::{
@@ -156,25 +156,25 @@ fn is_of_learner(text: &str) -> bool {
 }
 
 /// The result that a gRPC status means. It is a definite refusal, or unknown.
-fn refusal(code: u32, text: &str) -> Outcome {
-    let refusal = match (code, text) {
-        (11, text) if text.contains("compacted") => Refusal::Compacted,
-        (11, _) => Refusal::FutureRevision,
-        (5, text) if text.contains("lease not found") => Refusal::LeaseNotFound,
-        (9, text) if text.contains("lease already exists") => Refusal::LeaseExists,
-        (8, text) if text.contains("space exceeded") => Refusal::NoSpace,
-        (7, _) => Refusal::Denied,
+fn rejection(code: u32, text: &str) -> Outcome {
+    let rejection = match (code, text) {
+        (11, text) if text.contains("compacted") => Rejection::Compacted,
+        (11, _) => Rejection::FutureRevision,
+        (5, text) if text.contains("lease not found") => Rejection::LeaseNotFound,
+        (9, text) if text.contains("lease already exists") => Rejection::LeaseExists,
+        (8, text) if text.contains("space exceeded") => Rejection::NoSpace,
+        (7, _) => Rejection::Denied,
         (3, text)
             if ["revision of auth store is old", "user name is empty"].iter().any(|of| text.contains(of)) =>
         {
-            Refusal::UsersChanged
+            Rejection::UsersChanged
         }
         // Another member may accept the request.
         (9, text) if is_of_learner(text) => return Outcome::Unknown,
-        (3 | 5 | 6 | 8 | 9 | 12 | 16, _) => Refusal::Other,
+        (3 | 5 | 6 | 8 | 9 | 12 | 16, _) => Rejection::Other,
         _ => return Outcome::Unknown,
     };
-    Outcome::Refused(refusal)
+    Outcome::Rejected(rejection)
 }
 
 impl World {
@@ -190,13 +190,13 @@ impl World {
                 return;
             }
             let link = self.dial(id);
-            let (now, window, patience) = (self.now, self.plan.window_of(id), self.plan.patience);
+            let (now, window, timeout) = (self.now, self.plan.window_of(id), self.plan.timeout);
             let client = &mut self.clients[id];
             client.link = Some(link);
             client.wire = Some(Wire::new(window));
             client.ready = false;
             client.heard = now;
-            self.after(patience, Event::Patience { client: id, link });
+            self.after(timeout, Event::LinkTimeout { client: id, link });
         } else if ready {
             self.work(id);
         }
@@ -258,11 +258,11 @@ impl World {
     /// Sends a Defragment request. Its answer contains nothing that a checker could judge.
     pub(super) fn defragment(&mut self, id: usize) {
         self.counts.defragments += 1;
-        self.ask(id, "/etcdserverpb.Maintenance/Defragment", &[]);
+        self.send_request(id, "/etcdserverpb.Maintenance/Defragment", &[]);
     }
 
     /// Sends a request whose answer is ignored, and returns its stream.
-    pub(super) fn ask(&mut self, id: usize, path: &str, message: &[u8]) -> u32 {
+    pub(super) fn send_request(&mut self, id: usize, path: &str, message: &[u8]) -> u32 {
         let wire = self.clients[id].wire();
         let stream = wire.open(path);
         wire.message(stream, message, true);
@@ -271,12 +271,12 @@ impl World {
 
     /// Sends a request whose answer is ignored through any client that is connected. If none is, nothing
     /// happens.
-    pub(super) fn ask_someone(&mut self, path: &'static str, message: &[u8]) {
+    pub(super) fn query_any(&mut self, path: &'static str, message: &[u8]) {
         let connected: Vec<usize> =
             self.clients.iter().filter(|client| client.ready).map(|client| client.id).collect();
         if !connected.is_empty() {
             let id = connected[self.prng.below(connected.len() as u64) as usize];
-            self.ask(id, path, message);
+            self.send_request(id, path, message);
             self.flush(id);
         }
     }
@@ -296,13 +296,13 @@ impl World {
         let is_silent = client.heard < self.history.calls[call].invoked;
         let heard = client.heard;
         self.flush(id);
-        if is_silent && self.now - heard > self.plan.patience {
+        if is_silent && self.now - heard > self.plan.timeout {
             self.give_up(id, link);
         }
     }
 
     /// The connection was not established in time.
-    pub(super) fn patience_ends(&mut self, id: usize, link: usize) {
+    pub(super) fn deadline(&mut self, id: usize, link: usize) {
         let client = &self.clients[id];
         if client.link == Some(link) && !client.ready {
             self.give_up(id, link);
@@ -310,7 +310,7 @@ impl World {
     }
 
     fn give_up(&mut self, id: usize, link: usize) {
-        self.counts.patience += 1;
+        self.counts.timeout += 1;
         let abort = self.clients[id].prng.chance(1, 2);
         self.hang_up(link, abort);
     }
@@ -351,10 +351,10 @@ impl World {
             request,
             sent: now,
             created: None,
-            cancel_asked: false,
+            cancel_requested: false,
             responses: Vec::new(),
             closed: None,
-            asked_at_end: false,
+            requested_at_end: false,
             resumed: None,
             awaits_end: false,
             is_denied: false,
@@ -365,11 +365,11 @@ impl World {
         let client = &mut self.clients[id];
         let Some(stream) = client.watch_stream else { return };
         let watch = client.watches[&watch_id];
-        self.history.watches[watch].cancel_asked = true;
+        self.history.watches[watch].cancel_requested = true;
         client.wire().message(stream, &encode(&WatchRequest::Cancel(WatchCancelRequest { watch_id })), false);
     }
 
-    pub(super) fn ask_progress(&mut self, id: usize) {
+    pub(super) fn request_progress(&mut self, id: usize) {
         let client = &mut self.clients[id];
         let Some(stream) = client.watch_stream else { return };
         client.wire().message(stream, &encode(&WatchRequest::Progress), false);
@@ -396,7 +396,7 @@ impl World {
         }
     }
 
-    pub(super) fn ask_progress_at_end(&mut self) {
+    pub(super) fn request_progress_at_end(&mut self) {
         let revision = self.truth.revision();
         for id in 0..self.clients.len() {
             if self.clients[id].watch_stream.is_none() {
@@ -408,8 +408,8 @@ impl World {
             let future =
                 watches.iter().any(|watch| self.history.watches[*watch].request.start_revision > revision);
             if !future && !self.clients[id].compacted {
-                watches.iter().for_each(|watch| self.history.watches[*watch].asked_at_end = true);
-                self.ask_progress(id);
+                watches.iter().for_each(|watch| self.history.watches[*watch].requested_at_end = true);
+                self.request_progress(id);
                 self.flush(id);
             }
         }
@@ -457,10 +457,10 @@ impl World {
                     leaving = true;
                     self.not_taken(id, |stream| stream > last);
                 }
-                ServerEvent::Refused { stream } if self.clients[id].calls.contains_key(&stream) => {
+                ServerEvent::Rejected { stream } if self.clients[id].calls.contains_key(&stream) => {
                     self.not_taken(id, |of| of == stream);
                 }
-                ServerEvent::Refused { stream } => self.ended(id, stream, Outcome::Unknown, u32::MAX),
+                ServerEvent::Rejected { stream } => self.ended(id, stream, Outcome::Unknown, u32::MAX),
                 ServerEvent::Message { stream, message } => self.message(id, stream, &message),
                 ServerEvent::Ended { stream, code, text } => {
                     let is_of_client = !self.clients[id].errands.contains_key(&stream);
@@ -473,7 +473,7 @@ impl World {
                     // The client eventually looks for another member.
                     leaves |= is_of_learner(&text) && self.clients[id].prng.chance(1, 8);
                     self.see_stream_ends(id, &Cause::Status(text.clone()), |of| of == stream);
-                    self.ended(id, stream, refusal(code, &text), code);
+                    self.ended(id, stream, rejection(code, &text), code);
                 }
                 ServerEvent::Reset { stream } => {
                     self.see_stream_ends(id, &Cause::Reset, |of| of == stream);
@@ -500,7 +500,7 @@ impl World {
             client.wire().forget(stream);
             let call = client.calls.remove(&stream).expect("it was just listed");
             let call = &mut self.history.calls[call];
-            call.outcome = Outcome::Refused(Refusal::NotTaken);
+            call.outcome = Outcome::Rejected(Rejection::NotTaken);
             call.returned = now;
             self.counts.not_taken += 1;
             if client.retry.len() < RETRIES_MAX {
@@ -513,9 +513,9 @@ impl World {
         let now = self.now;
         let client = &mut self.clients[id];
         if client.watch_stream == Some(stream) {
-            self.watch_told(id, message);
+            self.watch_reported(id, message);
         } else if client.keepalive_stream == Some(stream) {
-            let (lease, ttl) = answers::lease(message);
+            let (lease, ttl) = responses::lease(message);
             let at =
                 client.renewals.iter().position(|renewal| self.history.renewals[*renewal].lease == lease);
             let Some(at) = at else {
@@ -529,10 +529,10 @@ impl World {
                 client.leases.retain(|known| *known != lease);
             }
         } else if let Some(open) = client.lock_calls.get(&stream).copied() {
-            self.lock_call_answered(open, message);
+            self.lock_call_responded(open, message);
         } else if let Some(call) = client.calls.get(&stream).copied() {
             let call = &mut self.history.calls[call];
-            let (revision, answer) = answers::answer(&call.request, message);
+            let (revision, response) = responses::decode_response(&call.request, message);
             if let (Request::Grant(grant), Outcome::Unknown) = (&call.request, &call.outcome) {
                 client.leases.push(grant.id);
             }
@@ -540,7 +540,7 @@ impl World {
             if let Request::Compact(compact) = &call.request {
                 client.compacted_at = client.compacted_at.max(compact.revision);
             }
-            call.outcome = Outcome::Answered { revision, answer };
+            call.outcome = Outcome::Responded { revision, response };
             call.returned = now;
         } else {
             self.record_ttl(id, stream, message);
@@ -556,7 +556,7 @@ impl World {
         if let Some(number) = client.calls.remove(&stream) {
             let call = &mut self.history.calls[number];
             if code != 0 {
-                self.counts.denied += u64::from(outcome == Outcome::Refused(Refusal::Denied));
+                self.counts.denied += u64::from(outcome == Outcome::Rejected(Rejection::Denied));
                 let unknown = outcome == Outcome::Unknown;
                 call.outcome = outcome;
                 call.returned = now;
@@ -576,11 +576,11 @@ impl World {
         }
     }
 
-    fn watch_told(&mut self, id: usize, message: &[u8]) {
+    fn watch_reported(&mut self, id: usize, message: &[u8]) {
         let now = self.now;
-        let answer = answers::watch(message);
+        let response = responses::watch(message);
         let client = &mut self.clients[id];
-        client.latest = client.latest.max(answer.revision);
+        client.latest = client.latest.max(response.revision);
         client.watch_responses += 1;
         if now - std::mem::replace(&mut client.watch_heard, now) >= PAUSE_MIN {
             client.paused_until = now;
@@ -588,87 +588,87 @@ impl World {
         let compacted = self.truth.seen.last().map_or(0, |seen| seen.compact_revision);
         let at = |revision, what| WatchResponse { at: now, revision, what };
         let guest = self.truth.guest.as_ref().filter(|guest| guest.client == id);
-        if answer.created && answer.canceled && guest.is_some() {
+        if response.created && response.canceled && guest.is_some() {
             // The role is gone, or this member does not know it yet. Requests are answered in their order.
-            let refused =
+            let rejected =
                 client.watches.iter().find(|(_, watch)| self.history.watches[**watch].created.is_none());
-            let (watch_id, watch) = refused.map(|(id, watch)| (*id, *watch)).expect("it has asked");
+            let (watch_id, watch) = rejected.map(|(id, watch)| (*id, *watch)).expect("it has asked");
             self.history.watches[watch].closed = Some(now);
             client.watches.remove(&watch_id);
             return;
         }
-        if answer.watch_id == -1 {
+        if response.watch_id == -1 {
             for watch in client.watches.values() {
                 let watch = &mut self.history.watches[*watch];
                 if watch.created.is_some() {
-                    watch.responses.push(at(answer.revision, ResponseKind::Progress));
+                    watch.responses.push(at(response.revision, ResponseKind::Progress));
                 }
             }
             return;
         }
-        let Some(number) = client.watches.get(&answer.watch_id).copied() else {
+        let Some(number) = client.watches.get(&response.watch_id).copied() else {
             // As in etcd, the server answers a cancel request once more for a watch that a compaction has
             // already ended.
-            if answer.canceled && client.compacted {
+            if response.canceled && client.compacted {
                 return;
             }
-            self.violation("C3", format!("a response for watch {} that is not open", answer.watch_id));
+            self.violation("C3", format!("a response for watch {} that is not open", response.watch_id));
             return;
         };
-        if answer.created {
+        if response.created {
             // The member keeps a stream open that gets a new watch in time.
             client.interrupted.iter().for_each(|watch| self.history.watches[*watch].awaits_end = false);
         }
         let watch = &mut self.history.watches[number];
-        if answer.created {
+        if response.created {
             if watch.request.start_revision == 0 || watch.request.start_revision >= compacted {
                 client.accepted.insert(number);
             }
-            if watch.created.replace(answer.revision).is_some() {
-                self.violation("C3", format!("watch {} was created twice", answer.watch_id));
+            if watch.created.replace(response.revision).is_some() {
+                self.violation("C3", format!("watch {} was created twice", response.watch_id));
             }
             return;
         }
-        if answer.canceled {
-            client.watches.remove(&answer.watch_id);
-            let compact_revision = answer.compact_revision;
+        if response.canceled {
+            client.watches.remove(&response.watch_id);
+            let compact_revision = response.compact_revision;
             client.compacted |= compact_revision > 0;
-            watch.is_denied = answer.has_cancel_reason;
+            watch.is_denied = response.has_cancel_reason;
             self.counts.denied_watches += u64::from(watch.is_denied);
             self.counts.denied_beside_others += u64::from(watch.is_denied && !client.watches.is_empty());
             let is_buffered_by_etcd =
                 watch.request.start_revision == 0 && client.watch_responses < STALLED_QUEUE_MESSAGES;
-            if !watch.cancel_asked && (watch.is_denied || is_buffered_by_etcd) {
+            if !watch.cancel_requested && (watch.is_denied || is_buffered_by_etcd) {
                 watch.awaits_end = client.watches.is_empty();
                 client.interrupted.push(number);
             }
             let is_compacted = compact_revision > 0 && !watch.is_denied;
             self.counts.compacted_watches += u64::from(is_compacted);
-            watch.responses.push(at(answer.revision, ResponseKind::Canceled { compact_revision }));
+            watch.responses.push(at(response.revision, ResponseKind::Canceled { compact_revision }));
             // A held watch keeps no history.
             let was_held = guest.is_some_and(|guest| guest.was_denied(watch));
             if is_compacted && client.accepted.contains(&number) && !was_held {
                 self.see_overtaken(id, number);
             }
-        } else if answer.events.is_empty() {
-            watch.responses.push(at(answer.revision, ResponseKind::Progress));
+        } else if response.events.is_empty() {
+            watch.responses.push(at(response.revision, ResponseKind::Progress));
             watch.awaits_end |= !watch.request.progress_notify;
         } else {
-            let (events, fragment) = (answer.events, answer.fragment);
+            let (events, fragment) = (response.events, response.fragment);
             let first = events[0].kv.mod_revision;
             self.counts.events_after_compaction += u64::from(first < compacted);
             let period = guest.and_then(|guest| guest.periods_since(first).next());
             let was_held = period.is_some_and(|period| period.allows(watch) == Some(false));
             self.counts.events_after_regrant += u64::from(was_held && watch.created < Some(first));
-            watch.responses.push(at(answer.revision, ResponseKind::Events { events, fragment }));
+            watch.responses.push(at(response.revision, ResponseKind::Events { events, fragment }));
             if client.watch_style == WatchStyle::OneShot
                 && !fragment
-                && !watch.cancel_asked
+                && !watch.cancel_requested
                 && self.phase == Phase::Faults
             {
                 client.resume.push(client.watch_style.resume(watch));
                 self.counts.reopened += 1;
-                self.cancel_watch(id, answer.watch_id);
+                self.cancel_watch(id, response.watch_id);
             }
         }
     }
@@ -690,7 +690,7 @@ impl World {
         for (_, watch) in std::mem::take(&mut client.watches) {
             let watch = &mut self.history.watches[watch];
             watch.closed = Some(now);
-            if !watch.cancel_asked
+            if !watch.cancel_requested
                 && client.watch_style != WatchStyle::NeverResumes
                 && client.prng.chance(3, 4)
             {

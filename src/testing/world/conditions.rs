@@ -202,7 +202,7 @@ impl Plan {
         self.streams_max = u32::MAX;
         self.flow = FlowLimits::REAL;
         self.call_timeout = 8 * SECOND;
-        self.patience = 8 * SECOND;
+        self.timeout = 8 * SECOND;
         self.keepalive_idle = 0;
         self.fault_time = RECOVERY + (15 + prng.below(10)) * SECOND;
         self.fetch_delay = MILLI;

@@ -3,7 +3,7 @@
 //! A contender is not tied to a client. Whichever client acts may take its next step, as a library with
 //! several endpoints sends each try to another member. Its earlier calls may still be under way then.
 
-use super::answers;
+use super::responses;
 use super::{Event, MILLI, World};
 use crate::checkers::locks::PREFIX;
 use crate::history::{LockCall, LockRpc, Time};
@@ -140,7 +140,7 @@ impl World {
             key,
             invoked: self.now,
             returned: Time::MAX,
-            told: None,
+            reported: None,
         });
         self.after(timeout, Event::Timeout { client: id, link, stream });
     }
@@ -155,13 +155,13 @@ impl World {
     }
 
     /// Takes the answer to a contender's call.
-    pub(super) fn lock_call_answered(&mut self, open: OpenCall, message: &[u8]) {
+    pub(super) fn lock_call_responded(&mut self, open: OpenCall, message: &[u8]) {
         let call = &mut self.history.lock_calls[open.number];
-        call.told = Some(answers::told(call.rpc, message));
+        call.reported = Some(responses::reported(call.rpc, message));
         call.returned = self.now;
         let contender = &mut self.contenders[open.contender];
         if call.rpc != LockRpc::Release && contender.lease == open.lease {
-            contender.held = call.told;
+            contender.held = call.reported;
             self.counts.locks_held += 1;
         }
     }

@@ -206,7 +206,7 @@ impl World {
         if self.phase == Phase::Faults {
             self.corrupt_some_member(&impaired);
         } else if self.now > self.truth.rest + REPAIR_TIME {
-            return self.judge_repairs(&impaired);
+            return self.check_repairs(&impaired);
         } else {
             // A restart finds what the scrubber has not.
             for number in impaired
@@ -221,7 +221,7 @@ impl World {
         self.after(delay, Event::Corruption);
     }
 
-    fn judge_repairs(&mut self, impaired: &[usize]) {
+    fn check_repairs(&mut self, impaired: &[usize]) {
         let has_alarm = self.machines.iter().any(|machine| machine.running && machine.integrity.has_alarm);
         if impaired.is_empty() {
             if has_alarm {
@@ -580,19 +580,19 @@ impl RepairStore for Store<'_> {
 
     fn set_aside(&self, marker: &RepairMarker) -> Result<(), DiskError> {
         self.world.borrow_mut().see_repair(self.member, marker);
-        for folder in [RECEIVED, CONVERTED, OWN] {
+        for directory in [RECEIVED, CONVERTED, OWN] {
             let is_data = |name: &&str| *name != marker_names()[0];
             let list = |machine: &mut super::Machine| {
                 Ok(machine
                     .disk
-                    .names_in(folder)
+                    .names_in(directory)
                     .filter(is_data)
-                    .map(|name| format!("{folder}{name}"))
+                    .map(|name| format!("{directory}{name}"))
                     .collect())
             };
             // The evidence would only take the space of the simulated disk.
             let names: Vec<String> = self.step(list)?;
-            match folder {
+            match directory {
                 OWN => names.iter().try_for_each(|name| self.step(|machine| machine.disk.remove(name)))?,
                 _ => self.step(|machine| names.iter().try_for_each(|name| machine.disk.remove(name)))?,
             }

@@ -18,7 +18,7 @@ const BLOCKED: Time = 2 * SECOND;
 #[derive(Default)]
 pub(super) struct Dials {
     /// The token of each attempt under way, by its link.
-    under_way: BTreeMap<usize, u64>,
+    in_flight: BTreeMap<usize, u64>,
     /// The tokens and the members of attempts that wait for others, which happens only with M31.
     waiting: VecDeque<(u64, usize)>,
 }
@@ -35,11 +35,11 @@ impl World {
     fn begin_dials(&mut self, process: Process) {
         let has_threads = self.injected_bug == Some(InjectedBug::M31);
         while let Some(dials) = self.dials.get_mut(&process.life)
-            && (!has_threads || dials.under_way.len() < THREADS)
+            && (!has_threads || dials.in_flight.len() < THREADS)
             && let Some((token, member)) = dials.waiting.pop_front()
         {
             let link = self.new_member_link(process, member);
-            self.dials.entry(process.life).or_default().under_way.insert(link, token);
+            self.dials.entry(process.life).or_default().in_flight.insert(link, token);
             if has_threads {
                 self.after(BLOCKED, Event::DialEnds { link, result: Err(DialFailed::Other) });
             }
@@ -48,8 +48,8 @@ impl World {
 
     /// A member gives an attempt up.
     pub(super) fn member_cancels_dial(&mut self, process: Process, token: u64) {
-        let mut under_way = self.dials[&process.life].under_way.iter();
-        let link = under_way.find(|(_, of)| **of == token).map(|(link, _)| *link);
+        let mut in_flight = self.dials[&process.life].in_flight.iter();
+        let link = in_flight.find(|(_, of)| **of == token).map(|(link, _)| *link);
         if let Some(link) = link
             && self.injected_bug != Some(InjectedBug::M31)
         {
@@ -59,7 +59,7 @@ impl World {
 
     /// Ends the attempt of a link. Returns its token, unless it had ended before.
     pub(super) fn take_dial(&mut self, process: Process, link: usize) -> Option<u64> {
-        let token = self.dials.get_mut(&process.life)?.under_way.remove(&link)?;
+        let token = self.dials.get_mut(&process.life)?.in_flight.remove(&link)?;
         self.begin_dials(process);
         Some(token)
     }

@@ -44,13 +44,13 @@ impl World {
         let kind = self.later.below(16);
         for _ in 0..=self.later.below(CALLS_MAX) {
             let (path, message) = self.draw_errand(kind, id);
-            let stream = self.ask(id, path, &message);
+            let stream = self.send_request(id, path, &message);
             self.clients[id].errands.insert(stream, path);
             self.counts.errands += 1;
             if path == OBSERVE || self.later.chance(1, 2) {
                 let most = if self.later.chance(1, 2) { 20 * MILLI } else { 3 * self.plan.election };
-                let patience = self.later.below(most);
-                self.after(patience, Event::Timeout { client: id, link, stream });
+                let timeout = self.later.below(most);
+                self.after(timeout, Event::Timeout { client: id, link, stream });
             }
         }
         self.flush(id);

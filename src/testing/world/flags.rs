@@ -17,7 +17,7 @@ pub struct Flags {
     /// The value of `--avoid-leading`.
     pub(super) avoids_leading: bool,
     /// The value of `--auto-promote`.
-    pub(super) asks_for_vote: bool,
+    pub(super) requests_promotion: bool,
     /// The value of `--strict-reconfig-check`.
     pub(super) is_strict: bool,
     /// The value of `--keep-cluster-version`.
@@ -43,7 +43,7 @@ impl Flags {
         election_ticks: 10,
         pre_vote: true,
         avoids_leading: false,
-        asks_for_vote: false,
+        requests_promotion: false,
         is_strict: true,
         keeps_version: false,
         catch_up_entries: CATCH_UP_ENTRIES,
@@ -64,7 +64,7 @@ impl Flags {
             election_ticks: [5, 10, 10, 20][prng.below(4) as usize],
             pre_vote: prng.chance(2, 3),
             avoids_leading: !plan.leader_sticks && prng.chance(1, 3),
-            asks_for_vote: !plan.only_learners_join && prng.chance(1, 2),
+            requests_promotion: !plan.only_learners_join && prng.chance(1, 2),
             is_strict: prng.chance(3, 4),
             keeps_version: prng.chance(1, 8),
             catch_up_entries: if prng.chance(1, 4) { 1 + prng.below(50) } else { CATCH_UP_ENTRIES },

@@ -112,7 +112,7 @@ impl World {
     }
 
     /// Repairs all disks that have not lost data yet. They will not lose any later.
-    pub(super) fn mend_disks(&mut self) {
+    pub(super) fn heal_disks(&mut self) {
         for machine in &mut self.machines {
             if matches!(machine.memory, Memory::Lies | Memory::Copied(_)) {
                 machine.disk.set_lying(false);

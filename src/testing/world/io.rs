@@ -216,7 +216,7 @@ impl CredentialIo for SimIo {
 
 impl World {
     /// Gives a completion to a core, if its life still goes on.
-    pub(super) fn tell(&mut self, process: Process, core: usize, completion: Completion<SimSocket>) {
+    pub(super) fn notify(&mut self, process: Process, core: usize, completion: Completion<SimSocket>) {
         let machine = &mut self.machines[process.member];
         if machine.lives(process) {
             machine.completions[core].push(completion);
@@ -305,7 +305,7 @@ impl World {
             Completion::LogFailed { token: write.token, error: std::io::Error::from_raw_os_error(libc::EIO) }
         };
         self.note(8, &[u8::from(synced)]);
-        self.tell(process, FIRST, completion);
+        self.notify(process, FIRST, completion);
     }
 
     /// Makes a kill or a power cut more likely while the member's state is about to be replaced, because that
@@ -393,7 +393,7 @@ impl World {
     fn file_job_ends(&mut self, process: Process, token: JobToken, result: Result<(), FileError>) {
         self.machines[process.member].file_jobs -= 1;
         self.note(9, &[u8::from(result.is_ok())]);
-        self.tell(process, FIRST, Completion::FileDone { token, result, writes: Vec::new() });
+        self.notify(process, FIRST, Completion::FileDone { token, result, writes: Vec::new() });
     }
 
     /// Decides how much of a write that was under way reaches the disk although the process is gone.

@@ -12,7 +12,7 @@ use bytes::Bytes;
 use super::outages::FlowLimits;
 use super::plan::{Fault, Plan};
 use super::{Event, MILLI, Phase, SECOND, World};
-use crate::history::{Outcome, Refusal, Request, Time};
+use crate::history::{Outcome, Rejection, Request, Time};
 use crate::injected_bug::InjectedBug;
 use etchd_sequencer::node::{Held, MemoryUse};
 use etchd_state::api::requests::{
@@ -83,7 +83,7 @@ struct WayOut {
     /// The keys below this number are deleted.
     from: u64,
     /// How often a delete was refused. Each is half as large as the last one that was.
-    refusals: u32,
+    rejections: u32,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -175,7 +175,7 @@ impl World {
     /// What a member would measure that holds so much.
     pub(super) fn measure(&self, member: usize, held: Option<Held>) -> Option<MemoryUse> {
         let (base, limit) = (self.plan.limits?.bytes / BASE_PART, self.machines[member].memory_limit);
-        let used = base + held.map_or(0, |held| held.keys + held.records + held.log + held.answer);
+        let used = base + held.map_or(0, |held| held.keys + held.records + held.log + held.response);
         Some(MemoryUse::within(limit, used, Some(limit)))
     }
 
@@ -227,11 +227,11 @@ impl World {
     }
 
     /// Checks a member after a turn of its first core.
-    pub(super) fn check_memory(&mut self, member: usize, held: Held, is_refusing: bool, leads: bool) {
+    pub(super) fn check_memory(&mut self, member: usize, held: Held, is_rejecting: bool, leads: bool) {
         self.check_fit(member, held, "while it runs");
-        let lasting = Held { keys: held.keys + held.start, records: 0, log: 0, answer: 0, ..held };
+        let lasting = Held { keys: held.keys + held.start, records: 0, log: 0, response: 0, ..held };
         let Some(memory) = self.measure(member, Some(lasting)) else { return };
-        self.counts.turns_short += u64::from(is_refusing);
+        self.counts.turns_short += u64::from(is_rejecting);
         let is_overrun = |limits: Limits| limits.overruns_small_member && limits.small_member == Some(member);
         if self.plan.limits.is_some_and(is_overrun) {
             self.check_burst(
@@ -241,10 +241,10 @@ impl World {
                 MemoryUse { used: memory.used + held.log - held.freed, ..memory },
             );
         } else {
-            self.filling.has_been_short |= is_refusing;
+            self.filling.has_been_short |= is_rejecting;
         }
-        let has_room = memory.needed() + memory.margin() / 2 < memory.limit;
-        if self.lasted(member, is_refusing && has_room) > NOTICE_MAX {
+        let has_space = memory.needed() + memory.margin() / 2 < memory.limit;
+        if self.lasted(member, is_rejecting && has_space) > NOTICE_MAX {
             self.violation(
                 "C28",
                 format!(
@@ -282,12 +282,12 @@ impl World {
 
     /// Checks that the operator has had time to empty the store.
     pub(super) fn check_way_out(&mut self) {
-        let WayOut { step, from, refusals, .. } = self.filling.way_out;
+        let WayOut { step, from, rejections, .. } = self.filling.way_out;
         if self.plan.limits.is_some() && step != Step::Done {
             let keys = self.filling.keys;
             self.violation(
                 "C28",
-                format!("no way out: {step:?} at key {from} of {keys}, after {refusals} refused deletes"),
+                format!("no way out: {step:?} at key {from} of {keys}, after {rejections} refused deletes"),
             );
         }
     }
@@ -338,7 +338,7 @@ impl World {
     /// Takes the next step of the operator, who deletes a part of the keys and compacts, again and again.
     fn seek_way_out(&mut self, id: usize, limits: Limits) {
         let (keys, way) = (self.filling.keys, &mut self.filling.way_out);
-        let end = |way: &WayOut| way.from + 1 + (keys >> way.refusals.min(20));
+        let end = |way: &WayOut| way.from + 1 + (keys >> way.rejections.min(20));
         if let Some(call) = way.call.map(|call| &self.history.calls[call]) {
             if call.returned == Time::MAX {
                 return;
@@ -347,27 +347,27 @@ impl World {
             let is_small = limits.small_member.is_some_and(|member| self.machines[member].life == call.life);
             // Another member may have more memory.
             if matches!(call.outcome, Outcome::Unknown)
-                || is_small && matches!(call.outcome, Outcome::Refused(Refusal::NoSpace))
+                || is_small && matches!(call.outcome, Outcome::Rejected(Rejection::NoSpace))
             {
                 let link = self.clients[id].link.expect("the client is connected");
                 return self.hang_up(link, false);
             }
             way.step = match (way.step, &call.outcome) {
-                (Step::Read, Outcome::Answered { .. }) => Step::Compact,
+                (Step::Read, Outcome::Responded { .. }) => Step::Compact,
                 (Step::Compact, _) if way.from >= keys => Step::Put,
                 (Step::Compact, _) => Step::Delete,
-                (Step::Delete, Outcome::Answered { .. }) => {
+                (Step::Delete, Outcome::Responded { .. }) => {
                     way.from = end(way);
                     // Deletes may have been refused only until a stalled snapshot was aborted.
-                    way.refusals = way.refusals.saturating_sub(u32::from(self.plan.has_stalled_reader));
+                    way.rejections = way.rejections.saturating_sub(u32::from(self.plan.has_stalled_reader));
                     Step::Compact
                 }
-                (Step::Delete, Outcome::Refused(Refusal::NoSpace)) => {
-                    way.refusals += 1;
-                    self.counts.deletes_refused += 1;
+                (Step::Delete, Outcome::Rejected(Rejection::NoSpace)) => {
+                    way.rejections += 1;
+                    self.counts.deletes_rejected += 1;
                     Step::Read
                 }
-                (Step::Put, Outcome::Answered { .. }) => Step::Done,
+                (Step::Put, Outcome::Responded { .. }) => Step::Done,
                 (_, _) => Step::Read,
             };
         }

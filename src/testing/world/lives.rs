@@ -130,7 +130,7 @@ fn finish(world: &Rc<RefCell<World>>, members: &mut [Member], seed: u64) -> Repo
     } else {
         world.violations.extend(checkers::all(&world.history, &world.truth));
     }
-    let answered = world.history.calls.iter().filter(|call| call.revision().is_some()).count();
+    let responded = world.history.calls.iter().filter(|call| call.revision().is_some()).count();
     let counts = match world.plan.episodes {
         _ if world.plan.corrupts.is_some() => world.corruption.counts.clone().into_iter().collect(),
         0 => world.counts.list(&world.plan),
@@ -138,7 +138,7 @@ fn finish(world: &Rc<RefCell<World>>, members: &mut [Member], seed: u64) -> Repo
     };
     let happened: Vec<String> = counts.iter().map(|(what, times)| format!("{times} {what}")).collect();
     let summary = format!(
-        "seed {seed}: {} members, {} calls ({answered} answered), {} keepalives, {} watches, revision {}, {} lives, {}, {} s",
+        "seed {seed}: {} members, {} calls ({responded} answered), {} keepalives, {} watches, revision {}, {} lives, {}, {} s",
         members.len(),
         world.history.calls.len(),
         world.history.renewals.len(),
@@ -232,22 +232,22 @@ impl World {
         let byte = usize::try_from(self.prng.below(offset)).expect("segments are small");
         let bit = self.prng.below(8) as u8;
         let content = machine.disk.read(&name).expect("the segment is there");
-        let (place, damaged) = if self.later.chance(1, 4) {
+        let (place, corrupt) = if self.later.chance(1, 4) {
             let astray = self.later.below(offset / BLOCK_BYTES as u64) as usize * BLOCK_BYTES;
             (byte - byte % BLOCK_BYTES, content[astray..astray + BLOCK_BYTES].to_vec())
         } else {
             (byte, vec![content[byte] ^ 1 << bit])
         };
-        let before = content[place..place + damaged.len()].to_vec();
-        if before != damaged {
-            machine.disk.corrupt(&name, place, &damaged).expect("the segment is there");
+        let before = content[place..place + corrupt.len()].to_vec();
+        if before != corrupt {
+            machine.disk.corrupt(&name, place, &corrupt).expect("the segment is there");
             machine.rotten.push((name, place, before));
         }
     }
 
     /// Handles a member that refused its data. This is right after damage, and wrong otherwise.
-    pub(super) fn refused(&mut self, member: usize, refused: &str) {
-        self.counts.refusals += 1;
+    pub(super) fn rejected(&mut self, member: usize, rejected: &str) {
+        self.counts.rejections += 1;
         if self.return_stops(member) {
             return;
         }
@@ -266,7 +266,7 @@ impl World {
             return;
         }
         if machine.rotten.is_empty() {
-            let text = format!("the data was refused although nothing durable was damaged: {refused}");
+            let text = format!("the data was refused although nothing durable was damaged: {rejected}");
             return self.violation("C8", text);
         }
         // The operator restores the damaged sectors (several, if the power failed again before a start got

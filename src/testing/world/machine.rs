@@ -64,7 +64,7 @@ pub(super) struct Machine {
     pub(super) down_until: Time,
     /// The process does nothing before this time, as if it were stopped by a signal.
     pub(super) paused_until: Time,
-    pub(super) stop_asked: Arc<AtomicBool>,
+    pub(super) stop_requested: Arc<AtomicBool>,
     pub(super) integrity: Integrity,
     /// When the process last received bytes.
     pub(super) received_at: Time,
@@ -160,7 +160,7 @@ impl Machine {
             dying: None,
             down_until: Time::MAX,
             paused_until: 0,
-            stop_asked: Arc::default(),
+            stop_requested: Arc::default(),
             received_at: 0,
             integrity: Integrity::default(),
             buffers_of_turn_max: 0,
@@ -329,17 +329,17 @@ impl Machine {
             StoredFile::Checkpoint(name) => {
                 let mut image = Appender::new(content.len(), PageSource::HEAP);
                 image.append(&[content]);
-                check_file(name, bytes, Arc::clone(image.buffer())).map_err(|damage| damage.to_string())
+                check_file(name, bytes, Arc::clone(image.buffer())).map_err(|corruption| corruption.to_string())
             }
         };
-        checked.map_err(FileError::Damaged)
+        checked.map_err(FileError::Corrupt)
     }
 
     /// Writes files to a folder without syncing them, and returns their paths.
-    pub(super) fn write_batch(&mut self, folder: &str, files: Batch) -> Result<Vec<String>, DiskError> {
+    pub(super) fn write_batch(&mut self, directory: &str, files: Batch) -> Result<Vec<String>, DiskError> {
         let mut paths = Vec::new();
         for (name, content) in files {
-            let path = format!("{folder}{name}");
+            let path = format!("{directory}{name}");
             content.with_bytes(|bytes| self.write_file(&path, bytes))?;
             paths.push(path);
         }

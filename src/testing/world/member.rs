@@ -98,8 +98,8 @@ impl Member {
         match start(world, self.number, self.options) {
             Ok(cores) => self.cores = Some(cores),
             Err(reason) => {
-                if let NotStarted::Refused(what) = reason {
-                    world.borrow_mut().refused(self.number, &what);
+                if let NotStarted::Rejected(what) = reason {
+                    world.borrow_mut().rejected(self.number, &what);
                 }
                 world.borrow_mut().after_death(self.number);
             }
@@ -109,8 +109,8 @@ impl Member {
     /// Ends the process, if one runs.
     pub(super) fn end(&mut self, world: &Rc<RefCell<World>>) {
         let Some(mut cores) = self.cores.take() else { return };
-        let data_told = checkers::permissions::check_text("metrics", &cores.metrics());
-        world.borrow_mut().violations.extend(data_told);
+        let data_reported = checkers::permissions::check_text("metrics", &cores.metrics());
+        world.borrow_mut().violations.extend(data_reported);
         self.is_ready = false;
         self.known = (0, false, LogIndex(0));
         self.leader = None;
@@ -150,10 +150,10 @@ impl Member {
             return;
         }
         if has_limit && turned.is_ok() {
-            let is_refusing =
+            let is_rejecting =
                 cores.views().enter().load().full_memory.is_some() && !cores.node().testing().is_blocked;
             let leads = cores.node().status().leads();
-            world.borrow_mut().check_memory(self.number, cores.node().testing().held(), is_refusing, leads);
+            world.borrow_mut().check_memory(self.number, cores.node().testing().held(), is_rejecting, leads);
             let pinned = cores.fronts().filter_map(|front| front.oldest_pinned()).min();
             let aborted =
                 cores.fronts().map(|front| front.counters().bounds_reached()[Bound::Pinned as usize]).sum();
@@ -234,10 +234,10 @@ impl Member {
             Err(stopped) => {
                 if let Some(marker) = self.cores.as_mut().expect("it runs").node().repair_marker() {
                     // After a failure, the next start finds the same again.
-                    _ = Store { world, member: self.number, folder: OWN }.write_marker(&marker);
+                    _ = Store { world, member: self.number, directory: OWN }.write_marker(&marker);
                 }
-                if let Stopped::Unfit(unfit) = stopped {
-                    world.borrow_mut().refused(self.number, &format!("{unfit:?}"));
+                if let Stopped::Fatal(invalid) = stopped {
+                    world.borrow_mut().rejected(self.number, &format!("{invalid:?}"));
                 }
                 self.end(world);
             }
@@ -456,7 +456,7 @@ fn inject_bug(world: &Rc<RefCell<World>>, member: usize, cores: &mut Cores) {
             is_impatient: world.injected_bug == Some(InjectedBug::M49),
             overlooks_learners: world.injected_bug == Some(InjectedBug::M51),
             skips_listening: world.injected_bug == Some(InjectedBug::M60),
-            answers_foreign_leader: world.injected_bug == Some(InjectedBug::M61),
+            responds_to_foreign_leader: world.injected_bug == Some(InjectedBug::M61),
             skips_commit_write: world.injected_bug == Some(InjectedBug::M62),
             ignores_floor: world.injected_bug == Some(InjectedBug::M80),
             trusts_majority_term: world.injected_bug == Some(InjectedBug::M82),
@@ -474,7 +474,7 @@ fn inject_bug(world: &Rc<RefCell<World>>, member: usize, cores: &mut Cores) {
             || world.machines[member].integrity.diverges,
         shadow_raises_alarm: world.injected_bug == Some(InjectedBug::M38),
         stops_slowly: world.injected_bug == Some(InjectedBug::M41),
-        ages_from_answer: world.injected_bug == Some(InjectedBug::M42),
+        ages_from_response: world.injected_bug == Some(InjectedBug::M42),
         disarms_at_once: world.injected_bug == Some(InjectedBug::M44),
         forgets_move_leader: world.injected_bug == Some(InjectedBug::M47),
         forgets_rounds: world.injected_bug == Some(InjectedBug::M48),
@@ -536,12 +536,12 @@ struct Shared {
 fn look_at_shard(world: &mut World, front: front::Queues, shared: &Shared) {
     let Shared { node, raft: ((own_reads, reads), stranded_bytes), links, file_jobs, buffers } = *shared;
     let plan = &world.plan;
-    let answer = plan.answer_bytes_max();
-    let watch_bytes = plan.queue_bytes_max as u64 + answer;
+    let response = plan.response_bytes_max();
+    let watch_bytes = plan.queue_bytes_max as u64 + response;
     // The answers to requests that were under way when the bound was reached come on top of it, and so does
     // one message of a watch stream.
-    let under_way = plan.credits.min(plan.calls_at_once) as u64 + 2;
-    let unsent = plan.send.stalled as u64 + under_way * answer + watch_bytes;
+    let in_flight = plan.credits.min(plan.calls_at_once) as u64 + 2;
+    let unsent = plan.send.stalled as u64 + in_flight * response + watch_bytes;
     let credits = plan.credits as u64;
     // While a member catches up, the memory for the log is the bound.
     let lag = if plan.has_others() { limits::raft::LOG_BYTES_MAX as u64 } else { 0 };

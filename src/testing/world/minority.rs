@@ -2,7 +2,7 @@
 //! serve all the same.
 
 use super::{Death, FOREVER, Phase, World};
-use crate::checkers::liveness::ANSWER_MAX;
+use crate::checkers::liveness::RESPONSE_MAX;
 use crate::history::Time;
 use etchd_stdx::prng::Prng;
 
@@ -78,14 +78,14 @@ impl World {
     /// How long a client waits for an answer. While some members stay faulty, clients wait long enough for
     /// the checker to see which member was slow.
     pub(super) fn call_timeout(&self) -> Time {
-        let is_judged = !self.truth.faulty_lives.is_empty() && self.phase != Phase::Faults;
-        if is_judged { ANSWER_MAX } else { self.plan.call_timeout }
+        let is_checked = !self.truth.faulty_lives.is_empty() && self.phase != Phase::Faults;
+        if is_checked { RESPONSE_MAX } else { self.plan.call_timeout }
     }
 
     /// Ends all lasting faults.
     pub(super) fn heal_all(&mut self) {
         self.plan.conditions = Default::default();
-        self.mend_network();
+        self.heal_network();
         for machine in &mut self.machines {
             machine.is_faulty = false;
             machine.is_lost = false;

@@ -9,7 +9,7 @@
 //! Not here: the judgement of what is right (`checkers`), and the meaning of requests (`model`).
 
 mod admin_calls;
-pub mod answers;
+pub mod responses;
 mod client;
 mod conditions;
 mod contests;
@@ -159,7 +159,7 @@ enum Event {
     /// A link is reset.
     Reset { link: usize },
     /// A client stops waiting for a connection to be established.
-    Patience { client: usize, link: usize },
+    LinkTimeout { client: usize, link: usize },
     /// A client acts.
     Client { client: usize },
     /// A client stops waiting for the answer to a call.
@@ -202,7 +202,7 @@ enum Event {
     /// The limit of memory of a member changes.
     LimitChanges,
     /// A full disk has room again.
-    RoomAgain { member: usize },
+    SpaceAvailable { member: usize },
     /// A disk starts to lie, or is about to lose data.
     DiskFails { member: usize },
     /// Data becomes corrupt, or its repair is watched.
@@ -287,7 +287,7 @@ struct Counts {
     power_cuts: u64,
     stops: u64,
     write_errors: u64,
-    refusals: u64,
+    rejections: u64,
     cuts_of_links: u64,
     resets: u64,
     partitions: u64,
@@ -303,7 +303,7 @@ struct Counts {
     half_open: u64,
     stuck: u64,
     dials_refused: u64,
-    patience: u64,
+    timeout: u64,
     retries: u64,
     not_taken: u64,
     resumed: u64,
@@ -347,7 +347,7 @@ struct Counts {
     aborted: u64,
     limits_changed: u64,
     turns_short: u64,
-    deletes_refused: u64,
+    deletes_rejected: u64,
     turns: u64,
 }
 
@@ -363,7 +363,7 @@ impl Counts {
                 ("states of other members taken", self.restored),
                 ("limits changed", self.limits_changed),
                 ("turns short of memory", self.turns_short),
-                ("deletes refused", self.deletes_refused),
+                ("deletes refused", self.deletes_rejected),
                 ("responses aborted", self.aborted),
                 ("turns", self.turns),
             ];
@@ -392,7 +392,7 @@ impl Counts {
             ("stops", self.stops),
             ("write errors", self.write_errors),
             ("times without space", self.no_space),
-            ("refused logs", self.refusals),
+            ("refused logs", self.rejections),
             ("clock jumps", self.jumps),
             ("floods", self.floods),
             ("defragmentations", self.defragments),
@@ -417,7 +417,7 @@ impl Counts {
             ("links half-open", self.half_open),
             ("links stuck", self.stuck),
             ("dials refused", self.dials_refused),
-            ("links given up", self.patience),
+            ("links given up", self.timeout),
             ("reads retried", self.retries),
             ("calls not taken", self.not_taken),
             ("watches resumed", self.resumed),
@@ -662,7 +662,7 @@ impl World {
             Event::DialEnds { link, result } => self.dial_ends(link, result),
             Event::Broken { link, end } => self.broken(link, end),
             Event::Reset { link } => self.reset(link),
-            Event::Patience { client, link } => self.patience_ends(client, link),
+            Event::LinkTimeout { client, link } => self.deadline(client, link),
             Event::Client { client } => self.client_acts(client),
             Event::Timeout { client, link, stream } => self.call_timed_out(client, link, stream),
             Event::LogTake { process } => self.log_take(process),
@@ -670,10 +670,10 @@ impl World {
             Event::FileJob { process, token, job } => self.file_job(process, token, job),
             Event::FileSync { process, token, unsynced } => self.file_sync(process, token, unsynced),
             Event::CredentialDone { process, core, token, result } => {
-                self.tell(process, core, Completion::CredentialDone { token, result });
+                self.notify(process, core, Completion::CredentialDone { token, result });
             }
             Event::Fetch { process, core, fetch } => self.end_fetch(process, core, fetch),
-            Event::Wake { process, core } => self.tell(process, core, Completion::Woken),
+            Event::Wake { process, core } => self.notify(process, core, Completion::Woken),
             Event::Fault => self.fault(),
             Event::Silence { machines } => self.fall_silent(machines),
             Event::Interruption => self.interrupt_majority(),
@@ -687,14 +687,14 @@ impl World {
             Event::DiskFails { member } => self.disk_fails(member),
             Event::Corruption => self.poll_corruption(),
             Event::LimitChanges => self.change_limit(),
-            Event::RoomAgain { member } => {
+            Event::SpaceAvailable { member } => {
                 self.set_capacity(member, None);
                 self.disturb(self.now);
             }
             Event::Calm => {
                 self.phase = Phase::Calm;
                 self.end_faults();
-                self.mend_disks();
+                self.heal_disks();
                 if self.plan.has_others() && !self.plan.is_steady {
                     self.disturb(self.now + self.plan.recovery());
                 }
@@ -711,7 +711,7 @@ impl World {
                 self.check_way_out();
                 self.dismiss_stalled_reader();
             }
-            Event::LastWords => self.ask_progress_at_end(),
+            Event::LastWords => self.request_progress_at_end(),
             Event::End => {
                 self.truth.ended = self.now;
                 self.over = true;
@@ -729,7 +729,7 @@ impl World {
             machine.fuse = None;
             machine.disk_stuck_until = 0;
         }
-        self.mend_network();
+        self.heal_network();
     }
 
     /// True while new faults may begin.
@@ -789,7 +789,7 @@ impl World {
                 let used = self.machines[member].disk_bytes();
                 self.counts.no_space += 1;
                 self.set_capacity(member, Some(used));
-                self.after(delay, Event::RoomAgain { member });
+                self.after(delay, Event::SpaceAvailable { member });
             }
             plan::Fault::CloseLink => self.link_fault(LinkFault::Close),
             plan::Fault::ResetLink => self.link_fault(LinkFault::Reset),
@@ -865,7 +865,7 @@ impl World {
         machine.dying = Some(death);
         if death == Death::Stop {
             self.streams.stopped_lives.insert(machine.life);
-            machine.stop_asked.store(true, Ordering::Relaxed);
+            machine.stop_requested.store(true, Ordering::Relaxed);
             machine.completions[FIRST].push(Completion::Woken);
         }
         self.note(1, &[death as u8]);

@@ -32,7 +32,7 @@ const DIALLED: usize = 1;
 pub(super) struct Network {
     links: Vec<Link>,
     /// All connection requests are refused before this time.
-    refuses_until: Time,
+    rejects_until: Time,
     /// True if refused connection requests get no answer at all.
     silently: bool,
     /// Pairs of members between which nothing passes before a time, in the direction from the first to the
@@ -174,7 +174,7 @@ struct End {
     /// The link breaks at this end if bytes that it sends do not arrive within this time.
     unacknowledged_max: Option<Time>,
     /// True if the member knows that no more data will arrive.
-    is_told: bool,
+    is_reported: bool,
     /// True if this end was closed or given up, or if its process has ended.
     is_gone: bool,
 }
@@ -191,7 +191,7 @@ impl End {
             paused: false,
             reads_from: 0,
             unacknowledged_max: None,
-            is_told: false,
+            is_reported: false,
             is_gone: false,
         }
     }
@@ -330,17 +330,17 @@ impl World {
         }
         if matches!(dialler.owner, LinkOwner::Member(from) if self.is_barred(from.member, process.member)) {
             self.counts.dials_barred += 1;
-            return self.refuse(link);
+            return self.reject(link);
         }
-        if self.network.refuses_until > self.now {
+        if self.network.rejects_until > self.now {
             self.counts.dials_refused += 1;
             if !self.network.silently {
-                self.refuse(link);
+                self.reject(link);
             }
             return;
         }
         if !is_served || !machine.lives(process) {
-            return self.refuse(link);
+            return self.reject(link);
         }
         // The listener for members is the first one, if the member has one.
         let is_guest =
@@ -353,13 +353,13 @@ impl World {
             let delay = dialled.out.latency + self.delay(MILLI / 20, self.plan.network_delay);
             self.after(delay, Event::DialEnds { link, result: Ok(()) });
         }
-        self.tell(process, FIRST, Completion::Incoming { socket: SimSocket(link, DIALLED), listener });
+        self.notify(process, FIRST, Completion::Incoming { socket: SimSocket(link, DIALLED), listener });
     }
 
-    fn refuse(&mut self, link: usize) {
+    fn reject(&mut self, link: usize) {
         match self.network.links[link].ends[DIALLER].owner {
             LinkOwner::Client(_) => self.broken(link, DIALLER),
-            LinkOwner::Member(_) => self.dial_ends(link, Err(DialFailed::Refused)),
+            LinkOwner::Member(_) => self.dial_ends(link, Err(DialFailed::Rejected)),
         }
     }
 
@@ -374,7 +374,7 @@ impl World {
             self.schedule_arrival(link, DIALLED);
         }
         let result = result.map(|()| SimSocket(link, DIALLER)).map_err(Into::into);
-        self.tell(process, FIRST, Completion::Dialled { token, result });
+        self.notify(process, FIRST, Completion::Dialled { token, result });
     }
 
     /// A core of a member adopts a connection.
@@ -386,7 +386,7 @@ impl World {
         self.note(2, &conn.to_u64().to_le_bytes());
         if is_over {
             // The other side gave the connection up before it was adopted.
-            self.tell_end(link, end, CloseCause::EndOfStream);
+            self.report_end(link, end, CloseCause::EndOfStream);
         }
         self.schedule_arrival(link, end);
         ConnId(conn)
@@ -395,7 +395,7 @@ impl World {
     /// Refuses all connections for a while.
     pub(super) fn refuse_connections(&mut self) {
         self.network.silently = self.prng.chance(1, 2);
-        self.network.refuses_until = self.now + self.delay(100 * MILLI, 4 * SECOND);
+        self.network.rejects_until = self.now + self.delay(100 * MILLI, 4 * SECOND);
     }
 
     /// Separates some members from the others for a while, in one direction or in both.
@@ -490,7 +490,7 @@ impl World {
         let now = self.now;
         let ends = &mut self.network.links[link].ends;
         let to = &ends[end];
-        let is_deaf = to.is_gone || to.is_told || to.paused;
+        let is_deaf = to.is_gone || to.is_reported || to.paused;
         let is_waiting = matches!(to.owner, LinkOwner::Member(_)) && to.conn.is_none();
         let reads_from = to.reads_from;
         let pipe = &mut ends[1 - end].out;
@@ -507,7 +507,7 @@ impl World {
         let ends = &mut self.network.links[link].ends;
         let to = &ends[end];
         let is_waiting = matches!(to.owner, LinkOwner::Member(_)) && adopted.is_none();
-        let is_deaf = to.is_gone || to.is_told || to.paused || is_waiting;
+        let is_deaf = to.is_gone || to.is_reported || to.paused || is_waiting;
         let (owner, reads_from) = (to.owner, to.reads_from);
         let pipe = &mut ends[1 - end].out;
         pipe.is_scheduled = false;
@@ -527,13 +527,13 @@ impl World {
                 let bytes = pipe.take(now, RECEIVE_BYTES_MAX);
                 let (process, conn) = adopted.expect("looked at above");
                 if bytes.is_empty() {
-                    return self.tell_end(link, end, CloseCause::EndOfStream);
+                    return self.report_end(link, end, CloseCause::EndOfStream);
                 }
                 self.look_if_sent(link, 1 - end);
                 self.note(3, &bytes);
                 self.machines[process.member].received_at = now;
                 let (core, bytes) = (self.network.links[link].ends[end].core, ReceivedBytes::copied(&bytes));
-                self.tell(process, core, Completion::Received { conn: ConnId(conn), bytes });
+                self.notify(process, core, Completion::Received { conn: ConnId(conn), bytes });
             }
         }
         self.schedule_arrival(link, end);
@@ -565,8 +565,8 @@ impl World {
 
     fn look_if_sent(&mut self, link: usize, end: usize) {
         let state = &mut self.network.links[link].ends[end];
-        let has_room = state.out.bytes.len() <= self.plan.socket_bytes;
-        if state.sending && has_room && !std::mem::replace(&mut state.sent_scheduled, true) {
+        let has_space = state.out.bytes.len() <= self.plan.socket_bytes;
+        if state.sending && has_space && !std::mem::replace(&mut state.sent_scheduled, true) {
             let delay = self.delay(MILLI / 100, MILLI / 5);
             self.after(delay, Event::Sent { link, end });
         }
@@ -578,7 +578,7 @@ impl World {
         let state = &mut self.network.links[link].ends[end];
         let core = state.core;
         if std::mem::take(&mut state.sending) {
-            self.tell(process, core, Completion::Sent { conn: ConnId(conn) });
+            self.notify(process, core, Completion::Sent { conn: ConnId(conn) });
         }
     }
 
@@ -592,7 +592,7 @@ impl World {
         let ends = &mut self.network.links[link].ends;
         if let LinkOwner::Member(_) = ends[end].owner {
             let error = std::io::Error::from(std::io::ErrorKind::ConnectionReset);
-            return self.tell_end(link, end, CloseCause::ReceiveFailed(error));
+            return self.report_end(link, end, CloseCause::ReceiveFailed(error));
         }
         if std::mem::replace(&mut ends[end].is_gone, true) {
             return;
@@ -606,14 +606,14 @@ impl World {
     }
 
     /// Tells a member that the link is broken, or that the other end will send no more.
-    fn tell_end(&mut self, link: usize, end: usize, cause: CloseCause) {
+    fn report_end(&mut self, link: usize, end: usize, cause: CloseCause) {
         let Some((process, conn)) = self.conn_of(link, end) else { return };
         let state = &mut self.network.links[link].ends[end];
         let (at_end, core) = (matches!(cause, CloseCause::EndOfStream), state.core);
         // After a reset, the end of the data is not reported any more. After the end of the data, a reset
         // still is.
-        if !std::mem::replace(&mut state.is_told, true) || !at_end {
-            self.tell(process, core, Completion::Closed { conn: ConnId(conn), cause });
+        if !std::mem::replace(&mut state.is_reported, true) || !at_end {
+            self.notify(process, core, Completion::Closed { conn: ConnId(conn), cause });
         }
     }
 
@@ -628,7 +628,7 @@ impl World {
             let in_send = self.network.links[link].ends[end].sending && self.prng.chance(1, 2);
             let cause =
                 if in_send { CloseCause::SendFailed(error) } else { CloseCause::ReceiveFailed(error) };
-            self.tell_end(link, end, cause);
+            self.report_end(link, end, cause);
             let ends = &mut self.network.links[link].ends;
             ends[1 - end].out.clear();
             if in_send {
@@ -717,8 +717,8 @@ impl World {
     }
 
     /// Repairs the network. Links that have lost data are reset.
-    pub(super) fn mend_network(&mut self) {
-        self.network.refuses_until = 0;
+    pub(super) fn heal_network(&mut self) {
+        self.network.rejects_until = 0;
         self.network.cuts.clear();
         self.network.unreachable.clear();
         for link in 0..self.network.links.len() {
@@ -765,7 +765,7 @@ impl World {
         let Some((link, end)) = machine.connections.remove(conn) else { return };
         let ends = &self.network.links[link].ends;
         if let LinkOwner::Client(id) = ends[1 - end].owner
-            && ends.iter().all(|end| !end.is_gone && !end.is_told && !end.out.is_lost)
+            && ends.iter().all(|end| !end.is_gone && !end.is_reported && !end.out.is_lost)
             && self.clients[id].link == Some(link)
         {
             self.see_stream_ends(id, &Cause::ConnectionClosed, |_| true);
@@ -816,7 +816,7 @@ impl World {
             ends.iter_mut().filter(is_client).for_each(|end| end.is_gone = true);
         }
         self.events.retain(|_, event| {
-            !matches!(event, Event::Client { .. } | Event::Timeout { .. } | Event::Patience { .. })
+            !matches!(event, Event::Client { .. } | Event::LinkTimeout { .. } | Event::Timeout { .. })
         });
     }
 }

@@ -62,7 +62,7 @@ impl World {
         if self.phase == Phase::Faults
             && let Some((path, message)) = self.draw_change()
         {
-            self.ask_someone(path, &message);
+            self.query_any(path, &message);
         }
     }
 
@@ -174,7 +174,7 @@ impl World {
             1 => ("Authenticate", encode(&AuthenticateRequest { name: name(0), password })),
             _ => ("UserDelete", encode(&AuthUserDeleteRequest { name: name(3) })),
         };
-        self.ask(client, &format!("/etcdserverpb.Auth/{method}"), &message);
+        self.send_request(client, &format!("/etcdserverpb.Auth/{method}"), &message);
         self.flush(client);
     }
 
@@ -206,7 +206,7 @@ impl World {
         }
         requests.push(("AuthEnable", Vec::new()));
         for (method, message) in requests {
-            self.ask(client, &format!("/etcdserverpb.Auth/{method}"), &message);
+            self.send_request(client, &format!("/etcdserverpb.Auth/{method}"), &message);
         }
         self.flush(client);
     }
@@ -235,7 +235,7 @@ impl World {
             2 => ("RoleDelete", encode(&AuthRoleDeleteRequest { role })),
             _ => ("RoleRevokePermission", encode(&AuthRoleRevokePermissionRequest { role, key, range_end })),
         };
-        self.ask(client, &format!("/etcdserverpb.Auth/{method}"), &message);
+        self.send_request(client, &format!("/etcdserverpb.Auth/{method}"), &message);
         self.flush(client);
     }
 

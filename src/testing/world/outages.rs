@@ -4,7 +4,7 @@
 
 use super::plan::Plan;
 use super::{Event, FOREVER, MILLI, Phase, SECOND, World};
-use crate::checkers::liveness::ANSWER_MAX;
+use crate::checkers::liveness::RESPONSE_MAX;
 use crate::history::{Majority, Time};
 use crate::injected_bug::InjectedBug;
 use etchd_stdx::limits::peers::STREAM_BYTES_MAX;
@@ -84,7 +84,7 @@ impl Plan {
             let most = (self.members - 1) / 2;
             self.outage = Some(Outage::Silence(most - prng.below(2 * most as u64) as usize / (most + 1)));
             self.fault_time = (70 + prng.below(110)) * SECOND;
-            self.call_timeout = ANSWER_MAX;
+            self.call_timeout = RESPONSE_MAX;
             self.call_every = (150 + prng.below(200)) * MILLI;
             self.value_bytes = self.value_bytes.min(600);
             self.compact_every = self.compact_every.max(100);

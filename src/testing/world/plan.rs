@@ -82,7 +82,7 @@ pub struct Plan {
     pub call_timeout: Time,
     /// How long a client waits for a connection, and how long a connection may be silent, before the client
     /// gives it up.
-    pub patience: Time,
+    pub timeout: Time,
     /// After this time of silence the member checks whether a client is still there; 0 for never.
     pub keepalive_idle: Time,
     /// The number of streams that a member accepts on a connection. Clients may ignore it, as real ones do.
@@ -280,7 +280,7 @@ const SMALL_SEND: SendLimits = SendLimits {
     stream_min: 1 << 10,
     connection: 32 << 10,
     stalled: 128 << 10,
-    answers: 64 << 10,
+    responses: 64 << 10,
 };
 
 impl Plan {
@@ -324,7 +324,7 @@ impl Plan {
             call_every: (5 + prng.below(40)) * MILLI * if big { 8 } else { 1 },
             calls_at_once: 1 + prng.below(8) as usize,
             call_timeout: (300 + prng.below(4_000)) * MILLI,
-            patience: (500 + prng.below(5_000)) * MILLI,
+            timeout: (500 + prng.below(5_000)) * MILLI,
             keepalive_idle: [0, 2 * SECOND][prng.below(2) as usize],
             streams_max: if prng.chance(1, 4) { 3 + prng.below(4) as u32 } else { u32::MAX },
             window: [65_535, 1 << 20, 2_000 + prng.below(20_000) as u32][prng.below(3) as usize],
@@ -480,8 +480,8 @@ impl Plan {
     }
 
     /// Takes some kinds of trouble out of the plan. Bit `n` stands for `REMOVABLE_FAULTS[n]`.
-    pub(super) fn leave_out(&mut self, troubles: u64) {
-        let left_out = REMOVABLE_FAULTS.iter().enumerate().filter(|(number, _)| troubles >> number & 1 == 1);
+    pub(super) fn leave_out(&mut self, conditions: u64) {
+        let left_out = REMOVABLE_FAULTS.iter().enumerate().filter(|(number, _)| conditions >> number & 1 == 1);
         left_out.for_each(|(_, (_, take_out))| take_out(self));
         self.lasting_faults.retain(|(member, _)| *member < self.members);
         self.forgetful = self.forgetful.filter(|(member, _)| *member < self.members);
@@ -644,7 +644,7 @@ impl Plan {
     /// The approximate length of the longest answer to a single call, in bytes. It belongs to a transaction
     /// with three ranges over all keys. The lists of a run with limits fit into the memory, and their answers
     /// are some times as long.
-    pub(super) fn answer_bytes_max(&self) -> u64 {
+    pub(super) fn response_bytes_max(&self) -> u64 {
         4 * self.keys * (self.value_bytes + 100) + 1_000 + self.limits.map_or(0, |limits| 4 * limits.bytes)
     }
 

@@ -91,7 +91,7 @@ impl World {
             import(&database, mark, self.injected_bug).and_then(|it| copy(it, &files, usize::MAX));
         let (imported, images) = converted.map_err(|error| match error {
             NotStarted::Disk => DiskError::Io,
-            NotStarted::Refused(why) => panic!("a peer has sent an invalid snapshot: {why}"),
+            NotStarted::Rejected(why) => panic!("a peer has sent an invalid snapshot: {why}"),
         })?;
         steps::write_checkpoint(&files, &imported)?;
         let loaded = steps::load_images::<Store<'_>>(&imported, images, self.prng.next_u64());
@@ -132,16 +132,16 @@ impl Machine {
     fn discard_snapshot(&mut self) -> Result<(), DiskError> {
         assert!(!self.is_marked(), "a marked snapshot is the member's state");
         (self.snapshot_in_memory, self.outputs.lock().state) = (None, None);
-        self.remove_folder(CONVERTED)?;
-        self.remove_folder(RECEIVED)
+        self.remove_dir(CONVERTED)?;
+        self.remove_dir(RECEIVED)
     }
 
     fn mark_snapshot(&mut self, text: &str) -> Result<(), DiskError> {
         self.replace_file(MARK, Some(text.as_bytes()))
     }
 
-    fn remove_folder(&mut self, folder: &str) -> Result<(), DiskError> {
-        let names: Vec<String> = self.disk.names_in(folder).map(|name| format!("{folder}{name}")).collect();
+    fn remove_dir(&mut self, directory: &str) -> Result<(), DiskError> {
+        let names: Vec<String> = self.disk.names_in(directory).map(|name| format!("{directory}{name}")).collect();
         names.iter().try_for_each(|name| self.disk.remove(name))
     }
 
@@ -156,7 +156,7 @@ fn import(
     mut mark: InstallMark,
     bug: Option<InjectedBug>,
 ) -> Result<Import<'_>, NotStarted> {
-    let mut source = Source::of_database(database).map_err(|error| NotStarted::Refused(error.to_string()))?;
+    let mut source = Source::of_database(database).map_err(|error| NotStarted::Rejected(error.to_string()))?;
     // The database of etcd 3.5 has a member as it was added, perhaps as a learner.
     if let Some(member) = source.tables.membership.members.last_mut() {
         *member = Member {
@@ -214,7 +214,7 @@ impl CheckpointFiles for Converted<'_> {
 
 /// Finishes an install that the last life has left, if there is one.
 pub(super) fn take(own: Store<'_>, salt: u64) -> Result<(), NotStarted> {
-    received::install_received(&Files { own, salt, makes_room: salt.is_multiple_of(3) })
+    received::install_received(&Files { own, salt, makes_space: salt.is_multiple_of(3) })
 }
 
 /// Carries out the job of a running member's install, if one is due. The process may die at any step.
@@ -242,8 +242,8 @@ pub(super) fn run_install_job(shared: &RefCell<World>, member: usize) {
         );
     }
     drop(world);
-    let own = Store { world: shared, member, folder: OWN };
-    let files = |makes_room| Files { own, salt, makes_room };
+    let own = Store { world: shared, member, directory: OWN };
+    let files = |makes_space| Files { own, salt, makes_space };
     let is_loaded = outputs.lock().state.is_some();
     let done = match job {
         ReceiveJob::Accept(mark) => {
@@ -265,8 +265,8 @@ pub(super) fn run_install_job(shared: &RefCell<World>, member: usize) {
     if let Some(state) = &mut outputs.lock().state {
         state.store.set_segment_bytes(world.plan.record_segment_bytes);
     }
-    if let Err(NotStarted::Refused(what)) = &done {
-        world.refused(member, what);
+    if let Err(NotStarted::Rejected(what)) = &done {
+        world.rejected(member, what);
     }
     world.see_snapshot();
     (world.machines[member].fuse, world.machines[member].installed_at) = (None, world.now);
@@ -278,12 +278,12 @@ struct Files<'a> {
     own: Store<'a>,
     salt: u64,
     /// True if a conversion deletes the old records first.
-    makes_room: bool,
+    makes_space: bool,
 }
 
 impl<'a> Files<'a> {
     fn converted_store(&self) -> Store<'a> {
-        Store { folder: CONVERTED, ..self.own }
+        Store { directory: CONVERTED, ..self.own }
     }
 
     fn has_bug(&self, bug: InjectedBug) -> bool {
@@ -295,7 +295,7 @@ impl From<RecoverError<DiskError>> for NotStarted {
     fn from(error: RecoverError<DiskError>) -> NotStarted {
         match error {
             RecoverError::Store(_) => NotStarted::Disk,
-            refused => NotStarted::Refused(format!("{refused:?}")),
+            rejected => NotStarted::Rejected(format!("{rejected:?}")),
         }
     }
 }
@@ -310,8 +310,8 @@ impl From<StepError<DiskError>> for NotStarted {
     fn from(error: StepError<DiskError>) -> NotStarted {
         match error {
             StepError::Store(error) => error.into(),
-            StepError::Source(error) => NotStarted::Refused(error.to_string()),
-            StepError::Corrupt(name) => NotStarted::Refused(format!("{name} is corrupt")),
+            StepError::Source(error) => NotStarted::Rejected(error.to_string()),
+            StepError::Corrupt(name) => NotStarted::Rejected(format!("{name} is corrupt")),
         }
     }
 }
@@ -324,7 +324,7 @@ impl Replace for Files<'_> {
             Err(DiskError::NotFound) => Ok(None),
             text => text.map(|text| Some(String::from_utf8_lossy(text).into_owned())),
         })?;
-        let unreadable = |text: &String| NotStarted::Refused(format!("a mark says {text:?}"));
+        let unreadable = |text: &String| NotStarted::Rejected(format!("a mark says {text:?}"));
         text.map(|text| InstallMark::parse(&text).ok_or_else(|| unreadable(&text))).transpose()
     }
 
@@ -354,7 +354,7 @@ impl Replace for Files<'_> {
     fn convert(&self, mark: &InstallMark) -> Result<(), NotStarted> {
         let database = self.own.step(|machine| Ok(machine.disk.read(DATABASE).ok().map(<[u8]>::to_vec)))?;
         if let Some(database) = database {
-            if self.makes_room {
+            if self.makes_space {
                 steps::remove_records(&self.own)?;
                 self.own.world.borrow_mut().counts.restored_in_place += 1;
             }
@@ -380,7 +380,7 @@ impl Replace for Files<'_> {
             old.iter().try_for_each(|name| machine.disk.remove(name))
         })?;
         self.own.step(|machine| {
-            machine.disk.rename_folder(CONVERTED, OWN);
+            machine.disk.rename_dir(CONVERTED, OWN);
             Ok(())
         })?;
         self.own.step(|machine| machine.disk.sync_directory())?;
@@ -394,8 +394,8 @@ impl Replace for Files<'_> {
     }
 
     fn clear(&self) -> Result<(), NotStarted> {
-        let folders = [CONVERTED, RECEIVED];
-        Ok(self.own.step(|machine| folders.iter().try_for_each(|folder| machine.remove_folder(folder)))?)
+        let directories = [CONVERTED, RECEIVED];
+        Ok(self.own.step(|machine| directories.iter().try_for_each(|directory| machine.remove_dir(directory)))?)
     }
 }
 
@@ -403,7 +403,7 @@ impl CheckpointFiles for Store<'_> {
     type Error = DiskError;
 
     fn write(&self, files: Batch) -> Result<(), DiskError> {
-        let paths = self.step(|machine| machine.write_batch(self.folder, files))?;
+        let paths = self.step(|machine| machine.write_batch(self.directory, files))?;
         paths.iter().try_for_each(|path| self.step(|machine| machine.disk.sync(path)))
     }
 

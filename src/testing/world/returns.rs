@@ -168,7 +168,7 @@ impl World {
         } else {
             returning.term_max += 2;
             let request = MoveLeaderRequest { target_id: self.id_of(successor) };
-            self.ask(client, "/etcdserverpb.Maintenance/MoveLeader", &encode(&request));
+            self.send_request(client, "/etcdserverpb.Maintenance/MoveLeader", &encode(&request));
         }
         self.flush(client);
         self.enter(Step::Returning(Return { has_stopped: false, acts_at: self.now + SECOND, ..returning }));
@@ -238,7 +238,7 @@ impl World {
                     self.violation("C29", format!("member {number} serves again after a short silence"));
                 }
                 self.mistakes.count(RESUMED);
-                self.mend_network();
+                self.heal_network();
                 self.begin_return(number, has_old_copy, false);
             }
         } else if status.counters().foreign_leader_messages >= IGNORED_MESSAGES {
@@ -249,7 +249,7 @@ impl World {
             self.return_of(number).expect("it was found above").silent_since = Some(self.now);
             self.cut_off(number, 2, FOREVER);
         } else if status.leads() && !had_led {
-            self.mend_network();
+            self.heal_network();
         }
         is_split
     }

@@ -80,7 +80,7 @@ impl World {
             }
             _ => return,
         };
-        let stream = self.ask(id, path, &message);
+        let stream = self.send_request(id, path, &message);
         self.clients[id].wire().hold(stream, true);
     }
 

@@ -35,7 +35,7 @@ use etchd_sequencer::etcd::received::SharedOutputs;
 use etchd_sequencer::node::{self, AutoCompaction, ClusterPolicy, CorruptionChecks, MemoryUse};
 use etchd_state::api::log_payload::RequestIds;
 use etchd_state::auth::ROOT;
-use etchd_state::checkpoint::{DamageKind, Restore};
+use etchd_state::checkpoint::{CorruptionKind, Restore};
 use etchd_stdx::append::{Appender, PageSource};
 use etchd_stdx::limits;
 use etchd_stdx::prng::Prng;
@@ -48,7 +48,7 @@ pub(super) enum NotStarted {
     /// The disk failed, or the power: try again.
     Disk,
     /// The data was refused: why.
-    Refused(String),
+    Rejected(String),
 }
 
 /// A folder of the simulated disk as recovery sees it.
@@ -57,7 +57,7 @@ pub(super) struct Store<'a> {
     pub(super) world: &'a RefCell<World>,
     pub(super) member: usize,
     /// What the names of its files begin with: nothing where the member's own data is.
-    pub(super) folder: &'static str,
+    pub(super) directory: &'static str,
 }
 
 impl Store<'_> {
@@ -84,7 +84,7 @@ impl Store<'_> {
     }
 
     pub(super) fn path_of(&self, name: impl fmt::Display) -> String {
-        format!("{}{name}", self.folder)
+        format!("{}{name}", self.directory)
     }
 
     fn read_file(&self, path: &str) -> Result<Vec<u8>, DiskError> {
@@ -111,7 +111,7 @@ impl DataStore for Store<'_> {
     const PAGES: PageSource = PageSource::HEAP;
 
     fn names(&self) -> Result<Vec<FileName>, DiskError> {
-        self.step(|machine| Ok(machine.disk.names_in(self.folder).filter_map(FileName::parse).collect()))
+        self.step(|machine| Ok(machine.disk.names_in(self.directory).filter_map(FileName::parse).collect()))
     }
 
     fn repair_markers(&self) -> Result<Vec<Vec<u8>>, DiskError> {
@@ -127,7 +127,7 @@ impl DataStore for Store<'_> {
         &self,
         restore: &Restore,
         _: &mut (dyn FnMut(u64) + Send),
-    ) -> Result<Vec<Result<ScannedSegment, DamageKind>>, DiskError> {
+    ) -> Result<Vec<Result<ScannedSegment, CorruptionKind>>, DiskError> {
         let mut segments = Vec::new();
         for (nth, name, _) in restore.next_segments() {
             let content = self.read(name)?;
@@ -163,7 +163,7 @@ impl DataStore for Store<'_> {
     fn segments(&self) -> Result<Vec<(u64, u64)>, DiskError> {
         self.step(|machine| {
             let mut segments = Vec::new();
-            for name in machine.disk.names_in(self.folder) {
+            for name in machine.disk.names_in(self.directory) {
                 let Some(digits) = name.strip_suffix(".log") else { continue };
                 let number = u64::from_str_radix(digits, 16).expect("segments have such names");
                 if number != wal::REPAIR_SEGMENT {
@@ -224,7 +224,7 @@ impl DataStore for Store<'_> {
 pub(super) fn wal_config(world: &World) -> wal::Config {
     let injected_bugs = WalBugs {
         skip_sync_every: if world.injected_bug == Some(InjectedBug::M1) { 3 } else { 0 },
-        cut_at_damage: world.injected_bug == Some(InjectedBug::M16),
+        cut_at_corruption: world.injected_bug == Some(InjectedBug::M16),
         ignore_checksums: world.injected_bug == Some(InjectedBug::M15),
         end_at_corruption: world.injected_bug == Some(InjectedBug::M84),
         ignore_end_mark: world.injected_bug == Some(InjectedBug::M87),
@@ -278,11 +278,11 @@ pub(super) fn start(
         machine.unreadable = unreadable;
         machine.dying = None;
         machine.fuse = fuse;
-        machine.stop_asked = Arc::new(AtomicBool::new(false));
+        machine.stop_requested = Arc::new(AtomicBool::new(false));
         machine.completions.iter_mut().for_each(Vec::clear);
         (wal_config(&world), seeds, world.plan.clone())
     };
-    let store = Store { world, member: number, folder: OWN };
+    let store = Store { world, member: number, directory: OWN };
     super::rollback::check(store, config);
     let member_config = world.borrow().machines[number].member_config.clone().expect("it runs a member");
     let first: Vec<u64> = first_members(plan.members).iter().map(|member| member.id).collect();
@@ -290,7 +290,7 @@ pub(super) fn start(
     if plan.has_others() {
         match received::take(store, seeds.next_u64()) {
             // A corrupt snapshot is left to the repair.
-            Err(NotStarted::Refused(_)) if plan.corrupts.is_some() => {}
+            Err(NotStarted::Rejected(_)) if plan.corrupts.is_some() => {}
             taken => taken?,
         }
     }
@@ -365,20 +365,20 @@ pub(super) fn start(
     let mut front = front_config(&world.borrow(), identity, ids, &mut seeds);
     front.lease_ttl_seconds_min =
         if options.injected_bug == Some(InjectedBug::M71) { 0 } else { node_config.ttl_seconds_min };
-    let asked = {
+    let requested = {
         let machine = &mut world.borrow_mut().machines[number];
         machine.running = true;
-        Arc::clone(&machine.stop_asked)
+        Arc::clone(&machine.stop_requested)
     };
     let mut wiring = Wiring { cores: plan.cores, connections_max: u64::MAX, ..Wiring::default() };
-    wiring.has_to_stop = Some(Box::new(move || asked.load(Ordering::Relaxed)));
+    wiring.has_to_stop = Some(Box::new(move || requested.load(Ordering::Relaxed)));
     if plan.has_others() {
-        let told = if is_new && member_config.joins { &member_config.cluster[..] } else { &[] };
-        let told = marker.as_ref().map_or(told, |marker| &marker.members);
+        let reported = if is_new && member_config.joins { &member_config.cluster[..] } else { &[] };
+        let reported = marker.as_ref().map_or(reported, |marker| &marker.members);
         let outputs = world.borrow().machines[number].outputs.clone();
         wiring
             .links
-            .insert(links(identity, number, told, &plan, outputs))
+            .insert(links(identity, number, reported, &plan, outputs))
             .set_stream_bytes_max(plan.flow.stream);
         wiring.peer_listeners = 1;
     }
@@ -398,7 +398,7 @@ pub(super) fn start(
         };
         let lock_bug = match options.injected_bug {
             Some(InjectedBug::M29) => Some(front::LockBug::DeletesUsedKey),
-            Some(InjectedBug::M30) => Some(front::LockBug::TellsOldRevision),
+            Some(InjectedBug::M30) => Some(front::LockBug::ReportsOldRevision),
             Some(InjectedBug::M52) => Some(front::LockBug::LeavesSharedKey),
             _ => None,
         };
@@ -419,7 +419,7 @@ pub(super) fn start(
         disarms: disarms || flags.disarms,
         learners_max: plan.learners_max,
         is_strict: flags.is_strict,
-        asks_for_vote: flags.asks_for_vote,
+        requests_promotion: flags.requests_promotion,
         version_policy: if flags.keeps_version {
             node::VersionPolicy::Keep
         } else {
@@ -446,7 +446,7 @@ pub(super) fn start(
 }
 
 /// To the other members.
-fn links(identity: Identity, number: usize, told: &[Member], plan: &Plan, outputs: SharedOutputs) -> Links {
+fn links(identity: Identity, number: usize, reported: &[Member], plan: &Plan, outputs: SharedOutputs) -> Links {
     let timeout = Duration::from_nanos(plan.flags_of(number).link_timeout);
     let config = peers::Config {
         member: MemberId(identity.member_id),
@@ -458,7 +458,7 @@ fn links(identity: Identity, number: usize, told: &[Member], plan: &Plan, output
         avoids_leading: plan.flags_of(number).avoids_leading,
     };
     let mut links = Links::new(config, None, tls::Clients::default(), None, outputs);
-    links.add_told(told);
+    links.add_reported(reported);
     links
 }
 
@@ -477,7 +477,7 @@ fn recover(
         }
         // Another attempt would not bring a missing file back.
         Err(RecoverError::Store(error)) if error != DiskError::NotFound => Err(NotStarted::Disk),
-        Err(refused) => Err(NotStarted::Refused(format!("{refused:?}"))),
+        Err(rejected) => Err(NotStarted::Rejected(format!("{rejected:?}"))),
     }
 }
 
@@ -489,7 +489,7 @@ fn front_config(world: &World, identity: Identity, ids: RequestIds, seeds: &mut 
         session.h2.send = SendLimits {
             connection: usize::MAX,
             stalled: usize::MAX,
-            answers: usize::MAX,
+            responses: usize::MAX,
             ..world.plan.send
         };
     }
@@ -501,7 +501,7 @@ fn front_config(world: &World, identity: Identity, ids: RequestIds, seeds: &mut 
     let interval = Duration::from_nanos(world.plan.progress_interval);
     let mut hub = HubConfig::new(standard.hub.seed, limits::request::REQUEST_BYTES_MAX_DEFAULT, interval);
     hub.queue_bytes_max = world.plan.queue_bytes_max;
-    hub.stalled_messages = world.plan.queue_bytes_max / 2 / world.plan.answer_bytes_max() as usize;
+    hub.stalled_messages = world.plan.queue_bytes_max / 2 / world.plan.response_bytes_max() as usize;
     // The few clients of a run have to wait for their turns, as thousands do in a real server.
     hub.sends_per_turn = 1;
     (hub.near_revisions, hub.turn_records, hub.pause_per_record) = (30, 4, Duration::from_micros(200));

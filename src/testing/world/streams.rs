@@ -48,7 +48,7 @@ impl World {
         let Some(life) = client.link.map(|link| self.network.life(link)) else { return };
         let is_open = |watch: &usize| {
             let watch = &self.history.watches[*watch];
-            watch.created.is_some() && !watch.cancel_asked
+            watch.created.is_some() && !watch.cancel_requested
         };
         let watches = client.watches.values().copied().filter(is_open).collect();
         for (stream, watches) in [(client.watch_stream, Some(watches)), (client.keepalive_stream, None)] {

@@ -1,7 +1,7 @@
 //! LeaseTimeToLive calls that follow a grant or a revocation at once, when a deposed leader would get them
 //! wrong. Checker C7 validates the responses.
 
-use super::{Phase, World, answers};
+use super::{Phase, World, responses};
 use crate::history::{Request, TtlQuery};
 use etchd_state::api::codec::encode;
 use etchd_state::api::requests::{LeaseRevokeRequest, LeaseTimeToLiveRequest};
@@ -39,7 +39,7 @@ impl World {
         if !self.is_ready(client) || self.plan.guest() == Some(client) {
             return;
         }
-        let stream = self.ask(client, PATH, &encode(&LeaseTimeToLiveRequest { id: lease, keys: false }));
+        let stream = self.send_request(client, PATH, &encode(&LeaseTimeToLiveRequest { id: lease, keys: false }));
         self.clients[client].errands.insert(stream, PATH);
         self.clients[client].ttl_queries.insert((link, stream), (lease, self.now));
         self.flush(client);
@@ -49,7 +49,7 @@ impl World {
     pub(super) fn record_ttl(&mut self, client: usize, stream: u32, message: &[u8]) {
         let client = &mut self.clients[client];
         if let Some((lease, sent)) = client.link.and_then(|link| client.ttl_queries.remove(&(link, stream))) {
-            let exists = answers::granted_ttl(message) > 0;
+            let exists = responses::granted_ttl(message) > 0;
             self.history.ttl_queries.push(TtlQuery { lease, sent, returned: self.now, exists });
         }
     }

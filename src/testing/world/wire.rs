@@ -26,7 +26,7 @@ pub(super) enum ServerEvent {
     /// The stream was reset.
     Reset { stream: u32 },
     /// The stream was refused before the server processed any of it.
-    Refused { stream: u32 },
+    Rejected { stream: u32 },
     /// The server accepts no further streams, and has not processed any above `last`.
     GoAway { last: u32 },
 }
@@ -182,10 +182,10 @@ impl Wire {
             kind::GOAWAY => got.push(ServerEvent::GoAway { last: number() & (u32::MAX >> 1) }),
             kind::RST_STREAM if self.streams.contains_key(&head.stream) => {
                 let stream = head.stream;
-                let refused = number() == Code::RefusedStream as u32;
+                let rejected = number() == Code::RefusedStream as u32;
                 self.forget(stream);
-                got.push(if refused {
-                    ServerEvent::Refused { stream }
+                got.push(if rejected {
+                    ServerEvent::Rejected { stream }
                 } else {
                     ServerEvent::Reset { stream }
                 });

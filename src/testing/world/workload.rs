@@ -271,7 +271,7 @@ impl World {
                 }
                 self.watch(id, request);
             } else if self.plan.revokes && client.prng.chance(1, 20) {
-                self.ask_progress(id);
+                self.request_progress(id);
             } else if self.calls_waiting(id) < self.plan.calls_at_once {
                 let request = self.clients[id].guest_request(&self.plan);
                 self.call(id, request);
@@ -294,7 +294,7 @@ impl World {
                 let watch_id = *client.watches.keys().nth(nth).expect("counted above");
                 self.cancel_watch(id, watch_id);
             }
-            8..=13 => self.ask_progress(id),
+            8..=13 => self.request_progress(id),
             14..=17 if self.plan.stalls => {
                 let calm = self.phase != super::Phase::Faults;
                 let held =

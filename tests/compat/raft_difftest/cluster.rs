@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use bytes::Bytes;
 use etchd_consensus::raft::{
-    ConfChange, ConfChangeKind, Config, Entry, EntryKind, MemberId, Message, MessageKind, MessageRefused,
-    ProposeRefused, Raft, Role, Start,
+    ConfChange, ConfChangeKind, Config, Entry, EntryKind, MemberId, Message, MessageKind, MessageRejected,
+    ProposeRejected, Raft, Role, Start,
 };
 use etchd_stdx::prng::Prng;
 
@@ -202,15 +202,15 @@ impl<'a> Cluster<'a> {
         if letter.ours.kind == MessageKind::Propose && self.raft(to).is_between_leaders() {
             return self.lose(from, to, kind);
         }
-        self.hand_over(letter)
+        self.transfer(letter)
     }
 
     /// A message arrives.
-    fn hand_over(&mut self, letter: Letter) -> Result<(), String> {
+    fn transfer(&mut self, letter: Letter) -> Result<(), String> {
         let Message { from: MemberId(from), to: MemberId(to), kind, .. } = letter.ours;
         let event = format!("gets {}", differences::show(&letter.ours));
         let taken = self.raft(to).handle_message(MemberId(from), letter.ours);
-        if let Err(MessageRefused::Impossible(_) | MessageRefused::LogLost) = taken
+        if let Err(MessageRejected::Impossible(_) | MessageRejected::LogLost) = taken
             && !self.is_noisy
         {
             return Err(format!("{to} {event}, and refuses it: {taken:?}"));
@@ -225,13 +225,13 @@ impl<'a> Cluster<'a> {
     /// A leader is paused while the others elect a new one. When it continues, it receives old messages: a
     /// request for a read that was answered long ago, and an answer to a heartbeat of that time. Random
     /// events hardly ever lead to this case.
-    pub(crate) fn answer_late(etcds: &mut RawNodes) -> Result<(), String> {
+    pub(crate) fn respond_late(etcds: &mut RawNodes) -> Result<(), String> {
         let mut cluster = Cluster::of(etcds, 1, 3, false, None)?;
         let arrive_all = |cluster: &mut Cluster| {
             while let Some(letter) = cluster.network.pop_front() {
                 let (from, to) = (letter.ours.from.0, letter.ours.to.0);
                 if !cluster.isolated.contains(&from) && !cluster.isolated.contains(&to) {
-                    cluster.hand_over(letter)?;
+                    cluster.transfer(letter)?;
                 }
             }
             Ok::<(), String>(())
@@ -246,9 +246,9 @@ impl<'a> Cluster<'a> {
         leads(&mut cluster, 1)?;
         cluster.read(2)?;
         let request = cluster.network.pop_front().ok_or("the follower asks")?;
-        cluster.hand_over(request.clone())?;
+        cluster.transfer(request.clone())?;
         let heartbeats = std::mem::take(&mut cluster.network);
-        heartbeats.into_iter().try_for_each(|letter| cluster.hand_over(letter))?;
+        heartbeats.into_iter().try_for_each(|letter| cluster.transfer(letter))?;
         let late = cluster.network.pop_back().ok_or("both followers answer")?;
         arrive_all(&mut cluster)?;
 
@@ -259,9 +259,9 @@ impl<'a> Cluster<'a> {
         cluster.propose(2, 3)?;
         arrive_all(&mut cluster)?;
         cluster.read(1)?;
-        cluster.hand_over(request)?;
+        cluster.transfer(request)?;
         // If this confirmed the first member's own read, that would be answered below what is committed.
-        cluster.hand_over(late)
+        cluster.transfer(late)
     }
 
     /// Loses a message, and tells its sender.
@@ -346,16 +346,16 @@ impl<'a> Cluster<'a> {
         &mut self,
         id: u64,
         event: &str,
-        taken: Result<(), ProposeRefused>,
+        taken: Result<(), ProposeRejected>,
         entries: Vec<Entry>,
     ) -> Result<(), String> {
         // etcd's side would append an empty entry instead, as it does with such a message.
-        if taken == Err(ProposeRefused::ConfChangePending) {
+        if taken == Err(ProposeRejected::ConfChangePending) {
             return Ok(());
         }
         let theirs = self.etcds.step(id, &Message { from: MemberId(id), entries, ..Message::default() })?;
-        if theirs.refused.is_none() != taken.is_ok() {
-            return Err(format!("{id} {event}: {taken:?} says ours, {:?} etcd's", theirs.refused));
+        if theirs.rejected.is_none() != taken.is_ok() {
+            return Err(format!("{id} {event}: {taken:?} says ours, {:?} etcd's", theirs.rejected));
         }
         self.compare(id, event, Ok(theirs))
     }

@@ -16,7 +16,7 @@
 
 use std::collections::BTreeMap;
 
-use etchd_consensus::raft::{ConfChange, Entry, EntryKind, Message, MessageKind, MessageRefused};
+use etchd_consensus::raft::{ConfChange, Entry, EntryKind, Message, MessageKind, MessageRejected};
 use etchd_stdx::types::{LogIndex, Term};
 
 use crate::outcome::Outcome;
@@ -41,7 +41,7 @@ pub(crate) struct Read {
 }
 
 impl Read {
-    fn answered(&mut self, index: u64) -> Result<(), String> {
+    fn note_response(&mut self, index: u64) -> Result<(), String> {
         let first = *self.index.get_or_insert(index);
         if index < self.floor {
             return Err(format!("is answered at {index}, and {} was committed when it began", self.floor));
@@ -55,16 +55,16 @@ impl Read {
 
 /// True if etcd's side gets the message too. It does not get some messages that our side refuses and etcd's
 /// would accept.
-pub(crate) fn is_for_etcd(taken: Result<(), MessageRefused>) -> bool {
+pub(crate) fn is_for_etcd(taken: Result<(), MessageRejected>) -> bool {
     match taken {
         // etcd's side would stop the process, or accept the message as true.
-        Err(MessageRefused::Impossible(_) | MessageRefused::LogLost) => false,
+        Err(MessageRejected::Impossible(_) | MessageRejected::LogLost) => false,
         // etcd's side would append an empty entry instead of the change.
-        Err(MessageRefused::ConfChangePending) => false,
+        Err(MessageRejected::ConfChangePending) => false,
         // etcd's side would campaign with an open write.
-        Err(MessageRefused::NotReady) => false,
+        Err(MessageRejected::NotReady) => false,
         // etcd's side would follow, vote, or respond with its term.
-        Err(MessageRefused::SoleVoter) => false,
+        Err(MessageRejected::SoleVoter) => false,
         _ => true,
     }
 }
@@ -92,11 +92,11 @@ pub(crate) fn compare(
         return Err(format!("log of ours {:?}, of etcd's {:?}", ours.appended, theirs.appended));
     }
     for outcome in [ours, theirs] {
-        let answered = outcome.sent.iter().filter(|message| message.kind == MessageKind::ReadIndexResponse);
-        let answered = answered.map(|answer| (answer.index.0, context(answer)));
-        for (index, context) in answered.chain(outcome.reads.iter().copied()) {
+        let responded = outcome.sent.iter().filter(|message| message.kind == MessageKind::ReadIndexResponse);
+        let responded = responded.map(|response| (response.index.0, context(response)));
+        for (index, context) in responded.chain(outcome.reads.iter().copied()) {
             let read = reads.get_mut(&context).ok_or(format!("nobody asked for read {context}"))?;
-            read.answered(index).map_err(|fault| format!("read {context} {fault}"))?;
+            read.note_response(index).map_err(|fault| format!("read {context} {fault}"))?;
         }
     }
     compare_messages(&ours.sent, &theirs.sent)

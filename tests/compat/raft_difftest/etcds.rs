@@ -60,7 +60,7 @@ impl RawNodes {
                 "done" => return stopped.map_or(Ok(outcome), Err),
                 "stopped" => stopped = Some(format!("etcd's stopped: {rest}")),
                 "state" => outcome.state = rest.to_owned(),
-                "refused" => outcome.refused = Some(rest.to_owned()),
+                "refused" => outcome.rejected = Some(rest.to_owned()),
                 "snapshot" => outcome.snapshot = Some(number()),
                 "read" => outcome.reads.push((number(), number())),
                 "send" => {

@@ -76,7 +76,7 @@ fn main() -> ExitCode {
     let mut number = |default| arguments.next().map_or(default, |text| text.parse().expect("a number"));
     let (first, count) = (number(1), number(SEEDS_ENOUGH));
     let mut etcds = [true, false].map(|pre_vote| RawNodes::new(&program, pre_vote));
-    if let Err(difference) = Cluster::answer_late(&mut etcds[0]) {
+    if let Err(difference) = Cluster::respond_late(&mut etcds[0]) {
         println!("a read at a leader that was deposed: {difference}");
         return ExitCode::FAILURE;
     }

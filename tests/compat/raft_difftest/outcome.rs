@@ -16,7 +16,7 @@ pub(crate) struct Outcome {
     /// The reads that may be answered: the index and the context of each.
     pub reads: Vec<(u64, u64)>,
     /// Why it refused the event.
-    pub refused: Option<String>,
+    pub rejected: Option<String>,
     /// The state from which it started, if the event was a start.
     pub start: Start,
 }

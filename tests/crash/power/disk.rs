@@ -209,12 +209,12 @@ impl Disk {
     ///
     /// # Errors
     /// The reason why this machine or user can't do it.
-    pub(crate) fn new(room: &Path, medium: Medium) -> io::Result<Disk> {
-        let folder = room.join("disk");
-        fs::create_dir_all(&folder)?;
+    pub(crate) fn new(space: &Path, medium: Medium) -> io::Result<Disk> {
+        let directory = space.join("disk");
+        fs::create_dir_all(&directory)?;
         let recorder = Recorder::default();
         recorder.state().now = medium.clone();
-        let file = OneFile::new(&folder, recorder.clone())?;
+        let file = OneFile::new(&directory, recorder.clone())?;
         Ok(Disk { first: medium, recorder, file })
     }
 

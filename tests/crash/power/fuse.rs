@@ -14,7 +14,7 @@ use std::sync::mpsc::channel;
 use std::thread::JoinHandle;
 
 use super::super::system::unmount;
-use super::room::{leave_with, mount};
+use super::space::{leave_with, mount};
 
 /// The name of the file, as messages contain it.
 const NAME: &[u8] = b"image\0";
@@ -59,7 +59,7 @@ pub(crate) trait Content: Send + 'static {
 
 /// The mounted file system. It is unmounted when this value is dropped.
 pub(crate) struct OneFile {
-    folder: PathBuf,
+    directory: PathBuf,
     server: Option<JoinHandle<io::Result<()>>>,
 }
 
@@ -68,9 +68,9 @@ impl OneFile {
     ///
     /// # Errors
     /// The reason why this machine or user can't do it.
-    pub(crate) fn new(folder: &Path, content: impl Content) -> io::Result<OneFile> {
+    pub(crate) fn new(directory: &Path, content: impl Content) -> io::Result<OneFile> {
         let device = OpenOptions::new().read(true).write(true).open("/dev/fuse")?;
-        let target = CString::new(folder.as_os_str().as_bytes())?;
+        let target = CString::new(directory.as_os_str().as_bytes())?;
         let options = format!("fd={},rootmode=40000,user_id=0,group_id=0", device.as_raw_fd());
         mount(c"etchd-test", &target, Some(c"fuse"), 0, Some(&CString::new(options)?))?;
         let (began, has_begun) = channel();
@@ -83,7 +83,7 @@ impl OneFile {
             began.send(begun).expect("is waited for");
             device.map_or(Ok(()), |device| serve(&device, content))
         });
-        let file = OneFile { folder: folder.to_owned(), server: Some(server) };
+        let file = OneFile { directory: directory.to_owned(), server: Some(server) };
         has_begun.recv().expect("the server begins")?;
         // The thread of the server has its own copy of this file descriptor, and no other thread may keep
         // one.
@@ -93,13 +93,13 @@ impl OneFile {
 
     /// The path of the file.
     pub(crate) fn path(&self) -> PathBuf {
-        self.folder.join("image")
+        self.directory.join("image")
     }
 }
 
 impl Drop for OneFile {
     fn drop(&mut self) {
-        let unmounted = unmount(&self.folder);
+        let unmounted = unmount(&self.directory);
         let server = self.server.take().expect("taken here only");
         match unmounted {
             // The kernel has told the server to end.
@@ -109,7 +109,7 @@ impl Drop for OneFile {
                     ended.expect("does not panic").expect("the kernel asks what it should");
                 }
             }
-            Err(error) => eprintln!("{} stays mounted: {error}", self.folder.display()),
+            Err(error) => eprintln!("{} stays mounted: {error}", self.directory.display()),
         }
     }
 }
@@ -166,13 +166,13 @@ fn serve<C: Content>(mut device: &File, mut content: C) -> io::Result<()> {
         };
         let (head, body) = buffer[..length].split_at(40);
         let (operation, id, node) = (u32_at(head, 4), u64_at(head, 8), u64_at(head, 16));
-        let Some(answer) = answer(operation, node, body, &mut content) else { continue };
-        let (error, answer) = match answer {
-            Ok(Message(answer)) => (0, answer),
+        let Some(respond) = respond(operation, node, body, &mut content) else { continue };
+        let (error, respond) = match respond {
+            Ok(Message(respond)) => (0, respond),
             Err(error) => (-error, Vec::new()),
         };
-        let head = Message::default().u32(16 + answer.len() as u32).u32(error.cast_unsigned()).u64(id);
-        match device.write(&[head.0, answer].concat()) {
+        let head = Message::default().u32(16 + respond.len() as u32).u32(error.cast_unsigned()).u64(id);
+        match device.write(&[head.0, respond].concat()) {
             // No process waits for the answer any more.
             Err(error) if error.raw_os_error() == Some(libc::ENOENT) => {}
             Err(error) if is_unmounted(&error) => return Ok(()),
@@ -188,7 +188,7 @@ fn is_unmounted(error: &io::Error) -> bool {
 }
 
 /// The answer to a request. Some requests get none.
-fn answer<C: Content>(
+fn respond<C: Content>(
     operation: u32,
     node: u64,
     body: &[u8],

@@ -45,7 +45,7 @@ pub(crate) struct History {
     /// The revisions of acknowledged compactions.
     pub compactions: Vec<Heard>,
     /// The newest revision at which a compaction was requested.
-    pub compactions_asked: i64,
+    pub compactions_requested: i64,
     /// The ids of the leases that were granted.
     pub leases: Vec<Heard>,
 }
@@ -82,29 +82,29 @@ impl History {
     /// # Errors
     /// A description of the first difference.
     pub(crate) fn check(&self, client: &mut Client, moment: u64, random: &mut Prng) -> Result<Shown, String> {
-        let answer = read(client, 0).map_err(|failure| format!("no read: {failure:?}"))?;
-        let newest = revision(&answer);
+        let response = read(client, 0).map_err(|failure| format!("no read: {failure:?}"))?;
+        let newest = revision(&response);
         let least = self.least_revision(moment);
         require(newest >= least, || format!("revision {least} was seen, now it is {newest}"))?;
-        let shown = self.compare(&answer, newest)?;
+        let shown = self.compare(&response, newest)?;
 
         let heard = |heard: &&Heard| heard.at <= moment;
         let compacted = self.compactions.iter().filter(heard).map(|heard| heard.of).max().unwrap_or(0);
         if compacted > 1 {
-            let refused = matches!(read(client, compacted - 1),
+            let rejected = matches!(read(client, compacted - 1),
                 Err(Failure::Status(status)) if status.code == OUT_OF_RANGE);
-            require(refused, || format!("revision {compacted} was compacted, the one before can be read"))?;
+            require(rejected, || format!("revision {compacted} was compacted, the one before can be read"))?;
         }
-        let oldest = self.compactions_asked.max(self.first_revision).max(1);
+        let oldest = self.compactions_requested.max(self.first_revision).max(1);
         if oldest < newest {
             let past = oldest + random.below((newest - oldest) as u64) as i64;
-            let answer = read(client, past).map_err(|failure| format!("no read at {past}: {failure:?}"))?;
-            self.compare(&answer, past)
+            let response = read(client, past).map_err(|failure| format!("no read at {past}: {failure:?}"))?;
+            self.compare(&response, past)
                 .map_err(|wrong| format!("at revision {past} of {newest}: {wrong}"))?;
         }
         for lease in self.leases.iter().filter(heard) {
             let request = LeaseTimeToLiveRequest { id: lease.of, keys: false };
-            let left = client.unary(path::TIME_TO_LIVE, &request).map(|answer| integer(&answer, 3));
+            let left = client.unary(path::TIME_TO_LIVE, &request).map(|response| integer(&response, 3));
             require(matches!(left, Ok(1..)), || format!("lease {} was granted: {left:?}", lease.of))?;
         }
         Ok(shown)
@@ -157,9 +157,9 @@ impl History {
     }
 
     /// Compares an answer that contains all keys with the state at this revision.
-    fn compare(&self, answer: &[u8], revision: i64) -> Result<Shown, String> {
+    fn compare(&self, response: &[u8], revision: i64) -> Result<Shown, String> {
         let found: BTreeMap<Vec<u8>, KeyValue> =
-            keys(answer).into_iter().map(|kv| (kv.key.clone(), kv)).collect();
+            keys(response).into_iter().map(|kv| (kv.key.clone(), kv)).collect();
         let known = self.known(revision)?;
         let unheard: Vec<&Change> = self.changes.iter().filter(|change| change.heard.is_none()).collect();
         let may_have = |key: &[u8], is_delete: bool| {

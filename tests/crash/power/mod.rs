@@ -15,7 +15,7 @@ mod disk;
 mod fuse;
 mod history;
 mod rollback;
-mod room;
+mod space;
 mod snapshot;
 mod traffic;
 
@@ -29,7 +29,7 @@ use etchd_stdx::skip::skip;
 
 use self::disk::{Disk, Medium, Record};
 use self::history::{History, Shown};
-use self::room::{ends_with_us, in_own_room};
+use self::space::{ends_with_us, in_own_space};
 use self::traffic::{Plan, Traffic};
 use super::client::{Client, Endpoint};
 use super::server::{Server, is_contained, on};
@@ -45,10 +45,10 @@ const VALUE_BYTES: [u64; 3] = [300, 16 * 1024, 3_000];
 /// long. `ETCHD_TEST_CUTS` sets another number.
 fn cuts(usually: u64) -> impl Iterator<Item = u64> {
     const SECONDS_MAX: u64 = 20;
-    let asked = std::env::var("ETCHD_TEST_CUTS").ok();
-    let asked = asked.map(|text| text.parse().expect("ETCHD_TEST_CUTS is a number"));
+    let requested = std::env::var("ETCHD_TEST_CUTS").ok();
+    let requested = requested.map(|text| text.parse().expect("ETCHD_TEST_CUTS is a number"));
     let end = Instant::now() + Duration::from_secs(SECONDS_MAX);
-    (0..asked.unwrap_or(usually)).take_while(move |_| asked.is_some() || Instant::now() < end)
+    (0..requested.unwrap_or(usually)).take_while(move |_| requested.is_some() || Instant::now() < end)
 }
 
 /// Runs a test with mounts of its own, or reports why this is not possible. Only the preparations return an
@@ -56,7 +56,7 @@ fn cuts(usually: u64) -> impl Iterator<Item = u64> {
 fn run(name: &str, test: impl FnOnce(&Path) -> Result<(), String> + Send) {
     // These tests are part of the run without a filter of system calls.
     if !is_contained()
-        && let Err(reason) = in_own_room(test)
+        && let Err(reason) = in_own_space(test)
     {
         skip(&format!("{name} are not looked at here: {reason}"));
     }
@@ -83,20 +83,20 @@ fn plan(life: u64) -> Plan {
 }
 
 /// Creates an empty directory as a mount point.
-fn make_mount_point(room: &Path, name: &str) -> PathBuf {
-    let mounted = room.join(name);
+fn make_mount_point(space: &Path, name: &str) -> PathBuf {
+    let mounted = space.join(name);
     fs::create_dir_all(&mounted).expect("makes a directory");
     mounted
 }
 
 /// Creates an ext4 in a file and mounts it.
-fn make_file_system(room: &Path, name: &str) -> Result<FileSystem, String> {
+fn make_file_system(space: &Path, name: &str) -> Result<FileSystem, String> {
     const BYTES: u64 = 1 << 30;
-    let image = room.join(name).with_extension("image");
+    let image = space.join(name).with_extension("image");
     let made = File::create(&image).and_then(|file| file.set_len(BYTES));
     made.map_err(|error| error.to_string())?;
     make_ext4(&image)?;
-    FileSystem::of(image, make_mount_point(room, name))
+    FileSystem::of(image, make_mount_point(space, name))
 }
 
 /// After the file systems are cut off from their disks, under load or during a start, everything that was
@@ -106,8 +106,8 @@ fn make_file_system(room: &Path, name: &str) -> Result<FileSystem, String> {
 /// which the server is responsible.
 #[test]
 fn file_systems_that_are_cut_off_keep_what_was_acknowledged() {
-    run("power cuts of mounted file systems", |room| {
-        let mut disks = [make_file_system(room, "data")?, make_file_system(room, "log")?];
+    run("power cuts of mounted file systems", |space| {
+        let mut disks = [make_file_system(space, "data")?, make_file_system(space, "log")?];
         let (port, log) = (free_port(), disks[1].path.join("log"));
         let server = |data: &FileSystem, life| {
             let mut command = server(&data.path, port, life);
@@ -166,19 +166,19 @@ struct Run {
 }
 
 /// Creates an ext4 on a recorded disk and checks that it can be mounted.
-fn format(room: &Path) -> Result<Medium, String> {
-    let disk = Disk::new(room, Medium::default())
+fn format(space: &Path) -> Result<Medium, String> {
+    let disk = Disk::new(space, Medium::default())
         .map_err(|error| format!("a disk of FUSE can't be made: {error}"))?;
     make_ext4(&disk.image())?;
-    FileSystem::of(disk.image(), make_mount_point(room, "mounted"))?.unmount();
+    FileSystem::of(disk.image(), make_mount_point(space, "mounted"))?.unmount();
     Ok(disk.take_away().last().clone())
 }
 
 /// Runs servers on the disk, one after the other. Each makes its number of changes and is then killed. All but
 /// the first get the arguments.
-fn record(room: &Path, medium: Medium, changes: &[u64], arguments: &[&str]) -> Run {
-    let disk = Disk::new(room, medium).expect("as before");
-    let mut files = FileSystem::of(disk.image(), make_mount_point(room, "mounted")).expect("as before");
+fn record(space: &Path, medium: Medium, changes: &[u64], arguments: &[&str]) -> Run {
+    let disk = Disk::new(space, medium).expect("as before");
+    let mut files = FileSystem::of(disk.image(), make_mount_point(space, "mounted")).expect("as before");
     let (port, recorder) = (free_port(), disk.recorder());
     let mut history = History::default();
     for (life, changes) in (0..).zip(changes) {
@@ -215,7 +215,7 @@ impl Failure {
     }
 
     /// Fails the test, and keeps the disk if `ETCHD_TEST_KEEP` is set.
-    fn tell(self) -> ! {
+    fn notify(self) -> ! {
         if let Some(path) = std::env::var_os("ETCHD_TEST_KEEP") {
             self.found.save(Path::new(&path)).expect("keeps the disk");
         }
@@ -225,25 +225,25 @@ impl Failure {
 
 /// Starts a server on the disk that a cut at this moment has left.
 fn start(
-    room: &Path,
+    space: &Path,
     found: Medium,
     history: &History,
     moment: u64,
     random: &mut Prng,
 ) -> Result<Start, Failure> {
-    let started = try_start(room, found.clone(), history, moment, random);
+    let started = try_start(space, found.clone(), history, moment, random);
     started.map_err(|wrong| Failure { wrong, found })
 }
 
 fn try_start(
-    room: &Path,
+    space: &Path,
     medium: Medium,
     history: &History,
     moment: u64,
     random: &mut Prng,
 ) -> Result<Start, String> {
-    let disk = Disk::new(room, medium).expect("as before");
-    let mut files = FileSystem::of(disk.image(), make_mount_point(room, "mounted"))?;
+    let disk = Disk::new(space, medium).expect("as before");
+    let mut files = FileSystem::of(disk.image(), make_mount_point(space, "mounted"))?;
     let port = free_port();
     let mut server = Server::spawn(&mut server(&files.path, port, random.below(4)), Endpoint::Tcp(port));
     server.try_ready()?;
@@ -257,18 +257,18 @@ fn try_start(
 }
 
 /// Cuts a run at a moment, and in half of the cases also the start after it. Returns the number of cuts.
-fn cut_and_start(room: &Path, run: &Run, moment: u64, random: &mut Prng) -> Result<u64, Failure> {
+fn cut_and_start(space: &Path, run: &Run, moment: u64, random: &mut Prng) -> Result<u64, Failure> {
     let Run { record, history, .. } = run;
     let (medium, unflushed) = record.cut(moment, random);
     let cut = format!("cut at {moment}, {unflushed} writes not flushed");
-    let first = start(room, medium, history, moment, random).map_err(|failure| failure.after(&cut))?;
+    let first = start(space, medium, history, moment, random).map_err(|failure| failure.after(&cut))?;
     if random.chance(1, 2) {
         return Ok(1);
     }
     let again = first.record.moment(random);
     let (medium, unflushed) = first.record.cut(again, random);
     let cut = format!("{cut}, cut again at {again}, {unflushed} writes not flushed");
-    let second = start(room, medium.clone(), history, moment, random);
+    let second = start(space, medium.clone(), history, moment, random);
     let second = second.map_err(|failure| failure.after(&cut))?;
     let (before, after) = (first.shown.revision, second.shown.revision);
     // Revisions that a client has read must not be lost either.
@@ -283,13 +283,13 @@ fn cut_and_start(room: &Path, run: &Run, moment: u64, random: &mut Prng) -> Resu
 /// acknowledged is there.
 #[test]
 fn a_recorded_disk_keeps_what_was_acknowledged_at_any_moment() {
-    run("power cuts of a recorded disk", |room| {
-        let run = record(room, format(room)?, &[1_000, 4_000, 1_500, 500], &[]);
+    run("power cuts of a recorded disk", |space| {
+        let run = record(space, format(space)?, &[1_000, 4_000, 1_500, 500], &[]);
         let mut made = 0;
         for number in cuts(40) {
             let mut random = Prng::new(number);
             let moment = run.record.moment(&mut random);
-            made += cut_and_start(room, &run, moment, &mut random).unwrap_or_else(|failure| failure.tell());
+            made += cut_and_start(space, &run, moment, &mut random).unwrap_or_else(|failure| failure.notify());
         }
         println!("{made} cuts of {} changes", run.history.changes.len());
         Ok(())
@@ -299,11 +299,11 @@ fn a_recorded_disk_keeps_what_was_acknowledged_at_any_moment() {
 /// If the server does not sync, the cuts reveal it. This shows that both the cuts and the comparison work.
 #[test]
 fn cuts_find_missing_syncs() {
-    run("power cuts of a server without syncs", |room| {
+    run("power cuts of a server without syncs", |space| {
         // The first server syncs, because a WAL that was lost whole is rejected before any comparison.
-        let run = record(room, format(room)?, &[10, 200], &["--unsafe-no-fsync"]);
+        let run = record(space, format(space)?, &[10, 200], &["--unsafe-no-fsync"]);
         let found = (0..10).any(|number| {
-            let cut = cut_and_start(room, &run, run.end, &mut Prng::new(number));
+            let cut = cut_and_start(space, &run, run.end, &mut Prng::new(number));
             cut.is_err_and(|Failure { wrong, .. }| wrong.contains("was seen, now it is"))
         });
         assert!(found, "nothing was lost without syncs");

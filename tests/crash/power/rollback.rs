@@ -6,14 +6,14 @@ use etchd_stdx::prng::Prng;
 use super::super::client::{Endpoint, everything, keys, path, put};
 use super::super::server::{Server, bare_program, on};
 use super::super::system::free_port;
-use super::room::ends_with_us;
+use super::space::ends_with_us;
 use super::snapshot::mount;
 use super::{cuts, format, run};
 
 #[test]
 fn a_rollback_keeps_all_data_at_any_moment() {
-    run("power cuts during a rollback", |room| {
-        let (disk, mut files) = mount(room, format(room)?);
+    run("power cuts during a rollback", |space| {
+        let (disk, mut files) = mount(space, format(space)?);
         let (data, wal) = (files.path.join("data"), files.path.join("wal"));
         let start = || {
             let port = free_port();
@@ -36,7 +36,7 @@ fn a_rollback_keeps_all_data_at_any_moment() {
         let expected = read(server);
         files.unmount();
 
-        let (disk, mut files) = mount(room, disk.take_away().last().clone());
+        let (disk, mut files) = mount(space, disk.take_away().last().clone());
         roll_back();
         let finished_at = disk.recorder().now();
         files.unmount();
@@ -45,7 +45,7 @@ fn a_rollback_keeps_all_data_at_any_moment() {
         for number in cuts(24) {
             let mut random = Prng::new(number);
             let moment = if number == 0 { finished_at } else { record.moment(&mut random) };
-            let (disk, mut files) = mount(room, record.cut(moment, &mut random).0);
+            let (disk, mut files) = mount(space, record.cut(moment, &mut random).0);
             assert!(data.join("member/snap/db").exists(), "cut at {moment}: etcd would start empty");
             assert!(moment < finished_at || !has_note(&data), "cut at {moment}: the result was not durable");
             match start() {

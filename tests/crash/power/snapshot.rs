@@ -7,7 +7,7 @@ use std::process::Command;
 
 use etchd_platform::os::system::available_bytes;
 use etchd_state::api::requests::EmptyRequest;
-use etchd_stdx::limits::import::{ROOM_BYTES, SNAPSHOT_ROOM_BYTES};
+use etchd_stdx::limits::import::{FREE_SPACE_BYTES, SNAPSHOT_SPACE_BYTES};
 use etchd_stdx::limits::log::{SEGMENT_BYTES, SEGMENT_BYTES_FIRST};
 use etchd_stdx::prng::Prng;
 
@@ -15,7 +15,7 @@ use super::super::client::{Endpoint, KeyValue, compaction, everything, header, k
 use super::super::server::{Server, on};
 use super::super::system::{FileSystem, free_port};
 use super::disk::{Disk, Medium};
-use super::room::ends_with_us;
+use super::space::ends_with_us;
 use super::{cuts, format, make_mount_point, run};
 
 const KEYS: u64 = 300;
@@ -30,9 +30,9 @@ fn state(member: &Server) -> (Vec<KeyValue>, i64) {
     (keys(&range), header(&range, 4))
 }
 
-pub(super) fn mount(room: &Path, medium: Medium) -> (Disk, FileSystem) {
-    let disk = Disk::new(room, medium).expect("as before");
-    let files = FileSystem::of(disk.image(), make_mount_point(room, "mounted")).expect("as before");
+pub(super) fn mount(space: &Path, medium: Medium) -> (Disk, FileSystem) {
+    let disk = Disk::new(space, medium).expect("as before");
+    let files = FileSystem::of(disk.image(), make_mount_point(space, "mounted")).expect("as before");
     (disk, files)
 }
 
@@ -45,14 +45,14 @@ fn fill(mounted: &Path, free_bytes: u64) {
 
 /// Records an installation with these flags and so much free disk space, and checks that every cut leaves the
 /// old state or the new one. Returns the follower's log, and the bytes that it wrote.
-fn install_and_cut(room: &Path, flags: &[&str], free_bytes: u64) -> Result<(String, u64), String> {
-    let (disk, mut files) = mount(room, format(room)?);
-    let folders = [room.join("m0"), room.join("m1"), files.path.join("data")];
+fn install_and_cut(space: &Path, flags: &[&str], free_bytes: u64) -> Result<(String, u64), String> {
+    let (disk, mut files) = mount(space, format(space)?);
+    let directories = [space.join("m0"), space.join("m1"), files.path.join("data")];
     let peers = [(); 3].map(|()| format!("http://127.0.0.1:{}", free_port()));
     let cluster = format!("m0={},m1={},m2={}", peers[0], peers[1], peers[2]);
     let start = |number: usize, flags: &[&str]| {
         let (peer, port) = (&peers[number], free_port());
-        let mut command = on(&folders[number], port);
+        let mut command = on(&directories[number], port);
         command.args(["--name", &format!("m{number}"), "--initial-cluster", &cluster]);
         command.args(["--listen-peer-urls", peer, "--initial-advertise-peer-urls", peer]);
         command.args(["--snapshot-count=20", "--snapshot-catchup-entries=5", "--election-timeout=3000"]);
@@ -82,14 +82,14 @@ fn install_and_cut(room: &Path, flags: &[&str], free_bytes: u64) -> Result<(Stri
     let others = [start(0, &[]), start(1, &[])];
     others.iter().for_each(Server::wait_ready);
     // The space that the old WAL would free depends on when its segments were last recycled.
-    for segment in std::fs::read_dir(folders[2].join("member/etchd/log")).expect("the WAL is there").flatten()
+    for segment in std::fs::read_dir(directories[2].join("member/etchd/log")).expect("the WAL is there").flatten()
     {
         std::fs::hard_link(segment.path(), files.path.join(segment.file_name())).expect("links");
     }
     fill(&files.path, free_bytes + SEGMENT_BYTES_FIRST);
     files.unmount();
 
-    let (disk, mut files) = mount(room, disk.take_away().last().clone());
+    let (disk, mut files) = mount(space, disk.take_away().last().clone());
     let mut follower = start(2, flags);
     follower.wait_ready();
     let (new, served_at, log) = (state(&follower), disk.recorder().now(), follower.log());
@@ -99,34 +99,34 @@ fn install_and_cut(room: &Path, flags: &[&str], free_bytes: u64) -> Result<(Stri
     files.unmount();
     let record = disk.take_away();
 
-    let (mut olds, mut news) = (0, 0);
+    let (mut olds, mut events) = (0, 0);
     for number in cuts(16) {
         let mut random = Prng::new(number);
         let moment = if number == 0 { served_at } else { record.moment(&mut random) };
-        let (disk, mut files) = mount(room, record.cut(moment, &mut random).0);
+        let (disk, mut files) = mount(space, record.cut(moment, &mut random).0);
         let mut alone = start(2, &["--force-new-cluster", "--election-timeout=500"]);
         alone.wait_ready();
         let (found, term) = state(&alone);
         let is_new = found == new.0 && term > new.1;
         let is_old = found == old.0 && term > old.1 && moment < served_at;
         assert!(is_new || is_old, "cut at {moment}: {} keys in term {term}\n{}", found.len(), alone.log());
-        (olds, news) = (olds + u32::from(is_old), news + u32::from(is_new));
+        (olds, events) = (olds + u32::from(is_old), events + u32::from(is_new));
         alone.kill();
         files.unmount();
         disk.take_away();
     }
-    println!("{olds} cuts left the old state, and {news} the new one");
+    println!("{olds} cuts left the old state, and {events} the new one");
     // Nearly every step of the record is the write of one block.
     Ok((log, served_at * 4_096))
 }
 
-const ONE_COPY: u64 = SNAPSHOT_ROOM_BYTES + DATA_BYTES + (2 << 20);
+const ONE_COPY: u64 = SNAPSHOT_SPACE_BYTES + DATA_BYTES + (2 << 20);
 const DELETES: &str = "deleting this member's outdated data";
 
 #[test]
 fn a_snapshot_that_fits_in_memory_is_written_once() {
-    run("power cuts during a snapshot", |room| {
-        let (log, written) = install_and_cut(room, &[], ONE_COPY)?;
+    run("power cuts during a snapshot", |space| {
+        let (log, written) = install_and_cut(space, &[], ONE_COPY)?;
         assert!(written < 2 * DATA_BYTES && !log.contains(DELETES), "{written} bytes\n{log}");
         Ok(())
     });
@@ -134,8 +134,8 @@ fn a_snapshot_that_fits_in_memory_is_written_once() {
 
 #[test]
 fn a_larger_snapshot_is_converted_next_to_the_old_state() {
-    run("power cuts during a snapshot", |room| {
-        let (log, written) = install_and_cut(room, &["--memory-bytes=1"], 2 * (ROOM_BYTES + DATA_BYTES))?;
+    run("power cuts during a snapshot", |space| {
+        let (log, written) = install_and_cut(space, &["--memory-bytes=1"], 2 * (FREE_SPACE_BYTES + DATA_BYTES))?;
         assert!(written > 2 * DATA_BYTES && !log.contains(DELETES), "{written} bytes\n{log}");
         Ok(())
     });
@@ -143,8 +143,8 @@ fn a_larger_snapshot_is_converted_next_to_the_old_state() {
 
 #[test]
 fn on_a_tight_disk_a_larger_snapshot_takes_the_space_of_the_old_state() {
-    run("power cuts during a snapshot", |room| {
-        let (log, _) = install_and_cut(room, &["--memory-bytes=1"], ROOM_BYTES + DATA_BYTES * 3 / 2)?;
+    run("power cuts during a snapshot", |space| {
+        let (log, _) = install_and_cut(space, &["--memory-bytes=1"], FREE_SPACE_BYTES + DATA_BYTES * 3 / 2)?;
         assert!(log.contains(DELETES), "{log}");
         Ok(())
     });
@@ -152,8 +152,8 @@ fn on_a_tight_disk_a_larger_snapshot_takes_the_space_of_the_old_state() {
 
 #[test]
 fn on_a_tighter_disk_a_larger_snapshot_is_freed_while_it_is_converted() {
-    run("power cuts during a snapshot", |room| {
-        let (log, written) = install_and_cut(room, &["--memory-bytes=1"], ONE_COPY)?;
+    run("power cuts during a snapshot", |space| {
+        let (log, written) = install_and_cut(space, &["--memory-bytes=1"], ONE_COPY)?;
         assert!(written > 2 * DATA_BYTES && !log.contains(DELETES), "{written} bytes\n{log}");
         Ok(())
     });

@@ -96,7 +96,7 @@ impl Traffic {
         let read = self.reader.join().expect("the reader");
         history.reads.extend(read.reads);
         history.compactions.extend(read.compactions);
-        history.compactions_asked = history.compactions_asked.max(read.compactions_asked);
+        history.compactions_requested = history.compactions_requested.max(read.compactions_requested);
     }
 }
 
@@ -123,7 +123,7 @@ fn next_change(shared: &Shared, writer: usize, count: usize, random: &mut Prng) 
     }
 }
 
-fn ask(client: &mut Client, change: &Change) -> std::io::Result<u32> {
+fn send_request(client: &mut Client, change: &Change) -> std::io::Result<u32> {
     let Some(value) = &change.value else {
         let key = change.keys[0].clone().into();
         return client.call(path::DELETE, &DeleteRangeRequest { key, ..DeleteRangeRequest::default() });
@@ -136,8 +136,8 @@ fn ask(client: &mut Client, change: &Change) -> std::io::Result<u32> {
 }
 
 /// True if the answer says that the change had no effect, because there was nothing to delete.
-fn is_idle(change: &Change, answer: &[u8]) -> bool {
-    change.value.is_none() && integer(answer, 2) == 0
+fn is_idle(change: &Change, response: &[u8]) -> bool {
+    change.value.is_none() && integer(response, 2) == 0
 }
 
 fn write(shared: &Shared, writer: usize, depth: usize) -> Vec<Change> {
@@ -145,32 +145,32 @@ fn write(shared: &Shared, writer: usize, depth: usize) -> Vec<Change> {
     let mut random = Prng::new(seed);
     let mut changes: Vec<Change> = Vec::new();
     // The number of the change on each stream.
-    let mut under_way: HashMap<u32, usize> = HashMap::new();
-    let mut answers: HashMap<u32, Vec<u8>> = HashMap::new();
+    let mut in_flight: HashMap<u32, usize> = HashMap::new();
+    let mut responses: HashMap<u32, Vec<u8>> = HashMap::new();
     let Ok(mut client) = Client::connect(&shared.endpoint) else { return changes };
     loop {
-        if !shared.is_over.load(Ordering::Relaxed) && under_way.len() < depth {
+        if !shared.is_over.load(Ordering::Relaxed) && in_flight.len() < depth {
             let change = next_change(shared, writer, changes.len(), &mut random);
-            let asked = ask(&mut client, &change);
+            let requested = send_request(&mut client, &change);
             changes.push(change);
-            let Ok(stream) = asked else { break };
-            under_way.insert(stream, changes.len() - 1);
+            let Ok(stream) = requested else { break };
+            in_flight.insert(stream, changes.len() - 1);
             continue;
         }
-        if under_way.is_empty() {
+        if in_flight.is_empty() {
             break;
         }
         match client.next() {
-            Ok(Event::Message(stream, answer)) => drop(answers.insert(stream, answer)),
+            Ok(Event::Message(stream, respond)) => drop(responses.insert(stream, respond)),
             Ok(Event::End(stream, status)) => {
-                let index = under_way.remove(&stream).expect("an answer to something sent");
+                let index = in_flight.remove(&stream).expect("an answer to something sent");
                 // After a refusal the change may still have happened, because a server whose disk has
                 // disappeared may return any error.
-                if let (Some(answer), 0) = (answers.remove(&stream), status.code) {
-                    if is_idle(&changes[index], &answer) {
+                if let (Some(respond), 0) = (responses.remove(&stream), status.code) {
+                    if is_idle(&changes[index], &respond) {
                         changes[index].keys.clear();
                     }
-                    changes[index].heard = Some(Heard { of: revision(&answer), at: (shared.now)() });
+                    changes[index].heard = Some(Heard { of: revision(&respond), at: (shared.now)() });
                     shared.done.add_one();
                 }
             }
@@ -187,8 +187,8 @@ fn read_and_compact(shared: &Shared) -> History {
     let Ok(mut client) = Client::connect(&shared.endpoint) else { return history };
     let mut compacted = 0;
     while !shared.is_over.load(Ordering::Relaxed) {
-        let Ok(answer) = client.unary(path::RANGE, &get(b"nothing")) else { break };
-        let newest = revision(&answer);
+        let Ok(respond) = client.unary(path::RANGE, &get(b"nothing")) else { break };
+        let newest = revision(&respond);
         if history.reads.last().is_none_or(|read| read.of < newest) {
             history.reads.push(Heard { of: newest, at: (shared.now)() });
         }
@@ -197,7 +197,7 @@ fn read_and_compact(shared: &Shared) -> History {
         }
         if newest >= compacted + COMPACTED_REVISIONS {
             compacted = newest - KEPT_REVISIONS;
-            history.compactions_asked = compacted;
+            history.compactions_requested = compacted;
             let Ok(_) = client.unary(path::COMPACT, &compaction(compacted)) else { break };
             history.compactions.push(Heard { of: compacted, at: (shared.now)() });
         }

@@ -152,7 +152,7 @@ pub fn main() -> Result<(), String> {
 /// Connects to the servers of the flags.
 fn driver(arguments: &ArgMatches) -> Result<Driver, String> {
     // What would fail at the end fails now.
-    perfdash_folder(arguments)?;
+    perfdash_dir(arguments)?;
     let has_tls = ["cert", "key", "cacert"].iter().any(|name| arguments.get_one::<PathBuf>(name).is_some());
     let endpoints = arguments.get_one::<String>("endpoints").expect("it has a default").split(',');
     // Like etcd's client: an address without a scheme is encrypted if there are certificates.
@@ -180,15 +180,15 @@ fn load(arguments: &ArgMatches, rate: Option<&str>, total: u32) -> Result<Load, 
 }
 
 /// Makes the folder of the files for perfdash, if these are wanted.
-fn perfdash_folder(arguments: &ArgMatches) -> Result<Option<PathBuf>, String> {
+fn perfdash_dir(arguments: &ArgMatches) -> Result<Option<PathBuf>, String> {
     if !is_on(arguments, "report-perfdash") {
         return Ok(None);
     }
-    let folder = std::env::var_os("ARTIFACTS").filter(|folder| !folder.is_empty());
-    let folder = PathBuf::from(folder.unwrap_or_else(|| "_artifacts".into()));
-    let made = std::fs::create_dir_all(&folder).and_then(|()| files::try_file(&folder.join("EtcdAPI")));
-    made.map_err(|error| format!("--report-perfdash: {}: {error}", folder.display()))?;
-    Ok(Some(folder))
+    let directory = std::env::var_os("ARTIFACTS").filter(|directory| !directory.is_empty());
+    let directory = PathBuf::from(directory.unwrap_or_else(|| "_artifacts".into()));
+    let made = std::fs::create_dir_all(&directory).and_then(|()| files::try_file(&directory.join("EtcdAPI")));
+    made.map_err(|error| format!("--report-perfdash: {}: {error}", directory.display()))?;
+    Ok(Some(directory))
 }
 
 /// Writes the file for perfdash, if it is wanted, and gives the text of the report.
@@ -200,9 +200,9 @@ fn report(
     total: u64,
 ) -> Result<String, String> {
     let times = Times::new(samples, total);
-    if let Some(folder) = perfdash_folder(arguments)? {
+    if let Some(directory) = perfdash_dir(arguments)? {
         let now = timestamp(SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default());
-        let file = folder.join(format!("EtcdAPI_benchmark_{operation}_{now:.0}.json"));
+        let file = directory.join(format!("EtcdAPI_benchmark_{operation}_{now:.0}.json"));
         let written = std::fs::write(&file, times.perfdash(operation));
         written.map_err(|error| format!("{}: {error}", file.display()))?;
         print(&format!("Successfully created a JSON perf report at {}\n", file.display()))?;

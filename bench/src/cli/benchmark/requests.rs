@@ -268,7 +268,7 @@ pub fn txn_mixed(arguments: &ArgMatches) -> Result<(), String> {
         Box::new(Simple::new(write, vec![Own::new(&reads), Own::new(&puts)]))
     })?;
     for (name, samples) in [("Read", take(&reads)), ("Write", take(&puts))] {
-        let count = samples.answered.len() as u64 + samples.errors.values().sum::<u64>();
+        let count = samples.responded.len() as u64 + samples.errors.values().sum::<u64>();
         let operation = format!("txn-mixed-{}", name.to_lowercase());
         let text = report(arguments, &driver, &operation, samples, took)?;
         print(&format!("Total {name} Ops: {count}\nDetails:{text}\n"))?;

@@ -139,8 +139,8 @@ pub fn watch(arguments: &ArgMatches) -> Result<(), String> {
     print(&format!("Watch creation summary:\n{text}"))?;
     // As in the original, an event takes next to no time: what counts is how many arrive in a second. With no
     // time at all, the report would leave out the lines of its percentiles.
-    let answered = progress.take_seen().iter().map(|event| Sample { began: event.at, took: 1 }).collect();
-    let samples = Samples { answered, ..Samples::default() };
+    let responded = progress.take_seen().iter().map(|event| Sample { began: event.at, took: 1 }).collect();
+    let samples = Samples { responded, ..Samples::default() };
     let text = report(arguments, &driver, "watch-put", samples, driver.clock.now() - created)?;
     print(&format!("Watch events received summary:\n{text}"))
 }
@@ -187,7 +187,7 @@ pub fn watch_get(arguments: &ArgMatches) -> Result<(), String> {
             while !is_over.load(Ordering::SeqCst) {
                 let began = driver.clock.now();
                 match control.call(path::RANGE, &read) {
-                    Ok(_) => samples.answered.push(Sample { began, took: driver.clock.now() - began }),
+                    Ok(_) => samples.responded.push(Sample { began, took: driver.clock.now() - began }),
                     Err(why) => *samples.errors.entry(why).or_default() += 1,
                 }
             }
@@ -246,7 +246,7 @@ pub fn watch_latency(arguments: &ArgMatches) -> Result<(), String> {
             .call(path::PUT, &put)
             .map_err(|why| format!("Failed to Put for watch latency benchmark: {why}"))?;
         let ended = driver.clock.now();
-        samples.answered.push(Sample { began, took: ended - began });
+        samples.responded.push(Sample { began, took: ended - began });
         ends.push(ended);
     }
     let (progress, _) = watchers.finish()?;
@@ -258,7 +258,7 @@ pub fn watch_latency(arguments: &ArgMatches) -> Result<(), String> {
         let number: &mut usize = next.entry(event.watcher).or_default();
         if let Some(end) = ends.get(*number) {
             // An event may be faster than the answer to its put.
-            samples.answered.push(Sample { began: *end.min(&event.at), took: event.at.saturating_sub(*end) });
+            samples.responded.push(Sample { began: *end.min(&event.at), took: event.at.saturating_sub(*end) });
         }
         *number += 1;
     }

@@ -82,7 +82,7 @@ impl Kind for Lease {
         }
     }
 
-    fn answer(&mut self, _times: Times, note: u64, message: &[u8]) {
+    fn on_response(&mut self, _times: Times, note: u64, message: &[u8]) {
         let call = self.calls.get(note);
         match call.step {
             // A lease that is over has no time left.

@@ -70,7 +70,7 @@ impl Kind for Lock {
         Call { path: path::GRANT, note }
     }
 
-    fn answer(&mut self, times: Times, note: u64, message: &[u8]) {
+    fn on_response(&mut self, times: Times, note: u64, message: &[u8]) {
         let call = self.calls.get(note);
         match call.step {
             Step::Grant => call.lease = int_field(message, 2),

@@ -12,7 +12,7 @@ use etchd_protocol::wire::protobuf::{Reader, Value};
 
 use super::Nanos;
 use crate::checks::Log;
-use crate::wire::{Follow, Refusal};
+use crate::wire::{Follow, Rejection};
 
 pub use leases::Lease;
 pub use locks::Lock;
@@ -70,7 +70,7 @@ pub trait Kind: Send {
     fn begin(&mut self, due: Nanos, message: &mut Vec<u8>) -> Call;
 
     /// Reads a message of an answer.
-    fn answer(&mut self, _times: Times, _note: u64, _message: &[u8]) {}
+    fn on_response(&mut self, _times: Times, _note: u64, _message: &[u8]) {}
 
     /// What the call needs after the messages that have just been read.
     fn follow(&mut self, _note: u64) -> Follow {
@@ -78,7 +78,7 @@ pub trait Kind: Send {
     }
 
     /// Learns why a call has failed, before [`Kind::next`].
-    fn refused(&mut self, _note: u64, _refusal: &Refusal) {}
+    fn rejected(&mut self, _note: u64, _rejection: &Rejection) {}
 
     /// Goes on after a call. If the operation needs another one, appends its message.
     fn next(&mut self, _note: u64, _is_ok: bool, _message: &mut Vec<u8>) -> Option<Call> {
@@ -129,6 +129,6 @@ pub fn bytes_field(message: &[u8], wanted: u32) -> &[u8] {
 }
 
 /// The revision in the header of an answer.
-pub fn revision(answer: &[u8]) -> i64 {
-    int_field(bytes_field(answer, 1), 3)
+pub fn revision(response: &[u8]) -> i64 {
+    int_field(bytes_field(response, 1), 3)
 }

@@ -72,7 +72,7 @@ impl Kind for Range {
         call
     }
 
-    fn answer(&mut self, _times: Times, note: u64, message: &[u8]) {
+    fn on_response(&mut self, _times: Times, note: u64, message: &[u8]) {
         if self.reads != Reads::Pages {
             return;
         }

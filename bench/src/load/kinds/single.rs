@@ -37,7 +37,7 @@ impl Kind for Put {
         Call { path: path::PUT, note: number }
     }
 
-    fn answer(&mut self, times: Times, note: u64, message: &[u8]) {
+    fn on_response(&mut self, times: Times, note: u64, message: &[u8]) {
         self.log.put(note, times, revision(message));
     }
 
@@ -66,8 +66,8 @@ pub fn write_get(prefix: &str, number: u64, is_serializable: bool, message: &mut
 }
 
 /// The revision and the stamp of the key in an answer. Both are 0 if it is not there.
-pub fn read_get(run: u64, answer: &[u8]) -> (i64, Nanos) {
-    let kv = bytes_field(answer, 2);
+pub fn read_get(run: u64, response: &[u8]) -> (i64, Nanos) {
+    let kv = bytes_field(response, 2);
     (int_field(kv, 3), due_of(run, bytes_field(kv, 5)).unwrap_or(0))
 }
 
@@ -78,7 +78,7 @@ impl Kind for Get {
         Call { path: path::RANGE, note: number }
     }
 
-    fn answer(&mut self, times: Times, note: u64, message: &[u8]) {
+    fn on_response(&mut self, times: Times, note: u64, message: &[u8]) {
         if !self.is_serializable && self.log.is_sampled(note) {
             let (revision, stamp) = read_get(self.run, message);
             self.log.got(note, times, revision, stamp);
@@ -99,9 +99,9 @@ pub fn write_operation(field: u32, request: &[u8], transaction: &mut Vec<u8>) {
 }
 
 /// True if the comparisons of a transaction held.
-pub fn has_succeeded(answer: &[u8]) -> bool {
+pub fn has_succeeded(response: &[u8]) -> bool {
     let mut succeeded = false;
-    for_each_field(answer, |number, value| {
+    for_each_field(response, |number, value| {
         if let (2, Value::Varint(value)) = (number, value) {
             succeeded = value != 0;
         }

@@ -71,7 +71,7 @@ impl Kind for Txn {
         Call { path: path::TXN, note: self.written.add(keys) }
     }
 
-    fn answer(&mut self, times: Times, note: u64, message: &[u8]) {
+    fn on_response(&mut self, times: Times, note: u64, message: &[u8]) {
         let revision = revision(message);
         for key in self.written.get(note).iter() {
             self.put.log.put(*key, times, revision);
@@ -120,7 +120,7 @@ impl Kind for Update {
         Call { path: path::RANGE, note }
     }
 
-    fn answer(&mut self, times: Times, note: u64, message: &[u8]) {
+    fn on_response(&mut self, times: Times, note: u64, message: &[u8]) {
         let update = self.updates.get(note);
         if !update.has_read {
             let (revision, stamp) = read_get(self.run, message);

@@ -56,7 +56,7 @@ impl Kind for Compact {
         Call { path: path::RANGE, note: READS }
     }
 
-    fn answer(&mut self, _times: Times, note: u64, message: &[u8]) {
+    fn on_response(&mut self, _times: Times, note: u64, message: &[u8]) {
         // A server refuses to compact at the same revision twice.
         if note == READS && revision(message) > self.seen {
             self.due = std::mem::replace(&mut self.seen, revision(message));
@@ -83,7 +83,7 @@ mod tests {
         let mut compact = Compact::new(Picker::new(&keys, Pick::Uniform, 0, 1, 0));
         let compacted = [5, 9, 9, 12].map(|newest| {
             let (call, mut message) = (compact.begin(0, &mut Vec::new()), Vec::new());
-            compact.answer(Times { due: 0, began: 0, ended: 0 }, call.note, &[0x0a, 2, 0x18, newest]);
+            compact.on_response(Times { due: 0, began: 0, ended: 0 }, call.note, &[0x0a, 2, 0x18, newest]);
             compact.next(call.note, true, &mut message).map(|_| int_field(&message, 1))
         });
         assert_eq!(compacted, [None, Some(5), None, Some(9)]);

@@ -109,7 +109,7 @@ pub fn snapshot(subject: &mut Subject<'_>) -> Values {
 /// The p99 of puts while another server of the same size sends a snapshot. That is the part of the machine
 /// and of the receiver.
 pub fn other_snapshot(subject: &mut Subject<'_>) -> Values {
-    let cluster = subject.cluster.another(&subject.settings.folder)?;
+    let cluster = subject.cluster.another(&subject.settings.directory)?;
     beside_snapshot(subject, &Subject::new(cluster, subject.settings, subject.keys)?)
 }
 
@@ -129,7 +129,7 @@ pub fn compaction(subject: &mut Subject<'_>) -> Values {
 /// time.
 pub fn checkpoint(subject: &mut Subject<'_>) -> Values {
     let names = || -> BTreeSet<PathBuf> {
-        let files = subject.cluster.folder.files().into_iter().map(|(path, _)| path);
+        let files = subject.cluster.directory.files().into_iter().map(|(path, _)| path);
         files
             .filter(|path| path.extension().is_some_and(|end| end == "checkpoint" || end == "records"))
             .collect()

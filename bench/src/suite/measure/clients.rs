@@ -62,7 +62,7 @@ pub fn lone_get(subject: &mut Subject<'_>) -> Values {
 pub fn above_disk(subject: &mut Subject<'_>) -> Values {
     let requests = puts(Which::Hot, VALUE_BYTES);
     let failed = |error| format!("direct I/O write to the data disk: {error}");
-    let mut file = DirectFile::new(subject.cluster.folder.path()).map_err(failed)?;
+    let mut file = DirectFile::new(subject.cluster.directory.path()).map_err(failed)?;
     let mut control = warm(subject, &requests)?;
     let pairs = repeat(subject.settings.time / 2, || {
         Ok((file.write().map_err(failed)?.as_secs_f64() * 1e6, drive::call(&mut control, &requests, 0)?))
@@ -87,7 +87,7 @@ pub fn crowd(subject: &mut Subject<'_>) -> Values {
     let all_have_begun = Barrier::new(CROWD_THREADS);
     let clients = || -> Result<Vec<Control>, String> {
         let begun: Result<Vec<Control>, String> = (0..CROWD / CROWD_THREADS)
-            .map(|_| Control::open(&endpoints[0], &access)?.with_patience())
+            .map(|_| Control::open(&endpoints[0], &access)?.with_timeout())
             .collect();
         // No handshake ends before the last one has begun, so that none resumes a session.
         all_have_begun.wait();

@@ -66,7 +66,7 @@ pub(super) fn fill(subject: &mut Subject<'_>) -> Result<(), String> {
 /// and of gets of one key. They alternate, so that all find the machine in the same state.
 pub fn lone_get(subject: &mut Subject<'_>) -> Values {
     surviving(subject, |subject| {
-        let (requests, files) = (gets(subject.random()), subject.cluster.folder.files());
+        let (requests, files) = (gets(subject.random()), subject.cluster.directory.files());
         let largest = files.iter().map(|(_, about)| about.len()).max().unwrap_or(0);
         let files: Vec<_> = files.iter().filter(|(_, about)| about.len() > largest / 4).collect();
         let hot = gets(Which::Hot);

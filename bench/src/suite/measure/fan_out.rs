@@ -26,7 +26,7 @@ const PAUSE: Duration = Duration::from_micros(500);
 /// Sockets that one system call looks at.
 const POLLED_TOGETHER: usize = 100;
 /// The longest wait for the events of a put.
-const PATIENCE: Duration = Duration::from_secs(30);
+const WAIT_MAX: Duration = Duration::from_secs(30);
 
 struct Audience {
     writer: Control,
@@ -40,7 +40,7 @@ impl Audience {
         drive::call(&mut self.writer, &requests, 0)?;
         for some in self.watchers.chunks(POLLED_TOGETHER) {
             while system::readable(some.iter().map(Control::as_raw_fd), Duration::ZERO).contains(&false) {
-                if began.elapsed() > PATIENCE {
+                if began.elapsed() > WAIT_MAX {
                     return Err("a watcher received no event".to_owned());
                 }
                 std::thread::sleep(PAUSE);

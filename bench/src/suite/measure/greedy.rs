@@ -87,7 +87,7 @@ fn churn_watches(target: &Target, time: Duration) -> Result<(), String> {
     for due in
         std::iter::successors(Some(began), |due| Some(*due + every)).take_while(|_| began.elapsed() < time)
     {
-        let mut control = Control::open(&target.endpoints[0], &target.access)?.with_patience()?;
+        let mut control = Control::open(&target.endpoints[0], &target.access)?.with_timeout()?;
         control.watch(&creates, true)?;
         std::thread::sleep((due + every).saturating_duration_since(Instant::now()));
     }
@@ -121,8 +121,8 @@ pub fn neighbours(subject: &mut Subject<'_>) -> Values {
         (requests::lists(List::Last(NAMESPACES), keys, 0), Shape { connections: 1, streams: 1 });
     let load = |target, requests, shape| -> Result<_, String> {
         give_way()?;
-        let (answered, seconds, _) = drive::exchange(target, &[], requests, shape, Until::Time(time))?;
-        Ok(Some(answered as f64 / seconds))
+        let (responded, seconds, _) = drive::exchange(target, &[], requests, shape, Until::Time(time))?;
+        Ok(Some(responded as f64 / seconds))
     };
     let greedy: [Job<'_, Option<f64>>; 3] = [
         Box::new(|| Ok(load(&lister, &list, one)?.map(|lists| lists * keys as f64))),

@@ -49,7 +49,7 @@ pub fn follower(subject: &mut Subject<'_>) -> Values {
     let id = cluster.control(member)?.member_id()?;
     cluster.kill(member);
     // Startup reads the newest file last.
-    let files = cluster.folder.files().into_iter().filter(|(path, _)| {
+    let files = cluster.directory.files().into_iter().filter(|(path, _)| {
         path.starts_with(cluster.data_directory(member))
             && path.extension().is_some_and(|end| end == "records")
     });

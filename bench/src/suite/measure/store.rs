@@ -26,7 +26,7 @@ fn memory_per_key(subject: &Subject<'_>) -> f64 {
 /// Bytes of memory and of files for each key.
 pub fn size(subject: &mut Subject<'_>) -> Values {
     let memory = memory_per_key(subject);
-    let blocks: u64 = subject.cluster.folder.files().iter().map(|(_, about)| about.blocks()).sum();
+    let blocks: u64 = subject.cluster.directory.files().iter().map(|(_, about)| about.blocks()).sum();
     Ok(vec![memory, (blocks * BLOCK_BYTES) as f64 / subject.keys as f64])
 }
 

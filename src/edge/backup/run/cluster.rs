@@ -20,7 +20,7 @@ use etchd_state::api::codec::encode;
 use etchd_state::api::requests::{RangeRequest, RequestOp, TxnRequest, WatchCreateRequest, WatchRequest};
 use etchd_state::api::rpcs::Rpc;
 use etchd_state::api::status::{COMPACTED, Code};
-use etchd_stdx::limits::keys::{ANSWER_BYTES_MAX, QUIET_SECONDS_MAX};
+use etchd_stdx::limits::keys::{RESPONSE_BYTES_MAX, QUIET_SECONDS_MAX};
 use etchd_stdx::text::visible;
 use etchd_stdx::types::{LeaseId, Revision};
 use etchd_tool::messages::{RangeResponse, ResponseHeader, SnapshotResponse};
@@ -60,9 +60,9 @@ impl<'a> Caller<'a> {
         match call::<()>(&mut connection, Rpc::Txn, &encode(&request)) {
             Ok(()) => Err(REWRITES_KEYS.to_owned()),
             // A proxy that can't reach its members has not answered the question.
-            Err(CallError::Refused(it)) if it.code == Code::Unavailable as u32 => Err(visible(it.text)),
+            Err(CallError::Rejected(it)) if it.code == Code::Unavailable as u32 => Err(visible(it.text)),
             Err(error @ CallError::Failed(_)) => Err(error.to_string()),
-            Err(CallError::Refused(_) | CallError::Unimplemented) => Ok(connection),
+            Err(CallError::Rejected(_) | CallError::Unimplemented) => Ok(connection),
         }
     }
 
@@ -77,7 +77,7 @@ impl<'a> Caller<'a> {
         let is_old = kept.is_some();
         let mut connection = kept.map_or_else(|| self.connect(endpoint), |(_, kept)| Ok(kept))?;
         match work(&mut connection) {
-            Err(CallError::Refused(_)) if is_old => self.with(endpoint, work),
+            Err(CallError::Rejected(_)) if is_old => self.with(endpoint, work),
             done => {
                 done.inspect(|_| self.kept = Some((endpoint, connection))).map_err(|error| error.to_string())
             }
@@ -110,7 +110,7 @@ fn oldest(connection: &mut Connection, last: Revision) -> Result<Revision, CallE
         let middle = oldest.midpoint(compacted);
         match read_at(connection, middle) {
             Ok(_) => oldest = middle,
-            Err(CallError::Refused(refusal)) if refusal.text == COMPACTED.message => compacted = middle,
+            Err(CallError::Rejected(rejection)) if rejection.text == COMPACTED.message => compacted = middle,
             Err(error) => return Err(error),
         }
     }
@@ -139,12 +139,12 @@ pub(super) fn watch(
         fragment: is_fragmented,
         ..WatchCreateRequest::default()
     };
-    connection.accept_answers_of(if is_fragmented { ANSWER_BYTES_MAX } else { MESSAGE_BYTES_MAX });
+    connection.set_response_bytes_max(if is_fragmented { RESPONSE_BYTES_MAX } else { MESSAGE_BYTES_MAX });
     let mut message = connection.open_stream(Rpc::Watch.row().path, &encode(&WatchRequest::Create(request)));
     loop {
         // The events share the memory of the message, which may be long.
-        let answer = Bytes::from(message?.map_err(|refusal| visible(refusal.text))?);
-        let mut response = WatchResponse::decode(answer)
+        let reply = Bytes::from(message?.map_err(|rejection| visible(rejection.text))?);
+        let mut response = WatchResponse::decode(reply)
             .map_err(|error| format!("failed to decode the response: {error}"))?;
         let mut bytes = 0;
         for event in std::mem::take(&mut response.events) {
@@ -171,7 +171,7 @@ pub(super) fn take_base(
     servers: &Servers,
     endpoint: usize,
     chain: ChainId,
-    asked: Now,
+    requested: Now,
     recipients: &Recipients,
 ) -> Result<(Base, File), String> {
     let (file, failed) = (BufWriter::new(scratch_file()?), |error: CallError| error.to_string());
@@ -190,7 +190,7 @@ pub(super) fn take_base(
         kind: Kind::Base,
         after: before.revision,
         last,
-        time: asked.at(Clock.now()),
+        time: requested.at(Clock.now()),
         is_encrypted: recipients.encrypt(),
     };
     let (mut sealer, mut sum, mut bytes) =

@@ -10,7 +10,7 @@ use etchd_platform::net::{Deadline, DeadlineStream};
 use etchd_protocol::wire::http1::take_request;
 
 /// How long a client has for its request and the answer.
-const PATIENCE: Duration = Duration::from_secs(10);
+const WAIT_MAX: Duration = Duration::from_secs(10);
 /// The clients that are served at once, so that a silent one holds up nobody.
 pub(super) const THREADS: usize = 4;
 
@@ -32,16 +32,16 @@ pub(super) fn listen(urls: &str) -> Result<Vec<TcpListener>, String> {
 /// Answers one client after the other, for ever.
 pub(super) fn serve(listener: &TcpListener, status: &Mutex<Status>) {
     for stream in listener.incoming() {
-        let answered = stream
-            .and_then(|stream| answer(DeadlineStream { stream, end: Deadline::after(PATIENCE) }, status));
-        if answered.is_err() {
+        let responded = stream
+            .and_then(|stream| respond(DeadlineStream { stream, end: Deadline::after(WAIT_MAX) }, status));
+        if responded.is_err() {
             // The process may be out of descriptors.
             std::thread::sleep(Duration::from_millis(10));
         }
     }
 }
 
-fn answer(mut stream: DeadlineStream, status: &Mutex<Status>) -> io::Result<()> {
+fn respond(mut stream: DeadlineStream, status: &Mutex<Status>) -> io::Result<()> {
     let (mut input, mut part) = (Vec::new(), [0; 4_096]);
     let path = loop {
         match take_request(&mut input) {

@@ -167,7 +167,7 @@ fn drive<'a>(mut run: Run, shared: &'a Shared, scope: &'a Scope<'a, '_>) -> i32 
         while let Some(effect) = run.poll_effect() {
             let worker = match effect {
                 Effect::Probe(..) => &probes,
-                Effect::AskTtls(..) => &leases,
+                Effect::RequestTtls(..) => &leases,
                 Effect::TakeBase(..) | Effect::StoreBase(_) => &bases,
                 Effect::Store(..) => &changes,
                 Effect::Check(..) => &checks,
@@ -183,7 +183,7 @@ fn drive<'a>(mut run: Run, shared: &'a Shared, scope: &'a Scope<'a, '_>) -> i32 
                     continue;
                 }
                 Effect::Report(report) => {
-                    tell(&report, &shared.servers, &repeats);
+                    notify(&report, &shared.servers, &repeats);
                     continue;
                 }
             };
@@ -211,12 +211,12 @@ fn worker<'a>(shared: &'a Shared, outcomes: SyncSender<Outcome>, scope: &'a Scop
         Effect::Probe(endpoint, with_users) => {
             Outcome::Probed(caller.with(endpoint, |connection| cluster::probe(connection, with_users)))
         }
-        Effect::AskTtls(endpoint, ids) => {
+        Effect::RequestTtls(endpoint, ids) => {
             Outcome::Ttls(caller.with(endpoint, |connection| cluster::leases(connection, &ids)))
         }
-        Effect::TakeBase(endpoint, chain, asked) => {
+        Effect::TakeBase(endpoint, chain, requested) => {
             snapshot = None;
-            let taken = cluster::take_base(&shared.servers, endpoint, chain, asked, &shared.recipients);
+            let taken = cluster::take_base(&shared.servers, endpoint, chain, requested, &shared.recipients);
             Outcome::BaseTaken(taken.map(|(base, file)| {
                 snapshot = Some(file);
                 base
@@ -309,7 +309,7 @@ fn seal(recipients: &Recipients, object: &Object, contents: &[u8]) -> Result<Byt
     sealed.map(Bytes::from).map_err(|error| error.to_string())
 }
 
-fn tell(report: &Report, servers: &Servers, repeats: &Repeats) {
+fn notify(report: &Report, servers: &Servers, repeats: &Repeats) {
     match report {
         Report::Began(chain, revision) => {
             tracing::info!(

@@ -141,10 +141,10 @@ impl Bucket {
 
     /// Sends without checksums until the storage asks for them.
     async fn upload(&self, send: impl AsyncFn(&dyn ObjectStore) -> Result<()>) -> Result<()> {
-        let asks = |text: String| text.contains("content-md5") || text.contains("x-amz-checksum");
+        let requests = |text: String| text.contains("content-md5") || text.contains("x-amz-checksum");
         if !self.needs_checksums.load(Relaxed) {
             match send(&self.store).await {
-                Err(error) if asks(error.to_string().to_lowercase()) => {}
+                Err(error) if requests(error.to_string().to_lowercase()) => {}
                 sent => return sent,
             }
         }

@@ -7,18 +7,18 @@
 //!
 //! | file | job |
 //! |---|---|
-//! | `folder.rs` | lists, stores and removes files |
+//! | `directory.rs` | lists, stores and removes files |
 //! | `bucket.rs` | does the same in a bucket |
 //! | `settings.rs` | reads the address of a bucket, its keys and the variables of AWS |
 //! | `transport.rs` | sends requests, and chooses among the addresses of a name |
-//! | `patience.rs` | decides how long the storage may be silent |
+//! | `timeouts.rs` | decides how long the storage may be silent |
 //! | `trust.rs` | verifies the certificate of the storage |
-//! | `answers.rs` | takes foreign keys and secrets out of answers |
+//! | `responses.rs` | takes foreign keys and secrets out of answers |
 
-mod answers;
+mod responses;
 mod bucket;
-mod folder;
-mod patience;
+mod directory;
+mod timeouts;
 mod settings;
 mod transport;
 mod trust;
@@ -35,7 +35,7 @@ use object_store::{GetOptions, GetRange, ObjectStore, ObjectStoreExt};
 use tokio::runtime::Runtime;
 
 use self::bucket::Bucket;
-use self::folder::Folder;
+use self::directory::Directory;
 use self::settings::Settings;
 use crate::commands::Failure;
 use etchd_backup_core::names::Object;
@@ -52,7 +52,7 @@ pub(crate) struct Place {
 }
 
 enum Storage {
-    Folder(Folder),
+    Directory(Directory),
     Bucket(Bucket),
 }
 
@@ -78,9 +78,9 @@ impl Place {
                 .into());
             }
             None => {
-                let path = folder::meant(given.as_ref()).map_err(|why| format!("--{flag}: {why}"))?;
-                let opened = if flag == "to" { Folder::open_for_run(path) } else { Folder::open(path) };
-                Storage::Folder(opened.map_err(|error| {
+                let path = directory::meant(given.as_ref()).map_err(|why| format!("--{flag}: {why}"))?;
+                let opened = if flag == "to" { Directory::open_for_run(path) } else { Directory::open(path) };
+                Storage::Directory(opened.map_err(|error| {
                     Failure::Work(format!("the directory {path:?} can't be used: {}", explain(&error)))
                 })?)
             }
@@ -100,7 +100,7 @@ impl Place {
     /// The listing is not whole, so what was given must not be used.
     pub(crate) fn each(&self, cluster: Option<u64>, take: impl FnMut(Object, u64)) -> Result<(), String> {
         match &self.storage {
-            Storage::Folder(folder) => folder.each(cluster, take),
+            Storage::Directory(directory) => directory.each(cluster, take),
             Storage::Bucket(bucket) => self.wait(bucket.each(cluster, take)),
         }
     }
@@ -113,7 +113,7 @@ impl Place {
     /// The place is away, or gives no right to list. For a single object the right to read is enough.
     pub(crate) fn sizes(&self, objects: &[Object]) -> Result<Vec<Option<u64>>, String> {
         match &self.storage {
-            Storage::Folder(folder) => folder.sizes(objects),
+            Storage::Directory(directory) => directory.sizes(objects),
             Storage::Bucket(bucket) => self.wait(bucket.sizes(objects)),
         }
     }
@@ -121,7 +121,7 @@ impl Place {
     /// Stores a short object, as a whole or not at all. After an error it may be either.
     pub(crate) fn put(&self, object: &Object, contents: Bytes) -> Result<(), String> {
         match &self.storage {
-            Storage::Folder(folder) => folder.put(object, &contents[..]),
+            Storage::Directory(directory) => directory.put(object, &contents[..]),
             Storage::Bucket(bucket) => self.wait(bucket.put(object, contents.into())),
         }
     }
@@ -129,9 +129,9 @@ impl Place {
     /// Does the same with all of a file, which need not fit into memory.
     pub(crate) fn put_file(&self, object: &Object, mut file: &File) -> Result<(), String> {
         match &self.storage {
-            Storage::Folder(folder) => {
+            Storage::Directory(directory) => {
                 file.rewind().map_err(|error| explain(&error))?;
-                folder.put(object, file)
+                directory.put(object, file)
             }
             Storage::Bucket(bucket) => self.wait(bucket.put_file(object, file)),
         }
@@ -161,14 +161,14 @@ impl Place {
     /// removed. A bucket takes them in batches of 1,000, within which there is no order.
     pub(crate) fn remove(&self, objects: &[Object]) -> Result<(), String> {
         match &self.storage {
-            Storage::Folder(folder) => folder.remove(objects),
+            Storage::Directory(directory) => directory.remove(objects),
             Storage::Bucket(bucket) => self.wait(bucket.remove(objects)),
         }
     }
 
     fn store(&self) -> &dyn ObjectStore {
         match &self.storage {
-            Storage::Folder(folder) => &folder.store,
+            Storage::Directory(directory) => &directory.store,
             Storage::Bucket(bucket) => &bucket.store,
         }
     }
@@ -182,7 +182,7 @@ impl fmt::Display for Place {
     /// Says in words what was understood, without any secret.
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         match &self.storage {
-            Storage::Folder(folder) => write!(formatter, "the directory {:?}", folder.root),
+            Storage::Directory(directory) => write!(formatter, "the directory {:?}", directory.root),
             Storage::Bucket(bucket) => formatter.write_str(&bucket.description),
         }
     }

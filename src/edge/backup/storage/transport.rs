@@ -24,8 +24,8 @@ use rustls::ClientConfig;
 use tokio::sync::Notify;
 use tokio::time::timeout;
 
-use super::patience::{AdaptiveTimeout, Sort};
-use super::{answers, store_error, trust};
+use super::timeouts::{AdaptiveTimeout, Sort};
+use super::{responses, store_error, trust};
 use etchd_platform::os::clock::Clock;
 use etchd_tool::spans;
 
@@ -56,7 +56,7 @@ impl HttpConnector for Connector {
         let turn = if is_on(options, Key::RandomizeAddresses) { Clock.entropy_u64() as usize } else { 0 };
         let current = Mutex::new((turn, client(options, &tls, turn)?));
         let link =
-            Link { options: options.clone(), tls, current, patience: AdaptiveTimeout::new(self.timeout) };
+            Link { options: options.clone(), tls, current, timeout: AdaptiveTimeout::new(self.timeout) };
         Ok(HttpClient::new(Service(Arc::new(link))))
     }
 }
@@ -67,7 +67,7 @@ struct Link {
     tls: ClientConfig,
     /// The number of the address that is tried first, and the client that does so.
     current: Mutex<(usize, Client)>,
-    patience: AdaptiveTimeout,
+    timeout: AdaptiveTimeout,
 }
 
 #[derive(Debug)]
@@ -80,7 +80,7 @@ impl HttpService for Service {
         let (link, sort) = (Arc::clone(&self.0), Sort::of(&request));
         let (turn, client) = link.current.lock().unwrap_or_else(PoisonError::into_inner).clone();
         let mut exchange =
-            Exchange { patience: link.patience.with(&sort), link, sort, turn, silence: Duration::ZERO };
+            Exchange { timeout: link.timeout.with(&sort), link, sort, turn, silence: Duration::ZERO };
         let (head, body) = http::Response::from(exchange.send(&client, request).await?).into_parts();
         let frames = stream::try_unfold((exchange, body), |(mut exchange, mut body)| async move {
             let frame =
@@ -88,7 +88,7 @@ impl HttpService for Service {
             Ok(frame.map(|frame| (frame, (exchange, body))))
         });
         let body = HttpResponseBody::new(StreamBody::new(frames));
-        answers::clean(HttpResponse::from_parts(head, body), is_listing).await
+        responses::clean(HttpResponse::from_parts(head, body), is_listing).await
     }
 }
 
@@ -97,7 +97,7 @@ struct Exchange {
     link: Arc<Link>,
     sort: Sort,
     turn: usize,
-    patience: Duration,
+    timeout: Duration,
     /// The longest one so far.
     silence: Duration,
 }
@@ -114,10 +114,10 @@ impl Exchange {
             Body::wrap_stream(pieces.inspect_ok(move |_| moved.notify_one()))
         });
         let request = http::Request::from_parts(head, body).try_into().map_err(|error| self.broken(error))?;
-        let mut answer = pin!(client.execute(request));
+        let mut response = pin!(client.execute(request));
         loop {
-            if let Either::Left((answer, _)) = self.wait(select(&mut answer, pin!(moved.notified()))).await? {
-                return answer.map_err(|error| self.broken(error));
+            if let Either::Left((response, _)) = self.wait(select(&mut response, pin!(moved.notified()))).await? {
+                return response.map_err(|error| self.broken(error));
             }
         }
     }
@@ -125,13 +125,13 @@ impl Exchange {
     /// Waits for a sign of life.
     async fn wait<T>(&mut self, sign: impl Future<Output = T>) -> Result<T, HttpError> {
         let began = Clock.now();
-        let arrived = timeout(self.patience, sign).await;
+        let arrived = timeout(self.timeout, sign).await;
         self.silence = self.silence.max(Clock.now().since(began));
         arrived.map_err(|_| {
             self.leave_address();
             let why = format!(
                 "the backup storage did not respond for {:.1?}; AWS_TIMEOUT sets this timeout",
-                self.patience
+                self.timeout
             );
             // The library repeats a request after a timeout, and tells nobody. Any other kind reaches the
             // caller.
@@ -166,7 +166,7 @@ impl Exchange {
 
 impl Drop for Exchange {
     fn drop(&mut self) {
-        self.link.patience.note(&self.sort, self.silence);
+        self.link.timeout.note(&self.sort, self.silence);
     }
 }
 

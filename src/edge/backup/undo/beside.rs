@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use super::live::{Fate, Live, NOW, unreadable};
+use super::live::{Disposition, Live, NOW, unreadable};
 use super::note;
 use super::past::Past;
 use crate::commands::Failure;
@@ -27,15 +27,15 @@ pub(super) fn lines(live: &mut Live<'_>, past: &Past, selection: &Selection) -> 
         .filter_map(|(pair, object)| Some((pair, tie(&object, &pair.value, &selection.namespaces, &kinds)?)))
         .unzip();
     let mut text = String::new();
-    for ((pair, tie), fate) in pairs.iter().zip(ties).zip(live.fates(&pairs, NOW).map_err(unreadable)?) {
-        let fate = match fate {
+    for ((pair, tie), outcome) in pairs.iter().zip(ties).zip(live.outcomes(&pairs, NOW).map_err(unreadable)?) {
+        let outcome = match outcome {
             // All objects of a cluster may be encrypted.
-            Fate::Same if tie == ENCRYPTED => continue,
-            Fate::Same => "unchanged",
-            Fate::Missing => "deleted",
-            Fate::Changed(_) => "changed",
+            Disposition::Same if tie == ENCRYPTED => continue,
+            Disposition::Same => "unchanged",
+            Disposition::Missing => "deleted",
+            Disposition::Changed(_) => "changed",
         };
-        text += &format!("outside    {} ({fate}; {tie})\n", selection.shown(&pair.key));
+        text += &format!("outside    {} ({outcome}; {tie})\n", selection.shown(&pair.key));
     }
     text += &note(
         "objects outside the namespace are left alone, such as persistent volumes, cluster role bindings, \

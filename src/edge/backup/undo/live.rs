@@ -12,7 +12,7 @@ use etchd_state::api::codec::encode;
 use etchd_state::api::requests::RangeRequest;
 use etchd_state::api::rpcs::Rpc;
 use etchd_state::api::status::Code;
-use etchd_stdx::limits::keys::ANSWER_BYTES_MAX;
+use etchd_stdx::limits::keys::RESPONSE_BYTES_MAX;
 use etchd_stdx::text::visible;
 use etchd_stdx::types::{LeaseId, Revision};
 use etchd_tool::messages::RangeResponse;
@@ -25,19 +25,19 @@ pub(super) const NOW: Revision = 0;
 
 /// What has become of a key of the backup.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Fate {
+pub(super) enum Disposition {
     Same,
     Missing,
     /// It has another value or lease, and was last written in this revision.
     Changed(Revision),
 }
 
-impl Fate {
-    pub(crate) fn of(former: &KeyValue, later: Option<&KeyValue>) -> Fate {
+impl Disposition {
+    pub(crate) fn of(former: &KeyValue, later: Option<&KeyValue>) -> Disposition {
         match later {
-            None => Fate::Missing,
-            Some(later) if (&later.value, later.lease) == (&former.value, former.lease) => Fate::Same,
-            Some(later) => Fate::Changed(later.mod_revision),
+            None => Disposition::Missing,
+            Some(later) if (&later.value, later.lease) == (&former.value, former.lease) => Disposition::Same,
+            Some(later) => Disposition::Changed(later.mod_revision),
         }
     }
 }
@@ -66,7 +66,7 @@ impl<'a> Live<'a> {
         let mut prefixes: Vec<&[u8]> = selection.prefixes.iter().map(Vec::as_slice).collect();
         prefixes.extend(selection.prefixes.is_empty().then_some(selection.root.as_bytes()));
         prefixes.sort_unstable();
-        connection.accept_answers_of(ANSWER_BYTES_MAX);
+        connection.set_response_bytes_max(RESPONSE_BYTES_MAX);
         let mut live = Live { cluster: 0, revision: 0, connection, past, prefixes, contradiction: None };
         // The selected keys may all be gone or new. Other keys and the cluster's own history tell more, if
         // they may be read.
@@ -105,9 +105,9 @@ impl<'a> Live<'a> {
 
     /// The fate of each of these sorted keys at a revision. With [`NOW`] they need not all be read at the
     /// same one.
-    pub(crate) fn fates(&mut self, former: &[&KeyValue], revision: Revision) -> Result<Vec<Fate>, CallError> {
-        let mut fates = Vec::with_capacity(former.len());
-        while let rest @ [first, ..] = &former[fates.len()..] {
+    pub(crate) fn outcomes(&mut self, former: &[&KeyValue], revision: Revision) -> Result<Vec<Disposition>, CallError> {
+        let mut outcomes = Vec::with_capacity(former.len());
+        while let rest @ [first, ..] = &former[outcomes.len()..] {
             // A request stays within a prefix, because the user may have no right to what lies between two.
             // It also ends with the last key of its page, because etcd counts all keys of a range, whatever
             // the limit.
@@ -116,19 +116,19 @@ impl<'a> Live<'a> {
                 .iter()
                 .find(|it| first.key.starts_with(it))
                 .expect("the prefixes cover all keys");
-            let asked =
+            let requested =
                 &rest[..rest.partition_point(|pair| pair.key.starts_with(prefix)).min(PAGE_KEYS.into())];
-            let end = [&asked[asked.len() - 1].key[..], &[0]].concat();
+            let end = [&requested[requested.len() - 1].key[..], &[0]].concat();
             let page = self.page((first.key.to_vec(), end), revision)?;
             let cut = if page.more { page.kvs.last() } else { None };
-            fates.extend(asked.iter().take_while(|pair| cut.is_none_or(|cut| pair.key <= cut.key)).map(
+            outcomes.extend(requested.iter().take_while(|pair| cut.is_none_or(|cut| pair.key <= cut.key)).map(
                 |pair| {
                     let found = page.kvs.binary_search_by(|it| it.key.cmp(&pair.key));
-                    Fate::of(pair, found.ok().map(|at| &page.kvs[at]))
+                    Disposition::of(pair, found.ok().map(|at| &page.kvs[at]))
                 },
             ));
         }
-        Ok(fates)
+        Ok(outcomes)
     }
 
     /// True if a key can be written with this lease, which is 0 for none.
@@ -163,7 +163,7 @@ impl<'a> Live<'a> {
 /// True for a refusal with this code. [`Code::OutOfRange`] means a revision that is compacted, or in the
 /// future.
 pub(super) fn has_code(error: &CallError, code: Code) -> bool {
-    matches!(error, CallError::Refused(refusal) if refusal.code == code as u32)
+    matches!(error, CallError::Rejected(rejection) if rejection.code == code as u32)
 }
 
 pub(super) fn unreadable(error: impl std::fmt::Display) -> Failure {

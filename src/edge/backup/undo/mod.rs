@@ -7,7 +7,7 @@
 //!
 //! | module | what it does |
 //! |---|---|
-//! | `wishes.rs` | reads the arguments |
+//! | `options.rs` | reads the arguments |
 //! | `past.rs` | the keys that the backup has for them |
 //! | `live.rs` | compares those with the cluster, and notices another history |
 //! | `plan.rs` | decides on each key |
@@ -20,7 +20,7 @@ mod live;
 mod past;
 mod plan;
 mod preview;
-mod wishes;
+mod options;
 mod write;
 
 use std::io::{IsTerminal, Write, stderr, stdin};
@@ -30,7 +30,7 @@ use self::live::Live;
 use self::past::Past;
 use self::plan::Plan;
 use self::preview::Memory;
-use self::wishes::UndoOptions;
+use self::options::UndoOptions;
 use crate::commands::Failure;
 use etchd_platform::grpc_client::Connection;
 use etchd_state::api::rpcs::Rpc;
@@ -41,17 +41,17 @@ use etchd_tool::remote::{Attempt, CallError, Servers, call};
 
 /// Runs the command. The exit code is 1 if the user has agreed to the plan, and a key of it was not written.
 pub(crate) fn run(line: &CommandLine) -> Result<i32, Failure> {
-    let wishes = UndoOptions::of(line)?;
+    let options = UndoOptions::of(line)?;
     let servers = Servers::of(line, Duration::from_secs(30))?;
-    let past = Past::read(line, &wishes)?;
-    let mut live = Live::open(connect(&servers)?, &past, &wishes.selection)?;
+    let past = Past::read(line, &options)?;
+    let mut live = Live::open(connect(&servers)?, &past, &options.selection)?;
     let memory = Memory::of(line, &servers, live.cluster);
-    let remembered = match wishes.previewed_at {
-        None if wishes.is_agreed && wishes.overwrites => memory.recall(&past)?,
+    let remembered = match options.previewed_at {
+        None if options.is_agreed && options.overwrites => memory.recall(&past)?,
         _ => None,
     };
-    let plan = Plan::make(&mut live, &past, &wishes, wishes.previewed_at.or(remembered))?;
-    let beside = beside::lines(&mut live, &past, &wishes.selection)?;
+    let plan = Plan::make(&mut live, &past, &options, options.previewed_at.or(remembered))?;
+    let beside = beside::lines(&mut live, &past, &options.selection)?;
     let foreign = live.why_foreign();
     let notes = foreign.as_deref().map(note).unwrap_or_default();
     let code = print(&format!("{}{}{beside}{notes}{}", past.description, plan.lines, plan.summary()));
@@ -59,9 +59,9 @@ pub(crate) fn run(line: &CommandLine) -> Result<i32, Failure> {
         return Ok(code);
     }
 
-    if !wishes.is_agreed {
+    if !options.is_agreed {
         if let Err(error) = memory.keep(&past, live.revision)
-            && wishes.overwrites
+            && options.overwrites
         {
             complain(&format!(
                 "warning: this preview can't be saved ({error}), so the same command with --yes may \
@@ -71,7 +71,7 @@ pub(crate) fn run(line: &CommandLine) -> Result<i32, Failure> {
         if plan.steps.is_empty() {
             return Ok(0);
         }
-        if !ask() {
+        if !confirm() {
             let command = preview::command(line, &servers, &past, &live);
             // A command that is broken into lines could not be pasted.
             drop(writeln!(
@@ -82,8 +82,8 @@ pub(crate) fn run(line: &CommandLine) -> Result<i32, Failure> {
             return Ok(0);
         }
     } else if foreign.is_some()
-        && !wishes.allows_other_cluster
-        && !(wishes.has_chosen_chain && live.cluster == past.start.chain.cluster)
+        && !options.allows_other_cluster
+        && !(options.has_chosen_chain && live.cluster == past.start.chain.cluster)
     {
         return Err(Failure::Work(
             "nothing was written, because the backup is not from this cluster. Check --endpoints and \
@@ -145,11 +145,11 @@ fn unless_learner(mut connection: Connection) -> Result<Connection, String> {
     }
 }
 
-fn ask() -> bool {
+fn confirm() -> bool {
     if !stdin().is_terminal() {
         return false;
     }
     eprint!("Apply this plan? [y/N] ");
-    let mut answer = String::new();
-    stdin().read_line(&mut answer).is_ok() && ["y", "yes"].contains(&answer.trim().to_lowercase().as_str())
+    let mut response = String::new();
+    stdin().read_line(&mut response).is_ok() && ["y", "yes"].contains(&response.trim().to_lowercase().as_str())
 }

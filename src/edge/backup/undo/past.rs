@@ -1,7 +1,7 @@
 //! The keys that the backup has at both ends of the span to undo.
 
 use super::note;
-use super::wishes::UndoOptions;
+use super::options::UndoOptions;
 use crate::commands::Failure;
 use crate::reading::Backup;
 use crate::selection::Selection;
@@ -34,17 +34,17 @@ impl Past {
     ///
     /// # Errors
     /// It lacks one of the states, their order is wrong, or the first has no key of a prefix or a namespace.
-    pub(crate) fn read(line: &CommandLine, wishes: &UndoOptions) -> Result<Past, Failure> {
+    pub(crate) fn read(line: &CommandLine, options: &UndoOptions) -> Result<Past, Failure> {
         let mut backup = Backup::of(line)?;
-        let state = backup.state_at(wishes.start).map_err(Failure::Work)?;
-        let mut description = wrapped(&backup.describe(&state, wishes.start), 11);
+        let state = backup.state_at(options.start).map_err(Failure::Work)?;
+        let mut description = wrapped(&backup.describe(&state, options.start), 11);
         let start = Keys::of(state);
-        start.check(&wishes.selection).map_err(Failure::Work)?;
-        let end = wishes.end.map(|point| backup.state_at(point)).transpose().map_err(Failure::Work)?;
+        start.check(&options.selection).map_err(Failure::Work)?;
+        let end = options.end.map(|point| backup.state_at(point)).transpose().map_err(Failure::Work)?;
         if let Some(end) = &end {
             let Position { revision, time } = end.table.reached();
             // The plan would leave out changes of the span, and call them later ones.
-            let is_in_gap = |gap: &Gap| matches!(wishes.end, Some(Point::Time(it)) if gap.has(it));
+            let is_in_gap = |gap: &Gap| matches!(options.end, Some(Point::Time(it)) if gap.has(it));
             if end.next.is_some() && backup.catalogue.gaps().iter().any(is_in_gap) {
                 return Err(Failure::Work(
                     "no backup process was recording at the --until time; find the revision with \
@@ -62,7 +62,7 @@ impl Past {
                 &format!("until      revision {revision}, made by {}\n", backup.shown(end.chain, time));
             description += &wrapped(&backup.unsure(end), 11);
         }
-        for prefix in wishes.selection.excluded.iter().filter(|prefix| !start.has_prefix(prefix)) {
+        for prefix in options.selection.excluded.iter().filter(|prefix| !start.has_prefix(prefix)) {
             description += &note(&format!("--exclude {} matches no key", quoted_bytes(prefix)));
         }
         Ok(Past { start, end: end.map(Keys::of), description })

@@ -2,10 +2,10 @@
 
 use std::collections::btree_map::{BTreeMap, Entry};
 
-use super::live::{Fate, Live, NOW, has_code, unreadable};
+use super::live::{Disposition, Live, NOW, has_code, unreadable};
 use super::past::Past;
 use super::preview::outdated;
-use super::wishes::UndoOptions;
+use super::options::UndoOptions;
 use crate::commands::Failure;
 use etchd_backup_core::changes::KeyValue;
 use etchd_state::api::status::Code;
@@ -33,13 +33,13 @@ impl<'a> Plan<'a> {
     pub(crate) fn make(
         live: &mut Live<'_>,
         past: &'a Past,
-        wishes: &UndoOptions,
+        options: &UndoOptions,
         previewed_at: Option<Revision>,
     ) -> Result<Plan<'a>, Failure> {
         let former: Vec<&KeyValue> =
-            past.start.pairs.iter().filter(|pair| wishes.selection.has(&pair.key)).collect();
-        let fates = live.fates(&former, NOW).map_err(unreadable)?;
-        let previewed = match previewed_at.map(|revision| live.fates(&former, revision)).transpose() {
+            past.start.pairs.iter().filter(|pair| options.selection.has(&pair.key)).collect();
+        let outcomes = live.outcomes(&former, NOW).map_err(unreadable)?;
+        let previewed = match previewed_at.map(|revision| live.outcomes(&former, revision)).transpose() {
             Err(error) if has_code(&error, Code::OutOfRange) => {
                 return Err(outdated(
                     "nothing was written, because the cluster no longer has the revision of the preview",
@@ -48,30 +48,30 @@ impl<'a> Plan<'a> {
             read => read.map_err(unreadable)?,
         };
         let (mut plan, mut leases) = (Plan::default(), BTreeMap::new());
-        for ((pair, &fate), &shown) in
-            former.into_iter().zip(&fates).zip(previewed.as_ref().unwrap_or(&fates))
+        for ((pair, &outcome), &shown) in
+            former.into_iter().zip(&outcomes).zip(previewed.as_ref().unwrap_or(&outcomes))
         {
-            let (action, seen) = match fate {
-                Fate::Same => continue,
-                Fate::Missing => ("put back", 0),
-                Fate::Changed(revision) => ("overwrite", revision),
+            let (action, seen) = match outcome {
+                Disposition::Same => continue,
+                Disposition::Missing => ("put back", 0),
+                Disposition::Changed(revision) => ("overwrite", revision),
             };
             if let Entry::Vacant(unknown) = leases.entry(pair.lease) {
                 unknown.insert(live.takes_lease(pair.lease)?);
             }
-            let name = wishes.selection.shown(&pair.key);
-            let why = if past.end.as_ref().is_some_and(|end| Fate::of(pair, end.get(&pair.key)) != fate) {
+            let name = options.selection.shown(&pair.key);
+            let why = if past.end.as_ref().is_some_and(|end| Disposition::of(pair, end.get(&pair.key)) != outcome) {
                 "it was changed or deleted after the range to undo"
             } else if !leases[&pair.lease] {
                 "its lease has expired or was revoked"
             } else if is_lock_key(pair) {
                 "it is a lock or election key"
-            } else if pair.lease != 0 && !wishes.includes_leased {
+            } else if pair.lease != 0 && !options.includes_leased {
                 "it has a lease and may be a lock; --include-leased restores it"
-            } else if fate != shown && (wishes.overwrites || [fate, shown].contains(&Fate::Missing)) {
+            } else if outcome != shown && (options.overwrites || [outcome, shown].contains(&Disposition::Missing)) {
                 plan.unseen += 1;
                 "it was changed or deleted since the preview"
-            } else if fate != Fate::Missing && !wishes.overwrites {
+            } else if outcome != Disposition::Missing && !options.overwrites {
                 "it has changed; --overwrite resets it"
             } else {
                 plan.lines += &format!("{action:<11}{name}\n");

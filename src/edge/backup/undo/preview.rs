@@ -80,9 +80,9 @@ impl Memory {
             flags.map(|flag| line.values(flag).map(OsStrExt::as_bytes).collect()).collect();
         let hash = digest(&SHA256, format!("{cluster} {:?} {values:?}", servers.endpoints).as_bytes());
         let hash = u128::from_be_bytes(*hash.as_ref().first_chunk().expect("it has 32 bytes"));
-        let folder = env::var_os("XDG_STATE_HOME").map(PathBuf::from).filter(|path| path.is_absolute());
-        let folder = folder.or_else(|| Some(env::home_dir()?.join(".local/state")));
-        Memory(folder.map(|folder| folder.join(format!("{PROGRAM}/preview-{hash:032x}"))))
+        let directory = env::var_os("XDG_STATE_HOME").map(PathBuf::from).filter(|path| path.is_absolute());
+        let directory = directory.or_else(|| Some(env::home_dir()?.join(".local/state")));
+        Memory(directory.map(|directory| directory.join(format!("{PROGRAM}/preview-{hash:032x}"))))
     }
 
     /// Notes that a plan was shown while the cluster had this revision.

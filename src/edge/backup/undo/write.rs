@@ -3,7 +3,7 @@
 use super::plan::Step;
 use etchd_platform::grpc_client::Connection;
 use etchd_platform::log::progress::{Progress, Unit};
-use etchd_protocol::wire::client::Refusal;
+use etchd_protocol::wire::client::Rejection;
 use etchd_state::api::codec::encode;
 use etchd_state::api::requests::{Compare, CompareOperand, PutRequest, RequestOp, TxnRequest};
 use etchd_state::api::rpcs::Rpc;
@@ -67,7 +67,7 @@ fn write_batch(connection: &mut Connection, steps: &[Step<'_>], written: &mut Wr
     let why = match call(connection, Rpc::Txn, &encode(&request)) {
         Ok(TxnResponse { succeeded: true }) => return written.count += steps.len(),
         Ok(_) => "it has changed since the plan".to_owned(),
-        Err(CallError::Refused(refusal)) if is_about_keys(&refusal) => visible(refusal.text),
+        Err(CallError::Rejected(rejection)) if is_about_keys(&rejection) => visible(rejection.text),
         Err(error) => return written.failure = Some(error.to_string()),
     };
     if let [(pair, _)] = steps {
@@ -82,10 +82,10 @@ fn write_batch(connection: &mut Connection, steps: &[Step<'_>], written: &mut Wr
 }
 
 /// True if a transaction with only some of the keys may be taken.
-fn is_about_keys(refusal: &Refusal) -> bool {
-    let is = |code: Code| code as u32 == refusal.code;
+fn is_about_keys(rejection: &Rejection) -> bool {
+    let is = |code: Code| code as u32 == rejection.code;
     // gRPC has the same code for a long message as etcd has for a full database, where smaller ones do not
     // help.
     [Code::InvalidArgument, Code::NotFound, Code::PermissionDenied].into_iter().any(is)
-        || is(Code::ResourceExhausted) && refusal.text.contains("larger than max")
+        || is(Code::ResourceExhausted) && rejection.text.contains("larger than max")
 }

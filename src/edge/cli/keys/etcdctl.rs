@@ -21,7 +21,7 @@ pub fn without_command(arguments: &[OsString]) -> i32 {
     let get = commands::find("get").expect("it is in the table");
     let line = match CommandLine::parse(get, arguments) {
         Ok(line) => line.unwrap_or_default(),
-        Err(_) => return refuse("unknown command, or unknown flag before the command"),
+        Err(_) => return reject("unknown command, or unknown flag before the command"),
     };
     match line.texts().as_deref() {
         Ok([] | ["help", ..]) => print(&format!("{ABOUT}\n")),
@@ -29,12 +29,12 @@ pub fn without_command(arguments: &[OsString]) -> i32 {
             let (api, _) = ETCD_VERSION.rsplit_once('.').expect("a version has three numbers");
             print(&format!("etcdctl version: {ETCD_VERSION}\nAPI version: {api}\n{ABOUT}\n"))
         }
-        _ => refuse("unknown command"),
+        _ => reject("unknown command"),
     }
 }
 
 /// Says what is wrong with the arguments, and returns etcdctl's exit code for a wrong flag.
-pub fn refuse(problem: &str) -> i32 {
+pub fn reject(problem: &str) -> i32 {
     complain(&format!("Error: {problem}\n{ABOUT}"));
     1
 }

@@ -31,7 +31,7 @@ pub fn health(line: &CommandLine) -> Result<i32, String> {
     if !is_true("cluster", &setting(line, "cluster")?)? {
         return Ok(report(servers, &servers.endpoints));
     }
-    Ok(client.ask(Rpc::MemberList, &[], |list: MemberListResponse| {
+    Ok(client.send_request(Rpc::MemberList, &[], |list: MemberListResponse| {
         let urls: Vec<String> = list.members.into_iter().flat_map(|member| member.client_urls).collect();
         report(servers, &urls)
     }))
@@ -70,7 +70,7 @@ fn check_patiently(servers: &Servers, endpoint: &str) -> Result<Duration, CallEr
         match check(servers, endpoint) {
             last if Clock.now().since(began) >= servers.timeout() => return last,
             Err(CallError::Failed(why)) if why == REFUSED || why == NOT_CONNECTED => {}
-            Err(CallError::Refused(refusal)) if refusal.code == Code::Unavailable as u32 => {}
+            Err(CallError::Rejected(rejection)) if rejection.code == Code::Unavailable as u32 => {}
             other => return other,
         }
         thread::sleep(Duration::from_millis(CONNECT_PAUSE_MILLISECONDS));
@@ -85,7 +85,7 @@ fn check(servers: &Servers, endpoint: &str) -> Result<Duration, CallError> {
     match call::<RangeResponse>(&mut connection, Rpc::Range, &encode(&request)) {
         Ok(_) => {}
         // The user need not have a right to the key. The list of alarms needs a majority, too.
-        Err(CallError::Refused(refusal)) if refusal.text == PERMISSION_DENIED.message => {}
+        Err(CallError::Rejected(rejection)) if rejection.text == PERMISSION_DENIED.message => {}
         Err(error) => return Err(error),
     }
     let took = Clock.now().since(began);

@@ -14,7 +14,7 @@ use std::io::{IsTerminal, Read, stdin, stdout};
 use std::os::unix::ffi::OsStrExt;
 
 pub use self::health::health;
-use self::server::ask;
+use self::server::send_request;
 pub use self::watch::watch;
 use etchd_state::api::requests::{DeleteRangeRequest, PutRequest, RangeRequest};
 use etchd_state::api::rpcs::Rpc;
@@ -42,8 +42,8 @@ pub fn get(line: &CommandLine) -> Result<i32, String> {
         ..RangeRequest::default()
     };
     let first = usize::from(line.is_set("print-value-only")?);
-    ask(line, Rpc::Range, &request, |answer: RangeResponse| {
-        let lines = answer.kvs.iter().flat_map(|kv| [&kv.key[..], &kv.value[..]].into_iter().skip(first));
+    send_request(line, Rpc::Range, &request, |response: RangeResponse| {
+        let lines = response.kvs.iter().flat_map(|kv| [&kv.key[..], &kv.value[..]].into_iter().skip(first));
         print_bytes(&shown(lines))
     })
 }
@@ -62,7 +62,7 @@ pub fn put(line: &CommandLine) -> Result<i32, String> {
     };
     let request =
         PutRequest { key: key.as_bytes().to_vec().into(), value: value.into(), ..PutRequest::default() };
-    ask(line, Rpc::Put, &request, |PutResponse {}| print_bytes(b"OK\n"))
+    send_request(line, Rpc::Put, &request, |PutResponse {}| print_bytes(b"OK\n"))
 }
 
 /// Runs `etchd del`, and returns the exit code: 0 if a server has answered, even if there was no such key,
@@ -73,8 +73,8 @@ pub fn put(line: &CommandLine) -> Result<i32, String> {
 pub fn del(line: &CommandLine) -> Result<i32, String> {
     let (key, range_end) = range(line)?;
     let request = DeleteRangeRequest { key: key.into(), range_end: range_end.into(), prev_kv: false };
-    ask(line, Rpc::DeleteRange, &request, |answer: DeleteRangeResponse| {
-        print_bytes(format!("{}\n", answer.deleted).as_bytes())
+    send_request(line, Rpc::DeleteRange, &request, |response: DeleteRangeResponse| {
+        print_bytes(format!("{}\n", response.deleted).as_bytes())
     })
 }
 

@@ -9,7 +9,7 @@ use etchd_platform::grpc_client::{Connection, REFUSED};
 use etchd_state::api::codec::{Encode, encode};
 use etchd_state::api::rpcs::Rpc;
 use etchd_state::api::status::{Code, USER_EMPTY};
-use etchd_stdx::limits::keys::{ANSWER_BYTES_MAX, CONNECT_PAUSE_MILLISECONDS};
+use etchd_stdx::limits::keys::{RESPONSE_BYTES_MAX, CONNECT_PAUSE_MILLISECONDS};
 use etchd_stdx::text::visible;
 use etchd_tool::command_line::{CommandLine, is_true};
 use etchd_tool::output::complain;
@@ -33,7 +33,7 @@ pub(super) enum Failure {
 ///
 /// # Errors
 /// What is wrong with the arguments.
-pub(super) fn ask<A: Message + Default>(
+pub(super) fn send_request<A: Message + Default>(
     line: &CommandLine,
     rpc: Rpc,
     request: &impl Encode,
@@ -44,7 +44,7 @@ pub(super) fn ask<A: Message + Default>(
     if request.len() > bytes_max(line, "max-request-bytes")?.unwrap_or(usize::MAX) {
         return Err("the request exceeds ETCDCTL_MAX_REQUEST_BYTES".to_owned());
     }
-    Ok(client.ask(rpc, &request, show))
+    Ok(client.send_request(rpc, &request, show))
 }
 
 /// The bound that a variable of etcdctl sets.
@@ -58,7 +58,7 @@ fn bytes_max(line: &CommandLine, name: &str) -> Result<Option<usize>, String> {
 /// The servers of a command that etcdctl has, too.
 pub(super) struct Client {
     pub servers: Servers,
-    answer_bytes_max: usize,
+    response_bytes_max: usize,
 }
 
 impl Client {
@@ -80,7 +80,7 @@ impl Client {
         if setting(line, "api")? == "2" {
             return Err(not_followed("api"));
         }
-        let answer_bytes_max = bytes_max(line, "max-recv-bytes")?.unwrap_or(ANSWER_BYTES_MAX);
+        let response_bytes_max = bytes_max(line, "max-recv-bytes")?.unwrap_or(RESPONSE_BYTES_MAX);
         // As with etcdctl, each --endpoints counts. The last comes first.
         let mut lists: Vec<_> = line.values("endpoints").collect();
         // A script's variable that is not set must not lead to the server of this machine.
@@ -92,21 +92,21 @@ impl Client {
         if lists.len() > 1 {
             joined.0.push((Some("endpoints"), lists.join(",".as_ref())));
         }
-        Ok(Client { servers: Servers::of(&joined, TIMEOUT)?, answer_bytes_max })
+        Ok(Client { servers: Servers::of(&joined, TIMEOUT)?, response_bytes_max })
     }
 
     /// Makes one call, and shows its answer. Returns the exit code.
-    pub(super) fn ask<A: Message + Default>(&self, rpc: Rpc, request: &[u8], show: impl Fn(A) -> i32) -> i32 {
-        let unanswered = |why: String| match rpc {
+    pub(super) fn send_request<A: Message + Default>(&self, rpc: Rpc, request: &[u8], show: impl Fn(A) -> i32) -> i32 {
+        let outstanding = |why: String| match rpc {
             Rpc::Range | Rpc::MemberList => Failure::OfServer(why),
             _ => Failure::Final(format!("{why}; the change may or may not have been made")),
         };
         self.with_any(|connection| match call(connection, rpc, request) {
-            Ok(answer) => Ok(show(answer)),
+            Ok(response) => Ok(show(response)),
             Err(error) if error.is_of_learner() => Err(Failure::OfServer(error.to_string())),
-            Err(CallError::Failed(why)) => Err(unanswered(why)),
-            Err(CallError::Refused(refusal)) if refusal.code == Code::Unavailable as u32 => {
-                Err(unanswered(refusal.text))
+            Err(CallError::Failed(why)) => Err(outstanding(why)),
+            Err(CallError::Rejected(rejection)) if rejection.code == Code::Unavailable as u32 => {
+                Err(outstanding(rejection.text))
             }
             Err(error) => Err(Failure::Final(error.to_string())),
         })
@@ -120,7 +120,7 @@ impl Client {
             failures.clear();
             for Attempt { endpoint, connection } in self.servers.attempts() {
                 let done = connection.map_err(Failure::OfServer).and_then(|mut connection| {
-                    connection.accept_answers_of(self.answer_bytes_max);
+                    connection.set_response_bytes_max(self.response_bytes_max);
                     work(&mut connection)
                 });
                 match done {

@@ -16,7 +16,7 @@ use etchd_stdx::types::Revision;
 use etchd_tool::command_line::CommandLine;
 use etchd_tool::messages::WatchResponse;
 use etchd_tool::output::complain;
-use etchd_tool::remote::{decode, refuse_variables};
+use etchd_tool::remote::{decode, reject_variables};
 
 /// Runs the program, and returns the exit code: 0 if the reader of the output has gone, and 1 if the watch
 /// has ended.
@@ -24,7 +24,7 @@ use etchd_tool::remote::{decode, refuse_variables};
 /// # Errors
 /// What is wrong with the arguments.
 pub fn watch(line: &CommandLine) -> Result<i32, String> {
-    refuse_variables(&["watch-key", "watch-range-end"])?;
+    reject_variables(&["watch-key", "watch-range-end"])?;
     let (key, range_end) = range(line)?;
     let start_revision = number(line, "rev")?;
     let request = encode(&WatchRequest::Create(WatchCreateRequest {
@@ -41,31 +41,31 @@ fn follow(connection: &mut Connection, request: &[u8], start: Revision) -> Resul
     let mut next = None;
     let mut message = connection.open_stream(Rpc::Watch.row().path, request);
     loop {
-        let answer: WatchResponse = decode(message).map_err(|why| match next {
+        let response: WatchResponse = decode(message).map_err(|why| match next {
             None => Failure::OfServer(why.to_string()),
             Some(next) => Failure::Final(format!(
                 "the watch has ended: {why}; use --rev={next} to resume without missing events"
             )),
         })?;
         // A watch that has lost its permission has a compact revision, too, but also a reason.
-        if answer.compact_revision != 0 && answer.cancel_reason.is_empty() {
-            let (text, oldest) = (COMPACTED.message, answer.compact_revision);
+        if response.compact_revision != 0 && response.cancel_reason.is_empty() {
+            let (text, oldest) = (COMPACTED.message, response.compact_revision);
             return Err(Failure::Final(format!("{text}; the oldest available revision is --rev={oldest}")));
         }
-        if answer.canceled {
+        if response.canceled {
             return Err(Failure::Final(format!(
                 "the server has canceled the watch: {}",
-                answer.cancel_reason
+                response.cancel_reason
             )));
         }
-        if answer.created {
-            next = Some(if start > 0 { start } else { answer.header.revision.saturating_add(1) });
+        if response.created {
+            next = Some(if start > 0 { start } else { response.header.revision.saturating_add(1) });
             if stdout().is_terminal() {
                 complain("Watching for changes. Press Ctrl-C to stop.");
             }
         }
-        next = answer.events.last().map(|event| event.kv.mod_revision.saturating_add(1)).or(next);
-        let lines = answer.events.iter().flat_map(|event| {
+        next = response.events.last().map(|event| event.kv.mod_revision.saturating_add(1)).or(next);
+        let lines = response.events.iter().flat_map(|event| {
             let kind: &[u8] = if event.is_delete { b"DELETE" } else { b"PUT" };
             [kind, &event.kv.key[..], &event.kv.value[..]]
         });

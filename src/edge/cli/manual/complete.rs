@@ -13,16 +13,16 @@ enum More {
     Nothing = 4,
     /// Nothing, and it puts no space behind the candidates, because their values follow.
     NothingYet = 6,
-    Folders = 16,
+    DiskDirectories = 16,
 }
 
 /// The candidates with their descriptions, and what else there is.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct Answer(Vec<(String, String)>, More);
+pub(super) struct Completions(Vec<(String, String)>, More);
 
 /// The form of cobra: each candidate on a line with its description behind a tab, and the number in the last
 /// line.
-impl fmt::Display for Answer {
+impl fmt::Display for Completions {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         for (word, help) in &self.0 {
             writeln!(f, "{word}\t{help}")?;
@@ -33,25 +33,25 @@ impl fmt::Display for Answer {
 
 impl Value {
     /// What the value can be if it begins with this text.
-    fn complete(&self, begun: &str) -> Answer {
+    fn complete(&self, begun: &str) -> Completions {
         let beginning = |words: &[String], before: &str| {
             let words = words.iter().map(|word| (format!("{before}{word}"), String::new()));
-            Answer(words.filter(|(word, _)| word.starts_with(begun)).collect(), More::Nothing)
+            Completions(words.filter(|(word, _)| word.starts_with(begun)).collect(), More::Nothing)
         };
         match self {
             Value::Switch => beginning(&["true".to_owned(), "false".to_owned()], ""),
             Value::OneOf(words) => beginning(words, ""),
             Value::SomeOf(words) => beginning(words, &begun[..begun.rfind(',').map_or(0, |comma| comma + 1)]),
-            Value::File => Answer(Vec::new(), More::Files),
-            Value::Folder => Answer(Vec::new(), More::Folders),
-            Value::Other(_) => Answer(Vec::new(), More::Nothing),
+            Value::File => Completions(Vec::new(), More::Files),
+            Value::Directory => Completions(Vec::new(), More::DiskDirectories),
+            Value::Other(_) => Completions(Vec::new(), More::Nothing),
         }
     }
 }
 
 /// Completes the last of these words, which follow the program's name. For a flag with `=` the answer has the
 /// values alone.
-pub(super) fn complete(typed: &[&str]) -> Answer {
+pub(super) fn complete(typed: &[&str]) -> Completions {
     let (begun, before) = typed.split_last().map_or(("", typed), |(last, before)| (*last, before));
     let command = before.first().and_then(|name| commands::find(name));
     let words = command.map_or_else(words::of_server, words::of);
@@ -69,40 +69,40 @@ pub(super) fn complete(typed: &[&str]) -> Answer {
     }
     if let Some((name, value)) = begun.split_once('=') {
         if name.starts_with('-') {
-            return flag(name).map_or(Answer(Vec::new(), More::Nothing), |flag| flag.value.complete(value));
+            return flag(name).map_or(Completions(Vec::new(), More::Nothing), |flag| flag.value.complete(value));
         }
         let setting = words.iter().find(|word| word.name == name && word.value != Value::Switch);
-        let Answer(values, _) =
-            setting.map_or(Answer(Vec::new(), More::Nothing), |word| word.value.complete(value));
+        let Completions(values, _) =
+            setting.map_or(Completions(Vec::new(), More::Nothing), |word| word.value.complete(value));
         let whole = values.into_iter().map(|(value, help)| (format!("{name}={value}"), help));
-        return Answer(whole.collect(), More::Nothing);
+        return Completions(whole.collect(), More::Nothing);
     }
     if begun.starts_with('-') {
         let dashes = if begun == "-" || begun.starts_with("--") { "--" } else { "-" };
         let flags = words
             .into_iter()
             .filter_map(|word| Some((format!("{dashes}{}", word.name.strip_prefix("--")?), word.help)));
-        return Answer(flags.filter(|(flag, _)| flag.starts_with(begun)).collect(), More::Nothing);
+        return Completions(flags.filter(|(flag, _)| flag.starts_with(begun)).collect(), More::Nothing);
     }
     let Some(command) = command else {
         let commands = COMMANDS.iter().filter(|command| before.is_empty() && command.name.starts_with(begun));
         let described = commands.map(|command| (command.name.to_owned(), command.summary.to_owned()));
-        return Answer(described.collect(), More::Nothing);
+        return Completions(described.collect(), More::Nothing);
     };
     let plain = words.into_iter().filter(|word| word.name.starts_with(begun) && !word.name.starts_with('-'));
     let (plain, settings): (Vec<Word>, Vec<Word>) = plain.partition(|word| word.value == Value::Switch);
     let candidates = plain.into_iter().map(|word| (word.name, word.help)).collect::<Vec<_>>();
     if !settings.is_empty() {
         let settings = settings.into_iter().map(|word| (format!("{}=", word.name), word.help));
-        return Answer(settings.collect(), More::NothingYet);
+        return Completions(settings.collect(), More::NothingYet);
     }
     let operand = Value::named(command.arguments.split(' ').next().unwrap_or_default());
-    let more = if matches!(operand, Value::File | Value::Folder) {
+    let more = if matches!(operand, Value::File | Value::Directory) {
         operand.complete(begun).1
     } else {
         More::Nothing
     };
-    Answer(candidates, more)
+    Completions(candidates, more)
 }
 
 #[cfg(test)]
@@ -113,7 +113,7 @@ mod tests {
 
     /// The candidates with commas between them, and the number.
     fn completed(line: &str) -> String {
-        let Answer(candidates, more) = complete(&line.split(' ').collect::<Vec<_>>());
+        let Completions(candidates, more) = complete(&line.split(' ').collect::<Vec<_>>());
         let words: Vec<String> = candidates.into_iter().map(|(word, _)| word).collect();
         format!("{} {}", words.join(" "), more as u8)
     }

@@ -22,7 +22,7 @@ pub(super) enum Value {
     /// Any of these, with commas between them.
     SomeOf(Vec<String>),
     File,
-    Folder,
+    Directory,
     /// Anything. The text stands for it.
     Other(String),
 }
@@ -32,7 +32,7 @@ impl Value {
     pub(super) fn named(text: &str) -> Value {
         match text {
             "" => Value::Switch,
-            "DIR" => Value::Folder,
+            "DIR" => Value::Directory,
             "FILE" | "SOURCE" => Value::File,
             _ if text.contains('|') => Value::OneOf(text.split('|').map(str::to_owned).collect()),
             _ => Value::Other(text.to_owned()),
@@ -49,7 +49,7 @@ impl Value {
             "log-level" => return Value::named("debug|info|warn|error|panic|fatal"),
             "metrics" => return Value::named("basic|extensive"),
             "tls-min-version" | "tls-max-version" => return Value::named("TLS1.2|TLS1.3"),
-            "data-dir" | "wal-dir" => return Value::Folder,
+            "data-dir" | "wal-dir" => return Value::Directory,
             _ => {}
         }
         match flag.kind {
@@ -79,7 +79,7 @@ impl Value {
             Value::OneOf(words) => words.join("|"),
             Value::SomeOf(_) => "WORD,...".to_owned(),
             Value::File => "FILE".to_owned(),
-            Value::Folder => "DIR".to_owned(),
+            Value::Directory => "DIR".to_owned(),
             Value::Other(text) => text.clone(),
         }
     }

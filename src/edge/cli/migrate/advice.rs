@@ -72,19 +72,19 @@ pub(super) struct Advice {
 }
 
 impl Advice {
-    pub(crate) fn new(facts: &Facts, wishes: &MigrateOptions) -> Advice {
-        let steps = Steps::new(facts, &wishes.etcdctl_flags);
+    pub(crate) fn new(facts: &Facts, options: &MigrateOptions) -> Advice {
+        let steps = Steps::new(facts, &options.etcdctl_flags);
         let (mut advice, awaited) =
-            if wishes.goes_back { back(facts, wishes, &steps) } else { forth(facts, wishes, &steps) };
-        advice.obstacles.extend(obstacles(facts, awaited, advice.stage, wishes.goes_back));
-        advice.warnings.extend(warnings(facts, advice.stage, wishes.goes_back));
+            if options.goes_back { back(facts, options, &steps) } else { forth(facts, options, &steps) };
+        advice.obstacles.extend(obstacles(facts, awaited, advice.stage, options.goes_back));
+        advice.warnings.extend(warnings(facts, advice.stage, options.goes_back));
         // Once voters of both kinds are there, the risk ends sooner if the migration goes on. A single voter
         // is never among others.
         let has_choice = !matches!(advice.stage, Stage::Mixed | Stage::Done)
-            && !wishes.goes_back
+            && !options.goes_back
             && facts.voters().count() > 1;
         match releases::other_rules(facts) {
-            Some(rules) if has_choice && !wishes.allows_older_etcd => advice.obstacles.push(format!(
+            Some(rules) if has_choice && !options.allows_older_etcd => advice.obstacles.push(format!(
                 "{rules} Upgrade etcd first. If your clients send no such requests, continue with \
                  --allow-older-etcd."
             )),
@@ -130,14 +130,14 @@ fn not_started(learner: &Member) -> Option<String> {
 }
 
 /// The advice on the way to etchd, and the learner that belongs to this step although it is no shadow.
-fn forth<'a>(facts: &'a Facts, wishes: &MigrateOptions, steps: &Steps<'_>) -> (Advice, Option<&'a Member>) {
+fn forth<'a>(facts: &'a Facts, options: &MigrateOptions, steps: &Steps<'_>) -> (Advice, Option<&'a Member>) {
     let has_begun = facts.voters().any(Member::is_etchd);
     let advice = match (next_voter(facts, false), facts.shadow()) {
         (None, None) => Advice::at(Stage::Done, None, None),
         (None, Some((shadow, _))) => Advice::at(Stage::Mixed, None, Some(steps.remove_shadow(shadow))),
         (Some(voter), _) if has_begun => Advice::at(Stage::Mixed, None, Some(steps.take_over(voter))),
         (Some(_), Some((shadow, _))) if shadow.is_behind() => Advice::at(Stage::CatchingUp, None, None),
-        (Some(voter), Some((_, verdict))) => match too_early(verdict, wishes.trial, facts.now) {
+        (Some(voter), Some((_, verdict))) => match too_early(verdict, options.trial, facts.now) {
             None if facts.users == Agreement::Unknown => Advice::at(
                 Stage::Comparing,
                 Some(format!("The users could not be compared. {USER_ADVICE}")),
@@ -184,16 +184,16 @@ fn too_early(verdict: Verdict, trial: Duration, now: u64) -> Option<String> {
 }
 
 /// The advice on the way to etcd, and the learner that replaces a voter.
-fn back<'a>(facts: &'a Facts, wishes: &MigrateOptions, steps: &Steps<'_>) -> (Advice, Option<&'a Member>) {
+fn back<'a>(facts: &'a Facts, options: &MigrateOptions, steps: &Steps<'_>) -> (Advice, Option<&'a Member>) {
     let voters = facts.voters().count();
     // A voter is away between two commands. If the next one were named then, the cluster would shrink.
-    let is_short = voters < wishes.voters.unwrap_or(if wishes.is_in_place { voters } else { voters | 1 });
+    let is_short = voters < options.voters.unwrap_or(if options.is_in_place { voters } else { voters | 1 });
     let stage = if facts.voters().all(Member::is_etchd) && !is_short { Stage::Ready } else { Stage::Mixed };
-    let refuses_tokens = |voter: &&Member| {
-        voter.refusal().is_some_and(|why| why.contains(&*INVALID_AUTH_TOKEN.message))
+    let rejects_tokens = |voter: &&Member| {
+        voter.rejection().is_some_and(|why| why.contains(&*INVALID_AUTH_TOKEN.message))
             && releases::needs_restart(voter, facts)
     };
-    if let Some(voter) = facts.voters().find(refuses_tokens) {
+    if let Some(voter) = facts.voters().find(rejects_tokens) {
         return (Advice::at(stage, None, Some(steps.restart_etcd(voter))), None);
     }
     let advice = match (next_voter(facts, true), facts.shadow(), facts.other_learners().next()) {
@@ -213,7 +213,7 @@ fn back<'a>(facts: &'a Facts, wishes: &MigrateOptions, steps: &Steps<'_>) -> (Ad
             Advice { obstacles: vec![missing], ..Advice::at(stage, None, None) }
         }
         (None, ..) => Advice::at(Stage::Done, None, None),
-        (Some(voter), ..) if wishes.is_in_place => Advice::at(stage, None, Some(steps.roll_back(voter))),
+        (Some(voter), ..) if options.is_in_place => Advice::at(stage, None, Some(steps.roll_back(voter))),
         (Some(voter), ..) => {
             let step = if voters == 1 { steps.restore_etcd(voter) } else { steps.replace_by_etcd(voter) };
             Advice { warnings: vec![IN_PLACE.to_owned()], ..Advice::at(stage, None, Some(step)) }

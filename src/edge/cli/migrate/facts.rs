@@ -34,11 +34,11 @@ pub(crate) enum Agreement {
 pub(crate) struct Member {
     pub listed: ListedMember,
     /// The error says why there is no answer.
-    pub answer: Result<Answer, String>,
+    pub response: Result<MemberReport, String>,
 }
 
 /// What a member says about itself.
-pub(crate) struct Answer {
+pub(crate) struct MemberReport {
     pub endpoint: String,
     pub status: StatusResponse,
     /// Only etchd has one.
@@ -48,7 +48,7 @@ pub(crate) struct Answer {
     /// Its own list of members. A learner of etcd tells none.
     pub list: Option<Vec<ListedMember>>,
     /// Why this voter has not answered a login and a linearizable read.
-    pub refusal: Option<String>,
+    pub rejection: Option<String>,
 }
 
 impl Member {
@@ -62,11 +62,11 @@ impl Member {
     }
 
     pub(crate) fn status(&self) -> Option<&StatusResponse> {
-        self.answer.as_ref().ok().map(|answer| &answer.status)
+        self.response.as_ref().ok().map(|response| &response.status)
     }
 
     pub(crate) fn report(&self) -> Option<&ShadowReport> {
-        self.answer.as_ref().ok()?.report.as_ref()
+        self.response.as_ref().ok()?.report.as_ref()
     }
 
     pub(crate) fn is_etchd(&self) -> bool {
@@ -82,12 +82,12 @@ impl Member {
         self.listed.is_learner && self.verdict().is_some()
     }
 
-    pub(crate) fn refusal(&self) -> Option<&str> {
-        self.answer.as_ref().ok()?.refusal.as_deref()
+    pub(crate) fn rejection(&self) -> Option<&str> {
+        self.response.as_ref().ok()?.rejection.as_deref()
     }
 
     pub(crate) fn is_behind(&self) -> bool {
-        self.answer.as_ref().is_ok_and(|answer| answer.is_behind)
+        self.response.as_ref().is_ok_and(|response| response.is_behind)
     }
 }
 

@@ -7,14 +7,14 @@ use etchd_state::usage::messages::ListedMember;
 use etchd_stdx::text::visible;
 
 /// The members that have caught up and have told their list, each with that list.
-pub(super) fn told(facts: &Facts) -> Vec<(&Member, &[ListedMember])> {
+pub(super) fn reported(facts: &Facts) -> Vec<(&Member, &[ListedMember])> {
     let current = facts.members.iter().filter(|member| !member.is_behind());
-    current.filter_map(|member| Some((member, member.answer.as_ref().ok()?.list.as_deref()?))).collect()
+    current.filter_map(|member| Some((member, member.response.as_ref().ok()?.list.as_deref()?))).collect()
 }
 
 /// Says about whom the members disagree, if they do.
 pub(super) fn disagreement(facts: &Facts) -> Option<String> {
-    let lists = told(facts);
+    let lists = reported(facts);
     let ids: BTreeSet<u64> = lists.iter().flat_map(|(_, list)| list.iter().map(|listed| listed.id)).collect();
     let about = |id: u64| {
         let mut views: BTreeMap<String, Vec<String>> = BTreeMap::new();

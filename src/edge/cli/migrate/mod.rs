@@ -38,26 +38,26 @@ const TRIAL: Duration = Duration::from_secs(24 * 3_600);
 /// # Errors
 /// What is wrong with the arguments.
 pub fn run(line: &CommandLine) -> Result<i32, String> {
-    let (wishes, is_json) = (wishes(line)?, line.choice("write-out", &[(false, "table"), (true, "json")])?);
+    let (options, is_json) = (options(line)?, line.choice("write-out", &[(false, "table"), (true, "json")])?);
     let facts = match survey::survey(&Servers::of(line, Duration::from_secs(5))?) {
         Ok(facts) => facts,
         Err(failures) if is_json => return Ok(print(&output::json_of_failures(&failures)).max(1)),
         Err(failures) => {
             let mut lines =
                 [&["etchd migrate: no voter returned a member list".to_owned()], &failures[..]].concat();
-            if failures.iter().any(|why| obstacles::asks_for_user(why)) {
+            if failures.iter().any(|why| obstacles::needs_user(why)) {
                 lines.push(obstacles::USER_ADVICE.to_owned());
             }
             complain(&lines.join("\n"));
             return Ok(1);
         }
     };
-    let advice = Advice::new(&facts, &wishes);
+    let advice = Advice::new(&facts, &options);
     let text = if is_json { output::json(&facts, &advice) } else { output::text(&facts, &advice) };
     Ok(if print(&text) == 0 { advice.exit_code() } else { 1 })
 }
 
-fn wishes(line: &CommandLine) -> Result<MigrateOptions, String> {
+fn options(line: &CommandLine) -> Result<MigrateOptions, String> {
     line.limit_words(0)?;
     let time = |text: &str| spans::parse(text).map_err(|why| format!("--after: {text:?} {why}"));
     let count = |text: &str| {

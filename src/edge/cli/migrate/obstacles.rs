@@ -19,7 +19,7 @@ pub(super) const USER_ADVICE: &str =
 const OLDEST: (u64, u64) = (3, 5);
 
 /// True if a failure says that the server needs a user, or another one.
-pub(super) fn asks_for_user(why: &str) -> bool {
+pub(super) fn needs_user(why: &str) -> bool {
     [USER_EMPTY, PERMISSION_DENIED].iter().any(|status| why.contains(&*status.message))
 }
 
@@ -44,7 +44,7 @@ pub(super) fn obstacles(
     }
     found.extend(of_alarms(facts));
     if stage == Stage::Done {
-        found.extend(facts.voters().filter_map(of_refusal));
+        found.extend(facts.voters().filter_map(of_rejection));
     }
     let statuses = || facts.voters().filter_map(Member::status);
     if !goes_back {
@@ -115,9 +115,9 @@ fn of_urls(member: &Member) -> impl Iterator<Item = String> {
     })
 }
 
-fn of_refusal(voter: &Member) -> Option<String> {
-    let why = voter.refusal()?;
-    let advice = if asks_for_user(why) { USER_ADVICE } else { "Check its log for the cause." };
+fn of_rejection(voter: &Member) -> Option<String> {
+    let why = voter.rejection()?;
+    let advice = if needs_user(why) { USER_ADVICE } else { "Check its log for the cause." };
     Some(format!("{} failed to serve a client request ({}). {advice}", voter.name(), visible(why)))
 }
 
@@ -144,13 +144,13 @@ fn rising_version(facts: &Facts) -> impl Iterator<Item = String> {
 fn of_member(facts: &Facts, member: &Member, may_learn: bool) -> Vec<String> {
     let (name, removal) = (member.name(), format!("`etcdctl member remove {:x}`", member.listed.id));
     // The only list may be a wrong one, without the vote or the address of a healthy member.
-    let doubt = match lists::told(facts).len() {
+    let doubt = match lists::reported(facts).len() {
         ..2 => " If it is running, add its address to --endpoints and do not remove any member.",
         _ => "",
     };
-    let answer = match &member.answer {
-        Ok(answer) => answer,
-        Err(why) if asks_for_user(why) => {
+    let response = match &member.response {
+        Ok(response) => response,
+        Err(why) if needs_user(why) => {
             return vec![format!("{name} requires authentication. {USER_ADVICE}")];
         }
         Err(_) if !member.has_run() && !member.listed.is_learner => {
@@ -172,16 +172,16 @@ fn of_member(facts: &Facts, member: &Member, may_learn: bool) -> Vec<String> {
             )];
         }
     };
-    let (mut found, version) = (Vec::new(), major_minor(&answer.status.version));
+    let (mut found, version) = (Vec::new(), major_minor(&response.status.version));
     if version < Some(OLDEST) {
         found.push(format!(
             "{name} is etcd {}. Upgrade the cluster to 3.5 first.",
-            visible(&answer.status.version)
+            visible(&response.status.version)
         ));
     } else if version > major_minor(ETCD_VERSION) {
         found.push(format!(
             "{name} is etcd {}, but this etchd release supports etcd only up to {ETCD_VERSION}.",
-            visible(&answer.status.version)
+            visible(&response.status.version)
         ));
     }
     if member.listed.is_learner && !member.is_shadow() && !may_learn {
@@ -201,7 +201,7 @@ fn of_member(facts: &Facts, member: &Member, may_learn: bool) -> Vec<String> {
         ));
     }
     // All members list the alarms of the cluster.
-    let own_errors = answer.status.errors.iter().filter(|error| !error.contains("alarm:"));
+    let own_errors = response.status.errors.iter().filter(|error| !error.contains("alarm:"));
     found.extend(own_errors.map(|error| format!("{name} reports: {}.", visible(error))));
     found
 }

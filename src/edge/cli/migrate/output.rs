@@ -16,7 +16,7 @@ use etchd_tool::units::{bytes, count, span};
 /// The columns of the labels.
 const INDENT: usize = 11;
 /// Bytes that the log and the reserve take on a disk, with room for the log to grow.
-const LOG_ROOM_BYTES: u64 = 128 << 20;
+const LOG_SPACE_BYTES: u64 = 128 << 20;
 
 /// The bytes of memory in which all values stay, and those of free disk space. The keys count once etchd has
 /// counted them.
@@ -24,7 +24,7 @@ fn needs(facts: &Facts) -> (u64, u64) {
     let keys = facts.members.iter().filter_map(Member::report).map(|report| report.keys).max().unwrap_or(0);
     (
         memory_to_hold(facts.data_bytes(), keys),
-        facts.data_bytes().saturating_mul(3).saturating_add(LOG_ROOM_BYTES),
+        facts.data_bytes().saturating_mul(3).saturating_add(LOG_SPACE_BYTES),
     )
 }
 
@@ -174,7 +174,7 @@ pub(super) fn json(facts: &Facts, advice: &Advice) -> String {
             "is_leader": facts.leads(member),
             "is_learner": member.listed.is_learner,
             "is_shadow": member.is_shadow(),
-            "error": member.answer.as_ref().err(),
+            "error": member.response.as_ref().err(),
         })
     };
     let shadow = facts.shadow().map(|(_, verdict)| {

@@ -268,9 +268,9 @@ impl<'a> Steps<'a> {
     fn etcdctl_words(&self, leaving: Option<&Member>, command: &str) -> Vec<String> {
         let staying =
             self.facts.voters().filter(|voter| leaving.is_none_or(|it| it.listed.id != voter.listed.id));
-        let answering = staying
-            .filter_map(|voter| Some((!self.facts.leads(voter), &voter.answer.as_ref().ok()?.endpoint)));
-        let endpoint = answering.min().map_or("", |(_, endpoint)| endpoint);
+        let responding = staying
+            .filter_map(|voter| Some((!self.facts.leads(voter), &voter.response.as_ref().ok()?.endpoint)));
+        let endpoint = responding.min().map_or("", |(_, endpoint)| endpoint);
         let mut all = vec![format!("ETCDCTL_ENDPOINTS={}", quoted(endpoint)), "etcdctl".to_owned()];
         all.extend(self.etcdctl_flags.iter().map(|(flag, value)| format!("--{flag}={}", quoted(value))));
         all.extend(words(command));

@@ -3,7 +3,7 @@
 use std::thread;
 use std::time::Duration;
 
-use super::facts::{Agreement, Answer, Facts, Member};
+use super::facts::{Agreement, MemberReport, Facts, Member};
 use etchd_platform::grpc_client::Connection;
 use etchd_platform::os::clock::Clock;
 use etchd_state::api::codec::encode;
@@ -22,7 +22,7 @@ use etchd_tool::remote::{CallError, Servers, call, usable_urls};
 const ATTEMPTS: usize = 10;
 const PAUSE: Duration = Duration::from_millis(100);
 /// The longest answer, which is enough for the ids of five million leases.
-const ANSWER_BYTES_MAX: usize = 64 << 20;
+const RESPONSE_BYTES_MAX: usize = 64 << 20;
 /// Managers that promote every learner, each with a key that it writes.
 const MANAGERS: [(&str, &str); 2] = [("k3s", "k3s/apiaddresses"), ("RKE2", "rke2/apiaddresses")];
 
@@ -41,14 +41,14 @@ struct First<'a> {
 pub(crate) fn survey(servers: &Servers) -> Result<Facts, Vec<String>> {
     let mut failures = Vec::new();
     let mut first = servers.endpoints.iter().filter_map(|endpoint| {
-        ask_first(servers, endpoint).map_err(|why| failures.push(format!("{endpoint}: {why}"))).ok()
+        query_first(servers, endpoint).map_err(|why| failures.push(format!("{endpoint}: {why}"))).ok()
     });
     let Some(First { endpoint, mut connection, list, status }) = first.next() else { return Err(failures) };
     // One login is enough, and a member without a leader could not answer its own.
-    let asker =
+    let requester =
         SurveyClient { servers, token: connection.token().map(str::to_owned), committed: status.raft_index };
     let is_secure = connection.is_secure();
-    let ask = |listed: ListedMember| {
+    let request = |listed: ListedMember| {
         // The published addresses may be out of reach from here, as behind a tunnel.
         let mut endpoints = usable_urls(&listed.client_urls, is_secure);
         endpoints.extend(servers.endpoints.iter().cloned());
@@ -56,10 +56,10 @@ pub(crate) fn survey(servers: &Servers) -> Result<Facts, Vec<String>> {
         if listed.id == status.header.member_id {
             endpoints.insert(0, endpoint.to_owned());
         }
-        Member { answer: asker.ask_member(&listed, &endpoints), listed }
+        Member { response: requester.query_member(&listed, &endpoints), listed }
     };
     let mut members: Vec<Member> = thread::scope(|scope| {
-        let threads: Vec<_> = list.members.into_iter().map(|listed| scope.spawn(|| ask(listed))).collect();
+        let threads: Vec<_> = list.members.into_iter().map(|listed| scope.spawn(|| request(listed))).collect();
         threads.into_iter().map(|thread| thread.join().expect("asking does not panic")).collect()
     });
     members.sort_by_key(|member| (!member.has_run(), member.listed.name.clone(), member.listed.id));
@@ -71,9 +71,9 @@ pub(crate) fn survey(servers: &Servers) -> Result<Facts, Vec<String>> {
     let now = Clock.unix_time().as_secs();
     let mut facts = Facts { members, leader: status.leader, managers, leases, users, has_users, now };
     let shadow =
-        facts.shadow().and_then(|(shadow, _)| shadow.answer.as_ref().ok()).filter(|it| !it.is_behind);
-    if let Some(mut shadow) = shadow.and_then(|shadow| asker.connect(&shadow.endpoint).ok()) {
-        connection.accept_answers_of(ANSWER_BYTES_MAX);
+        facts.shadow().and_then(|(shadow, _)| shadow.response.as_ref().ok()).filter(|it| !it.is_behind);
+    if let Some(mut shadow) = shadow.and_then(|shadow| requester.connect(&shadow.endpoint).ok()) {
+        connection.set_response_bytes_max(RESPONSE_BYTES_MAX);
         facts.leases = compare(|| {
             let theirs: LeaseLeasesResponse = call(&mut connection, Rpc::LeaseLeases, &[])?;
             Ok((digest_of(theirs.leases.iter().map(|lease| lease.id)), report(&mut shadow)?.leases_digest))
@@ -86,7 +86,7 @@ pub(crate) fn survey(servers: &Servers) -> Result<Facts, Vec<String>> {
     Ok(facts)
 }
 
-fn ask_first<'a>(servers: &Servers, endpoint: &'a str) -> Result<First<'a>, CallError> {
+fn query_first<'a>(servers: &Servers, endpoint: &'a str) -> Result<First<'a>, CallError> {
     let mut connection = servers.connect(endpoint).map_err(CallError::Failed)?;
     let status: StatusResponse = call(&mut connection, Rpc::Status, &[])?;
     // Without a leader only what the member knows by itself can be read, which is enough to say what is
@@ -111,20 +111,20 @@ impl SurveyClient<'_> {
 
     /// The answer of a member at the first of the endpoints that is its own, or the failure at the first
     /// endpoint.
-    fn ask_member(&self, listed: &ListedMember, endpoints: &[String]) -> Result<Answer, String> {
+    fn query_member(&self, listed: &ListedMember, endpoints: &[String]) -> Result<MemberReport, String> {
         // A wrong list can lack the addresses of a member that runs, so the given ones are tried
         // nevertheless.
         let mut failure = listed.client_urls.is_empty().then(|| "it has not started".to_owned());
         for endpoint in endpoints {
-            match self.ask_at(endpoint, listed.id) {
-                Ok(answer) => return Ok(answer),
+            match self.send_at(endpoint, listed.id) {
+                Ok(response) => return Ok(response),
                 Err(why) => drop(failure.get_or_insert(format!("{endpoint}: {why}"))),
             }
         }
         Err(failure.unwrap_or_default())
     }
 
-    fn ask_at(&self, endpoint: &str, id: u64) -> Result<Answer, CallError> {
+    fn send_at(&self, endpoint: &str, id: u64) -> Result<MemberReport, CallError> {
         let mut connection = self.connect(endpoint).map_err(CallError::Failed)?;
         let mut status = || call::<StatusResponse>(&mut connection, Rpc::Status, &[]);
         let mut last = status();
@@ -137,7 +137,7 @@ impl SurveyClient<'_> {
                 }
                 Ok(status) if status.raft_applied_index >= self.committed => break,
                 // A member that is behind may not know the token yet.
-                Ok(_) | Err(CallError::Refused(_)) => thread::sleep(PAUSE),
+                Ok(_) | Err(CallError::Rejected(_)) => thread::sleep(PAUSE),
                 Err(_) => break,
             }
             last = status();
@@ -153,8 +153,8 @@ impl SurveyClient<'_> {
         };
         let is_behind = status.raft_applied_index < self.committed;
         let serves = !status.is_learner && status.leader != 0 && !is_behind;
-        let refusal = serves.then(|| self.read_as_client(endpoint).err()).flatten();
-        Ok(Answer { endpoint: endpoint.to_owned(), status, report, is_behind, list, refusal })
+        let rejection = serves.then(|| self.read_as_client(endpoint).err()).flatten();
+        Ok(MemberReport { endpoint: endpoint.to_owned(), status, report, is_behind, list, rejection })
     }
 
     /// Logs in and reads, as `etcdctl endpoint health` does. A member can tell its status and still refuse
@@ -162,8 +162,8 @@ impl SurveyClient<'_> {
     fn read_as_client(&self, endpoint: &str) -> Result<(), String> {
         let request = RangeRequest { key: "health".into(), ..RangeRequest::default() };
         match call::<RangeResponse>(&mut self.servers.connect(endpoint)?, Rpc::Range, &encode(&request)) {
-            Err(CallError::Refused(refusal)) if refusal.text == PERMISSION_DENIED.message => Ok(()),
-            answer => answer.map(drop).map_err(|why| why.to_string()),
+            Err(CallError::Rejected(rejection)) if rejection.text == PERMISSION_DENIED.message => Ok(()),
+            response => response.map(drop).map_err(|why| why.to_string()),
         }
     }
 }

@@ -2,7 +2,7 @@
 //! real ones.
 
 use super::advice::Stage;
-use super::facts::{Agreement, Answer, Facts, Member};
+use super::facts::{Agreement, MemberReport, Facts, Member};
 use super::*;
 use etchd_member::config::commands::line_of;
 use etchd_state::shadow::{ShadowReport, Verdict};
@@ -43,7 +43,7 @@ fn cluster(letters: &str) -> Facts {
             keeps_cluster_version: true,
             ..ShadowReport::default()
         };
-        let answer = Answer {
+        let response = MemberReport {
             endpoint: format!("h{id}:2379"),
             status: StatusResponse {
                 version: "3.5.37".into(),
@@ -53,14 +53,14 @@ fn cluster(letters: &str) -> Facts {
             report: "hs".contains(letter).then_some(report),
             is_behind: false,
             list: None,
-            refusal: None,
+            rejection: None,
         };
-        Member { listed, answer: if "nx".contains(letter) { Err("refused".into()) } else { Ok(answer) } }
+        Member { listed, response: if "nx".contains(letter) { Err("refused".into()) } else { Ok(response) } }
     };
     let mut members: Vec<Member> = letters.chars().zip(1..).map(member).collect();
     let list: Vec<ListedMember> = members.iter().map(|member| member.listed.clone()).collect();
-    for answer in members.iter_mut().filter_map(|member| member.answer.as_mut().ok()) {
-        answer.list = Some(list.clone());
+    for response in members.iter_mut().filter_map(|member| member.response.as_mut().ok()) {
+        response.list = Some(list.clone());
     }
     Facts {
         members,
@@ -73,17 +73,17 @@ fn cluster(letters: &str) -> Facts {
     }
 }
 
-fn answer(facts: &mut Facts, nth: usize) -> &mut Answer {
-    facts.members[nth].answer.as_mut().unwrap()
+fn response_of(facts: &mut Facts, nth: usize) -> &mut MemberReport {
+    facts.members[nth].response.as_mut().unwrap()
 }
 
 fn verdict(facts: &mut Facts) -> &mut Verdict {
-    answer(facts, 3).report.as_mut().unwrap().verdict.as_mut().unwrap()
+    response_of(facts, 3).report.as_mut().unwrap().verdict.as_mut().unwrap()
 }
 
 /// The stage, the exit code, and the text without its line breaks.
-fn told(facts: &Facts, flags: &str) -> (Stage, i32, String) {
-    let advice = Advice::new(facts, &wishes(&line_of(&format!("migrate {flags}")).unwrap()).unwrap());
+fn reported(facts: &Facts, flags: &str) -> (Stage, i32, String) {
+    let advice = Advice::new(facts, &options(&line_of(&format!("migrate {flags}")).unwrap()).unwrap());
     let text = output::text(facts, &advice);
     assert!(text.lines().all(|line| line.len() <= 80 || line.contains("--initial-cluster=")), "{text}");
     (
@@ -128,7 +128,7 @@ fn each_stage_has_its_next_step() {
         ("hh", "--back --in-place", Stage::Ready, 0, "The cluster is unavailable meanwhile."),
         ("eee", "--back", Stage::Done, 0, "All members are etcd."),
     ] {
-        let (found, exit, text) = told(&cluster(letters), flags);
+        let (found, exit, text) = reported(&cluster(letters), flags);
         assert!(
             (found, exit) == (stage, code) && text.contains(said),
             "{letters} {flags}: {found:?} {exit} {text}"
@@ -142,37 +142,37 @@ fn no_member_is_named_while_something_is_wrong_or_missing() {
     let cases: [(&str, Change, i32, &str); 25] = [
         (
             "eee",
-            |facts| answer(facts, 2).status.version = "3.6.13".into(),
+            |facts| response_of(facts, 2).status.version = "3.6.13".into(),
             1,
             "are 3.5.33, 3.6.14 or 3.7.1. Upgrade",
         ),
         (
             "ehhs",
-            |facts| answer(facts, 2).report.as_mut().unwrap().keeps_cluster_version = false,
+            |facts| response_of(facts, 2).report.as_mut().unwrap().keeps_cluster_version = false,
             1,
             "m3 will upgrade the cluster version",
         ),
         (
             "hhh",
-            |facts| answer(facts, 2).refusal = Some("timed out".into()),
+            |facts| response_of(facts, 2).rejection = Some("timed out".into()),
             1,
             "m3 failed to serve a client",
         ),
         (
             "eee",
-            |facts| answer(facts, 0).status.errors.push("memberID:9  alarm:NOSPACE".into()),
+            |facts| response_of(facts, 0).status.errors.push("memberID:9  alarm:NOSPACE".into()),
             1,
             "left over from a removed member",
         ),
         (
             "eees",
-            |facts| answer(facts, 3).list.as_mut().unwrap()[1].is_learner = true,
+            |facts| response_of(facts, 3).list.as_mut().unwrap()[1].is_learner = true,
             1,
             "2 is a learner at http://h2:2380 according to m4",
         ),
         (
             "eee",
-            |facts| drop(answer(facts, 1).list.as_mut().unwrap().pop()),
+            |facts| drop(response_of(facts, 1).list.as_mut().unwrap().pop()),
             1,
             "according to m1, m3; but unknown according to m2.",
         ),
@@ -181,23 +181,23 @@ fn no_member_is_named_while_something_is_wrong_or_missing() {
         ("ehen", |_| {}, 1, "The learner 4 is not responding"),
         ("eees", |facts| facts.leader = 0, 1, "no leader"),
         ("eee", |facts| facts.managers.push("k3s"), 1, "k3s manages this cluster"),
-        ("eees", |facts| answer(facts, 1).status.version = "3.4.37".into(), 1, "Upgrade the cluster to 3.5"),
-        ("eees", |facts| answer(facts, 1).status.version = "3.8.0".into(), 1, "m2 is etcd 3.8.0"),
+        ("eees", |facts| response_of(facts, 1).status.version = "3.4.37".into(), 1, "Upgrade the cluster to 3.5"),
+        ("eees", |facts| response_of(facts, 1).status.version = "3.8.0".into(), 1, "m2 is etcd 3.8.0"),
         (
             "eees",
-            |facts| answer(facts, 0).status.errors.push("memberID:2 alarm:NOSPACE".into()),
+            |facts| response_of(facts, 0).status.errors.push("memberID:2 alarm:NOSPACE".into()),
             1,
             "NOSPACE alarm is active. Delete keys",
         ),
         (
             "eees",
-            |facts| answer(facts, 3).status.errors.push("no space in memory".into()),
+            |facts| response_of(facts, 3).status.errors.push("no space in memory".into()),
             1,
             "m4 reports: no space in memory",
         ),
         (
             "eees",
-            |facts| answer(facts, 0).status.downgrade_info.enabled = true,
+            |facts| response_of(facts, 0).status.downgrade_info.enabled = true,
             1,
             "downgrade is in progress",
         ),
@@ -213,18 +213,18 @@ fn no_member_is_named_while_something_is_wrong_or_missing() {
         ("eees", |facts| facts.users = Agreement::Unknown, 3, "The users could not be compared"),
         (
             "eees",
-            |facts| facts.members[3].answer = Err("h4: etcdserver: user name is empty".into()),
+            |facts| facts.members[3].response = Err("h4: etcdserver: user name is empty".into()),
             1,
             "m4 requires authentication",
         ),
         ("eees", |facts| verdict(facts).equal = 0, 3, "No comparison has found equal data"),
         ("eees", |facts| facts.now += 3 * 3_600, 3, "No comparison could be made for 3 hours"),
-        ("ehes", |facts| answer(facts, 1).is_behind = true, 3, "m2 is catching up"),
+        ("ehes", |facts| response_of(facts, 1).is_behind = true, 3, "m2 is catching up"),
     ];
     for (letters, change, code, said) in cases {
         let mut facts = cluster(letters);
         change(&mut facts);
-        let (_, exit, text) = told(&facts, "");
+        let (_, exit, text) = reported(&facts, "");
         assert!(exit == code && text.contains(said) && !text.contains(" next "), "{said}: {exit} {text}");
     }
 }
@@ -234,9 +234,9 @@ fn a_wrong_list_leads_to_no_advice_about_the_real_voters() {
     let mut facts = cluster("hee");
     for nth in [1, 2] {
         facts.members[nth].listed.is_learner = true;
-        answer(&mut facts, 0).list.as_mut().unwrap()[nth].is_learner = true;
+        response_of(&mut facts, 0).list.as_mut().unwrap()[nth].is_learner = true;
     }
-    let (_, exit, text) = told(&facts, "");
+    let (_, exit, text) = reported(&facts, "");
     assert!(
         exit == 1 && text.contains("different member lists") && !text.contains("member remove"),
         "{text}"
@@ -245,7 +245,7 @@ fn a_wrong_list_leads_to_no_advice_about_the_real_voters() {
 
 #[test]
 fn an_older_etcd_is_in_the_way_only_before_the_first_voter_is_replaced() {
-    for (letters, version, has_users, flags, code, is_told) in [
+    for (letters, version, has_users, flags, code, is_reported) in [
         ("eees", "3.5.35", true, "", 1, true),
         ("eees", "3.5.35", false, "", 0, false),
         ("eees", "3.5.36", true, "", 0, false),
@@ -256,35 +256,35 @@ fn an_older_etcd_is_in_the_way_only_before_the_first_voter_is_replaced() {
         ("ehh", "3.6.4", true, "--back", 0, true),
     ] {
         let mut facts = Facts { has_users, ..cluster(letters) };
-        answer(&mut facts, 0).status.version = version.into();
-        let (_, exit, text) = told(&facts, flags);
+        response_of(&mut facts, 0).status.version = version.into();
+        let (_, exit, text) = reported(&facts, flags);
         let names_it = text.contains(&format!("etcd {version} applies requests that etchd rejects"));
-        assert_eq!((exit, names_it), (code, is_told), "{letters} {version} {flags}: {text}");
+        assert_eq!((exit, names_it), (code, is_reported), "{letters} {version} {flags}: {text}");
     }
 }
 
 #[test]
-fn an_etcd_that_refuses_users_after_a_snapshot_is_restarted() {
-    let restarts = |letters, version: &str, refusal: Option<&str>| {
+fn an_etcd_that_rejects_users_after_a_snapshot_is_restarted() {
+    let restarts = |letters, version: &str, rejection: Option<&str>| {
         let mut facts = Facts { has_users: true, ..cluster(letters) };
-        answer(&mut facts, 2).status.version = version.into();
-        answer(&mut facts, 2).refusal = refusal.map(str::to_owned);
-        let (stage, exit, text) = told(&facts, "--back");
+        response_of(&mut facts, 2).status.version = version.into();
+        response_of(&mut facts, 2).rejection = rejection.map(str::to_owned);
+        let (stage, exit, text) = reported(&facts, "--back");
         (stage, exit, text.contains("of m3: # Stop the server. etcd $FLAGS #"))
     };
-    let refusal = Some("etcdserver: invalid auth token");
+    let rejection = Some("etcdserver: invalid auth token");
     assert_eq!(restarts("hhl", "3.5.5", None), (Stage::Mixed, 0, true));
     assert_eq!(restarts("hhl", "3.5.6", None), (Stage::Mixed, 0, false));
-    assert_eq!(restarts("eee", "3.5.1", refusal), (Stage::Mixed, 0, true));
-    assert_eq!(restarts("eee", "3.5.6", refusal), (Stage::Done, 1, false));
+    assert_eq!(restarts("eee", "3.5.1", rejection), (Stage::Mixed, 0, true));
+    assert_eq!(restarts("eee", "3.5.6", rejection), (Stage::Done, 1, false));
 }
 
 #[test]
 fn a_learner_of_etchd_is_in_the_way_only_where_its_place_is_needed() {
     for (letters, flags, code) in [("hhhs", "", 0), ("ehes", "", 0), ("eees", "", 1), ("hhhs", "--back", 1)] {
         let mut facts = cluster(letters);
-        answer(&mut facts, 3).report.as_mut().unwrap().verdict = None;
-        assert_eq!(told(&facts, flags).1, code, "{letters} {flags}");
+        response_of(&mut facts, 3).report.as_mut().unwrap().verdict = None;
+        assert_eq!(reported(&facts, flags).1, code, "{letters} {flags}");
     }
 }
 
@@ -300,9 +300,9 @@ fn the_quota_warning_allows_for_the_larger_database_of_etcd() {
         ("hee", "", 90, true),
     ] {
         let mut facts = cluster(letters);
-        let status = &mut answer(&mut facts, 0).status;
+        let status = &mut response_of(&mut facts, 0).status;
         (status.db_size, status.db_size_quota) = (percent, 100);
-        let text = told(&facts, flags).2;
+        let text = reported(&facts, flags).2;
         assert_eq!(text.contains("--quota-backend-bytes"), warns, "{letters} {flags} {percent}: {text}");
     }
 }
@@ -311,7 +311,7 @@ fn the_quota_warning_allows_for_the_larger_database_of_etcd() {
 fn names_are_text_and_passwords_are_not_printed() {
     let mut facts = cluster("hhh");
     facts.members[1].listed.name = "a'; b\n\x1b[2J".into();
-    let (_, _, text) = told(&facts, "--back --user root:secret --cacert $ca");
+    let (_, _, text) = reported(&facts, "--back --user root:secret --cacert $ca");
     assert!(
         text.contains("--cacert='$ca' --user=root member add")
             && !text.contains("secret")

@@ -160,7 +160,7 @@ fn cluster_id(facts: &Facts) -> Option<u64> {
 }
 
 fn endpoint(member: &Member) -> Result<&String, &String> {
-    member.answer.as_ref().map(|response| &response.endpoint)
+    member.response.as_ref().map(|response| &response.endpoint)
 }
 
 fn say(line: &str) -> i32 {
@@ -231,7 +231,7 @@ impl Replacer<'_> {
 
 /// Decides whether a failed request is worth another survey.
 fn classify(error: &CallError) -> Blocked {
-    let CallError::Refused(rejection) = error else { return Blocked::Transient(error.to_string()) };
+    let CallError::Rejected(rejection) = error else { return Blocked::Transient(error.to_string()) };
     if rejection.text == status::LEARNER_NOT_READY.message {
         Blocked::CatchingUp
     } else if rejection.text == status::TOO_MANY_LEARNERS.message {

@@ -152,7 +152,7 @@ fn check_other(member: &Member) -> Result<(), Blocked> {
     if !member.has_run() {
         return fatal(format!("member {name} was added but has not started. Start or remove it first."));
     }
-    match &member.answer {
+    match &member.response {
         _ if member.listed.is_learner => Ok(()),
         Err(error) => fatal(format!(
             "{name} does not respond ({}), so removing another member could cost the quorum. Restart {name} \
@@ -182,7 +182,7 @@ fn check_urls_are_free<'a>(
 fn check_needs_no_confirmation(facts: &Facts, old: &Member) -> Result<(), Blocked> {
     let mut reasons = Vec::new();
     // It may be the result of a replacement that this machine has no record of.
-    if old.answer.is_ok() {
+    if old.response.is_ok() {
         reasons.push(format!("{} is running.", old.name()));
     }
     // The API does not report the limit, and the new learner would be rejected only after the removal.
@@ -219,7 +219,7 @@ fn resume(
             new.listed.id
         ));
     }
-    match &new.answer {
+    match &new.response {
         _ if !new.has_run() => Ok(Step::AwaitStart(new.listed.id)),
         // The leader would also promote a learner that caught up and then died, which can cost the quorum.
         Err(error) => fatal(format!(
@@ -235,7 +235,7 @@ fn resume(
 /// because replacing that one has to be requested explicitly.
 fn finish(saved: &Replacement, new: &Member, options: &Options) -> Result<Step, Blocked> {
     let has_other_urls = options.peer_urls.as_ref().is_some_and(|urls| *urls != saved.peer_urls);
-    if new.answer.is_ok() && !has_other_urls {
+    if new.response.is_ok() && !has_other_urls {
         return Ok(Step::Finish { replacement: saved.clone(), new_id: new.listed.id });
     }
     let problem = if has_other_urls { "has other peer URLs" } else { "does not respond" };

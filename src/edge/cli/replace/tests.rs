@@ -2,7 +2,7 @@
 //! `tests/compat/replace.py` runs whole replacements.
 
 use super::*;
-use crate::migrate::facts::{Agreement, Answer};
+use crate::migrate::facts::{Agreement, MemberReport};
 use etchd_member::config::commands::line_of;
 use etchd_state::usage::messages::ListedMember;
 use etchd_tool::messages::StatusResponse;
@@ -18,17 +18,17 @@ fn cluster(words: &str) -> Facts {
             client_urls: Vec::new(),
             is_learner: word.contains('l'),
         };
-        let response = Answer {
+        let response = MemberReport {
             endpoint: String::new(),
             status: StatusResponse { leader: u64::from(!word.contains('w')), ..StatusResponse::default() },
             report: None,
             is_behind: word.contains('b'),
             list: None,
-            refusal: None,
+            rejection: None,
         };
         Member {
             listed,
-            answer: if word.contains(['d', 'u']) { Err("down".to_owned()) } else { Ok(response) },
+            response: if word.contains(['d', 'u']) { Err("down".to_owned()) } else { Ok(response) },
         }
     };
     Facts {

@@ -32,7 +32,7 @@ pub struct Exported {
 /// # Errors
 /// Why nothing was saved.
 pub fn export(
-    folder: &Path,
+    directory: &Path,
     log: Option<&Path>,
     file: &Path,
     safeguards: &Safeguards,
@@ -41,11 +41,11 @@ pub fn export(
     if fs::symlink_metadata(file).is_ok() {
         return Err(exists(file));
     }
-    let resting = OfflineDataDir::open(folder, log)?;
+    let resting = OfflineDataDir::open(directory, log)?;
     let parent = file.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
     let place =
         parent.canonicalize().map_err(|error| format!("{} can't be used: {error}", parent.display()))?;
-    let own = [folder.to_owned(), resting.data.log().path().to_owned()];
+    let own = [directory.to_owned(), resting.data.log().path().to_owned()];
     if own.iter().filter_map(|own| own.canonicalize().ok()).any(|own| place.starts_with(own)) {
         return Err(format!(
             "{} is inside the data or WAL directory, which this command never modifies: save it elsewhere",
@@ -97,7 +97,7 @@ fn describe(contents: &Contents, notes: &[String]) -> String {
             writeln!(report, "{what:<12} {more} more of this kind").expect("a string takes everything");
         }
     };
-    list("put right", &contents.mended);
+    list("put right", &contents.repaired);
     list("lost", &contents.lost);
     let voters = contents.state.members().iter().filter(|member| !member.is_learner).count();
     // What a lone member has written is committed.

@@ -6,7 +6,7 @@
 //! Not here: the formats, and what can be read of damaged files (`state::checkpoint`, `store::mvcc`,
 //! `consensus::wal`).
 
-mod ask;
+mod prompt;
 mod database;
 mod export;
 mod recover;
@@ -24,7 +24,7 @@ use etchd_consensus::raft::EntryKind;
 use etchd_consensus::wal::{self, Identity, Outcome};
 use etchd_member::recovery::{self, OnProgress, RecoverError, recover_error};
 use etchd_platform::disk::{
-    DataDirectory, DiskError, ReceivedFiles, has_data_of_etcd, is_rolling_back, own_folder, share_lock,
+    DataDirectory, DiskError, ReceivedFiles, has_data_of_etcd, is_rolling_back, own_directory, share_lock,
     two_states,
 };
 use etchd_platform::log::progress::{Progress, Unit};
@@ -43,31 +43,31 @@ struct OfflineDataDir {
 
 impl OfflineDataDir {
     /// Opens a directory. `log` is the directory of its log if that is elsewhere.
-    fn open(folder: &Path, log: Option<&Path>) -> Result<OfflineDataDir, String> {
-        let shown = folder.display();
-        if is_rolling_back(folder) {
-            return Err(DiskError::UnfinishedRollback(folder.to_owned()).to_string());
+    fn open(directory: &Path, log: Option<&Path>) -> Result<OfflineDataDir, String> {
+        let shown = directory.display();
+        if is_rolling_back(directory) {
+            return Err(DiskError::UnfinishedRollback(directory.to_owned()).to_string());
         }
-        let own = own_folder(folder);
+        let own = own_directory(directory);
         if !own.try_exists().map_err(|error| format!("{shown}: {error}"))? {
-            return Err(if has_data_of_etcd(folder) {
+            return Err(if has_data_of_etcd(directory) {
                 format!("{shown} contains etcd data: use etchd import to read it")
             } else {
                 format!("{shown} contains no etchd data")
             });
         }
-        let own_lock = keep_servers_out(&own, folder)?;
-        if two_states(folder) {
-            return Err(DiskError::TwoStates(folder.to_owned()).to_string());
+        let own_lock = keep_servers_out(&own, directory)?;
+        if two_states(directory) {
+            return Err(DiskError::TwoStates(directory.to_owned()).to_string());
         }
-        let received = ReceivedFiles::new(folder);
+        let received = ReceivedFiles::new(directory);
         if received.mark().is_ok_and(|mark| mark.is_some()) {
             return Err(format!(
                 "{shown} has just received a snapshot from another member, which is installed at the next \
                  startup: start the member once, then stop it"
             ));
         }
-        let data = DataDirectory::unlocked(folder, log);
+        let data = DataDirectory::unlocked(directory, log);
         let is_empty = data.log().segments().is_ok_and(|segments| segments.is_empty());
         if log.is_none()
             && (is_empty || !data.log().path().exists())
@@ -117,7 +117,7 @@ struct Contents {
     /// What is lost.
     lost: Vec<String>,
     /// What was damaged, and could be put right.
-    mended: Vec<String>,
+    repaired: Vec<String>,
 }
 
 /// Does work that counts bytes. If it takes long, a terminal shows its progress.
@@ -154,7 +154,7 @@ fn read(data: &DataDirectory) -> Result<Contents, String> {
         is_outdated_copy: log.verdict == wal::End::OutdatedCopy,
         is_auth_uncertain: false,
         lost: Vec::new(),
-        mended: Vec::new(),
+        repaired: Vec::new(),
     };
     for entry in log.entries.iter().filter(|entry| entry.index > restored.applied.1) {
         if let Err(error) = replay(&mut contents.state, entry, None) {

@@ -4,16 +4,16 @@ use std::fs;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
-use super::ask::ask;
+use super::prompt::confirm;
 use super::safeguards::Plan;
 use super::{Contents, OfflineDataDir, Safeguards, lease_ttl_min, read, with_progress};
-use etchd_consensus::cluster::survivors::{Survivor, Unfit, Verdict, judge};
+use etchd_consensus::cluster::survivors::{Survivor, InvalidSurvivors, Verdict, evaluate};
 use etchd_consensus::cluster::{Member, context};
 use etchd_consensus::raft::{ConfChange, ConfChangeKind, MemberId};
 use etchd_consensus::wal;
 use etchd_member::recovery::{self, Found, recover_error, replace_state};
 use etchd_platform::disk::{
-    DataDirectory, DiskOptions, MEMBER, OWN, Relocation, Syncs, is_inside, own_folder,
+    DataDirectory, DiskOptions, MEMBER, OWN, Relocation, Syncs, is_inside, own_directory,
 };
 use etchd_platform::os::clock::Clock;
 use etchd_state::apply::Applier;
@@ -37,10 +37,10 @@ pub fn run(line: &CommandLine) -> Result<i32, String> {
 }
 
 fn places(line: &CommandLine) -> Result<Vec<Place>, String> {
-    let mut folders: Vec<Place> = Vec::new();
+    let mut directories: Vec<Place> = Vec::new();
     for (flag, value) in &line.0 {
-        match (*flag, folders.last_mut()) {
-            (None, _) => folders.push((value.into(), None)),
+        match (*flag, directories.last_mut()) {
+            (None, _) => directories.push((value.into(), None)),
             (Some("wal-dir"), Some((_, log @ None))) => *log = Some(value.into()),
             (Some("wal-dir"), _) => {
                 return Err("each --wal-dir must follow the data directory it belongs to".to_owned());
@@ -48,51 +48,51 @@ fn places(line: &CommandLine) -> Result<Vec<Place>, String> {
             (Some(_), _) => {}
         }
     }
-    if folders.is_empty() {
+    if directories.is_empty() {
         return Err("specify the data directory of at least one surviving member".to_owned());
     }
-    Ok(folders)
+    Ok(directories)
 }
 
-fn recover(folders: &[Place], safeguards: &Safeguards, is_agreed: bool) -> Result<(), String> {
+fn recover(directories: &[Place], safeguards: &Safeguards, is_agreed: bool) -> Result<(), String> {
     let mut found = Vec::new();
-    for (folder, log) in folders {
+    for (directory, log) in directories {
         // All of them are looked at before anything is said about one, because a server that runs makes all
         // of it pointless.
-        found.push((folder, OfflineDataDir::open(folder, log.as_deref())?));
+        found.push((directory, OfflineDataDir::open(directory, log.as_deref())?));
     }
     let (mut survivors, mut places, mut auths) = (Vec::new(), Vec::new(), Vec::new());
     let mut has_outdated_copy = false;
-    for (folder, resting) in found {
-        print(&format!("{}\n", folder.display()));
+    for (directory, resting) in found {
+        print(&format!("{}\n", directory.display()));
         match look(&resting) {
             Ok(Examined { survivor, change, auth, is_outdated_copy }) => {
                 has_outdated_copy |= is_outdated_copy;
                 print(&describe(&survivor));
                 survivors.push(survivor);
-                places.push((folder, resting, change));
+                places.push((directory, resting, change));
                 auths.push(auth);
             }
             Err(problem) => _ = print(&format!("  can't be used: {problem}\n")),
         }
     }
-    let told = |unfit| match unfit {
-        Unfit::Nobody => {
+    let reported = |invalid| match invalid {
+        InvalidSurvivors::Nobody => {
             "none of these directories can be used. Salvage the readable data from one with etchd inspect \
              --export, or restore a backup"
                 .to_owned()
         }
-        Unfit::Apart(one, other) => format!(
+        InvalidSurvivors::Apart(one, other) => format!(
             "{} and {} belong to different clusters: specify directories from one cluster only",
             places[one].0.display(),
             places[other].0.display()
         ),
-        Unfit::Twice(one, other) => format!(
+        InvalidSurvivors::Twice(one, other) => format!(
             "{} and {} have the WAL of the same member: specify each member once, with its own WAL",
             places[one].0.display(),
             places[other].0.display()
         ),
-        Unfit::Histories(one, other) => format!(
+        InvalidSurvivors::Histories(one, other) => format!(
             "{} and {} have different histories, so neither is newer. One of them predates a restore or \
              recovery that kept the IDs. Nothing was changed: specify only the directories that the \
              cluster used most recently",
@@ -100,7 +100,7 @@ fn recover(folders: &[Place], safeguards: &Safeguards, is_agreed: bool) -> Resul
             places[other].0.display()
         ),
     };
-    let verdict = judge(&survivors).map_err(told)?;
+    let verdict = evaluate(&survivors).map_err(reported)?;
     if places.len() > 1 {
         // Two histories can have numbers that fit. The data is read again, because that of all members may
         // not fit into the memory.
@@ -108,30 +108,30 @@ fn recover(folders: &[Place], safeguards: &Safeguards, is_agreed: bool) -> Resul
         for (other, (survivor, (_, _, change))) in survivors.iter().zip(&places).enumerate() {
             let in_newest = change_at(&mut newest, survivor.committed.1);
             if change.is_some() && in_newest.is_some() && *change != in_newest {
-                return Err(told(Unfit::Histories(other, verdict.newest)));
+                return Err(reported(InvalidSurvivors::Histories(other, verdict.newest)));
             }
         }
     }
     let survivor = &survivors[verdict.newest];
     let revision = survivor.revision;
-    let (folder, resting, _) = places.swap_remove(verdict.newest);
+    let (directory, resting, _) = places.swap_remove(verdict.newest);
     let Some(own) = survivor.members.iter().find(|member| member.id == survivor.id) else {
-        return Err(format!("{} belongs to a member that was removed from its cluster", folder.display()));
+        return Err(format!("{} belongs to a member that was removed from its cluster", directory.display()));
     };
     let others: Vec<&Member> = survivor.members.iter().filter(|member| member.id != own.id).collect();
     let (auth, may_lack_writes) = (&auths[verdict.newest], !verdict.is_complete || has_outdated_copy);
     let plan = safeguards.plan(revision, auth, may_lack_writes, may_lack_writes && auth.has_users());
     let is_alone = others.is_empty() && !own.is_learner;
     if is_alone && plan.as_ref().is_ok_and(Plan::is_empty) && !read(&resting.data)?.has_uncommitted_change {
-        print(&format!("\n{} has no other members: start it with its usual flags.\n", folder.display()));
+        print(&format!("\n{} has no other members: start it with its usual flags.\n", directory.display()));
         return Ok(());
     }
-    print(&format!("\nThe newest data is in {}, at revision {revision}.\n", folder.display()));
+    print(&format!("\nThe newest data is in {}, at revision {revision}.\n", directory.display()));
     print(&losses(&verdict, has_outdated_copy));
     let plan = plan?;
     plan.notes.iter().for_each(|note| _ = print(&format!("In the new cluster, {note}.\n")));
-    let question = format!("Make {} a new cluster, without the other members?", folder.display());
-    match is_agreed.then_some(true).or_else(|| ask(&question)) {
+    let query = format!("Make {} a new cluster, without the other members?", directory.display());
+    match is_agreed.then_some(true).or_else(|| confirm(&query)) {
         Some(true) => {}
         Some(false) => return Err("nothing was changed".to_owned()),
         None => {
@@ -144,8 +144,8 @@ fn recover(folders: &[Place], safeguards: &Safeguards, is_agreed: bool) -> Resul
     let log = resting.data.log().path().to_owned();
     // This lets go of the lock, which the next step takes for itself.
     drop(resting);
-    leave_others(folder, &log, own, &others, &plan)?;
-    print(&next_steps(folder, own, &others, wrong_owner(folder, &log).as_deref()));
+    leave_others(directory, &log, own, &others, &plan)?;
+    print(&next_steps(directory, own, &others, wrong_owner(directory, &log).as_deref()));
     Ok(())
 }
 
@@ -161,8 +161,8 @@ struct Examined {
 /// Reads the data of a member.
 fn look(resting: &OfflineDataDir) -> Result<Examined, String> {
     let mut contents = read(&resting.data)?;
-    if let Some(damage) = contents.lost.first().or(contents.mended.first()) {
-        return Err(format!("it is corrupt ({damage})"));
+    if let Some(corruption) = contents.lost.first().or(contents.repaired.first()) {
+        return Err(format!("it is corrupt ({corruption})"));
     }
     let identity = contents.identity.ok_or("it does not record which member it belongs to")?;
     let members = contents.state.members().to_vec();
@@ -228,26 +228,26 @@ fn losses(verdict: &Verdict, has_outdated_copy: bool) -> String {
 
 /// Removes all other members and applies `plan`, in one atomic step.
 fn leave_others(
-    folder: &Path,
+    directory: &Path,
     log: &Path,
     own: &Member,
     others: &[&Member],
     plan: &Plan,
 ) -> Result<(), String> {
-    let wal_dir = Some(log.to_owned()).filter(|log| *log != own_folder(folder).join("log"));
+    let wal_dir = Some(log.to_owned()).filter(|log| *log != own_directory(directory).join("log"));
     // A copy that has followed the link has the data twice, and the two must not come to differ.
-    if folder.join(MEMBER).join(OWN).exists() {
+    if directory.join(MEMBER).join(OWN).exists() {
         let relocated =
-            Relocation::begin(folder).and_then(|found| found.map(Relocation::carry_out).transpose());
+            Relocation::begin(directory).and_then(|found| found.map(Relocation::carry_out).transpose());
         relocated.map_err(|error| error.to_string())?;
     }
-    let options = DiskOptions { data_dir: folder.to_owned(), wal_dir, syncs: Syncs::On };
+    let options = DiskOptions { data_dir: directory.to_owned(), wal_dir, syncs: Syncs::On };
     let data = DataDirectory::open(&options).map_err(|error| error.to_string())?;
     let found = with_progress(|on_progress| {
         recovery::recover(wal::Config::standard(), &data, Clock.entropy_u64(), on_progress)
     });
     let Found::Log(log) = found.map_err(|error| recover_error(error, &data).to_string())? else {
-        return Err(format!("{} no longer has a WAL", folder.display()));
+        return Err(format!("{} no longer has a WAL", directory.display()));
     };
     let change = |kind, member: u64, context: Vec<u8>| ConfChange {
         id: 0,
@@ -271,12 +271,12 @@ fn leave_others(
 
 /// The command that gives the new files to the owner of the directory, if they belong to somebody else. The
 /// server could not open them.
-fn wrong_owner(folder: &Path, log: &Path) -> Option<String> {
-    let owner = fs::metadata(folder).ok()?;
+fn wrong_owner(directory: &Path, log: &Path) -> Option<String> {
+    let owner = fs::metadata(directory).ok()?;
     let owner = (owner.uid(), owner.gid());
     let mut files = fs::read_dir(log).ok()?.filter_map(|file| file.ok()?.metadata().ok());
     let is_wrong = files.any(|file| file.uid() != owner.0);
-    let places = [Some(folder), Some(log).filter(|log| !is_inside(log, folder))];
+    let places = [Some(directory), Some(log).filter(|log| !is_inside(log, directory))];
     let places: Vec<String> =
         places.iter().flatten().map(|place| quoted(&place.display().to_string())).collect();
     is_wrong.then(|| format!("chown -R {}:{} {}", owner.0, owner.1, places.join(" ")))
@@ -284,7 +284,7 @@ fn wrong_owner(folder: &Path, log: &Path) -> Option<String> {
 
 /// Says how to go on. A directory does not tell on which machine it will run, so the steps cover that of each
 /// member.
-fn next_steps(folder: &Path, own: &Member, others: &[&Member], chown: Option<&str>) -> String {
+fn next_steps(directory: &Path, own: &Member, others: &[&Member], chown: Option<&str>) -> String {
     let chown = chown.map_or_else(String::new, |command| format!("\n   Before that: {command}"));
     let scheme = if own.peer_urls.iter().any(|url| url.starts_with("https:")) { "https" } else { "http" };
     let name = |member: &Member| quoted(if member.name.is_empty() { "NAME" } else { &member.name });
@@ -304,7 +304,7 @@ fn next_steps(folder: &Path, own: &Member, others: &[&Member], chown: Option<&st
     let additions: String = others.iter().copied().chain([own]).map(add).collect();
     format!(
         "
-{folder} is now a single-member cluster. Next:
+{directory} is now a single-member cluster. Next:
 
 1. Move the old data of all members aside, except this directory. Never start
    them with it: together they would form the old cluster again.
@@ -315,7 +315,7 @@ fn next_steps(folder: &Path, own: &Member, others: &[&Member], chown: Option<&st
 {additions}   Start each with an empty data directory, the settings that this prints, and
    --auto-promote.
 ",
-        folder = folder.display(),
+        directory = directory.display(),
         own = name(own)
     )
 }
@@ -336,7 +336,7 @@ mod tests {
     fn a_log_belongs_to_the_directory_before_it() {
         let parsed =
             |line: &str| places(&etchd_member::config::commands::line_of(&format!("recover {line}"))?);
-        let place = |folder: &str, log: Option<&str>| (folder.into(), log.map(PathBuf::from));
+        let place = |directory: &str, log: Option<&str>| (directory.into(), log.map(PathBuf::from));
         let expected = vec![place("a", Some("x")), place("b", None), place("c", Some("y"))];
         assert_eq!(parsed("a --wal-dir x b -y c --wal-dir=y"), Ok(expected));
         for wrong in ["--wal-dir x a", "a --wal-dir x --wal-dir y", "a --wal-dir", "a --wal", "-y"] {

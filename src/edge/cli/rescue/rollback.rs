@@ -10,15 +10,15 @@ use etchd_consensus::raft;
 use etchd_consensus::wal::{self, Identity, Outcome};
 use etchd_member::config::arguments::from_arguments;
 use etchd_member::housekeeping::quota;
-use etchd_member::import::{StartFlags, etcd_cluster_version, refusal_in};
+use etchd_member::import::{StartFlags, etcd_cluster_version, rejection_in};
 use etchd_member::recovery::{self, data_error, raft_error, recover_error};
 use etchd_member::start::StartError;
 use etchd_platform::disk::{
     DataDirectory, DiskError, EtcdFiles, Layout, RollbackDirectory, has_data_of_etcd, has_former_layout,
-    has_note, is_in_use, is_mirrored, is_rolling_back, own_folder,
+    has_note, is_in_use, is_mirrored, is_rolling_back, own_directory,
 };
 use etchd_platform::os::clock::Clock;
-use etchd_sequencer::etcd::rollback::{Refusal, Rollback, Version};
+use etchd_sequencer::etcd::rollback::{Rejection, Rollback, Version};
 use etchd_sequencer::etcd::snapshot::defragmented_bytes;
 use etchd_state::apply::Applier;
 use etchd_state::apply::alarms::kind;
@@ -93,7 +93,7 @@ fn roll_back(layout: &Layout, successor: &Successor<'_>) -> Result<String, Strin
             );
         }
         vec![("resumed", "an interrupted rollback".to_owned())]
-    } else if has_data_of_etcd(data_dir) && !has_note(data_dir) && is_missing(&own_folder(data_dir)) {
+    } else if has_data_of_etcd(data_dir) && !has_note(data_dir) && is_missing(&own_directory(data_dir)) {
         verify(layout, target)?;
         directory.clean_up().map_err(disk_problem)?;
         return Ok(format!("{} already contains etcd data\n", shown(data_dir)));
@@ -149,7 +149,7 @@ fn open(layout: &Layout) -> Result<OfflineDataDir, String> {
              directory is a copy, that would convert the original's WAL: convert copies on another machine."
         ));
     }
-    match refusal_in(layout, StartFlags::default()) {
+    match rejection_in(layout, StartFlags::default()) {
         Some(problem) => Err(format!("{problem}. Start etchd to see how to resolve this.")),
         None => Ok(resting),
     }
@@ -157,7 +157,7 @@ fn open(layout: &Layout) -> Result<OfflineDataDir, String> {
 
 /// Reads the data as strictly as a server does. Salvaged data must not rejoin its cluster.
 fn read(data: &DataDirectory) -> Result<(Identity, Applier, raft::Start), String> {
-    data.refuse_outdated_log()
+    data.reject_outdated_log()
         .map_err(data_error)
         .and_then(|()| recovery::check_memory(data))
         .map_err(explain)?;
@@ -174,7 +174,7 @@ fn read(data: &DataDirectory) -> Result<(Identity, Applier, raft::Start), String
     };
     log.verdict.warning().inspect(|warning| complain(&format!("warning: {warning}")));
     let start = recovery::take_start(&restored, &mut log).unwrap_or_default();
-    start.check().map_err(|refused| explain(raft_error(refused)))?;
+    start.check().map_err(|rejected| explain(raft_error(rejected)))?;
     if recovery::may_have_wrong_members(&restored, Some(&start)) && !data.has_checked_members() {
         return Err(format!(
             "an earlier release stored the member list, and no peer has confirmed it. {SETTLE}"
@@ -193,7 +193,7 @@ fn convert(
     let target = successor.version;
     let (identity, mut state, log) = read(data)?;
     let rollback = Rollback::new(identity, &mut state, log).map_err(|error| error.to_string())?;
-    rollback.check(target).map_err(|refusal| explain_refusal(refusal, target))?;
+    rollback.check(target).map_err(|rejection| explain_rejection(rejection, target))?;
     let view = &rollback.view;
     check_rules(&rollback, successor)?;
     let mut database = Database::measure(view);
@@ -257,21 +257,21 @@ fn explain(error: StartError) -> String {
     format!("{error}\nWhat to do: {}", error.advice())
 }
 
-fn explain_refusal(refusal: Refusal, target: Version) -> String {
-    let (reason, next_step) = match refusal {
-        Refusal::Removed => (
+fn explain_rejection(rejection: Rejection, target: Version) -> String {
+    let (reason, next_step) = match rejection {
+        Rejection::Removed => (
             "this member was removed from its cluster".to_owned(),
             "Add it again with `etcdctl member add`, and start etcd with an empty data directory.".to_owned(),
         ),
-        Refusal::Unsettled => (
+        Rejection::Unsettled => (
             "this member has not finished joining, or has not recorded the new cluster version".to_owned(),
             SETTLE.to_owned(),
         ),
-        Refusal::SecondLearner => (
+        Rejection::SecondLearner => (
             "this member has not recorded whether --max-learners allowed a second learner".to_owned(),
             SETTLE.to_owned(),
         ),
-        Refusal::ClusterNewer(cluster @ Version(major, minor)) => {
+        Rejection::ClusterNewer(cluster @ Version(major, minor)) => {
             let mut step = format!("Use --to {cluster}.");
             let mut lowest = cluster;
             if cluster == Version::own() {
@@ -287,13 +287,13 @@ fn explain_refusal(refusal: Refusal, target: Version) -> String {
             }
             (format!("the cluster version is {cluster}"), step)
         }
-        Refusal::ClusterOlder(cluster) => (
+        Rejection::ClusterOlder(cluster) => (
             format!("the cluster version is {cluster}, and etcd does not support skipping a minor version"),
             format!(
                 "Use --to {cluster}, or first restart all members as etchd with --keep-cluster-version=false."
             ),
         ),
-        Refusal::OtherDowngrade(other) => (
+        Rejection::OtherDowngrade(other) => (
             format!("a downgrade to {other} is in progress"),
             "Start etchd and run `etcdctl downgrade cancel`.".to_owned(),
         ),

@@ -18,7 +18,7 @@ use etchd_state::apply::Applier;
 use etchd_state::apply::align::last_applied;
 use etchd_state::apply::replay::replay;
 use etchd_state::checkpoint::{
-    FormatError, LEASE_TTL_UNKNOWN, Manifest, Replicated, Restore, SegmentEntry, in_order, mend, rebuild,
+    FormatError, LEASE_TTL_UNKNOWN, Manifest, Replicated, Restore, SegmentEntry, in_order, repair, rebuild,
 };
 use etchd_stdx::limits::log::BLOCK_BYTES;
 use etchd_stdx::types::{LogIndex, Revision, Term};
@@ -33,7 +33,7 @@ const SALVAGING: &str = "salvaging readable data";
 #[derive(Default)]
 struct Findings {
     lost: Vec<String>,
-    mended: Vec<String>,
+    repaired: Vec<String>,
 }
 
 /// The state of a checkpoint, as far as it can be read.
@@ -105,8 +105,8 @@ impl Findings {
                     path.display()
                 ));
             }
-            Err(FormatError::Damaged) => mend(&bytes).and_then(|bytes| decode(&bytes).ok()).inspect(|_| {
-                self.mended.push(format!("a flipped bit in {}", path.display()));
+            Err(FormatError::Corrupt) => repair(&bytes).and_then(|bytes| decode(&bytes).ok()).inspect(|_| {
+                self.repaired.push(format!("a flipped bit in {}", path.display()));
             }),
             decoded => decoded.ok(),
         };
@@ -212,8 +212,8 @@ impl Findings {
     /// Says what a segment of records lacks.
     fn records(&mut self, path: &Path, salvaged: &SalvagedSegment, is_missing: bool) {
         let path = path.display();
-        if salvaged.mended > 0 {
-            self.mended.push(flipped_bits(salvaged.mended, &path));
+        if salvaged.repaired > 0 {
+            self.repaired.push(flipped_bits(salvaged.repaired, &path));
         }
         for LostRecords { offset, bytes, after, before, change } in &salvaged.lost {
             let place = if is_missing {
@@ -238,8 +238,8 @@ impl Findings {
     fn go_on(mut self, data: &DataDirectory, checkpoint: Checkpoint, log: &SalvagedLog) -> Contents {
         let Checkpoint { mut state, applied, lacks_state, .. } = checkpoint;
         let path = data.log().path().display().to_string();
-        if log.mended > 0 {
-            self.mended.push(flipped_bits(log.mended, &path));
+        if log.repaired > 0 {
+            self.repaired.push(flipped_bits(log.repaired, &path));
         }
         let newest = log.entries.last_key_value().map(|(index, entry)| (entry.term, *index));
         let last = newest.max(applied).unwrap_or_default();
@@ -273,7 +273,7 @@ impl Findings {
                 state.store().revision()
             ));
         }
-        let Findings { lost, mended } = self;
+        let Findings { lost, repaired } = self;
         let may_lack_entries = !has_manifest || lost.len() > lost_before;
         Contents {
             state,
@@ -286,7 +286,7 @@ impl Findings {
             // No later entry can reveal that the lost end enabled authentication.
             is_auth_uncertain: lacks_state || lacks_end || may_lack_entries && uses_auth,
             lost,
-            mended,
+            repaired,
         }
     }
 }

@@ -13,8 +13,8 @@ use termion::raw::IntoRawMode as _;
 use termion::screen::IntoAlternateScreen as _;
 use termion::{clear, color, cursor, style};
 
-use super::ask::{Failure, UsageClient};
-use super::members::{Answer, Probe, Target};
+use super::client::{Failure, UsageClient};
+use super::members::{MemberSample, Probe, Target};
 use super::summary::{Choice, MEASURES, Summary};
 use super::{screen, text};
 use etchd_platform::os::clock::Clock;
@@ -33,22 +33,22 @@ const SIZES_PAUSE_MAX: Duration = Duration::from_secs(60);
 const RESIZE_CHECK: Duration = Duration::from_millis(100);
 
 enum ScreenEvent {
-    Answer(usize, Box<Answer>),
+    Response(usize, Box<MemberSample>),
     Sizes(SizeResponse),
     Key(Key),
 }
 
 /// Shows the view until the user ends it, and returns the exit code.
 pub(super) fn run(servers: Servers, targets: Vec<Target>, choice: Choice) -> i32 {
-    let (servers, (sender, news)) = (Arc::new(servers), channel());
+    let (servers, (sender, events)) = (Arc::new(servers), channel());
     let begin = |(member, target): (usize, Target)| {
-        let (servers, sender, (ask, asked)) = (Arc::clone(&servers), sender.clone(), channel());
-        thread::spawn(move || poll(Probe::new(&servers, &target), member, choice.window, &asked, &sender));
-        ask
+        let (servers, sender, (request, requested)) = (Arc::clone(&servers), sender.clone(), channel());
+        thread::spawn(move || poll(Probe::new(&servers, &target), member, choice.window, &requested, &sender));
+        request
     };
     let windows: Vec<Sender<Window>> = targets.iter().cloned().enumerate().map(begin).collect();
-    let waiting = |target: &Target| target.unanswered(Failure::Other("no response yet".to_owned()));
-    let answers = targets.iter().map(waiting).collect();
+    let waiting = |target: &Target| target.outstanding(Failure::Other("no response yet".to_owned()));
+    let responses = targets.iter().map(waiting).collect();
     let (for_sizes, sizes) = (Arc::clone(&servers), sender.clone());
     thread::spawn(move || poll_sizes(&for_sizes, &targets, &sizes));
     let for_signal = sender.clone();
@@ -59,7 +59,7 @@ pub(super) fn run(servers: Servers, targets: Vec<Target>, choice: Choice) -> i32
     // A signal ends the view as a key does, so that the terminal is given back.
     let shown = Signals::install().and_then(|mut signals| {
         signals.on_signal(move || _ = for_signal.send(ScreenEvent::Key(Key::Char('q'))))?;
-        show(answers, choice, &windows, &news)
+        show(responses, choice, &windows, &events)
     });
     match shown {
         Ok(()) => signals::received().map_or(0, signals::end_by),
@@ -75,11 +75,11 @@ fn poll(
     mut probe: Probe<'_>,
     member: usize,
     mut window: Window,
-    asked: &Receiver<Window>,
-    news: &Sender<ScreenEvent>,
+    requested: &Receiver<Window>,
+    events: &Sender<ScreenEvent>,
 ) {
-    while news.send(ScreenEvent::Answer(member, Box::new(probe.look(window)))).is_ok() {
-        match asked.recv_timeout(REFRESH) {
+    while events.send(ScreenEvent::Response(member, Box::new(probe.look(window)))).is_ok() {
+        match requested.recv_timeout(REFRESH) {
             Ok(other) => window = other,
             Err(RecvTimeoutError::Timeout) => {}
             Err(RecvTimeoutError::Disconnected) => return,
@@ -87,13 +87,13 @@ fn poll(
     }
 }
 
-fn poll_sizes(servers: &Servers, targets: &[Target], news: &Sender<ScreenEvent>) {
+fn poll_sizes(servers: &Servers, targets: &[Target], events: &Sender<ScreenEvent>) {
     loop {
         let began = Clock.now();
-        let ask =
+        let request =
             |endpoint: &String| UsageClient::new(servers, endpoint).size(&SizeRequest::for_largest()).ok();
         let mut endpoints = targets.iter().flat_map(|target| &target.endpoints);
-        if endpoints.find_map(ask).is_some_and(|sizes| news.send(ScreenEvent::Sizes(sizes)).is_err()) {
+        if endpoints.find_map(request).is_some_and(|sizes| events.send(ScreenEvent::Sizes(sizes)).is_err()) {
             return;
         }
         thread::sleep(REFRESH.max(SIZES_PAUSE_FACTOR * Clock.now().since(began)).min(SIZES_PAUSE_MAX));
@@ -101,22 +101,22 @@ fn poll_sizes(servers: &Servers, targets: &[Target], news: &Sender<ScreenEvent>)
 }
 
 fn show(
-    mut answers: Vec<Answer>,
+    mut responses: Vec<MemberSample>,
     mut choice: Choice,
     windows: &[Sender<Window>],
-    news: &Receiver<ScreenEvent>,
+    events: &Receiver<ScreenEvent>,
 ) -> io::Result<()> {
     let mut terminal = cursor::HideCursor::from(io::stdout().into_raw_mode()?.into_alternate_screen()?);
     let mut sizes = None;
     loop {
         let size = terminal_size();
-        draw(&mut terminal, &Summary::new(&answers, sizes.as_ref(), choice), size)?;
-        let mut next = news.recv_timeout(RESIZE_CHECK);
+        draw(&mut terminal, &Summary::new(&responses, sizes.as_ref(), choice), size)?;
+        let mut next = events.recv_timeout(RESIZE_CHECK);
         while matches!(next, Err(RecvTimeoutError::Timeout)) && terminal_size() == size {
-            next = news.recv_timeout(RESIZE_CHECK);
+            next = events.recv_timeout(RESIZE_CHECK);
         }
         match next {
-            Ok(ScreenEvent::Answer(member, answer)) => answers[member] = *answer,
+            Ok(ScreenEvent::Response(member, response)) => responses[member] = *response,
             Ok(ScreenEvent::Sizes(found)) => sizes = Some(found),
             Ok(ScreenEvent::Key(Key::Char('q') | Key::Ctrl('c' | 'd')))
             | Err(RecvTimeoutError::Disconnected) => {

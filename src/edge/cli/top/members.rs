@@ -1,7 +1,7 @@
 //! Which members `etchd top` shows, where each is reached, and what it has answered.
 
-use super::ask::{Failure, UsageClient};
-use super::state::{Trouble, state_of};
+use super::client::{Failure, UsageClient};
+use super::state::{Condition, state_of};
 use etchd_state::api::status::NOT_SUPPORTED_FOR_LEARNER;
 use etchd_state::usage::Window;
 use etchd_state::usage::messages::{ListedMember, MemberState, TopResponse};
@@ -28,14 +28,14 @@ impl Target {
     }
 
     /// What is known about it without an answer.
-    pub(super) fn unanswered(&self, failure: Failure) -> Answer {
-        self.name(Answer::new(self.endpoints.first().map_or("", String::as_str), Err(failure), None))
+    pub(super) fn outstanding(&self, failure: Failure) -> MemberSample {
+        self.name(MemberSample::new(self.endpoints.first().map_or("", String::as_str), Err(failure), None))
     }
 
-    fn name(&self, answer: Answer) -> Answer {
+    fn name(&self, response: MemberSample) -> MemberSample {
         match self.listed.clone() {
-            Some((id, name)) => Answer { id: Some(id), name: Some(name), ..answer },
-            None => answer,
+            Some((id, name)) => MemberSample { id: Some(id), name: Some(name), ..response },
+            None => response,
         }
     }
 }
@@ -47,9 +47,9 @@ impl Target {
 pub(super) fn list(servers: &Servers) -> Result<Vec<Target>, String> {
     let mut failures = Vec::new();
     for endpoint in &servers.endpoints {
-        let mut asker = UsageClient::new(servers, endpoint);
-        match ask_for_members(&mut asker) {
-            Ok((own, members)) => return Ok(targets(members, own, endpoint, asker.is_secure())),
+        let mut requester = UsageClient::new(servers, endpoint);
+        match request_member_list(&mut requester) {
+            Ok((own, members)) => return Ok(targets(members, own, endpoint, requester.is_secure())),
             Err(failure) => failures.push(format!("{endpoint}: {failure}")),
         }
     }
@@ -57,13 +57,13 @@ pub(super) fn list(servers: &Servers) -> Result<Vec<Target>, String> {
 }
 
 /// The id of the member that is asked, and all members.
-fn ask_for_members(asker: &mut UsageClient<'_>) -> Result<(u64, Vec<ListedMember>), Failure> {
+fn request_member_list(requester: &mut UsageClient<'_>) -> Result<(u64, Vec<ListedMember>), Failure> {
     let other = |why: &str| Failure::Other(why.to_owned());
-    match asker.members() {
+    match requester.members() {
         Ok(list) if !list.members.is_empty() => Ok((list.header.member_id, list.members)),
         Ok(_) | Err(Failure::IsEtcd) => Err(other("this server lists no members")),
         Err(Failure::Other(why)) if why == NOT_SUPPORTED_FOR_LEARNER.message => {
-            match asker.top(Window::Now) {
+            match requester.top(Window::Now) {
                 Ok(report) if !report.members.is_empty() => Ok((report.member_id, report.members)),
                 _ => Err(other("this learner lists no members: specify a voter in --endpoints")),
             }
@@ -89,7 +89,7 @@ fn targets(mut members: Vec<ListedMember>, own: u64, endpoint: &str, is_secure: 
 
 /// What is known about a member at one moment.
 #[derive(Clone, Debug, PartialEq)]
-pub(super) struct Answer {
+pub(super) struct MemberSample {
     /// Where it was asked; empty if it has no address.
     pub(super) endpoint: String,
     pub(super) id: Option<u64>,
@@ -98,15 +98,15 @@ pub(super) struct Answer {
     pub(super) figures: Result<TopResponse, Failure>,
 }
 
-impl Answer {
+impl MemberSample {
     /// `status` stands in for what the figures do not tell.
     pub(super) fn new(
         endpoint: &str,
         figures: Result<TopResponse, Failure>,
         status: Option<StatusResponse>,
-    ) -> Answer {
+    ) -> MemberSample {
         let (report, status) = (figures.as_ref().ok(), status.as_ref());
-        Answer {
+        MemberSample {
             endpoint: endpoint.to_owned(),
             id: report.map(|report| report.member_id).or_else(|| Some(status?.header.member_id)),
             name: report.map(|report| report.member_name.clone()),
@@ -122,8 +122,8 @@ impl Answer {
         }
     }
 
-    pub(super) fn troubles(&self) -> impl Iterator<Item = Trouble> {
-        Trouble::ALL.into_iter().filter(|trouble| self.state.is_some_and(|state| trouble.is_in(&state)))
+    pub(super) fn conditions(&self) -> impl Iterator<Item = Condition> {
+        Condition::ALL.into_iter().filter(|condition| self.state.is_some_and(|state| condition.is_in(&state)))
     }
 }
 
@@ -131,40 +131,40 @@ impl Answer {
 pub(super) struct Probe<'a> {
     target: &'a Target,
     /// One for each address, beginning with the one that is tried first.
-    askers: Vec<(&'a str, UsageClient<'a>)>,
+    requesters: Vec<(&'a str, UsageClient<'a>)>,
 }
 
 impl<'a> Probe<'a> {
     pub(super) fn new(servers: &'a Servers, target: &'a Target) -> Probe<'a> {
-        let askers =
+        let requesters =
             target.endpoints.iter().map(|endpoint| (endpoint.as_str(), UsageClient::new(servers, endpoint)));
-        Probe { target, askers: askers.collect() }
+        Probe { target, requesters: requesters.collect() }
     }
 
     /// The member's figures and state. If no address answers, this has the failure of the first one.
-    pub(super) fn look(&mut self, window: Window) -> Answer {
+    pub(super) fn look(&mut self, window: Window) -> MemberSample {
         let mut failed = None;
-        for _ in 0..self.askers.len() {
-            let (endpoint, asker) = &mut self.askers[0];
-            let figures = asker.top(window);
+        for _ in 0..self.requesters.len() {
+            let (endpoint, requester) = &mut self.requesters[0];
+            let figures = requester.top(window);
             // etcd and members on other machines still report their status.
             let needs_status = matches!(figures, Err(Failure::IsEtcd | Failure::NotLocal));
-            let status = needs_status.then(|| asker.status().ok()).flatten();
-            let mut answer = Answer::new(endpoint, figures, status);
-            match (answer.id, &self.target.listed) {
+            let status = needs_status.then(|| requester.status().ok()).flatten();
+            let mut response = MemberSample::new(endpoint, figures, status);
+            match (response.id, &self.target.listed) {
                 (None, _) => {}
                 // Members that keep the default of --advertise-client-urls all have the same address.
                 (Some(id), Some((listed, _))) if id != *listed => {
                     let why = "another member responds there; check --advertise-client-urls";
-                    answer = Answer::new(endpoint, Err(Failure::Other(why.to_owned())), None);
+                    response = MemberSample::new(endpoint, Err(Failure::Other(why.to_owned())), None);
                 }
-                (Some(_), _) if answer.name.is_some() => return answer,
-                (Some(_), _) => return self.target.name(answer),
+                (Some(_), _) if response.name.is_some() => return response,
+                (Some(_), _) => return self.target.name(response),
             }
-            failed.get_or_insert(answer);
-            self.askers.rotate_left(1);
+            failed.get_or_insert(response);
+            self.requesters.rotate_left(1);
         }
-        failed.map_or_else(|| self.target.unanswered(Failure::NotStarted), |answer| self.target.name(answer))
+        failed.map_or_else(|| self.target.outstanding(Failure::NotStarted), |response| self.target.name(response))
     }
 }
 

@@ -4,7 +4,7 @@
 //! Always true: nothing that a server sends reaches the terminal without being escaped.
 //! Not here: how a member finds its figures (`state::usage`).
 
-mod ask;
+mod client;
 mod live;
 mod members;
 mod screen;
@@ -16,7 +16,7 @@ mod text;
 use std::io::IsTerminal as _;
 use std::time::Duration;
 
-use self::ask::UsageClient;
+use self::client::UsageClient;
 use self::members::{Probe, Target};
 use self::summary::{Choice, MEASURES, Summary};
 use etchd_state::usage::Window;
@@ -52,17 +52,17 @@ pub fn run(line: &CommandLine) -> Result<i32, String> {
 }
 
 fn once(servers: &Servers, targets: &[Target], choice: Choice, is_json: bool) -> i32 {
-    let answers: Vec<_> = std::thread::scope(|scope| {
-        let ask = |target| scope.spawn(move || Probe::new(servers, target).look(choice.window));
-        let threads: Vec<_> = targets.iter().map(ask).collect();
+    let responses: Vec<_> = std::thread::scope(|scope| {
+        let request = |target| scope.spawn(move || Probe::new(servers, target).look(choice.window));
+        let threads: Vec<_> = targets.iter().map(request).collect();
         threads.into_iter().map(|thread| thread.join().expect("asking does not panic")).collect()
     });
-    let answering = answers.iter().find(|answer| answer.figures.is_ok());
-    let sizes = answering.and_then(|answer| {
-        UsageClient::new(servers, &answer.endpoint).size(&SizeRequest::for_largest()).ok()
+    let responding = responses.iter().find(|response| response.figures.is_ok());
+    let sizes = responding.and_then(|response| {
+        UsageClient::new(servers, &response.endpoint).size(&SizeRequest::for_largest()).ok()
     });
-    let has_failed = answers.iter().any(|answer| answer.figures.as_ref().is_err_and(ask::Failure::is_error));
-    let summary = Summary::new(&answers, sizes.as_ref(), choice);
+    let has_failed = responses.iter().any(|response| response.figures.as_ref().is_err_and(client::Failure::is_error));
+    let summary = Summary::new(&responses, sizes.as_ref(), choice);
     let (mut width, height) = PRINTED_SIZE;
     if std::io::stdout().is_terminal() {
         width = live::terminal_size().0.into();

@@ -1,8 +1,8 @@
 //! Lays a summary out in lines of text.
 
-use super::ask::Failure;
-use super::members::Answer;
-use super::state::Trouble;
+use super::client::Failure;
+use super::members::MemberSample;
+use super::state::Condition;
 use super::summary::{self, Row, Summary};
 use super::text::{self, columns, fit, pad, readable};
 use etchd_state::usage::Window;
@@ -89,16 +89,16 @@ fn row_line(
 }
 
 /// A member's name, with its role and its troubles.
-fn label(answer: &Answer) -> (String, String) {
-    let name = answer.name.as_ref().filter(|name| !name.is_empty());
-    let name = match (name, answer.id) {
+fn label(response: &MemberSample) -> (String, String) {
+    let name = response.name.as_ref().filter(|name| !name.is_empty());
+    let name = match (name, response.id) {
         (Some(name), _) => readable(name.as_bytes()),
-        (None, Some(id)) if answer.endpoint.is_empty() => format!("{id:x}"),
-        (None, _) => readable(answer.endpoint.as_bytes()),
+        (None, Some(id)) if response.endpoint.is_empty() => format!("{id:x}"),
+        (None, _) => readable(response.endpoint.as_bytes()),
     };
-    let is_learner = answer.state.is_some_and(|state| state.is_learner);
-    let roles = [answer.is_leader().then_some("leader"), is_learner.then_some("learner")];
-    let words: Vec<&str> = roles.into_iter().flatten().chain(answer.troubles().map(Trouble::name)).collect();
+    let is_learner = response.state.is_some_and(|state| state.is_learner);
+    let roles = [response.is_leader().then_some("leader"), is_learner.then_some("learner")];
+    let words: Vec<&str> = roles.into_iter().flatten().chain(response.conditions().map(Condition::name)).collect();
     (name, if words.is_empty() { String::new() } else { format!(" ({})", words.join(", ")) })
 }
 
@@ -107,7 +107,7 @@ fn label(answer: &Answer) -> (String, String) {
 fn members(summary: &Summary<'_>, width: usize, lines: &mut Vec<String>) {
     let is_wide = width >= WIDE;
     let labels: Vec<_> = summary.members.iter().map(label).collect();
-    let reports = summary.members.iter().flat_map(|answer| &answer.figures);
+    let reports = summary.members.iter().flat_map(|response| &response.figures);
     let most_cores = reports.map(|report| report.core_nanoseconds.len()).fold(2, usize::max);
     let free = width.saturating_sub(MEMBER_COLUMNS[usize::from(is_wide)]).max(20);
     let names = labels.iter().map(|(name, words)| columns(name) + words.len() + 2);
@@ -121,39 +121,39 @@ fn members(summary: &Summary<'_>, width: usize, lines: &mut Vec<String>) {
         |label: &str, size: &str, rest: &str| format!("{}{size:SIZE_COLUMNS$}{rest}", pad(label, names));
     let headings = ["LOG", "REQ/S", "ERR/S", "READ MS", "WRITE MS", "SYNC/S", "LOGGED/S"];
     lines.push(line("MEMBER", "SIZE/QUOTA", &numbers("CORES", headings.map(str::to_owned))));
-    for (answer, (name, words)) in summary.members.iter().zip(labels) {
+    for (response, (name, words)) in summary.members.iter().zip(labels) {
         let mut label = format!(" {}{words}", fit(&name, width.saturating_sub(words.len() + 1)));
         if columns(&label) >= names {
             lines.push(std::mem::take(&mut label));
         }
-        let size = answer.state.map_or("?".to_owned(), |state| match state.quota_bytes {
+        let size = response.state.map_or("?".to_owned(), |state| match state.quota_bytes {
             0 => units::short_bytes(state.size_bytes),
             quota => format!("{}/{}", units::short_bytes(state.size_bytes), units::short_bytes(quota)),
         });
-        let why = match &answer.figures {
+        let why = match &response.figures {
             Ok(report) => {
                 lines.push(line(&label, &size, &numbers(&core_loads(report, cores), member_numbers(report))));
                 continue;
             }
             Err(Failure::NotLocal) => "its load is shown only on its machine".to_owned(),
-            Err(failure @ Failure::Other(_)) if answer.name.is_some() => {
-                format!("{}: {failure}", readable(answer.endpoint.as_bytes()))
+            Err(failure @ Failure::Other(_)) if response.name.is_some() => {
+                format!("{}: {failure}", readable(response.endpoint.as_bytes()))
             }
             Err(failure) => failure.to_string(),
         };
-        let start = if answer.state.is_some() { line(&label, &size, "") } else { pad(&label, names) };
+        let start = if response.state.is_some() { line(&label, &size, "") } else { pad(&label, names) };
         lines.extend(text::wrap(&start, &why, width));
     }
 }
 
 /// Explains each trouble that some member has, once.
 fn notes(summary: &Summary<'_>, width: usize, lines: &mut Vec<String>) {
-    for trouble in Trouble::ALL {
-        if summary.members.iter().flat_map(Answer::troubles).any(|had| had == trouble) {
-            lines.push(format!("{WARNING}{}: {}", trouble.name(), trouble.meaning()));
+    for condition in Condition::ALL {
+        if summary.members.iter().flat_map(MemberSample::conditions).any(|had| had == condition) {
+            lines.push(format!("{WARNING}{}: {}", condition.name(), condition.meaning()));
         }
     }
-    if summary.members.iter().any(|answer| answer.figures == Err(Failure::NotLocal)) {
+    if summary.members.iter().any(|response| response.figures == Err(Failure::NotLocal)) {
         let note = "Members on other machines show their load only while authentication is on.";
         lines.extend(text::wrap("", note, width));
     }
@@ -211,12 +211,12 @@ mod tests {
 
     #[test]
     fn every_terminal_gets_printable_lines_that_fit() {
-        let mut answers = summary::tests::cluster();
-        answers[2].name = Some("東京".repeat(60));
-        answers[2].state = Some(MemberState { has_corrupt_alarm: true, ..MemberState::default() });
-        let report = answers[2].figures.as_mut().expect("it has answered");
+        let mut responses = summary::tests::cluster();
+        responses[2].name = Some("東京".repeat(60));
+        responses[2].state = Some(MemberState { has_corrupt_alarm: true, ..MemberState::default() });
+        let report = responses[2].figures.as_mut().expect("it has answered");
         report.prefixes.push(UsageRow::new(format!("/{}/", "é東".repeat(40)).as_bytes(), [1, 0, 0, 0, 0]));
-        let summary = Summary::new(&answers, None, CHOICE);
+        let summary = Summary::new(&responses, None, CHOICE);
         for (width, height) in [(0, 0), (1, 1), (30, 9), (80, 23), (110, 14), (300, 90)] {
             let lines = table(&summary, (width, height));
             assert!(lines.len() <= height);
@@ -243,9 +243,9 @@ mod tests {
     }
 
     #[test]
-    fn troubles_stand_beside_the_names_and_are_explained_in_80_columns() {
-        let mut answers = summary::tests::cluster();
-        let well = answers[0].state.expect("it has one");
+    fn conditions_stand_beside_the_names_and_are_explained_in_80_columns() {
+        let mut responses = summary::tests::cluster();
+        let well = responses[0].state.expect("it has one");
         let full = MemberState { has_no_space_alarm: true, is_disk_full: true, ..well };
         let lost = MemberState {
             leader_id: 0,
@@ -254,17 +254,17 @@ mod tests {
             has_corrupt_alarm: true,
             ..well
         };
-        answers[1].figures = Err(Failure::NotLocal);
+        responses[1].figures = Err(Failure::NotLocal);
         for (nth, (name, state)) in
             [("a", well), ("b", well), ("c", full), ("d", lost)].into_iter().enumerate()
         {
-            let answer = &mut answers[nth];
-            answer.name = Some(name.to_owned());
-            answer.id = Some(nth as u64 + 1);
-            answer.state = Some(state);
+            let response = &mut responses[nth];
+            response.name = Some(name.to_owned());
+            response.id = Some(nth as u64 + 1);
+            response.state = Some(state);
         }
-        answers[4].figures = Err(Failure::Other("word ".repeat(20)));
-        let lines = table(&Summary::new(&answers, None, CHOICE), (80, 24));
+        responses[4].figures = Err(Failure::Other("word ".repeat(20)));
+        let lines = table(&Summary::new(&responses, None, CHOICE), (80, 24));
         let expected = "\
 MEMBER                  SIZE/QUOTA CORES    LOG  REQ/S ERR/S   READ MS  WRITE MS
  a (leader)             1.5M/2G    50% 50%   0%      0     6         -         -
@@ -278,7 +278,7 @@ MEMBER                  SIZE/QUOTA CORES    LOG  REQ/S ERR/S   READ MS  WRITE MS
         assert_eq!(lines[1..10].join("\n"), expected);
         assert_eq!(
             lines.iter().filter(|line| is_warning(line) && line.len() < 80).count(),
-            Trouble::ALL.len()
+            Condition::ALL.len()
         );
     }
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use super::ask::UsageClient;
+use super::client::UsageClient;
 use super::{FORMATS, text};
 use etchd_state::usage::messages::{SizeRequest, SizeResponse, SizeRow};
 use etchd_state::usage::printable;

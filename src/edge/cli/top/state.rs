@@ -6,7 +6,7 @@ use etchd_tool::messages::StatusResponse;
 
 /// Why a member refuses requests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Trouble {
+pub(super) enum Condition {
     NoLeader,
     Corrupt,
     DiskFull,
@@ -14,39 +14,39 @@ pub(super) enum Trouble {
     NoSpace,
 }
 
-impl Trouble {
-    pub(super) const ALL: [Trouble; 5] =
-        [Trouble::NoLeader, Trouble::Corrupt, Trouble::DiskFull, Trouble::MemoryFull, Trouble::NoSpace];
+impl Condition {
+    pub(super) const ALL: [Condition; 5] =
+        [Condition::NoLeader, Condition::Corrupt, Condition::DiskFull, Condition::MemoryFull, Condition::NoSpace];
 
     pub(super) fn is_in(self, state: &MemberState) -> bool {
         match self {
-            Trouble::NoLeader => state.leader_id == 0,
-            Trouble::Corrupt => state.has_corrupt_alarm,
-            Trouble::DiskFull => state.is_disk_full,
-            Trouble::MemoryFull => state.is_memory_full,
-            Trouble::NoSpace => state.has_no_space_alarm,
+            Condition::NoLeader => state.leader_id == 0,
+            Condition::Corrupt => state.has_corrupt_alarm,
+            Condition::DiskFull => state.is_disk_full,
+            Condition::MemoryFull => state.is_memory_full,
+            Condition::NoSpace => state.has_no_space_alarm,
         }
     }
 
     /// Its name in tables and in JSON.
     pub(super) fn name(self) -> &'static str {
         match self {
-            Trouble::NoLeader => "NO LEADER",
-            Trouble::Corrupt => "CORRUPT",
-            Trouble::DiskFull => "DISK FULL",
-            Trouble::MemoryFull => "MEMORY FULL",
-            Trouble::NoSpace => "NOSPACE",
+            Condition::NoLeader => "NO LEADER",
+            Condition::Corrupt => "CORRUPT",
+            Condition::DiskFull => "DISK FULL",
+            Condition::MemoryFull => "MEMORY FULL",
+            Condition::NoSpace => "NOSPACE",
         }
     }
 
     /// What it means and what helps. With the name it fits into 80 columns.
     pub(super) fn meaning(self) -> &'static str {
         match self {
-            Trouble::NoLeader => "no writes until a quorum of members is up and connected",
-            Trouble::Corrupt => "no writes; compare the members with etcdctl endpoint hashkv",
-            Trouble::DiskFull => "the member rejects puts until disk space is freed",
-            Trouble::MemoryFull => "the member rejects puts; delete and compact, or add memory",
-            Trouble::NoSpace => "no puts; compact or raise the quota, then etcdctl alarm disarm",
+            Condition::NoLeader => "no writes until a quorum of members is up and connected",
+            Condition::Corrupt => "no writes; compare the members with etcdctl endpoint hashkv",
+            Condition::DiskFull => "the member rejects puts until disk space is freed",
+            Condition::MemoryFull => "the member rejects puts; delete and compact, or add memory",
+            Condition::NoSpace => "no puts; compact or raise the quota, then etcdctl alarm disarm",
         }
     }
 }
@@ -73,22 +73,22 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_errors_of_a_status_are_told_apart() {
-        let troubles = |leader, errors: &[&str]| {
+    fn the_errors_of_a_status_are_distinguished() {
+        let conditions = |leader, errors: &[&str]| {
             let errors = errors.iter().map(ToString::to_string).collect();
             let state =
                 state_of(&StatusResponse { leader, errors, db_size_quota: -1, ..StatusResponse::default() });
             assert_eq!(state.quota_bytes, 0);
-            Trouble::ALL.into_iter().filter(|trouble| trouble.is_in(&state)).collect::<Vec<_>>()
+            Condition::ALL.into_iter().filter(|condition| condition.is_in(&state)).collect::<Vec<_>>()
         };
         let (alarm, disk) = ("memberID:1 alarm:NOSPACE ", "no space on the disk of the log: at least 40 MiB");
-        assert_eq!(troubles(1, &[]), []);
-        assert_eq!(troubles(0, &["memberID:1 alarm:CORRUPT"]), [Trouble::NoLeader, Trouble::Corrupt]);
-        assert_eq!(troubles(1, &[alarm]), [Trouble::NoSpace]);
-        assert_eq!(troubles(1, &[alarm, disk]), [Trouble::DiskFull]);
+        assert_eq!(conditions(1, &[]), []);
+        assert_eq!(conditions(0, &["memberID:1 alarm:CORRUPT"]), [Condition::NoLeader, Condition::Corrupt]);
+        assert_eq!(conditions(1, &[alarm]), [Condition::NoSpace]);
+        assert_eq!(conditions(1, &[alarm, disk]), [Condition::DiskFull]);
         assert_eq!(
-            troubles(1, &[alarm, alarm, "no space in memory: "]),
-            [Trouble::MemoryFull, Trouble::NoSpace]
+            conditions(1, &[alarm, alarm, "no space in memory: "]),
+            [Condition::MemoryFull, Condition::NoSpace]
         );
     }
 }

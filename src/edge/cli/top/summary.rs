@@ -4,9 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::{Value, json};
 
-use super::ask::Failure;
-use super::members::Answer;
-use super::state::Trouble;
+use super::client::Failure;
+use super::members::MemberSample;
+use super::state::Condition;
 use etchd_state::usage::messages::{Latency, SizeResponse, TopResponse, UsageRow};
 use etchd_state::usage::{Measure, Window, prefixes, printable};
 
@@ -48,7 +48,7 @@ pub(super) struct Row {
 /// All that is shown.
 pub(super) struct Summary<'a> {
     pub(super) choice: Choice,
-    pub(super) members: &'a [Answer],
+    pub(super) members: &'a [MemberSample],
     pub(super) clients: Vec<Row>,
     pub(super) prefixes: Vec<Row>,
     /// The largest prefixes and their bytes, if they are known.
@@ -56,12 +56,12 @@ pub(super) struct Summary<'a> {
 }
 
 impl<'a> Summary<'a> {
-    pub(super) fn new(answers: &'a [Answer], sizes: Option<&'a SizeResponse>, choice: Choice) -> Summary<'a> {
+    pub(super) fn new(responses: &'a [MemberSample], sizes: Option<&'a SizeResponse>, choice: Choice) -> Summary<'a> {
         // A member may have several of the addresses.
         let mut seen = BTreeSet::new();
-        let reports: Vec<&TopResponse> = answers
+        let reports: Vec<&TopResponse> = responses
             .iter()
-            .flat_map(|answer| &answer.figures)
+            .flat_map(|response| &response.figures)
             .filter(|report| seen.insert(report.member_id))
             .collect();
         let open = |row: &Row| if choice.measure == Measure::Watches { row.open_watches as f64 } else { 0.0 };
@@ -74,9 +74,9 @@ impl<'a> Summary<'a> {
         };
         Summary {
             choice,
-            members: answers,
+            members: responses,
             clients,
-            prefixes: prefixes::most_telling(&prefixes, |row| &row.name, weight)
+            prefixes: prefixes::most_informative(&prefixes, |row| &row.name, weight)
                 .into_iter()
                 .cloned()
                 .collect(),
@@ -144,27 +144,27 @@ fn rates_json([requests, bytes, cores, watches, events]: [f64; 5]) -> Value {
     })
 }
 
-fn member_json(answer: &Answer) -> Value {
-    let mut object = match &answer.figures {
+fn member_json(response: &MemberSample) -> Value {
+    let mut object = match &response.figures {
         Ok(report) => figures_json(report),
         Err(Failure::IsEtcd) => json!({ "server": "etcd" }),
         Err(failure) => json!({ "error": failure.to_string() }),
     };
-    object["endpoint"] = answer.endpoint.as_str().into();
-    if let Some(id) = answer.id {
+    object["endpoint"] = response.endpoint.as_str().into();
+    if let Some(id) = response.id {
         object["id"] = format!("{id:x}").into();
     }
-    if let Some(name) = &answer.name {
+    if let Some(name) = &response.name {
         object["name"] = printable(name.as_bytes()).into();
     }
-    if answer.figures.is_ok() || answer.state.is_some() {
-        object["is_leader"] = answer.is_leader().into();
+    if response.figures.is_ok() || response.state.is_some() {
+        object["is_leader"] = response.is_leader().into();
     }
-    if let Some(state) = &answer.state {
+    if let Some(state) = &response.state {
         object["is_learner"] = state.is_learner.into();
         object["size_bytes"] = state.size_bytes.into();
         object["quota_bytes"] = (state.quota_bytes > 0).then_some(state.quota_bytes).into();
-        object["troubles"] = answer.troubles().map(Trouble::name).collect();
+        object["troubles"] = response.conditions().map(Condition::name).collect();
     }
     object
 }
@@ -194,7 +194,7 @@ pub(super) mod tests {
     use etchd_state::usage::messages::MemberState;
 
     /// Two members, one of them at two addresses, an etcd, and a server that fails.
-    pub(crate) fn cluster() -> Vec<Answer> {
+    pub(crate) fn cluster() -> Vec<MemberSample> {
         let member = |member_id: u64, seconds: u64, requests: [u64; 2]| TopResponse {
             member_id,
             member_name: format!("m{member_id}\x1b[2J"),
@@ -218,25 +218,25 @@ pub(super) mod tests {
             ],
             ..TopResponse::default()
         };
-        let answers = vec![
+        let responses = vec![
             Ok(member(1, 1, [30, 20])),
             Ok(member(1, 1, [30, 20])),
             Ok(member(2, 2, [0, 40])),
             Err(Failure::IsEtcd),
             Err(Failure::Other("no\r\u{9b}".into())),
         ];
-        answers
+        responses
             .into_iter()
             .zip(0..)
-            .map(|(figures, host)| Answer::new(&format!("10.0.0.{host}:2379"), figures, None))
+            .map(|(figures, host)| MemberSample::new(&format!("10.0.0.{host}:2379"), figures, None))
             .collect()
     }
 
     #[test]
     fn rates_are_added_over_the_members_and_sorted_by_the_chosen_measure() {
-        let mut answers = cluster();
-        answers[2].state.as_mut().expect("it has one").is_disk_full = true;
-        let json = |measure| Summary::new(&answers, None, Choice { measure, window: Window::Now }).json();
+        let mut responses = cluster();
+        responses[2].state.as_mut().expect("it has one").is_disk_full = true;
+        let json = |measure| Summary::new(&responses, None, Choice { measure, window: Window::Now }).json();
         let by_requests = json(Measure::Requests);
         assert_eq!(by_requests["clients"][0]["client"], "user:hog\\n");
         assert_eq!(by_requests["clients"][0]["requests_per_second"], 40.0);

@@ -96,11 +96,11 @@ pub(super) fn fit(text: &str, width: usize) -> String {
 /// as far. What does not fit into four lines is left out.
 pub(super) fn wrap(start: &str, message: &str, width: usize) -> Vec<String> {
     const LINES_MAX: usize = 4;
-    let (mut lines, room) = (Vec::<String>::new(), width.saturating_sub(columns(start)));
+    let (mut lines, space) = (Vec::<String>::new(), width.saturating_sub(columns(start)));
     for word in message.split_whitespace() {
-        match lines.last_mut().filter(|line| columns(line) + 1 + columns(word) <= room) {
+        match lines.last_mut().filter(|line| columns(line) + 1 + columns(word) <= space) {
             Some(line) => *line += &format!(" {word}"),
-            None => lines.push(fit(word, room)),
+            None => lines.push(fit(word, space)),
         }
     }
     lines.resize(lines.len().clamp(1, LINES_MAX), String::new());

@@ -59,9 +59,9 @@ mod tests {
     fn more_streams_than_there_can_be_are_noted() {
         for (number, notices) in [("1", 0), ("1048576", 0), ("1048577", 1), ("4294967295", 0)] {
             let options = options(&format!("--max-concurrent-streams={number}"), "").expect("is valid");
-            let mut told = Vec::new();
-            assert_eq!(concurrent_streams_max(&options, &mut told).to_string(), number);
-            assert_eq!(told.len(), notices, "{told:?}");
+            let mut reported = Vec::new();
+            assert_eq!(concurrent_streams_max(&options, &mut reported).to_string(), number);
+            assert_eq!(reported.len(), notices, "{reported:?}");
         }
     }
 

@@ -75,7 +75,7 @@ impl Addresses {
         // If a configuration file leaves these URLs out, they have their defaults.
         let needs_advertised = options.is_set("listen-client-urls") && !options.is_from_file();
         if needs_advertised && !options.is_set("advertise-client-urls") {
-            found.refuse("--advertise-client-urls is required when --listen-client-urls is set explicitly");
+            found.reject("--advertise-client-urls is required when --listen-client-urls is set explicitly");
         }
         let peer_replaced = replace_host(&mut advertise_peer, PEER_URL_DEFAULT, &listen_peer, host);
         let client_replaced = replace_host(&mut advertise_client, CLIENT_URL_DEFAULT, &listen_client, host);
@@ -139,9 +139,9 @@ fn listeners(
     let peers_lack_certificate = security.is_some_and(|security| security.peers.is_none());
     for url in peer {
         if let Err(ConfigError(text)) = address_of(url) {
-            found.refuse(text);
+            found.reject(text);
         } else if peers_lack_certificate && url.scheme == Scheme::Https {
-            found.refuse(format!(
+            found.reject(format!(
                 "cannot listen on TLS for {}: KeyFile and CertFile are not presented (--peer-cert-file, --peer-key-file)",
                 url.socket_path()
             ));
@@ -150,7 +150,7 @@ fn listeners(
     let http = options.urls("listen-client-http-urls");
     let is_taken = |url: &&Url| client.iter().any(|other| other.socket_path() == url.socket_path());
     if let Some(url) = http.iter().find(is_taken) {
-        found.refuse(format!(
+        found.reject(format!(
             "cannot bind both --listen-client-urls and --listen-client-http-urls on the same url {}",
             url.as_str()
         ));
@@ -159,14 +159,14 @@ fn listeners(
     let has_certificate = security.is_none_or(|security| security.clients.is_some());
     if !has_certificate {
         for url in client.iter().chain(&http).filter(|url| url.scheme.is_secure()) {
-            found.refuse(format!(
+            found.reject(format!(
                 "TLS key/cert (--cert-file, --key-file) must be provided for client url {} with HTTPS scheme",
                 url.as_str()
             ));
         }
     }
     if !has_certificate && metrics.iter().any(|url| url.scheme.is_secure()) {
-        found.refuse("client TLS key/cert (--cert-file, --key-file) must be provided for metrics secure url");
+        found.reject("client TLS key/cert (--cert-file, --key-file) must be provided for metrics secure url");
     }
     let clients = if http.is_empty() { Serves::Clients } else { Serves::Grpc };
     let urls = client.iter().map(|url| (url, clients));
@@ -176,7 +176,7 @@ fn listeners(
         let (target, spoken) = match address_of(url) {
             Ok(target) => (target, spoken(url.scheme)),
             Err(ConfigError(text)) => {
-                found.refuse(text);
+                found.reject(text);
                 continue;
             }
         };
@@ -225,11 +225,11 @@ fn check_hosts(peer: &[Url], client: &[Url], found: &mut Findings) {
     };
     if let Some(reason) = empty_host(peer) {
         let all = texts(peer).join(",");
-        found.refuse(format!("--initial-advertise-peer-urls {all:?} must be \"host:port\" ({reason})"));
+        found.reject(format!("--initial-advertise-peer-urls {all:?} must be \"host:port\" ({reason})"));
     }
     if let Some(reason) = empty_host(client) {
         let all = texts(client).join(",");
-        found.refuse(format!(
+        found.reject(format!(
             "--advertise-client-urls {all:?} must be in the format \"host:port\", \"unix:/path/to/socket\" or \
              \"unixs:/path/to/socket\" ({reason})"
         ));

@@ -12,7 +12,7 @@ pub fn from_arguments(arguments: &[String]) -> Result<Config, String> {
         Ok(Command::Serve(options, _)) => options,
         Ok(Command::Version | Command::Help | Command::Check(..)) => unreachable!("none was asked for"),
         Err(OptionsError::Usage(text) | OptionsError::Word { text, .. }) => return Err(text),
-        Err(OptionsError::Refused(texts, _)) => return Err(texts.join("; ")),
+        Err(OptionsError::Rejected(texts, _)) => return Err(texts.join("; ")),
         Err(OptionsError::Conflict { variable, .. }) => unreachable!("{variable}: there are no variables"),
     };
     let host =

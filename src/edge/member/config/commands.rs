@@ -743,12 +743,12 @@ mod tests {
         ] {
             assert_eq!(line_of(line).expect_err(line), text);
         }
-        let refused = line_of("top --once=often").unwrap().is_set("once");
-        assert_eq!(refused, Err("invalid value \"often\" for --once: expected true or false".into()));
+        let rejected = line_of("top --once=often").unwrap().is_set("once");
+        assert_eq!(rejected, Err("invalid value \"often\" for --once: expected true or false".into()));
     }
 
     #[test]
-    fn any_bytes_are_read_or_refused_and_no_word_is_made_up() {
+    fn any_bytes_are_read_or_rejected_and_no_word_is_made_up() {
         let pieces: [&[u8]; 10] = [b"-", b"--", b"=", b"\xff", b"wal-dir", b"yes", b"w", b"user", b"x", b""];
         let (mut prng, mut read) = (Prng::new(1), 0);
         for round in 0..20_000 {

@@ -131,14 +131,14 @@ mod tests {
     }
 
     #[test]
-    fn what_etcd_refuses_is_refused() {
+    fn what_etcd_rejects_is_rejected() {
         for text in ["", "jot", "jwt,ttl", "jwt,ttl=1=2", "jwt,ttl=1s,ttl=1s", "jwt,ttl=5", "simple,x"] {
             assert!(read(text).is_err_and(|error| error.starts_with(INVALID)), "{text}");
         }
     }
 
     #[test]
-    fn other_options_are_told() {
+    fn other_options_are_notified() {
         let mut notices = Vec::new();
         signed_tokens("jwt,sign-method=HS256,a=b,c=", &mut notices).expect("is valid");
         assert_eq!(notices, [Notice::Adjusted("unknown JWT options: a, c".to_owned())]);

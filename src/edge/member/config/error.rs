@@ -31,7 +31,7 @@ pub(super) struct Findings {
 
 impl Findings {
     /// Adds an error.
-    pub(crate) fn refuse(&mut self, text: impl Into<String>) {
+    pub(crate) fn reject(&mut self, text: impl Into<String>) {
         self.errors.push(ConfigError(text.into()));
     }
 

@@ -479,8 +479,8 @@ mod tests {
             let expected = [("client-cert-auth", "true"), ("trusted-ca-file", "ca")];
             assert_eq!(found, expected.map(|(name, text)| (name, text.to_owned())), "{text}");
         }
-        for refused in ["ClientTLSInfo: {CRLFile: x, AllowedCN: y}", "HostWhitelist: {a: {}}"] {
-            assert!(read(refused).is_err_and(|error| error.contains("etchd does not support")), "{refused}");
+        for rejected in ["ClientTLSInfo: {CRLFile: x, AllowedCN: y}", "HostWhitelist: {a: {}}"] {
+            assert!(read(rejected).is_err_and(|error| error.contains("etchd does not support")), "{rejected}");
         }
     }
 

@@ -1347,9 +1347,9 @@ mod tests {
     /// The compiler cannot tell, because the sections ask for flags by name.
     #[test]
     fn every_flag_that_works_is_read_by_a_section() {
-        let folder = concat!(env!("CARGO_MANIFEST_DIR"), "/config");
+        let directory = concat!(env!("CARGO_MANIFEST_DIR"), "/config");
         let files =
-            std::fs::read_dir(folder).expect("the sources are there").map(|file| file.unwrap().path());
+            std::fs::read_dir(directory).expect("the sources are there").map(|file| file.unwrap().path());
         // These name flags without reading them.
         let others = ["file.rs", "flags.rs", "settings.rs", "tests.rs"];
         let mut source = String::new();
@@ -1358,14 +1358,14 @@ mod tests {
             source.push_str(text.split("#[cfg(test)]").next().expect("there is always a first part"));
         }
         // What these ask for is always done.
-        let asks_for_nothing = ["experimental-enable-lease-checkpoint-persist", "socket-reuse-address"];
+        let requests_nothing = ["experimental-enable-lease-checkpoint-persist", "socket-reuse-address"];
         for flag in FLAGS.iter().filter(|flag| flag.class == Class::Works) {
             // The flags for members are read like those for clients.
             let is_read = |name: &str| source.contains(&format!("\"{name}\""));
             assert!(
                 is_read(flag.name)
                     || is_read(flag.name.trim_start_matches("peer-"))
-                    || asks_for_nothing.contains(&flag.name),
+                    || requests_nothing.contains(&flag.name),
                 "no section reads --{}",
                 flag.name
             );

@@ -24,8 +24,8 @@ pub fn has_setting(options: &Options, arguments: &[String], environment: &[(Stri
 pub(super) fn read(options: &Options, found: &mut Findings) -> LogConfig {
     match options.text("logger").as_str() {
         "zap" => {}
-        "capnslog" => found.refuse("--logger=capnslog is removed in v3.5 (expected zap)"),
-        other => found.refuse(format!("unknown logger option {other:?} (expected zap)")),
+        "capnslog" => found.reject("--logger=capnslog is removed in v3.5 (expected zap)"),
+        other => found.reject(format!("unknown logger option {other:?} (expected zap)")),
     }
     let level = match options.text("log-level").to_lowercase().as_str() {
         // This is `--debug` of etcd 3.4, which counts only if `--log-level` is not set.
@@ -37,7 +37,7 @@ pub(super) fn read(options: &Options, found: &mut Findings) -> LogConfig {
         "dpanic" | "panic" | "fatal" => LogLevel::Fatal,
         _ => {
             let level = options.text("log-level");
-            found.refuse(format!(
+            found.reject(format!(
                 "unrecognized level: {level:?} (expected debug, info, warn, error, panic or fatal)"
             ));
             LogLevel::Info
@@ -47,17 +47,17 @@ pub(super) fn read(options: &Options, found: &mut Findings) -> LogConfig {
         "json" | "" => LogFormat::Json,
         "console" => LogFormat::Console,
         other => {
-            found.refuse(format!("unknown log format: {other}, supported values json, console"));
+            found.reject(format!("unknown log format: {other}, supported values json, console"));
             LogFormat::Json
         }
     };
     let outputs = LogOutput::parse_list(&options.text("log-outputs")).unwrap_or_else(|text| {
-        found.refuse(text);
+        found.reject(text);
         Vec::new()
     });
     let rotation = options.bool("enable-log-rotation").then(|| rotation(options, &outputs)).transpose();
     let rotation = rotation.unwrap_or_else(|ConfigError(text)| {
-        found.refuse(text);
+        found.reject(text);
         None
     });
     LogConfig { level, format, outputs, rotation }

@@ -93,7 +93,7 @@ pub enum OptionsError {
     /// is etcd's.
     Usage(String),
     /// etcd would log these errors and exit with code 1.
-    Refused(Vec<String>, Vec<Notice>),
+    Rejected(Vec<String>, Vec<Notice>),
     /// An argument is no flag. etcd would log this and exit with code 1.
     Word {
         /// etcd's error, which names the argument.
@@ -310,9 +310,9 @@ pub fn parse_into(
         Parsed::Help => return Ok(Command::Help),
         Parsed::Rest(rest) => rest,
     };
-    let refused = |text: String| Err(OptionsError::Refused(vec![text], Vec::new()));
+    let rejected = |text: String| Err(OptionsError::Rejected(vec![text], Vec::new()));
     if let Some(program @ ("gateway" | "grpc-proxy")) = arguments.first().map(String::as_str) {
-        return refused(format!(
+        return rejected(format!(
             "'etcd {program}' is not a server but a separate etcd tool, which etchd does not include: run \
              `etcd {program}` from an etcd release and point its endpoints at etchd"
         ));
@@ -348,10 +348,10 @@ pub fn parse_into(
     } else {
         let bytes = match (files.read)(&named) {
             Ok(bytes) => bytes,
-            Err(error) => return refused(format!("open {named}: {}", reason(&error))),
+            Err(error) => return rejected(format!("open {named}: {}", reason(&error))),
         };
         notices.push(Notice::File(named));
-        let contents = file::read(&bytes).map_err(|text| OptionsError::Refused(vec![text], Vec::new()))?;
+        let contents = file::read(&bytes).map_err(|text| OptionsError::Rejected(vec![text], Vec::new()))?;
         notices.extend(contents.warnings.into_iter().map(Notice::Adjusted));
         let (mut settings, mut errors) = read_settings(contents.settings);
         errors.extend(take_beside_file(&mut settings, options, &variable, &mut notices));
@@ -369,7 +369,7 @@ pub fn parse_into(
             *path = without_quotes(name, std::mem::take(path), files, &mut notices);
         }
     }
-    judge_all(options, notices, errors).map(|notices| command(options.clone(), notices))
+    check_all(options, notices, errors).map(|notices| command(options.clone(), notices))
 }
 
 /// Flags that say what the program does, and are no settings of the server.
@@ -600,7 +600,7 @@ fn resolve_aliases(options: &mut Options, notices: &mut Vec<Notice>) {
 }
 
 /// Checks the values that were set against the classes of their flags.
-fn judge_all(
+fn check_all(
     options: &Options,
     mut notices: Vec<Notice>,
     mut errors: Vec<String>,
@@ -613,7 +613,7 @@ fn judge_all(
         }
         match (flag.class, value) {
             (Class::Works | Class::Alias(_), Value::Gates(gates)) => {
-                judge_gates(gates, &mut ignored, &mut errors);
+                check_gates(gates, &mut ignored, &mut errors);
             }
             (Class::Works | Class::Alias(_), _) => {}
             (Class::Ignored | Class::Legacy, _) => match fault_of_ignored(flag, value) {
@@ -626,7 +626,7 @@ fn judge_all(
             },
             (Class::Gone(harmless), _) => {
                 if !is_any(flag, value, &[flag.default]) && !is_any(flag, value, harmless) {
-                    errors.push(refusal(flag));
+                    errors.push(rejection(flag));
                 }
             }
         }
@@ -634,7 +634,7 @@ fn judge_all(
     if !ignored.is_empty() {
         notices.push(Notice::Ignored(ignored));
     }
-    if errors.is_empty() { Ok(notices) } else { Err(OptionsError::Refused(errors, notices)) }
+    if errors.is_empty() { Ok(notices) } else { Err(OptionsError::Rejected(errors, notices)) }
 }
 
 /// The flags that etcd 3.7 warns about, with its texts.
@@ -653,7 +653,7 @@ fn is_any(flag: &Flag, value: &Value, texts: &[&str]) -> bool {
 }
 
 /// Checks the feature gates, and collects those that were changed but have no effect.
-fn judge_gates(gates: &[bool], ignored: &mut Vec<&'static str>, errors: &mut Vec<String>) {
+fn check_gates(gates: &[bool], ignored: &mut Vec<&'static str>, errors: &mut Vec<String>) {
     let is_on = |name: &str| GATES.iter().zip(gates).any(|(gate, on)| gate.name == name && *on);
     if is_on("LeaseCheckpointPersist") && !is_on("LeaseCheckpoint") {
         errors.push(
@@ -680,7 +680,7 @@ fn fault_of_ignored(flag: &Flag, value: &Value) -> Option<String> {
 }
 
 /// The text for a value of a flag that etcd has removed.
-fn refusal(flag: &Flag) -> String {
+fn rejection(flag: &Flag) -> String {
     let default = if flag.default.is_empty() { "''" } else { flag.default };
     format!("--{} no longer exists in etcd 3.7: remove it or set it to its default, {default}", flag.name)
 }
@@ -811,7 +811,7 @@ mod tests {
     }
 
     #[test]
-    fn a_check_is_asked_for() {
+    fn a_check_is_requested() {
         for (words, expected) in [
             (&["--check", "--name=z"][..], Form::Text),
             (&["--check", "--write-out", "json", "--config-file=x.yml"], Form::Json),
@@ -845,9 +845,9 @@ mod tests {
             assert_eq!(notices[0], file);
             assert_eq!(notices.len(), 3, "etcd deprecates a flag, and it has no effect: {notices:?}");
         }
-        assert_eq!(refused(&["--config-file", "none"], &[]), "open none: no such file or directory");
+        assert_eq!(rejected(&["--config-file", "none"], &[]), "open none: no such file or directory");
         assert_eq!(
-            refused(&["--config-file", "bad.yml"], &[]),
+            rejected(&["--config-file", "bad.yml"], &[]),
             format!(
                 "unexpected clusterState \"foo\" (expected one of new, existing); \
                  unexpected error setting up listen-metrics-urls: URL scheme must be \
@@ -892,9 +892,9 @@ mod tests {
         }
     }
 
-    fn refused(words: &[&str], pairs: &[(&str, &str)]) -> String {
+    fn rejected(words: &[&str], pairs: &[(&str, &str)]) -> String {
         match parse(&strings(words), &variables(pairs)) {
-            Err(OptionsError::Refused(texts, _)) => texts.join("; "),
+            Err(OptionsError::Rejected(texts, _)) => texts.join("; "),
             Err(OptionsError::Word { text, .. }) => text,
             other => panic!("{words:?} {pairs:?} gave {other:?}"),
         }
@@ -988,13 +988,13 @@ mod tests {
 
     #[test]
     fn positional_arguments() {
-        assert_eq!(refused(&["extra"], &[]), "\"extra\" is not a valid flag");
-        assert_eq!(refused(&["--pre-vote", "false"], &[]), "\"false\" is not a valid flag");
-        assert_eq!(refused(&["--", "extra"], &[]), "\"extra\" is not a valid flag");
-        assert_eq!(refused(&["-", "extra"], &[]), "\"-\" is not a valid flag");
-        assert_eq!(refused(&["--version", "extra"], &[]), "\"extra\" is not a valid flag");
-        assert!(refused(&["gateway", "start"], &[]).starts_with("'etcd gateway' is not a server"));
-        assert!(refused(&["grpc-proxy"], &[]).starts_with("'etcd grpc-proxy' is not a server"));
+        assert_eq!(rejected(&["extra"], &[]), "\"extra\" is not a valid flag");
+        assert_eq!(rejected(&["--pre-vote", "false"], &[]), "\"false\" is not a valid flag");
+        assert_eq!(rejected(&["--", "extra"], &[]), "\"extra\" is not a valid flag");
+        assert_eq!(rejected(&["-", "extra"], &[]), "\"-\" is not a valid flag");
+        assert_eq!(rejected(&["--version", "extra"], &[]), "\"extra\" is not a valid flag");
+        assert!(rejected(&["gateway", "start"], &[]).starts_with("'etcd gateway' is not a server"));
+        assert!(rejected(&["grpc-proxy"], &[]).starts_with("'etcd grpc-proxy' is not a server"));
     }
 
     #[test]
@@ -1037,7 +1037,7 @@ mod tests {
     #[test]
     fn bad_variables() {
         assert_eq!(
-            refused(&[], &[("ETCD_GRPC_KEEPALIVE_MIN_TIME", "5"), ("ETCD_HEARTBEAT_INTERVAL", "zz")]),
+            rejected(&[], &[("ETCD_GRPC_KEEPALIVE_MIN_TIME", "5"), ("ETCD_HEARTBEAT_INTERVAL", "zz")]),
             "invalid value \"5\" for ETCD_GRPC_KEEPALIVE_MIN_TIME: parse error (expected a duration with a unit (ns, us, ms, s, \
              m or h), such as 500ms or 1h30m); invalid value \"zz\" for ETCD_HEARTBEAT_INTERVAL: parse error (expected a \
              non-negative integer of up to 64 bits, without a unit)"
@@ -1076,11 +1076,11 @@ mod tests {
             assert_eq!(serve(words, &[]).1, [], "{words:?}");
         }
         assert_eq!(
-            refused(&["--enable-v2"], &[]),
+            rejected(&["--enable-v2"], &[]),
             "--enable-v2 no longer exists in etcd 3.7: remove it or set it to its default, false"
         );
         assert_eq!(
-            refused(&["--discovery-fallback", "proxy"], &[]),
+            rejected(&["--discovery-fallback", "proxy"], &[]),
             "v2 proxy is deprecated, and --discovery-fallback can't be configured as \"proxy\""
         );
     }
@@ -1121,7 +1121,7 @@ mod tests {
         assert_eq!(alone_and_ignored("AllAlpha=true,LeaseCheckpoint=true,StopGRPCServiceOnDefrag=false"), 0);
         assert_eq!(alone_and_ignored("AllBeta=false"), 2);
         assert_eq!(
-            refused(&["--feature-gates=LeaseCheckpointPersist=true"], &[]),
+            rejected(&["--feature-gates=LeaseCheckpointPersist=true"], &[]),
             "enabling feature gate LeaseCheckpointPersist requires enabling feature gate LeaseCheckpoint"
         );
     }

@@ -93,7 +93,7 @@ impl Requests {
             )));
         }
         if let percent @ 101.. = options.uint("greedy-client-percent") {
-            found.refuse(format!("--greedy-client-percent must be at most 100 (set to {percent})"));
+            found.reject(format!("--greedy-client-percent must be at most 100 (set to {percent})"));
         }
         let limit = |flag: &str| Some(options.uint(flag)).filter(|most| *most > 0);
         Requests {

@@ -210,8 +210,8 @@ impl Names {
         }
         let host = |url: &Url| url.host_port().map_or(String::new(), |(host, _)| host.to_owned());
         let hosts = urls.iter().map(host).collect();
-        let folder = data_dir.join(self.fixtures);
-        let settings = common(Settings::new(folder.join("cert.pem"), folder.join("key.pem")));
+        let directory = data_dir.join(self.fixtures);
+        let settings = common(Settings::new(directory.join("cert.pem"), directory.join("key.pem")));
         Ok(Tls { settings, generated: Some(Generated { hosts, years }) })
     }
 }

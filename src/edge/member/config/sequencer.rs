@@ -164,7 +164,7 @@ impl Sequencer {
             learners_max: self.learners_max,
             is_strict: self.strict_reconfig_check,
             corruption_checks: CorruptionChecks { at_start, ..self.corruption_checks },
-            asks_for_vote: self.auto_promote,
+            requests_promotion: self.auto_promote,
             notes_lease_times: self.keeps_lease_times.then_some(CHECKPOINT_INTERVAL),
             version_policy: self.version_policy,
             learner_age_max: self.learner_age_max,
@@ -180,17 +180,17 @@ fn timing(options: &Options, found: &mut Findings) -> (u64, u64) {
     let heartbeat = options.uint("heartbeat-interval");
     let election = options.uint("election-timeout");
     if heartbeat == 0 {
-        found.refuse("--heartbeat-interval must be >0 (set to 0ms)");
+        found.reject("--heartbeat-interval must be >0 (set to 0ms)");
     }
     if election == 0 {
-        found.refuse("--election-timeout must be >0 (set to 0ms)");
+        found.reject("--election-timeout must be >0 (set to 0ms)");
     } else if heartbeat.saturating_mul(5) > election {
-        found.refuse(format!(
+        found.reject(format!(
             "--election-timeout[{election}ms] should be at least as 5 times as --heartbeat-interval[{heartbeat}ms]"
         ));
     }
     if election > ELECTION_MS_MAX {
-        found.refuse(format!(
+        found.reject(format!(
             "--election-timeout[{election}ms] is too long, and should be set less than {ELECTION_MS_MAX}ms"
         ));
     }
@@ -273,10 +273,10 @@ fn learner_age_max(options: &Options, found: &mut Findings) -> Option<Duration> 
     const LEAST: Duration = Duration::from_millis(100);
     let limit = options.positive("learner-max-age").unwrap_or(Duration::MAX);
     if limit < LEAST || options.nanoseconds("learner-max-age") < 0 {
-        found.refuse("--learner-max-age must be 0 or at least 100ms");
+        found.reject("--learner-max-age must be 0 or at least 100ms");
     }
     if options.bool("learner-serves") && options.bool("shadow") {
-        found.refuse(
+        found.reject(
             "--shadow and --learner-serves are mutually exclusive, because a shadow does not forward writes",
         );
     }
@@ -289,13 +289,13 @@ fn shadow(options: &Options, found: &mut Findings) -> Option<(Duration, Duration
         return None;
     }
     if options.text("initial-cluster-state") != "existing" {
-        found.refuse(
+        found.reject(
             "--shadow requires --initial-cluster-state=existing; etchd migrate prints the commands to set up \
              a shadow",
         );
     }
     for flag in ["auto-promote", "force-new-cluster"].into_iter().filter(|flag| options.bool(flag)) {
-        found.refuse(format!(
+        found.reject(format!(
             "--shadow and --{flag} are mutually exclusive, because a shadow cannot be a voter"
         ));
     }
@@ -309,7 +309,7 @@ fn corruption_checks(options: &Options, found: &mut Findings) -> CorruptionCheck
     if interval.is_none() {
         let nanoseconds = options.nanoseconds("compact-hash-check-time");
         let shown = if nanoseconds == 0 { "0s".to_owned() } else { format!("{nanoseconds}ns") };
-        found.refuse(format!("--compact-hash-check-time must be >0 (set to {shown})"));
+        found.reject(format!("--compact-hash-check-time must be >0 (set to {shown})"));
     }
     CorruptionChecks {
         at_start: options.is_on("InitialCorruptCheck", "experimental-initial-corrupt-check"),

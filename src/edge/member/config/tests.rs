@@ -80,7 +80,7 @@ fn no_flags_at_all() {
 /// These are etcd's texts (those of 3.5.1 where it was run, and of 3.7 where they differ). After each,
 /// etcd exits with code 1.
 #[test]
-fn refused_combinations() {
+fn rejected_combinations() {
     let table = [
         (
             "--shadow",
@@ -203,7 +203,7 @@ fn refused_combinations() {
 }
 
 #[test]
-fn refused_clusters() {
+fn rejected_clusters() {
     let table = [
         (
             "--name x --initial-cluster y=http://localhost:2380",

@@ -54,7 +54,7 @@ impl Threads {
             some => (some, "set by --shards"),
         };
         if shards > SHARDS_MAX {
-            found.refuse(format!("--shards must be <={SHARDS_MAX} (set to {shards})"));
+            found.reject(format!("--shards must be <={SHARDS_MAX} (set to {shards})"));
         }
         let io = match options.text("io").as_str() {
             "uring" => Preference::Uring,

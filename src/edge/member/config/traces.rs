@@ -31,15 +31,15 @@ impl Traces {
         }
         let rate = options.int("distributed-tracing-sampling-rate");
         // These are etcd's texts.
-        let refused = |why: &str| {
+        let rejected = |why: &str| {
             Err(ConfigError(format!(
                 "distributed tracing configurition is not valid: (tracing sampling rate must be {why})"
             )))
         };
         let per_million = match u32::try_from(rate) {
             Ok(per_million) if rate <= MILLION => per_million,
-            _ if rate < 0 => return refused("positive"),
-            _ => return refused("less than 1000000"),
+            _ if rate < 0 => return rejected("positive"),
+            _ => return rejected("less than 1000000"),
         };
         Ok(Some(Traces {
             address: options.text("distributed-tracing-address"),

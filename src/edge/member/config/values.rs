@@ -307,7 +307,7 @@ mod tests {
     }
 
     #[test]
-    fn any_span_is_read_or_refused_and_means_what_it_does_in_go() {
+    fn any_span_is_read_or_rejected_and_means_what_it_does_in_go() {
         let pieces: Vec<&str> = "0|1|59|.|18446744073709551615|s|m|h|ns|µs|y|M| |\r|+|é".split('|').collect();
         let (mut prng, mut compared) = (Prng::new(1), 0);
         for round in 0..100_000 {

@@ -419,7 +419,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_refused() {
+    fn what_is_rejected() {
         let no_map = "map merge requires map or sequence of maps as the value";
         let bomb = (1..9).fold("a0: &a0 [1, 2, 3, 4, 5, 6, 7, 8, 9]\n".to_owned(), |text, level| {
             let below = vec![format!("*a{}", level - 1); 9].join(", ");
@@ -477,8 +477,8 @@ mod tests {
         }
         assert_eq!(value("a", "a: '5'"), string("5"));
         assert_eq!(value("a", "a: !!str 5"), string("5"));
-        for refused in ["a: .inf", "a: !!int x", "a: !!bool 5", "a: !!int 1.5", "a: !!binary aGk="] {
-            assert!(parse(refused).is_err(), "{refused}");
+        for rejected in ["a: .inf", "a: !!int x", "a: !!bool 5", "a: !!int 1.5", "a: !!binary aGk="] {
+            assert!(parse(rejected).is_err(), "{rejected}");
         }
     }
 

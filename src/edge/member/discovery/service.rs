@@ -32,21 +32,21 @@ pub(super) fn join(service: &Service, own: &Bootstrap) -> Result<String, StartEr
     let mut client = DiscoveryClient::new(service)?;
     let (mut has_come, mut known) = (false, None);
     loop {
-        let size = client.ask(RANGE, &registry.ask_size(), |answer| registry::read_entries(answer).ok())?;
+        let size = client.send_request(RANGE, &registry.request_size(), |response| registry::read_entries(response).ok())?;
         let size = registry::size(&size).map_err(|error| no_size(&registry, error))?;
         let entries =
-            client.ask(RANGE, &registry.ask_members(), |answer| registry::read_entries(answer).ok())?;
+            client.send_request(RANGE, &registry.query_members(), |response| registry::read_entries(response).ok())?;
         let found = match registry.registration_state(entries, size) {
             RegistrationState::Complete(members) => return Ok(members),
             RegistrationState::Full => return Err(full()),
             RegistrationState::Ambiguous(name) => {
                 let advice = "give each member a unique --name, and use a new --discovery-token".to_owned();
-                return Err(refused(&format!("two members are named {name:?}"), advice));
+                return Err(rejected(&format!("two members are named {name:?}"), advice));
             }
             RegistrationState::Waiting(found) => found,
         };
         if !has_come {
-            client.ask(PUT, &registry.register_request(&urls.join(",")), |_| Some(()))?;
+            client.send_request(PUT, &registry.register_request(&urls.join(",")), |_| Some(()))?;
             has_come = true;
             continue;
         }
@@ -62,7 +62,7 @@ pub(super) fn join(service: &Service, own: &Bootstrap) -> Result<String, StartEr
     }
 }
 
-fn refused(why: &str, advice: String) -> StartError {
+fn rejected(why: &str, advice: String) -> StartError {
     StartError::Other { what: format!("failed to join discovery cluster ({why})"), advice }
 }
 
@@ -75,11 +75,11 @@ fn no_size(registry: &Registry, error: SizeError) -> StartError {
         "set the expected cluster size in the discovery service: etcdctl put {} 3",
         registry.size_key()
     );
-    refused(why, advice)
+    rejected(why, advice)
 }
 
 fn full() -> StartError {
-    refused(
+    rejected(
         "discovery: cluster is full",
         "do not reuse a --discovery-token: each new cluster needs its own; to add a member to an existing cluster, use \
          `etcdctl member add`"
@@ -106,26 +106,26 @@ struct DiscoveryClient<'a> {
 impl DiscoveryClient<'_> {
     fn new(service: &Service) -> Result<DiscoveryClient<'_>, StartError> {
         let tls = tls::Client::new(&service.access.security).map_err(|why| {
-            refused(&why, "check --discovery-cert, --discovery-key and --discovery-cacert".to_owned())
+            rejected(&why, "check --discovery-cert, --discovery-key and --discovery-cacert".to_owned())
         })?;
         Ok(DiscoveryClient { service, tls, connection: None, failures: 0 })
     }
 
     /// Repeats a request until there is an answer that can be decoded.
-    fn ask<T>(
+    fn send_request<T>(
         &mut self,
         path: &str,
         request: &[u8],
         read: impl Fn(&[u8]) -> Option<T>,
     ) -> Result<T, StartError> {
         loop {
-            let answer = self.ask_once(path, request).and_then(|answer| {
-                read(&answer).ok_or_else(|| RequestError::Transient("cannot decode the response".to_owned()))
+            let response = self.request_once(path, request).and_then(|response| {
+                read(&response).ok_or_else(|| RequestError::Transient("cannot decode the response".to_owned()))
             });
-            let why = match answer {
-                Ok(answer) => {
+            let why = match response {
+                Ok(response) => {
                     self.failures = 0;
-                    return Ok(answer);
+                    return Ok(response);
                 }
                 Err(RequestError::Permanent(error)) => return Err(error),
                 Err(RequestError::Transient(why)) => why,
@@ -140,23 +140,23 @@ impl DiscoveryClient<'_> {
 
     /// Sends a request on the open connection. If there is none or it fails, the endpoints are tried in
     /// their order.
-    fn ask_once(&mut self, path: &str, request: &[u8]) -> Result<Box<[u8]>, RequestError> {
+    fn request_once(&mut self, path: &str, request: &[u8]) -> Result<Box<[u8]>, RequestError> {
         // Servers close connections that have been open for long, so a failure here is no reason
         // to wait.
         if let Some(connection) = &mut self.connection
-            && let Ok(answer) = connection.call(path, request)
+            && let Ok(response) = connection.call(path, request)
         {
-            return answer.map_err(|refusal| RequestError::Transient(refusal.text));
+            return response.map_err(|rejection| RequestError::Transient(rejection.text));
         }
         let mut reasons = Vec::new();
         for endpoint in &self.service.endpoints {
             let opened = Connection::open(&self.service.access, &self.tls, endpoint).map_err(not_open);
-            let answer = opened.and_then(|mut connection| {
-                let answer = connection.call(path, request).map_err(RequestError::Transient)?;
+            let response = opened.and_then(|mut connection| {
+                let response = connection.call(path, request).map_err(RequestError::Transient)?;
                 self.connection = Some(connection);
-                answer.map_err(|refusal| RequestError::Transient(refusal.text))
+                response.map_err(|rejection| RequestError::Transient(rejection.text))
             });
-            match answer {
+            match response {
                 Err(RequestError::Transient(why)) => reasons.push(format!("{endpoint}: {why}")),
                 done => return done,
             }
@@ -168,9 +168,9 @@ impl DiscoveryClient<'_> {
 fn not_open(error: OpenError) -> RequestError {
     match error {
         OpenError::Failed(why) | OpenError::Tls(_, why) => RequestError::Transient(why),
-        OpenError::LoginRefused(why) => {
+        OpenError::LoginRejected(why) => {
             let advice = "check --discovery-user and --discovery-password".to_owned();
-            RequestError::Permanent(refused(&why, advice))
+            RequestError::Permanent(rejected(&why, advice))
         }
     }
 }

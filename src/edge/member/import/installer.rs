@@ -49,9 +49,9 @@ impl Installer {
         let keeps_images = matches!(database, Transient::Memory(_)) && !before.is_tight_for_start(bytes, 0);
         let pages = if keeps_images { DataDirectory::PAGES } else { system::PAGES };
         let import = import_of(database.bytes(), mark, pages)?;
-        let (folder, data) = (self.data.received().folder(), self.files(throttle).open_converted()?);
+        let (directory, data) = (self.data.received().directory(), self.files(throttle).open_converted()?);
         let writer = Writer { data: &data, throttle: throttle.clone() };
-        let release = |ranges: &_| database.release(ranges).map_err(failed("free disk space in", folder));
+        let release = |ranges: &_| database.release(ranges).map_err(failed("free disk space in", directory));
         let load = |import: Import<'_>, images: Vec<Arc<AppendBuf>>| {
             let (imported, records) = (import.finish(), images.iter().map(|image| image.len() as u64).sum());
             // The database is still in memory.
@@ -64,10 +64,10 @@ impl Installer {
         // Nothing can be resumed without the database.
         let segments = if keeps_images { Segments::Kept } else { Segments::Dropped };
         let (imported, loaded) =
-            while_loading(bytes, || copy(import, folder, &writer, segments, release, load))?;
+            while_loading(bytes, || copy(import, directory, &writer, segments, release, load))?;
         drop(database);
         steps::write_checkpoint(&writer, &imported).map_err(disk_failed)?;
-        loaded.transpose().map_err(|damage| Failure::new(format!("{}: {}", damage.file, damage.kind), ""))
+        loaded.transpose().map_err(|corruption| Failure::new(format!("{}: {}", corruption.file, corruption.kind), ""))
     }
 
     /// True if the conversion needs memory or disk space that the old state holds.

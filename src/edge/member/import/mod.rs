@@ -27,7 +27,7 @@ pub use self::installer::Installer;
 use self::options::Request;
 pub use self::received::has_received;
 use self::source::Opened;
-pub use self::take_over::{StartFlags, etcd_cluster_version, refusal_by_peers};
+pub use self::take_over::{StartFlags, etcd_cluster_version, rejection_by_peers};
 pub(crate) use self::take_over::{etcd_member_count, is_takeover_due};
 pub(crate) use self::take_over::{has_v2_keys, is_interrupted};
 use self::target::Origin;
@@ -104,11 +104,11 @@ pub fn run(line: &CommandLine) -> Result<i32, String> {
 
 /// Returns why a start would refuse the data of an etcd in this directory, the lack of it, or a state that
 /// another member has sent.
-pub fn refusal_in(layout: &Layout, flags: StartFlags) -> Option<String> {
+pub fn rejection_in(layout: &Layout, flags: StartFlags) -> Option<String> {
     let data_dir = &layout.data_dir;
-    rke2::refusal(data_dir)
-        .or_else(|| take_over::refusal(layout, flags))
-        .or_else(|| received::refusal(data_dir))
+    rke2::rejection(data_dir)
+        .or_else(|| take_over::rejection(layout, flags))
+        .or_else(|| received::rejection(data_dir))
         .map(|failure| failure.what)
 }
 
@@ -148,7 +148,7 @@ fn disk_failed(error: DiskError) -> Failure {
     Failure::new(error, "")
 }
 
-const DAMAGED_ADVICE: &str = "Nothing was changed. Try another member's data directory, or a snapshot.";
+const CORRUPTION_ADVICE: &str = "Nothing was changed. Try another member's data directory, or a snapshot.";
 
 fn carry_out(request: &Request) -> Result<String, Failure> {
     let target = target::Target::prepare(&request.data_dir, request.wal_dir.clone())?;
@@ -199,7 +199,7 @@ fn import_to(target: &target::Target, request: &Request, opened: &Opened) -> Res
 
 /// Reads all of the opened source but its records, and writes nothing.
 fn begin_import<'a>(request: &Request, opened: &'a Opened) -> Result<Import<'a>, Failure> {
-    let failed = |error| Failure::new(format!("{}: {error}", request.source.display()), DAMAGED_ADVICE);
+    let failed = |error| Failure::new(format!("{}: {error}", request.source.display()), CORRUPTION_ADVICE);
     let source = match opened {
         Opened::Member(member) => Source::of_member(&member.files()).map_err(failed)?,
         Opened::Database(file) if request.skips_hash_check => Source::of_database(file).map_err(failed)?,
@@ -209,7 +209,7 @@ fn begin_import<'a>(request: &Request, opened: &'a Opened) -> Result<Import<'a>,
                     Error::NoChecksum => {
                         "A database copied from member/snap/db has no checksum: use --skip-hash-check to import it."
                     }
-                    _ => DAMAGED_ADVICE,
+                    _ => CORRUPTION_ADVICE,
                 };
                 Failure::new(format!("{}: {error}", request.source.display()), advice)
             })?;
@@ -224,7 +224,7 @@ fn begin_import<'a>(request: &Request, opened: &'a Opened) -> Result<Import<'a>,
     check_v2_keys(&source, request.drops_v2_keys)?;
     let import_as = request.import_as.clone();
     let options = import::Options { import_as, revision_bump: request.revision_bump, pages: system::PAGES };
-    Import::new(source, options).map_err(refused(&request.source))
+    Import::new(source, options).map_err(rejected(&request.source))
 }
 
 fn check_v2_keys(source: &Source<'_>, drops_v2_keys: bool) -> Result<(), Failure> {
@@ -240,7 +240,7 @@ fn check_v2_keys(source: &Source<'_>, drops_v2_keys: bool) -> Result<(), Failure
 }
 
 /// Explains why a source was not imported, or not completely.
-fn refused(path: &Path) -> impl FnOnce(import::Error) -> Failure {
+fn rejected(path: &Path) -> impl FnOnce(import::Error) -> Failure {
     let path = path.to_owned();
     move |error| {
         let advice = match &error {
@@ -259,7 +259,7 @@ fn refused(path: &Path) -> impl FnOnce(import::Error) -> Failure {
                 "Nothing was changed. Add a new member with `etcdctl member add`, and start it with an empty data directory."
             }
             import::Error::RevisionBump => "Choose a smaller --bump-revision.",
-            import::Error::NoMember | import::Error::Record(_) => DAMAGED_ADVICE,
+            import::Error::NoMember | import::Error::Record(_) => CORRUPTION_ADVICE,
         };
         Failure::new(format!("{}: {error}", path.display()), advice)
     }

@@ -122,12 +122,12 @@ mod tests {
         };
         let names: Vec<&str> = members.iter().map(|member| member.name.as_str()).collect();
         assert_eq!((names, own.0), (vec!["a", "b"], members[1].id));
-        let refused = request(&format!("/ {flags}")).err().unwrap();
-        assert!(refused.contains("/ is one member's data directory; save a snapshot"), "{refused}");
+        let rejected = request(&format!("/ {flags}")).err().unwrap();
+        assert!(rejected.contains("/ is one member's data directory; save a snapshot"), "{rejected}");
     }
 
     #[test]
-    fn what_does_not_fit_is_refused_by_name() {
+    fn what_does_not_fit_is_rejected_by_name() {
         for (line, text) in [
             ("--data-dir new", "expected one source, got 0"),
             ("a b --data-dir new", "expected one source, got 2"),

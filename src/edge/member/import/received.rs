@@ -34,7 +34,7 @@ use etchd_sequencer::etcd::import::Import;
 use etchd_sequencer::etcd::received::{InstallMark, Replace, install_received};
 use etchd_sequencer::etcd::source::Source;
 use etchd_stdx::append::PageSource;
-use etchd_stdx::limits::import::ROOM_BYTES;
+use etchd_stdx::limits::import::FREE_SPACE_BYTES;
 use etchd_stdx::types::{LogIndex, Term};
 
 /// How often and at what interval free space is polled after the old records were deleted.
@@ -50,10 +50,10 @@ pub(super) fn take_received(options: &DiskOptions, may_repair: bool) -> Result<(
     let received = ReceivedFiles::new(&options.data_dir);
     let finished = match read_mark(&received) {
         // A running server may be receiving there. The lock stops this start a little later.
-        Ok(None) if received.folder().exists() && is_in_use(&options.data_dir) => Ok(()),
-        Ok(None) => received.clear().map_err(failed("remove", received.folder())),
+        Ok(None) if received.directory().exists() && is_in_use(&options.data_dir) => Ok(()),
+        Ok(None) => received.clear().map_err(failed("remove", received.directory())),
         Ok(Some(_)) => {
-            received.resolve_exchange().map_err(failed("resume the install in", received.folder()))?;
+            received.resolve_exchange().map_err(failed("resume the install in", received.directory()))?;
             let data = DataDirectory::open(options).map_err(data_error)?;
             install_received(&Files { data: &data, throttle: Throttle::default() })
         }
@@ -70,7 +70,7 @@ pub(super) fn take_received(options: &DiskOptions, may_repair: bool) -> Result<(
 }
 
 /// Returns why a start would refuse the state that another member has sent.
-pub(super) fn refusal(data_dir: &Path) -> Option<Failure> {
+pub(super) fn rejection(data_dir: &Path) -> Option<Failure> {
     let received = ReceivedFiles::new(data_dir);
     let mark = read_mark(&received).transpose()?;
     mark.and_then(|mark| with_import(&received, mark, |_| Ok(()))).err()
@@ -83,16 +83,16 @@ pub fn has_received(config: &Config) -> bool {
 }
 
 fn read_mark(received: &ReceivedFiles) -> Result<Option<InstallMark>, Failure> {
-    let folder = received.folder();
+    let directory = received.directory();
     let cannot_read = |error| {
         // Usually the folder does not exist, and the data directory belongs to another user.
-        let parent = folder.ancestors().skip(1).find(|parent| parent.exists());
+        let parent = directory.ancestors().skip(1).find(|parent| parent.exists());
         let parent = parent.filter(|parent| fs::read_dir(parent).is_err());
-        failed("read", parent.unwrap_or(folder))(error)
+        failed("read", parent.unwrap_or(directory))(error)
     };
     let Some(text) = received.mark().map_err(cannot_read)? else { return Ok(None) };
     let unreadable =
-        || Failure::corrupt_snapshot(format!("{}: cannot parse the marker file", folder.display()));
+        || Failure::corrupt_snapshot(format!("{}: cannot parse the marker file", directory.display()));
     InstallMark::parse(&text).ok_or_else(unreadable).map(Some)
 }
 
@@ -144,13 +144,13 @@ impl Files<'_> {
     /// Opens the directory of the converted checkpoint, and creates it if necessary.
     pub(super) fn open_converted(&self) -> Result<DataDirectory, Failure> {
         let options =
-            DiskOptions { data_dir: self.received().folder().to_owned(), wal_dir: None, syncs: Syncs::On };
+            DiskOptions { data_dir: self.received().directory().to_owned(), wal_dir: None, syncs: Syncs::On };
         DataDirectory::open_unfinished(&options).map_err(disk_failed)
     }
 
     /// Deletes the records of the old state if the conversion needs their disk space.
-    fn make_room(&self) -> Result<(), Failure> {
-        let missing = || self.received().missing_bytes().map_err(failed("measure", self.received().folder()));
+    fn make_space(&self) -> Result<(), Failure> {
+        let missing = || self.received().missing_bytes().map_err(failed("measure", self.received().directory()));
         if missing()? == 0 || self.received().reclaimable_bytes(&self.data.evidence()) == 0 {
             return Ok(());
         }
@@ -166,7 +166,7 @@ impl Files<'_> {
         for _ in 0..FREE_POLLS {
             sync_directory(old).map_err(failed("sync", old))?;
             // The new WAL may have taken some of the space that is kept for it.
-            if missing()? <= ROOM_BYTES / 2 {
+            if missing()? <= FREE_SPACE_BYTES / 2 {
                 break;
             }
             sleep(FREE_POLL_INTERVAL);
@@ -184,11 +184,11 @@ impl Replace for Files<'_> {
 
     fn write_mark(&self, mark: &InstallMark) -> Result<(), Failure> {
         let received = self.received();
-        received.set_mark(&mark.to_string()).map_err(failed("write the marker file in", received.folder()))
+        received.set_mark(&mark.to_string()).map_err(failed("write the marker file in", received.directory()))
     }
 
     fn sync_mark(&self) -> Result<(), Failure> {
-        sync_directory(self.received().folder()).map_err(failed("sync", self.received().folder()))
+        sync_directory(self.received().directory()).map_err(failed("sync", self.received().directory()))
     }
 
     fn reset_wal(&self, mark: &InstallMark, position: (Term, LogIndex)) -> Result<wal::Writer, Failure> {
@@ -201,7 +201,7 @@ impl Replace for Files<'_> {
         with_import(self.received(), mark.clone(), |mut import| {
             let data = self.open_converted()?;
             steps::resume(&mut import, &data, true).map_err(step_failed(&path))?;
-            self.make_room()?;
+            self.make_space()?;
             let writer = Writer { data: &data, throttle: self.throttle.clone() };
             let imported =
                 copy(import, &path, &writer, Segments::Resumable, |_| Ok(()), |it, _| it.finish())?;
@@ -211,7 +211,7 @@ impl Replace for Files<'_> {
     }
 
     fn converted(&self) -> Result<Option<(Term, LogIndex)>, Failure> {
-        steps::position(&self.open_converted()?).map_err(step_failed(self.received().folder()))
+        steps::position(&self.open_converted()?).map_err(step_failed(self.received().directory()))
     }
 
     fn replace_checkpoint(&self, mark: &InstallMark) -> Result<(), Failure> {
@@ -228,10 +228,10 @@ impl Replace for Files<'_> {
     }
 
     fn unmark(&self) -> Result<(), Failure> {
-        self.received().unmark().map_err(failed("remove the marker file in", self.received().folder()))
+        self.received().unmark().map_err(failed("remove the marker file in", self.received().directory()))
     }
 
     fn clear(&self) -> Result<(), Failure> {
-        self.received().clear().map_err(failed("remove", self.received().folder()))
+        self.received().clear().map_err(failed("remove", self.received().directory()))
     }
 }

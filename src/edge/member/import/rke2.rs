@@ -6,7 +6,7 @@
 use std::path::{Path, absolute};
 
 use super::Failure;
-use etchd_platform::disk::own_folder;
+use etchd_platform::disk::own_directory;
 
 /// RKE2's root directory is configurable, but the path below it and the file `name` are not.
 fn is_managed(data_dir: &Path) -> bool {
@@ -14,8 +14,8 @@ fn is_managed(data_dir: &Path) -> bool {
 }
 
 /// Returns why etchd must not start here. A member that already has etchd data may keep running.
-pub(super) fn refusal(data_dir: &Path) -> Option<Failure> {
-    (is_managed(data_dir) && !own_folder(data_dir).exists()).then(|| {
+pub(super) fn rejection(data_dir: &Path) -> Option<Failure> {
+    (is_managed(data_dir) && !own_directory(data_dir).exists()).then(|| {
         Failure::new(
             format!(
                 "{} belongs to RKE2 or k3s, which reads etcd's files itself and could not restart with etchd's",
@@ -29,7 +29,7 @@ pub(super) fn refusal(data_dir: &Path) -> Option<Failure> {
 
 /// Fails with [`refusal`], or warns if it is too late for that.
 pub(super) fn check(data_dir: &Path) -> Result<(), Failure> {
-    refusal(data_dir).map_or(Ok(()), Err)?;
+    rejection(data_dir).map_or(Ok(()), Err)?;
     if is_managed(data_dir) {
         tracing::warn!(
             data_dir = %data_dir.display(),

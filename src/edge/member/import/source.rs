@@ -9,8 +9,8 @@ use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 
-use super::{DAMAGED_ADVICE, Failure, failed};
-use etchd_platform::disk::{default_wal_dir, has_note, own_folder, snap_dir};
+use super::{CORRUPTION_ADVICE, Failure, failed};
+use etchd_platform::disk::{default_wal_dir, has_note, own_directory, snap_dir};
 use etchd_platform::os::system::{self, MappedFile};
 use etchd_sequencer::etcd::bolt::{Database, TransactionId};
 use etchd_sequencer::etcd::source::{Files, check_snapshot};
@@ -74,7 +74,7 @@ pub(super) fn state(path: &Path, transaction_id: TransactionId) -> Result<String
 /// Returns the text of [`state`] for a data directory as it is now.
 pub(super) fn state_of_member(data_dir: &Path) -> Result<String, Failure> {
     let file = map(&database_of(data_dir))?;
-    let database = Database::open(&file).map_err(|error| Failure::new(error, DAMAGED_ADVICE))?;
+    let database = Database::open(&file).map_err(|error| Failure::new(error, CORRUPTION_ADVICE))?;
     state(data_dir, database.transaction_id())
 }
 
@@ -104,7 +104,7 @@ pub(super) fn open(path: &Path, log: Option<&Path>) -> Result<Opened, Failure> {
         )
     })?;
     if !is_there || has_note(path) {
-        let advice = match own_folder(path).exists() {
+        let advice = match own_directory(path).exists() {
             true => "This is already an etchd data directory: start etchd with it.",
             false => "Specify etcd's --data-dir or a snapshot file.",
         };

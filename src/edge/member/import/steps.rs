@@ -8,7 +8,7 @@ use crate::recovery::{self, DataStore, RecoverError};
 use etchd_consensus::wal::{self, Identity, NoLog, Writer};
 use etchd_sequencer::etcd::import::{self, Import, Imported};
 use etchd_sequencer::etcd::received::InstallMark;
-use etchd_state::checkpoint::{Damage, Manifest, Restored, check_segment};
+use etchd_state::checkpoint::{CorruptFile, Manifest, Restored, check_segment};
 use etchd_stdx::append::{AppendBuf, Appender};
 use etchd_stdx::types::{LogIndex, Revision, Term};
 use etchd_store::files::{Batch, Content, FileName, next_batch};
@@ -190,7 +190,7 @@ pub fn load_images<S: DataStore>(
     Imported { manifest, replicated, .. }: &Imported,
     images: Vec<Arc<AppendBuf>>,
     hash_seed: u64,
-) -> Result<Restored, Damage> {
+) -> Result<Restored, CorruptFile> {
     recovery::restore_images::<S>(images, &(MANIFEST, manifest.encode()), &replicated.encode(), hash_seed)
 }
 

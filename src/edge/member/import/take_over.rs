@@ -22,7 +22,7 @@ use std::path::{Path, PathBuf};
 use super::options::Request;
 use super::source::{self, Opened};
 use super::target::{Target, imported_state};
-use super::{DAMAGED_ADVICE, Failure, begin_import, failed, import_to, refused};
+use super::{CORRUPTION_ADVICE, Failure, begin_import, failed, import_to, rejected};
 use crate::config::Config;
 use crate::listeners::{self, while_unready};
 use crate::mixing;
@@ -31,7 +31,7 @@ use etchd_platform::disk::{
     DiskError, Layout, MEMBER, OWN, UNFINISHED_TAKEOVER, files_of_etcd, has_data_of_etcd,
     has_database_of_etcd, has_former_layout, has_note, has_segments, home, is_mirrored, is_rolling_back,
     lock_for_take_over, move_directory, outdated_wal, outlives_placeholder, overwritten_by_older_copy,
-    own_folder, remove_if_there, retire_etcd_files, snap_dir, sync_parent, two_states, wals_of_etcd,
+    own_directory, remove_if_there, retire_etcd_files, snap_dir, sync_parent, two_states, wals_of_etcd,
 };
 use etchd_platform::os::memory;
 use etchd_sequencer::etcd::import::ImportAs;
@@ -52,7 +52,7 @@ pub(crate) fn is_interrupted(data_dir: &Path) -> bool {
 
 /// True if a start would import etcd's data.
 pub(crate) fn is_takeover_due(data_dir: &Path) -> bool {
-    has_data_of_etcd(data_dir) && !own_folder(data_dir).exists() && !is_interrupted(data_dir)
+    has_data_of_etcd(data_dir) && !own_directory(data_dir).exists() && !is_interrupted(data_dir)
 }
 
 /// Takes over the data of an etcd, if the directory has any that was not taken over yet.
@@ -74,11 +74,11 @@ pub(super) fn take_over(config: &Config) -> Result<(), StartError> {
         return Ok(());
     }
     // A release that has got this far with the former layout may not have looked for v2 keys.
-    let is_expendable = !own_folder(data_dir).exists();
+    let is_expendable = !own_directory(data_dir).exists();
     let finish = || {
         let kept =
             retire_etcd_files(layout, is_expendable).map_err(failed("move etcd's files in", data_dir))?;
-        let own = own_folder(data_dir);
+        let own = own_directory(data_dir);
         move_directory(&staged(data_dir), &own)
             .and_then(|()| sync_parent(&own))
             .map_err(failed("name", &own))?;
@@ -116,7 +116,7 @@ fn open_if_due(layout: &Layout) -> Option<Opened> {
 }
 
 /// Returns why the other members would make a start refuse to take over this directory.
-pub fn refusal_by_peers(config: &Config) -> Option<StartError> {
+pub fn rejection_by_peers(config: &Config) -> Option<StartError> {
     check_peers(config, &open_if_due(&config.storage.layout)?).err()
 }
 
@@ -172,7 +172,7 @@ impl StartFlags {
 }
 
 /// Returns why a start would refuse a directory before it reads etchd's own data.
-pub(super) fn refusal(layout: &Layout, flags: StartFlags) -> Option<Failure> {
+pub(super) fn rejection(layout: &Layout, flags: StartFlags) -> Option<Failure> {
     let data_dir = &layout.data_dir;
     if two_states(data_dir) {
         return Some(Failure::new(DiskError::TwoStates(data_dir.to_owned()), ""));
@@ -181,7 +181,7 @@ pub(super) fn refusal(layout: &Layout, flags: StartFlags) -> Option<Failure> {
         let opened = open(layout)?;
         check(&opened, flags)?;
         let mut import = begin_import(&flags.request(data_dir), &opened)?;
-        while import.next_segment().map_err(refused(data_dir))?.is_some() {}
+        while import.next_segment().map_err(rejected(data_dir))?.is_some() {}
         Ok(())
     };
     conflict(layout).or_else(|| is_takeover_due(data_dir).then(read_all)?.err())
@@ -193,7 +193,7 @@ pub(super) fn refusal(layout: &Layout, flags: StartFlags) -> Option<Failure> {
 /// The files are missing, corrupt or in use.
 pub fn etcd_cluster_version(data_dir: &Path, wal_dir: Option<&Path>) -> Result<Option<String>, StartError> {
     let Opened::Member(member) = source::open(data_dir, wal_dir)? else { return Ok(None) };
-    let source = Source::of_member(&member.files()).map_err(|error| Failure::new(error, DAMAGED_ADVICE))?;
+    let source = Source::of_member(&member.files()).map_err(|error| Failure::new(error, CORRUPTION_ADVICE))?;
     Ok(source.tables.membership.cluster_version)
 }
 
@@ -251,7 +251,7 @@ pub(super) fn check_memory(
 /// Returns what is wrong if data is missing, or if files were put beside etchd's or over them.
 fn conflict(layout: &Layout) -> Option<Failure> {
     let data_dir = &layout.data_dir;
-    let (member, own) = (data_dir.join(MEMBER), own_folder(data_dir));
+    let (member, own) = (data_dir.join(MEMBER), own_directory(data_dir));
     if is_rolling_back(data_dir) {
         return Some(Failure::new(DiskError::UnfinishedRollback(data_dir.to_owned()), ROLLBACK_ADVICE));
     }
@@ -304,7 +304,7 @@ fn missing_data(layout: &Layout) -> Option<Failure> {
             format!(
                 "{} marks this as an etchd data directory, but {} is missing",
                 member.display(),
-                own_folder(data_dir).display()
+                own_directory(data_dir).display()
             ),
             "A copy of the member directory made under an earlier release contains no data, because those releases \
              keep it in the etchd directory next to member. If the cluster has other members, replace this member. \
@@ -344,7 +344,7 @@ fn partial_change(layout: &Layout) -> Option<Failure> {
         ));
     }
     outlives_placeholder(data_dir).then(|| {
-        let (database, own) = (snap_dir(data_dir).join("db"), own_folder(data_dir));
+        let (database, own) = (snap_dir(data_dir).join("db"), own_directory(data_dir));
         let what = format!("{} was deleted, but {} still has this member's data", database.display(), own.display());
         let advice = format!(
             "Nothing was changed. To start without data, delete all of {}, and the files in a separate --wal-dir. To \

@@ -17,7 +17,7 @@ use std::path::{Path, PathBuf};
 
 use super::steps::{self, StepError};
 use super::writer::{Segments, Writer, copy};
-use super::{Failure, disk_failed, failed, refused};
+use super::{Failure, disk_failed, failed, rejected};
 use etchd_consensus::wal;
 use etchd_platform::disk::{
     DataDirectory, DiskError, DiskOptions, IMPORTED, Layout, MEMBER, OWN, Syncs, UNFINISHED_IMPORT,
@@ -27,7 +27,7 @@ use etchd_platform::disk::{
 use etchd_platform::os::clock::Clock;
 use etchd_platform::os::system;
 use etchd_sequencer::etcd::import::{Import, Imported};
-use etchd_stdx::limits::import::ROOM_BYTES;
+use etchd_stdx::limits::import::FREE_SPACE_BYTES;
 
 /// Name of the file that identifies the state of the source.
 const SOURCE: &str = "source";
@@ -133,7 +133,7 @@ impl Target {
         data: &DataDirectory,
     ) -> Result<Imported, Failure> {
         let kept = self.resume(&mut import, origin, data)?;
-        self.check_room(origin.bytes.saturating_sub(kept) + ROOM_BYTES)?;
+        self.check_space(origin.bytes.saturating_sub(kept) + FREE_SPACE_BYTES)?;
         copy(
             import,
             origin.path,
@@ -181,8 +181,8 @@ impl Target {
     }
 
     /// Checks whether there is space for this many more bytes.
-    fn check_room(&self, needed: u64) -> Result<(), Failure> {
-        let available = File::open(&self.path).and_then(|folder| system::available_bytes(folder.as_fd()));
+    fn check_space(&self, needed: u64) -> Result<(), Failure> {
+        let available = File::open(&self.path).and_then(|directory| system::available_bytes(directory.as_fd()));
         let available = available.map_err(failed("measure", &self.path))?;
         if available >= needed {
             return Ok(());
@@ -243,7 +243,7 @@ pub(super) fn step_failed(path: &Path) -> impl FnOnce(StepError<DiskError>) -> F
     let path = path.to_owned();
     move |error| match error {
         StepError::Store(error) => disk_failed(error),
-        StepError::Source(error) => refused(&path)(error),
+        StepError::Source(error) => rejected(&path)(error),
         StepError::Corrupt(name) => {
             Failure::corrupt_snapshot(format!("{}: {name} is corrupt", path.display()))
         }

@@ -107,7 +107,7 @@ fn names(path: &Path) -> Vec<String> {
 
 /// Returns the files of records in a data directory, finished or not, and when they were written.
 fn records(data: &Path) -> Vec<(PathBuf, SystemTime)> {
-    let files = fs::read_dir(etchd_platform::disk::own_folder(data).join("data")).expect("lists");
+    let files = fs::read_dir(etchd_platform::disk::own_directory(data).join("data")).expect("lists");
     let files = files.map(|file| file.expect("lists").path());
     let mut records: Vec<_> = files
         .filter(|path| path.extension().is_some_and(|extension| extension == "records"))
@@ -196,13 +196,13 @@ fn a_failed_import_leaves_nothing() {
 /// etcd's data may be beside etchd's in the state that was imported, if 0.6.0 was killed before it had moved
 /// it. Any other state is refused, and so is the same state later.
 #[test]
-fn data_of_etcd_beside_that_of_etchd_is_told_apart() {
+fn data_of_etcd_beside_that_of_etchd_is_distinguished() {
     let scratch = Scratch::new("beside");
     let data_dir = PathBuf::from(member(&scratch));
     let member = data_dir.join(MEMBER);
     let layout = Layout::resolve(&data_dir, None);
-    let refusal = || take_over::refusal(&layout, StartFlags::default()).map(|failure| failure.what);
-    assert_eq!(refusal(), None);
+    let rejection = || take_over::rejection(&layout, StartFlags::default()).map(|failure| failure.what);
+    assert_eq!(rejection(), None);
     let opened = source::open(&data_dir, None).unwrap_or_else(|failure| panic!("{}", failure.what));
     let request = Request {
         source: data_dir.clone(),
@@ -218,36 +218,36 @@ fn data_of_etcd_beside_that_of_etchd_is_told_apart() {
     import_to(&target, &request, &opened).unwrap_or_else(|failure| panic!("{}", failure.what));
     drop(opened);
     assert_eq!(names(&data_dir), ["etchd", "member", UNFINISHED_IMPORT]);
-    assert_eq!(refusal(), None, "killed here, it is moved by the next start");
+    assert_eq!(rejection(), None, "killed here, it is moved by the next start");
 
     let database = File::options().append(true).open(member.join("snap/db")).expect("opens");
     let written = database.metadata().and_then(|metadata| metadata.modified()).expect("known");
     database.set_modified(SystemTime::UNIX_EPOCH).expect("sets the time");
     assert!(
-        refusal().is_some_and(|text| text.contains("added or modified later")),
+        rejection().is_some_and(|text| text.contains("added or modified later")),
         "an etcd has written to it since"
     );
     database.set_modified(written).expect("sets the time");
-    assert_eq!(refusal(), None);
+    assert_eq!(rejection(), None);
 
     let kept = retire_etcd_files(&layout, false).expect("moves").join(MEMBER);
-    assert_eq!((refusal(), names(&kept)), (None, vec!["snap".into(), "wal".into()]));
+    assert_eq!((rejection(), names(&kept)), (None, vec!["snap".into(), "wal".into()]));
     let relocation = Relocation::begin(&data_dir).expect("is free").expect("it is beside member");
     assert_eq!(relocation.carry_out().expect("moves"), Relocated::Moved);
     drop(open(&data_dir).expect("opens"));
-    assert!(refusal().is_none() && has_note(&data_dir));
+    assert!(rejection().is_none() && has_note(&data_dir));
     let own = member.join(OWN);
     fs::rename(&own, scratch.0.join("gone")).expect("moves it away");
-    assert!(refusal().is_some_and(|text| text.contains("is missing")));
+    assert!(rejection().is_some_and(|text| text.contains("is missing")));
     fs::rename(scratch.0.join("gone"), &own).expect("moves it back");
     // The operator goes back to etcd, and then to etchd again.
     for name in ["snap", "wal"] {
         fs::remove_dir_all(member.join(name)).expect("removes the note");
         fs::rename(kept.join(name), member.join(name)).expect("moves it back");
     }
-    assert!(refusal().is_some_and(|text| text.contains("added or modified later")));
+    assert!(rejection().is_some_and(|text| text.contains("added or modified later")));
     fs::rename(&own, scratch.0.join("away")).expect("moves it away");
-    assert_eq!(refusal(), None, "it is taken over again");
+    assert_eq!(rejection(), None, "it is taken over again");
 }
 
 #[test]
@@ -256,10 +256,10 @@ fn data_of_etcd_is_compared_with_the_memory() {
     let opened =
         source::open(Path::new(&member(&scratch)), None).unwrap_or_else(|failure| panic!("{}", failure.what));
     let source = take_over::read(&opened).expect("it is intact");
-    let refusal =
+    let rejection =
         |limit| take_over::check_memory(&source, opened.bytes(), MemoryUse::within(limit, 0, None)).err();
-    assert!(refusal(opened.bytes()).is_none(), "free pages of the database take no memory");
-    let Failure { what, advice, .. } = refusal(1_000).expect("the records do not fit");
+    assert!(rejection(opened.bytes()).is_none(), "free pages of the database take no memory");
+    let Failure { what, advice, .. } = rejection(1_000).expect("the records do not fit");
     assert!(
         what.contains("MiB of memory, but the memory limit is") && advice.starts_with("Nothing was changed")
     );
@@ -326,7 +326,7 @@ impl Receiving {
     fn restart(self) -> (u64, u64) {
         let Receiving { options, data, .. } = self;
         drop(data);
-        assert!(received::refusal(&options.data_dir).is_none());
+        assert!(received::rejection(&options.data_dir).is_none());
         received::take_received(&options, false).expect("installs");
         let home = options.data_dir.join(MEMBER);
         while names(&home).iter().any(|name| name == "to-be-removed") {
@@ -348,7 +348,7 @@ fn a_running_member_installs_a_snapshot_and_keeps_its_later_vote() {
     for (has_wal_dir, is_in_memory) in [(false, false), (true, false), (false, true), (true, true)] {
         let scratch = Scratch::new("installed");
         let mut member = Receiving::new(&scratch, has_wal_dir, is_in_memory);
-        let written = is_in_memory.then(|| records(member.data.received().folder()));
+        let written = is_in_memory.then(|| records(member.data.received().directory()));
         member.accept_and_vote();
         member.run(ReceiveJob::Install { has_old_state: true });
         assert_eq!(member.outputs.lock().state.take().expect("it fits").applied, POSITION);
@@ -408,9 +408,9 @@ fn a_database_beyond_its_message_is_rejected_before_raft_sees_it() {
     let installer = Installer::new(&open(&scratch.0.join("data")).expect("opens"), SharedOutputs::default());
     let mark = install_mark().to_string();
     installer.check(&database_at(POSITION.1.0), &mark).expect("it is at its message's index");
-    let refusal =
+    let rejection =
         installer.check(&database_at(POSITION.1.0 + 1), &mark).expect_err("it is ahead").to_string();
-    assert!(refusal.contains("its message announces 1048576"), "{refusal}");
+    assert!(rejection.contains("its message announces 1048576"), "{rejection}");
 }
 
 #[test]
@@ -469,16 +469,16 @@ fn the_log_of_earlier_data_is_not_applied_to_an_import() {
     };
     import_and_start().expect("the first log moves");
     fs::remove_dir_all(&request.data_dir).expect("removes");
-    let refusal = import_and_start().expect_err("there are two logs").to_string();
-    assert!(refusal.contains("a WAL from earlier data"), "{refusal}");
+    let rejection = import_and_start().expect_err("there are two logs").to_string();
+    assert!(rejection.contains("a WAL from earlier data"), "{rejection}");
     let elsewhere = Request {
         data_dir: scratch.0.join("other"),
         wal_dir: Some(scratch.0.join("new")),
         ..self::request(&scratch, &[])
     };
     carry_out(&elsewhere).unwrap_or_else(|failure| panic!("{}", failure.what));
-    let refusal = DataDirectory::open(&DiskOptions { data_dir: elsewhere.data_dir, ..options.clone() });
-    assert!(matches!(refusal, Err(DiskError::OutdatedLog(_))), "the import had another --wal-dir");
+    let rejection = DataDirectory::open(&DiskOptions { data_dir: elsewhere.data_dir, ..options.clone() });
+    assert!(matches!(rejection, Err(DiskError::OutdatedLog(_))), "the import had another --wal-dir");
     fs::remove_dir_all(&wal_dir).expect("removes");
     assert!(!DataDirectory::open(&options).expect("opens").log().segments().expect("lists").is_empty());
 }

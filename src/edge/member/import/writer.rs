@@ -7,7 +7,7 @@ use std::sync::mpsc::sync_channel;
 use std::thread;
 
 use super::steps::{self, CheckpointFiles, ImportStore};
-use super::{Failure, disk_failed, refused};
+use super::{Failure, disk_failed, rejected};
 use etchd_platform::disk::{DataDirectory, DiskError, Throttle};
 use etchd_platform::log::progress::{Progress, Unit};
 use etchd_sequencer::etcd::import::Import;
@@ -100,7 +100,7 @@ pub(super) fn copy<'a, T>(
         let (full, segments) = sync_channel(if is_kept { KEPT_SEGMENTS_AHEAD } else { SEGMENTS_AHEAD });
         let writer = scope.spawn(move || steps::write_segments(writer, segments, step_bytes, content));
         let mut read = || {
-            while let Some(segment) = import.next_segment().map_err(refused(source))? {
+            while let Some(segment) = import.next_segment().map_err(rejected(source))? {
                 release(import.consumed())?;
                 kept.extend(is_kept.then(|| Arc::clone(&segment.image)));
                 if full.send((segment, import.manifest())).is_err() {

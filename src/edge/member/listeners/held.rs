@@ -38,7 +38,7 @@ pub(super) fn take(address: &ListenAddress) -> Option<Listener> {
 }
 
 /// Gives listeners to systemd, right before the process ends.
-pub(crate) fn hand_over(listeners: impl Iterator<Item = Listener>) {
+pub(crate) fn transfer(listeners: impl Iterator<Item = Listener>) {
     for listener in listeners {
         match systemd::hold(listener.socket()) {
             // Dropping it would remove the file of a unix socket.

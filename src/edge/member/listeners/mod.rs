@@ -26,10 +26,10 @@ use etchd_state::credentials::jwt::{self, Jwt};
 use etchd_stdx::limits;
 
 /// A killed process holds its addresses for some more milliseconds.
-const BIND_PATIENCE: Duration = Duration::from_millis(limits::shard::BIND_RETRY_MILLISECONDS);
+const BIND_TIMEOUT: Duration = Duration::from_millis(limits::shard::BIND_RETRY_MILLISECONDS);
 
 /// Everything that a start needs before the first client comes, and that can be missing.
-pub(crate) struct Entrance {
+pub(crate) struct ClientListeners {
     pub listeners: Vec<Listener>,
     /// The settings for TLS with clients, or `None` if clients do not use TLS.
     server: Option<Arc<tls::Server>>,
@@ -41,7 +41,7 @@ pub(crate) struct Entrance {
     /// Answers monitoring until it is dropped. `None` if no address is for monitoring alone.
     pub monitoring: Option<StandIn>,
     /// Answers all other clients until it is dropped. With `None`, clients wait until the server is ready.
-    pub refusing: Option<StandIn>,
+    pub rejecting: Option<StandIn>,
     /// What these two say.
     reason: Unready,
 }
@@ -53,42 +53,42 @@ fn is_monitoring(serves: Serves) -> bool {
 /// The reason that monitoring gets while the member starts and its clients wait.
 const STARTING: Unready = Unready::Starting("the member is starting");
 
-impl Entrance {
+impl ClientListeners {
     /// Binds the addresses and reads the files. From now on monitoring is answered. Clients are told the
     /// `refusal` if there is one, and wait otherwise.
     pub(crate) fn open(
         config: &Config,
         connections_max: u64,
-        refusal: Option<&'static str>,
-    ) -> Result<Entrance, StartError> {
+        rejection: Option<&'static str>,
+    ) -> Result<ClientListeners, StartError> {
         let targets = config.addresses.listen_client.iter().map(|listen| &listen.target);
         let listeners = listen(targets, CLIENT_ADDRESS, config.addresses.shares_ports)?;
         let members = tls_members(config)?;
         let (server, jwt) = (tls_server(config)?, jwt(config)?);
-        let mut entrance = Entrance {
+        let mut listener_set = ClientListeners {
             listeners,
             server,
             members,
             jwt,
             connections_max,
             monitoring: None,
-            refusing: None,
+            rejecting: None,
             reason: STARTING,
         };
-        match refusal {
-            Some(reason) => entrance.reject_all(config, Unready::Starting(reason))?,
-            None => entrance.monitoring = StandIn::start(&entrance, config, STARTING, is_monitoring)?,
+        match rejection {
+            Some(reason) => listener_set.reject_all(config, Unready::Starting(reason))?,
+            None => listener_set.monitoring = StandIn::start(&listener_set, config, STARTING, is_monitoring)?,
         }
-        Ok(entrance)
+        Ok(listener_set)
     }
 
     /// Tells clients and monitoring from now on why the member does not serve.
     pub(crate) fn reject_all(&mut self, config: &Config, reason: Unready) -> Result<(), StartError> {
         if std::mem::replace(&mut self.reason, reason) != reason {
             // A thread that ends makes the shared sockets blocking again.
-            (self.monitoring, self.refusing) = (None, None);
+            (self.monitoring, self.rejecting) = (None, None);
             self.monitoring = StandIn::start(self, config, reason, is_monitoring)?;
-            self.refusing = StandIn::start(self, config, reason, |serves| !is_monitoring(serves))?;
+            self.rejecting = StandIn::start(self, config, reason, |serves| !is_monitoring(serves))?;
         }
         Ok(())
     }
@@ -146,10 +146,10 @@ fn bind_patiently(address: &ListenAddress, shares_ports: bool) -> Result<Listene
     match Listener::bind_within(address, shares_ports, UNNOTICED) {
         Err(failed) if failed.error.kind() == std::io::ErrorKind::AddrInUse => {
             if log::is_for_people() {
-                let seconds = BIND_PATIENCE.as_secs();
+                let seconds = BIND_TIMEOUT.as_secs();
                 tracing::info!("{address} is in use; waiting up to {seconds} seconds for it to become free");
             }
-            Listener::bind_within(address, shares_ports, BIND_PATIENCE - UNNOTICED)
+            Listener::bind_within(address, shares_ports, BIND_TIMEOUT - UNNOTICED)
         }
         other => other,
     }
@@ -205,10 +205,10 @@ fn unusable_files(what: String) -> StartError {
 fn generate(tls: &Tls) -> Result<(), StartError> {
     let Some(Generated { hosts, years }) = &tls.generated else { return Ok(()) };
     let Settings { certificate, key, .. } = &tls.settings;
-    let folder = certificate.parent().unwrap_or(certificate).to_owned();
+    let directory = certificate.parent().unwrap_or(certificate).to_owned();
     tls::generate(certificate, key, hosts, *years, Clock.unix_time()).map_err(|error| StartError::Data {
         doing: "generate a certificate in",
-        path: folder,
+        path: directory,
         error,
     })
 }
@@ -236,30 +236,30 @@ fn jwt(config: &Config) -> Result<Option<Arc<Jwt>>, StartError> {
 
 /// Reads the files of certificates and keys as a start does, and tells what came of each use. Certificates
 /// that the start would make are not made.
-pub(crate) fn check_files(config: &Config, tell: &mut dyn FnMut(Result<String, String>)) {
+pub(crate) fn check_files(config: &Config, report: &mut dyn FnMut(Result<String, String>)) {
     let is_there = |tls: &Option<Tls>| tls.as_ref().is_some_and(|tls| tls.generated.is_none());
-    let mut judge = |what: &str, is_used: Result<bool, StartError>| match is_used {
-        Ok(true) => tell(Ok(format!("{what} is usable"))),
+    let mut check = |what: &str, is_used: Result<bool, StartError>| match is_used {
+        Ok(true) => report(Ok(format!("{what} is usable"))),
         Ok(false) => {}
-        Err(error) => tell(Err(format!("{what} is not usable: {error}"))),
+        Err(error) => report(Err(format!("{what} is not usable: {error}"))),
     };
     if is_there(&config.security.clients) {
-        judge("the server certificate", tls_server(config).map(|used| used.is_some()));
+        check("the server certificate", tls_server(config).map(|used| used.is_some()));
     }
     if is_there(&config.security.peers) {
-        judge("the peer certificate", tls_members(config).map(|used| used.is_some()));
+        check("the peer certificate", tls_members(config).map(|used| used.is_some()));
     }
-    judge("the JWT key", jwt(config).map(|used| used.is_some()));
+    check("the JWT key", jwt(config).map(|used| used.is_some()));
 }
 
 /// Looks whether a start could listen on its addresses, and tells the result for each.
-pub(crate) fn check_addresses(config: &Config, tell: &mut dyn FnMut(Result<String, String>)) {
+pub(crate) fn check_addresses(config: &Config, report: &mut dyn FnMut(Result<String, String>)) {
     let clients = config.addresses.listen_client.iter().map(|listen| listen.target.clone());
-    let peers = config.addresses.listen_peers(&config.security).map_err(|error| tell(Err(error.to_string())));
+    let peers = config.addresses.listen_peers(&config.security).map_err(|error| report(Err(error.to_string())));
     let peers = peers.into_iter().flatten().map(|(target, _)| target);
     for address in clients.chain(peers).map(|target| address_of(&target)) {
         let result = net::try_address(&address, config.addresses.shares_ports);
-        tell(result.map(|()| format!("{address} is free")).map_err(|error| error.to_string()));
+        report(result.map(|()| format!("{address} is free")).map_err(|error| error.to_string()));
     }
 }
 

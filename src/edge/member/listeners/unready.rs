@@ -11,7 +11,7 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
 use std::thread;
 use std::time::Duration;
 
-use super::Entrance;
+use super::ClientListeners;
 use crate::config::Config;
 use crate::start::{CLIENT_ADDRESS, StartError};
 use crate::status::http::{self, Step, decide, fields};
@@ -50,12 +50,12 @@ pub(crate) fn while_unready<T>(
     work: impl FnOnce() -> T,
 ) -> Result<T, StartError> {
     // The limit for connections to a ready server has no effect here, because `UNREADY_CLIENTS_MAX` is lower.
-    let _entrance = Entrance::open(config, 0, Some(why))?;
+    let _listeners = ClientListeners::open(config, 0, Some(why))?;
     Ok(work())
 }
 
 /// When the stand-in ends, its clients have this time to send their requests and to get the answers.
-const LAST_ANSWERS: Duration = Duration::from_secs(1);
+const LAST_RESPONSES: Duration = Duration::from_secs(1);
 
 /// The thread that answers. Dropping this value ends it, and it accepts no more connections.
 pub(crate) struct StandIn {
@@ -65,7 +65,7 @@ pub(crate) struct StandIn {
 
 /// A listener on which clients are answered: its number among all listeners, its socket, and the kind of
 /// clients that it serves.
-type Answered = (usize, TcpListener, Serves);
+type Responded = (usize, TcpListener, Serves);
 
 /// Which HTTP requests the member serves once it is ready.
 #[derive(Default)]
@@ -75,18 +75,18 @@ struct HttpRules {
 }
 
 impl StandIn {
-    /// Answers on the listeners for which `is_answered` returns true. Returns `None` if there are none.
+    /// Answers on the listeners for which `has_response` returns true. Returns `None` if there are none.
     pub(super) fn start(
-        entrance: &Entrance,
+        listener_set: &ClientListeners,
         config: &Config,
         why: Unready,
-        is_answered: impl Fn(Serves) -> bool,
+        has_response: impl Fn(Serves) -> bool,
     ) -> Result<Option<StandIn>, StartError> {
-        let mut listeners: Vec<Answered> = Vec::new();
+        let mut listeners: Vec<Responded> = Vec::new();
         for (place, (listener, listen)) in
-            entrance.listeners.iter().zip(&config.addresses.listen_client).enumerate()
+            listener_set.listeners.iter().zip(&config.addresses.listen_client).enumerate()
         {
-            if !is_answered(listen.serves) {
+            if !has_response(listen.serves) {
                 continue;
             }
             let unusable = |error| {
@@ -100,14 +100,14 @@ impl StandIn {
         if listeners.is_empty() {
             return Ok(None);
         }
-        let secure = entrance.handshakes(config)?;
+        let secure = listener_set.handshakes(config)?;
         let rules = HttpRules {
             access: Arc::clone(&config.requests.access),
             has_gateway: config.requests.has_gateway,
         };
         let ((working, over), (leave, has_left)) = (channel(), channel());
         thread::spawn(move || {
-            let clients = answer(&listeners, secure, rules, why, &over);
+            let clients = respond(&listeners, secure, rules, why, &over);
             for (_, socket, _) in &listeners {
                 socket.set_nonblocking(false).expect("it could be changed before");
             }
@@ -130,8 +130,8 @@ impl Drop for StandIn {
 }
 
 /// Answers until the other end of the channel is gone. Returns the clients that are still connected.
-fn answer(
-    listeners: &[Answered],
+fn respond(
+    listeners: &[Responded],
     secure: Option<tls::Secure>,
     rules: HttpRules,
     why: Unready,
@@ -194,7 +194,7 @@ impl Clients {
     /// Answers the requests of clients that are still connected, because a probe counts a closed connection
     /// as a failure.
     fn finish(mut self, why: Unready) {
-        let until = Clock.now() + LAST_ANSWERS;
+        let until = Clock.now() + LAST_RESPONSES;
         while !self.clients.is_empty() && Clock.now() < until {
             self.turn(why, Clock.now());
             thread::sleep(PAUSE);
@@ -267,7 +267,7 @@ impl Clients {
 
     fn send(&mut self, key: Key, why: Unready, now: Monotonic) -> io::Result<()> {
         let Some(client) = self.clients.get_mut(key) else { return Ok(()) };
-        client.answer_all(&self.rules, self.secure.has(key), why, now);
+        client.respond_to_all(&self.rules, self.secure.has(key), why, now);
         loop {
             if client.unsent.is_empty() && client.is_open {
                 let mut transmit = Transmit::new(SEND_BYTES_MAX, SEND_PIECES_MAX);
@@ -304,13 +304,13 @@ impl Clients {
 }
 
 impl Client {
-    fn answer_all(&mut self, rules: &HttpRules, is_encrypted: bool, why: Unready, now: Monotonic) {
+    fn respond_to_all(&mut self, rules: &HttpRules, is_encrypted: bool, why: Unready, now: Monotonic) {
         if self.session.next_timeout().is_some_and(|at| at <= now) {
             self.session.handle_timeout(now);
         }
         loop {
             while let Some(event) = self.session.poll_event() {
-                self.answer(event, rules, is_encrypted, why, now);
+                self.respond(event, rules, is_encrypted, why, now);
             }
             if !self.session.handle_unread(now) {
                 return;
@@ -318,7 +318,7 @@ impl Client {
         }
     }
 
-    fn answer(
+    fn respond(
         &mut self,
         event: SessionEvent,
         rules: &HttpRules,
@@ -341,15 +341,15 @@ impl Client {
                 let step = match served {
                     // Patroni fails over to another member only on this code.
                     Ok(()) if has_gateway && gateway::is_path(&request.path) => {
-                        Step::Answer(http::gateway_error(Code::Unavailable, &unavailable()))
+                        Step::Response(http::gateway_error(Code::Unavailable, &unavailable()))
                     }
                     Ok(()) => {
                         decide(&request, self.serves, &http::Status { is_repairing, ..Default::default() })
                     }
-                    Err(reason) => Step::Answer(http::not_served(reason, &request.method)),
+                    Err(reason) => Step::Response(http::not_served(reason, &request.method)),
                 };
                 let response = match step {
-                    Step::Answer(response) => response,
+                    Step::Response(response) => response,
                     Step::NeedsRead(waiting) => waiting.finish(Err(why)),
                     Step::NeedsMetrics => http::metrics(Process::text_at_start(is_repairing)),
                     Step::NeedsVars | Step::NeedsProfile(_) => http::not_ready(why),
@@ -363,7 +363,7 @@ impl Client {
             | SessionEvent::HalfClosed { .. }
             | SessionEvent::Cancelled { .. }
             | SessionEvent::DeadlineExceeded { .. }
-            | SessionEvent::Room { .. }
+            | SessionEvent::Writable { .. }
             | SessionEvent::Undone { .. } => {}
         }
     }
@@ -384,11 +384,11 @@ mod tests {
     }
 
     #[test]
-    fn probes_and_clients_are_told_why() {
+    fn probes_and_clients_are_notified_why() {
         let (listener, address) = listener();
         let (working, over) = channel::<()>();
         let thread = thread::spawn(move || {
-            answer(
+            respond(
                 &[(0, listener, Serves::Clients)],
                 None,
                 HttpRules::default(),
@@ -396,15 +396,15 @@ mod tests {
                 &over,
             )
         });
-        let ask = |request: &[u8]| {
+        let query = |request: &[u8]| {
             let mut stream = TcpStream::connect(address).expect("it listens");
             stream.write_all(request).expect("sends");
-            let mut answer = Vec::new();
-            stream.read_to_end(&mut answer).expect("it answers and closes");
-            String::from_utf8_lossy(&answer).into_owned()
+            let mut response = Vec::new();
+            stream.read_to_end(&mut response).expect("it answers and closes");
+            String::from_utf8_lossy(&response).into_owned()
         };
         let get = |path: &str| {
-            ask(format!("GET {path} HTTP/1.1\r\nHost: a\r\nConnection: close\r\n\r\n").as_bytes())
+            query(format!("GET {path} HTTP/1.1\r\nHost: a\r\nConnection: close\r\n\r\n").as_bytes())
         };
         for (path, code, body) in [
             ("/livez", "200 OK", "ok\n"),
@@ -412,10 +412,10 @@ mod tests {
             ("/health", "503 Service Unavailable", r#"{"health":"false","reason":"RAFT NO LEADER"}"#),
             ("/metrics", "200 OK", "\netcd_server_has_leader 0\n"),
         ] {
-            let answer = get(path);
+            let response = get(path);
             assert!(
-                answer.starts_with(&format!("HTTP/1.1 {code}\r\n")) && answer.contains(body),
-                "{path}: {answer}"
+                response.starts_with(&format!("HTTP/1.1 {code}\r\n")) && response.contains(body),
+                "{path}: {response}"
             );
         }
         drop(working);
@@ -434,7 +434,7 @@ mod tests {
             let (_working, over) = channel::<()>();
             let rules = HttpRules { has_gateway, ..HttpRules::default() };
             thread::spawn(move || {
-                answer(&[(0, listener, serves)], None, rules, Unready::Starting("it imports"), &over)
+                respond(&[(0, listener, serves)], None, rules, Unready::Starting("it imports"), &over)
             });
             let mut stream = TcpStream::connect(address).expect("it listens");
             let head = "POST /v3/kv/put HTTP/1.1\r\nHost: a\r\nConnection: close\r\nContent-Length: 2";
@@ -449,8 +449,8 @@ mod tests {
 
     #[test]
     fn by_tls_too() {
-        let folder = std::env::temp_dir().join(format!("etchd-unready-{}", std::process::id()));
-        let (certificate, key) = (folder.join("cert.pem"), folder.join("key.pem"));
+        let directory = std::env::temp_dir().join(format!("etchd-unready-{}", std::process::id()));
+        let (certificate, key) = (directory.join("cert.pem"), directory.join("key.pem"));
         tls::generate(&certificate, &key, &["127.0.0.1".to_owned()], 1, Clock.unix_time())
             .expect("makes them");
         let settings = tls::Settings::new(certificate, key);
@@ -460,7 +460,7 @@ mod tests {
         let (listener, address) = listener();
         let (working, over) = channel::<()>();
         let thread = thread::spawn(move || {
-            answer(
+            respond(
                 &[(0, listener, Serves::Clients)],
                 Some(secure),
                 HttpRules::default(),
@@ -473,7 +473,7 @@ mod tests {
         let mut tunnel = client.connect(&format!("https://{address}")).expect("a host");
         let mut stream = TcpStream::connect(address).expect("it listens");
         stream.write_all(&tunnel.records(false).expect("it begins")).expect("sends");
-        let (mut answer, mut part) = (Vec::new(), [0; 4_096]);
+        let (mut response, mut part) = (Vec::new(), [0; 4_096]);
         loop {
             let length = stream.read(&mut part).expect("it answers and closes");
             if length == 0 {
@@ -489,12 +489,12 @@ mod tests {
                     .write_all(&tunnel.write(request).expect("encrypts").expect("nothing else is sent"))
                     .expect("sends");
             }
-            answer.extend(received.plain);
+            response.extend(received.plain);
         }
-        let answer = String::from_utf8_lossy(&answer);
-        assert!(answer.starts_with("HTTP/1.1 503 ") && answer.contains("it imports"), "{answer}");
+        let response = String::from_utf8_lossy(&response);
+        assert!(response.starts_with("HTTP/1.1 503 ") && response.contains("it imports"), "{response}");
         drop(working);
         thread.join().expect("it ends");
-        std::fs::remove_dir_all(&folder).expect("removes them");
+        std::fs::remove_dir_all(&directory).expect("removes them");
     }
 }

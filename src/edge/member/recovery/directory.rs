@@ -10,13 +10,13 @@ use super::{
     DataStore, Decision, Diagnosis, Found, Log, RecoverError, RepairStore, create, recover_or_repair,
 };
 use crate::config::Config;
-use crate::start::{DAMAGED_ADVICE, ROLLBACK_ADVICE, StartError, WRONG_LIST_ADVICE};
+use crate::start::{CORRUPTION_ADVICE, ROLLBACK_ADVICE, StartError, WRONG_LIST_ADVICE};
 use bytes::Bytes;
 use etchd_consensus::cluster::Member;
 use etchd_consensus::cluster::change::apply_change;
-use etchd_consensus::raft::{self, ConfChange, EntryKind, StartRefused};
+use etchd_consensus::raft::{self, ConfChange, EntryKind, StartRejected};
 use etchd_consensus::repair::RepairMarker;
-use etchd_consensus::wal::{self, Identity, Refused};
+use etchd_consensus::wal::{self, Identity, Rejected};
 use etchd_platform::disk::{DataDirectory, DiskError, Layout, LogFiles, load_workers};
 use etchd_platform::log;
 use etchd_platform::log::progress::{Progress, Unit};
@@ -24,7 +24,7 @@ use etchd_platform::os::clock::Clock;
 use etchd_platform::os::huge_pages::STORE_PAGES;
 use etchd_platform::os::{mapped, memory};
 use etchd_sequencer::node::MemoryUse;
-use etchd_state::checkpoint::{DamageKind, Manifest, Restore, Restored};
+use etchd_state::checkpoint::{CorruptionKind, Manifest, Restore, Restored};
 use etchd_stdx::append::PageSource;
 use etchd_stdx::prng::Prng;
 use etchd_stdx::types::LogIndex;
@@ -125,7 +125,7 @@ impl DataStore for DataDirectory {
         &self,
         restore: &Restore,
         on_read: &mut (dyn FnMut(u64) + Send),
-    ) -> Result<Vec<Result<ScannedSegment, DamageKind>>, DiskError> {
+    ) -> Result<Vec<Result<ScannedSegment, CorruptionKind>>, DiskError> {
         self.files().read_segments(restore, on_read)
     }
 
@@ -240,7 +240,7 @@ pub fn recover_error(error: RecoverError<DiskError>, data: &DataDirectory) -> St
     match error {
         RecoverError::Store(error) => data_error(error),
         RecoverError::UnderRepair => under_repair(data),
-        RecoverError::Refused(Refused::OtherVersion { segment, found, known }) => StartError::Other {
+        RecoverError::Rejected(Rejected::OtherVersion { segment, found, known }) => StartError::Other {
             what: format!(
                 "{} was written in format {found} by a newer etchd; this version reads format {known}",
                 data.log().segment_path(segment).display()
@@ -249,9 +249,9 @@ pub fn recover_error(error: RecoverError<DiskError>, data: &DataDirectory) -> St
         },
         RecoverError::LogMissing => StartError::Other { what: unchanged, advice: missing_log_advice() },
         RecoverError::CorruptMarker | RecoverError::CorruptInstall => {
-            StartError::Other { what: unchanged, advice: DAMAGED_ADVICE.to_owned() }
+            StartError::Other { what: unchanged, advice: CORRUPTION_ADVICE.to_owned() }
         }
-        RecoverError::Refused(_) | RecoverError::Checkpoint(_) | RecoverError::ManifestMissing(_) => {
+        RecoverError::Rejected(_) | RecoverError::Checkpoint(_) | RecoverError::ManifestMissing(_) => {
             StartError::Corrupt(unchanged)
         }
     }
@@ -264,13 +264,13 @@ fn corruption(error: &RecoverError<DiskError>, data: &DataDirectory) -> (String,
         RecoverError::Store(error @ DiskError::Failed { path, .. }) => {
             (error.to_string(), Some(path.clone()))
         }
-        RecoverError::Refused(Refused::Corrupt(corrupt)) => {
+        RecoverError::Rejected(Rejected::Corrupt(corrupt)) => {
             in_file(data.log().segment_path(corrupt.segment), &|file| {
                 format!("the WAL is corrupt at {file}, offset {} ({corrupt})", corrupt.offset)
             })
         }
-        RecoverError::Checkpoint(damage) => in_file(data.files().path_of(damage.file), &|file| {
-            format!("the checkpoint is corrupt at {file}: {}", damage.kind)
+        RecoverError::Checkpoint(corruption) => in_file(data.files().path_of(corruption.file), &|file| {
+            format!("the checkpoint is corrupt at {file}: {}", corruption.kind)
         }),
         RecoverError::ManifestMissing(name) => in_file(data.files().path_of(*name), &|file| {
             format!("{file} is missing: the WAL continues from that checkpoint")
@@ -282,10 +282,10 @@ fn corruption(error: &RecoverError<DiskError>, data: &DataDirectory) -> (String,
             let [_, marker] = data.evidence().marker_paths();
             in_file(marker, &|file| format!("{file}, the marker of an unfinished repair, is corrupt"))
         }
-        RecoverError::CorruptInstall => in_file(data.received().folder().to_owned(), &|directory| {
+        RecoverError::CorruptInstall => in_file(data.received().directory().to_owned(), &|directory| {
             format!("the snapshot in {directory} is corrupt")
         }),
-        RecoverError::Store(_) | RecoverError::Refused(_) | RecoverError::UnderRepair => Default::default(),
+        RecoverError::Store(_) | RecoverError::Rejected(_) | RecoverError::UnderRepair => Default::default(),
     }
 }
 
@@ -373,10 +373,10 @@ pub fn check_own_membership(
 }
 
 /// The error for the operator if Raft can't resume with the data.
-pub fn raft_error(refused: StartRefused) -> StartError {
-    let (what, advice) = match refused {
-        StartRefused::Log => ("cannot resume from the WAL: it does not match the checkpoint", DAMAGED_ADVICE),
-        StartRefused::NoVoter => ("the stored member list is wrong: it has no voter", WRONG_LIST_ADVICE),
+pub fn raft_error(rejected: StartRejected) -> StartError {
+    let (what, advice) = match rejected {
+        StartRejected::Log => ("cannot resume from the WAL: it does not match the checkpoint", CORRUPTION_ADVICE),
+        StartRejected::NoVoter => ("the stored member list is wrong: it has no voter", WRONG_LIST_ADVICE),
     };
     StartError::Other { what: what.to_owned(), advice: advice.to_owned() }
 }
@@ -415,12 +415,12 @@ pub fn reject_emptied_log(data: &DataDirectory, no_fsync: bool) -> Result<(), St
     }
     let wal = data.log().path().display();
     let what = format!("the WAL in {wal} is corrupt: its files are empty; nothing was changed");
-    Err(StartError::Other { what, advice: DAMAGED_ADVICE.to_owned() })
+    Err(StartError::Other { what, advice: CORRUPTION_ADVICE.to_owned() })
 }
 
 /// What to do about a log that is not where it was.
 pub fn missing_log_advice() -> String {
     format!(
-        "mount the missing volume, or specify the previous --wal-dir. If the WAL is lost, {DAMAGED_ADVICE}"
+        "mount the missing volume, or specify the previous --wal-dir. If the WAL is lost, {CORRUPTION_ADVICE}"
     )
 }

@@ -12,7 +12,7 @@ use etchd_consensus::wal::{self, Outcome};
 use etchd_platform::disk::{DataDirectory, DiskError};
 use etchd_platform::os::memory;
 use etchd_sequencer::node::{MemoryUse, START_BYTES_PER_KEY};
-use etchd_state::checkpoint::{DamageKind, Restore, Restored};
+use etchd_state::checkpoint::{CorruptionKind, Restore, Restored};
 use etchd_stdx::append::PageSource;
 use etchd_stdx::workers::Workers;
 use etchd_store::files::FileName;
@@ -106,7 +106,7 @@ impl DataStore for Guarded<'_> {
         &self,
         restore: &Restore,
         on_read: &mut (dyn FnMut(u64) + Send),
-    ) -> Result<Vec<Result<ScannedSegment, DamageKind>>, DiskError> {
+    ) -> Result<Vec<Result<ScannedSegment, CorruptionKind>>, DiskError> {
         let bytes =
             restore.next_segments().iter().fold(0, |sum: u64, (.., bytes)| sum.saturating_add(*bytes));
         let index = restore.keys().saturating_mul(INDEX_BYTES_PER_KEY);

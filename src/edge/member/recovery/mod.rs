@@ -24,13 +24,13 @@ pub use self::replace::replace_state;
 use crate::start::StartError;
 use bytes::Bytes;
 use etchd_consensus::cluster::{Member, conf_state, context};
-use etchd_consensus::raft::{self, ConfState, Entry, EntryKind, MemberId, Raft, StartRefused};
+use etchd_consensus::raft::{self, ConfState, Entry, EntryKind, MemberId, Raft, StartRejected};
 use etchd_consensus::wal::{
-    self, EndMark, FreshSegment, Identity, NoLog, Outcome, Recovered, Recovery, RecoveryStart, Refused,
+    self, EndMark, FreshSegment, Identity, NoLog, Outcome, Recovered, Recovery, RecoveryStart, Rejected,
     Resume, SegmentBlock, Writer,
 };
 use etchd_sequencer::node::MemoryUse;
-use etchd_state::checkpoint::{Damage, DamageKind, Restore, Restored};
+use etchd_state::checkpoint::{CorruptFile, CorruptionKind, Restore, Restored};
 use etchd_stdx::append::{AppendBuf, PageSource};
 use etchd_stdx::types::{LogIndex, Term};
 use etchd_stdx::workers::Workers;
@@ -85,7 +85,7 @@ pub trait DataStore {
         &self,
         restore: &Restore,
         on_read: &mut (dyn FnMut(u64) + Send),
-    ) -> Result<Vec<Result<ScannedSegment, DamageKind>>, Self::Error>;
+    ) -> Result<Vec<Result<ScannedSegment, CorruptionKind>>, Self::Error>;
 
     /// The memory of the process, or `None` if it is endless.
     fn memory(&self) -> Option<MemoryUse>;
@@ -119,9 +119,9 @@ pub enum RecoverError<E> {
     /// The store failed.
     Store(E),
     /// The log was refused.
-    Refused(Refused),
+    Rejected(Rejected),
     /// A file of the checkpoint is damaged.
-    Checkpoint(Damage),
+    Checkpoint(CorruptFile),
     /// There is a checkpoint, but no log.
     LogMissing,
     /// The log begins after a checkpoint whose manifest is missing, though other files of checkpoints exist.
@@ -138,8 +138,8 @@ impl<E> RecoverError<E> {
     /// True if the data has a format that this release does not know.
     pub fn is_other_version(&self) -> bool {
         match self {
-            RecoverError::Refused(refused) => matches!(refused, Refused::OtherVersion { .. }),
-            RecoverError::Checkpoint(damage) => damage.kind.is_other_version(),
+            RecoverError::Rejected(rejected) => matches!(rejected, Rejected::OtherVersion { .. }),
+            RecoverError::Checkpoint(corruption) => corruption.kind.is_other_version(),
             _ => false,
         }
     }
@@ -176,7 +176,7 @@ pub fn restore_images<S: DataStore>(
     manifest: &(FileName, Vec<u8>),
     state: &[u8],
     hash_seed: u64,
-) -> Result<Restored, Damage> {
+) -> Result<Restored, CorruptFile> {
     let mut restore = begin_restore::<S>(manifest, state, hash_seed)?;
     let (files, workers) = (restore.files(), S::workers(restore.bytes()));
     let scanned = workers.map(images.into_iter().enumerate(), |(nth, image)| restore.scan(nth).finish(image));
@@ -264,7 +264,7 @@ fn read_with<S: DataStore>(
     let (restored, log) = match Restore::newest(&names) {
         None => {
             let restored = Restored::empty(hash_seed, S::PAGES, &names);
-            let payloads = Payloads::after(LogIndex(0), room_for_replay(memory));
+            let payloads = Payloads::after(LogIndex(0), replay_budget(memory));
             let log = read_log(config, store, restored.log, Some(payloads), on_progress);
             (restored, log)
         }
@@ -277,7 +277,7 @@ fn read_with<S: DataStore>(
             if let Some(memory) = memory.filter(|memory| memory.is_tight_for_start(bytes, restore.keys())) {
                 // Reading the log takes two of its segments for a moment, for which there is room only before
                 // the keys are there.
-                let payloads = Payloads::after(restore.applied(), memory.room_for_replay(restore.keys()));
+                let payloads = Payloads::after(restore.applied(), memory.replay_budget(restore.keys()));
                 let log = read_log(config, store, start, Some(payloads), &mut |_, _, _| ());
                 (load(store, restore, &names, on_progress)?, log)
             } else {
@@ -291,18 +291,18 @@ fn read_with<S: DataStore>(
         }
     };
     match log.and_then(|outcome| fits_checkpoint(outcome, &restored)) {
-        Err(RecoverError::Refused(refused)) if restored.identity.is_none() => {
+        Err(RecoverError::Rejected(rejected)) if restored.identity.is_none() => {
             let states = names.iter().filter(|name| matches!(name, FileName::State(_)));
             let newest = states.map(|state| FileName::Manifest(state.number())).max();
-            Err(newest.map_or(RecoverError::Refused(refused), RecoverError::ManifestMissing))
+            Err(newest.map_or(RecoverError::Rejected(rejected), RecoverError::ManifestMissing))
         }
         outcome => Ok((restored, outcome?)),
     }
 }
 
 /// The bytes of the log that may stay in memory, by a measurement that includes the keys.
-fn room_for_replay(memory: Option<MemoryUse>) -> u64 {
-    memory.map_or(u64::MAX, |memory| memory.room_for_replay(0))
+fn replay_budget(memory: Option<MemoryUse>) -> u64 {
+    memory.map_or(u64::MAX, |memory| memory.replay_budget(0))
 }
 
 /// Reads the log from `start` on. Without `payloads`, all entries are kept in memory.
@@ -321,7 +321,7 @@ fn read_log<S: DataStore>(
         let bytes = store.read_head(*number, wal::SEGMENT_HEADER_BYTES).map_err(RecoverError::Store)?;
         blocks.push(SegmentBlock { number: *number, bytes });
     }
-    let mut recovery = Recovery::new(config, start, blocks).map_err(RecoverError::Refused)?;
+    let mut recovery = Recovery::new(config, start, blocks).map_err(RecoverError::Rejected)?;
     let (log_bytes, mut read) = (segments.iter().map(|(_, bytes)| bytes).sum(), 0);
     while let Some(number) = recovery.poll_segment() {
         on_progress("reading the WAL", read, log_bytes);
@@ -333,14 +333,14 @@ fn read_log<S: DataStore>(
         }
         let image = store.read_segment(number).map_err(RecoverError::Store)?;
         read += image.len() as u64;
-        recovery.handle_segment(number, image.into()).map_err(RecoverError::Refused)?;
+        recovery.handle_segment(number, image.into()).map_err(RecoverError::Rejected)?;
         if let Some(payloads) = &mut payloads {
             payloads.place(recovery.payloads_mut(), |bytes| store.copy_to_file(bytes));
         }
     }
-    let refusal =
-        |refused| if segments.is_empty() { RecoverError::LogMissing } else { RecoverError::Refused(refused) };
-    let mut outcome = recovery.finish(mark).map_err(refusal)?;
+    let rejection =
+        |rejected| if segments.is_empty() { RecoverError::LogMissing } else { RecoverError::Rejected(rejected) };
+    let mut outcome = recovery.finish(mark).map_err(rejection)?;
     if let (Outcome::Log(log), Some(payloads)) = (&mut outcome, payloads) {
         log.entries.retain(|entry| payloads.is_wanted(entry.index));
         log.entries.shrink_to_fit();
@@ -442,7 +442,7 @@ fn resume_in_place<S: DataStore>(
     on_progress: OnProgress<'_>,
 ) -> Result<(Box<Recovered>, Writer), RecoverError<S::Error>> {
     store.settle_segments().map_err(RecoverError::Store)?;
-    let payloads = Payloads::after(restored.applied.1, room_for_replay(store.memory()));
+    let payloads = Payloads::after(restored.applied.1, replay_budget(store.memory()));
     let outcome =
         fits_checkpoint(read_log(config, store, restored.log, Some(payloads), on_progress)?, restored)?;
     let Outcome::Log(recovered) = outcome else {
@@ -457,7 +457,7 @@ fn begin_restore<S: DataStore>(
     (name, manifest): &(FileName, Vec<u8>),
     state: &[u8],
     hash_seed: u64,
-) -> Result<Restore, Damage> {
+) -> Result<Restore, CorruptFile> {
     let mut restore = Restore::new(*name, manifest, hash_seed, S::PAGES)?;
     restore.add_state(state)?;
     Ok(restore)
@@ -642,7 +642,7 @@ impl Log {
     ///
     /// # Panics
     /// Panics if the log is new (see [`Log::is_new`]).
-    pub fn resume_raft(&mut self, config: raft::Config) -> Result<Raft, StartRefused> {
+    pub fn resume_raft(&mut self, config: raft::Config) -> Result<Raft, StartRejected> {
         let start = self.start.take().expect("a new log has nothing to resume");
         Raft::restart(config, start)
     }

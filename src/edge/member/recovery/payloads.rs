@@ -17,13 +17,13 @@ pub(super) struct Payloads {
     /// The last entry that has its place.
     placed: LogIndex,
     /// The bytes that may still stay in memory.
-    room: u64,
+    space: u64,
 }
 
 impl Payloads {
     /// Keeps the payloads after `unwanted`, and the first `room` bytes of them in memory.
-    pub(super) fn after(unwanted: LogIndex, room: u64) -> Payloads {
-        Payloads { unwanted, placed: unwanted, room }
+    pub(super) fn after(unwanted: LogIndex, space: u64) -> Payloads {
+        Payloads { unwanted, placed: unwanted, space }
     }
 
     pub(super) fn is_wanted(&self, index: LogIndex) -> bool {
@@ -43,8 +43,8 @@ impl Payloads {
                 *payload = Bytes::new();
             } else if index > self.placed {
                 self.placed = index;
-                self.room = self.room.saturating_sub(payload.len() as u64);
-                surplus.extend((self.room == 0 && !payload.is_empty()).then_some(payload));
+                self.space = self.space.saturating_sub(payload.len() as u64);
+                surplus.extend((self.space == 0 && !payload.is_empty()).then_some(payload));
             }
         }
         while !surplus.is_empty() {
@@ -55,7 +55,7 @@ impl Payloads {
                 count += 1;
             }
             let Some(mut copy) = copy_to_file(&block) else {
-                self.room = u64::MAX;
+                self.space = u64::MAX;
                 return;
             };
             surplus.drain(..count).for_each(|payload| *payload = copy.split_to(payload.len()));
@@ -76,7 +76,7 @@ mod tests {
     }
 
     #[test]
-    fn payloads_beyond_the_room_move_to_files_once() {
+    fn payloads_beyond_the_space_move_to_files_once() {
         let written: Vec<Bytes> = (0..8).map(|byte| vec![byte; HALF].into()).collect();
         let (mut read, files) = (written.clone(), RefCell::new(Vec::new()));
         let copy = |bytes: &[u8]| {

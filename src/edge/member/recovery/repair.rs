@@ -12,7 +12,7 @@ use super::{DataStore, Found, OnProgress, RecoverError, create, read_log, read_w
 use etchd_consensus::cluster::change::apply_change;
 use etchd_consensus::raft::Floor;
 use etchd_consensus::repair::{RepairMarker, RepairStage};
-use etchd_consensus::wal::{self, Lsn, Outcome, Refused, Remains};
+use etchd_consensus::wal::{self, Lsn, Outcome, Rejected, Remains};
 use etchd_state::checkpoint::{Manifest, Replicated, Restore, Restored};
 use etchd_stdx::prng::Prng;
 use etchd_stdx::types::LogIndex;
@@ -154,8 +154,8 @@ pub(super) fn diagnose<S: RepairStore>(
 ) -> Result<Option<Diagnosis>, S::Error> {
     let trusts_wal = match error {
         RecoverError::Store(error) if !S::is_unreadable(error) => return Ok(None),
-        RecoverError::Refused(Refused::Corrupt(wal::Corrupt {
-            damage: wal::Damage::ForeignSegment, ..
+        RecoverError::Rejected(Rejected::Corrupt(wal::Corrupt {
+            corruption: wal::WalCorruption::ForeignSegment, ..
         }))
         | RecoverError::UnderRepair => return Ok(None),
         _ if error.is_other_version() => return Ok(None),

@@ -46,7 +46,7 @@ impl Report {
         self.lines.push((subject, text.into()));
     }
 
-    fn judge(&mut self, subject: &'static str, result: Result<String, String>) {
+    fn evaluate(&mut self, subject: &'static str, result: Result<String, String>) {
         match result {
             Ok(text) => self.add(subject, text),
             Err(problem) => self.problems.push(problem),
@@ -56,7 +56,7 @@ impl Report {
 
 /// Checks everything, and prints the answer. The exit code is 0 if there is no problem.
 pub(super) fn check(options: &Options, config: &Config, form: Form) -> Exit {
-    let report = judge(config);
+    let report = evaluate(config);
     let text = match form {
         Form::Json => json_of(options, config, &report),
         Form::Text if std::io::stdout().is_terminal() => wrapped(&text_of(options, &report), 13),
@@ -68,7 +68,7 @@ pub(super) fn check(options: &Options, config: &Config, form: Form) -> Exit {
     }
 }
 
-fn judge(config: &Config) -> Report {
+fn evaluate(config: &Config) -> Report {
     config.storage.memory_bytes.into_iter().for_each(memory::choose);
     if config.storage.memory_lock {
         mapped::turn_off();
@@ -90,7 +90,7 @@ fn judge(config: &Config) -> Report {
         report
             .add("server", "a running server is using this data directory; stop it before you start another");
     }
-    listeners::check_files(config, &mut |result| report.judge("certificate", result));
+    listeners::check_files(config, &mut |result| report.evaluate("certificate", result));
     // As with etcd, a server starts with them.
     for text in tls::warnings(super::used_certificates(config)) {
         report.add(WARNING, text);
@@ -98,13 +98,13 @@ fn judge(config: &Config) -> Report {
     check_tls(config, data, &mut report);
     listeners::check_addresses(config, &mut |result| match result {
         Err(text) if is_running => report.add("address", text),
-        result => report.judge("address", result),
+        result => report.evaluate("address", result),
     });
     for output in &config.log.outputs {
         let LogOutput::File(path) = output else { continue };
-        let result = system::may_write(if path.exists() { path } else { folder_of(path) });
+        let result = system::may_write(if path.exists() { path } else { dir_of(path) });
         let error = |error| format!("cannot write the log to {}: {error}", path.display());
-        report.judge("log", result.map(|()| path.display().to_string()).map_err(error));
+        report.evaluate("log", result.map(|()| path.display().to_string()).map_err(error));
     }
     report
 }
@@ -129,7 +129,7 @@ fn json_of(options: &Options, config: &Config, report: &Report) -> String {
             texts.push(text.as_str().into());
         }
     }
-    let mut answer = json!({
+    let mut response = json!({
         "settings": config.in_effect(options),
         "findings": findings,
         "problems": report.problems,
@@ -138,10 +138,10 @@ fn json_of(options: &Options, config: &Config, report: &Report) -> String {
         let member = |member: &etchd_consensus::cluster::Member| {
             (format!("{:x}", member.id), format!("{}={}", member.name, member.peer_urls.join(",")).into())
         };
-        answer["cluster-id"] = format!("{:x}", bootstrap.cluster_id).into();
-        answer["members"] = Json::Object(bootstrap.members.iter().map(member).collect());
+        response["cluster-id"] = format!("{:x}", bootstrap.cluster_id).into();
+        response["members"] = Json::Object(bootstrap.members.iter().map(member).collect());
     }
-    format!("{answer:#}\n")
+    format!("{response:#}\n")
 }
 
 /// What a start would do with the data directory.
@@ -173,8 +173,8 @@ fn check_tls(config: &Config, data: Data, report: &mut Report) {
 
 /// Looks at the data directory.
 fn check_data(config: &Config, report: &mut Report) -> Data {
-    let (folder, log) = (&config.storage.layout.data_dir, config.storage.layout.wal_dir.as_deref());
-    let data = DataDirectory::unlocked(folder, log);
+    let (directory, log) = (&config.storage.layout.data_dir, config.storage.layout.wal_dir.as_deref());
+    let data = DataDirectory::unlocked(directory, log);
     let (text, needed, data) =
         match examine(&config.storage.layout, StartFlags::of(config), &mut String::new()) {
             Ok(Found::Repairable(problem)) if repair::is_allowed(config, &data) => {
@@ -197,7 +197,7 @@ fn check_data(config: &Config, report: &mut Report) -> Data {
                 ("not checked".to_owned(), 0, Data::Other)
             }
             Ok(Found::OfEtcd) => {
-                let bytes = bytes_below(&folder.join(MEMBER));
+                let bytes = bytes_below(&directory.join(MEMBER));
                 let text =
                     format!("etcd data, {} MiB: startup imports it and keeps the original", bytes >> 20);
                 (text, bytes, Data::Takeover)
@@ -205,15 +205,15 @@ fn check_data(config: &Config, report: &mut Report) -> Data {
             Ok(Found::Nothing) => ("none yet: startup creates a new member".to_owned(), 0, Data::New),
         };
     let is_new = data == Data::New;
-    report.add("data", format!("{}: {text}", folder.display()));
-    if has_former_layout(folder) {
+    report.add("data", format!("{}: {text}", directory.display()));
+    if has_former_layout(directory) {
         report.add(
             WARNING,
             "startup moves the data from etchd to member/etchd if possible: update backups that refer \
                              to the etchd subdirectory",
         );
     }
-    report.problems.extend(crate::import::refusal_by_peers(config).map(|error| error.to_string()));
+    report.problems.extend(crate::import::rejection_by_peers(config).map(|error| error.to_string()));
     if super::forced::is_repeated(config) {
         report.add(
             WARNING,
@@ -226,8 +226,8 @@ fn check_data(config: &Config, report: &mut Report) -> Data {
              them before you start this member",
         );
     }
-    for place in std::iter::once(folder.as_path()).chain(log) {
-        report.judge("disk", check_disk(place, needed + if is_new { SEGMENT_BYTES_FIRST } else { 0 }));
+    for place in std::iter::once(directory.as_path()).chain(log) {
+        report.evaluate("disk", check_disk(place, needed + if is_new { SEGMENT_BYTES_FIRST } else { 0 }));
     }
     data
 }
@@ -241,7 +241,7 @@ fn check_disk(place: &Path, needed: u64) -> Result<String, String> {
         return Err(failed(std::io::ErrorKind::NotADirectory.into()));
     }
     system::may_write(&existing).map_err(failed)?;
-    let free = File::open(&existing).and_then(|folder| system::available_bytes(folder.as_fd()));
+    let free = File::open(&existing).and_then(|directory| system::available_bytes(directory.as_fd()));
     let free = free.map_err(failed)?;
     let text = format!("{} MiB free in {}", free >> 20, existing.display());
     // A member with data starts on a full disk, so that data can be deleted.
@@ -267,8 +267,8 @@ fn check_members(config: &Config, report: &mut Report) {
     }
 }
 
-fn folder_of(path: &Path) -> &Path {
-    path.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(Path::new("."))
+fn dir_of(path: &Path) -> &Path {
+    path.parent().filter(|directory| !directory.as_os_str().is_empty()).unwrap_or(Path::new("."))
 }
 
 #[cfg(test)]
@@ -290,13 +290,13 @@ mod tests {
         tls::generate(&certificate, &key, &["127.0.0.1".to_owned()], 1, Duration::ZERO)
             .expect("it is written");
         let flags = format!(
-            "--data-dir={folder}/data --listen-peer-urls=http://127.0.0.1:0 --listen-client-urls=https://127.0.0.1:0 \
+            "--data-dir={directory}/data --listen-peer-urls=http://127.0.0.1:0 --listen-client-urls=https://127.0.0.1:0 \
              --quota-backend-bytes=1000000 \
-             --advertise-client-urls=https://127.0.0.1:0 --cert-file={folder}/own.crt --key-file={folder}/own.key",
-            folder = scratch.0.display()
+             --advertise-client-urls=https://127.0.0.1:0 --cert-file={directory}/own.crt --key-file={directory}/own.key",
+            directory = scratch.0.display()
         );
         let flags: Vec<String> = flags.split_whitespace().map(str::to_owned).collect();
-        let report = judge(&from_arguments(&flags).expect("the flags are right"));
+        let report = evaluate(&from_arguments(&flags).expect("the flags are right"));
         assert_eq!(report.problems, [""; 0]);
         let warnings: Vec<&String> =
             report.lines.iter().filter(|(subject, _)| *subject == WARNING).map(|(_, text)| text).collect();
@@ -309,13 +309,13 @@ mod tests {
     #[test]
     fn members_that_are_dropped_are_a_warning() {
         let scratch = Scratch::new("check-forced");
-        let warnings = |folder: &str, forced: bool| {
+        let warnings = |directory: &str, forced: bool| {
             let flags = format!(
-                "--data-dir={folder} --force-new-cluster={forced} --quota-backend-bytes=1000000 --listen-peer-urls=http://127.0.0.1:0 \
+                "--data-dir={directory} --force-new-cluster={forced} --quota-backend-bytes=1000000 --listen-peer-urls=http://127.0.0.1:0 \
                  --listen-client-urls=http://127.0.0.1:0 --advertise-client-urls=http://127.0.0.1:0"
             );
             let flags: Vec<String> = flags.split_whitespace().map(str::to_owned).collect();
-            let report = judge(&from_arguments(&flags).expect("the flags are right"));
+            let report = evaluate(&from_arguments(&flags).expect("the flags are right"));
             report.lines.iter().filter(|(subject, _)| *subject == WARNING).count()
         };
         let old = import::tests::member(&scratch);
@@ -324,22 +324,22 @@ mod tests {
     }
 
     #[test]
-    fn data_of_etcd_that_a_start_would_refuse_is_a_problem() {
+    fn data_of_etcd_that_a_start_would_reject_is_a_problem() {
         let scratch = Scratch::new("check-etcd");
-        let folder = import::tests::member(&scratch);
+        let directory = import::tests::member(&scratch);
         let problems = |more: &str| {
             let flags = format!(
-                "--data-dir={folder} --listen-peer-urls=http://127.0.0.1:0 --listen-client-urls=http://127.0.0.1:0 \
+                "--data-dir={directory} --listen-peer-urls=http://127.0.0.1:0 --listen-client-urls=http://127.0.0.1:0 \
                  --advertise-client-urls=http://127.0.0.1:0 {more}"
             );
             let flags: Vec<String> = flags.split_whitespace().map(str::to_owned).collect();
-            judge(&from_arguments(&flags).expect("the flags are right")).problems.join("; ")
+            evaluate(&from_arguments(&flags).expect("the flags are right")).problems.join("; ")
         };
         assert_eq!(problems(""), "");
         assert!(
             problems("--shadow --initial-cluster-state=existing").contains("belongs to a voting etcd member")
         );
-        fs::write(format!("{folder}/member/snap/db"), [1; 16_384]).expect("it can be written");
+        fs::write(format!("{directory}/member/snap/db"), [1; 16_384]).expect("it can be written");
         assert!(problems("").contains("the database is corrupt"), "{}", problems(""));
     }
 
@@ -358,23 +358,23 @@ mod tests {
         let scratch = Scratch::new("check");
         let taken = TcpListener::bind("127.0.0.1:0").expect("a port is free");
         let taken = taken.local_addr().expect("it is bound");
-        let folder = scratch.0.display().to_string();
+        let directory = scratch.0.display().to_string();
         let problems = |client: &str, more: &str| {
             let flags = format!(
-                "--data-dir={folder}/data --listen-peer-urls=http://127.0.0.1:0 --listen-client-urls={client} \
+                "--data-dir={directory}/data --listen-peer-urls=http://127.0.0.1:0 --listen-client-urls={client} \
                  --advertise-client-urls={client} {more}"
             );
             let flags: Vec<String> = flags.split_whitespace().map(str::to_owned).collect();
-            let report = judge(&from_arguments(&flags).expect("the flags are right"));
+            let report = evaluate(&from_arguments(&flags).expect("the flags are right"));
             assert!(report.lines.iter().any(|(_, text)| text.ends_with("startup creates a new member")));
             report.problems.join("; ")
         };
         assert_eq!(problems("http://127.0.0.1:0", ""), "");
         assert!(problems(&format!("http://{taken}"), "").contains("address already in use"));
-        let files = format!("--cert-file={folder}/none.crt --key-file={folder}/none.key");
+        let files = format!("--cert-file={directory}/none.crt --key-file={directory}/none.key");
         assert!(problems("https://127.0.0.1:0", &files).contains("none.crt"));
         assert!(
-            problems("http://127.0.0.1:0", &format!("--log-outputs={folder}/none/log")).contains("the log")
+            problems("http://127.0.0.1:0", &format!("--log-outputs={directory}/none/log")).contains("the log")
         );
         assert_eq!(fs::read_dir(&scratch.0).expect("it is there").count(), 0);
     }

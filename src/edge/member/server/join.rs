@@ -11,7 +11,7 @@ use crate::config::discovery::Source;
 use crate::config::security::Tls;
 use crate::config::{Bootstrap, Config, first_address, have_same_urls};
 use crate::discovery;
-use crate::listeners::Entrance;
+use crate::listeners::ClientListeners;
 use crate::mixing;
 use crate::peer_client::{SHORT_TIMEOUT, get, not_a_member, request};
 use crate::start::StartError;
@@ -53,13 +53,13 @@ pub(super) fn check_etcd_members(config: &Config, secure: Option<&Members>) -> R
 ///
 /// # Errors
 /// Returns an error if they cannot be found, or do not accept this member.
-pub(super) fn discover_members(config: &mut Config, entrance: &mut Entrance) -> Result<(), StartError> {
+pub(super) fn discover_members(config: &mut Config, listeners: &mut ClientListeners) -> Result<(), StartError> {
     let _waiting = Waiting::begin("discovering the other members");
     if let Some(discovery) = &config.cluster.discovery {
         let found = discovery::find(discovery)?;
         let is_trusted = |peers: &Tls| peers.settings.authorities.is_some();
         if let Source::Records { domain, .. } = &discovery.source
-            && let Some(members) = &mut entrance.members
+            && let Some(members) = &mut listeners.members
             && !config.security.peers.as_ref().is_some_and(is_trusted)
             && found.members.iter().flat_map(|member| &member.peer_urls).any(|url| urls::is_secure(url))
         {
@@ -70,14 +70,14 @@ pub(super) fn discover_members(config: &mut Config, entrance: &mut Entrance) -> 
     }
     match &config.cluster.bootstrap {
         Ok(bootstrap) if bootstrap.joins => {
-            let secure = entrance.members.as_ref();
+            let secure = listeners.members.as_ref();
             let found = find_cluster(bootstrap.clone(), secure)?;
             if has_started(found.member_id, &found.members) {
                 check_return(&found, secure, config.sequencer.election)?;
             }
             config.cluster.bootstrap = Ok(found);
         }
-        Ok(bootstrap) => check_new(bootstrap, entrance.members.as_ref())?,
+        Ok(bootstrap) => check_new(bootstrap, listeners.members.as_ref())?,
         // The error is reported if a new member needs this.
         Err(_) => {}
     }
@@ -112,8 +112,8 @@ fn check_return(found: &Bootstrap, secure: Option<&Members>, election: Duration)
     // Only the leader knows that a lease does not exist. An empty request names the lease 0, which never
     // does.
     let leads = |url: &&String| {
-        let answer = request("POST", url, "/leases", secure, SHORT_TIMEOUT);
-        answer.is_ok_and(|(head, body)| head.status == 404 && body.starts_with(b"lease not found"))
+        let response = request("POST", url, "/leases", secure, SHORT_TIMEOUT);
+        response.is_ok_and(|(head, body)| head.status == 404 && body.starts_with(b"lease not found"))
     };
     let until = Clock.now() + election * ELECTIONS_AWAITED;
     while !urls_of_others(found).iter().any(leads) {
@@ -141,7 +141,7 @@ fn has_started(member_id: u64, members: &[Member]) -> bool {
 }
 
 fn bootstrapped(member_id: u64, advice: &str) -> StartError {
-    refused(&format!("member {member_id:x} has already been bootstrapped"), advice)
+    rejected(&format!("member {member_id:x} has already been bootstrapped"), advice)
 }
 
 fn urls_of_others(bootstrap: &Bootstrap) -> Vec<&String> {
@@ -162,7 +162,7 @@ fn find_cluster(bootstrap: Bootstrap, secure: Option<&Members>) -> Result<Bootst
     // One of them may not have heard of this member yet.
     for url in urls_of_others(&bootstrap) {
         let (cluster_id, members) = match request_members(url, secure, TIMEOUT) {
-            Ok(answer) => answer,
+            Ok(response) => response,
             Err(failure) => {
                 tracing::warn!(
                     address = format!("{url}/members"),
@@ -178,11 +178,11 @@ fn find_cluster(bootstrap: Bootstrap, secure: Option<&Members>) -> Result<Bootst
                 check_compatible(member_id, &members, secure)?;
                 return Ok(Bootstrap { cluster_id, member_id, members, ..bootstrap });
             }
-            Err(what) => mismatch = Some(refused(what, ADVICE)),
+            Err(what) => mismatch = Some(rejected(what, ADVICE)),
         }
     }
     Err(mismatch.unwrap_or_else(|| {
-        refused(
+        rejected(
             "cannot fetch cluster info from peer urls: could not retrieve cluster information from the given URLs",
             advice.as_deref().unwrap_or("check that the members in --initial-cluster are reachable from this host"),
         )
@@ -195,21 +195,21 @@ fn find_cluster(bootstrap: Bootstrap, secure: Option<&Members>) -> Result<Bootst
 /// Returns an error if this server is not compatible with the cluster.
 fn check_compatible(member_id: u64, members: &[Member], secure: Option<&Members>) -> Result<(), StartError> {
     let others = members.iter().filter(|member| member.id != member_id);
-    let ask = |member: &Member, path| {
-        let mut answers = member.peer_urls.iter().filter_map(|url| get(url, path, secure, TIMEOUT).ok());
-        answers.find_map(|(_, body)| serde_json::from_slice::<Json>(&body).ok())
+    let request = |member: &Member, path| {
+        let mut responses = member.peer_urls.iter().filter_map(|url| get(url, path, secure, TIMEOUT).ok());
+        responses.find_map(|(_, body)| serde_json::from_slice::<Json>(&body).ok())
     };
-    let answers: Vec<Json> = others.clone().filter_map(|member| ask(member, "/version")).collect();
-    let versions = answers.iter().map(|answer| {
-        let text = |name| answer.get(name).and_then(Json::as_str).unwrap_or_default();
+    let responses: Vec<Json> = others.clone().filter_map(|member| request(member, "/version")).collect();
+    let versions = responses.iter().map(|response| {
+        let text = |name| response.get(name).and_then(Json::as_str).unwrap_or_default();
         Versions { server: text("etcdserver"), cluster: text("etcdcluster") }
     });
-    let is_downgraded = || others.clone().find_map(|member| ask(member, "/downgrade/enabled")?.as_bool());
-    let judged = match check_versions(ETCD_CLUSTER_VERSION, versions) {
+    let is_downgraded = || others.clone().find_map(|member| request(member, "/downgrade/enabled")?.as_bool());
+    let checked = match check_versions(ETCD_CLUSTER_VERSION, versions) {
         Ok(()) if is_downgraded() == Some(true) => Err(Incompatible::Downgrading),
-        judged => judged,
+        checked => checked,
     };
-    judged.map_err(|why| refused(&format!("incompatible with current running cluster: {why}"), why.advice()))
+    checked.map_err(|why| rejected(&format!("incompatible with current running cluster: {why}"), why.advice()))
 }
 
 /// The id that the cluster's members have for this one, if they are those that `--initial-cluster` names.
@@ -227,7 +227,7 @@ fn find_own(named: &Bootstrap, members: &[Member]) -> Result<u64, &'static str> 
 const ADVICE: &str = "add this member with `etcdctl member add` first, and start it with the --initial-cluster value \
                       that the command prints";
 
-fn refused(what: &str, advice: &str) -> StartError {
+fn rejected(what: &str, advice: &str) -> StartError {
     StartError::Other { what: what.to_owned(), advice: advice.to_owned() }
 }
 

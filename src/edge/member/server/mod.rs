@@ -29,11 +29,11 @@ use crate::config::{Config, Listen};
 use crate::housekeeping::Housekeeping;
 use crate::housekeeping::quota::QuotaNote;
 use crate::import;
-use crate::listeners::{self, Entrance, connections_max};
+use crate::listeners::{self, ClientListeners, connections_max};
 use crate::recovery::{self, Log, data_error, log_is_gone, raft_error};
 use crate::shard::assemble::{Wiring, assemble};
 use crate::shard::{Links, Loop, Stopped};
-use crate::start::{DAMAGED_ADVICE, StartError, Stop, WRONG_LIST_ADVICE};
+use crate::start::{CORRUPTION_ADVICE, StartError, Stop, WRONG_LIST_ADVICE};
 use crate::status::http::NO_DATA;
 use crate::status::metrics::Feature;
 use crate::traces;
@@ -117,11 +117,11 @@ pub fn serve(config: Config) -> Result<Stop, StartError> {
     }
     crate::tls_preflight::check_start(&config)?;
     // Finishing an install takes long, so clients are told the reason.
-    let entrance =
-        import::has_received(&config).then(|| Entrance::open(&config, connections_max, Some(NO_DATA)));
-    let entrance = entrance.transpose()?;
-    import::prepare_data_dir(&config, entrance.is_some())?;
-    let stop = choose_io_and_serve(&Process { config, connections_max, cpus }, entrance)?;
+    let listeners =
+        import::has_received(&config).then(|| ClientListeners::open(&config, connections_max, Some(NO_DATA)));
+    let listeners = listeners.transpose()?;
+    import::prepare_data_dir(&config, listeners.is_some())?;
+    let stop = choose_io_and_serve(&Process { config, connections_max, cpus }, listeners)?;
     traces::finish();
     Ok(stop)
 }
@@ -139,7 +139,7 @@ fn await_predecessor(config: &Config) {
 }
 
 /// Serves from what is in the data directory.
-fn choose_io_and_serve(process: &Process, mut entrance: Option<Entrance>) -> Result<Stop, StartError> {
+fn choose_io_and_serve(process: &Process, mut listeners: Option<ClientListeners>) -> Result<Stop, StartError> {
     let preference = process.config.threads.io;
     let choice =
         pick::choose(preference, Features::probe).map_err(|error| StartError::SetUp(Kind::Uring, error))?;
@@ -147,13 +147,13 @@ fn choose_io_and_serve(process: &Process, mut entrance: Option<Entrance>) -> Res
         tracing::warn!("{warning}");
     }
     if choice.kind == Kind::Epoll {
-        return serve_by::<Epoll>(Kind::Epoll, process, &mut entrance);
+        return serve_by::<Epoll>(Kind::Epoll, process, &mut listeners);
     }
-    match serve_by::<Ring>(Kind::Uring, process, &mut entrance) {
+    match serve_by::<Ring>(Kind::Uring, process, &mut listeners) {
         // The limits allow one ring and not one for each core, or not all that is registered with it.
         Err(StartError::SetUp(_, error)) if preference == Preference::Auto => {
             tracing::warn!("{}", pick::falls_back(&error));
-            serve_by::<Epoll>(Kind::Epoll, process, &mut entrance)
+            serve_by::<Epoll>(Kind::Epoll, process, &mut listeners)
         }
         other => other,
     }
@@ -163,15 +163,15 @@ fn choose_io_and_serve(process: &Process, mut entrance: Option<Entrance>) -> Res
 fn serve_by<I: HostIo>(
     kind: Kind,
     process: &Process,
-    entrance: &mut Option<Entrance>,
+    listeners: &mut Option<ClientListeners>,
 ) -> Result<Stop, StartError> {
     let Process { connections_max, cpus, .. } = process;
     let mut config = process.config.clone();
-    let opened = match entrance.take() {
+    let opened = match listeners.take() {
         Some(opened) => opened,
-        None => Entrance::open(&config, *connections_max, None)?,
+        None => ClientListeners::open(&config, *connections_max, None)?,
     };
-    let opened = entrance.insert(opened);
+    let opened = listeners.insert(opened);
     join::check_etcd_members(&config, opened.members.as_ref())?;
     let mut data = open_data(&config)?;
     let outputs = SharedOutputs::default();
@@ -217,7 +217,7 @@ fn serve_by<I: HostIo>(
         data.set_mirror(mirror.map_err(data_error)?);
     }
     // This has to come before the other threads are started, because they inherit it.
-    if let Err(error) = system::ask_for_short_turns(TURN_NANOSECONDS) {
+    if let Err(error) = system::request_short_time_slices(TURN_NANOSECONDS) {
         tracing::debug!(%error, "using the kernel scheduler's default time slice");
     }
     // The rings of the other cores come first, because they are necessary. What the first core registers in
@@ -227,7 +227,7 @@ fn serve_by<I: HostIo>(
     let io = I::set_up(HostOptions { receive_buffers, ..HostOptions::new(Vec::new(), Some(data)) })
         .map_err(|error| StartError::SetUp(kind, error))?;
     announce::io(kind, &io.fast_paths());
-    let opened = entrance.take().expect("it was opened above");
+    let opened = listeners.take().expect("it was opened above");
     run_member(config, (log, marker, early), io, threads, opened, outputs, process)
 }
 
@@ -375,9 +375,9 @@ fn links(
     // Only a new member has asked its peers for their IDs. IDs derived from the flags may belong to nobody,
     // and would be dialled forever.
     if let Some(marker) = marker {
-        links.add_told(&marker.members);
+        links.add_reported(&marker.members);
     } else if let Some(bootstrap) = bootstrap.filter(|bootstrap| bootstrap.joins && log.is_new()) {
-        links.add_told(&bootstrap.members);
+        links.add_reported(&bootstrap.members);
     }
     Ok(links)
 }
@@ -387,13 +387,13 @@ fn run_member<I: HostIo>(
     (mut log, marker, early): (Log, Option<RepairMarker>, Option<EarlyListener>),
     io: I,
     threads: CoreThreads,
-    entrance: Entrance,
+    listener_set: ClientListeners,
     outputs: SharedOutputs,
     process: &Process,
 ) -> Result<Stop, StartError> {
     let cpu = process.cpus.first().copied();
-    let secure = entrance.handshakes(&config)?;
-    let Entrance { mut listeners, members, jwt, connections_max, monitoring, refusing, .. } = entrance;
+    let secure = listener_set.handshakes(&config)?;
+    let ClientListeners { mut listeners, members, jwt, connections_max, monitoring, rejecting, .. } = listener_set;
     let (peer_listeners, listened) = match early.and_then(EarlyListener::finish) {
         Some(silent) => silent,
         None => (bind_peers(&config)?, Duration::ZERO),
@@ -445,7 +445,7 @@ fn run_member<I: HostIo>(
     });
     marker.into_iter().for_each(|marker| core.sequencer().node.start_repair(marker));
     core.sequencer().keeps_listeners = listeners::held::are_wanted(&config);
-    core.sequencer().folders = (&files(&config)).into();
+    core.sequencer().directories = (&files(&config)).into();
     core.sequencer().housekeeping = Some(housekeeping);
     let peer_addresses = addresses(&peer_listeners);
     core.io().listen(peer_listeners);
@@ -475,7 +475,7 @@ fn run_member<I: HostIo>(
     // Reading and replaying the data needed more memory than serving does.
     system::return_freed_memory();
     let client_addresses = addresses(&client_listeners);
-    drop(refusing);
+    drop(rejecting);
     core.io().listen(client_listeners);
     let failed = |error: std::io::Error| StartError::Other {
         what: error.to_string(),
@@ -495,16 +495,16 @@ fn run_member<I: HostIo>(
         announce::Bound { clients: &client_addresses, peers: &peer_addresses, monitoring: &monitored };
     announce::summary(&config, &bound, begins_cluster);
     let stopped = core.run();
-    if matches!(stopped, Stopped::Asked) {
+    if matches!(stopped, Stopped::Requested) {
         // This covers the copies that were made while the member ran.
         note_generation(&config);
     }
-    if matches!(stopped, Stopped::Asked)
+    if matches!(stopped, Stopped::Requested)
         && core.sequencer().keeps_listeners
         && core.sequencer().node.status().stops_alone()
     {
         // The listeners for other members come first.
-        listeners::held::hand_over(core.io().take_listeners().into_iter().skip(peer_addresses.len()));
+        listeners::held::transfer(core.io().take_listeners().into_iter().skip(peer_addresses.len()));
     }
     Ok(ended(&config, stopped, core))
 }
@@ -607,20 +607,20 @@ fn ended<I: HostIo>(config: &Config, stopped: Stopped, mut core: Loop<I>) -> Sto
         }
         restart::set_has_peers(true);
         restart::for_repair(&marker.reason);
-    } else if let Stopped::Unfit(FatalError::Damaged { name, damage }) = &stopped {
-        restart::for_repair(&format!("the checkpoint is corrupt at {name}: {damage}"));
+    } else if let Stopped::Fatal(FatalError::Corrupt { name, corruption }) = &stopped {
+        restart::for_repair(&format!("the checkpoint is corrupt at {name}: {corruption}"));
     }
     if core.sequencer().node.status().is_installing() {
         // Dropping it would wait for the thread that loads the snapshot. The next start finishes the install.
         std::mem::forget(core);
     }
     match stopped {
-        Stopped::Asked => signals::received().map_or(Stop::Finished, Stop::Signal),
+        Stopped::Requested => signals::received().map_or(Stop::Finished, Stop::Signal),
         Stopped::Removed => {
             tracing::error!(error = REMOVED, what_to_do = REMOVED_ADVICE, "server error");
             Stop::Finished
         }
-        Stopped::Unfit(unfit) => unfit_stop(&unfit),
+        Stopped::Fatal(invalid) => fatal_stop(&invalid),
         Stopped::LogFailed(error) => Stop::LogFailed {
             what: format!("a write to the data directory failed: {error}"),
             advice: "no write was acknowledged after the failure; check the disk, then restart the server"
@@ -655,14 +655,14 @@ fn set_up_memory(config: &Config) {
 
 /// The stop for a fatal error. Its text contains etcd's own if there is one, because operators search for
 /// that.
-fn unfit_stop(unfit: &FatalError) -> Stop {
-    let (what, advice) = match unfit {
-        FatalError::Damaged { name, damage } => {
-            let what = format!("the checkpoint is corrupt at {name}: {damage}");
-            return Stop::LogFailed { what, advice: DAMAGED_ADVICE.to_owned() };
+fn fatal_stop(invalid: &FatalError) -> Stop {
+    let (what, advice) = match invalid {
+        FatalError::Corrupt { name, corruption } => {
+            let what = format!("the checkpoint is corrupt at {name}: {corruption}");
+            return Stop::LogFailed { what, advice: CORRUPTION_ADVICE.to_owned() };
         }
         FatalError::HashMismatch { revision } => {
-            (format!("a majority of the voters has another hash at revision {revision}"), DAMAGED_ADVICE.to_owned())
+            (format!("a majority of the voters has another hash at revision {revision}"), CORRUPTION_ADVICE.to_owned())
         }
         FatalError::LogLost { acknowledged: LogIndex(acknowledged), last: LogIndex(last) } => (
             format!(
@@ -674,9 +674,9 @@ fn unfit_stop(unfit: &FatalError) -> Stop {
              have just restored it on purpose, stop the old members instead"
                 .to_owned(),
         ),
-        FatalError::OtherList { teller: MemberId(teller), member: MemberId(member) } => (
+        FatalError::OtherList { reporter: MemberId(reporter), member: MemberId(member) } => (
             format!(
-                "the stored member list is wrong, either here or on member {teller:x}: the lists disagree on the \
+                "the stored member list is wrong, either here or on member {reporter:x}: the lists disagree on the \
                  voting status, peer URLs or existence of member {member:x}"
             ),
             format!(
@@ -714,12 +714,12 @@ fn front_config(
     let standard = front::Config::standard(identity.cluster_id, identity.member_id, ids, seeds);
     config.requests.front(front::Config {
         session: session::Config {
-            refusal: etchd_clients::gateway::refusal,
+            rejection: etchd_clients::gateway::rejection,
             is_traced: config.traces.is_some(),
             ..standard.session
         },
         listeners: config.addresses.listen_client.iter().map(|listen| listen.serves).collect(),
-        asks_certificates: config.security.clients.as_ref().is_some_and(|tls| tls.settings.asks_clients()),
+        requests_certificates: config.security.clients.as_ref().is_some_and(|tls| tls.settings.requests_clients()),
         traced_per_million: config.traces.as_ref().map(|traces| traces.per_million),
         leaderless_max: limits::raft::LEADERLESS_ELECTIONS_MAX * config.sequencer.election,
         lease_ttl_seconds_min: config.sequencer.lease_ttl_seconds_min,

@@ -12,7 +12,7 @@ use crate::listeners;
 use crate::start::{StartError, Stop};
 use etchd_consensus::cluster::ETCD_VERSION;
 use etchd_platform::disk::may_have_data;
-use etchd_platform::log::{self, FATAL, REFUSAL};
+use etchd_platform::log::{self, FATAL, REJECTION};
 use etchd_platform::os::signals;
 use etchd_platform::os::{system, systemd};
 use etchd_stdx::limits::shard::MAPPED_BLOCK_BYTES_MIN;
@@ -102,14 +102,14 @@ pub fn run_with(
         Ok(Command::Version) => print(&version()),
         Ok(Command::Help) => print(&format!("{}{}", commands::usage(), options::help())),
         Err(OptionsError::Usage(text)) => usage(&text),
-        Err(OptionsError::Refused(texts, notices)) => {
+        Err(OptionsError::Rejected(texts, notices)) => {
             log::set_up_early();
             notices.iter().for_each(Notice::log);
-            refuse(texts.iter(), None)
+            reject(texts.iter(), None)
         }
         Err(OptionsError::Word { text, hint }) => {
             log::set_up_early();
-            refuse([text].iter(), Some(&hint))
+            reject([text].iter(), Some(&hint))
         }
         Err(OptionsError::Conflict { variable, notices }) => {
             log::set_up_early();
@@ -151,7 +151,7 @@ fn configure(options: &Options, notices: &mut Vec<Notice>) -> Result<Config, Exi
         Err(errors) => {
             log::set_up_early();
             notices.iter().for_each(Notice::log);
-            Err(refuse(errors.iter(), None))
+            Err(reject(errors.iter(), None))
         }
     }
 }
@@ -169,7 +169,7 @@ fn start(
     if let Err(error) = log::set_up(&config.log) {
         log::set_up_early();
         notices.iter().for_each(Notice::log);
-        return refuse([error].iter(), None);
+        return reject([error].iter(), None);
     }
     notices.iter().for_each(Notice::log);
     announce::start(&config);
@@ -182,7 +182,7 @@ fn start(
             Exit::Code(EXIT_LOG_FAILED)
         }
         Ok(Stop::Failed { what, advice }) => {
-            tracing::error!(target: REFUSAL, error = %what, what_to_do = %advice, "server failed");
+            tracing::error!(target: REJECTION, error = %what, what_to_do = %advice, "server failed");
             Exit::Code(1)
         }
         Err(error) => {
@@ -203,7 +203,7 @@ pub(crate) fn announce_to_init() {
     }
 }
 
-fn refuse(texts: impl Iterator<Item = impl std::fmt::Display>, what_to_do: Option<&str>) -> Exit {
+fn reject(texts: impl Iterator<Item = impl std::fmt::Display>, what_to_do: Option<&str>) -> Exit {
     for error in texts {
         if log::is_for_people() {
             tracing::error!(what_to_do, "{error}");

@@ -96,7 +96,7 @@ impl<S> Line<S> {
     }
 
     /// Returns the last counters of a core that has stopped. Asks any other core for its counters.
-    fn ask(&mut self) -> Option<&ShardCounts> {
+    fn send_request(&mut self) -> Option<&ShardCounts> {
         if self.last.is_none() {
             self.owes = true;
             self.send(ToOther::Report);
@@ -113,8 +113,8 @@ impl<S> Line<S> {
     /// false.
     #[must_use]
     pub(crate) fn send_connection(&mut self, socket: S, listener: usize) -> bool {
-        let has_room = self.sender.room() > RESERVED;
-        has_room && self.sender.send(ToOther::Connection { socket, listener }).is_ok()
+        let has_space = self.sender.spare_capacity() > RESERVED;
+        has_space && self.sender.send(ToOther::Connection { socket, listener }).is_ok()
     }
 }
 
@@ -125,7 +125,7 @@ pub(crate) struct Gathering {
     waiting: Vec<usize>,
     /// The cores that have asked since then. What they did before may be missing in that text, so they wait
     /// for the next one.
-    asked: Vec<usize>,
+    requested: Vec<usize>,
     /// The number of cores whose counters are missing.
     missing: usize,
     sum: Option<ShardCounts>,
@@ -134,26 +134,26 @@ pub(crate) struct Gathering {
 impl Gathering {
     /// Notes that a core wants metrics.
     pub(crate) fn want(&mut self, core: usize) {
-        self.asked.push(core);
+        self.requested.push(core);
     }
 
     /// True if a new round has to begin. The first core's counters then have to be passed to
     /// [`Gathering::begin`].
     pub(crate) fn is_due(&self) -> bool {
-        self.waiting.is_empty() && !self.asked.is_empty()
+        self.waiting.is_empty() && !self.requested.is_empty()
     }
 
     /// Begins a round, and asks all cores that still serve clients. Returns true for each line whose core has
     /// to be woken.
     pub(crate) fn begin<S>(&mut self, own: ShardCounts, lines: &mut [Line<S>]) -> Vec<bool> {
         assert!(self.is_due());
-        self.waiting = std::mem::take(&mut self.asked);
+        self.waiting = std::mem::take(&mut self.requested);
         let mut sum = own;
-        let asked = lines.iter_mut().map(|line| line.ask().map(|last| sum.add(last)).is_none());
-        let asked: Vec<bool> = asked.collect();
-        self.missing = asked.iter().filter(|asked| **asked).count();
+        let requested = lines.iter_mut().map(|line| line.send_request().map(|last| sum.add(last)).is_none());
+        let requested: Vec<bool> = requested.collect();
+        self.missing = requested.iter().filter(|requested| **requested).count();
         self.sum = Some(sum);
-        asked
+        requested
     }
 
     /// Adds the counters that another core has sent.
@@ -185,7 +185,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn who_asks_during_a_round_waits_for_the_next() {
+    fn a_request_during_a_round_waits_for_the_next() {
         let mut gathering = Gathering::default();
         assert!(!gathering.is_due() && gathering.finish().is_none());
         gathering.want(1);

@@ -88,8 +88,8 @@ impl<S> FirstCore<S> {
         to_wake: &mut [bool],
     ) -> Option<Arc<Sources>> {
         if self.gathering.is_due() {
-            let asked = self.gathering.begin(own(), &mut self.lines);
-            to_wake[1..].iter_mut().zip(asked).for_each(|(wake, asked)| *wake |= asked);
+            let requested = self.gathering.begin(own(), &mut self.lines);
+            to_wake[1..].iter_mut().zip(requested).for_each(|(wake, requested)| *wake |= requested);
         }
         let (sum, cores) = self.gathering.finish()?;
         let sources = Arc::new(self.sources(sum));
@@ -102,7 +102,7 @@ impl<S> FirstCore<S> {
 
     /// Tells the node if this core could not listen to clients: it was `blocked` by a log write of its own,
     /// or its turn begins `late`, because the last one took long or the thread did not get a processor.
-    pub(super) fn tell_if_blocked(&mut self, mut blocked: Duration, late: Duration, now: Monotonic) {
+    pub(super) fn report_if_blocked(&mut self, mut blocked: Duration, late: Duration, now: Monotonic) {
         if late >= Duration::from_millis(limits::shares::DEAF_MILLISECONDS_MIN) {
             blocked = blocked.max(late + Duration::from_millis(CATCH_UP_MILLISECONDS));
         }

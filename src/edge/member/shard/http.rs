@@ -25,7 +25,7 @@ pub(crate) struct Http {
     /// Requests for metrics or variables that have come since these were last asked for.
     wanting: Vec<(PendingHttpRequest, Form)>,
     /// Requests that get the metrics or variables that were asked for last.
-    asked: Vec<(PendingHttpRequest, Form)>,
+    requested: Vec<(PendingHttpRequest, Form)>,
     /// The answers to these requests, while they are rendered.
     scrape: Option<Scrape>,
     /// Requests that wait for a CPU profile.
@@ -46,7 +46,7 @@ struct PendingHttpRequest {
 
 impl Http {
     /// Answers all HTTP requests of the shard's clients, except that those for metrics have to wait.
-    pub(super) fn answer(&mut self, front: &mut Front, view: &View, now: Monotonic) {
+    pub(super) fn respond(&mut self, front: &mut Front, view: &View, now: Monotonic) {
         while let Some((from, request)) = front.poll_http() {
             let (origin, served) = front.check_http(&request, &from);
             if served.is_ok() && from.serves != Serves::Metrics && front.is_for_gateway(&request) {
@@ -56,69 +56,69 @@ impl Http {
                 front.begin_json(from, &request, cors.chain(date).collect(), view, now);
                 continue;
             }
-            let asker = PendingHttpRequest { from, origin };
+            let requester = PendingHttpRequest { from, origin };
             let step = match served {
                 Ok(()) => respond(&request, from.serves, view),
                 Err(reason) => {
                     if let NotServed::Host(host) = &reason {
                         reports::log_unknown_host(host, now);
                     }
-                    Step::Answer(http::not_served(reason, &request.method))
+                    Step::Response(http::not_served(reason, &request.method))
                 }
             };
             match step {
-                Step::Answer(response) => self.send(front, &asker, now, &response),
+                Step::Response(response) => self.send(front, &requester, now, &response),
                 Step::NeedsMetrics if request.field("accept-encoding").is_some_and(accepts_gzip) => {
-                    self.wanting.push((asker, Form::CompressedMetrics));
+                    self.wanting.push((requester, Form::CompressedMetrics));
                 }
-                Step::NeedsMetrics => self.wanting.push((asker, Form::Metrics)),
-                Step::NeedsVars => self.wanting.push((asker, Form::Vars)),
+                Step::NeedsMetrics => self.wanting.push((requester, Form::Metrics)),
+                Step::NeedsVars => self.wanting.push((requester, Form::Vars)),
                 Step::NeedsProfile(time) => {
                     let waker = self.waker.clone();
                     match Recording::begin(time, move || waker.iter().for_each(Waker::wake)) {
-                        Ok(recording) => self.profiles.push((asker, recording)),
+                        Ok(recording) => self.profiles.push((requester, recording)),
                         Err(error) => {
-                            self.send(front, &asker, now, &debug::profile(Err(error.to_string())));
+                            self.send(front, &requester, now, &debug::profile(Err(error.to_string())));
                         }
                     }
                 }
                 // The state of a member without others is always the newest.
                 Step::NeedsRead(waiting) if view.local_read_ok => {
-                    self.send(front, &asker, now, &waiting.finish(Ok(())));
+                    self.send(front, &requester, now, &waiting.finish(Ok(())));
                 }
                 Step::NeedsRead(waiting) if view.install == Install::NoData => {
-                    self.send(front, &asker, now, &waiting.finish(Err(http::NO_DATA)));
+                    self.send(front, &requester, now, &waiting.finish(Err(http::NO_DATA)));
                 }
                 Step::NeedsRead(waiting) => {
                     front.begin_read_index();
-                    self.reading.push_back((asker, waiting));
+                    self.reading.push_back((requester, waiting));
                 }
             }
         }
         if !self.profiles.is_empty() {
             self.give_profiles(front, now);
         }
-        if let Some(answers) = self.scrape.as_ref().and_then(Scrape::poll) {
+        if let Some(responses) = self.scrape.as_ref().and_then(Scrape::poll) {
             self.scrape = None;
-            self.asked.drain(..).for_each(|(asker, form)| send(front, &asker, now, &answers[&form]));
+            self.requested.drain(..).for_each(|(requester, form)| send(front, &requester, now, &responses[&form]));
         }
         while let Some(result) = front.poll_read_index() {
-            let (asker, waiting) = self.reading.pop_front().expect("each has asked once");
-            let result = result.map_err(|refusal| refusal.status().message);
+            let (requester, waiting) = self.reading.pop_front().expect("each has asked once");
+            let result = result.map_err(|rejection| rejection.status().message);
             let response = waiting.finish(result.as_ref().copied().map_err(AsRef::as_ref));
-            self.send(front, &asker, now, &response);
+            self.send(front, &requester, now, &response);
         }
     }
 
     /// Sends the profiles that are ready, and ends those whose clients have gone. As in Go, a client that has
     /// only closed its own side of the connection gets what was recorded until then.
     fn give_profiles(&mut self, front: &mut Front, now: Monotonic) {
-        self.profiles.retain_mut(|(asker, recording)| {
-            if !front.is_awaited(asker.from) {
+        self.profiles.retain_mut(|(requester, recording)| {
+            if !front.is_awaited(requester.from) {
                 recording.end_early();
             }
             let Some(result) = recording.poll() else { return true };
-            send(front, asker, now, &debug::profile(result));
+            send(front, requester, now, &debug::profile(result));
             false
         });
     }
@@ -130,7 +130,7 @@ impl Http {
 
     /// True if [`Http::take_want`] would return true.
     pub(super) fn has_want(&self) -> bool {
-        self.asked.is_empty() && !self.wanting.is_empty()
+        self.requested.is_empty() && !self.wanting.is_empty()
     }
 
     /// True if metrics have to be asked for now. [`Http::render`] has to follow.
@@ -140,16 +140,16 @@ impl Http {
             // Those that get the same text are answered together.
             let may_see_usage = self.wanting[0].0.from.may_see_usage;
             let wanting = std::mem::take(&mut self.wanting).into_iter();
-            (self.asked, self.wanting) =
-                wanting.partition(|(asker, _)| asker.from.may_see_usage == may_see_usage);
+            (self.requested, self.wanting) =
+                wanting.partition(|(requester, _)| requester.from.may_see_usage == may_see_usage);
         }
         is_due
     }
 
     /// Has the metrics and variables rendered that were asked for. They are sent in a later turn.
     pub(super) fn render(&mut self, sources: Arc<Sources>, now: Monotonic) {
-        let has_names = self.asked.iter().all(|(asker, _)| asker.from.may_see_usage);
-        let forms = self.asked.iter().map(|(_, form)| *form).collect();
+        let has_names = self.requested.iter().all(|(requester, _)| requester.from.may_see_usage);
+        let forms = self.requested.iter().map(|(_, form)| *form).collect();
         let waker = self.waker.clone().expect("it is set before the first request");
         self.scrape = Some(Scrape::begin(sources, Arc::clone(&self.board), has_names, forms, waker, now));
     }
@@ -184,7 +184,7 @@ fn respond(request: &HttpRequest, serves: Serves, view: &View) -> Step {
         // Only their kinds are used.
         alarms: view.shown_alarms(0, kind::NONE).iter().map(|alarm| http::Alarm::of(alarm.alarm)).collect(),
         has_leader: view.leader != 0,
-        is_learner: view.refuses_clients(),
+        is_learner: view.rejects_clients(),
         has_no_data: view.install == Install::NoData,
         is_stale_learner: view.fresh_at.is_some() && view.is_left_behind,
         is_superseded: view.is_superseded,
@@ -197,5 +197,5 @@ fn send(front: &mut Front, to: &PendingHttpRequest, now: Monotonic, response: &R
     let date = http::date(Clock.unix_millis() / 1_000);
     let fields = fields(response, &to.origin, &date);
     // For a HEAD request, the session sends only the length of the body.
-    front.answer_http(to.from, now, response.code, &fields, response.body.clone());
+    front.respond_http(to.from, now, response.code, &fields, response.body.clone());
 }

@@ -17,7 +17,7 @@ use super::snapshots::Snapshots;
 use crate::status::metrics::Peer;
 use etchd_consensus::cluster::{Member, urls};
 use etchd_consensus::peers::{
-    self, Answer, ConnectionId, Contact, DialFailed, Effect, PeerQuery, PeerRequest, Peers, QuestionId,
+    self, PeerResponse, ConnectionId, Contact, DialFailed, Effect, PeerQuery, PeerRequest, Peers, QueryId,
 };
 use etchd_consensus::raft::{MemberId, Message, MessageKind};
 use etchd_consensus::wal::Identity;
@@ -44,7 +44,7 @@ pub struct Links {
     sockets: BTreeMap<ConnectionId, ConnId>,
     names: BTreeMap<Key, ConnectionId>,
     /// The questions that other members were asked.
-    asked: BTreeMap<QuestionId, (MemberId, QueryOrigin)>,
+    requested: BTreeMap<QueryId, (MemberId, QueryOrigin)>,
     /// Messages that the node wants to be sent.
     messages: Vec<Message>,
     /// Connections with TLS that other members have made, with the rules that decide about them.
@@ -56,7 +56,7 @@ pub struct Links {
     /// Connections with TLS to other members.
     tunnels: BTreeMap<Key, Tunnel>,
     /// Connections that are closed as soon as the reason was sent to the other side.
-    refused: BTreeSet<Key>,
+    rejected: BTreeSet<Key>,
     /// Counts failed TLS connections, so that the log does not repeat each one.
     failures: Repeats,
     reachability: Reachability,
@@ -88,13 +88,13 @@ impl Links {
             dials: BTreeMap::new(),
             sockets: BTreeMap::new(),
             names: BTreeMap::new(),
-            asked: BTreeMap::new(),
+            requested: BTreeMap::new(),
             messages: Vec::new(),
             accepted,
             secure,
             jwt,
             tunnels: BTreeMap::new(),
-            refused: BTreeSet::new(),
+            rejected: BTreeSet::new(),
             failures: Repeats::default(),
             reachability: Reachability::default(),
             identity,
@@ -164,7 +164,7 @@ impl Links {
             self.accepted.receive(conn.0, bytes);
             return self.carry_out_accepted(io, now);
         }
-        if self.refused.contains(&conn.0) {
+        if self.rejected.contains(&conn.0) {
             return;
         }
         let connection = self.names[&conn.0];
@@ -198,7 +198,7 @@ impl Links {
                 match tunnel.records(false) {
                     None => self.fail(io, conn, now),
                     reason => {
-                        self.refused.insert(conn.0);
+                        self.rejected.insert(conn.0);
                         send(&mut self.pieces, io, conn, reason);
                     }
                 }
@@ -211,7 +211,7 @@ impl Links {
             self.accepted.sent(conn.0);
             return self.carry_out_accepted(io, now);
         }
-        if self.refused.contains(&conn.0) {
+        if self.rejected.contains(&conn.0) {
             return self.fail(io, conn, now);
         }
         let mut is_written = true;
@@ -252,7 +252,7 @@ impl Links {
             self.accepted.end(conn.0);
         } else {
             self.tunnels.remove(&conn.0);
-            self.refused.remove(&conn.0);
+            self.rejected.remove(&conn.0);
             io.close(conn);
         }
         let connection = self.names.remove(&conn.0).expect("only such connections are told of here");
@@ -273,13 +273,13 @@ impl Links {
     }
 
     /// Queues a question of the node to another member.
-    pub(super) fn ask(&mut self, member: MemberId, asker: QueryOrigin, question: PeerQuery, now: Monotonic) {
-        self.asked.insert(self.peers.ask(now, member, question), (member, asker));
+    pub(super) fn send_request(&mut self, member: MemberId, requester: QueryOrigin, query: PeerQuery, now: Monotonic) {
+        self.requested.insert(self.peers.send_request(now, member, query), (member, requester));
     }
 
     /// Gives up the questions to a former leader.
-    pub(super) fn withdraw_questions(&mut self, now: Monotonic) {
-        self.peers.withdraw_questions(now);
+    pub(super) fn withdraw_queries(&mut self, now: Monotonic) {
+        self.peers.withdraw_queries(now);
     }
 
     /// Handles the result of a connection attempt.
@@ -325,8 +325,8 @@ impl Links {
     }
 
     /// Queues the node's answer to a question of another member.
-    pub(super) fn answer(&mut self, request: PeerRequest, answer: &Answer, now: Monotonic) {
-        self.peers.answer(now, request, answer);
+    pub(super) fn respond(&mut self, request: PeerRequest, response: &PeerResponse, now: Monotonic) {
+        self.peers.respond(now, request, response);
     }
 
     /// Handles the end of a step in storing a received snapshot.
@@ -358,8 +358,8 @@ impl Links {
     }
 
     /// Adds members that others have named. A member that has just joined knows the cluster only from there.
-    pub fn add_told(&mut self, members: &[Member]) {
-        members.iter().map(contact).for_each(|told| self.peers.add_told(&told));
+    pub fn add_reported(&mut self, members: &[Member]) {
+        members.iter().map(contact).for_each(|reported| self.peers.add_reported(&reported));
     }
 
     /// Does everything that is due, and passes received messages to the node. Returns true if the node has
@@ -375,7 +375,7 @@ impl Links {
     ) -> Result<bool, Removed> {
         self.follow_members(node, now);
         if self.peers.take_changed() {
-            self.tell_about_members(node, now);
+            self.notify_of_members(node, now);
         }
         if !self.messages.is_empty() {
             self.peers.send(now, std::mem::take(&mut self.messages));
@@ -384,24 +384,24 @@ impl Links {
         self.accepted.turn(now);
         self.carry_out_accepted(io, now);
         self.peers.handle_timeout(now);
-        let has_news = self.carry_out(io, node, now)?;
+        let has_updates = self.carry_out(io, node, now)?;
         self.carry_out_accepted(io, now);
         if let Some(job) = self.snapshots.receiver.poll_job() {
             io.file_job(JobToken::Received, FileJob::Receive(job));
         }
-        let may_forward = self.tell_forwarding_room(node, now);
-        Ok(has_news || is_busy || may_forward)
+        let may_forward = self.report_forwarding_budget(node, now);
+        Ok(has_updates || is_busy || may_forward)
     }
 
     /// Tells a follower how much the stream to its leader takes. Returns true if proposals have waited for
     /// this room.
-    fn tell_forwarding_room(&self, node: &mut Node, now: Monotonic) -> bool {
+    fn report_forwarding_budget(&self, node: &mut Node, now: Monotonic) -> bool {
         let Some(leader) = node.status().leader() else { return false };
         if node.status().leads() {
             return false;
         }
-        let bytes = self.peers.forwarding_room(leader);
-        node.handle_event(NodeEvent::ForwardingRoom(bytes), now);
+        let bytes = self.peers.forwarding_budget(leader);
+        node.handle_event(NodeEvent::ForwardingBudget(bytes), now);
         bytes > 0 && node.status().holds_proposals()
     }
 
@@ -429,7 +429,7 @@ impl Links {
     }
 
     /// Tells the node which members are connected, and what the other voters have said about themselves.
-    fn tell_about_members(&self, node: &mut Node, now: Monotonic) {
+    fn notify_of_members(&self, node: &mut Node, now: Monotonic) {
         let ids = self.members.iter().map(|member| MemberId(member.id));
         let connected = ids.filter_map(|id| Some((id, self.peers.connected_since(id)?))).collect();
         node.handle_event(NodeEvent::Connected(connected), now);
@@ -440,7 +440,7 @@ impl Links {
     }
 
     fn carry_out(&mut self, io: &mut impl Io, node: &mut Node, now: Monotonic) -> Result<bool, Removed> {
-        let mut has_news = false;
+        let mut has_updates = false;
         while let Some(effect) = self.peers.poll_effect(now) {
             match effect {
                 Effect::Dial { connection, url } => {
@@ -475,60 +475,60 @@ impl Links {
                 Effect::Pause(connection) => self.with_socket(connection, |conn| io.pause_receive(conn)),
                 Effect::Resume(connection) => self.with_socket(connection, |conn| io.resume_receive(conn)),
                 Effect::Deliver(message) => {
-                    has_news = true;
+                    has_updates = true;
                     let (from, kind) = (message.from, message.kind);
-                    if let Err(refused) = node.handle_message(message) {
+                    if let Err(rejected) = node.handle_message(message) {
                         tracing::debug!(
                             from = format!("{:x}", from.0),
                             ?kind,
-                            ?refused,
+                            refused = ?rejected,
                             "rejected a Raft message from a peer"
                         );
                     }
                 }
                 Effect::Unreachable(member) => {
-                    has_news = true;
+                    has_updates = true;
                     node.handle_event(NodeEvent::Unreachable(member), now);
                 }
                 Effect::Gone(member) => {
-                    has_news = true;
+                    has_updates = true;
                     node.handle_event(NodeEvent::Gone(member), now);
                 }
                 Effect::UnknownPeer(peer) => node.handle_event(NodeEvent::UnknownPeer(peer), now),
                 Effect::Removed => return Err(Removed),
-                Effect::Asked { request, question } => {
-                    let answer = match question {
-                        PeerQuery::Clock => Some(Answer::Clock(io.unix_time())),
-                        question => {
-                            let claims = match (&self.jwt, &question) {
+                Effect::Requested { request, query } => {
+                    let response = match query {
+                        PeerQuery::Clock => Some(PeerResponse::Clock(io.unix_time())),
+                        query => {
+                            let claims = match (&self.jwt, &query) {
                                 (Some(jwt), PeerQuery::Promote { token, .. }) => {
                                     jwt.verify(token, io.unix_time().as_secs())
                                 }
                                 _ => None,
                             };
                             let signed_for = claims.as_ref().map(|claims| &claims.name[..]);
-                            node.answer_member(request, &question, signed_for, now)
+                            node.respond_to_member(request, &query, signed_for, now)
                         }
                     };
-                    has_news |= answer.is_none();
-                    answer.iter().for_each(|answer| self.peers.answer(now, request, answer));
+                    has_updates |= response.is_none();
+                    response.iter().for_each(|response| self.peers.respond(now, request, response));
                 }
-                Effect::Answered { question, reply } => {
-                    has_news = true;
-                    if let Some((member, asker)) = self.asked.remove(&question) {
-                        node.handle_event(NodeEvent::Answered { member, asker, answer: reply }, now);
+                Effect::Responded { query, reply } => {
+                    has_updates = true;
+                    if let Some((member, requester)) = self.requested.remove(&query) {
+                        node.handle_event(NodeEvent::Responded { member, requester, response: reply }, now);
                     }
                 }
                 Effect::Probed(probe) => self.peers.compare_clock(now, probe, io.unix_time()),
                 Effect::Snapshot(event) => {
-                    has_news |= self.snapshots.handle(event, &mut self.peers, node, now)
+                    has_updates |= self.snapshots.handle(event, &mut self.peers, node, now)
                 }
             }
         }
-        while let Some(news) = self.peers.poll_news() {
-            reports::log_link(&news, &self.identity, now);
+        while let Some(events) = self.peers.poll_peer_event() {
+            reports::log_link(&events, &self.identity, now);
         }
-        Ok(has_news)
+        Ok(has_updates)
     }
 
     fn with_socket(&self, connection: ConnectionId, act: impl FnOnce(ConnId)) {
@@ -546,7 +546,7 @@ impl Links {
         }
         match self.tunnels.get_mut(&conn.0) {
             // A tunnel that has failed takes no data. It is closed when its alert has left.
-            Some(_) if self.refused.contains(&conn.0) => {}
+            Some(_) if self.rejected.contains(&conn.0) => {}
             Some(tunnel) => match tunnel.write_pieces(&plain) {
                 Ok(records) => send(&mut self.pieces, io, conn, records),
                 Err(error) => {

@@ -111,11 +111,11 @@ impl<S> Role<S> {
 #[derive(Debug)]
 pub enum Stopped {
     /// It was asked to stop, and its clients are gone.
-    Asked,
+    Requested,
     /// The other members report that this one was removed from the cluster.
     Removed,
     /// The member cannot continue, because of its data or its version.
-    Unfit(FatalError),
+    Fatal(FatalError),
     /// A write to the log failed. The exit code is 74.
     LogFailed(std::io::Error),
     /// A snapshot that Raft has accepted could not be installed. The exit code is 74.
@@ -247,7 +247,7 @@ impl<I: Io> Loop<I> {
         }
         if let Role::First(first) = &mut self.role {
             first.sequencer.node.handle_event(Event::KeepAlivesHeld(self.load.board.holds_keepalives()), now);
-            first.tell_if_blocked(self.io.blocked(), due.map_or(Duration::ZERO, |due| now.since(due)), now);
+            first.report_if_blocked(self.io.blocked(), due.map_or(Duration::ZERO, |due| now.since(due)), now);
         }
         for completion in completions.drain(..) {
             self.feed(completion, now)?;
@@ -278,7 +278,7 @@ impl<I: Io> Loop<I> {
             busy |= self.end_turn_of_shard(now);
         }
         if self.is_drained(now) {
-            return Err(Stopped::Asked);
+            return Err(Stopped::Requested);
         }
         busy |= self.end_turn_of_first()?;
         self.wake_others();
@@ -295,7 +295,7 @@ impl<I: Io> Loop<I> {
             || io.unix_time().as_secs(),
             || io.cpu_time(),
             || io.processor_waits(),
-            || shard.memory.as_mut().map_or(u64::MAX, |gauge| gauge.room_for_answers(now)),
+            || shard.memory.as_mut().map_or(u64::MAX, |gauge| gauge.response_budget(now)),
             now,
         );
     }
@@ -324,8 +324,8 @@ impl<I: Io> Loop<I> {
         if first.sequencer.is_removed {
             return Err(Stopped::Removed);
         }
-        if let Some(unfit) = first.sequencer.node.status().fatal_error() {
-            return Err(Stopped::Unfit(unfit.clone()));
+        if let Some(invalid) = first.sequencer.node.status().fatal_error() {
+            return Err(Stopped::Fatal(invalid.clone()));
         }
         Ok(first.sequencer.has_requests())
     }
@@ -492,7 +492,7 @@ impl<I: Io> Loop<I> {
                 Some(ToOther::Connection { socket, listener }) => self.adopt(socket, listener, now),
                 Some(ToOther::Report) => {
                     let counts = counts(self.shard.as_ref(), &self.turn_seconds);
-                    self.tell_first(ToFirst::Counts(Box::new(counts)));
+                    self.report_first(ToFirst::Counts(Box::new(counts)));
                 }
                 Some(ToOther::Metrics(sources)) => self.serving().http.render(sources, now),
                 Some(ToOther::Stop(stop)) => self.begin_to_stop(now, stop),
@@ -500,7 +500,7 @@ impl<I: Io> Loop<I> {
         }
     }
 
-    fn tell_first(&mut self, message: ToFirst) {
+    fn report_first(&mut self, message: ToFirst) {
         let Role::Other(channel) = &mut self.role else {
             unreachable!("the first core tells itself nothing")
         };
@@ -575,7 +575,7 @@ impl<I: Io> Loop<I> {
         let wants = self.shard.as_mut().is_some_and(|shard| shard.http.take_want());
         let Role::First(first) = &mut self.role else {
             return if wants {
-                self.tell_first(ToFirst::WantMetrics)
+                self.report_first(ToFirst::WantMetrics)
             };
         };
         if wants {
@@ -658,7 +658,7 @@ impl<I: Io> Loop<I> {
             }
             Role::Other(_) => {
                 let last = counts(self.shard.as_ref(), &self.turn_seconds);
-                self.tell_first(ToFirst::Drained(Box::new(last)));
+                self.report_first(ToFirst::Drained(Box::new(last)));
                 self.wake_others();
                 // This submits the notice that wakes the first core.
                 self.io.wait(Some(Duration::ZERO), &mut Vec::new());
@@ -672,7 +672,7 @@ impl<I: Io> Loop<I> {
     fn has_clients(&self) -> bool {
         matches!(&self.role, Role::First(first) if !first.lines.iter().all(Line::is_drained))
             || self.shard.as_ref().is_some_and(|shard| !shard.front.is_empty())
-            || self.secure.is_telling()
+            || self.secure.is_informative()
     }
 
     /// Wakes the cores for which this turn has left something. They see it when they wake.
@@ -709,7 +709,7 @@ impl Shard {
         front.set_time(now);
         front.handle_replies(std::iter::from_fn(|| Some((self.replies.receive()?, views.load()))));
         let busy = front.turn(views.load(), now);
-        self.http.answer(front, views.load(), now);
+        self.http.respond(front, views.load(), now);
         let Records { spans, lines, slow } = front.take_records(now);
         if !spans.is_empty() {
             traces::push(spans);
@@ -719,7 +719,7 @@ impl Shard {
         while let Some(warning) = front.poll_warning() {
             reports::log_warning(&warning, now);
         }
-        self.foreign.tell(front.counters().bounds_reached()[Bound::Tls as usize], now);
+        self.foreign.notify(front.counters().bounds_reached()[Bound::Tls as usize], now);
         self.slot.announce_pinned(front.oldest_pinned());
         let watches = front.gauges().watch.watchers;
         if watches != self.watches {

@@ -158,15 +158,15 @@ mod tests {
     }
 
     #[test]
-    fn the_log_is_not_told_of_each_client_that_is_turned_away() {
+    fn not_every_rejected_client_is_logged() {
         let mut acceptor = Acceptor::new(&slots(1), 0);
         assert_eq!((acceptor.choose(0, Monotonic(0)), acceptor.warned.is_some()), (None, true));
         acceptor.warned = None;
         let pause = Duration::from_secs(TURNED_AWAY_WARNING_SECONDS);
         let (first, second) = (Monotonic(5), Monotonic(5) + pause);
-        let told: Vec<bool> =
+        let reported: Vec<bool> =
             [first, first, Monotonic(second.0 - 1), second, second].map(|now| acceptor.may_warn(now)).into();
-        assert_eq!(told, [true, false, false, true, false]);
+        assert_eq!(reported, [true, false, false, true, false]);
     }
 
     #[test]

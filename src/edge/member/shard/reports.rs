@@ -13,18 +13,18 @@ use etchd_consensus::wal::Identity;
 use etchd_platform::disk::DataDirectory;
 use etchd_platform::log::ROUTINE;
 use etchd_platform::log::repeats::Repeats;
-use etchd_sequencer::node::{AutoCompaction, Compared, Disk, Finding, HandOverReason, Report};
+use etchd_sequencer::node::{AutoCompaction, Compared, Disk, Finding, TransferReason, Report};
 use etchd_state::apply::status_of;
 use etchd_state::usage::printable;
-use etchd_stdx::limits::files::ROOM_AGAIN_BYTES;
+use etchd_stdx::limits::files::RESUME_SPACE_BYTES;
 use etchd_stdx::time::{Monotonic, go_duration};
 use etchd_stdx::types::Term;
 use etchd_store::mvcc::HistoryHash;
 
 /// Logs an event about the connection to another member.
-pub(super) fn log_link(news: &PeerEvent, own: &Identity, now: Monotonic) {
+pub(super) fn log_link(events: &PeerEvent, own: &Identity, now: Monotonic) {
     let (own, cluster) = (format!("{:x}", own.member_id), format!("{:x}", own.cluster_id));
-    match news {
+    match events {
         PeerEvent::Heard(member) => {
             let peer = format!("{:x}", member.0);
             // Start scripts wait for this line. A member that can be heard has accepted this one as a member
@@ -84,16 +84,16 @@ pub(super) fn log_link(news: &PeerEvent, own: &Identity, now: Monotonic) {
 
 /// The folders that reports about a disk name.
 #[derive(Default)]
-pub(crate) struct Folders {
+pub(crate) struct DiskDirectories {
     log: PathBuf,
     data: PathBuf,
 }
 
-impl From<&DataDirectory> for Folders {
+impl From<&DataDirectory> for DiskDirectories {
     /// Makes the paths absolute, because the reader of the log does not know the server's working directory.
-    fn from(directory: &DataDirectory) -> Folders {
+    fn from(directory: &DataDirectory) -> DiskDirectories {
         let absolute = |path| std::path::absolute(path).unwrap_or_else(|_| PathBuf::from(path));
-        Folders { log: absolute(directory.log().path()), data: absolute(directory.files().path()) }
+        DiskDirectories { log: absolute(directory.log().path()), data: absolute(directory.files().path()) }
     }
 }
 
@@ -146,7 +146,7 @@ fn log_finding(own: &HistoryHash, finding: Finding) {
 }
 
 /// Logs a report. `compacting` is the duration of the last compaction so far.
-pub(super) fn log(report: &Report, own: &Identity, folders: &Folders, compacting: Duration) {
+pub(super) fn log(report: &Report, own: &Identity, directories: &DiskDirectories, compacting: Duration) {
     let (own, cluster) = (format!("{:x}", own.member_id), format!("{:x}", own.cluster_id));
     match report {
         Report::Defragmenting => tracing::info!("starting defragment"),
@@ -164,18 +164,18 @@ pub(super) fn log(report: &Report, own: &Identity, folders: &Folders, compacting
         }
         // The next leader may follow at once, so [`Leaderless`] decides about the warning.
         Report::LeaderChanged { leader: None, .. } => {}
-        Report::HandOver { to, reason } => tracing::info!(
+        Report::LeaderTransfer { to, reason } => tracing::info!(
             local_member_id = own,
             current_leader_member_id = own,
             transferee_member_id = %format_args!("{:x}", to.0),
             reason = match reason {
-                HandOverReason::Operator => "requested by an operator",
-                HandOverReason::Stop => "this member is shutting down",
-                HandOverReason::Removal => "this member is being removed",
-                HandOverReason::StuckDisk => "this member's WAL disk is stalled",
-                HandOverReason::Memory { .. } => "this member is low on memory",
-                HandOverReason::Corruption => "this member's data is corrupt",
-                HandOverReason::Reluctance => "this member has --avoid-leading",
+                TransferReason::Operator => "requested by an operator",
+                TransferReason::Stop => "this member is shutting down",
+                TransferReason::Removal => "this member is being removed",
+                TransferReason::StuckDisk => "this member's WAL disk is stalled",
+                TransferReason::Memory { .. } => "this member is low on memory",
+                TransferReason::Corruption => "this member's data is corrupt",
+                TransferReason::Reluctance => "this member has --avoid-leading",
             },
             "leadership transfer starting"
         ),
@@ -266,8 +266,8 @@ pub(super) fn log(report: &Report, own: &Identity, folders: &Folders, compacting
             "found different hash values from remote peer"
         ),
         Report::ShadowCompared { own, finding } => log_finding(own, *finding),
-        Report::OtherList { teller, member } => tracing::warn!(
-            peer_id = %format_args!("{:x}", teller.0),
+        Report::OtherList { reporter, member } => tracing::warn!(
+            peer_id = %format_args!("{:x}", reporter.0),
             about_id = %format_args!("{:x}", member.0),
             what_to_do = %format_args!("if this member does not become ready although the others have a leader, {WRONG_LIST_ADVICE}"),
             "a peer's member list differs from the list that an earlier release stored here; this member may just be lagging"
@@ -329,10 +329,10 @@ pub(super) fn log(report: &Report, own: &Identity, folders: &Folders, compacting
                 Disk::Data => "data directory",
             },
             path = %match disk {
-                Disk::Log => folders.log.display(),
-                Disk::Data => folders.data.display(),
+                Disk::Log => directories.log.display(),
+                Disk::Data => directories.data.display(),
             },
-            mib_needed = ROOM_AGAIN_BYTES >> 20,
+            mib_needed = RESUME_SPACE_BYTES >> 20,
             "no space on the disk: {}",
             if *is_alone {
                 "writes that add data are rejected until space is freed; reads, deletes and compactions still work"
@@ -340,7 +340,7 @@ pub(super) fn log(report: &Report, own: &Identity, folders: &Folders, compacting
                 "this member cannot replicate until space is freed, and sends its clients to other members"
             }
         ),
-        Report::DiskHasRoom => tracing::info!("disk space is available again"),
+        Report::DiskHasSpace => tracing::info!("disk space is available again"),
         Report::ReadsFromDisk { bytes, budget } => tracing::info!(
             mib_data = bytes >> 20,
             mib_budget = budget >> 20,
@@ -378,7 +378,7 @@ pub(super) fn log(report: &Report, own: &Identity, folders: &Folders, compacting
                 "raise the memory limit (no restart is needed), or shrink the data and replace this member",
             "no space in memory for the next Raft entry: this member has stopped replicating and accepts no writes"
         ),
-        Report::MemoryHasRoom => tracing::info!("memory is available again"),
+        Report::MemoryHasSpace => tracing::info!("memory is available again"),
         Report::LearnerOverQuota { bytes, quota } => tracing::warn!(
             bytes,
             quota_size_bytes = quota,
@@ -527,26 +527,26 @@ pub(super) fn log_unknown_host(host: &str, now: Monotonic) {
 /// Counts clients that use TLS on an address without it, and how many of them were already reported.
 #[derive(Default)]
 pub(super) struct ForeignClients {
-    told: u64,
-    told_at: Option<Monotonic>,
+    reported: u64,
+    reported_at: Option<Monotonic>,
 }
 
 impl ForeignClients {
     /// Logs the number of new clients of this kind, but not more often than every 10 seconds, because they
     /// keep trying.
-    pub(super) fn tell(&mut self, clients: u64, now: Monotonic) {
+    pub(super) fn notify(&mut self, clients: u64, now: Monotonic) {
         const INTERVAL: Duration = Duration::from_secs(10);
-        if clients == self.told || self.told_at.is_some_and(|at| now.since(at) < INTERVAL) {
+        if clients == self.reported || self.reported_at.is_some_and(|at| now.since(at) < INTERVAL) {
             return;
         }
         tracing::warn!(
-            clients = clients - self.told,
+            clients = clients - self.reported,
             error = "the client sent a TLS handshake to a plaintext listener",
             what_to_do = "connect with http://, or use https:// in --listen-client-urls and set --cert-file and --key-file",
             "rejected connection on client endpoint"
         );
-        self.told = clients;
-        self.told_at = Some(now);
+        self.reported = clients;
+        self.reported_at = Some(now);
     }
 }
 
@@ -563,7 +563,7 @@ pub(super) struct Leaderless(Option<(Monotonic, Term)>);
 
 impl Leaderless {
     /// After a hand-over the next leader follows within milliseconds, which is no reason for a warning.
-    const HANDOVER: Duration = Duration::from_millis(100);
+    const LEADER_TRANSFER: Duration = Duration::from_millis(100);
 
     /// Takes note of a report about a leader.
     pub(super) fn note(&mut self, report: &Report, now: Monotonic) {
@@ -573,8 +573,8 @@ impl Leaderless {
     }
 
     /// Logs a warning if there has been no leader for a while. Returns true if it did.
-    pub(super) fn tell(&mut self, now: Monotonic) -> bool {
-        let overdue = self.0.take_if(|(since, _)| now.since(*since) >= Self::HANDOVER);
+    pub(super) fn notify(&mut self, now: Monotonic) -> bool {
+        let overdue = self.0.take_if(|(since, _)| now.since(*since) >= Self::LEADER_TRANSFER);
         let Some((_, term)) = overdue else { return false };
         tracing::warn!(
             term = term.0,
@@ -596,12 +596,12 @@ mod tests {
             |leader: Option<u64>| Report::LeaderChanged { leader: leader.map(MemberId), term: Term(2) };
         let mut leaderless = Leaderless::default();
         leaderless.note(&changed(None), at(0));
-        assert!(!leaderless.tell(at(3)));
+        assert!(!leaderless.notify(at(3)));
         leaderless.note(&changed(Some(1)), at(3));
-        assert!(!leaderless.tell(at(1_000)), "the next one leads");
+        assert!(!leaderless.notify(at(1_000)), "the next one leads");
         leaderless.note(&changed(None), at(2_000));
-        assert!(leaderless.tell(at(2_100)), "nobody does");
-        assert!(!leaderless.tell(at(2_200)), "once");
+        assert!(leaderless.notify(at(2_100)), "nobody does");
+        assert!(!leaderless.notify(at(2_200)), "once");
     }
 
     #[test]

@@ -39,22 +39,22 @@ impl Scrape {
         waker: Waker,
         now: Monotonic,
     ) -> Scrape {
-        let (give, answers) = channel();
+        let (give, responses) = channel();
         background::run(move || {
             let process = Process::read().ok();
             let usage = metrics::render_usage(&board, has_names, now);
             let text = Bytes::from(metrics::render(&sources, process.as_ref()) + &usage);
-            let answer = |form| match form {
+            let response = |form| match form {
                 Form::Metrics => http::metrics(text.clone()),
                 Form::CompressedMetrics => http::compressed_metrics(compress(&text)),
                 Form::Vars => debug::vars(debug::render(process.as_ref(), &sources.raft)),
             };
             // This fails only if the loop has ended.
-            if give.send(forms.into_iter().map(|form| (form, answer(form))).collect()).is_ok() {
+            if give.send(forms.into_iter().map(|form| (form, response(form))).collect()).is_ok() {
                 waker.wake();
             }
         });
-        Scrape(answers)
+        Scrape(responses)
     }
 
     /// The answer in each form, once all are ready.
@@ -102,8 +102,8 @@ mod tests {
         for accepted in ["gzip", "deflate, gzip;q=0.5, zstd", "GZIP ; q=1.0", "br,gzip"] {
             assert!(accepts_gzip(accepted.as_bytes()), "{accepted}");
         }
-        for refused in ["", "*", "identity", "gzip;q=0", "gzip; q=0.000", "gzipped", "deflate"] {
-            assert!(!accepts_gzip(refused.as_bytes()), "{refused}");
+        for rejected in ["", "*", "identity", "gzip;q=0", "gzip; q=0.000", "gzipped", "deflate"] {
+            assert!(!accepts_gzip(rejected.as_bytes()), "{rejected}");
         }
     }
 }

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::links::{Links, Removed};
 use super::placement::FIRST;
-use super::reports::{self, Folders, Leaderless};
+use super::reports::{self, DiskDirectories, Leaderless};
 use super::slot::mark_interested;
 use super::{ShardSlot, Stopped};
 use crate::housekeeping::{Housekeeping, MemberEvent};
@@ -54,7 +54,7 @@ pub struct Sequencer {
     /// Measures the memory. A member that shares its process with others has none.
     memory: Option<Gauge>,
     /// Where the member's files are, for the log.
-    pub(crate) folders: Folders,
+    pub(crate) directories: DiskDirectories,
     /// `None` for a member without a real data directory.
     pub(crate) housekeeping: Option<Housekeeping>,
     /// True if a lone member keeps its listeners open when it stops, because systemd holds them for the next
@@ -104,7 +104,7 @@ impl Sequencer {
             node,
             links,
             memory,
-            folders: Folders::default(),
+            directories: DiskDirectories::default(),
             housekeeping: None,
             keeps_listeners: false,
             is_removed: false,
@@ -136,12 +136,12 @@ impl Sequencer {
         to_wake: &mut [bool],
     ) -> bool {
         if let Some(gauge) = &mut self.memory {
-            self.node.watch_memory(now, |is_refusing| gauge.measure(is_refusing, now));
+            self.node.watch_memory(now, |is_rejecting| gauge.measure(is_rejecting, now));
         }
         for mailbox in &mut self.requests {
             for _ in 0..limits::request::PROPOSALS_OUTSTANDING_MAX {
                 let Some(request) = mailbox.receive() else { break };
-                self.node.handle_ask(request, now);
+                self.node.handle_sequencer_request(request, now);
             }
         }
         self.turn_links(io, now);
@@ -178,7 +178,7 @@ impl Sequencer {
         }
         self.publisher.collect();
         self.wake_shards(slots, to_wake);
-        self.leaderless.tell(now);
+        self.leaderless.notify(now);
         busy
     }
 
@@ -284,7 +284,7 @@ impl Sequencer {
                         _ => {}
                     }
                     self.leaderless.note(&report, io.now());
-                    reports::log(&report, &self.node.identity(), &self.folders, compacting);
+                    reports::log(&report, &self.node.identity(), &self.directories, compacting);
                 }
                 Effect::Send(message) => self.links().send(message),
                 Effect::SendSnapshot(message) => self.links().snapshots.wanted.push(message),
@@ -299,11 +299,11 @@ impl Sequencer {
                     garbage.free();
                     system::return_freed_memory();
                 }),
-                Effect::Answer(request, answer) => self.links().answer(request, &answer, io.now()),
-                Effect::Ask { member, asker, question } => {
-                    self.links().ask(member, asker, question, io.now())
+                Effect::Response(request, response) => self.links().respond(request, &response, io.now()),
+                Effect::Query { member, requester, query } => {
+                    self.links().send_request(member, requester, query, io.now())
                 }
-                Effect::WithdrawQuestions => self.links().withdraw_questions(io.now()),
+                Effect::WithdrawQueries => self.links().withdraw_queries(io.now()),
                 Effect::Retire(garbage) => self.publisher.retire(Box::new(garbage)),
                 Effect::RetireLease(lease) => {
                     self.publisher.retire(Box::new(background::Dropped::new(lease)))
@@ -380,9 +380,9 @@ impl Sequencer {
         let result = match result {
             Ok(()) => Ok(()),
             Err(FileError::NoSpace) => Err(NoSpace),
-            Err(FileError::Damaged(damage)) => {
+            Err(FileError::Corrupt(corruption)) => {
                 let JobToken::Check(file) = token else { unreachable!("only what is read can be damaged") };
-                self.node.handle_event(Event::FileCorrupt(file, damage), now);
+                self.node.handle_event(Event::FileCorrupt(file, corruption), now);
                 Ok(())
             }
             Err(FileError::Missing(names)) => {

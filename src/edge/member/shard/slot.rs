@@ -94,7 +94,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_shard_is_told_of_the_watches_of_the_others() {
+    fn each_shard_is_notified_of_the_watches_of_the_others() {
         let slots: Vec<ShardSlot> = (0..3).map(|_| ShardSlot::new()).collect();
         assert_eq!(slots[0].announce_watches(5, &slots), 0);
         assert_eq!(slots[1].announce_watches(7, &slots), 5);

@@ -143,8 +143,8 @@ impl Snapshots {
         node: &mut Node,
         now: Monotonic,
     ) -> io::Result<()> {
-        let Some(news) = self.receiver.handle_done(result) else { return Ok(()) };
-        let (connection, taken) = match (news, self.incoming.take()) {
+        let Some(events) = self.receiver.handle_done(result) else { return Ok(()) };
+        let (connection, taken) = match (events, self.incoming.take()) {
             (Ok(JobResult::Kept(bytes)), Some((connection, message))) => {
                 self.incoming = Some((connection, message));
                 peers.handle_snapshot_kept(now, connection, bytes);
@@ -160,11 +160,11 @@ impl Snapshots {
                 } else {
                     self.receiver.give_up();
                 }
-                (connection, taken.map_err(|refused| format!("{refused:?}")))
+                (connection, taken.map_err(|rejected| format!("{rejected:?}")))
             }
             (Err(error), Some((connection, message))) => {
                 if let Some(snapshot) = message.snapshot {
-                    node.handle_event(Event::SnapshotRefused(snapshot.index), now);
+                    node.handle_event(Event::SnapshotRejected(snapshot.index), now);
                 }
                 (connection, Err(io::Error::from(error).to_string()))
             }
@@ -186,7 +186,7 @@ impl Snapshots {
             let repeated = (repeated > 0).then_some(repeated);
             tracing::error!(error, repeated, "failed to receive a snapshot from a peer");
         }
-        peers.answer_snapshot(now, connection, taken.as_ref().copied().map_err(String::as_str));
+        peers.respond_to_snapshot(now, connection, taken.as_ref().copied().map_err(String::as_str));
         Ok(())
     }
 
@@ -202,11 +202,11 @@ impl Snapshots {
         now: Monotonic,
     ) {
         if node.status().is_installing() {
-            return peers.answer_snapshot(now, connection, Err("another snapshot is being installed"));
+            return peers.respond_to_snapshot(now, connection, Err("another snapshot is being installed"));
         }
         // A conversion can outlast the sender's timeout. Starting over at each retry would never finish.
         if self.receiver.is_finishing() {
-            return peers.answer_snapshot(now, connection, Err("another snapshot is being saved"));
+            return peers.respond_to_snapshot(now, connection, Err("another snapshot is being saved"));
         }
         if snap::has_v2_keys(store) {
             super::reports::log_dropped_v2_keys();
@@ -221,7 +221,7 @@ impl Snapshots {
             .map(|it| (Arc::new(it.members.clone()), it.removed.iter().copied().map(MemberId).collect()));
         self.bytes = 0;
         if let Some((former, _)) = self.incoming.replace((connection, message)) {
-            peers.answer_snapshot(now, former, Err("another snapshot comes"));
+            peers.respond_to_snapshot(now, former, Err("another snapshot comes"));
         }
         self.receiver.begin();
     }

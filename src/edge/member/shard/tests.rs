@@ -17,7 +17,7 @@ const CREDITS: usize = 3;
 /// The number of requests from each core. With the replies, each test passes a million messages.
 const REQUESTS: u64 = 250_000;
 /// A test has failed if nothing arrives for this time.
-const PATIENCE: Duration = Duration::from_secs(20);
+const WAIT_MAX: Duration = Duration::from_secs(20);
 
 /// The way in which the other core is woken.
 #[derive(Clone, Copy, Debug)]
@@ -61,13 +61,13 @@ fn pair() -> (Ends, Ends) {
 /// The loop of a core, in the same order as `Loop::turn`: it waits, takes what is there, leaves messages, and
 /// wakes the other core. It waits without a timeout, so that a lost wake is not hidden.
 fn run(mut ring: Ring, other: &Waker, mut ends: Ends, by: By, arrived: &AtomicU64) -> u64 {
-    let (mut asked, mut answered, mut served, mut turns) = (0, 0, 0, 0);
+    let (mut requested, mut responded, mut served, mut turns) = (0, 0, 0, 0);
     let mut completions = Vec::new();
     loop {
         let mut has_left = false;
         while let Some(number) = ends.replies.receive() {
-            assert_eq!(number, answered, "replies come in order");
-            answered += 1;
+            assert_eq!(number, responded, "replies come in order");
+            responded += 1;
         }
         while let Some(number) = ends.requests_of_other.receive() {
             assert_eq!(number, served, "requests come in order");
@@ -75,9 +75,9 @@ fn run(mut ring: Ring, other: &Waker, mut ends: Ends, by: By, arrived: &AtomicU6
             served += 1;
             has_left = true;
         }
-        while asked < REQUESTS && asked - answered < CREDITS as u64 {
-            assert!(ends.requests.send(asked).is_ok(), "requests have room for all credits");
-            asked += 1;
+        while requested < REQUESTS && requested - responded < CREDITS as u64 {
+            assert!(ends.requests.send(requested).is_ok(), "requests have room for all credits");
+            requested += 1;
             has_left = true;
         }
         if has_left {
@@ -88,8 +88,8 @@ fn run(mut ring: Ring, other: &Waker, mut ends: Ends, by: By, arrived: &AtomicU6
                 By::Both => other.wake(),
             }
         }
-        arrived.store(answered + served, Ordering::Relaxed);
-        if answered == REQUESTS && served == REQUESTS {
+        arrived.store(responded + served, Ordering::Relaxed);
+        if responded == REQUESTS && served == REQUESTS {
             // This submits the last wake.
             ring.wait(Some(Duration::ZERO), &mut completions);
             return turns;
@@ -129,7 +129,7 @@ fn two_cores(by: By) {
     let mut before = [0; 2];
     let mut turns = Vec::new();
     while turns.len() < 2 {
-        match done.recv_timeout(PATIENCE) {
+        match done.recv_timeout(WAIT_MAX) {
             Ok(count) => turns.push(count),
             Err(RecvTimeoutError::Disconnected) => panic!("a core's thread has failed"),
             Err(RecvTimeoutError::Timeout) => {

@@ -41,7 +41,7 @@ pub(super) fn decide(method: &str, path: &str, query: &str) -> Option<Step> {
         return Some(if method == "GET" {
             Step::NeedsVars
         } else {
-            Step::Answer(Response::not_allowed("GET"))
+            Step::Response(Response::not_allowed("GET"))
         });
     }
     let below = path.strip_prefix("/debug/pprof")?;
@@ -50,13 +50,13 @@ pub(super) fn decide(method: &str, path: &str, query: &str) -> Option<Step> {
     }
     let Some(profile) = below.strip_prefix('/') else {
         let moved = Response::new(307, vec![("Location", "/debug/pprof/")], Vec::new());
-        return below.is_empty().then_some(Step::Answer(moved));
+        return below.is_empty().then_some(Step::Response(moved));
     };
-    let text = |code, text: String| Some(Step::Answer(Response::new(code, vec![TEXT], text.into_bytes())));
+    let text = |code, text: String| Some(Step::Response(Response::new(code, vec![TEXT], text.into_bytes())));
     match profile {
         "" => {
             let html = ("Content-Type", "text/html; charset=utf-8");
-            Some(Step::Answer(Response::new(200, vec![html], INDEX)))
+            Some(Step::Response(Response::new(200, vec![html], INDEX)))
         }
         "profile" => match seconds(query) {
             seconds if seconds > PROFILE_SECONDS_MAX => {

@@ -83,7 +83,7 @@ pub const NO_DATA: &str = "the member is installing a snapshot from a peer";
 #[must_use]
 pub enum Step {
     /// Send this answer.
-    Answer(Response),
+    Response(Response),
     /// Collect the metrics, and send [`metrics`] with their text.
     NeedsMetrics,
     /// Collect the variables, and send [`debug::vars`] with their text.
@@ -166,7 +166,7 @@ fn handle_path(method: &str, target: &str, status: &Status) -> Step {
     let (path, query) = target.split_once('?').unwrap_or((target, ""));
     let (kind, check) = match path {
         "/metrics" => return Step::NeedsMetrics,
-        "/version" => return only_get(method, || Step::Answer(version(status))),
+        "/version" => return only_get(method, || Step::Response(version(status))),
         "/health" => return only_get(method, || health(query, status)),
         _ => match path.strip_prefix('/').map(|rest| rest.split_once('/').unwrap_or((rest, ""))) {
             Some(parts) => parts,
@@ -247,7 +247,7 @@ pub(crate) fn gateway_error(code: Code, text: &str) -> Response {
 }
 
 fn not_found() -> Step {
-    Step::Answer(error(404, "404 page not found"))
+    Step::Response(error(404, "404 page not found"))
 }
 
 /// An error as Go sends it: the text and a newline.
@@ -255,11 +255,11 @@ fn error(code: u16, text: &str) -> Response {
     Response::new(code, vec![TEXT, NO_SNIFF], format!("{text}\n").into_bytes())
 }
 
-fn only_get(method: &str, answer: impl FnOnce() -> Step) -> Step {
+fn only_get(method: &str, response: impl FnOnce() -> Step) -> Step {
     if method == "GET" {
-        return answer();
+        return response();
     }
-    Step::Answer(Response::not_allowed("GET"))
+    Step::Response(Response::not_allowed("GET"))
 }
 
 fn version(status: &Status) -> Response {
@@ -273,19 +273,19 @@ fn health(query: &str, status: &Status) -> Step {
     let excluded = values(query, "exclude");
     let alarm = status.alarms.iter().find(|alarm| !excluded.iter().any(|name| name == alarm.name()));
     if let Some(alarm) = alarm {
-        return Step::Answer(health_response(Some(format!("ALARM {}", alarm.name()))));
+        return Step::Response(health_response(Some(format!("ALARM {}", alarm.name()))));
     }
     if values(query, "serializable").first().is_some_and(|value| value == "true") {
-        return Step::Answer(health_response(None));
+        return Step::Response(health_response(None));
     }
     if status.is_repairing {
-        return Step::Answer(health_response(Some(REPAIRING.to_owned())));
+        return Step::Response(health_response(Some(REPAIRING.to_owned())));
     }
     if status.is_superseded {
-        return Step::Answer(health_response(Some(SPLIT_BRAIN.to_owned())));
+        return Step::Response(health_response(Some(SPLIT_BRAIN.to_owned())));
     }
     if !status.has_leader {
-        return Step::Answer(health_response(Some("RAFT NO LEADER".to_owned())));
+        return Step::Response(health_response(Some("RAFT NO LEADER".to_owned())));
     }
     Step::NeedsRead(Waiting(StatusQuery::Health))
 }
@@ -303,13 +303,13 @@ fn health_response(bad: Option<String>) -> Response {
 fn checks(kind: &'static str, names: Vec<&'static str>, query: &str, status: &Status) -> Step {
     let verbose = has(query, "verbose");
     if status.is_repairing {
-        return Step::Answer(checks_response(kind, &names, verbose, status, Err(REPAIRING)));
+        return Step::Response(checks_response(kind, &names, verbose, status, Err(REPAIRING)));
     }
     if names.contains(&LINEARIZABLE_READ) {
         let status = status.clone();
         return Step::NeedsRead(Waiting(StatusQuery::Checks { kind, names, verbose, status }));
     }
-    Step::Answer(checks_response(kind, &names, verbose, status, Ok(())))
+    Step::Response(checks_response(kind, &names, verbose, status, Ok(())))
 }
 
 fn checks_response(
@@ -492,8 +492,8 @@ impl HealthCounters {
 pub fn decide(request: &HttpRequest, serves: Serves, status: &Status) -> Step {
     let path = request.origin_path();
     let target = if request.query.is_empty() { path.to_owned() } else { format!("{path}?{}", request.query) };
-    let answer = if serves == Serves::Metrics { handle_monitoring } else { handle };
-    answer(&request.method, &target, status)
+    let handler = if serves == Serves::Metrics { handle_monitoring } else { handle };
+    handler(&request.method, &target, status)
 }
 
 /// The header lines of an answer that pages of this origin may read.
@@ -522,14 +522,14 @@ mod tests {
         let status = Status { is_superseded: true, ..good() };
         let targets =
             ["/livez", "/health?serializable=true", "/health", "/readyz", "/readyz/serializable_read"];
-        assert_eq!(targets.map(|target| ask("GET", target, &status, Ok(())).0), [200, 200, 503, 503, 503]);
+        assert_eq!(targets.map(|target| send_request("GET", target, &status, Ok(())).0), [200, 200, 503, 503, 503]);
     }
 
     /// Returns the code, content type and body of the answer. `read` is the result of a linearizable read if
     /// one is needed.
-    fn ask(method: &str, target: &str, status: &Status, read: Result<(), &str>) -> (u16, String, String) {
+    fn send_request(method: &str, target: &str, status: &Status, read: Result<(), &str>) -> (u16, String, String) {
         let response = match handle(method, target, status) {
-            Step::Answer(response) => response,
+            Step::Response(response) => response,
             Step::NeedsMetrics => metrics("m 1\n".to_owned()),
             Step::NeedsRead(waiting) => waiting.finish(read),
             step => panic!("{step:?}"),
@@ -540,13 +540,13 @@ mod tests {
     }
 
     fn body(target: &str, status: &Status) -> (u16, String) {
-        let (code, _, body) = ask("GET", target, status, Ok(()));
+        let (code, _, body) = send_request("GET", target, status, Ok(()));
         (code, body)
     }
 
     #[test]
     fn versions() {
-        let (code, content_type, text) = ask("GET", "/version", &good(), Ok(()));
+        let (code, content_type, text) = send_request("GET", "/version", &good(), Ok(()));
         assert_eq!((code, content_type.as_str()), (200, "application/json"));
         assert_eq!(text, r#"{"etcdserver":"3.7.4","etcdcluster":"3.7.0","storage":"3.7.0"}"#);
         let text = body("/version", &Status::default()).1;
@@ -559,12 +559,12 @@ mod tests {
         let bad = |reason: &str| (503, format!("{{\"health\":\"false\",\"reason\":\"{reason}\"}}\n"));
         assert!(matches!(handle("GET", "/health", &good()), Step::NeedsRead(_)));
         assert_eq!(body("/health", &good()), fine);
-        let timed_out = ask("GET", "/health", &good(), Err("etcdserver: request timed out"));
+        let timed_out = send_request("GET", "/health", &good(), Err("etcdserver: request timed out"));
         assert_eq!((timed_out.0, timed_out.2), bad("RANGE ERROR:etcdserver: request timed out"));
 
         let alone = Status { has_leader: false, ..good() };
         assert_eq!(body("/health", &alone), bad("RAFT NO LEADER"));
-        assert!(matches!(handle("GET", "/health?serializable=true", &alone), Step::Answer(_)));
+        assert!(matches!(handle("GET", "/health?serializable=true", &alone), Step::Response(_)));
         assert_eq!(body("/health?serializable=true", &alone), fine);
         assert_eq!(body("/health?serializable=1", &alone), bad("RAFT NO LEADER"));
 
@@ -579,15 +579,15 @@ mod tests {
     fn liveness_and_readiness() {
         assert_eq!(body("/livez", &good()), (200, "ok\n".to_owned()));
         assert_eq!(body("/livez?verbose", &good()), (200, "[+]serializable_read ok\nok\n".to_owned()));
-        assert!(matches!(handle("GET", "/livez", &good()), Step::Answer(_)));
+        assert!(matches!(handle("GET", "/livez", &good()), Step::Response(_)));
         assert!(matches!(handle("GET", "/readyz", &good()), Step::NeedsRead(_)));
-        assert!(matches!(handle("GET", "/readyz?exclude=linearizable_read", &good()), Step::Answer(_)));
+        assert!(matches!(handle("GET", "/readyz?exclude=linearizable_read", &good()), Step::Response(_)));
         assert_eq!(body("/readyz", &good()), (200, "ok\n".to_owned()));
         let verbose = "[+]data_corruption ok\n[+]serializable_read ok\n[+]linearizable_read ok\n[+]non_learner ok\nok\n";
         assert_eq!(body("/readyz?verbose=", &good()), (200, verbose.to_owned()));
         assert_eq!(body("/readyz/non_learner?verbose", &good()), (200, "[+]non_learner ok\nok\n".to_owned()));
         let learner = Status { is_learner: true, alarms: vec![Alarm::Corrupt, Alarm::NoSpace], ..good() };
-        let (code, content_type, text) = ask("GET", "/readyz", &learner, Err("etcdserver: no leader"));
+        let (code, content_type, text) = send_request("GET", "/readyz", &learner, Err("etcdserver: no leader"));
         assert_eq!((code, content_type.as_str()), (503, "text/plain; charset=utf-8"));
         assert_eq!(
             text,
@@ -606,40 +606,40 @@ mod tests {
     #[test]
     fn other_paths_and_methods() {
         for path in ["/", "/nope", "/version/", "/health/", "/members", "/v2/keys", "/v3/kv/range", "*"] {
-            let (code, content_type, text) = ask("GET", path, &good(), Ok(()));
+            let (code, content_type, text) = send_request("GET", path, &good(), Ok(()));
             assert_eq!((code, content_type.as_str()), (404, "text/plain; charset=utf-8"), "{path}");
             assert_eq!(text, "404 page not found\n");
         }
         for path in ["/version", "/health", "/livez", "/readyz", "/readyz/non_learner"] {
             for method in ["POST", "HEAD", "PUT"] {
-                let Step::Answer(response) = handle(method, path, &good()) else { panic!("{method} {path}") };
+                let Step::Response(response) = handle(method, path, &good()) else { panic!("{method} {path}") };
                 assert_eq!(response.code, 405, "{method} {path}");
                 assert_eq!(response.headers, [("Allow", "GET"), TEXT, NO_SNIFF]);
                 assert_eq!(response.body, "Method Not Allowed\n");
             }
         }
-        assert_eq!(ask("POST", "/metrics", &good(), Ok(())).1, CONTENT_TYPE);
+        assert_eq!(send_request("POST", "/metrics", &good(), Ok(())).1, CONTENT_TYPE);
     }
 
     /// A real etcd 3.7.4 answers the same.
     #[test]
     fn requests_that_are_not_served() {
-        let ask = |reason, method| {
+        let request = |reason, method| {
             let response = not_served(reason, method);
             let fields =
                 fields(&response, &None, "now").iter().map(|(n, v)| format!("{n}: {v}")).collect::<Vec<_>>();
             (response.code, fields.join(", "), String::from_utf8(response.body.to_vec()).unwrap())
         };
         let moved = || NotServed::Moved("/a?b&c".to_owned());
-        let (code, fields, page) = ask(moved(), "GET");
+        let (code, fields, page) = request(moved(), "GET");
         assert_eq!(
             (code, &*fields),
             (307, "Content-Type: text/html; charset=utf-8, Location: /a?b&c, Date: now")
         );
         assert_eq!(page, "<a href=\"/a?b&amp;c\">Temporary Redirect</a>.\n\n");
-        assert_eq!(ask(moved(), "POST"), (307, "Location: /a?b&c, Date: now".to_owned(), String::new()));
-        assert_eq!(ask(NotServed::Preflight, "OPTIONS"), (200, "Date: now".to_owned(), String::new()));
-        let (code, _, text) = ask(NotServed::Host("ev\"il".to_owned()), "GET");
+        assert_eq!(request(moved(), "POST"), (307, "Location: /a?b&c, Date: now".to_owned(), String::new()));
+        assert_eq!(request(NotServed::Preflight, "OPTIONS"), (200, "Date: now".to_owned(), String::new()));
+        let (code, _, text) = request(NotServed::Host("ev\"il".to_owned()), "GET");
         assert_eq!((code, text.len()), (421, 368));
         assert!(text.contains("  - e.g. etcd --host-whitelist \"ev\\\"il\"\n\nThis requirement"), "{text}");
     }
@@ -647,23 +647,23 @@ mod tests {
     /// A real etcd answers the same on `--listen-metrics-urls`.
     #[test]
     fn monitoring_alone() {
-        let ask = |method, target| match handle_monitoring(method, target, &good()) {
-            Step::Answer(response) => response.code,
+        let request = |method, target| match handle_monitoring(method, target, &good()) {
+            Step::Response(response) => response.code,
             _ => 200,
         };
         for target in ["/metrics", "/health", "/health?exclude=NOSPACE", "/livez", "/readyz/non_learner"] {
-            assert_eq!(ask("GET", target), 200, "{target}");
+            assert_eq!(request("GET", target), 200, "{target}");
         }
         for target in ["/version", "/version?x", "/", "/debug/vars", "/v3/kv/range"] {
-            assert_eq!(ask("GET", target), 404, "{target}");
+            assert_eq!(request("GET", target), 404, "{target}");
         }
-        assert_eq!((ask("OPTIONS", "/health"), ask("POST", "/metrics")), (405, 200));
+        assert_eq!((request("OPTIONS", "/health"), request("POST", "/metrics")), (405, 200));
     }
 
     /// A real etcd answers the same.
     #[test]
     fn other_paths_are_etcds_404() {
-        let Step::Answer(response) = handle("GET", "/nope", &good()) else { panic!("no answer") };
+        let Step::Response(response) = handle("GET", "/nope", &good()) else { panic!("no answer") };
         assert_eq!((response.code, &response.body[..]), (404, &b"404 page not found\n"[..]));
         let fields = [("Content-Type", "text/plain; charset=utf-8"), ("X-Content-Type-Options", "nosniff")];
         assert_eq!(response.headers, fields);
@@ -677,7 +677,7 @@ mod tests {
         let learner = Status { is_learner: true, ..good() };
         for (target, status) in [("/health", good()), ("/health", Status::default()), ("/readyz", learner)] {
             let response = match handle("GET", target, &status) {
-                Step::Answer(response) => response,
+                Step::Response(response) => response,
                 Step::NeedsRead(waiting) => waiting.finish(Ok(())),
                 step => panic!("{step:?}"),
             };

@@ -11,7 +11,7 @@ use etchd_platform::grpc_client::{Connection, OpenError};
 use etchd_platform::log::repeats::Repeats;
 use etchd_platform::os::clock::Clock;
 use etchd_platform::tls;
-use etchd_protocol::wire::client::Refusal;
+use etchd_protocol::wire::client::Rejection;
 use etchd_protocol::wire::otlp::{self, EXPORT, Span};
 use etchd_stdx::limits::traces::BATCH_BYTES;
 use etchd_stdx::time::Monotonic;
@@ -55,7 +55,7 @@ enum Failure {
     /// They may be taken after this time.
     Passing(String, Duration),
     /// They will never be taken.
-    Refused(String),
+    Rejected(String),
 }
 
 impl Exporter {
@@ -112,12 +112,12 @@ impl Exporter {
     fn settle(&mut self, queue: &Queue, count: usize, sent: &Sent, now: Monotonic) -> Option<Duration> {
         let (dropped, pause) = match sent {
             Ok(partial) => (partial.as_ref().map_or(0, |(rejected, _)| (count as u64).min(*rejected)), None),
-            Err(Failure::Refused(_)) => (count as u64, None),
+            Err(Failure::Rejected(_)) => (count as u64, None),
             Err(Failure::Unreachable(_)) => return Some(Duration::from_millis(PAUSE_MILLISECONDS)),
-            Err(Failure::Passing(_, asked)) => {
+            Err(Failure::Passing(_, note_request)) => {
                 let tried = now.since(self.retry.get_or_insert(Retry { spans: count, since: now }).since);
                 // A pause as long as all before it doubles each time.
-                let pause = tried.clamp(Duration::from_secs(1), RETRY_MAX / 4).max(RETRY_MAX.min(*asked));
+                let pause = tried.clamp(Duration::from_secs(1), RETRY_MAX / 4).max(RETRY_MAX.min(*note_request));
                 if tried + pause < RETRY_MAX {
                     return Some(pause);
                 }
@@ -137,7 +137,7 @@ impl Exporter {
         let (settings, address) = (&self.settings, &self.settings.address);
         let is_due = |kind: &str| self.repeats.count(kind.to_owned(), Clock.now()).is_some();
         match sent {
-            Err(Failure::Unreachable(reason) | Failure::Passing(reason, _) | Failure::Refused(reason)) => {
+            Err(Failure::Unreachable(reason) | Failure::Passing(reason, _) | Failure::Rejected(reason)) => {
                 if self.is_well && is_due("failure") {
                     self.is_well = false;
                     tracing::warn!(%address, %reason, "failed to export spans to the trace collector");
@@ -180,24 +180,24 @@ impl Exporter {
         // The collector may have closed a connection that was idle for long, so the first failure is no
         // reason to wait.
         let known = self.connection.take().and_then(|mut connection| {
-            let answer = connection.call(EXPORT, request).ok()?;
-            Some((connection, answer))
+            let response = connection.call(EXPORT, request).ok()?;
+            Some((connection, response))
         });
-        let (connection, answer) = match known {
+        let (connection, response) = match known {
             Some(known) => known,
             None => {
                 let mut connection = self.connect().map_err(Failure::Unreachable)?;
-                let answer =
+                let response =
                     connection.call(EXPORT, request).map_err(|why| Failure::Passing(why, Duration::ZERO))?;
-                (connection, answer)
+                (connection, response)
             }
         };
         let details = self.connection.insert(connection).details();
-        answer.map(|answer| otlp::partial_success(&answer)).map_err(|Refusal { code, text }| {
+        response.map(|response| otlp::partial_success(&response)).map_err(|Rejection { code, text }| {
             let reason = format!("{} (code {code})", self.settings.without_secrets(&text));
             match otlp::retry_delay(code, &details) {
                 Some(delay) => Failure::Passing(reason, delay),
-                None => Failure::Refused(reason),
+                None => Failure::Rejected(reason),
             }
         })
     }
@@ -208,7 +208,7 @@ impl Exporter {
         let Settings { url, access, headers, .. } = &self.settings;
         let opened = Connection::open(access, &tls::Client::new(&access.security)?, url);
         let mut connection = opened.map_err(
-            |(OpenError::Failed(why) | OpenError::Tls(_, why) | OpenError::LoginRefused(why))| why,
+            |(OpenError::Failed(why) | OpenError::Tls(_, why) | OpenError::LoginRejected(why))| why,
         )?;
         connection.add_metadata(headers.clone());
         Ok(connection)
@@ -244,7 +244,7 @@ mod tests {
         assert!((0..20).all(|_| attempt(Err(Failure::Unreachable(String::new()))) == (5, 1)));
         assert_eq!(attempt(Ok(Some((3, String::new())))), (0, 4));
         assert_eq!([attempt(passing(20)), attempt(passing(u64::MAX))], [(20, 4), (60, 5)]);
-        assert_eq!(attempt(Err(Failure::Refused(String::new()))), (0, 7));
+        assert_eq!(attempt(Err(Failure::Rejected(String::new()))), (0, 7));
         assert_eq!(queue.waiting.load(Ordering::Relaxed), 0);
     }
 }

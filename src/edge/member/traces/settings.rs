@@ -13,7 +13,7 @@ use etchd_protocol::wire::otlp::Resource;
 use etchd_stdx::percent;
 
 /// Seconds that the collector has for an answer, unless `OTEL_EXPORTER_OTLP_TIMEOUT` is set.
-const ANSWER_SECONDS: u64 = 10;
+const RESPONSE_SECONDS: u64 = 10;
 /// Characters of a collector's message that are logged.
 const REASON_CHARACTERS_MAX: usize = 512;
 
@@ -52,7 +52,7 @@ impl Settings {
             attributes.insert("service.instance.id".to_owned(), config.instance_id.clone());
         }
 
-        let mut timeout = Duration::from_secs(ANSWER_SECONDS);
+        let mut timeout = Duration::from_secs(RESPONSE_SECONDS);
         if let Some((name, value)) = of_exporter("TIMEOUT") {
             match value.parse::<u32>() {
                 // This means no limit, but a silent collector must not hold the thread for ever.

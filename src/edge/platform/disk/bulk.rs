@@ -100,7 +100,7 @@ impl BulkFile {
             // O_DIRECT takes only whole blocks.
             let (blocks, rest) = chunk.split_at(chunk.len() - chunk.len() % BLOCK_BYTES);
             match direct.write_all_at(blocks, self.len) {
-                Err(error) if refuses_direct(&error) => self.direct = None,
+                Err(error) if rejects_direct(&error) => self.direct = None,
                 Err(error) => return Err(error),
                 Ok(()) => (chunk, self.len) = (rest, self.len + blocks.len() as u64),
             }
@@ -141,6 +141,6 @@ pub(super) fn sync_together(files: &[BulkFile]) -> io::Result<()> {
 }
 
 /// Returns true if an error says that the file system does not allow O_DIRECT, or not with our alignment.
-pub(super) fn refuses_direct(error: &io::Error) -> bool {
+pub(super) fn rejects_direct(error: &io::Error) -> bool {
     matches!(error.raw_os_error(), Some(libc::EINVAL | libc::EOPNOTSUPP))
 }

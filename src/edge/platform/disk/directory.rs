@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::incoming::{Incoming, Install};
-use super::layout::{CHECKPOINTS, Layout, OWN, UNFINISHED_IMPORT, UNFINISHED_TAKEOVER, home, own_folder};
+use super::layout::{CHECKPOINTS, Layout, OWN, UNFINISHED_IMPORT, UNFINISHED_TAKEOVER, home, own_directory};
 use super::lock::{LOCK, lock_member, take_lock};
 use super::paths::{is_there, remove_if_there};
 use super::placeholder;
@@ -181,7 +181,7 @@ impl Error for DiskError {
 /// Returns true if `member/snap/db` was deleted from a directory that has been served. With etcd, deleting `snap`
 /// and `wal` deletes the data.
 pub fn outlives_placeholder(data_dir: &Path) -> bool {
-    placeholder::is_deleted(data_dir) && is_there(&own_folder(data_dir).join(LOG_NOTE))
+    placeholder::is_deleted(data_dir) && is_there(&own_directory(data_dir).join(LOG_NOTE))
 }
 
 /// Returns true if the directory has data of etcd or etchd, or cannot be read. A member that has failed to
@@ -189,7 +189,7 @@ pub fn outlives_placeholder(data_dir: &Path) -> bool {
 pub fn may_have_data(data_dir: &Path) -> bool {
     let data = DataDirectory::unlocked(data_dir, None);
     has_data_of_etcd(data_dir)
-        || has_note(data_dir) && !own_folder(data_dir).exists()
+        || has_note(data_dir) && !own_directory(data_dir).exists()
         || data.has_checked_members()
         || !matches!(data.former_log(), Ok(None))
         || imported_log::has_segments(&data.log)
@@ -203,9 +203,9 @@ impl DataDirectory {
         DataDirectory::open_within(options, Duration::from_millis(LOCK_RETRY_MILLISECONDS))
     }
 
-    fn open_within(options: &DiskOptions, patience: Duration) -> Result<DataDirectory, DiskError> {
+    fn open_within(options: &DiskOptions, timeout: Duration) -> Result<DataDirectory, DiskError> {
         // Without this lock, a rollback could move the data after these checks, and the member would start empty.
-        let _member = lock_member(&options.data_dir, patience)?;
+        let _member = lock_member(&options.data_dir, timeout)?;
         if is_rolling_back(&options.data_dir) {
             return Err(DiskError::UnfinishedRollback(options.data_dir.clone()));
         }
@@ -224,8 +224,8 @@ impl DataDirectory {
         make_private_directory(data_dir, &mut data.warnings)?;
         // The permissions of `member` do not matter, because the folders in it and around it are checked.
         make_private_directory(&home, &mut Vec::new())?;
-        data.make_and_lock(&home, options, patience)?;
-        data.refuse_outdated_log()?;
+        data.make_and_lock(&home, options, timeout)?;
+        data.reject_outdated_log()?;
         if let Some(imported) = data.imported_log() {
             let moved = imported_log::carry_out(&imported, &data.log);
             moved.map_err(|error| DiskError::Failed {
@@ -294,7 +294,7 @@ impl DataDirectory {
     ///
     /// # Errors
     /// [`DiskError::OutdatedLog`].
-    pub fn refuse_outdated_log(&self) -> Result<(), DiskError> {
+    pub fn reject_outdated_log(&self) -> Result<(), DiskError> {
         let Some(mut imported) = self.unserved_log().filter(|_| self.is_fresh_import()) else {
             return Ok(());
         };
@@ -307,7 +307,7 @@ impl DataDirectory {
         Ok(())
     }
 
-    /// Records that an import has written this WAL, for [`DataDirectory::refuse_outdated_log`].
+    /// Records that an import has written this WAL, for [`DataDirectory::reject_outdated_log`].
     ///
     /// # Errors
     /// The disk is full or has failed.
@@ -329,7 +329,7 @@ impl DataDirectory {
         let path = options.wal_dir.clone().unwrap_or_else(|| own.join("log"));
         DataDirectory {
             locks: Vec::new(),
-            log: LogFiles { path, syncs: options.syncs, refuses_direct: false, assumed_kind: None },
+            log: LogFiles { path, syncs: options.syncs, rejects_direct: false, assumed_kind: None },
             files: DataFiles::new(own.join(CHECKPOINTS), options.syncs),
             received: ReceivedFiles::new(&options.data_dir),
             installer: None,
@@ -344,15 +344,15 @@ impl DataDirectory {
         &mut self,
         home: &Path,
         options: &DiskOptions,
-        patience: Duration,
+        timeout: Duration,
     ) -> Result<(), DiskError> {
         let own = home.join(OWN);
         for path in [&own, self.log.path(), self.files.path()] {
             make_private_directory(path, &mut self.warnings)?;
         }
-        self.locks.push(take_lock(&own.join(LOCK), patience)?);
+        self.locks.push(take_lock(&own.join(LOCK), timeout)?);
         if options.wal_dir.is_some() {
-            self.locks.push(take_lock(&self.log.path.join(LOCK), patience)?);
+            self.locks.push(take_lock(&self.log.path.join(LOCK), timeout)?);
         }
         self.log.remove_unfinished()
     }
@@ -482,7 +482,7 @@ impl DataDirectory {
     /// Behaves from here on as if the file system refused O_DIRECT. This is for tests and measurements.
     #[cfg(any(test, feature = "internals"))]
     pub fn write_through_cache(&mut self) {
-        self.log.refuses_direct = true;
+        self.log.rejects_direct = true;
     }
 
     /// Behaves from here on as if the log's file system were of this kind.
@@ -639,7 +639,7 @@ mod tests {
 
     /// A server has to start on a full disk, so that clients can delete keys.
     #[test]
-    fn a_lock_without_room_for_a_name_is_taken() {
+    fn a_lock_without_space_for_a_name_is_taken() {
         let scratch = Scratch::new("full");
         let options = scratch.options();
         drop(DataDirectory::open(&options).expect("opens"));
@@ -689,14 +689,14 @@ mod tests {
     }
 
     #[test]
-    fn the_data_of_etcd_is_refused_and_left_alone() {
+    fn the_data_of_etcd_is_rejected_and_left_alone() {
         for (name, file) in [("snap", "db"), ("wal", "0.wal")] {
             let scratch = Scratch::new("foreign");
             let options = scratch.options();
-            let folder = options.data_dir.join("member").join(name);
-            fs::create_dir_all(&folder).expect("makes etcd's directories");
+            let directory = options.data_dir.join("member").join(name);
+            fs::create_dir_all(&directory).expect("makes etcd's directories");
             assert!(!has_data_of_etcd(&options.data_dir), "an empty folder is no data");
-            fs::write(folder.join(file), "").expect("writes a file");
+            fs::write(directory.join(file), "").expect("writes a file");
             let error = DataDirectory::open(&options).expect_err("is etcd's").to_string();
             assert!(error.contains("etchd import") && error.contains("unchanged"), "{error}");
             let entries = fs::read_dir(&options.data_dir).expect("lists").count();
@@ -756,7 +756,7 @@ mod tests {
     }
 
     #[test]
-    fn no_room_is_told_apart_and_leaves_nothing() {
+    fn no_space_is_distinguished_and_leaves_nothing() {
         let scratch = Scratch::new("room");
         let data = DataDirectory::open(&scratch.options()).expect("opens");
         let result = data.log().make_segment(1, 8 << 40, &Default::default());
@@ -778,7 +778,7 @@ mod tests {
     }
 
     #[test]
-    fn where_direct_is_refused_a_segment_opens_buffered() {
+    fn where_direct_is_rejected_a_segment_opens_buffered() {
         let scratch = Scratch::new("refused");
         let mut data = DataDirectory::open(&scratch.options()).expect("opens");
         assert_eq!(data.log().opens_direct(), None);

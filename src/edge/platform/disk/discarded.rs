@@ -12,50 +12,50 @@ use super::paths::remove_if_there;
 
 /// The folder for discarded folders.
 pub(super) struct Discarded {
-    folder: PathBuf,
+    directory: PathBuf,
 }
 
 impl Discarded {
     /// The folder in `home`, which has the folders of etchd. It need not exist.
     pub(super) fn new(home: &Path) -> Discarded {
-        Discarded { folder: home.join(DISCARDED) }
+        Discarded { directory: home.join(DISCARDED) }
     }
 
     /// Moves a folder or a file here if it exists. Its content may be removed at once.
-    pub(super) fn add(&self, folder: &Path) -> io::Result<()> {
-        if !folder.exists() {
+    pub(super) fn add(&self, directory: &Path) -> io::Result<()> {
+        if !directory.exists() {
             return Ok(());
         }
         // A full disk may have no space for another folder.
-        self.take(folder).or_else(|_| remove_if_there(folder))
+        self.take(directory).or_else(|_| remove_if_there(directory))
     }
 
-    fn take(&self, folder: &Path) -> io::Result<()> {
-        DirBuilder::new().recursive(true).mode(0o700).create(&self.folder)?;
+    fn take(&self, directory: &Path) -> io::Result<()> {
+        DirBuilder::new().recursive(true).mode(0o700).create(&self.directory)?;
         let is_free = |place: &PathBuf| !place.exists();
-        let mut places = (0_u64..).map(|number| self.folder.join(number.to_string()));
-        fs::rename(folder, places.find(is_free).expect("numbers do not end"))
+        let mut places = (0_u64..).map(|number| self.directory.join(number.to_string()));
+        fs::rename(directory, places.find(is_free).expect("numbers do not end"))
     }
 
     /// Removes the whole content on a thread of its own. If the process ends before that is done, the next
     /// start removes the rest.
     pub(super) fn remove(&self) {
-        let folder = self.folder.clone();
-        if folder.exists() {
+        let directory = self.directory.clone();
+        if directory.exists() {
             thread::spawn(move || {
-                if let Err(error) = remove_content(&folder) {
-                    tracing::warn!(folder = %folder.display(), %error, "failed to remove obsolete files");
+                if let Err(error) = remove_content(&directory) {
+                    tracing::warn!(folder = %directory.display(), %error, "failed to remove obsolete files");
                 }
                 // This fails if more folders were added meanwhile. Another call removes those.
-                drop(fs::remove_dir(&folder));
+                drop(fs::remove_dir(&directory));
             });
         }
     }
 }
 
 /// Removes everything in the folder. Another thread may be removing the same files.
-fn remove_content(folder: &Path) -> io::Result<()> {
-    for entry in fs::read_dir(folder)? {
+fn remove_content(directory: &Path) -> io::Result<()> {
+    for entry in fs::read_dir(directory)? {
         match remove_if_there(&entry?.path()) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
             _ => {}
@@ -70,17 +70,17 @@ mod tests {
     use crate::disk::Scratch;
 
     #[test]
-    fn folders_leave_their_place_at_once_and_go() {
+    fn dirs_leave_their_place_at_once_and_go() {
         let scratch = Scratch::new("discarded");
-        let folder = scratch.0.join("folder");
+        let directory = scratch.0.join("folder");
         for _ in 0..2 {
-            fs::create_dir_all(folder.join("inner")).expect("makes it");
-            Discarded::new(&scratch.0).add(&folder).expect("moves it");
-            assert!(!folder.exists());
+            fs::create_dir_all(directory.join("inner")).expect("makes it");
+            Discarded::new(&scratch.0).add(&directory).expect("moves it");
+            assert!(!directory.exists());
         }
         let discarded = Discarded::new(&scratch.0);
-        discarded.add(&folder).expect("there is nothing to do");
-        let all = discarded.folder.clone();
+        discarded.add(&directory).expect("there is nothing to do");
+        let all = discarded.directory.clone();
         assert_eq!(fs::read_dir(&all).expect("is there").count(), 2);
         discarded.remove();
         while all.exists() {

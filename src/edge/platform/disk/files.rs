@@ -17,7 +17,7 @@ use crate::io::FileError;
 use crate::os::clock::Clock;
 use crate::os::huge_pages::STORE_PAGES;
 use crate::os::{mapped, system};
-use etchd_state::checkpoint::{DamageKind, Restore, Scan};
+use etchd_state::checkpoint::{CorruptionKind, Restore, Scan};
 use etchd_stdx::append::{AppendBuf, Appender};
 use etchd_stdx::limits::files::READ_BYTES;
 use etchd_store::files::{Batch, Content, FileName, RESERVE};
@@ -81,7 +81,7 @@ impl DataFiles {
         &self,
         restore: &Restore,
         on_read: &mut (dyn FnMut(u64) + Send),
-    ) -> Result<Vec<Result<ScannedSegment, DamageKind>>, DiskError> {
+    ) -> Result<Vec<Result<ScannedSegment, CorruptionKind>>, DiskError> {
         let (progress, first_failed) = (Mutex::new((0_u64, on_read)), AtomicUsize::new(usize::MAX));
         // Each thread uses a buffer again. None outlives this call, because the running member would lack its
         // memory.
@@ -138,9 +138,9 @@ impl DataFiles {
                 return scan_file(&file, bytes, buffer, scan).map(|()| image);
             }
             let mut appender = Appender::new(bytes, STORE_PAGES);
-            while appender.room() > 0 {
-                let part = appender.room().min(READ_BYTES);
-                appender.append_with(|room| (&file).read_exact(&mut room[..part]).map(|()| part))?;
+            while appender.spare_capacity() > 0 {
+                let part = appender.spare_capacity().min(READ_BYTES);
+                appender.append_with(|space| (&file).read_exact(&mut space[..part]).map(|()| part))?;
                 scan.advance(appender.buffer().bytes());
             }
             Ok(Arc::clone(appender.buffer()))
@@ -198,13 +198,13 @@ impl DataFiles {
     }
 
     /// Fails if `folder` is on the file system of these files, and that has less than `bytes` bytes free.
-    pub(super) fn check_room_beside(&self, folder: &Path, bytes: u64) -> Result<(), FileError> {
-        let has_room = || {
+    pub(super) fn check_space_beside(&self, directory: &Path, bytes: u64) -> Result<(), FileError> {
+        let has_space = || {
             let own = File::open(&self.path)?;
-            Ok(own.metadata()?.dev() != fs::metadata(folder)?.dev()
+            Ok(own.metadata()?.dev() != fs::metadata(directory)?.dev()
                 || system::available_bytes(own.as_fd())? >= bytes)
         };
-        if has_room().map_err(no_space)? { Ok(()) } else { Err(FileError::NoSpace) }
+        if has_space().map_err(no_space)? { Ok(()) } else { Err(FileError::NoSpace) }
     }
 
     /// Makes the file that reserves space on the disk, unless it exists.

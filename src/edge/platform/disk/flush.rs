@@ -73,7 +73,7 @@ impl Durability {
 }
 
 /// The number of recent writes by which a way is judged.
-const JUDGED_WRITES: u32 = u64::BITS;
+const CHECKED_WRITES: u32 = u64::BITS;
 
 /// The writes since the way last changed.
 #[derive(Clone, Copy, Default)]
@@ -184,7 +184,7 @@ impl Flush {
 
     fn sync_took(&mut self, is_slow: bool, flagged: Tally) {
         let slow = self.count(is_slow);
-        if self.tally.writes >= JUDGED_WRITES && self.tally.is_about_as_slow_as(flagged) {
+        if self.tally.writes >= CHECKED_WRITES && self.tally.is_about_as_slow_as(flagged) {
             // The disk is slow in both ways, as one is that others share, or that limits its operations for
             // each second.
             self.slow_anyway = slow;
@@ -239,9 +239,9 @@ mod tests {
             flush.took(Durability::Sync, QUICK);
         }
         assert_eq!(flush.way(false), Durability::Write);
-        let mut refused = Flush::new();
-        refused.tried(false);
-        assert_eq!((refused.way(true), refused.way(false)), (Durability::Sync, Durability::Sync));
+        let mut rejected = Flush::new();
+        rejected.tried(false);
+        assert_eq!((rejected.way(true), rejected.way(false)), (Durability::Sync, Durability::Sync));
     }
 
     #[test]
@@ -252,12 +252,12 @@ mod tests {
         assert_eq!(with_flag(&mut flush, 10, Duration::from_micros(2_990), QUICK), 10);
         for _ in 0..10 {
             assert_eq!(with_flag(&mut flush, 1, SLOW, QUICK), 1);
-            assert_eq!(with_flag(&mut flush, JUDGED_WRITES, QUICK, QUICK), JUDGED_WRITES);
+            assert_eq!(with_flag(&mut flush, CHECKED_WRITES, QUICK, QUICK), CHECKED_WRITES);
         }
     }
 
     #[test]
-    fn a_flag_that_waits_for_a_processor_is_asked_ever_less_often() {
+    fn a_flag_that_waits_for_a_cpu_is_polled_ever_less_often() {
         let mut flush = tried();
         let pause = DSYNC_PAUSE_WRITES_MIN;
         assert_eq!(with_flag(&mut flush, 2, SLOW, QUICK), 2);
@@ -327,7 +327,7 @@ mod tests {
     }
 
     #[test]
-    fn where_the_flag_is_refused_there_is_no_choice() {
+    fn where_the_flag_is_rejected_there_is_no_choice() {
         let mut flush = Flush::new();
         assert_eq!((flush.way(false), flush.is_untried()), (Durability::Write, true));
         flush.tried(false);

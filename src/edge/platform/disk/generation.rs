@@ -12,7 +12,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use super::directory::{sync_directory, write_file};
-use super::layout::{Layout, own_folder};
+use super::layout::{Layout, own_directory};
 use super::paths::entries;
 use super::placeholder::has_earlier_marker;
 
@@ -29,7 +29,7 @@ fn read(own: &Path) -> Option<u64> {
 
 /// Returns the file that proves that an older copy has overwritten a part of the data.
 pub fn overwritten_by_older_copy(data_dir: &Path) -> Option<PathBuf> {
-    let own = own_folder(data_dir);
+    let own = own_directory(data_dir);
     // The names are read first, because a running server may raise the number meanwhile.
     let (newest, proof) = names(&own).into_iter().max()?;
     // A copy from a release without the number brings only its marker.
@@ -40,13 +40,13 @@ pub fn overwritten_by_older_copy(data_dir: &Path) -> Option<PathBuf> {
 pub fn outdated_wal(layout: &Layout) -> Option<PathBuf> {
     let wal_dir = layout.wal_dir.as_ref()?;
     // A running server may raise the number between these two reads.
-    let of_data = read(&own_folder(&layout.data_dir))?;
+    let of_data = read(&own_directory(&layout.data_dir))?;
     (read(wal_dir)? < of_data).then(|| wal_dir.join(FILE))
 }
 
 /// False if no release after 0.6.0 has served this data.
 pub fn has_generation(data_dir: &Path) -> bool {
-    read(&own_folder(data_dir)).is_some()
+    read(&own_directory(data_dir)).is_some()
 }
 
 /// Raises the number. The caller holds the lock. The number follows the clock where it can, so that data which a
@@ -58,7 +58,7 @@ pub fn advance_generation(Layout { data_dir, wal_dir, .. }: &Layout, unix_millis
     if has_earlier_marker(data_dir) {
         return Ok(());
     }
-    let own = own_folder(data_dir);
+    let own = own_directory(data_dir);
     let old = names(&own);
     let last = old.iter().map(|(number, _)| *number).chain(read(&own)).max().unwrap_or(0);
     let next = last.saturating_add(1).max(unix_millis);
@@ -78,7 +78,7 @@ mod tests {
     #[test]
     fn only_an_older_copy_is_noticed_even_if_the_clock_goes_back() {
         let scratch = Scratch::new("generation");
-        let (data_dir, own) = (&scratch.0, own_folder(&scratch.0));
+        let (data_dir, own) = (&scratch.0, own_directory(&scratch.0));
         fs::create_dir_all(&own).expect("creates");
         let layout = Layout::resolve(data_dir, None);
         let run_and_pack = |unix_millis| {

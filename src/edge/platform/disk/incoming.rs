@@ -23,7 +23,7 @@ use crate::os::system::{self, MappedFile};
 use etchd_sequencer::etcd::bolt::announced_bytes;
 use etchd_sequencer::etcd::source::Source;
 use etchd_sequencer::node::MemoryUse;
-use etchd_stdx::limits::import::{SNAPSHOT_ROOM_BYTES, WORKING_BYTES};
+use etchd_stdx::limits::import::{SNAPSHOT_SPACE_BYTES, WORKING_BYTES};
 use etchd_stdx::limits::memory::EMPTY_MEMBER_BYTES;
 use etchd_stdx::limits::peers::SNAPSHOT_BYTES_AHEAD;
 use etchd_stdx::limits::shard::{RECEIVE_BUFFER_BYTES, RECEIVE_BUFFERS};
@@ -186,7 +186,7 @@ impl Incoming {
             }
             Buffer::File(file) => {
                 // This ends a hopeless transfer before it has filled the disk that the WAL needs.
-                self.files.require_room(bytes as u64 + SNAPSHOT_ROOM_BYTES)?;
+                self.files.require_space(bytes as u64 + SNAPSHOT_SPACE_BYTES)?;
                 file.append_parts(parts, throttle)
             }
         }
@@ -194,7 +194,7 @@ impl Incoming {
 
     fn choose_buffer(&self, announced: Option<u64>) -> io::Result<Buffer> {
         if let Some(bytes) = announced {
-            self.files.require_room(bytes.saturating_add(SNAPSHOT_ROOM_BYTES))?;
+            self.files.require_space(bytes.saturating_add(SNAPSHOT_SPACE_BYTES))?;
             let mut database = Vec::new();
             if memory::measure().can_spare(bytes.saturating_add(WORKING_BYTES))
                 && usize::try_from(bytes).is_ok_and(|bytes| database.try_reserve_exact(bytes).is_ok())
@@ -218,10 +218,10 @@ impl Incoming {
         if let Some(database) = transient {
             self.installer.convert(database, mark, throttle)?;
             // Without space for its WAL, the member could not start.
-            self.files.require_room(SNAPSHOT_ROOM_BYTES / 2)?;
+            self.files.require_space(SNAPSHOT_SPACE_BYTES / 2)?;
         }
-        sync_directory(self.files.folder())?;
-        sync_parent(self.files.folder())
+        sync_directory(self.files.directory())?;
+        sync_parent(self.files.directory())
     }
 
     /// Makes the file durable. Returns the database if the disk could never hold it next to its conversion.
@@ -303,24 +303,24 @@ mod tests {
     }
 
     #[test]
-    fn a_state_beyond_the_memory_is_refused() {
+    fn a_state_beyond_the_memory_is_rejected() {
         let ((_scratch, mut incoming), database) = (incoming(Arc::default()), long_database(1));
         let mut check = |limit: usize, budget| {
             incoming
                 .check(&database, MemoryUse::within(limit as u64, 0, budget))
                 .map_err(|error| error.kind())
         };
-        let refused = Err(io::ErrorKind::OutOfMemory);
-        assert_eq!((check(database.len() / 2, None), check(database.len() * 2, None)), (refused, Ok(())));
+        let rejected = Err(io::ErrorKind::OutOfMemory);
+        assert_eq!((check(database.len() / 2, None), check(database.len() * 2, None)), (rejected, Ok(())));
         assert_eq!(
             (check(100, Some(0)), check(database.len() / 2, Some(0))),
-            (refused, Ok(())),
+            (rejected, Ok(())),
             "only the keys have to fit"
         );
     }
 
     #[test]
-    fn after_a_state_beyond_the_memory_the_next_is_refused_unseen_until_the_limit_rises() {
+    fn after_a_state_beyond_the_memory_the_next_is_rejected_unseen_until_the_limit_rises() {
         let ((_scratch, mut incoming), limit) = (incoming(Arc::default()), memory::measure().limit);
         let mut begins = |outgrown, follows_failure| {
             incoming.outgrown = outgrown;
@@ -345,7 +345,7 @@ mod tests {
     fn an_unreadable_database_is_rejected_and_removed() {
         let (_scratch, mut incoming) = incoming(Arc::default());
         for database in [&long_database(1)[..20_000], &[7; 20_000]] {
-            assert!(receive(&mut incoming, database).is_err() && !incoming.files.folder().exists());
+            assert!(receive(&mut incoming, database).is_err() && !incoming.files.directory().exists());
         }
     }
 
@@ -361,10 +361,10 @@ mod tests {
         }
         received.set_mark("mine").expect("marks");
         assert_eq!(received.mark().expect("is there"), Some("mine".to_owned()));
-        assert!(received.folder().starts_with(scratch.0.join(MEMBER)));
+        assert!(received.directory().starts_with(scratch.0.join(MEMBER)));
         received.unmark().expect("it is there");
         assert_eq!(received.mark().expect("can be looked for"), None);
         received.remove().expect("it is there");
-        assert!(!received.folder().exists());
+        assert!(!received.directory().exists());
     }
 }

@@ -38,23 +38,23 @@ pub(crate) struct FileThreads {
 impl FileThreads {
     /// Starts the threads. They wake the loop after each result.
     pub(crate) fn start(data: &DataDirectory, waker: &Waker) -> io::Result<FileThreads> {
-        let (jobs, asked) = sync_channel(JOBS_MAX);
+        let (jobs, requested) = sync_channel(JOBS_MAX);
         // This queue has space for the results of all jobs that can be queued or in progress, so no thread
         // waits for the loop.
-        let (answer, results) = sync_channel(JOBS_MAX + THREADS);
-        let asked = Arc::new(Mutex::new(asked));
+        let (response, results) = sync_channel(JOBS_MAX + THREADS);
+        let requested = Arc::new(Mutex::new(requested));
         let incoming = Arc::new(Mutex::new(data.incoming()));
         let mut threads = Vec::with_capacity(THREADS);
         for _ in 0..THREADS {
-            let (asked, answer, waker) = (Arc::clone(&asked), answer.clone(), waker.clone());
+            let (requested, response, waker) = (Arc::clone(&requested), response.clone(), waker.clone());
             let (data, incoming) = (data.share(), Arc::clone(&incoming));
             let work = move || {
                 // The thread that holds the lock waits for the next job, and the others wait for the lock.
-                let next = || asked.lock().unwrap_or_else(PoisonError::into_inner).recv();
+                let next = || requested.lock().unwrap_or_else(PoisonError::into_inner).recv();
                 while let Ok((token, job, throttle)) = next() {
                     let mut writes = Vec::new();
                     let result = carry_out(job, &throttle, &data, &incoming, &mut writes);
-                    if answer.send((token, result, writes)).is_err() {
+                    if response.send((token, result, writes)).is_err() {
                         return;
                     }
                     waker.wake();
@@ -66,7 +66,7 @@ impl FileThreads {
     }
 
     /// Queues a job.
-    pub(super) fn ask(&self, token: JobToken, job: FileJob) {
+    pub(super) fn submit(&self, token: JobToken, job: FileJob) {
         let throttle = self.pacer.throttle(job.urgent_after());
         let jobs = self.jobs.as_ref().expect("told to end in drop only");
         jobs.try_send((token, job, throttle)).expect("the loop has few jobs at a time, and the threads live");
@@ -111,7 +111,7 @@ fn carry_out(
     }
     match job {
         FileJob::MakeLogSegment { number, bytes, recycled: None, leaves, .. } => {
-            files.check_room_beside(log.path(), bytes + leaves)?;
+            files.check_space_beside(log.path(), bytes + leaves)?;
             log.make_segment(number, bytes, throttle)
         }
         FileJob::MakeLogSegment { number, recycled: Some(old), .. } => log.recycle_segment(old, number),
@@ -165,9 +165,9 @@ fn check(
 ) -> Result<(), FileError> {
     verify(data, file, bytes, throttle).map_err(|error| match error.kind() {
         io::ErrorKind::NotFound => FileError::Missing([file].into()),
-        io::ErrorKind::UnexpectedEof => FileError::Damaged("it is truncated".to_owned()),
+        io::ErrorKind::UnexpectedEof => FileError::Corrupt("it is truncated".to_owned()),
         kind if kind == io::ErrorKind::InvalidData || is_unreadable(&error) => {
-            FileError::Damaged(error.to_string())
+            FileError::Corrupt(error.to_string())
         }
         _ => FileError::Failed(error),
     })

@@ -71,7 +71,7 @@ impl Layout {
         let is_named_outside =
             absolute(&wal).is_ok_and(|wal| !wal.starts_with(absolute(&member).unwrap_or_default()));
         // A WAL that exists stays where it is, unless the operator names a directory outside `member`.
-        let is_separate = if has_segments(&own_folder(data_dir).join("log")) {
+        let is_separate = if has_segments(&own_directory(data_dir).join("log")) {
             is_named_outside && is_apart(&wal, &member) || flag.is_some() && has_segments(&wal)
         } else {
             is_apart(&wal, &member) || has_segments(&wal)
@@ -120,7 +120,7 @@ pub fn home(data_dir: &Path) -> PathBuf {
 }
 
 /// Returns the folder with the lock, the log and the checkpoints. It need not exist.
-pub fn own_folder(data_dir: &Path) -> PathBuf {
+pub fn own_directory(data_dir: &Path) -> PathBuf {
     home(data_dir).join(OWN)
 }
 
@@ -131,9 +131,9 @@ pub fn has_former_layout(data_dir: &Path) -> bool {
         is_there(&former) && !is_own_link(&former) && !is_same(&former, &data_dir.join(link_target()));
     // An earlier release puts a state that it receives beside the link, and then in the place of the link.
     let is_received = || {
-        let folder = data_dir.join(RECEIVED);
+        let directory = data_dir.join(RECEIVED);
         let has_member = former.exists() || is_there(&data_dir.join(UNFINISHED_IMPORT).join(REPLACED));
-        !folder.is_symlink() && folder.join(RECEIVED_MARK).exists() && has_member
+        !directory.is_symlink() && directory.join(RECEIVED_MARK).exists() && has_member
     };
     is_data || is_received()
 }

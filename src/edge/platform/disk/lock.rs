@@ -9,7 +9,7 @@ use std::thread::sleep;
 use std::time::Duration;
 
 use super::DiskError;
-use super::layout::{MEMBER, own_folder};
+use super::layout::{MEMBER, own_directory};
 use crate::os::system;
 
 /// Milliseconds for which programs that only read the directory retry, before they say that a server runs
@@ -25,7 +25,7 @@ pub fn is_in_use(data_dir: &Path) -> bool {
         let lock = File::open(path);
         lock.is_ok_and(|lock| share_lock(&lock).is_ok_and(|is_free| !is_free))
     };
-    is_locked(own_folder(data_dir).join(LOCK)) || is_locked(data_dir.join("member/snap/db"))
+    is_locked(own_directory(data_dir).join(LOCK)) || is_locked(data_dir.join("member/snap/db"))
 }
 
 /// Takes a lock for reading, or returns false if a server has it. One that has just ended holds it for a
@@ -35,11 +35,11 @@ pub fn share_lock(lock: &File) -> io::Result<bool> {
 }
 
 /// Returns true as soon as `attempt` does, and false when the patience is over.
-fn retry(patience: Duration, attempt: impl Fn() -> io::Result<bool>) -> io::Result<bool> {
+fn retry(timeout: Duration, attempt: impl Fn() -> io::Result<bool>) -> io::Result<bool> {
     const PAUSE: Duration = Duration::from_millis(2);
     let mut waited = Duration::ZERO;
     while !attempt()? {
-        if waited >= patience {
+        if waited >= timeout {
             return Ok(false);
         }
         sleep(PAUSE);
@@ -50,23 +50,23 @@ fn retry(patience: Duration, attempt: impl Fn() -> io::Result<bool>) -> io::Resu
 
 /// Locks the directory `member` against takeovers and rollbacks, which move the usual lock file. Returns `None`
 /// if it does not exist, or if its file system cannot lock directories.
-pub(super) fn lock_member(data_dir: &Path, patience: Duration) -> Result<Option<File>, DiskError> {
+pub(super) fn lock_member(data_dir: &Path, timeout: Duration) -> Result<Option<File>, DiskError> {
     let path = data_dir.join(MEMBER);
     let Ok(member) = File::open(&path) else { return Ok(None) };
-    match retry(patience, || system::try_lock(member.as_fd())) {
+    match retry(timeout, || system::try_lock(member.as_fd())) {
         Ok(true) => Ok(Some(member)),
         Ok(false) => Err(DiskError::Locked { path, holder: "another etchd process".to_owned() }),
         Err(_) => Ok(None),
     }
 }
 
-pub(super) fn take_lock(path: &Path, patience: Duration) -> Result<File, DiskError> {
+pub(super) fn take_lock(path: &Path, timeout: Duration) -> Result<File, DiskError> {
     const PROCESS_ID_BYTES_MAX: u64 = 16;
     let failed = |error| DiskError::Failed { action: "lock", path: path.to_owned(), error };
     let mut options = OpenOptions::new();
     options.read(true).write(true).create(true).truncate(false).mode(0o600);
     let lock = options.open(path).map_err(failed)?;
-    if !retry(patience, || system::try_lock(lock.as_fd())).map_err(failed)? {
+    if !retry(timeout, || system::try_lock(lock.as_fd())).map_err(failed)? {
         let mut holder = String::new();
         let read = (&lock).take(PROCESS_ID_BYTES_MAX).read_to_string(&mut holder);
         let id = read.ok().and_then(|_| holder.trim().parse::<u32>().ok());

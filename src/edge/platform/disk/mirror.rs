@@ -101,16 +101,16 @@ impl Mirror {
 
 /// Makes the file with its head.
 fn begin(path: &Path, identity: Identity) -> io::Result<(File, Writer)> {
-    let folder = path.parent().expect("it is in a folder");
-    let member = folder.parent().expect("and that in another");
-    let make = |folder| DirBuilder::new().recursive(true).mode(0o700).create(folder);
+    let directory = path.parent().expect("it is in a folder");
+    let member = directory.parent().expect("and that in another");
+    let make = |directory| DirBuilder::new().recursive(true).mode(0o700).create(directory);
     make(member)?;
     fs::write(member.join(MIRROR_NOTE), NOTE_TEXT)?;
-    make(folder)?;
+    make(directory)?;
 
     let mut head = Vec::new();
     let writer = Writer::begin(MemberId(identity.member_id), identity.cluster_id, &mut head);
-    let unfinished = folder.join("0.tmp");
+    let unfinished = directory.join("0.tmp");
     let mut file = OpenOptions::new().create(true).append(true).mode(0o600).open(&unfinished)?;
     file.set_len(0)?;
     file.write_all(&head)?;
@@ -175,8 +175,8 @@ mod tests {
         let entries = read.entries_after(LogIndex(0)).expect("has no gap");
         assert_eq!(entries, [entry(1, 1), entry(1, 2), entry(2, 3)]);
 
-        let refused = open(4).expect_err("entry 4 was not mirrored").to_string();
-        assert!(refused.contains("is missing WAL entries"), "{refused}");
+        let rejected = open(4).expect_err("entry 4 was not mirrored").to_string();
+        assert!(rejected.contains("is missing WAL entries"), "{rejected}");
         let other = Identity { member_id: 9, ..IDENTITY };
         Mirror::open(&scratch.0, other, LogIndex(3)).expect_err("is of another member");
     }

@@ -59,7 +59,7 @@ pub use incoming::{Incoming, Install, Transient};
 pub(crate) use jobs::FileThreads;
 pub use layout::{
     IMPORTED, Layout, MEMBER, OWN, UNFINISHED_IMPORT, UNFINISHED_TAKEOVER, default_wal_dir,
-    has_former_layout, home, is_own_link, own_folder, snap_dir,
+    has_former_layout, home, is_own_link, own_directory, snap_dir,
 };
 pub use loading::{load_workers, while_loading};
 pub use lock::{is_in_use, share_lock};

@@ -11,7 +11,7 @@ use super::layout::{CHECKPOINTS, OWN, RECEIVED, RECEIVED_MARK as MARK, REPLACED,
 use super::paths::{entries, is_apart, is_there};
 use super::{Discarded, Evidence};
 use crate::os::system;
-use etchd_stdx::limits::import::ROOM_BYTES;
+use etchd_stdx::limits::import::FREE_SPACE_BYTES;
 use etchd_store::files::FileName;
 
 /// Name of the database in the folder.
@@ -20,7 +20,7 @@ const DATABASE: &str = "db";
 /// The folder. Clones are cheap and refer to the same files.
 #[derive(Clone, Debug)]
 pub struct ReceivedFiles {
-    folder: PathBuf,
+    directory: PathBuf,
 }
 
 fn records_in(own: &Path) -> Vec<PathBuf> {
@@ -30,28 +30,28 @@ fn records_in(own: &Path) -> Vec<PathBuf> {
 impl ReceivedFiles {
     /// The folder in this data directory. It need not exist.
     pub fn new(data_dir: &Path) -> ReceivedFiles {
-        ReceivedFiles { folder: home(data_dir).join(RECEIVED) }
+        ReceivedFiles { directory: home(data_dir).join(RECEIVED) }
     }
 
     /// Returns the path of the folder.
-    pub fn folder(&self) -> &Path {
-        &self.folder
+    pub fn directory(&self) -> &Path {
+        &self.directory
     }
 
     /// Returns the path of the database.
     pub fn database(&self) -> PathBuf {
-        self.folder.join(DATABASE)
+        self.directory.join(DATABASE)
     }
 
     /// Removes the database durably, once it is converted.
     pub fn discard_database(&self) -> io::Result<()> {
         self.discarded().add(&self.database())?;
-        sync_directory(&self.folder)
+        sync_directory(&self.directory)
     }
 
     /// Replaces the member's checkpoints by the converted one. Its `manifest` stays here until that is complete.
     pub fn replace_checkpoints(&self, manifest: FileName) -> io::Result<()> {
-        let [converted, own] = [&self.folder, self.home()].map(|home| home.join(OWN).join(CHECKPOINTS));
+        let [converted, own] = [&self.directory, self.home()].map(|home| home.join(OWN).join(CHECKPOINTS));
         if !is_apart(&own, self.home()) {
             self.discarded().add(&own)?;
             fs::rename(&converted, &own)?;
@@ -72,8 +72,8 @@ impl ReceivedFiles {
 
     /// Resolves an install in which a release up to 0.6 was killed while it exchanged etchd's whole directory.
     pub fn resolve_exchange(&self) -> io::Result<()> {
-        let own = self.folder.with_file_name(OWN);
-        let former = self.folder.with_file_name(UNFINISHED_IMPORT).join(REPLACED);
+        let own = self.directory.with_file_name(OWN);
+        let former = self.directory.with_file_name(UNFINISHED_IMPORT).join(REPLACED);
         match (is_there(&former), own.exists()) {
             (true, true) => self.unmark(),
             (true, false) => fs::rename(&former, &own).and_then(|()| sync_parent(&own)),
@@ -84,13 +84,13 @@ impl ReceivedFiles {
     /// Removes the folder and what it has replaced, mostly in the background.
     pub fn clear(&self) -> io::Result<()> {
         let discarded = self.discarded();
-        discarded.add(&self.folder)?;
+        discarded.add(&self.directory)?;
         discarded.remove();
         Ok(())
     }
 
     fn home(&self) -> &Path {
-        self.folder.parent().expect("the folder is in a directory")
+        self.directory.parent().expect("the folder is in a directory")
     }
 
     fn discarded(&self) -> Discarded {
@@ -98,23 +98,23 @@ impl ReceivedFiles {
     }
 
     pub(super) fn create(&self) -> io::Result<()> {
-        DirBuilder::new().mode(0o700).create(&self.folder)
+        DirBuilder::new().mode(0o700).create(&self.directory)
     }
 
     /// Fails with both figures unless so many bytes are free.
-    pub(super) fn require_room(&self, bytes: u64) -> io::Result<()> {
+    pub(super) fn require_space(&self, bytes: u64) -> io::Result<()> {
         let available = self.available_bytes()?;
         if available >= bytes {
             return Ok(());
         }
-        let (folder, needed, available) = (self.folder.display(), bytes.div_ceil(1 << 20), available >> 20);
+        let (directory, needed, available) = (self.directory.display(), bytes.div_ceil(1 << 20), available >> 20);
         let text =
-            format!("No space left on device: {folder} needs {needed} MiB, but {available} MiB is free");
+            format!("No space left on device: {directory} needs {needed} MiB, but {available} MiB is free");
         Err(io::Error::new(io::ErrorKind::StorageFull, text))
     }
 
     fn available_bytes(&self) -> io::Result<u64> {
-        system::available_bytes(File::open(&self.folder)?.as_fd())
+        system::available_bytes(File::open(&self.directory)?.as_fd())
     }
 
     /// The disk space that is lacking to convert the rest of the database.
@@ -122,41 +122,41 @@ impl ReceivedFiles {
     /// # Errors
     /// The database is missing, or free space can't be measured.
     pub fn missing_bytes(&self) -> io::Result<u64> {
-        let converted = self.freed_by(records_in(&self.folder.join(OWN)));
-        let needed = fs::metadata(self.database())?.len().saturating_sub(converted) + ROOM_BYTES;
+        let converted = self.freed_by(records_in(&self.directory.join(OWN)));
+        let needed = fs::metadata(self.database())?.len().saturating_sub(converted) + FREE_SPACE_BYTES;
         Ok(needed.saturating_sub(self.available_bytes()?))
     }
 
     /// The disk space that deleting the records of the old state would free, also if a repair has set it aside.
     pub fn reclaimable_bytes(&self, evidence: &Evidence) -> u64 {
-        self.freed_by([records_in(&self.folder.with_file_name(OWN)), evidence.intact_records()].concat())
+        self.freed_by([records_in(&self.directory.with_file_name(OWN)), evidence.intact_records()].concat())
     }
 
     /// The size of the files, except those on another file system or with hard links.
     fn freed_by(&self, files: Vec<PathBuf>) -> u64 {
-        let device = fs::metadata(&self.folder).map(|folder| folder.dev()).ok();
+        let device = fs::metadata(&self.directory).map(|directory| directory.dev()).ok();
         let files = files.iter().filter_map(|path| fs::symlink_metadata(path).ok());
         files.filter(|file| Some(file.dev()) == device && file.nlink() == 1).map(|file| file.len()).sum()
     }
 
     /// Writes the marker atomically and durably.
     pub fn set_mark(&self, text: &str) -> io::Result<()> {
-        write_file(&self.folder.join(MARK), text)
+        write_file(&self.directory.join(MARK), text)
     }
 
     /// Returns the text of the mark, if there is one.
     pub fn mark(&self) -> io::Result<Option<String>> {
-        read_note(&self.folder.join(MARK))
+        read_note(&self.directory.join(MARK))
     }
 
     /// Removes the mark. The database does not count any more, whatever happens from here on.
     pub fn unmark(&self) -> io::Result<()> {
-        fs::remove_file(self.folder.join(MARK))?;
-        sync_directory(&self.folder)
+        fs::remove_file(self.directory.join(MARK))?;
+        sync_directory(&self.directory)
     }
 
     /// Removes the folder, if it exists.
     pub(super) fn remove(&self) -> io::Result<()> {
-        if self.folder.exists() { fs::remove_dir_all(&self.folder) } else { Ok(()) }
+        if self.directory.exists() { fs::remove_dir_all(&self.directory) } else { Ok(()) }
     }
 }

@@ -31,7 +31,7 @@ use super::lock::{LOCK, take_lock};
 use super::paths::{is_apart, is_there, move_directory, remove_if_there, set_aside};
 use super::placeholder::{PlaceholderKind, has_earlier_note, has_note, write_placeholder};
 use crate::os::system;
-use etchd_stdx::limits::files::ROOM_AGAIN_BYTES;
+use etchd_stdx::limits::files::RESUME_SPACE_BYTES;
 use etchd_stdx::limits::import::SYNC_BYTES;
 use etchd_stdx::limits::log::LOCK_RETRY_MILLISECONDS;
 
@@ -157,9 +157,9 @@ impl Relocation {
     /// Does everything that leaves the data where it is.
     fn prepare(&self, on_step: OnStep<'_>) -> io::Result<()> {
         // An operator who put the data on a separate disk may have left `member` on a small or temporary one.
-        for folder in [self.from.clone(), self.from.join("log"), self.from.join("data")] {
-            if folder.is_symlink() || is_apart(&folder, &self.data_dir) {
-                return Err(io::Error::other(format!("{} is a symlink or a mount point", folder.display())));
+        for directory in [self.from.clone(), self.from.join("log"), self.from.join("data")] {
+            if directory.is_symlink() || is_apart(&directory, &self.data_dir) {
+                return Err(io::Error::other(format!("{} is a symlink or a mount point", directory.display())));
             }
         }
         write_placeholder(&self.data_dir, PlaceholderKind::Directory)?;
@@ -185,7 +185,7 @@ impl Relocation {
             renamed => return renamed,
         }
         self.discard_copy()?;
-        let needed = bytes_below(&self.from) + ROOM_AGAIN_BYTES;
+        let needed = bytes_below(&self.from) + RESUME_SPACE_BYTES;
         let free = system::available_bytes(File::open(&self.member)?.as_fd())?;
         if free < needed {
             return Err(io::Error::other(format!(
@@ -235,8 +235,8 @@ pub(super) fn remove_leftovers(data_dir: &Path) -> io::Result<()> {
 }
 
 /// Returns the bytes of all files in a folder and below it. Files that can't be read count as empty.
-pub fn bytes_below(folder: &Path) -> u64 {
-    let entries = fs::read_dir(folder).into_iter().flatten().flatten();
+pub fn bytes_below(directory: &Path) -> u64 {
+    let entries = fs::read_dir(directory).into_iter().flatten().flatten();
     let bytes = entries.map(|entry| match entry.metadata() {
         Ok(metadata) if metadata.is_dir() => bytes_below(&entry.path()),
         Ok(metadata) => metadata.len(),
@@ -255,8 +255,8 @@ fn failed(action: &'static str, path: &Path, error: io::Error) -> DiskError {
 
 /// Returns the names in a folder, sorted. The lock is left out, because it only names the last process that
 /// has held it.
-fn names(folder: &Path) -> io::Result<Vec<PathBuf>> {
-    let names = fs::read_dir(folder)?.map(|entry| Ok(PathBuf::from(entry?.file_name())));
+fn names(directory: &Path) -> io::Result<Vec<PathBuf>> {
+    let names = fs::read_dir(directory)?.map(|entry| Ok(PathBuf::from(entry?.file_name())));
     let mut names = names.collect::<io::Result<Vec<_>>>()?;
     names.retain(|name| name != Path::new(LOCK));
     names.sort_unstable();
@@ -285,7 +285,7 @@ fn copy(from: &Path, to: &Path, on_step: OnStep<'_>) -> io::Result<()> {
     let (source, mut part) = (File::open(from)?, Vec::new());
     let mut target = OpenOptions::new().write(true).create_new(true).mode(0o600).open(to)?;
     if from.extension().is_some_and(|extension| extension == "log") {
-        super::segments::keep_room_for_writes(&target)?;
+        super::segments::keep_space_for_writes(&target)?;
     }
     while read_part(&source, &mut part)? {
         target.write_all(&part)?;

@@ -22,7 +22,7 @@ use super::directory::{ignore_failed_cleanup, sync_directory, sync_parent};
 use super::generation;
 use super::layout::{
     DATABASE, DISCARDED, Layout, MEMBER, OWN, RECEIVED, ROLLED_BACK, UNFINISHED_IMPORT, UNFINISHED_ROLLBACK,
-    UNFINISHED_TAKEOVER, default_wal_dir, home, homes, is_own_link, own_folder, snap_dir,
+    UNFINISHED_TAKEOVER, default_wal_dir, home, homes, is_own_link, own_directory, snap_dir,
 };
 use super::lock::{LOCK, lock_member};
 use super::mirror::MIRROR_NOTE;
@@ -35,9 +35,9 @@ use etchd_sequencer::etcd::wal::SegmentName;
 use etchd_stdx::limits::log::LOCK_RETRY_MILLISECONDS;
 
 /// What etcd needs to get going: one WAL file of 64 MB, and the next one, which it preallocates.
-const WAL_ROOM_BYTES: u64 = 128 << 20;
+const WAL_SPACE_BYTES: u64 = 128 << 20;
 /// bbolt grows its file in steps of this size.
-const DATABASE_ROOM_BYTES: u64 = 16 << 20;
+const DATABASE_SPACE_BYTES: u64 = 16 << 20;
 
 /// True if neither server can start until a rollback is run again.
 pub fn is_rolling_back(data_dir: &Path) -> bool {
@@ -124,8 +124,8 @@ impl RollbackDirectory {
 
     fn check_space(&self, files: &EtcdFiles<'_>) -> io::Result<()> {
         let [snap, wal] = [&self.snap, &self.wal].map(|path| if path.is_dir() { path } else { &self.member });
-        let for_snap = files.database_bytes + files.snap.1.len() as u64 + DATABASE_ROOM_BYTES;
-        let mut for_wal = files.wal.len() as u64 + WAL_ROOM_BYTES;
+        let for_snap = files.database_bytes + files.snap.1.len() as u64 + DATABASE_SPACE_BYTES;
+        let mut for_wal = files.wal.len() as u64 + WAL_SPACE_BYTES;
         if snap.metadata()?.dev() == wal.metadata()?.dev() {
             for_wal += for_snap;
         }
@@ -148,7 +148,7 @@ impl RollbackDirectory {
             set_aside(&earlier)?;
         }
         sync_directory(&home(&self.data_dir))?;
-        let owner = Owner::of(&own_folder(&self.data_dir))?;
+        let owner = Owner::of(&own_directory(&self.data_dir))?;
         let [snap, wal] = [&self.snap, &self.wal].map(|parent| parent.join(UNFINISHED_ROLLBACK));
         [&self.snap, &self.wal, &snap, &wal].into_iter().try_for_each(|path| owner.create_directory(path))?;
         if !has_note(&self.data_dir) {

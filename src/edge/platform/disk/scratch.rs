@@ -16,8 +16,8 @@ impl Scratch {
     }
 
     /// Makes one in this folder.
-    pub fn below(folder: &Path, name: &str) -> Scratch {
-        let path = folder.join(format!("etchd-test-{name}-{:016x}", Clock.entropy_u64()));
+    pub fn below(directory: &Path, name: &str) -> Scratch {
+        let path = directory.join(format!("etchd-test-{name}-{:016x}", Clock.entropy_u64()));
         fs::create_dir(&path).expect("makes a scratch directory");
         Scratch(path)
     }

@@ -7,7 +7,7 @@ use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use super::bulk::{BulkFile, PageCache, refuses_direct, sync_together};
+use super::bulk::{BulkFile, PageCache, rejects_direct, sync_together};
 use super::directory::{DiskError, Syncs, ignore_failed_cleanup, no_space};
 use super::file_systems::{BTRFS, HONOURS_DSYNC};
 use super::paths::{entries, remove_if_there};
@@ -27,7 +27,7 @@ pub struct LogFiles {
     pub(super) path: PathBuf,
     pub(super) syncs: Syncs,
     /// Behaves as if the file system refused O_DIRECT.
-    pub(super) refuses_direct: bool,
+    pub(super) rejects_direct: bool,
     /// Tests set this to pretend that the file system is of this kind.
     pub(super) assumed_kind: Option<i64>,
 }
@@ -46,10 +46,10 @@ pub(crate) struct SegmentFile {
 /// Appends zeros up to this size.
 fn fill(segment: &mut BulkFile, bytes: u64, throttle: &Throttle) -> io::Result<()> {
     let mut zeros = AlignedBuffer::new(WRITE_BYTES_MAX);
-    zeros.room().fill(0);
+    zeros.spare_capacity().fill(0);
     while segment.len() < bytes {
         let length = (bytes - segment.len()).min(WRITE_BYTES_MAX as u64);
-        segment.append(&zeros.room()[..length as usize], throttle)?;
+        segment.append(&zeros.spare_capacity()[..length as usize], throttle)?;
     }
     Ok(())
 }
@@ -199,7 +199,7 @@ impl LogFiles {
             return Err(io::ErrorKind::AlreadyExists.into());
         }
         let cache =
-            if self.refuses_direct || self.syncs == Syncs::Off { PageCache::Fill } else { PageCache::Bypass };
+            if self.rejects_direct || self.syncs == Syncs::Off { PageCache::Fill } else { PageCache::Bypass };
         let mut segment = BulkFile::create(unfinished, cache, self.syncs)?;
         let file = segment.file();
         // The free space is checked first, because an attempt that fails would take the last free bytes from
@@ -207,7 +207,7 @@ impl LogFiles {
         if system::available_bytes(file.as_fd())? < bytes {
             return Err(io::Error::from_raw_os_error(libc::ENOSPC));
         }
-        keep_room_for_writes(file)?;
+        keep_space_for_writes(file)?;
         match system::preallocate(file.as_fd(), bytes) {
             // Some file systems can't preallocate. The zeros reserve the space as well.
             Err(error) if error.raw_os_error() == Some(libc::EOPNOTSUPP) => {
@@ -234,19 +234,19 @@ impl LogFiles {
         if self.syncs == Syncs::Off {
             return buffered();
         }
-        let direct = match self.refuses_direct {
+        let direct = match self.rejects_direct {
             false => open(libc::O_DIRECT),
             true => Err(io::Error::from_raw_os_error(libc::EINVAL)),
         };
         let file = match direct {
-            Err(error) if refuses_direct(&error) => return buffered(),
+            Err(error) if rejects_direct(&error) => return buffered(),
             other => other?,
         };
         // Some file systems refuse O_DIRECT only at the first transfer, because of the alignment that they
         // require.
         let mut probe = AlignedBuffer::new(BLOCK_BYTES);
-        match file.read_at(probe.room(), 0) {
-            Err(error) if refuses_direct(&error) => buffered(),
+        match file.read_at(probe.spare_capacity(), 0) {
+            Err(error) if rejects_direct(&error) => buffered(),
             Err(error) => Err(error),
             Ok(_) => opened(file, true),
         }
@@ -295,7 +295,7 @@ impl LogFiles {
 
 /// Makes writes to an empty file of the log stay in its blocks. btrfs copies on write, so that each write
 /// would need new space, although space was reserved for it.
-pub(super) fn keep_room_for_writes(file: &File) -> io::Result<()> {
+pub(super) fn keep_space_for_writes(file: &File) -> io::Result<()> {
     if system::file_system_kind(file.as_fd())? == BTRFS
         && let Err(error) = system::write_in_place(file.as_fd())
     {

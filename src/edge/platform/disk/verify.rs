@@ -8,7 +8,7 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 use std::sync::Arc;
 
-use super::bulk::refuses_direct;
+use super::bulk::rejects_direct;
 use super::{DataDirectory, Throttle};
 use crate::os::buffer::AlignedBuffer;
 use crate::os::system;
@@ -35,9 +35,9 @@ pub(super) fn verify(
     let mut reader = UncachedReader::open(&data.files().path_of(name), throttle)?;
     let length = usize::try_from(reader.file.metadata()?.len()).map_err(|_| io::ErrorKind::FileTooLarge)?;
     let mut appender = Appender::new(length, system::PAGES);
-    appender.append_with(|room| reader.read_exact(&mut room[..length]).map(|()| length))?;
+    appender.append_with(|space| reader.read_exact(&mut space[..length]).map(|()| length))?;
     let checked = check_file(name, bytes, Arc::clone(appender.buffer()));
-    checked.map_err(|damage| io::Error::new(io::ErrorKind::InvalidData, damage.to_string()))
+    checked.map_err(|corruption| io::Error::new(io::ErrorKind::InvalidData, corruption.to_string()))
 }
 
 /// Reads in small chunks with pauses. O_DIRECT avoids read-ahead, behind which a WAL write would queue, and
@@ -59,7 +59,7 @@ impl UncachedReader {
             reader.fill().map(|()| reader)
         };
         match OpenOptions::new().read(true).custom_flags(libc::O_DIRECT).open(path).and_then(open) {
-            Err(error) if refuses_direct(&error) => {
+            Err(error) if rejects_direct(&error) => {
                 let file = File::open(path)?;
                 system::forget_cached(file.as_fd()).and_then(|()| open(file))
             }
@@ -68,7 +68,7 @@ impl UncachedReader {
     }
 
     fn fill(&mut self) -> io::Result<()> {
-        let bytes = self.throttle.scrub_step(|| self.file.read(&mut self.chunk.room()[..WRITE_BYTES]))?;
+        let bytes = self.throttle.scrub_step(|| self.file.read(&mut self.chunk.spare_capacity()[..WRITE_BYTES]))?;
         (self.unread, self.is_at_end) = (0..bytes, bytes < WRITE_BYTES);
         Ok(())
     }
@@ -79,7 +79,7 @@ impl Read for UncachedReader {
         if self.unread.is_empty() && !self.is_at_end {
             self.fill()?;
         }
-        let bytes = (&self.chunk.room()[self.unread.clone()]).read(buffer)?;
+        let bytes = (&self.chunk.spare_capacity()[self.unread.clone()]).read(buffer)?;
         self.unread.start += bytes;
         Ok(bytes)
     }

@@ -104,7 +104,7 @@ struct LogWrite {
 enum WriteState {
     Waiting,
     /// How the write is made durable, and when it began if no other write was in progress then.
-    UnderWay(Durability, Option<Monotonic>),
+    InFlight(Durability, Option<Monotonic>),
     Done(Result<(), io::Error>),
 }
 
@@ -190,7 +190,7 @@ impl LogWrites {
             Durability::Write => !self.flush.is_untried(),
             Durability::Sync => false,
         };
-        let mut under_way = 0;
+        let mut in_flight = 0;
         for index in 0..self.writes.len() {
             let write = &self.writes[index];
             let file = || file(&self.segments, write.segment);
@@ -200,15 +200,15 @@ impl LogWrites {
                 // A write that is submitted again has to be the only one, and later ones may be in progress.
                 WriteState::Waiting if write.interruptions > 0 && self.is_busy() => return None,
                 WriteState::Waiting => {
-                    if under_way > 0 {
+                    if in_flight > 0 {
                         self.inline_writes.has_company();
                     }
-                    return Some(self.start(index, durability, under_way == 0));
+                    return Some(self.start(index, durability, in_flight == 0));
                 }
-                WriteState::UnderWay(..) if write.interruptions > 0 => return None,
-                WriteState::UnderWay(other, _) => {
-                    under_way += 1;
-                    if under_way >= self.depth || !overlaps(durability) || !overlaps(other) || !file().direct
+                WriteState::InFlight(..) if write.interruptions > 0 => return None,
+                WriteState::InFlight(other, _) => {
+                    in_flight += 1;
+                    if in_flight >= self.depth || !overlaps(durability) || !overlaps(other) || !file().direct
                     {
                         return None;
                     }
@@ -219,7 +219,7 @@ impl LogWrites {
     }
 
     fn is_busy(&self) -> bool {
-        self.writes.iter().any(|write| matches!(write.state, WriteState::UnderWay(..)))
+        self.writes.iter().any(|write| matches!(write.state, WriteState::InFlight(..)))
     }
 
     /// Returns true if the loop should make the only write itself, with [`LogWrites::write_alone`] (see
@@ -283,7 +283,7 @@ impl LogWrites {
 
     fn start(&mut self, index: usize, durability: Durability, is_alone: bool) -> Submission<'_> {
         let write = &mut self.writes[index];
-        write.state = WriteState::UnderWay(durability, is_alone.then(|| Clock.now()));
+        write.state = WriteState::InFlight(durability, is_alone.then(|| Clock.now()));
         Submission {
             number: self.first + index as u64,
             file: &file(&self.segments, write.segment).file,
@@ -294,10 +294,10 @@ impl LogWrites {
     }
 
     /// Returns the file and the buffer of a write in progress, and how it is made durable.
-    pub(crate) fn under_way(&mut self, number: u64) -> (&Arc<File>, &mut AlignedBuffer, Durability) {
+    pub(crate) fn in_flight(&mut self, number: u64) -> (&Arc<File>, &mut AlignedBuffer, Durability) {
         let index = usize::try_from(number - self.first).expect("still in the list");
         let write = &mut self.writes[index];
-        let WriteState::UnderWay(durability, _) = write.state else {
+        let WriteState::InFlight(durability, _) = write.state else {
             panic!("write {number} is not under way")
         };
         (&file(&self.segments, write.segment).file, &mut write.buffer, durability)
@@ -308,7 +308,7 @@ impl LogWrites {
     pub(crate) fn completed(&mut self, number: u64, result: io::Result<usize>) {
         let index = usize::try_from(number - self.first).expect("still in the list");
         let write = &mut self.writes[index];
-        let WriteState::UnderWay(durability, since) = write.state else {
+        let WriteState::InFlight(durability, since) = write.state else {
             panic!("write {number} is not under way")
         };
         if result.as_ref().is_err_and(system::is_passing) && write.interruptions < INTERRUPTIONS_MAX {
@@ -328,8 +328,8 @@ impl LogWrites {
         if durability == Durability::Write && self.flush.is_untried() {
             // This concerns only the very first write, which is alone in progress. The kernel checks the flag
             // before it writes any byte.
-            let refused = |error: &io::Error| error.raw_os_error() == Some(libc::EOPNOTSUPP);
-            if result.as_ref().is_err_and(refused) {
+            let rejected = |error: &io::Error| error.raw_os_error() == Some(libc::EOPNOTSUPP);
+            if result.as_ref().is_err_and(rejected) {
                 tracing::warn!(
                     "the WAL's file system rejects RWF_DSYNC: each write is followed by an fdatasync, which is slower; \
                      put --wal-dir on ext4 or xfs"
@@ -358,7 +358,7 @@ impl LogWrites {
         let Some(write) = self.writes.front() else { return false };
         let now = Clock.now();
         let is_slow =
-            matches!(write.state, WriteState::UnderWay(_, Some(since)) if now >= since + YIELD_INTERVAL);
+            matches!(write.state, WriteState::InFlight(_, Some(since)) if now >= since + YIELD_INTERVAL);
         if is_slow && now < self.yielded_at + YIELD_INTERVAL {
             return false;
         }
@@ -369,7 +369,7 @@ impl LogWrites {
 
     /// Passes a job to the threads for work on files.
     pub(crate) fn file_job(&mut self, token: JobToken, job: FileJob) {
-        self.files.ask(token, job);
+        self.files.submit(token, job);
     }
 
     /// Collects the results of those threads.
@@ -386,7 +386,7 @@ impl LogWrites {
             let is_over = match &write.state {
                 WriteState::Done(_) => true,
                 WriteState::Waiting => self.failed,
-                WriteState::UnderWay(..) => false,
+                WriteState::InFlight(..) => false,
             };
             if !is_over {
                 return;
@@ -396,7 +396,7 @@ impl LogWrites {
             let result = match write.state {
                 WriteState::Done(result) if !self.failed => result,
                 WriteState::Done(Err(error)) => Err(error),
-                WriteState::Done(Ok(())) | WriteState::Waiting | WriteState::UnderWay(..) => {
+                WriteState::Done(Ok(())) | WriteState::Waiting | WriteState::InFlight(..) => {
                     Err(io::Error::other("an earlier WAL write failed"))
                 }
             };
@@ -521,8 +521,8 @@ mod tests {
     fn large_batches_use_one_buffer_again() {
         let scratch = Scratch::new("large");
         let mut writes = writes(&scratch, 1, true);
-        writes.buffer(2 * POOLED_BUFFER_BYTES).room()[0] = 7;
-        assert_eq!(writes.buffer(3 * POOLED_BUFFER_BYTES).room()[0], 7);
+        writes.buffer(2 * POOLED_BUFFER_BYTES).spare_capacity()[0] = 7;
+        assert_eq!(writes.buffer(3 * POOLED_BUFFER_BYTES).spare_capacity()[0], 7);
         assert!(writes.buffer(2 * LARGE_BUFFER_BYTES).capacity() >= 2 * LARGE_BUFFER_BYTES);
     }
 
@@ -543,19 +543,19 @@ mod tests {
     }
 
     #[test]
-    fn where_the_flag_is_refused_the_same_write_is_done_with_a_sync() {
-        let refused = || Err(io::Error::from_raw_os_error(libc::EOPNOTSUPP));
+    fn where_the_flag_is_rejected_the_same_write_is_done_with_a_sync() {
+        let rejected = || Err(io::Error::from_raw_os_error(libc::EOPNOTSUPP));
         let scratch = Scratch::new("flag");
         let mut writes = writes(&scratch, usize::MAX, true);
         push(&mut writes, 1..=2);
         assert_eq!(submitted(&mut writes), [(0, Durability::Write)]);
-        writes.completed(0, refused());
+        writes.completed(0, rejected());
         assert!(given_out(&mut writes).is_empty());
         assert_eq!(submitted(&mut writes), [(0, Durability::Sync)], "alone");
         writes.completed(0, Ok(BLOCK_BYTES));
         assert_eq!(submitted(&mut writes), [(1, Durability::Sync)]);
         // After the first write, this error is a failure like any other.
-        writes.completed(1, refused());
+        writes.completed(1, rejected());
         assert_eq!(given_out(&mut writes), [1, -2]);
     }
 
@@ -697,7 +697,7 @@ mod tests {
     }
 
     #[test]
-    fn a_refusal_after_a_success_is_a_failure() {
+    fn a_rejection_after_a_success_is_a_failure() {
         let scratch = Scratch::new("late");
         let mut writes = writes(&scratch, 1, true);
         push(&mut writes, 1..=3);

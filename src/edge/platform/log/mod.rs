@@ -45,7 +45,7 @@ pub const FATAL: &str = "fatal";
 
 /// Like [`FATAL`], for a process whose data must be kept. These events pass every filter, but have the level
 /// `error`, because Bitnami's scripts delete the data directory after a `fatal` line.
-pub const REFUSAL: &str = "refusal";
+pub const REJECTION: &str = "refusal";
 
 /// The target of steps of a start that a person at a terminal need not read, and that no program waits for.
 pub const ROUTINE: &str = "routine";
@@ -166,7 +166,7 @@ fn filter(level: LogLevel) -> Filter {
         LogLevel::Info => (LevelFilter::INFO, |metadata| *metadata.level() <= Level::INFO),
         LogLevel::Warn => (LevelFilter::WARN, |metadata| *metadata.level() <= Level::WARN),
         LogLevel::Error => (LevelFilter::ERROR, |metadata| *metadata.level() <= Level::ERROR),
-        LogLevel::Fatal => (LevelFilter::ERROR, |metadata| [FATAL, REFUSAL].contains(&metadata.target())),
+        LogLevel::Fatal => (LevelFilter::ERROR, |metadata| [FATAL, REJECTION].contains(&metadata.target())),
     };
     FilterFn::new(passes).with_max_level_hint(most)
 }

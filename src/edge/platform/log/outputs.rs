@@ -139,7 +139,7 @@ impl Outputs {
             let lines = Arc::clone(&queue);
             let write = move || {
                 loop {
-                    lines.write_next(|line| output.write(line.priority, &line.text), tell_lost);
+                    lines.write_next(|line| output.write(line.priority, &line.text), report_lost);
                 }
             };
             let thread = thread::Builder::new().name("log".to_owned()).spawn(write);
@@ -150,7 +150,7 @@ impl Outputs {
     }
 }
 
-fn tell_lost(lines: u64) {
+fn report_lost(lines: u64) {
     tracing::warn!(lines, "dropped log lines because they arrived faster than they could be written");
 }
 
@@ -158,13 +158,13 @@ fn tell_lost(lines: u64) {
 static QUEUES: OnceLock<Vec<Arc<Queue>>> = OnceLock::new();
 
 /// An output counts as stuck if no line was written to it for this long.
-const FLUSH_PATIENCE: Duration = Duration::from_secs(1);
+const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Waits until all lines are written. Returns false if an output is stuck.
 pub(super) fn flush_queues() -> bool {
     let queues = QUEUES.get().into_iter().flatten();
     // Every queue gets its time, even if the one before it is stuck.
-    queues.filter(|queue| !queue.flush(FLUSH_PATIENCE)).count() == 0
+    queues.filter(|queue| !queue.flush(FLUSH_TIMEOUT)).count() == 0
 }
 
 /// A writer that puts each line into all queues.
@@ -272,7 +272,7 @@ mod tests {
 
     /// These are the texts of a real etcd 3.7.3.
     #[test]
-    fn refused() {
+    fn rejected() {
         assert_eq!(error("default,stderr"), "multi logoutput for \"default\" is not supported yet");
         assert_eq!(
             error("/nonexistent/dir/x"),

@@ -53,7 +53,7 @@ pub struct Progress {
     /// True if lines in the log take the place of the bar where there is no terminal.
     is_logged: bool,
     /// The time of the last message to systemd, and how much was done then.
-    told: (Monotonic, u64),
+    reported: (Monotonic, u64),
 }
 
 impl Progress {
@@ -68,7 +68,7 @@ impl Progress {
             shown: None,
             on_terminal: stderr().is_terminal(),
             is_logged: true,
-            told: (now, 0),
+            reported: (now, 0),
         }
     }
 
@@ -82,8 +82,8 @@ impl Progress {
         let now = Clock.now();
         let every = if self.on_terminal { BAR_EVERY } else { LINE_EVERY };
         let is_due = self.is_due(what, done, now, every);
-        if done != self.told.1 {
-            self.tell_systemd(what, done, now);
+        if done != self.reported.1 {
+            self.notify_systemd(what, done, now);
         }
         if !is_due || total == 0 || !(self.on_terminal || self.is_logged) {
             return;
@@ -113,15 +113,15 @@ impl Progress {
             tracing::info!("{what}");
             self.shown = Some(now);
         }
-        self.tell_systemd(what, 0, now);
+        self.notify_systemd(what, 0, now);
     }
 
     /// Tells systemd that the start continues. A start that hangs sends no such message, so that systemd
     /// restarts the server.
-    fn tell_systemd(&mut self, what: &str, done: u64, now: Monotonic) {
-        if now.since(self.told.0) >= SILENT {
-            self.told = (now, done);
-            tell_systemd(what);
+    fn notify_systemd(&mut self, what: &str, done: u64, now: Monotonic) {
+        if now.since(self.reported.0) >= SILENT {
+            self.reported = (now, done);
+            notify_systemd(what);
         }
     }
 
@@ -143,7 +143,7 @@ impl Progress {
     }
 }
 
-fn tell_systemd(what: &str) {
+fn notify_systemd(what: &str) {
     if let Err(error) = systemd::notify_starting(what) {
         tracing::debug!(%error, "failed to notify systemd of startup progress");
     }
@@ -160,13 +160,13 @@ impl Waiting {
     /// Begins to tell systemd that the start waits for `what`.
     pub fn begin(what: &'static str) -> Waiting {
         let (working, over) = channel::<()>();
-        let tell = move || {
+        let report = move || {
             while over.recv_timeout(SILENT) == Err(RecvTimeoutError::Timeout) {
-                tell_systemd(what);
+                notify_systemd(what);
             }
         };
         // If the thread can't be started, systemd's usual time limit applies.
-        let spawn = || thread::Builder::new().name("waiting".to_owned()).spawn(tell).ok();
+        let spawn = || thread::Builder::new().name("waiting".to_owned()).spawn(report).ok();
         let thread = systemd::is_notified().then(spawn).flatten();
         Waiting { working: Some(working), thread }
     }

@@ -56,7 +56,7 @@ impl Queue {
 
     /// Waits for the next line and passes it to `write`, which may block for any time. When there is room
     /// again, `tell` gets the number of lines that were dropped.
-    pub(super) fn write_next(&self, write: impl FnOnce(&Line), tell: impl FnOnce(u64)) {
+    pub(super) fn write_next(&self, write: impl FnOnce(&Line), report: impl FnOnce(u64)) {
         let state = self.lock();
         let is_empty = |state: &mut State| state.lines.is_empty();
         let mut state = self.has_lines.wait_while(state, is_empty).unwrap_or_else(PoisonError::into_inner);
@@ -68,22 +68,22 @@ impl Queue {
         let mut state = self.lock();
         state.is_writing = false;
         state.written += 1;
-        let has_room = state.bytes <= QUEUE_BYTES_MAX / 2;
-        let lost = if has_room { std::mem::take(&mut state.lost) } else { 0 };
+        let has_space = state.bytes <= QUEUE_BYTES_MAX / 2;
+        let lost = if has_space { std::mem::take(&mut state.lost) } else { 0 };
         drop(state);
         if lost > 0 {
-            tell(lost);
+            report(lost);
         }
         self.has_written.notify_all();
     }
 
     /// Waits until all lines are written. Returns false if no line was written for the time `patience`.
-    pub(super) fn flush(&self, patience: Duration) -> bool {
+    pub(super) fn flush(&self, wait_max: Duration) -> bool {
         let mut state = self.lock();
         while state.is_writing || !state.lines.is_empty() {
             let written = state.written;
             let is_stuck = |state: &mut State| state.written == written;
-            let waited = self.has_written.wait_timeout_while(state, patience, is_stuck);
+            let waited = self.has_written.wait_timeout_while(state, wait_max, is_stuck);
             let (after, timeout) = waited.unwrap_or_else(PoisonError::into_inner);
             if timeout.timed_out() {
                 return false;

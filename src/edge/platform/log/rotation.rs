@@ -133,14 +133,14 @@ fn stamp(unix_milliseconds: u64) -> String {
 fn tidy(path: &Path, rotation: Rotation, now: u64) -> io::Result<()> {
     const COMPRESSED: &str = ".gz";
     let (before, behind) = around_time(path);
-    let folder = path.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(Path::new("."));
+    let directory = path.parent().filter(|directory| !directory.as_os_str().is_empty()).unwrap_or(Path::new("."));
     let mut old = Vec::new();
-    for entry in fs::read_dir(folder)? {
+    for entry in fs::read_dir(directory)? {
         let name = entry?.file_name().to_string_lossy().into_owned();
         let plain = name.strip_suffix(COMPRESSED).unwrap_or(&name);
         let time = plain.strip_prefix(&before).and_then(|rest| rest.strip_suffix(&behind));
         if let Some(time) = time.filter(|time| time.len() == stamp(0).len()) {
-            old.push((time.to_owned(), folder.join(&name)));
+            old.push((time.to_owned(), directory.join(&name)));
         }
     }
     // The newest file comes first.
@@ -170,8 +170,8 @@ mod tests {
 
     const KEPT: Rotation = Rotation { bytes_max: 10, old_max: 0, days_max: 0, compress: false };
 
-    fn names(folder: &Path) -> Vec<String> {
-        let entries = fs::read_dir(folder).expect("lists");
+    fn names(directory: &Path) -> Vec<String> {
+        let entries = fs::read_dir(directory).expect("lists");
         let mut names: Vec<String> =
             entries.map(|entry| entry.expect("lists").file_name().into_string().expect("UTF-8")).collect();
         names.sort();
@@ -193,7 +193,7 @@ mod tests {
     }
 
     #[test]
-    fn a_full_file_makes_room_and_nothing_is_lost() {
+    fn a_full_file_makes_space_and_nothing_is_lost() {
         let scratch = Scratch::new("rotation");
         let path = scratch.0.join("etcd.log");
         fs::write(&path, "before\n").expect("writes");

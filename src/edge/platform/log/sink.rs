@@ -11,7 +11,7 @@ use std::path::PathBuf;
 /// # Errors
 /// Returns zap's text for a URL that names no file of this machine, and what is expected.
 pub(super) fn path_of(name: &str) -> Result<PathBuf, String> {
-    let refused = |why: String| {
+    let rejected = |why: String| {
         format!(
             "open sink {name:?}: {why} (expected stderr, stdout, systemd/journal, a path, or file:///PATH)"
         )
@@ -23,10 +23,10 @@ pub(super) fn path_of(name: &str) -> Result<PathBuf, String> {
     match name.split_once(':') {
         _ if name.starts_with('/') => Ok(name.into()),
         Some((scheme, rest)) if scheme.eq_ignore_ascii_case("file") && rest.starts_with('/') => {
-            path_of_url(rest).map_err(|why| refused(format!("{why}: got {name}")))
+            path_of_url(rest).map_err(|why| rejected(format!("{why}: got {name}")))
         }
         Some((scheme, rest)) if is_scheme(scheme) && rest.starts_with("//") => {
-            Err(refused(format!("no sink found for scheme {:?}", scheme.to_ascii_lowercase())))
+            Err(rejected(format!("no sink found for scheme {:?}", scheme.to_ascii_lowercase())))
         }
         Some(_) | None => Ok(path_of_url(name).unwrap_or_else(|_| name.into())),
     }

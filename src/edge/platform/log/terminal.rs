@@ -39,7 +39,7 @@ impl Terminal {
         };
         let advice = take("what-to-do");
         // etcd's message is the same for every failed start, and blames the discovery.
-        if level == "fatal" || target == super::REFUSAL {
+        if level == "fatal" || target == super::REJECTION {
             message = take("error").unwrap_or(message);
         }
         let label = match level {

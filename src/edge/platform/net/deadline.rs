@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use super::reason;
 use crate::os::clock::Clock;
-use etchd_protocol::wire::client::{Answer, Client};
+use etchd_protocol::wire::client::{CallResult, Client};
 use etchd_stdx::time::Monotonic;
 
 /// The time at which the limit ends.
@@ -85,12 +85,12 @@ pub fn is_over(error: &io::Error) -> bool {
 
 /// The error of [`finish_call`] if the time is over. After this error alone, the wait for the answer can be
 /// continued.
-pub const NO_ANSWER: &str = "timed out waiting for a response";
+pub const NO_RESPONSE: &str = "timed out waiting for a response";
 
 /// Sends a call that `client` has begun, and waits for its answer. An error means that the connection cannot
 /// be used any more.
-pub fn finish_call(client: &mut Client, stream: &mut (impl Read + Write + ?Sized)) -> Result<Answer, String> {
-    let failed = |error: io::Error| if is_over(&error) { NO_ANSWER.to_owned() } else { reason(&error) };
+pub fn finish_call(client: &mut Client, stream: &mut (impl Read + Write + ?Sized)) -> Result<CallResult, String> {
+    let failed = |error: io::Error| if is_over(&error) { NO_RESPONSE.to_owned() } else { reason(&error) };
     loop {
         stream.write_all(&client.take_output()).and_then(|()| stream.flush()).map_err(failed)?;
         let mut part = [0; 16 << 10];
@@ -98,8 +98,8 @@ pub fn finish_call(client: &mut Client, stream: &mut (impl Read + Write + ?Sized
         if length == 0 {
             return Err("the server closed the connection".to_owned());
         }
-        if let Some(answer) = client.receive(&part[..length])? {
-            return Ok(answer);
+        if let Some(response) = client.receive(&part[..length])? {
+            return Ok(response);
         }
     }
 }

@@ -68,7 +68,7 @@ impl Orders {
 /// A loop's handle of its connecting thread, which starts with the first connection.
 pub(crate) struct Dialler {
     orders: Option<Orders>,
-    tell: Sender<Dialled>,
+    report: Sender<Dialled>,
     done: Receiver<Dialled>,
     nudger: Waker,
     look_up: LookUp,
@@ -77,9 +77,9 @@ pub(crate) struct Dialler {
 impl Dialler {
     /// Makes the handle without starting a thread.
     pub(crate) fn new(nudger: Waker) -> Dialler {
-        let (tell, done) = channel();
+        let (report, done) = channel();
         let look_up = |name: &str| name.to_socket_addrs().map(Vec::from_iter);
-        Dialler { orders: None, tell, done, nudger, look_up }
+        Dialler { orders: None, report, done, nudger, look_up }
     }
 
     /// Implements [`crate::io::SocketIo::dial`].
@@ -88,7 +88,7 @@ impl Dialler {
             Ok(orders) => self.orders.insert(orders).send(Order::Dial(token, url.to_owned())),
             Err(error) => {
                 tracing::error!(%error, "cannot start a thread to connect to peers: raise the process and open file limits");
-                self.tell.send((token, Err(failure("dial", &error)))).expect("this has the receiver");
+                self.report.send((token, Err(failure("dial", &error)))).expect("this has the receiver");
                 self.nudger.wake();
             }
         }
@@ -108,7 +108,7 @@ impl Dialler {
             attempts: HashMap::new(),
             lookups: HashMap::new(),
             look_up: self.look_up,
-            tell: self.tell.clone(),
+            report: self.report.clone(),
             nudger: self.nudger.clone(),
         };
         Builder::new().name("etchd-dial".into()).spawn(move || connector.run(&received))?;
@@ -138,7 +138,7 @@ struct Connector {
     /// The names that are being looked up, each with the attempts that wait for it.
     lookups: HashMap<String, Vec<u64>>,
     look_up: LookUp,
-    tell: Sender<Dialled>,
+    report: Sender<Dialled>,
     nudger: Waker,
 }
 
@@ -224,7 +224,7 @@ impl Connector {
     }
 
     fn finish(&self, token: u64, result: Result<OwnedFd, DialError>) {
-        if self.tell.send((token, result)).is_ok() {
+        if self.report.send((token, result)).is_ok() {
             self.nudger.wake();
         }
     }
@@ -276,7 +276,7 @@ impl Attempt {
     /// Notes the failure of one address. The host counts as refusing only if all of its addresses do.
     fn fail(&mut self, address: SocketAddr, error: &io::Error) {
         self.next_at = Monotonic::default();
-        if self.failure.as_ref().is_none_or(|earlier| earlier.kind == DialFailed::Refused) {
+        if self.failure.as_ref().is_none_or(|earlier| earlier.kind == DialFailed::Rejected) {
             self.failure = Some(failure(&format!("dial tcp {address}: connect"), error));
         }
     }
@@ -342,7 +342,7 @@ fn failure(operation: &str, error: &io::Error) -> DialError {
 fn reason(error: &io::Error) -> DialFailed {
     match error.kind() {
         // The file of the unix socket is missing, or its process is gone.
-        io::ErrorKind::ConnectionRefused | io::ErrorKind::NotFound => DialFailed::Refused,
+        io::ErrorKind::ConnectionRefused | io::ErrorKind::NotFound => DialFailed::Rejected,
         _ => DialFailed::Other,
     }
 }
@@ -403,7 +403,7 @@ mod tests {
             (format!("http://p{}-{}-{}:1", silent.port(), closed.port(), open.port()), Ok(())),
             (
                 format!("http://{closed}"),
-                Err((DialFailed::Refused, format!("dial tcp {closed}: connect: connection refused"))),
+                Err((DialFailed::Rejected, format!("dial tcp {closed}: connect: connection refused"))),
             ),
             (
                 "http://unknown:1".to_owned(),
@@ -411,7 +411,7 @@ mod tests {
             ),
             (
                 "unix:///no/such/socket".to_owned(),
-                Err((DialFailed::Refused, "dial unix: no such file or directory".to_owned())),
+                Err((DialFailed::Rejected, "dial unix: no such file or directory".to_owned())),
             ),
         ] {
             dialler.dial(1, &url);
@@ -435,12 +435,12 @@ mod tests {
     }
 
     #[test]
-    fn who_does_not_listen_is_told_from_who_is_silent() {
+    fn who_does_not_listen_is_notified_from_who_is_silent() {
         let (listener, address) = listener();
         let url = format!("http://{address}");
         assert!(dial(&url, LONG).is_ok());
         drop(listener);
-        assert_eq!(dial(&url, LONG).expect_err("nobody listens"), DialFailed::Refused);
+        assert_eq!(dial(&url, LONG).expect_err("nobody listens"), DialFailed::Rejected);
         assert_eq!(dial("http://no port", LONG).expect_err("it is no address"), DialFailed::Other);
     }
 }

@@ -23,7 +23,7 @@ pub fn services(name: &str) -> Result<Vec<Service>, String> {
     let settings = settings();
     let mut failed = format!("lookup {name}: no such host");
     for whole in settings.names(name) {
-        match ask_all(&settings, &whole, dns::ask) {
+        match query_all(&settings, &whole, dns::query) {
             Ok(Answer::Services(services)) => return Ok(services),
             Ok(_) => {}
             Err((server, why)) => failed = format!("lookup {name} on {server}: {why}"),
@@ -48,7 +48,7 @@ pub(crate) fn has_name(address: IpAddr, is_wanted: impl Fn(&str) -> bool) -> boo
     if names_in_hosts(&hosts, address).any(|name| name == first) {
         return names_in_hosts(&hosts, address).any(is_wanted);
     }
-    let answer = ask_all(&settings(), &reverse_name(address), dns::ask_reverse);
+    let answer = query_all(&settings(), &reverse_name(address), dns::query_reverse);
     matches!(answer, Ok(Answer::Hosts(names)) if names.iter().any(|name| is_wanted(name)))
 }
 
@@ -79,10 +79,10 @@ fn settings() -> Settings {
 
 /// Asks the servers for one complete name until one of them knows it. The error has the last server and
 /// its fault.
-fn ask_all(settings: &Settings, name: &str, query: Query) -> Result<Answer, (String, String)> {
+fn query_all(settings: &Settings, name: &str, query: Query) -> Result<Answer, (String, String)> {
     let mut failed = None;
     for server in settings.servers.iter().cycle().take(settings.servers.len() * settings.attempts as usize) {
-        let why = match ask(settings, server, name, query) {
+        let why = match query_server(settings, server, name, query) {
             Ok(found @ (Answer::Services(_) | Answer::Hosts(_))) => return Ok(found),
             Ok(Answer::None) => return Err((server.clone(), "no such host".to_owned())),
             Ok(Answer::Failed(why)) => why.to_owned(),
@@ -95,7 +95,7 @@ fn ask_all(settings: &Settings, name: &str, query: Query) -> Result<Answer, (Str
     Err(failed.expect("there is a server and an attempt"))
 }
 
-fn ask(settings: &Settings, server: &str, name: &str, query: Query) -> io::Result<Answer> {
+fn query_server(settings: &Settings, server: &str, name: &str, query: Query) -> io::Result<Answer> {
     // The address may have a suffix with the name of a network interface, as link-local addresses do, so that
     // it is not parsed here.
     let server = (server, PORT).to_socket_addrs()?.next().ok_or(io::ErrorKind::InvalidInput)?;
@@ -103,19 +103,19 @@ fn ask(settings: &Settings, server: &str, name: &str, query: Query) -> io::Resul
     let number = Clock.entropy_u64() as u16;
     let Some(question) = query(number, name) else { return Ok(Answer::None) };
     if !settings.uses_tcp {
-        let answer = ask_by_datagram(server, &question, settings.timeout, |message| {
+        let answer = query_by_datagram(server, &question, settings.timeout, |message| {
             dns::read_answer(number, name, message, true)
         })?;
         if answer != Answer::Truncated {
             return Ok(answer);
         }
     }
-    let message = ask_by_stream(server, &question, settings.timeout)?;
+    let message = query_by_stream(server, &question, settings.timeout)?;
     Ok(dns::read_answer(number, name, &message, false))
 }
 
 /// Asks by UDP and gives the first answer that belongs to this question.
-fn ask_by_datagram(
+fn query_by_datagram(
     server: SocketAddr,
     question: &[u8],
     timeout: Duration,
@@ -140,7 +140,7 @@ fn ask_by_datagram(
 }
 
 /// Asks by TCP, where each message follows its length (RFC 1035, section 4.2.2).
-fn ask_by_stream(server: SocketAddr, question: &[u8], timeout: Duration) -> io::Result<Vec<u8>> {
+fn query_by_stream(server: SocketAddr, question: &[u8], timeout: Duration) -> io::Result<Vec<u8>> {
     let end = Deadline::after(timeout);
     let mut server = DeadlineStream { stream: TcpStream::connect_timeout(&server, timeout)?, end };
     let length = u16::try_from(question.len()).expect("a question is short");
@@ -167,7 +167,7 @@ mod tests {
         let v6 = format!("b.a.{}8.b.d.0.1.0.0.2.ip6.arpa", "0.".repeat(22));
         for (address, name) in [("10.9.0.1", "1.0.9.10.in-addr.arpa"), ("2001:db8::ab", &v6)] {
             assert_eq!(reverse_name(address.parse().expect("an address")), name);
-            assert!(dns::ask_reverse(1, name).is_some());
+            assert!(dns::query_reverse(1, name).is_some());
         }
     }
 }

@@ -32,7 +32,7 @@ use etchd_stdx::limits::shard::{
 };
 
 pub(crate) use accept::Acceptors;
-pub use deadline::{Deadline, DeadlineStream, NO_ANSWER, finish_call, is_over};
+pub use deadline::{Deadline, DeadlineStream, NO_RESPONSE, finish_call, is_over};
 pub(crate) use dial::{Dialler, dial_address};
 pub use dial::{dial, set_peer_source};
 pub(crate) use progress::SendProgress;
@@ -93,8 +93,8 @@ impl Listener {
     /// address for some milliseconds.
     #[cfg(any(test, feature = "internals"))]
     pub fn bind(address: &ListenAddress) -> Result<Listener, ListenError> {
-        let patience = Duration::from_millis(etchd_stdx::limits::shard::BIND_RETRY_MILLISECONDS);
-        Listener::bind_within(address, false, patience)
+        let timeout = Duration::from_millis(etchd_stdx::limits::shard::BIND_RETRY_MILLISECONDS);
+        Listener::bind_within(address, false, timeout)
     }
 
     /// Listens at an address. While it is in use, this tries again, and gives up after `patience`. With
@@ -103,14 +103,14 @@ impl Listener {
     pub fn bind_within(
         address: &ListenAddress,
         shares_port: bool,
-        patience: Duration,
+        timeout: Duration,
     ) -> Result<Listener, ListenError> {
         const PAUSE: Duration = Duration::from_millis(10);
         let mut waited = Duration::ZERO;
         let socket = loop {
             match bind(address, shares_port) {
                 Ok(socket) => break socket,
-                Err(error) if error.kind() == io::ErrorKind::AddrInUse && waited < patience => {
+                Err(error) if error.kind() == io::ErrorKind::AddrInUse && waited < timeout => {
                     sleep(PAUSE);
                     waited += PAUSE;
                 }
@@ -227,11 +227,11 @@ pub fn try_address(address: &ListenAddress, shares_port: bool) -> Result<(), Lis
     let result = match address {
         ListenAddress::Tcp(_) => bind(address, shares_port).map(drop),
         ListenAddress::Unix(path) => {
-            let folder = path.parent().filter(|folder| !folder.as_os_str().is_empty());
+            let directory = path.parent().filter(|directory| !directory.as_os_str().is_empty());
             match fs::symlink_metadata(path) {
                 // A start finds out whether somebody listens there, and removes the file if nobody does.
                 Ok(metadata) if !metadata.file_type().is_socket() => Err(io::ErrorKind::AlreadyExists.into()),
-                _ => system::may_write(folder.unwrap_or(Path::new("."))),
+                _ => system::may_write(directory.unwrap_or(Path::new("."))),
             }
         }
     };
@@ -300,7 +300,7 @@ mod tests {
     use crate::disk::Scratch;
 
     #[test]
-    fn a_busy_address_is_told_in_the_words_of_etcd() {
+    fn a_busy_address_is_notified_in_the_words_of_etcd() {
         let address = ListenAddress::Tcp("127.0.0.1:0".parse().expect("an address"));
         let first = Listener::bind(&address).expect("binds");
         let ListenAddress::Tcp(taken) = *first.address() else { panic!("not TCP") };
@@ -350,14 +350,14 @@ mod tests {
     }
 
     #[test]
-    fn a_port_is_shared_if_all_ask_for_it() {
-        let patience = Duration::ZERO;
+    fn a_port_is_shared_if_all_request_it() {
+        let timeout = Duration::ZERO;
         for any in ["127.0.0.1:0", "0.0.0.0:0"] {
             let address = ListenAddress::Tcp(any.parse().expect("an address"));
-            let first = Listener::bind_within(&address, true, patience).expect("binds");
-            Listener::bind_within(first.address(), true, patience).expect("both ask for it");
+            let first = Listener::bind_within(&address, true, timeout).expect("binds");
+            Listener::bind_within(first.address(), true, timeout).expect("both ask for it");
             try_address(first.address(), true).expect("a third could, too");
-            Listener::bind_within(first.address(), false, patience).expect_err("one does not");
+            Listener::bind_within(first.address(), false, timeout).expect_err("one does not");
             try_address(first.address(), false).expect_err("one does not");
         }
     }

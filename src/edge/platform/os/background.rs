@@ -29,11 +29,11 @@ thread_local! {
 /// # Errors
 /// No thread can be started.
 pub fn start() -> io::Result<()> {
-    let (jobs, asked) = sync_channel::<Job>(BACKGROUND_JOBS_MAX);
+    let (jobs, requested) = sync_channel::<Job>(BACKGROUND_JOBS_MAX);
     std::thread::Builder::new().name("etchd-backgr".into()).spawn(move || {
         // Where the system refuses this, the thread may interrupt a loop when it wakes.
         let _ = system::never_preempt();
-        asked.into_iter().for_each(|job| job());
+        requested.into_iter().for_each(|job| job());
     })?;
     // A second thread ends at once, because its queue is dropped.
     JOBS.get_or_init(|| jobs);
@@ -88,9 +88,9 @@ mod tests {
     fn only_a_loop_leaves_its_jobs_to_the_thread() {
         start().expect("there is a thread");
         let thread_of_job = || {
-            let (tell, told) = channel();
-            run(move || tell.send(current().id()).expect("the test waits"));
-            told.recv().expect("the job is done")
+            let (report, reported) = channel();
+            run(move || report.send(current().id()).expect("the test waits"));
+            reported.recv().expect("the job is done")
         };
         assert_ne!(with_loop(thread_of_job), current().id());
         assert_eq!(thread_of_job(), current().id());

@@ -233,7 +233,7 @@ impl AlignedBuffer {
 
     /// Returns the whole memory so that it can be written to. `set_length` then says how
     /// much was written.
-    pub fn room(&mut self) -> &mut [u8] {
+    pub fn spare_capacity(&mut self) -> &mut [u8] {
         self.block_mut()
     }
 

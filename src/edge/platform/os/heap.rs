@@ -36,7 +36,7 @@ struct Lists {
     /// The first block of each class. Each block begins with the address of the next one.
     first: [Cell<*mut u8>; CLASSES],
     /// Bytes that may still be added. It is 0 while the thread keeps no blocks.
-    room: Cell<usize>,
+    space: Cell<usize>,
     is_kept: Cell<bool>,
     /// The class from which blocks were evicted last.
     evicted: Cell<usize>,
@@ -46,7 +46,7 @@ thread_local! {
     static LISTS: Lists = const {
         Lists {
             first: [const { Cell::new(null_mut()) }; CLASSES],
-            room: Cell::new(0),
+            space: Cell::new(0),
             is_kept: Cell::new(false),
             evicted: Cell::new(0),
         }
@@ -57,10 +57,10 @@ thread_local! {
 pub fn with_free_lists<T>(work: impl FnOnce() -> T) -> T {
     LISTS.with(|lists| {
         assert!(!lists.is_kept.replace(true), "a thread runs one loop at a time");
-        lists.room.set(FREE_BYTES_MAX);
+        lists.space.set(FREE_BYTES_MAX);
         let result = work();
         empty_free_lists();
-        lists.room.set(0);
+        lists.space.set(0);
         lists.is_kept.set(false);
         result
     })
@@ -121,7 +121,7 @@ impl Lists {
         let block = Some(self.first[class].get()).filter(|block| !block.is_null())?;
         // SAFETY: a block in a list belongs to this thread, and `keep` has written the address.
         self.first[class].set(unsafe { block.cast::<*mut u8>().read() });
-        self.room.set(self.room.get() + bytes_of(class));
+        self.space.set(self.space.get() + bytes_of(class));
         Some(block)
     }
 
@@ -129,11 +129,11 @@ impl Lists {
     /// The system's allocator has given the block for this class, and nobody uses it any more.
     #[inline]
     unsafe fn keep(&self, class: usize, block: *mut u8) {
-        let Some(room) = self.room.get().checked_sub(bytes_of(class)) else {
+        let Some(space) = self.space.get().checked_sub(bytes_of(class)) else {
             // SAFETY: the caller promises that.
             return unsafe { self.overflow(class, block) };
         };
-        self.room.set(room);
+        self.space.set(space);
         // SAFETY: the smallest block has room for an address, and all are aligned for one.
         unsafe { block.cast::<*mut u8>().write(self.first[class].replace(block)) };
     }
@@ -324,7 +324,7 @@ mod tests {
     }
 
     #[test]
-    fn full_lists_make_room_for_the_sizes_that_are_needed_now() {
+    fn full_lists_make_space_for_the_sizes_that_are_needed_now() {
         let churn = |size: usize, count: usize| {
             let blocks: Vec<Filled> = (0..count).map(|_| Filled::new(size, 8, 3)).collect();
             blocks.into_iter().for_each(Filled::free);

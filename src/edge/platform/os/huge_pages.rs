@@ -95,7 +95,7 @@ struct Region {
     bytes: usize,
     /// The addresses up to which the background thread was asked to prepare the region, and up to which it
     /// has done so.
-    asked_to: usize,
+    requested_to: usize,
     prepared_to: Arc<AtomicUsize>,
 }
 
@@ -104,18 +104,18 @@ impl Region {
         let start = system::map_pages(REGION_BYTES)?;
         // SAFETY: the memory was just mapped with this size, holds zeros, and is used by nobody else.
         system::prefer_huge_pages(unsafe { std::slice::from_raw_parts_mut(start.as_ptr(), REGION_BYTES) });
-        Some(Region { start, bytes: REGION_BYTES, asked_to: start.addr().get(), prepared_to: Arc::default() })
+        Some(Region { start, bytes: REGION_BYTES, requested_to: start.addr().get(), prepared_to: Arc::default() })
     }
 
     /// Has the huge pages prepared in which the next [`HUGE_PAGE_BYTES`] lie.
     fn prepare_ahead(&mut self) {
         let start = self.start.addr().get();
-        let from = self.asked_to.max(start);
+        let from = self.requested_to.max(start);
         let to = (start + HUGE_PAGE_BYTES).next_multiple_of(HUGE_PAGE_BYTES).min(start + self.bytes);
         if from >= to {
             return;
         }
-        self.asked_to = to;
+        self.requested_to = to;
         let pages = Pages(self.start.map_addr(|address| address.saturating_add(from - start)), to - from);
         let prepared_to = Arc::clone(&self.prepared_to);
         background::run(move || {
@@ -284,7 +284,7 @@ mod tests {
         assert_eq!([1, 2, 3, 4].map(|nth| (address(nth) - address(0)) / page), [1, 2, 4, 5]);
         assert_eq!(address(6) - address(5), REGION_BYTES - page, "the second region is used to its end");
         for (buffer, fill) in buffers.iter_mut().zip(1..) {
-            buffer.append(&[&vec![fill; buffer.room().min(3 * page)]]);
+            buffer.append(&[&vec![fill; buffer.spare_capacity().min(3 * page)]]);
         }
         let every_other: Vec<_> = buffers.into_iter().zip(1..).step_by(2).collect();
         for (buffer, fill) in every_other {
@@ -296,17 +296,17 @@ mod tests {
     fn a_large_store_grows_in_a_region_but_not_after_a_slow_fault() {
         let _large = Appender::new(HUGE_PAGES_FROM_BYTES, STORE_PAGES);
         let page = system::page_bytes();
-        let room = || {
+        let space = || {
             let region = REGION.take();
             let bytes = region.as_ref().map(|region| region.bytes);
             REGION.set(region);
             bytes
         };
         let is_cut = |bytes| {
-            let before = room();
+            let before = space();
             // SAFETY: the mapping is new and never used.
             unsafe { unmap(map(bytes).expect("there is memory"), bytes) };
-            room() != before
+            space() != before
         };
         // A fault may really be slow, and other tests map memory, too.
         let is_cut_soon = || (0..20).any(|_| is_cut(SMALL_BYTES_AFTER_SLOW_FAULT));
@@ -326,12 +326,12 @@ mod tests {
         // Counts the mappings that a loop gets while the background thread is busy, and then waits for that
         // thread.
         let mut cuts_while_busy = || {
-            let ((resume, resumed), (tell, told)) = (channel::<()>(), channel::<()>());
+            let ((resume, resumed), (report, reported)) = (channel::<()>(), channel::<()>());
             background::run(move || _ = resumed.recv());
             let cuts = std::iter::from_fn(|| region.cut_prepared(half)).take(10).count();
-            background::run(move || drop(tell));
+            background::run(move || drop(report));
             drop(resume);
-            told.recv().expect_err("nothing is sent");
+            reported.recv().expect_err("nothing is sent");
             cuts
         };
         assert_eq!(background::with_loop(|| [(); 3].map(|()| cuts_while_busy())), [0, 2, 2]);

@@ -27,7 +27,7 @@ use etchd_store::files::FileName;
 pub const EXIT_DISK_FAILED: i32 = 74;
 
 /// What an operator can do about a damaged file.
-pub const DAMAGED_ADVICE: &str = "keep a copy of the data directory, and check the disk. If the other members have a \
+pub const CORRUPTION_ADVICE: &str = "keep a copy of the data directory, and check the disk. If the other members have a \
                                   quorum, run `etchd member replace`. If only a minority is intact, run `etchd \
                                   recover` on its data. Otherwise, restore a backup, or export the readable data \
                                   with `etchd inspect DIR --export FILE`";
@@ -47,13 +47,13 @@ static COUNT_MAX: LazyLock<usize> = LazyLock::new(|| {
 
 /// False under `SystemCallFilter=@system-service` of systemd. All bytes then count as absent, and a thread
 /// for fetches touches them first.
-static MAY_ASK_FOR_PAGES: LazyLock<bool> =
+static MAY_REQUEST_PAGES: LazyLock<bool> =
     LazyLock::new(|| system::may_call(&[libc::SYS_mincore]) != Some(false));
 
 /// Finds out how mapped files can be read. That may take a child process, which is cheap only while this one
 /// is small.
 pub fn prepare() {
-    LazyLock::force(&MAY_ASK_FOR_PAGES);
+    LazyLock::force(&MAY_REQUEST_PAGES);
 }
 
 /// Keeps all further segments in memory.
@@ -101,7 +101,7 @@ fn runs(bytes: &[u8], run_bytes: usize) -> impl Iterator<Item = (*mut libc::c_vo
 impl Backing for Mapped {
     fn is_resident(&self, bytes: &[u8]) -> bool {
         const PAGES_MAX: usize = 256;
-        *MAY_ASK_FOR_PAGES
+        *MAY_REQUEST_PAGES
             && runs(bytes, PAGES_MAX * system::page_bytes()).all(|(start, length)| {
                 let mut pages = [1_u8; PAGES_MAX];
                 // SAFETY: the kernel writes one byte for each page, and there are at most as many. If it
@@ -125,7 +125,7 @@ impl Backing for Mapped {
         }
     }
 
-    fn damaged(&self, buffer: &[u8], offset: usize) -> ! {
+    fn abort_on_corruption(&self, buffer: &[u8], offset: usize) -> ! {
         let file = file_at(buffer.as_ptr().addr()).unwrap_or_else(|| self.0.to_string());
         fail(&format!(
             "the checkpoint is corrupt at {file}: the record at byte {offset} is corrupt and was not served"
@@ -145,14 +145,14 @@ fn file_at(address: usize) -> Option<String> {
 
 /// Restarts or ends the process from any thread. The log has all that was acknowledged.
 fn fail(what: &str) -> ! {
-    static TOLD: Once = Once::new();
-    TOLD.call_once(|| {
+    static REPORTED: Once = Once::new();
+    REPORTED.call_once(|| {
         restart::for_repair(what);
         if tracing::dispatcher::has_been_set() {
-            tracing::error!(target: log::FATAL, error = %what, what_to_do = DAMAGED_ADVICE, "server failed");
+            tracing::error!(target: log::FATAL, error = %what, what_to_do = CORRUPTION_ADVICE, "server failed");
             log::flush();
         } else {
-            eprintln!("{what}: {DAMAGED_ADVICE}");
+            eprintln!("{what}: {CORRUPTION_ADVICE}");
         }
     });
     // SAFETY: the call ends the process, and runs nothing of it before.
@@ -226,9 +226,9 @@ impl Drop for Temporary {
 ///
 /// # Errors
 /// The file system has no room or no such files, or `bytes` is empty.
-pub fn temporary_copy(folder: &Path, bytes: &[u8]) -> io::Result<Bytes> {
+pub fn temporary_copy(directory: &Path, bytes: &[u8]) -> io::Result<Bytes> {
     let mut file =
-        File::options().read(true).write(true).custom_flags(libc::O_TMPFILE).mode(0o600).open(folder)?;
+        File::options().read(true).write(true).custom_flags(libc::O_TMPFILE).mode(0o600).open(directory)?;
     file.write_all(bytes)?;
     // The kernel can take back only pages that are on the disk.
     file.sync_data()?;

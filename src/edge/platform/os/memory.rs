@@ -68,15 +68,15 @@ pub struct Gauge {
 }
 
 impl Gauge {
-    /// Measures the memory. If it is short, or if the member `is_refusing` writes, what the allocator has
+    /// Measures the memory. If it is short, or if the member `is_rejecting` writes, what the allocator has
     /// kept is given back first. A member needs more than its margin to take writes again.
-    pub fn measure(&mut self, is_refusing: bool, now: Monotonic) -> MemoryUse {
+    pub fn measure(&mut self, is_rejecting: bool, now: Monotonic) -> MemoryUse {
         let known = self.limit.filter(|(_, at)| now.since(*at) < REFRESH);
         let (limit, _) = *self.limit.insert(known.unwrap_or_else(|| (Limits::read(), now)));
         let leaving = huge_pages::leaving_bytes();
         let measure = || limit.with(used_in(Path::new("/")).saturating_sub(leaving));
         let memory = measure();
-        if !(is_refusing || memory.is_short()) || !self.may_trim(memory, now) {
+        if !(is_rejecting || memory.is_short()) || !self.may_trim(memory, now) {
             return memory;
         }
         // What the allocator keeps for later is no reason to refuse a request.
@@ -95,14 +95,14 @@ impl Gauge {
     }
 
     /// Measures the bytes that answers may still take.
-    pub fn room_for_answers(&mut self, now: Monotonic) -> u64 {
-        match self.measure(false, now).room_for_answers() {
+    pub fn response_budget(&mut self, now: Monotonic) -> u64 {
+        match self.measure(false, now).response_budget() {
             0 => {
                 // The memory of an answer that was just given up may be enough for the others.
                 self.trimmed = None;
-                self.measure(false, now).room_for_answers()
+                self.measure(false, now).response_budget()
             }
-            room => room,
+            space => space,
         }
     }
 }
@@ -134,8 +134,8 @@ fn free_if_shared_in(root: &Path) -> Option<u64> {
     let swap = limits.soft.saturating_sub(limits.budget);
     let others = (limits.hard - swap).saturating_sub(available).saturating_sub(used_in(root));
     let swapped = groups(root).into_iter().find_map(|group| match group {
-        Group::V1(folder) => field(&read(&folder.join("memory.stat")), "total_swap "),
-        Group::V2(folder) => number(&folder.join("memory.swap.current")),
+        Group::V1(directory) => field(&read(&directory.join("memory.stat")), "total_swap "),
+        Group::V2(directory) => number(&directory.join("memory.swap.current")),
     });
     let machine_swap = kilobytes(&read(&root.join("proc/meminfo")), "SwapFree:").unwrap_or(0);
     let free_swap = swap.saturating_sub(swapped.unwrap_or(0)).min(machine_swap);
@@ -174,21 +174,21 @@ fn limits_in(root: &Path) -> Limits {
     for group in groups(root) {
         match group {
             // These figures cover the groups above, which a container may not see.
-            Group::V1(folder) => {
-                let stat = read(&folder.join("memory.stat"));
+            Group::V1(directory) => {
+                let stat = read(&directory.join("memory.stat"));
                 let inherited = |name| field(&stat, name).unwrap_or(u64::MAX);
                 memory = memory
-                    .min(limit(&folder, "memory.limit_in_bytes"))
+                    .min(limit(&directory, "memory.limit_in_bytes"))
                     .min(inherited("hierarchical_memory_limit "));
                 both = both
-                    .min(limit(&folder, "memory.memsw.limit_in_bytes"))
+                    .min(limit(&directory, "memory.memsw.limit_in_bytes"))
                     .min(inherited("hierarchical_memsw_limit "));
-                swappiness = swappiness.or(number(&folder.join("memory.swappiness")));
+                swappiness = swappiness.or(number(&directory.join("memory.swappiness")));
             }
-            Group::V2(folder) => {
-                memory = memory.min(limit(&folder, "memory.max"));
-                high = high.min(limit(&folder, "memory.high"));
-                swap = swap.min(limit(&folder, "memory.swap.max"));
+            Group::V2(directory) => {
+                memory = memory.min(limit(&directory, "memory.max"));
+                high = high.min(limit(&directory, "memory.high"));
+                swap = swap.min(limit(&directory, "memory.swap.max"));
             }
         }
     }
@@ -208,11 +208,11 @@ fn used_in(root: &Path) -> u64 {
 fn available_in(root: &Path) -> u64 {
     let of_machine = kilobytes(&read(&root.join("proc/meminfo")), "MemAvailable:").unwrap_or(u64::MAX);
     let of_groups = groups(root).into_iter().map(|group| {
-        let (folder, most, used) = match group {
-            Group::V1(folder) => (folder, "memory.limit_in_bytes", "total_rss "),
-            Group::V2(folder) => (folder, "memory.max", "anon "),
+        let (directory, most, used) = match group {
+            Group::V1(directory) => (directory, "memory.limit_in_bytes", "total_rss "),
+            Group::V2(directory) => (directory, "memory.max", "anon "),
         };
-        limit(&folder, most).saturating_sub(field(&read(&folder.join("memory.stat")), used).unwrap_or(0))
+        limit(&directory, most).saturating_sub(field(&read(&directory.join("memory.stat")), used).unwrap_or(0))
     });
     of_groups.fold(of_machine, u64::min)
 }
@@ -221,8 +221,8 @@ fn read(path: &Path) -> String {
     std::fs::read_to_string(path).unwrap_or_default()
 }
 
-fn limit(folder: &Path, name: &str) -> u64 {
-    number(&folder.join(name)).unwrap_or(u64::MAX)
+fn limit(directory: &Path, name: &str) -> u64 {
+    number(&directory.join(name)).unwrap_or(u64::MAX)
 }
 
 fn number(path: &Path) -> Option<u64> {
@@ -306,7 +306,7 @@ mod tests {
     }
 
     #[test]
-    fn swap_is_room_and_cached_files_take_none() {
+    fn swap_is_space_and_cached_files_take_none() {
         let scratch = Scratch::new("swap");
         let write = |path, text| write(&scratch, path, text);
         let limit = || limits_in(&scratch.0).hard >> 20;

@@ -142,7 +142,7 @@ impl Drop for Signals {
     fn drop(&mut self) {
         IS_AWAITED.store(false, Ordering::SeqCst);
         if let Some(thread) = self.thread.take() {
-            tell(self.event);
+            notify(self.event);
             let ended = thread.join();
             debug_assert!(ended.is_ok());
         }
@@ -160,7 +160,7 @@ fn new_event() -> io::Result<OwnedFd> {
 }
 
 /// Makes the eventfd readable. A handler may do it.
-fn tell(event: &OwnedFd) {
+fn notify(event: &OwnedFd) {
     let one = 1u64;
     // SAFETY: the buffer is 8 bytes on this stack, the descriptor is never closed.
     let written = unsafe { libc::write(event.as_raw_fd(), (&raw const one).cast(), 8) };
@@ -176,7 +176,7 @@ extern "C" fn handle(signal: libc::c_int) {
         let now = Clock.now();
         match STOPPING_SINCE.compare_exchange(0, now.0.max(1), Ordering::SeqCst, Ordering::SeqCst) {
             // The eventfd exists before `IS_AWAITED` is set, and reading it here takes only an atomic load.
-            Ok(_) => return EVENT.get().into_iter().for_each(tell),
+            Ok(_) => return EVENT.get().into_iter().for_each(notify),
             Err(since) if signal == libc::SIGTERM || now < Monotonic(since) + FORCE_AFTER => return,
             Err(_) => {}
         }
@@ -360,7 +360,7 @@ mod tests {
     }
 
     #[test]
-    fn a_signal_is_told_and_then_ends_the_process() {
+    fn a_signal_is_notified_and_then_ends_the_process() {
         assert_eq!(ended_by("stop", &[libc::SIGTERM]), Some(libc::SIGTERM));
     }
 

@@ -437,7 +437,7 @@ pub fn run_thread_on(cpus: &[usize]) -> io::Result<()> {
 /// Asks the scheduler to give the calling thread, and the threads that it will start, short time slices soon
 /// instead of longer ones later. Custom time slices need Linux 6.12; older kernels ignore the request. A
 /// scheduling policy that an operator has chosen is not changed.
-pub fn ask_for_short_turns(nanoseconds: u64) -> io::Result<()> {
+pub fn request_short_time_slices(nanoseconds: u64) -> io::Result<()> {
     change_scheduling(|attributes| attributes.sched_runtime = nanoseconds)
 }
 

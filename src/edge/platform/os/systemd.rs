@@ -49,7 +49,7 @@ const HELD: &str = "etchd-held";
 /// True if systemd has a store for descriptors. It sets this variable from version 254 on, and etchd's unit
 /// sets it, too.
 pub fn holds_sockets() -> bool {
-    is_notified() && env::var("FDSTORE").is_ok_and(|room| room.parse::<u32>().is_ok_and(|room| room > 0))
+    is_notified() && env::var("FDSTORE").is_ok_and(|space| space.parse::<u32>().is_ok_and(|space| space > 0))
 }
 
 /// Gives systemd a socket for the next start. It closes the socket if no start follows.

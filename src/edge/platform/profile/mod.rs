@@ -27,7 +27,7 @@ const PERIOD: Duration = Duration::from_millis(10);
 /// How often the samples are collected. The sampler has room for many more.
 const COLLECT_INTERVAL: Duration = Duration::from_millis(50);
 /// How long a profile waits for the one before it, whose client may just have left.
-const HAND_OVER: Duration = Duration::from_millis(500);
+const LEADER_TRANSFER: Duration = Duration::from_millis(500);
 
 static IS_ENABLED: AtomicBool = AtomicBool::new(false);
 
@@ -52,14 +52,14 @@ impl Recording {
     ///
     /// # Errors
     /// A thread cannot be started.
-    pub fn begin(time: Duration, tell: impl FnOnce() + Send + 'static) -> std::io::Result<Recording> {
+    pub fn begin(time: Duration, report: impl FnOnce() + Send + 'static) -> std::io::Result<Recording> {
         let (give, result) = channel();
         let wanted = Arc::new(());
         let is_wanted = Arc::downgrade(&wanted);
         Builder::new().name("etchd-profile".into()).spawn(move || {
             // This fails if nobody wants the profile any more.
             drop(give.send(record(time, &is_wanted)));
-            tell();
+            report();
         })?;
         Ok(Recording { result, wanted: Some(wanted) })
     }
@@ -81,8 +81,8 @@ impl Recording {
 
 fn record(time: Duration, is_wanted: &Weak<()>) -> Result<Vec<u8>, String> {
     let mut stacks = Stacks::new();
-    let asked = Clock.now();
-    while sampler::is_in_use() && Clock.now().since(asked) < HAND_OVER {
+    let requested = Clock.now();
+    while sampler::is_in_use() && Clock.now().since(requested) < LEADER_TRANSFER {
         sleep(PERIOD);
     }
     let (begun, begun_unix) = (Clock.now(), Clock.unix_time());
@@ -135,10 +135,10 @@ mod tests {
         let ends = Arc::new(AtomicBool::new(false));
         let until = Arc::clone(&ends);
         let busy = Builder::new().name("busy-thread".into()).spawn(move || caller_of_this_test(&until));
-        let (tell, told) = channel();
-        let wake = move || tell.send(()).expect("the test waits");
+        let (report, reported) = channel();
+        let wake = move || report.send(()).expect("the test waits");
         let recording = Recording::begin(Duration::from_secs(1), wake).expect("begins");
-        told.recv_timeout(Duration::from_secs(60)).expect("it ends");
+        reported.recv_timeout(Duration::from_secs(60)).expect("it ends");
         ends.store(true, Ordering::Relaxed);
         busy.expect("was started").join().expect("ends");
         let compressed = recording.poll().expect("is over").expect("is a profile");

@@ -20,26 +20,26 @@ use crate::os::system;
 use etchd_state::credentials::{CredentialJob, CredentialResult, TOO_MANY_JOBS};
 use etchd_stdx::limits::credentials::NICENESS;
 
-type Answer = (u64, CredentialResult);
+type TicketedResult = (u64, CredentialResult);
 
 /// One loop's access to the threads.
 pub(crate) struct CredentialJobs {
     /// The processors on which the loop's thread could run before it was bound to one of them.
     processors: Vec<usize>,
-    answer: Sender<Answer>,
-    answers: Receiver<Answer>,
+    response: Sender<TicketedResult>,
+    responses: Receiver<TicketedResult>,
     nudger: Waker,
 }
 
-struct Asked {
+struct Requested {
     job: CredentialJob,
-    asker: CredentialRequester,
+    requester: CredentialRequester,
 }
 
 /// The loop that gets the result.
 struct CredentialRequester {
     token: u64,
-    answer: Sender<Answer>,
+    response: Sender<TicketedResult>,
     nudger: Waker,
 }
 
@@ -48,8 +48,8 @@ struct CredentialRequester {
 /// The semaphores count the jobs in the queue. They free the loops from taking a lock that a thread may hold
 /// while it waits for a processor, which happens often.
 struct Queue {
-    sender: Sender<Asked>,
-    receiver: Mutex<Receiver<Asked>>,
+    sender: Sender<Requested>,
+    receiver: Mutex<Receiver<Requested>>,
     /// The semaphore of the first thread, which has the priority of the loops, and that of all the nicer
     /// ones.
     first: File,
@@ -67,37 +67,37 @@ impl CredentialJobs {
     /// Makes the access for the calling thread, before the thread is bound to a processor. Does not start any
     /// threads.
     pub(crate) fn new(nudger: Waker) -> CredentialJobs {
-        let (answer, answers) = channel();
-        CredentialJobs { processors: system::allowed_cpus(), answer, answers, nudger }
+        let (response, responses) = channel();
+        CredentialJobs { processors: system::allowed_cpus(), response, responses, nudger }
     }
 
     /// Queues a job.
-    pub(crate) fn ask(&self, token: u64, job: CredentialJob) {
-        let asker = CredentialRequester { token, answer: self.answer.clone(), nudger: self.nudger.clone() };
-        let asked = Asked { job, asker };
+    pub(crate) fn submit(&self, token: u64, job: CredentialJob) {
+        let requester = CredentialRequester { token, response: self.response.clone(), nudger: self.nudger.clone() };
+        let requested = Requested { job, requester };
         match queue(&self.processors) {
-            Ok(queue) => queue.push(asked),
+            Ok(queue) => queue.push(requested),
             Err(error) => {
                 tracing::error!(
                     %error,
                     "cannot start a thread to verify a password: raise the process and open file limits"
                 );
-                asked.asker.tell(CredentialResult::Refused(TOO_MANY_JOBS));
+                requested.requester.notify(CredentialResult::Rejected(TOO_MANY_JOBS));
             }
         }
     }
 
     /// Collects the results.
     pub(crate) fn take_done<S>(&self, out: &mut Vec<Completion<S>>) {
-        let done = self.answers.try_iter();
+        let done = self.responses.try_iter();
         out.extend(done.map(|(token, result)| Completion::CredentialDone { token, result }));
     }
 }
 
 impl CredentialRequester {
-    fn tell(self, result: CredentialResult) {
+    fn notify(self, result: CredentialResult) {
         // A loop that has ended needs no result.
-        if self.answer.send((self.token, result)).is_ok() {
+        if self.response.send((self.token, result)).is_ok() {
             self.nudger.wake();
         }
     }
@@ -116,24 +116,24 @@ impl Queue {
         })
     }
 
-    fn push(&self, asked: Asked) {
-        self.sender.send(asked).expect("the queue has its receiver");
+    fn push(&self, requested: Requested) {
+        self.sender.send(requested).expect("the queue has its receiver");
         let mut semaphore =
             if self.is_first_idle.swap(false, Ordering::Relaxed) { &self.first } else { &self.nicer };
         semaphore.write_all(&1_u64.to_ne_bytes()).expect("a semaphore counts to 2^64");
     }
 
-    fn pop(&self, mut semaphore: &File) -> Asked {
+    fn pop(&self, mut semaphore: &File) -> Requested {
         semaphore.read_exact(&mut [0; size_of::<u64>()]).expect("a semaphore can be waited for");
         let receiver = self.receiver.lock().unwrap_or_else(PoisonError::into_inner);
         receiver.recv().expect("the queue has its sender")
     }
 
     fn carry_out(&self, semaphore: &File) {
-        let Asked { job, asker } = self.pop(semaphore);
+        let Requested { job, requester } = self.pop(semaphore);
         let mut random = [0; 16];
         Clock.entropy(&mut random);
-        asker.tell(job.carry_out(random));
+        requester.notify(job.carry_out(random));
     }
 
     fn work(&self) -> ! {

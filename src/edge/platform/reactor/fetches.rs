@@ -33,7 +33,7 @@ static QUEUE: LazyLock<Mutex<Queue>> = LazyLock::new(|| {
         seconds: Histogram::doubling(0.001 / 16.0, 16),
     })
 });
-static IS_ASKED: Condvar = Condvar::new();
+static IS_REQUESTED: Condvar = Condvar::new();
 
 fn queue() -> MutexGuard<'static, Queue> {
     QUEUE.lock().unwrap_or_else(PoisonError::into_inner)
@@ -58,7 +58,7 @@ impl Fetches {
     }
 
     /// Queues a fetch. If there is no thread and none can be started, the loop reads the records itself.
-    pub(crate) fn ask(&self, fetch: Fetch) {
+    pub(crate) fn submit(&self, fetch: Fetch) {
         let mut queue = queue();
         if queue.waiting.len() >= queue.idle && queue.threads < THREADS {
             let processors = self.processors.clone();
@@ -71,7 +71,7 @@ impl Fetches {
         }
         queue.waiting.push_back((fetch, self.waker.clone(), Clock.now()));
         drop(queue);
-        IS_ASKED.notify_one();
+        IS_REQUESTED.notify_one();
     }
 }
 
@@ -82,7 +82,7 @@ fn work(processors: &[usize]) {
     loop {
         let Some((fetch, waker, since)) = locked.waiting.pop_front() else {
             locked.idle += 1;
-            locked = IS_ASKED.wait(locked).unwrap_or_else(PoisonError::into_inner);
+            locked = IS_REQUESTED.wait(locked).unwrap_or_else(PoisonError::into_inner);
             locked.idle -= 1;
             continue;
         };

@@ -34,7 +34,7 @@ use etchd_stdx::limits::log::BLOCK_BYTES;
 use etchd_stdx::prng::Prng;
 use etchd_store::files::{FileJob, JobToken};
 
-pub(crate) const PATIENCE: Duration = Duration::from_secs(10);
+pub(crate) const WAIT_MAX: Duration = Duration::from_secs(10);
 
 /// One of the edges under test.
 pub(crate) trait Kind {
@@ -131,7 +131,7 @@ impl<K: Kind> World<K> {
     pub(crate) fn next(&mut self) -> Completion<OwnedFd> {
         let start = Clock.now();
         while self.pending.is_empty() {
-            assert!(Clock.now().since(start) < PATIENCE, "nothing happens");
+            assert!(Clock.now().since(start) < WAIT_MAX, "nothing happens");
             self.turn(Duration::from_secs(1));
         }
         self.pending.pop_front().expect("is not empty")
@@ -206,7 +206,7 @@ pub(crate) fn tcp_address(listener: &Listener) -> SocketAddr {
 
 pub(crate) fn client(address: SocketAddr) -> TcpStream {
     let client = TcpStream::connect(address).expect("connects");
-    client.set_read_timeout(Some(PATIENCE)).expect("sets a timeout");
+    client.set_read_timeout(Some(WAIT_MAX)).expect("sets a timeout");
     client
 }
 
@@ -399,7 +399,7 @@ fn a_slow_reader_gets_everything_in_order_and_sent_comes_once<K: Kind>() {
     assert!(matches!(world.closed(conn), CloseCause::EndOfStream));
 }
 
-fn close_during_an_armed_receive_sends_fin_and_nothing_is_told_after<K: Kind>() {
+fn close_during_an_armed_receive_sends_fin_and_nothing_is_notified_after<K: Kind>() {
     let (mut world, address) = World::<K>::with_listener();
     let (mut client, conn) = world.connect(address);
     world.quiet(Duration::from_millis(5));
@@ -466,9 +466,9 @@ fn what_is_submitted_goes_out_without_a_wait<K: Kind>() {
     assert_eq!(world.received(conn), b"question");
     world.send(conn, b"answer");
     world.io.submit();
-    let mut answer = [0; 6];
-    client.read_exact(&mut answer).expect("is there before anything is waited for");
-    assert_eq!(&answer, b"answer");
+    let mut response = [0; 6];
+    client.read_exact(&mut response).expect("is there before anything is waited for");
+    assert_eq!(&response, b"answer");
     world.io.submit();
     world.sent(conn);
     world.quiet(Duration::from_millis(5));
@@ -485,12 +485,12 @@ fn the_end_of_the_stream_leaves_the_other_direction_open<K: Kind>() {
     world.sent(conn);
     world.io.close(conn);
     world.quiet(Duration::from_millis(5));
-    let mut answer = String::new();
-    client.read_to_string(&mut answer).expect("reads to the end");
-    assert_eq!(answer, "answer");
+    let mut response = String::new();
+    client.read_to_string(&mut response).expect("reads to the end");
+    assert_eq!(response, "answer");
 }
 
-fn failures_of_a_connection_are_told<K: Kind>() {
+fn failures_of_a_connection_are_notified<K: Kind>() {
     let (mut world, address) = World::<K>::with_listener();
     let (client, conn) = world.connect(address);
     world.io.set_fault_hook(Some(Box::new(|operation, result| match operation {
@@ -586,18 +586,18 @@ fn a_connection_is_adopted_by_another_loop<K: Kind>() {
         world.io.close(conn);
         world.quiet(Duration::from_millis(5));
     });
-    let mut answer = String::new();
-    client.read_to_string(&mut answer).expect("reads to the end");
-    assert_eq!(answer, "answer");
+    let mut response = String::new();
+    client.read_to_string(&mut response).expect("reads to the end");
+    assert_eq!(response, "answer");
     other.join().expect("serves");
     // And one that nobody adopts is refused.
-    let mut refused = self::client(address);
+    let mut rejected = self::client(address);
     drop(world.next());
-    assert_eq!(refused.read(&mut [0; 1]).expect("is closed"), 0);
+    assert_eq!(rejected.read(&mut [0; 1]).expect("is closed"), 0);
 }
 
 /// Whatever has happened already and was not told.
-fn after_a_close_nothing_is_told<K: Kind>() {
+fn after_a_close_nothing_is_notified<K: Kind>() {
     let (mut world, address) = World::<K>::with_listener();
     let (mut client, conn) = world.connect(address);
     world.send(conn, b"last words");
@@ -626,7 +626,7 @@ fn after_the_stop_nobody_connects_and_the_others_go_on<K: Kind>() {
     assert_eq!(world.received(conn), b"still here");
 }
 
-fn several_listeners_are_told_apart_and_unix_sockets_work<K: Kind>() {
+fn several_listeners_are_distinguished_and_unix_sockets_work<K: Kind>() {
     let scratch = Scratch::new("listeners");
     let path = scratch.0.join("socket");
     let tcp = loopback();
@@ -657,7 +657,7 @@ fn a_full_buffer_on_a_dialled_socket_does_not_block<K: Kind>() {
         let Completion::Dialled { result: Ok(socket), .. } = world.next() else { panic!("{url} is down") };
         // The timeout turns a blocking read into a failure instead of a hang.
         let socket = TcpStream::from(socket);
-        socket.set_read_timeout(Some(PATIENCE)).expect("sets a timeout");
+        socket.set_read_timeout(Some(WAIT_MAX)).expect("sets a timeout");
         let mut peer = TcpStream::from(system::accept(listener.socket()).expect("accepts"));
         let mut left = limits::shard::RECEIVE_BUFFER_BYTES;
         peer.write_all(&vec![7; left]).expect("sends");
@@ -666,7 +666,7 @@ fn a_full_buffer_on_a_dialled_socket_does_not_block<K: Kind>() {
             left -= world.received(conn).len();
         }
         world.quiet(Duration::from_millis(5));
-        assert!(Clock.now().since(start) < PATIENCE, "{url} blocked the loop");
+        assert!(Clock.now().since(start) < WAIT_MAX, "{url} blocked the loop");
     }
 }
 
@@ -678,7 +678,7 @@ fn epoll_rejects_a_blocking_socket() {
     World::<NoRing>::new(HostOptions::new(Vec::new(), None)).io.adopt(socket.into());
 }
 
-fn it_can_be_dropped_with_everything_under_way<K: Kind>() {
+fn it_can_be_dropped_with_everything_in_flight<K: Kind>() {
     let scratch = Scratch::new("drop");
     let listener = loopback();
     let address = tcp_address(&listener);
@@ -740,7 +740,7 @@ fn a_wake_before_the_wait_or_during_it_is_seen_once<K: Kind>() {
     });
     // Ends the wait below if the wake does not.
     thread::spawn(move || {
-        thread::sleep(PATIENCE);
+        thread::sleep(WAIT_MAX);
         drop(TcpStream::connect(address));
     });
     let mut out = Vec::new();
@@ -916,7 +916,7 @@ fn direct<K: Kind>(world: &World<K>) -> bool {
     world.io.fast_paths().iter().find(|path| path.0 == "O_DIRECT + RWF_DSYNC").expect("is named").1
 }
 
-fn where_direct_is_refused_writes_go_through_the_cache<K: Kind>() {
+fn where_direct_is_rejected_writes_go_through_the_cache<K: Kind>() {
     let scratch = Scratch::new("cached");
     let (mut world, log) = World::<K>::with_disk(&scratch, Syncs::On, DataDirectory::write_through_cache);
     write_ten(&mut world, &log);
@@ -928,7 +928,7 @@ fn where_direct_is_refused_writes_go_through_the_cache<K: Kind>() {
     assert_eq!(direct(&world), can, "as the file system has it");
 }
 
-fn where_the_flag_is_refused_each_write_is_synced<K: Kind>() {
+fn where_the_flag_is_rejected_each_write_is_synced<K: Kind>() {
     let scratch = Scratch::new("unflagged");
     let (mut world, log) = World::<K>::with_log(&scratch, Syncs::On);
     let (writes, syncs) = (Arc::new(AtomicU64::new(0)), Arc::new(AtomicU64::new(0)));
@@ -1019,7 +1019,7 @@ fn make_segment<K: Kind>(world: &mut World<K>, number: u64, bytes: u64) {
     world.io.file_job(JobToken::LogSegment(number), job);
 }
 
-fn segments_that_cannot_be_made_are_told<K: Kind>() {
+fn segments_that_cannot_be_made_are_notified<K: Kind>() {
     let scratch = Scratch::new("prepare");
     let (mut world, log) = World::<K>::with_log(&scratch, Syncs::On);
     log.create_segment(7, 4096).expect("creates");
@@ -1148,33 +1148,33 @@ over_each_kind! {
     few_buffers_starve_nobody
     held_buffers_stop_receives_until_they_come_back
     a_slow_reader_gets_everything_in_order_and_sent_comes_once
-    close_during_an_armed_receive_sends_fin_and_nothing_is_told_after
+    close_during_an_armed_receive_sends_fin_and_nothing_is_notified_after
     close_in_the_turn_of_the_accept_and_with_bytes_on_the_way
     close_with_a_blocked_send_ends_it
     a_late_handle_of_a_reused_slot_does_nothing
     what_is_submitted_goes_out_without_a_wait
     the_end_of_the_stream_leaves_the_other_direction_open
-    failures_of_a_connection_are_told
+    failures_of_a_connection_are_notified
     a_paused_connection_is_not_read_and_loses_nothing
     a_failed_accept_is_tried_again_after_a_pause
     a_connection_is_adopted_by_another_loop
-    after_a_close_nothing_is_told
+    after_a_close_nothing_is_notified
     after_the_stop_nobody_connects_and_the_others_go_on
-    several_listeners_are_told_apart_and_unix_sockets_work
+    several_listeners_are_distinguished_and_unix_sockets_work
     a_full_buffer_on_a_dialled_socket_does_not_block
-    it_can_be_dropped_with_everything_under_way
+    it_can_be_dropped_with_everything_in_flight
     a_wait_ends_in_time
     a_wake_before_the_wait_or_during_it_is_seen_once
     no_wake_is_lost
     loops_wake_each_other
     writes_reach_the_file_and_complete_in_order
     writes_one_by_one_reach_the_file_and_fail_for_good
-    where_direct_is_refused_writes_go_through_the_cache
-    where_the_flag_is_refused_each_write_is_synced
+    where_direct_is_rejected_writes_go_through_the_cache
+    where_the_flag_is_rejected_each_write_is_synced
     an_interrupted_write_is_made_again
     a_failed_or_short_write_is_final
     a_write_to_no_segment_fails
-    segments_that_cannot_be_made_are_told
+    segments_that_cannot_be_made_are_notified
     a_killed_process_can_be_started_again
     passwords_are_checked_behind_the_loops_back
 }

@@ -72,10 +72,10 @@ mod tests {
         assert_eq!(check(&of(&["localhost"]), "::ffff:127.0.0.1".parse().expect("an address")), Ok(()));
         let text = "x509: certificate is valid for 10.0.0.1, ::1, not 127.0.0.1";
         assert_eq!(check(&of(&["10.0.0.1", "::1"]), here), Err(text.to_owned()));
-        let refused = check(&of(&["10.0.0.1", "*.one.invalid", "one.invalid"]), here)
+        let rejected = check(&of(&["10.0.0.1", "*.one.invalid", "one.invalid"]), here)
             .expect_err("nobody has that name");
         let text = r#"tls: "127.0.0.1" does not match any of DNSNames ["*.one.invalid" "one.invalid"] ("#;
-        assert!(refused.starts_with(text), "{refused}");
+        assert!(rejected.starts_with(text), "{rejected}");
     }
 
     #[test]

@@ -119,8 +119,8 @@ fn variable(name: &str) -> Option<OsString> {
 }
 
 fn files_of_variables() -> Vec<PathBuf> {
-    let folders = variable(CERT_DIR).unwrap_or_default();
-    let entries = env::split_paths(&folders).flat_map(fs::read_dir).flatten().flatten();
+    let directories = variable(CERT_DIR).unwrap_or_default();
+    let entries = env::split_paths(&directories).flat_map(fs::read_dir).flatten().flatten();
     entries.map(|entry| entry.path()).chain(variable(CERT_FILE).map(PathBuf::from)).collect()
 }
 
@@ -157,7 +157,7 @@ pub enum Mismatch {
     /// characters.
     OtherHosts(Vec<String>),
     /// The server does not accept the client's certificate, or that it has none.
-    ClientRefused,
+    ClientRejected,
 }
 
 impl Mismatch {
@@ -178,7 +178,7 @@ impl Mismatch {
             None | Some(Error::InvalidMessage(_)) if !has_hello => Some(Mismatch::ServerIsPlain),
             // Servers look at names and at lists of revoked certificates after the handshake, and then just
             // close.
-            None => Some(Mismatch::ClientRefused),
+            None => Some(Mismatch::ClientRejected),
             Some(Error::InvalidCertificate(CertificateError::UnknownIssuer)) => {
                 Some(Mismatch::UnknownAuthority)
             }
@@ -196,7 +196,7 @@ impl Mismatch {
                 | HandshakeFailure
                 | UnknownCA
                 | UnsupportedCertificate,
-            )) if has_hello => Some(Mismatch::ClientRefused),
+            )) if has_hello => Some(Mismatch::ClientRejected),
             Some(_) => None,
         };
         (mismatch, of_tls.map(error_text::of))

@@ -62,10 +62,10 @@ pub type Used<'a> = (&'static str, &'a Settings, bool);
 pub fn warnings<'a>(used: impl Iterator<Item = Used<'a>>) -> Vec<String> {
     let now = Clock.unix_time().as_secs();
     let warning = |mut file: Watched| {
-        let (news, Validity { end, .. }) = (file.look(now)?, file.validity?);
+        let (events, Validity { end, .. }) = (file.look(now)?, file.validity?);
         let Watched { flag, path, kind, .. } = &file;
         let ends = log::timestamp(end, 0);
-        let (path, text, advice) = (path.display(), news.text(), kind.advice());
+        let (path, text, advice) = (path.display(), events.text(), kind.advice());
         Some(format!("--{flag} {path}, valid until {ends}: {text}; {advice}"))
     };
     used.flat_map(watched).filter_map(warning).collect()
@@ -109,8 +109,8 @@ impl CertificateEnds {
     fn look(&self, files: &mut [Watched]) {
         let now = Clock.unix_time().as_secs();
         for (file, (_, end)) in files.iter_mut().zip(&self.0) {
-            if let Some(news) = file.look(now) {
-                file.log(news, now);
+            if let Some(events) = file.look(now) {
+                file.log(events, now);
             }
             end.store(file.validity.map_or(0, |validity| validity.end), Ordering::Relaxed);
         }
@@ -192,17 +192,17 @@ impl Watched {
         Some(if validity.end <= now { ExpiryEvent::HasEnded } else { ExpiryEvent::EndsSoon })
     }
 
-    fn log(&self, news: ExpiryEvent, now: u64) {
+    fn log(&self, events: ExpiryEvent, now: u64) {
         let Some(Validity { end, .. }) = self.validity else { return };
         let (flag, file, what_to_do) = (&self.flag, self.path.display(), self.kind.advice());
         let ends = log::timestamp(end, 0);
-        match news {
-            ExpiryEvent::Renewed => tracing::info!(flag, %file, ends, "{}", news.text()),
+        match events {
+            ExpiryEvent::Renewed => tracing::info!(flag, %file, ends, "{}", events.text()),
             ExpiryEvent::EndsSoon => {
                 let days_left = (end - now) / DAY_SECONDS;
-                tracing::warn!(flag, %file, ends, days_left, what_to_do, "{}", news.text());
+                tracing::warn!(flag, %file, ends, days_left, what_to_do, "{}", events.text());
             }
-            ExpiryEvent::HasEnded => tracing::error!(flag, %file, ends, what_to_do, "{}", news.text()),
+            ExpiryEvent::HasEnded => tracing::error!(flag, %file, ends, what_to_do, "{}", events.text()),
         }
     }
 }

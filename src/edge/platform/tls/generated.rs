@@ -25,8 +25,8 @@ pub fn generate(
     if certificate.exists() && key.exists() {
         return Ok(());
     }
-    if let Some(folder) = certificate.parent() {
-        fs::DirBuilder::new().recursive(true).mode(0o700).create(folder)?;
+    if let Some(directory) = certificate.parent() {
+        fs::DirBuilder::new().recursive(true).mode(0o700).create(directory)?;
     }
     let (certificate_pem, key_pem) = make(hosts, years, now).map_err(io::Error::other)?;
     tracing::warn!(certificate = %certificate.display(), years, "automatically generate certificates");

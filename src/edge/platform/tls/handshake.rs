@@ -87,9 +87,9 @@ impl Handshake {
         if let (State::Done { common_name, .. }, Some(connection)) = (&mut step.state, &mut self.connection) {
             match server.admit(connection, self.client.map(|client| client.ip())) {
                 Ok(name) => *common_name = name,
-                Err(refusal) => {
+                Err(rejection) => {
                     records::close(connection, &mut self.input, &mut step.output);
-                    step.state = State::Failed(refusal.into_text().into());
+                    step.state = State::Failed(rejection.into_text().into());
                 }
             }
         }

@@ -51,11 +51,11 @@ impl Identity {
 
     /// Reloads the files if they have changed, which may block.
     pub(super) fn newest(&self) -> Arc<CertifiedKey> {
-        let (pair, is_news) = self.files.get();
+        let (pair, is_update) = self.files.get();
         let mut good = self.good.lock().unwrap_or_else(PoisonError::into_inner);
         match pair {
             Ok(pair) => *good = pair,
-            Err(error) if is_news => tracing::warn!(
+            Err(error) if is_update => tracing::warn!(
                 cert_file = %self.paths[0].display(),
                 key_file = %self.paths[1].display(),
                 %error,
@@ -139,7 +139,7 @@ fn no_certificate(contents: &[u8]) -> String {
         }
         _ => "failed to find \"CERTIFICATE\" PEM block in certificate input".to_owned() + &skipped(&labels),
     };
-    format!("tls: {what}: {}", Mistake::find(contents, Wanted::Certificate).unwrap_or(Mistake::Damaged))
+    format!("tls: {what}: {}", Mistake::find(contents, Wanted::Certificate).unwrap_or(Mistake::Corrupt))
 }
 
 /// Go's words for a file without a private key, and the cause.
@@ -158,7 +158,7 @@ fn no_key(contents: &[u8]) -> String {
                 + &skipped(&labels)
         }
     };
-    format!("tls: {what}: {}", Mistake::find(contents, Wanted::PrivateKey).unwrap_or(Mistake::Damaged))
+    format!("tls: {what}: {}", Mistake::find(contents, Wanted::PrivateKey).unwrap_or(Mistake::Corrupt))
 }
 
 fn skipped(labels: &[String]) -> String {

@@ -210,8 +210,8 @@ fn seal_record(
 pub(super) fn close(connection: &mut UnbufferedServerConnection, pending: &mut [u8], out: &mut Vec<u8>) {
     // If the connection can no longer encrypt this message, it is closed without it.
     let _ = with_traffic(connection, pending, out, |traffic, out| {
-        append(out, |room| {
-            traffic.queue_close_notify(room).map_err(|error| match error {
+        append(out, |space| {
+            traffic.queue_close_notify(space).map_err(|error| match error {
                 EncryptError::InsufficientSize(size) => Some(size),
                 EncryptError::EncryptExhausted => None,
             })
@@ -242,8 +242,8 @@ fn with_traffic(
 
 /// Appends a message of TLS itself.
 fn encode(data: &mut EncodeTlsData<'_, ServerConnectionData>, out: &mut Vec<u8>) {
-    append(out, |room| {
-        data.encode(room).map_err(|error| match error {
+    append(out, |space| {
+        data.encode(space).map_err(|error| match error {
             EncodeError::InsufficientSize(size) => Some(size),
             EncodeError::AlreadyEncoded => None,
         })

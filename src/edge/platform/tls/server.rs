@@ -109,7 +109,7 @@ impl Server {
         };
         let allowed = Allowed::new(settings, callers);
         let own = std::iter::once(&identity).chain(&outgoing).cloned().collect();
-        let rules = match settings.asks_clients() {
+        let rules = match settings.requests_clients() {
             false => TrustStore::fixed(make(None)),
             true => TrustStore::of_settings(settings, own, move |roots| {
                 make(Some(Arc::new(Verifier::new(roots, allowed.clone(), &provider))))
@@ -170,47 +170,47 @@ impl Server {
         &self,
         connection: &CommonState,
         client: Option<IpAddr>,
-    ) -> Result<Option<Arc<str>>, Refusal> {
+    ) -> Result<Option<Arc<str>>, Rejection> {
         let Some(verifier) = &self.rules.get().verifier else { return Ok(None) };
         let chain = connection.peer_certificates().unwrap_or_default();
         let Some((leaf, intermediates)) = chain.split_first() else {
-            return Err(Refusal::Tls(Error::NoCertificatesPresented));
+            return Err(Rejection::Tls(Error::NoCertificatesPresented));
         };
         // The certificate of a resumed session was valid when the session began.
         if connection.handshake_kind() == Some(HandshakeKind::Resumed) {
             verifier.verify_client_cert(leaf, intermediates, UnixTime::now()).map_err(|error| {
                 // A client with a new certificate could not show it as long as it resumes the old session.
                 self.tickets.forget();
-                Refusal::Tls(error)
+                Rejection::Tls(error)
             })?;
         }
         if let Some(revoked) = &self.revoked {
-            let revoked = revoked.get().0.map_err(Refusal::Text)?;
-            certificate::check_revocation(chain, &revoked).map_err(Refusal::Text)?;
+            let revoked = revoked.get().0.map_err(Rejection::Text)?;
+            certificate::check_revocation(chain, &revoked).map_err(Rejection::Text)?;
         }
         if let Some(client) = client
             && self.checks_address
         {
-            address::check(leaf, client).map_err(Refusal::Text)?;
+            address::check(leaf, client).map_err(Rejection::Text)?;
         }
         Ok(self.names_clients.then(|| certificate::common_name(leaf).into()))
     }
 }
 
 /// The reason why a client is refused after its handshake.
-pub(super) enum Refusal {
+pub(super) enum Rejection {
     /// Its certificate is no longer valid.
     Tls(Error),
     /// Its certificate is revoked or is for another host, or the revocation list can't be read.
     Text(String),
 }
 
-impl Refusal {
+impl Rejection {
     /// The text for the log.
     pub(super) fn into_text(self) -> String {
         match self {
-            Refusal::Tls(error) => error_text::of(&error),
-            Refusal::Text(text) => text,
+            Rejection::Tls(error) => error_text::of(&error),
+            Rejection::Text(text) => text,
         }
     }
 }

@@ -84,7 +84,7 @@ impl Settings {
     }
 
     /// True if clients have to show a certificate.
-    pub fn asks_clients(&self) -> bool {
+    pub fn requests_clients(&self) -> bool {
         self.names_clients || self.authorities.is_some()
     }
 }

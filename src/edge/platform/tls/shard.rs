@@ -154,12 +154,12 @@ impl Clients {
         self.handshakes.push_back((now, key));
         self.silent.push_back((now, key));
         self.silent_live += 1;
-        self.make_room(now);
+        self.make_space(now);
     }
 
     /// Closes the oldest clients that have sent nothing, if there are too many of them, except those that
     /// have just connected.
-    fn make_room(&mut self, now: Monotonic) {
+    fn make_space(&mut self, now: Monotonic) {
         while self.silent_live > SILENT_MAX || self.silent_bytes > SILENT_BYTES_MAX {
             let Some((since, key)) = self.silent.front().copied() else { return };
             let is_silent = self.is_silent(key);
@@ -202,7 +202,7 @@ impl Clients {
                 input.extend_from_slice(bytes);
                 self.silent_bytes += bytes.len();
                 self.hear(key);
-                self.make_room(self.now);
+                self.make_space(self.now);
             }
             Stage::Away(input) => {
                 if keep_early(input, bytes, &mut client.is_paused) {
@@ -252,9 +252,9 @@ impl Clients {
             address,
             "tls: first record does not look like a TLS handshake".to_owned().into(),
         );
-        let answer = if looks_like_http(&input) { HTTP_TO_HTTPS } else { b"" };
-        if let Some(answer) = client.outbox.push(answer.to_vec(), false) {
-            self.events.push_back(Event::Send(key, answer));
+        let response = if looks_like_http(&input) { HTTP_TO_HTTPS } else { b"" };
+        if let Some(response) = client.outbox.push(response.to_vec(), false) {
+            self.events.push_back(Event::Send(key, response));
         }
         self.end(key);
     }
@@ -284,7 +284,7 @@ impl Clients {
         while let Some((handshake, step)) = self.queue.as_mut().and_then(HandshakeQueue::receive) {
             self.came_back(handshake, step);
         }
-        while self.queue.as_ref().is_some_and(HandshakeQueue::has_room) {
+        while self.queue.as_ref().is_some_and(HandshakeQueue::has_space) {
             let Some(key) = self.ready.pop_front() else { break };
             self.send_away(key);
         }
@@ -292,10 +292,10 @@ impl Clients {
         while self.silent.front().is_some_and(|(_, key)| !self.is_silent(*key)) {
             self.silent.pop_front();
         }
-        let patience = Duration::from_secs(HANDSHAKE_SECONDS);
+        let timeout = Duration::from_secs(HANDSHAKE_SECONDS);
         while let Some((since, key)) = self.handshakes.front().copied() {
             let is_shaking = self.get(key).is_some_and(Client::is_shaking);
-            if is_shaking && now.since(since) < patience {
+            if is_shaking && now.since(since) < timeout {
                 break;
             }
             self.handshakes.pop_front();
@@ -465,7 +465,7 @@ impl Clients {
     }
 
     /// True while some clients still have to read that their connection ends.
-    pub fn is_telling(&self) -> bool {
+    pub fn is_informative(&self) -> bool {
         let is_closing = |client: &&Client| matches!(client.stage, Stage::Closing);
         self.has_events()
             || self.clients.iter().flatten().map(|client| &**client).any(|client| is_closing(&client))

@@ -37,7 +37,7 @@ use etchd_stdx::slab::{Key, Slab};
 use etchd_stdx::time::Monotonic;
 
 /// A test has failed if the threads give no result for this time.
-const PATIENCE: Duration = Duration::from_secs(60);
+const WAIT_MAX: Duration = Duration::from_secs(60);
 
 struct Bell(Mutex<Sender<()>>);
 
@@ -138,19 +138,19 @@ impl Shard {
                 self.clients.receive(key, piece);
             }
             self.clients.turn(self.now);
-            let mut answer = self.carry_out(key, heard);
-            if answer.is_empty() && heard.accepted.is_none() && !heard.is_closed {
+            let mut response = self.carry_out(key, heard);
+            if response.is_empty() && heard.accepted.is_none() && !heard.is_closed {
                 // A thread works on the handshake.
-                self.bell.recv_timeout(PATIENCE).expect("the threads answer");
+                self.bell.recv_timeout(WAIT_MAX).expect("the threads answer");
                 self.clients.turn(self.now);
-                answer = self.carry_out(key, heard);
+                response = self.carry_out(key, heard);
             }
-            let mut rest = &answer[..];
+            let mut rest = &response[..];
             while !rest.is_empty() {
                 client.read_tls(&mut rest).expect("memory");
                 client.process_new_packets()?;
             }
-            let is_done = heard.accepted.is_some() && !said && answer.is_empty();
+            let is_done = heard.accepted.is_some() && !said && response.is_empty();
             if heard.is_closed || is_done {
                 return Ok(());
             }
@@ -249,14 +249,14 @@ fn bytes_go_through_in_both_directions() {
     let files = Files::new("tls-through");
     let mut shard = Shard::new(&files.settings(), Security::Tls);
     let (key, mut client, mut heard) = (shard.accept(), connect(&files.client(None)), Heard::default());
-    let question: Vec<u8> = (0..100_000_u32).map(|number| (number % 251) as u8).collect();
+    let query: Vec<u8> = (0..100_000_u32).map(|number| (number % 251) as u8).collect();
     client.set_buffer_limit(None);
-    client.writer().write_all(&question).expect("memory");
+    client.writer().write_all(&query).expect("memory");
     shard.talk(key, &mut client, &mut heard).expect("is good");
     assert_eq!(heard.accepted, Some(None));
     assert_eq!(client.alpn_protocol(), Some(&b"h2"[..]));
-    assert!(heard.received == question, "{} bytes", heard.received.len());
-    for pieces in [&[&question[..]][..], &[b"a", b"", &question[..50_000], &question[50_000..]]] {
+    assert!(heard.received == query, "{} bytes", heard.received.len());
+    for pieces in [&[&query[..]][..], &[b"a", b"", &query[..50_000], &query[50_000..]]] {
         let records = shard.clients.seal(key, pieces.iter().copied()).expect("nothing is under way");
         assert!(read(&mut client, &records) == pieces.concat());
         // Data that is sealed before the send has ended has to wait for it.
@@ -306,10 +306,10 @@ fn last_words_that_come_with_the_handshake() {
         if !client.is_handshaking() {
             assert!(!shard.clients.ended(key, false), "nobody knows the client yet");
         }
-        shard.bell.recv_timeout(PATIENCE).expect("the threads answer");
+        shard.bell.recv_timeout(WAIT_MAX).expect("the threads answer");
         shard.clients.turn(shard.now);
-        let answer = shard.carry_out(key, &mut heard);
-        client.read_tls(&mut &answer[..]).expect("memory");
+        let response = shard.carry_out(key, &mut heard);
+        client.read_tls(&mut &response[..]).expect("memory");
         client.process_new_packets().expect("is good");
     }
     assert_eq!((heard.accepted, &heard.received[..]), (Some(None), &b"hello"[..]));
@@ -468,7 +468,7 @@ fn a_host_that_rustls_rejects_as_a_name_is_verified_too() {
         let (key, mut tunnel) = (shard.accept(), members.connect(url).expect("there is randomness"));
         shard.clients.receive(key, &mut tunnel.records(false).expect("it begins"));
         shard.clients.turn(shard.now);
-        shard.bell.recv_timeout(PATIENCE).expect("the threads answer");
+        shard.bell.recv_timeout(WAIT_MAX).expect("the threads answer");
         shard.clients.turn(shard.now);
         tunnel.receive(&shard.carry_out(key, &mut Heard::default())).map(|received| received.has_opened)
     };
@@ -489,7 +489,7 @@ fn members_that_are_dialled_may_have_a_new_authority() {
         let mut tunnel = members.connect_cached("https://localhost:2380").expect("a host");
         shard.clients.receive(key, &mut tunnel.records(false).expect("it begins"));
         shard.clients.turn(shard.now);
-        shard.bell.recv_timeout(PATIENCE).expect("the threads answer");
+        shard.bell.recv_timeout(WAIT_MAX).expect("the threads answer");
         shard.clients.turn(shard.now);
         tunnel.receive(&shard.carry_out(key, &mut Heard::default())).is_ok()
     };
@@ -499,13 +499,13 @@ fn members_that_are_dialled_may_have_a_new_authority() {
     members.reload_in_background();
     let start = Clock.now();
     while !is_trusted(&members) {
-        assert!(Clock.now().since(start) < PATIENCE, "the CA was not reloaded");
+        assert!(Clock.now().since(start) < WAIT_MAX, "the CA was not reloaded");
     }
 }
 
 /// A resumed session must not let in a client that would be rejected today.
 #[test]
-fn resumed_sessions_are_judged_again() {
+fn resumed_sessions_are_checked_again() {
     let files = Files::new("tls-resumed");
     let made = files.authority.issue_as("me", Form::Client, 0x0b0c);
     let config = files.client(Some(&made));
@@ -663,7 +663,7 @@ fn a_file_that_can_not_be_used_is_named_for_what_it_is() {
 #[test]
 fn who_does_not_speak_tls() {
     let files = Files::new("tls-plain");
-    for (spoken, words, answer) in [
+    for (spoken, words, response) in [
         (Security::Tls, &b"GET / HTTP/1.1\r\n\r\n"[..], "HTTP/1.0 400 Bad Request\r\n"),
         (Security::Tls, b"PRI * HTTP/2.0\r\n", ""),
         (Security::Tls, b"\x16no record", ""),
@@ -673,7 +673,7 @@ fn who_does_not_speak_tls() {
         let (key, mut heard) = (shard.accept(), Heard::default());
         shard.clients.receive(key, &mut words.to_vec());
         shard.carry_out(key, &mut heard);
-        assert!(String::from_utf8_lossy(&heard.raw).starts_with(answer));
+        assert!(String::from_utf8_lossy(&heard.raw).starts_with(response));
         let is_plain = spoken == Security::Both;
         assert_eq!((heard.accepted.is_some(), heard.is_closed), (is_plain, !is_plain));
         assert_eq!(heard.received, if is_plain { words } else { b"" });
@@ -719,7 +719,7 @@ fn a_crowd_is_served() {
     let gone = waiting.split_off(HANDSHAKES_AT_ONCE + 10);
     gone.iter().for_each(|key| assert!(!shard.clients.ended(*key, true)));
     while !waiting.is_empty() {
-        shard.bell.recv_timeout(PATIENCE).expect("the threads answer");
+        shard.bell.recv_timeout(WAIT_MAX).expect("the threads answer");
         shard.clients.turn(shard.now);
         while let Some(event) = shard.clients.poll() {
             match event {
@@ -743,7 +743,7 @@ fn members_with_certificates_of_their_own_understand_each_other() {
     let (key, mut heard) = (shard.accept(), Heard::default());
     let mut tunnel = members.connect("https://127.0.0.1:2380").expect("a host");
     let long = vec![b'x'; 300_000];
-    let (mut on_the_way, mut answers) = (tunnel.records(false).expect("it begins"), Vec::new());
+    let (mut on_the_way, mut responses) = (tunnel.records(false).expect("it begins"), Vec::new());
     while heard.received.len() < long.len() {
         // As on a real network, the server stops reading while its threads work and too much data has
         // arrived.
@@ -751,15 +751,15 @@ fn members_with_certificates_of_their_own_understand_each_other() {
             let rest = on_the_way.split_off(on_the_way.len().min(10_000));
             shard.clients.receive(key, &mut on_the_way);
             on_the_way = rest;
-            answers.extend(shard.carry_out(key, &mut heard));
+            responses.extend(shard.carry_out(key, &mut heard));
         }
         if heard.accepted.is_none() {
-            shard.bell.recv_timeout(PATIENCE).expect("the threads answer");
+            shard.bell.recv_timeout(WAIT_MAX).expect("the threads answer");
             shard.clients.turn(shard.now);
-            answers.extend(shard.carry_out(key, &mut heard));
+            responses.extend(shard.carry_out(key, &mut heard));
         }
         on_the_way.extend(tunnel.sent().0.unwrap_or_default());
-        let received = tunnel.receive(&std::mem::take(&mut answers)).expect("the server is right");
+        let received = tunnel.receive(&std::mem::take(&mut responses)).expect("the server is right");
         on_the_way.extend(received.records.unwrap_or_default());
         if received.has_opened {
             on_the_way.extend(
@@ -794,7 +794,7 @@ fn with_short_lived_keys(suite: SupportedCipherSuite) -> (Tunnel, Shard, Key) {
     while let Some(mut records) = flight {
         tunnel.sent();
         shard.clients.receive(key, &mut records);
-        shard.bell.recv_timeout(PATIENCE).expect("the threads answer");
+        shard.bell.recv_timeout(WAIT_MAX).expect("the threads answer");
         shard.clients.turn(shard.now);
         flight = tunnel.receive(&shard.carry_out(key, &mut Heard::default())).expect("is valid").records;
     }

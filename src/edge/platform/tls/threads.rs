@@ -63,13 +63,13 @@ impl HandshakeThreads {
     /// # Errors
     /// The system allows no more threads.
     pub fn start(server: &Arc<Server>, threads: usize, shards: usize) -> io::Result<HandshakeThreads> {
-        let (jobs, asked) = sync_channel::<Job>(HANDSHAKES_AT_ONCE * shards);
-        let asked = Arc::new(Mutex::new(asked));
+        let (jobs, requested) = sync_channel::<Job>(HANDSHAKES_AT_ONCE * shards);
+        let requested = Arc::new(Mutex::new(requested));
         for _ in 0..threads {
-            let (asked, server) = (Arc::clone(&asked), Arc::clone(server));
+            let (requested, server) = (Arc::clone(&requested), Arc::clone(server));
             let work = move || {
                 // The thread with the lock waits for the next job, and the others wait for the lock.
-                let next = || asked.lock().unwrap_or_else(PoisonError::into_inner).recv();
+                let next = || requested.lock().unwrap_or_else(PoisonError::into_inner).recv();
                 while let Ok((mut handshake, reply)) = next() {
                     let step = handshake.advance(&server);
                     let (needs_lookup, server) =
@@ -103,20 +103,20 @@ fn run_aside<F: FnOnce() + Send + 'static>(work: F) {
     let (give, take) = channel::<F>();
     // A thread that was not started has dropped its receiver.
     drop(Builder::new().name("etchd-lookup".into()).spawn(move || take.recv().map(|work| work())));
-    if let Err(refused) = give.send(work) {
-        refused.0();
+    if let Err(rejected) = give.send(work) {
+        rejected.0();
     }
 }
 
 impl HandshakeQueue {
     /// True if the threads may get one more handshake.
-    pub(super) fn has_room(&self) -> bool {
+    pub(super) fn has_space(&self) -> bool {
         self.away < HANDSHAKES_AT_ONCE
     }
 
     /// Gives a handshake to the threads, or returns it if they already have too many.
     pub(super) fn send(&mut self, handshake: Box<Handshake>) -> Result<(), Box<Handshake>> {
-        if !self.has_room() {
+        if !self.has_space() {
             return Err(handshake);
         }
         let sent = self.threads.jobs.try_send((handshake, self.reply.clone()));

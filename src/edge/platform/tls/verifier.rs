@@ -61,13 +61,13 @@ impl Allowed {
         if is_allowed {
             return Ok(());
         }
-        self.log_refusal(certificate);
+        self.log_rejection(certificate);
         Err(Error::InvalidCertificate(CertificateError::NotValidForName))
     }
 
     /// The names are logged here, because an error of rustls that carries a text would send the other side
     /// another alert than etcd does.
-    fn log_refusal(&self, certificate: &Certificate<'_>) {
+    fn log_rejection(&self, certificate: &Certificate<'_>) {
         static REPEATS: Repeats = Repeats::new();
         let whose = match self.callers {
             Callers::Clients => "client",

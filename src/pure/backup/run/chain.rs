@@ -115,11 +115,11 @@ impl Chain {
 
     /// Lets the next watch begin after a compaction, if enough is left to compare.
     pub(crate) fn compacted(&mut self, revision: Revision) -> Result<(), Break> {
-        let is_news = self.oldest() < revision;
+        let is_update = self.oldest() < revision;
         // Older releases of etcd lose the deletes of the compact revision, so that one is spared if it can
         // be.
         while self.oldest() <= revision && self.recent.forget_oldest() {}
-        if is_news && self.oldest() >= revision { Ok(()) } else { Err(Break::Compacted) }
+        if is_update && self.oldest() >= revision { Ok(()) } else { Err(Break::Compacted) }
     }
 
     /// True while the watch has not shown that it continues this chain.
@@ -148,14 +148,14 @@ impl Chain {
     }
 
     /// Notes that the cluster was at a revision between two times.
-    pub(crate) fn probed(&mut self, revision: Revision, asked: Time, answered: Time) {
+    pub(crate) fn probed(&mut self, revision: Revision, requested: Time, responded: Time) {
         // The cluster was restored to a revision that has not come yet. The chain may go on, but not with the
         // times of the old history.
         if self.probes.back().is_some_and(|(earlier, ..)| *earlier > revision) {
             self.probes.clear();
         }
         if self.probes.len() < PROBES_MAX {
-            self.probes.push_back((revision, asked, answered));
+            self.probes.push_back((revision, requested, responded));
         }
         self.probed_revision = revision;
         self.pass_probes();
@@ -168,9 +168,9 @@ impl Chain {
 
     /// Notes the users in the response to a probe that was sent at `asked`. This comes before
     /// [`Chain::probed`]. Only a change makes an object due, so that an idle cluster costs no more.
-    pub(crate) fn saw_users(&mut self, users: Users, asked: Time) {
+    pub(crate) fn saw_users(&mut self, users: Users, requested: Time) {
         self.is_locked_out = false;
-        let seen = UsersSeen { users, after_revision: self.probed_revision, after_time: asked };
+        let seen = UsersSeen { users, after_revision: self.probed_revision, after_time: requested };
         if let Some(previous) = self.users_seen.replace(seen).filter(|previous| previous.users != users) {
             self.append(&Changes { users: vec![previous, seen], ..Changes::default() });
         }
@@ -178,19 +178,19 @@ impl Chain {
 
     /// Notes that the cluster has rejected credentials that it accepted before. That takes at least one change,
     /// which no base snapshot can save any more.
-    pub(crate) fn locked_out(&mut self, asked: Time) {
+    pub(crate) fn locked_out(&mut self, requested: Time) {
         if let Some(Users { revision, enabled }) = self.users().filter(|_| !self.is_locked_out) {
-            self.saw_users(Users { revision: revision + u64::from(enabled), enabled: true }, asked);
+            self.saw_users(Users { revision: revision + u64::from(enabled), enabled: true }, requested);
             self.is_locked_out = true;
         }
     }
 
     fn pass_probes(&mut self) {
         while !self.is_comparing()
-            && let Some((_, asked, _)) =
+            && let Some((_, requested, _)) =
                 self.probes.front().filter(|(revision, ..)| *revision <= self.received)
         {
-            self.complete_until = self.complete_until.max(*asked);
+            self.complete_until = self.complete_until.max(*requested);
             self.probes.pop_front();
         }
     }
@@ -238,7 +238,7 @@ impl Chain {
                 self.recent.push(digest);
                 // After a pause of the watch, the first probe that has shown a revision is far closer to its
                 // time than its arrival.
-                self.time = self.time.max(self.probes.front().map_or(now, |(.., answered)| *answered));
+                self.time = self.time.max(self.probes.front().map_or(now, |(.., note_response)| *note_response));
                 self.received = commit.revision;
                 commit.earliest = self.complete_until;
                 commit.latest = self.time;

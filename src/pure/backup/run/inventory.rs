@@ -30,10 +30,10 @@ pub(super) struct Inventory {
     base: Option<Stored>,
     changes: VecDeque<Stored>,
     /// The objects of the check that is under way.
-    asked: Vec<Stored>,
+    requested: Vec<Stored>,
     checks: usize,
     checked_at: Monotonic,
-    has_news: bool,
+    has_updates: bool,
     retry: Retry,
 }
 
@@ -45,7 +45,7 @@ impl Inventory {
             Kind::Changes => self.changes.push_back((object, bytes)),
             _ => return,
         }
-        self.has_news |= object.kind == Kind::Base || object.after < object.last;
+        self.has_updates |= object.kind == Kind::Base || object.after < object.last;
         let Some((base, _)) = self.base else { return };
         while self.changes.front().is_some_and(|(it, _)| (it.chain, it.last) <= (base.chain, base.after)) {
             self.changes.pop_front();
@@ -55,9 +55,9 @@ impl Inventory {
     /// Begins a check if one is due. The last base has to be one of the present chain.
     pub(crate) fn check(&mut self, config: &Config, now: Monotonic) -> Option<Effect> {
         let busy_pause = config.interval.saturating_mul(INTERVALS).clamp(PAUSE.0, PAUSE.1);
-        let is_due = now.since(self.checked_at) >= if self.has_news { busy_pause } else { PAUSE.1 };
+        let is_due = now.since(self.checked_at) >= if self.has_updates { busy_pause } else { PAUSE.1 };
         let base = self.base?;
-        if !is_due || !self.asked.is_empty() || !self.retry.is_due(now) {
+        if !is_due || !self.requested.is_empty() || !self.retry.is_due(now) {
             return None;
         }
         let first = match self.checks % 2 {
@@ -66,26 +66,26 @@ impl Inventory {
         };
         let ends_round = self.checks % 2 == 1 && first + PAGE >= self.changes.len();
         self.checks = if ends_round { 0 } else { self.checks + 1 };
-        self.has_news = false;
+        self.has_updates = false;
         let page = self.changes.iter().skip(first.min(self.changes.len().saturating_sub(PAGE))).take(PAGE);
-        self.asked = std::iter::once(base).chain(page.copied()).collect();
-        Some(Effect::Check(base.0, self.asked[1..].iter().map(|(object, _)| *object).collect()))
+        self.requested = std::iter::once(base).chain(page.copied()).collect();
+        Some(Effect::Check(base.0, self.requested[1..].iter().map(|(object, _)| *object).collect()))
     }
 
     /// Takes the answer of the place if there is one, and returns an object that is lost.
     pub(crate) fn checked(&mut self, lengths: Option<&[Option<u64>]>, now: Monotonic) -> Option<Object> {
-        let asked = std::mem::take(&mut self.asked);
+        let requested = std::mem::take(&mut self.requested);
         self.checked_at = now;
         match lengths {
             Some(_) => self.retry = Retry::default(),
             None => self.retry.delay(now, FAILED_PAUSE_MAX),
         }
         // After a later base, these objects may have expired.
-        if asked.first() != self.base.as_ref() {
+        if requested.first() != self.base.as_ref() {
             return None;
         }
         let lengths = lengths?;
-        let mut pairs = asked.into_iter().zip(lengths);
+        let mut pairs = requested.into_iter().zip(lengths);
         pairs.find(|((_, bytes), found)| Some(*bytes) != **found).map(|((object, _), _)| object)
     }
 }

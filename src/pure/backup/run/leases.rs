@@ -31,7 +31,7 @@ pub(super) struct Leases {
     by_key: BTreeMap<u64, LeaseId>,
     waiting: VecDeque<LeaseId>,
     /// The waiting leases that no request has included yet.
-    unasked: BTreeSet<LeaseId>,
+    unrequested: BTreeSet<LeaseId>,
     in_flight: Option<Request>,
     next_at: Monotonic,
     retry: Retry,
@@ -59,7 +59,7 @@ impl Leases {
         }
         if *lease != 0 && self.waiting.len() < LEASES_MAX && self.tracked.insert(*lease) {
             self.by_key.insert(hash, *lease);
-            if self.unasked.insert(*lease) {
+            if self.unrequested.insert(*lease) {
                 self.waiting.push_back(*lease);
             }
         }
@@ -79,7 +79,7 @@ impl Leases {
     }
 
     /// The leases to ask for now, when the chain has reached `revision`.
-    pub(crate) fn ask(&mut self, revision: Revision, now: Monotonic) -> Option<Vec<LeaseId>> {
+    pub(crate) fn next_request(&mut self, revision: Revision, now: Monotonic) -> Option<Vec<LeaseId>> {
         if self.in_flight.is_some()
             || self.waiting.is_empty()
             || now < self.next_at
@@ -89,7 +89,7 @@ impl Leases {
         }
         let ids: Vec<LeaseId> = self.waiting.iter().take(BATCH).copied().collect();
         for id in &ids {
-            self.unasked.remove(id);
+            self.unrequested.remove(id);
         }
         if ids.len() < BATCH {
             self.next_at = now + BATCH_PAUSE;
@@ -104,7 +104,7 @@ impl Leases {
     }
 
     /// Takes a response, and returns the TTLs to add to the current chain.
-    pub(crate) fn answered(&mut self, leases: Vec<Lease>) -> Vec<Lease> {
+    pub(crate) fn note_response(&mut self, leases: Vec<Lease>) -> Vec<Lease> {
         let Request { count, revision } = self.in_flight.take().expect("it was asked for");
         self.waiting.drain(..count);
         self.retry = Retry::default();
@@ -117,7 +117,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_lease_is_asked_for_again_only_if_it_may_have_ended() {
+    fn a_lease_is_queried_again_only_if_it_may_have_ended() {
         let pair = |key: &'static str, lease| KeyValue { key: key.into(), lease, ..KeyValue::default() };
         for (events, expected) in [
             ([("a", 7), ("b", 7)], &[][..]),
@@ -127,11 +127,11 @@ mod tests {
         ] {
             let mut leases = Leases::default();
             leases.see(&pair("a", 7));
-            assert_eq!(leases.ask(2, Monotonic(0)), Some(vec![7]));
+            assert_eq!(leases.next_request(2, Monotonic(0)), Some(vec![7]));
             events.iter().for_each(|&(key, lease)| leases.see(&pair(key, lease)));
-            assert_eq!(leases.answered(vec![Lease::default()])[0].read_after, Some(2));
-            assert_eq!(leases.ask(4, Monotonic(0)), None);
-            assert_eq!(leases.ask(4, Monotonic(0) + BATCH_PAUSE).unwrap_or_default(), expected, "{events:?}");
+            assert_eq!(leases.note_response(vec![Lease::default()])[0].read_after, Some(2));
+            assert_eq!(leases.next_request(4, Monotonic(0)), None);
+            assert_eq!(leases.next_request(4, Monotonic(0) + BATCH_PAUSE).unwrap_or_default(), expected, "{events:?}");
         }
     }
 }

@@ -92,7 +92,7 @@ pub enum Effect {
     /// Makes a [`Probe`] at the server with this number. With `true` it includes the users.
     Probe(usize, bool),
     /// Asks that server for the TTLs of these leases.
-    AskTtls(usize, Vec<LeaseId>),
+    RequestTtls(usize, Vec<LeaseId>),
     /// Begins a watch at that server.
     Watch(usize, Watch),
     /// Ends the watch. It has no outcome.

@@ -94,7 +94,7 @@ pub struct Run {
     /// True if the last chain with a base ended before it had one with its newest users.
     has_ended_without_users: bool,
     /// When a stop was requested. The run goes on until it has saved the users of that moment.
-    stop_asked_at: Option<Monotonic>,
+    stop_requested_at: Option<Monotonic>,
     /// True once it only stores what it has.
     is_stopping: bool,
     /// The bugs that are on.
@@ -105,7 +105,7 @@ pub struct Run {
 #[derive(Default)]
 struct Probing {
     /// The time of the probe that is under way, and the last revision that had come by then.
-    asked: Option<(Time, Revision)>,
+    requested: Option<(Time, Revision)>,
     next_at: Monotonic,
     /// When the users are to be probed next.
     users_at: Monotonic,
@@ -135,7 +135,7 @@ impl Run {
             // The second pass is the first one that can tell that the chain of an earlier run has ended.
             prune_pause: SILENCE_OF_ENDED,
             has_ended_without_users: false,
-            stop_asked_at: None,
+            stop_requested_at: None,
             is_stopping: false,
             #[cfg(feature = "testing")]
             bugs: InjectedBugs::default(),
@@ -156,12 +156,12 @@ impl Run {
     /// Saves the current users, and then stores what has come without waiting for more. Call it before each
     /// turn, until it returns the result.
     pub fn stop(&mut self, now: Monotonic) -> Option<Stopped> {
-        let asked_at = self.stop_asked_at.unwrap_or_else(|| {
+        let requested_at = self.stop_requested_at.unwrap_or_else(|| {
             // A supervisor may not wait for the base.
             self.seal(now);
             self.bases.hurry();
             (self.probing.users_at, self.probing.next_at) = (Monotonic(0), Monotonic(0));
-            *self.stop_asked_at.insert(now)
+            *self.stop_requested_at.insert(now)
         });
         let chain = self.chain.as_ref();
         let has_base = chain.map_or(self.status.revision > 0, |chain| self.bases.of(chain.id).is_some());
@@ -170,7 +170,7 @@ impl Run {
         if !self.is_stopping {
             let is_probing = self.probing.users_at == Monotonic(0) || self.probing.has_users;
             let awaits_probe = is_probing && (has_base || is_base_ready);
-            let waited = now.since(asked_at);
+            let waited = now.since(requested_at);
             if awaits_probe && waited < LAST_PROBE_MAX || lacks_users && waited < LAST_BASE_MAX {
                 return None;
             }
@@ -207,7 +207,7 @@ impl Run {
         let now = self.steady(now);
         match outcome {
             Outcome::Probed(result) => {
-                let asked = self.probing.asked.take().expect("it was asked for");
+                let requested = self.probing.requested.take().expect("it was asked for");
                 let has_users = std::mem::take(&mut self.probing.has_users);
                 if has_users && result.is_err() {
                     self.probing.users_at = Monotonic(0);
@@ -215,13 +215,13 @@ impl Run {
                 match result {
                     // A chain has to know the users from its first object on.
                     Ok(_) if self.chain.is_none() && !has_users => self.probing.next_at = Monotonic(0),
-                    Ok(probe) => self.probed(probe, asked, now),
+                    Ok(probe) => self.probed(probe, requested, now),
                     Err(why) => {
                         if [AUTH_FAILED, USER_EMPTY, PERMISSION_DENIED]
                             .iter()
                             .any(|status| why == *status.message)
                         {
-                            self.chain.iter_mut().for_each(|chain| chain.locked_out(asked.0));
+                            self.chain.iter_mut().for_each(|chain| chain.locked_out(requested.0));
                         }
                         self.leave_server("read the revision", why, now.monotonic);
                     }
@@ -248,7 +248,7 @@ impl Run {
             }
             Outcome::Watched(_, Ok(response)) => self.watched(response, now),
             Outcome::Ttls(Ok(leases)) => {
-                let leases = self.leases.answered(leases);
+                let leases = self.leases.note_response(leases);
                 if let Some(chain) = &mut self.chain {
                     chain.add_leases(leases);
                 }
@@ -287,9 +287,9 @@ impl Run {
         if !self.is_stopping {
             self.turn_watch(now);
             if let Some(chain) = &self.chain
-                && let Some(leases) = self.leases.ask(chain.received, now.monotonic)
+                && let Some(leases) = self.leases.next_request(chain.received, now.monotonic)
             {
-                self.effects.push_back(Effect::AskTtls(self.endpoint, leases));
+                self.effects.push_back(Effect::RequestTtls(self.endpoint, leases));
             }
         }
         self.turn_bases(now);
@@ -345,7 +345,7 @@ impl Run {
         self.chain.iter_mut().for_each(Chain::note_absence);
         // A probe that is under way will fail at the same server, and must not make the run skip the next
         // one.
-        if self.probing.asked.is_none() {
+        if self.probing.requested.is_none() {
             self.endpoint = (self.endpoint + 1) % self.config.endpoints;
         }
         self.probing.retry.delay(now, PAUSE_MAX);
@@ -379,7 +379,7 @@ impl Run {
         self.effects.push_back(Effect::Report(Report::Broke(chain.received, why)));
     }
 
-    fn probed(&mut self, probe: Probe, (asked, received): (Time, Revision), now: Now) {
+    fn probed(&mut self, probe: Probe, (requested, received): (Time, Revision), now: Now) {
         if self.is_stopping {
             return;
         }
@@ -401,7 +401,7 @@ impl Run {
         let chain = self.chain.as_mut().expect("it has begun");
         #[cfg(feature = "testing")]
         let probe = Probe { users: probe.users.filter(|_| !self.bugs.ignores_users), ..probe };
-        probe.users.into_iter().for_each(|users| chain.saw_users(users, asked));
+        probe.users.into_iter().for_each(|users| chain.saw_users(users, requested));
         if self.watching.number().is_none() && !self.outbox.is_full {
             let from = match chain.watch_from(probe.revision) {
                 #[cfg(feature = "testing")]
@@ -411,7 +411,7 @@ impl Run {
             };
             self.effects.push_back(Effect::Watch(self.endpoint, self.watching.begin(from, now.monotonic)));
         }
-        chain.probed(probe.revision, asked, now.unix);
+        chain.probed(probe.revision, requested, now.unix);
     }
 
     fn watched(&mut self, response: WatchResponse, now: Now) {
@@ -430,7 +430,7 @@ impl Run {
         if self.watching.age(at) > Some(PAUSE_MAX) {
             self.probing.retry = Retry::default();
         }
-        match self.chain.as_ref().and_then(|chain| self.watching.judge(chain, &self.config, at)) {
+        match self.chain.as_ref().and_then(|chain| self.watching.classify(chain, &self.config, at)) {
             Some(Verdict::Unproven) => self.end_chain(Break::Unproven, at),
             Some(Verdict::Silent) => {
                 self.leave_server("watch", "the watch stopped responding".to_owned(), at)
@@ -443,14 +443,14 @@ impl Run {
             Some(Verdict::CaughtUp) | None => {}
         }
         let probing = &mut self.probing;
-        if probing.asked.is_none() && probing.next_at.min(probing.users_at) <= at && probing.retry.is_due(at)
+        if probing.requested.is_none() && probing.next_at.min(probing.users_at) <= at && probing.retry.is_due(at)
         {
             let with_users = probing.users_at <= at || self.chain.is_none();
             if with_users {
                 probing.users_at = at + USERS_INTERVAL.min(Bases::gap(&self.config));
             }
             probing.has_users = with_users;
-            probing.asked = Some((now.unix, self.chain.as_ref().map_or(0, |chain| chain.received)));
+            probing.requested = Some((now.unix, self.chain.as_ref().map_or(0, |chain| chain.received)));
             probing.next_at = at + self.config.interval;
             self.effects.push_back(Effect::Probe(self.endpoint, with_users));
         }

@@ -69,7 +69,7 @@ impl Watching {
     }
 
     /// Says why the watch has to end now, if it has to.
-    pub(crate) fn judge(&mut self, chain: &Chain, config: &Config, now: Monotonic) -> Option<Verdict> {
+    pub(crate) fn classify(&mut self, chain: &Chain, config: &Config, now: Monotonic) -> Option<Verdict> {
         self.began?;
         let repeats_little = chain.repeated_bytes() <= config.message_bytes_max / SHORT_PART;
         if !chain.is_behind() {

@@ -38,7 +38,7 @@ pub struct Config {
     /// `--cors` and `--host-whitelist`.
     pub access: Arc<Access>,
     /// True if clients with TLS have to show a certificate (`--client-cert-auth`, `--trusted-ca-file`).
-    pub asks_certificates: bool,
+    pub requests_certificates: bool,
     /// Operations that a transaction may have, `--max-txn-ops`.
     pub txn_ops_max: usize,
     /// Bytes that an entry of the log may have, `--max-request-bytes`.
@@ -101,7 +101,7 @@ impl Config {
             member_id,
             has_gateway: true,
             access: Arc::default(),
-            asks_certificates: false,
+            requests_certificates: false,
             metrics_expose_names: false,
             monitoring_role: None,
             lease_ttl_seconds_min: 2,

@@ -16,13 +16,13 @@ use super::identity::Authenticator;
 use super::leaderless::Leaderless;
 use super::locks::contender::Contender;
 use super::locks::waiting_lines::WaitingLines;
-use super::locks::withdrawal::{ToldKeys, Withdrawal};
+use super::locks::withdrawal::{GrantedKeys, Withdrawal};
 use super::record::Recorder;
 use super::schedule::Scheduler;
 use super::sequencer::SequencerLink;
 use super::watches::Watches;
 use etchd_protocol::session::{HttpRequest, Pressure, StreamId};
-use etchd_sequencer::node::{Proposal, Refusal, Reply, SequencerRequest, View};
+use etchd_sequencer::node::{Proposal, Rejection, Reply, SequencerRequest, View};
 use etchd_state::api::log_payload::{self, Header};
 use etchd_state::api::rpcs::Priority;
 use etchd_state::api::status::{self, Status};
@@ -30,7 +30,7 @@ use etchd_state::apply::{ApplyError, Outcome};
 use etchd_state::auth::AuthError;
 use etchd_state::credentials::JobQueue;
 use etchd_state::usage::{Held, Holding};
-use etchd_stdx::limits::account::LONG_ANSWERS_MAX;
+use etchd_stdx::limits::account::LONG_RESPONSES_MAX;
 use etchd_stdx::limits::locks::WITHDRAWAL_SECONDS;
 use etchd_stdx::limits::raft::LEADERLESS_ELECTIONS_MAX;
 use etchd_stdx::slab::Key;
@@ -60,7 +60,7 @@ pub(super) struct Context {
     pub(super) watches: Watches,
     pub(super) early_reads: EarlyReads,
     pub(super) waiting_lines: WaitingLines,
-    pub(super) told_keys: ToldKeys,
+    pub(super) granted_keys: GrantedKeys,
     pub(super) scheduler: Scheduler,
     pub(super) recorder: Recorder,
     /// True while the memory of each client has a limit.
@@ -102,7 +102,7 @@ pub enum LockBug {
     /// M29: the clean-up of a call deletes its key although another call has used it.
     DeletesUsedKey,
     /// M30: a client that had to wait is told the revision of its entry.
-    TellsOldRevision,
+    ReportsOldRevision,
     /// M52: no clean-up deletes a key that several calls have used.
     LeavesSharedKey,
 }
@@ -129,7 +129,7 @@ impl Context {
             watches: Watches::new(config.hub.clone(), config.seed),
             early_reads: EarlyReads::default(),
             waiting_lines: WaitingLines::default(),
-            told_keys: ToldKeys::default(),
+            granted_keys: GrantedKeys::default(),
             scheduler: Scheduler::default(),
             recorder: Recorder::new(&config),
             limits_memory: false,
@@ -154,11 +154,11 @@ impl Context {
     }
 
     /// Asks the sequencer on behalf of a call.
-    pub(super) fn ask(&mut self, key: Key, ask: SequencerRequest) {
+    pub(super) fn send_request(&mut self, key: Key, request: SequencerRequest) {
         let call = self.calls.get_mut(key).expect("only a call that is there can wait for a reply");
-        self.recorder.asks(call, &ask);
-        call.outstanding_bytes = self.sequencer.ask(key, ask);
-        self.scheduler.asked(call.origin.client, call.outstanding_bytes);
+        self.recorder.note_sequencer_request(call, &request);
+        call.outstanding_bytes = self.sequencer.send_request(key, request);
+        self.scheduler.note_request(call.origin.client, call.outstanding_bytes);
         if call.reserved_bytes > 0 {
             self.scheduler.shares.reserve(call.origin.client, call.reserved_bytes, &mut self.sequencer);
         }
@@ -169,7 +169,7 @@ impl Context {
     pub(super) fn catch_up(&mut self, origin: Origin) {
         if self.early_reads.poll_read_index() {
             let call = self.calls.insert(Call::new(origin, State::CatchUp));
-            self.ask(call, SequencerRequest::ReadIndex);
+            self.send_request(call, SequencerRequest::ReadIndex);
         }
     }
 
@@ -196,9 +196,9 @@ impl Context {
 
     /// True if the first of the connection's requests that wait for their turn may begin.
     pub(super) fn has_turn(&self, connection: &mut Connection) -> bool {
-        let first = connection.long_answers.waiting.front();
+        let first = connection.long_responses.waiting.front();
         let Some(call) = first.and_then(|key| self.calls.get(*key)) else { return false };
-        let weight = if call.origin.rpc.row().class.is_made_in_one_piece() { LONG_ANSWERS_MAX } else { 1 };
+        let weight = if call.origin.rpc.row().class.is_made_in_one_piece() { LONG_RESPONSES_MAX } else { 1 };
         connection.may_make(weight)
     }
 
@@ -259,7 +259,7 @@ impl Context {
     /// wait for the lock. etcd ends all requests of such clients.
     pub(super) fn end_costly(&mut self, connection: &mut Connection) {
         let is_costly = |key: &&Key| match self.calls.get(**key).map(|call| &call.state) {
-            Some(State::Login(login)) => !login.is_asked(),
+            Some(State::Login(login)) => !login.is_requested(),
             Some(State::Password(_) | State::Contender(_)) => true,
             _ => false,
         };
@@ -278,7 +278,7 @@ impl Context {
         if matches!(call.state, State::Members { .. }) {
             self.sequencer.give_up(key);
         }
-        self.has_abandoned_renewals |= matches!(call.state, State::KeepAlive { unanswered: 1.., .. });
+        self.has_abandoned_renewals |= matches!(call.state, State::KeepAlive { outstanding: 1.., .. });
         if call.waits_for_sequencer() {
             if let State::Contender(contender) = &mut call.state {
                 contender.is_abandoned = true;
@@ -374,7 +374,7 @@ impl Context {
             is_plain: true,
             until_clean: false,
         };
-        self.ask(key, SequencerRequest::Propose(proposal));
+        self.send_request(key, SequencerRequest::Propose(proposal));
     }
 
     /// Handles a reply that no client waits for, because it is about a key that a client has left behind, or
@@ -392,12 +392,12 @@ impl Context {
                 // users or roles rejects the entries that are in flight.
                 let is_lost = matches!(
                     reply,
-                    Reply::Refused(Refusal::TimedOut | Refusal::NotProposed | Refusal::LeaderFailed)
+                    Reply::Rejected(Rejection::TimedOut | Rejection::NotProposed | Rejection::LeaderFailed)
                         | Reply::Applied(Outcome::Failed(ApplyError::Auth(AuthError::AuthOldRevision)))
                 );
                 if is_lost && self.now < withdrawal.until {
                     withdrawal.is_as_in_etcd = false;
-                    let state = std::mem::replace(&mut call.state, State::Asked);
+                    let state = std::mem::replace(&mut call.state, State::Requested);
                     let again = self.calls.insert(Call::new(call.origin, state));
                     self.steps.push_back(again);
                 }

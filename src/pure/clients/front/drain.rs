@@ -18,19 +18,19 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 #[derive(Clone, Copy)]
 pub(super) struct Drain {
     /// How long a client of HTTP/2 has to confirm that it sends no more calls.
-    pub patience: Duration,
+    pub timeout: Duration,
     /// When frozen clients are looked for; never in a cluster.
     pub check_at: Option<Monotonic>,
 }
 
 impl Drain {
     pub(crate) fn new(is_alone: bool, now: Monotonic) -> Drain {
-        let patience = if is_alone {
+        let timeout = if is_alone {
             Duration::from_millis(DRAIN_IDLE_MILLISECONDS)
         } else {
             Duration::from_secs(DRAIN_SECONDS)
         };
-        Drain { patience, check_at: is_alone.then_some(now + CHECK_INTERVAL) }
+        Drain { timeout, check_at: is_alone.then_some(now + CHECK_INTERVAL) }
     }
 
     /// True if it is time to look for frozen clients. The next time is set then.

@@ -123,9 +123,9 @@ fn handle(scope: &mut ConnectionScope<'_>, event: SessionEvent) {
                 &if is_planned { status::CONTEXT_CANCELED } else { status::CONTEXT_DEADLINE },
             );
         }
-        SessionEvent::Room { stream } => {
+        SessionEvent::Writable { stream } => {
             if let Some(call) = scope.connection.calls.get(&stream).copied() {
-                run::handle_room(scope, call);
+                run::handle_space(scope, call);
             }
         }
         SessionEvent::Undone { .. } => {}
@@ -156,7 +156,7 @@ fn may_see_usage(
         }
         // A local address proves nothing here: a scraper may be behind a relay, or unable to open the client
         // socket. And where the keys need a certificate, so do their names.
-        if !view.auth.is_enabled() || context.config.asks_certificates && !connection.peer.is_encrypted {
+        if !view.auth.is_enabled() || context.config.requests_certificates && !connection.peer.is_encrypted {
             return false;
         }
     }
@@ -231,10 +231,10 @@ fn check(rpc: Rpc, meta: &Meta, view: &View, leaderless: Leaderless) -> Result<(
         return Err(status::INVALID_CLIENT_API_VERSION);
     }
     // A learner serves ranges only if they are serializable, which is checked later.
-    if view.refuses_clients() && rpc.row().served_by == ServedBy::Voters {
-        return Err(run::learner_refusal(view, meta));
+    if view.rejects_clients() && rpc.row().served_by == ServedBy::Voters {
+        return Err(run::learner_rejection(view, meta));
     }
-    if meta.require_leader && view.leader == 0 && leaderless.refuses() {
+    if meta.require_leader && view.leader == 0 && leaderless.rejects() {
         return Err(status::NO_LEADER);
     }
     if view.is_left_behind && rpc == Rpc::Watch {

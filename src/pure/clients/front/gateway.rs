@@ -34,30 +34,30 @@ pub(super) fn begin(
     now: Monotonic,
 ) {
     let session = &mut scope.connection.session;
-    let mut refuse = |status, more: &[(&str, &str)], body: Bytes| {
+    let mut reject = |status, more: &[(&str, &str)], body: Bytes| {
         let fields = fields.iter().map(|(name, value)| (*name, &value[..]));
         session.respond(now, stream, status, &fields.chain(more.iter().copied()).collect::<Vec<_>>(), body);
     };
     let has_name = scope.connection.peer.common_name.as_ref().is_some_and(|name| !name.is_empty());
     if has_name && scope.view.auth.is_enabled() {
-        return refuse(400, &[TEXT], Bytes::from_static(NAME_IGNORED.as_bytes()));
+        return reject(400, &[TEXT], Bytes::from_static(NAME_IGNORED.as_bytes()));
     }
     let config = &scope.context.config;
     if is_upgrade(request) {
-        let has_certificate = scope.connection.peer.is_encrypted && config.asks_certificates;
+        let has_certificate = scope.connection.peer.is_encrypted && config.requests_certificates;
         return match socket::open(request, config.access.page(request), has_certificate) {
             Ok(opened) => begin_socket(session, stream, opened, config.session.message_bytes_max),
             Err(status) => {
                 let text = format!("{}\n", reason(status));
                 let more = [TEXT, ("Sec-Websocket-Version", "13"), ("X-Content-Type-Options", "nosniff")];
-                refuse(status, &more, Bytes::from(text));
+                reject(status, &more, Bytes::from(text));
             }
         };
     }
     match gateway::begin(request, config.session.message_bytes_max) {
         Err((http, status)) => {
             let text = gateway::status(status.code, &status.text);
-            refuse(http, &[("Content-Type", "application/json")], Bytes::from(text));
+            reject(http, &[("Content-Type", "application/json")], Bytes::from(text));
         }
         Ok(gateway::Begun { rpc, meta, timeout, messages }) => {
             let Resolved::Rpc { route, kind } = resolve(rpc.row().path.as_bytes()) else {

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use super::calls::Calls;
 use crate::watch::Hub;
-use etchd_stdx::limits::memory::{GROWTH_BYTES_PER_NANOSECOND_MAX, LARGE_ANSWER_BYTES_MIN};
+use etchd_stdx::limits::memory::{GROWTH_BYTES_PER_NANOSECOND_MAX, LARGE_RESPONSE_BYTES_MIN};
 use etchd_stdx::slab::Key;
 use etchd_stdx::time::Monotonic;
 
@@ -35,9 +35,9 @@ impl Headroom {
         if now < self.safe_until {
             return Vec::new();
         }
-        let list = calls.largest_list(LARGE_ANSWER_BYTES_MIN);
+        let list = calls.largest_list(LARGE_RESPONSE_BYTES_MIN);
         let for_events = hub.bytes_to_finish();
-        if list.is_none() && for_events < LARGE_ANSWER_BYTES_MIN {
+        if list.is_none() && for_events < LARGE_RESPONSE_BYTES_MIN {
             return Vec::new();
         }
         let left = measure().saturating_sub(for_events as u64);
@@ -48,7 +48,7 @@ impl Headroom {
             // A list goes first, because its client can ask for it in pages.
             Some(list) => vec![list],
             None => {
-                let streams = hub.streams_awaiting(LARGE_ANSWER_BYTES_MIN);
+                let streams = hub.streams_awaiting(LARGE_RESPONSE_BYTES_MIN);
                 let awaits = |stream| streams.contains(&stream);
                 calls
                     .iter()

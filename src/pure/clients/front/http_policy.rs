@@ -194,11 +194,11 @@ mod tests {
         }
     }
 
-    fn ask(access: &Access, method: &str, target: &str, fields: &[(&str, &str)]) -> (AllowedOrigin, String) {
-        ask_by(access, false, method, target, fields)
+    fn send_request(access: &Access, method: &str, target: &str, fields: &[(&str, &str)]) -> (AllowedOrigin, String) {
+        query_by(access, false, method, target, fields)
     }
 
-    fn ask_by(
+    fn query_by(
         access: &Access,
         is_encrypted: bool,
         method: &str,
@@ -223,11 +223,11 @@ mod tests {
             ("http://127.0.0.1:2379//health", "/health"),
             ("/\u{e9}//x", "/%C3%A9/x"),
         ] {
-            let said = ask(&Access::default(), "GET", target, &[]).1;
+            let said = send_request(&Access::default(), "GET", target, &[]).1;
             assert_eq!(said, format!("Moved({location:?})"), "{target}");
         }
         for target in ["/", "/v3/kv/range", "/v3/", "/health?a=//", "/a..b/...", "*", "/%2e%2e/x"] {
-            assert_eq!(ask(&Access::default(), "GET", target, &[]).1, "served", "{target}");
+            assert_eq!(send_request(&Access::default(), "GET", target, &[]).1, "served", "{target}");
         }
     }
 
@@ -242,7 +242,7 @@ mod tests {
         for origin in
             ["https://a.example", "https://a.example:443", "http://b.example", "https://c.example:80"]
         {
-            assert_eq!(ask(&access, "GET", "/", &[("origin", origin)]).0.as_deref(), Some(origin));
+            assert_eq!(send_request(&access, "GET", "/", &[("origin", origin)]).0.as_deref(), Some(origin));
             assert_eq!(
                 (page(&access, origin), page(&Access::default(), origin)),
                 (Page::Trusted, Page::Anonymous)
@@ -251,7 +251,7 @@ mod tests {
         for origin in
             ["http://a.example", "https://a.example:8443", "https://c.example", "http://h:2", "null", ""]
         {
-            assert_eq!(ask(&access, "GET", "/", &[("origin", origin)]).0, None);
+            assert_eq!(send_request(&access, "GET", "/", &[("origin", origin)]).0, None);
             assert_eq!(page(&access, origin), Page::Foreign, "{origin}");
         }
         assert_eq!(
@@ -268,7 +268,7 @@ mod tests {
             hosts: these(&["ok.example", "::1", "127.0.0.1"]),
         };
         for host in ["ok.example", "ok.example:99", "[::1]:2379", "127.0.0.1:1"] {
-            assert_eq!(ask(&access, "GET", "/", &[("host", host)]), (None, "served".to_owned()), "{host}");
+            assert_eq!(send_request(&access, "GET", "/", &[("host", host)]), (None, "served".to_owned()), "{host}");
         }
         for (host, name) in [
             ("evil:1", "evil"),
@@ -278,18 +278,18 @@ mod tests {
             ("OK.example", "OK.example"),
         ] {
             let fields = [("host", host), ("origin", "http://a.example:80")];
-            assert_eq!(ask(&access, "OPTIONS", "//", &fields), (None, format!("Host({name:?})")), "{host}");
-            assert_eq!(ask_by(&access, true, "GET", "/", &fields).1, "served", "by TLS");
+            assert_eq!(send_request(&access, "OPTIONS", "//", &fields), (None, format!("Host({name:?})")), "{host}");
+            assert_eq!(query_by(&access, true, "GET", "/", &fields).1, "served", "by TLS");
         }
-        let origin = |origin| ask(&access, "OPTIONS", "//", &[("host", "ok.example"), ("origin", origin)]);
+        let origin = |origin| send_request(&access, "OPTIONS", "//", &[("host", "ok.example"), ("origin", origin)]);
         assert_eq!(
             origin("http://a.example:80"),
             (Some("http://a.example:80".to_owned()), "Preflight".to_owned())
         );
         assert_eq!(origin("https://a.example"), (None, "Preflight".to_owned()));
-        assert_eq!(ask(&Access::default(), "GET", "/", &[]).0.as_deref(), Some("*"));
+        assert_eq!(send_request(&Access::default(), "GET", "/", &[]).0.as_deref(), Some("*"));
         // An empty --host-whitelist lets nobody in.
         let nobody = Access { hosts: these(&[""]), ..Access::default() };
-        assert_eq!(ask(&nobody, "GET", "/", &[("host", "a")]).1, "Host(\"a\")");
+        assert_eq!(send_request(&nobody, "GET", "/", &[("host", "a")]).1, "Host(\"a\")");
     }
 }

@@ -10,7 +10,7 @@ use super::peer::Peer;
 use etchd_protocol::session::Meta;
 use etchd_sequencer::node::View;
 use etchd_state::auth::{Auth, Caller, PasswordHash};
-use etchd_state::credentials::USE_TOLD_AFTER;
+use etchd_state::credentials::USE_REPORTED_AFTER;
 use etchd_state::credentials::jwt::Jwt;
 use etchd_stdx::time::Monotonic;
 use etchd_stdx::types::LogIndex;
@@ -121,7 +121,7 @@ enum TokenKind {
         /// The number of tokens that had ended when this one was looked up.
         ended: u64,
         /// The time at which the sequencer was last told that the token is used.
-        told_at: Monotonic,
+        reported_at: Monotonic,
     },
     /// The token contains all information, and its signature was verified.
     Signed {
@@ -225,9 +225,9 @@ impl Authenticator {
         };
         let revision = match &mut known.kind {
             TokenKind::Signed { revision, .. } => *revision,
-            TokenKind::Simple { token, told_at, .. } => {
-                if !is_known || now.since(*told_at) >= USE_TOLD_AFTER {
-                    *told_at = now;
+            TokenKind::Simple { token, reported_at, .. } => {
+                if !is_known || now.since(*reported_at) >= USE_REPORTED_AFTER {
+                    *reported_at = now;
                     self.tokens_used.push(Arc::clone(token));
                 }
                 view.auth.revision()
@@ -252,7 +252,7 @@ impl Authenticator {
         } else {
             let (token, user) = view.tokens.find(token)?;
             let ended = view.tokens.ended();
-            (Arc::clone(user), TokenKind::Simple { token: Arc::clone(token), ended, told_at: now })
+            (Arc::clone(user), TokenKind::Simple { token: Arc::clone(token), ended, reported_at: now })
         };
         Some(KnownToken { text: Arc::clone(text), user, kind })
     }

@@ -42,7 +42,7 @@ impl Leaderless {
     }
 
     /// True if requests that require a leader do not wait for one any more.
-    pub(super) fn refuses(self) -> bool {
+    pub(super) fn rejects(self) -> bool {
         matches!(self, Leaderless::Until(_) | Leaderless::Ended(_))
     }
 

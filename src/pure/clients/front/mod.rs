@@ -69,7 +69,7 @@ use sequencer::SequencerLink;
 
 use crate::watch;
 use etchd_protocol::session::{Bound, HttpRequest, ResetCode, Transmit};
-use etchd_sequencer::node::{FromSequencer, Install, Refusal, ToSequencer, View};
+use etchd_sequencer::node::{FromSequencer, Install, Rejection, ToSequencer, View};
 use etchd_state::api::status::{self, Status};
 use etchd_state::credentials::{CredentialJob, CredentialResult};
 use etchd_state::usage::{LogLoad, ProcessorWaits};
@@ -174,7 +174,7 @@ impl Front {
         unix_seconds: impl FnOnce() -> u64,
         cpu_time: impl FnOnce() -> Duration,
         waits: impl FnOnce() -> ProcessorWaits,
-        room_for_answers: impl FnOnce() -> u64,
+        response_budget: impl FnOnce() -> u64,
         now: Monotonic,
     ) {
         if self.context.config.jwt.is_some() {
@@ -182,10 +182,10 @@ impl Front {
         }
         self.context.scheduler.read_clocks(cpu_time, waits, now);
         let Context { calls, watches, .. } = &self.context;
-        let ending = self.headroom.calls_to_end(calls, &watches.hub, room_for_answers, now);
+        let ending = self.headroom.calls_to_end(calls, &watches.hub, response_budget, now);
         if !ending.is_empty() {
             self.set_time(now);
-            self.end_streams(ending, &status::NO_MEMORY_FOR_ANSWER);
+            self.end_streams(ending, &status::NO_MEMORY_FOR_RESPONSE);
         }
     }
 
@@ -199,9 +199,9 @@ impl Front {
         }
         self.context.recorder.slow_log.threshold = view.settings.slow_request;
         self.context.recorder.slow_log.has_whole_keys = view.settings.access_log.has_whole_keys;
-        let room = view.room_for_requests / self.context.config.shards;
-        self.context.sequencer.set_room(room);
-        self.context.watches.hub.set_queues_bytes_max(room.min(self.context.config.hub.queues_bytes_max));
+        let space = view.request_budget / self.context.config.shards;
+        self.context.sequencer.set_space(space);
+        self.context.watches.hub.set_queues_bytes_max(space.min(self.context.config.hub.queues_bytes_max));
         self.context.limits_memory = view.settings.client_limits.bytes.is_some();
         let request_units = self.context.scheduler.units_of_turn();
         self.context.scheduler.begin_turn(view, &self.context.config.board, now);
@@ -301,7 +301,7 @@ impl Front {
             Victim::Stream(_, stream) => self.visit(key, |context, connection| {
                 connection.session.reset(stream, ResetCode::Internal);
                 if let Some(call) = connection.calls.remove(&stream) {
-                    context.give_up(connection, call, &status::NO_MEMORY_FOR_ANSWER);
+                    context.give_up(connection, call, &status::NO_MEMORY_FOR_RESPONSE);
                 }
             }),
             Victim::Connection(_) => self.close(key, None),
@@ -390,17 +390,17 @@ impl Front {
     pub fn is_awaited(&mut self, origin: HttpOrigin) -> bool {
         let connection = self.connections.get_mut(origin.connection);
         connection
-            .is_some_and(|connection| !connection.ended && connection.session.is_unanswered(origin.stream))
+            .is_some_and(|connection| !connection.ended && connection.session.is_outstanding(origin.stream))
     }
 
     /// Begins a graceful stop: open requests are finished, and no new ones begin. A member that `is_alone`
     /// waits less long.
     pub fn drain(&mut self, is_alone: bool, now: Monotonic) {
-        let Drain { patience, .. } = *self.drain.insert(Drain::new(is_alone, now));
+        let Drain { timeout, .. } = *self.drain.insert(Drain::new(is_alone, now));
         self.context.is_draining = true;
         let keys: Vec<Key> = self.connections.iter().map(|connection| connection.key).collect();
         for key in keys {
-            self.visit(key, |_, connection| connection.session.go_away_graceful(now, patience));
+            self.visit(key, |_, connection| connection.session.go_away_graceful(now, timeout));
         }
         // Streams that do not end by themselves are ended now.
         let calls = self.context.calls.iter();
@@ -426,8 +426,8 @@ impl Front {
         let client = self.context.scheduler.shares.join(None, &peer, &config.board, now);
         let connection = Connection::new(key, serves, peer, client, config.session, config.seed, now);
         self.connections.insert(Box::new(connection));
-        if let Some(Drain { patience, .. }) = self.drain {
-            self.visit(key, |_, connection| connection.session.go_away_graceful(now, patience));
+        if let Some(Drain { timeout, .. }) = self.drain {
+            self.visit(key, |_, connection| connection.session.go_away_graceful(now, timeout));
         }
         while let Some(late) = self.connections.poll_late_handshake(now) {
             self.close(late, Some(Bound::Handshakes));
@@ -478,7 +478,7 @@ impl Front {
             connection.is_sending = false;
             connection.oversized_send = 0;
             // Below this bound the pressure holds no call back.
-            if connection.held_bytes > limits::account::ANSWERS_BYTES_MAX {
+            if connection.held_bytes > limits::account::RESPONSES_BYTES_MAX {
                 context.set_pressure(connection, shared, view);
             }
             context.recorder.sent(connection, now);
@@ -603,13 +603,13 @@ impl Front {
             || scheduler.has_input(sequencer)
     }
 
-    /// The next HTTP request. The answer goes to [`Front::answer_http`].
+    /// The next HTTP request. The answer goes to [`Front::respond_http`].
     pub fn poll_http(&mut self) -> Option<(HttpOrigin, HttpRequest)> {
         self.context.http.pop_front()
     }
 
     /// Answers an HTTP request.
-    pub fn answer_http(
+    pub fn respond_http(
         &mut self,
         origin: HttpOrigin,
         now: Monotonic,
@@ -666,7 +666,7 @@ impl Front {
     }
 
     /// The next result of [`Front::begin_read_index`]. Results come in the order of the calls.
-    pub fn poll_read_index(&mut self) -> Option<Result<(), Refusal>> {
+    pub fn poll_read_index(&mut self) -> Option<Result<(), Rejection>> {
         self.context.sequencer.poll_read_index()
     }
 

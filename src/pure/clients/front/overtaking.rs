@@ -23,7 +23,7 @@ use etchd_stdx::time::Monotonic;
 pub(super) fn is_needed(ConnectionScope { context, connection, view }: &ConnectionScope<'_>) -> bool {
     view.leader == 0
         || connection.renews_leases
-            && !context.scheduler.shares.has_room(connection.client, &context.sequencer)
+            && !context.scheduler.shares.has_space(connection.client, &context.sequencer)
 }
 
 /// The next event that may overtake. It may take a credit, as an urgent request does.
@@ -40,7 +40,7 @@ pub(super) fn poll(
         view.leader == 0
             && (meta.require_leader || needs_no_leader(Rpc::ALL[usize::from(route)], message, ops_max))
     };
-    while context.scheduler.shares.has_room_for_urgent(connection.client, &context.sequencer) {
+    while context.scheduler.shares.has_space_for_urgent(connection.client, &context.sequencer) {
         let event = connection.session.poll_overtaking(may_overtake);
         if event.is_some() || !connection.session.handle_unread(now) {
             return event;

@@ -30,7 +30,7 @@ pub(super) fn begin(to: &mut Responder<'_>, state: State, meta: Meta, message: &
         _ if call.has_no_turn && call.state.is_unsent() => {
             to.wait_for_turn(meta, message.clone());
         }
-        Slice::More | Slice::NoRoom | Slice::Deferred | Slice::Fetch(_) => {
+        Slice::More | Slice::NoSpace | Slice::Deferred | Slice::Fetch(_) => {
             to.scope().keep_read(call, slice);
         }
     }
@@ -51,6 +51,6 @@ pub(super) fn resume(scope: &mut ConnectionScope<'_>, mut call: Call, work: &mut
             scope.connection.release(&mut call);
             scope.context.recorder.retire(&mut call, &mut scope.context.calls);
         }
-        Slice::More | Slice::NoRoom | Slice::Deferred | Slice::Fetch(_) => scope.keep_read(call, slice),
+        Slice::More | Slice::NoSpace | Slice::Deferred | Slice::Fetch(_) => scope.keep_read(call, slice),
     }
 }

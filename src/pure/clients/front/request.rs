@@ -30,7 +30,7 @@ use etchd_state::apply::status_of;
 use etchd_state::auth::Caller;
 use etchd_state::credentials::CredentialJob;
 use etchd_stdx::limits;
-use etchd_stdx::limits::account::{HEAD_START_MILLISECONDS, LONG_ANSWERS_MAX};
+use etchd_stdx::limits::account::{HEAD_START_MILLISECONDS, LONG_RESPONSES_MAX};
 use etchd_stdx::slab::Key;
 use etchd_stdx::types::Revision;
 use etchd_store::mvcc::RecordRef;
@@ -61,7 +61,7 @@ impl ConnectionScope<'_> {
             Slice::More => self.context.calls.read_in_turn(key),
             Slice::Deferred => self.connection.deferred.push_back(key),
             Slice::Fetch(fetch) => self.context.calls.fetch_for(key, fetch),
-            Slice::NoRoom | Slice::Done => {}
+            Slice::NoSpace | Slice::Done => {}
         }
     }
 }
@@ -260,8 +260,8 @@ impl<'a> DerefMut for Admitted<'_, 'a> {
 
 impl Admitted<'_, '_> {
     /// Answers a unary RPC.
-    pub(super) fn answer(self, message: &impl Encode) -> Handled {
-        self.responder.answer(message);
+    pub(super) fn respond(self, message: &impl Encode) -> Handled {
+        self.responder.respond(message);
         Handled(Next::Nothing)
     }
 
@@ -281,31 +281,31 @@ impl Admitted<'_, '_> {
     }
 
     /// Passes a question to the sequencer. Its reply goes to a new call with this state.
-    pub(super) fn ask(self, ask: SequencerRequest, state: State) -> Handled {
+    pub(super) fn send_request(self, request: SequencerRequest, state: State) -> Handled {
         let call = self.responder.call(state);
-        self.responder.context.ask(call, ask);
+        self.responder.context.send_request(call, request);
         Handled(Next::Nothing)
     }
 
     /// Passes a question to the sequencer. Its reply goes to a new call, whose state gets the admission so
     /// that the request can go on with it.
-    pub(super) fn ask_for(self, ask: SequencerRequest, state: impl FnOnce(Admission) -> State) -> Handled {
+    pub(super) fn request_for(self, request: SequencerRequest, state: impl FnOnce(Admission) -> State) -> Handled {
         let call = self.responder.call(state(self.admission));
-        self.responder.context.ask(call, ask);
+        self.responder.context.send_request(call, request);
         Handled(Next::Nothing)
     }
 
     /// Asks the sequencer for a change of the members. If the client cancels its call before a leader has the
     /// change, the change is given up.
-    pub(super) fn ask_for_change(self, ask: SequencerRequest, member: u64) -> Handled {
+    pub(super) fn request_change(self, request: SequencerRequest, member: u64) -> Handled {
         let call = self.responder.open_call(State::Members { changed: member });
-        self.responder.context.ask(call, ask);
+        self.responder.context.send_request(call, request);
         Handled(Next::Nothing)
     }
 
     /// Proposes an entry. Its outcome is the answer.
     pub(super) fn propose(self, proposal: Proposal) -> Handled {
-        self.ask(SequencerRequest::Propose(proposal), State::Asked)
+        self.send_request(SequencerRequest::Propose(proposal), State::Requested)
     }
 
     /// Like [`Admitted::propose`], and counts `response_bytes` against the in-flight limit until the reply
@@ -314,33 +314,33 @@ impl Admitted<'_, '_> {
     pub(super) fn propose_reserving(self, proposal: Proposal, response_bytes: usize) -> Handled {
         let Responder { context, origin, .. } = self.responder;
         let call =
-            context.calls.insert(Call { reserved_bytes: response_bytes, ..Call::new(*origin, State::Asked) });
-        context.ask(call, SequencerRequest::Propose(proposal));
+            context.calls.insert(Call { reserved_bytes: response_bytes, ..Call::new(*origin, State::Requested) });
+        context.send_request(call, SequencerRequest::Propose(proposal));
         Handled(Next::Nothing)
     }
 
     /// Proposes an entry for a call that the client can cancel, and whose state gets the admission.
     pub(super) fn propose_for(self, proposal: Proposal, state: impl FnOnce(Admission) -> State) -> Handled {
         let call = self.responder.open_charged_call(state(self.admission));
-        self.responder.context.ask(call, SequencerRequest::Propose(proposal));
+        self.responder.context.send_request(call, SequencerRequest::Propose(proposal));
         Handled(Next::Nothing)
     }
 
-    /// Like [`Admitted::ask_for`], for an answer that may be long and is made in one piece. The request waits
+    /// Like [`Admitted::request_for`], for an answer that may be long and is made in one piece. The request waits
     /// until its connection has no other long answer. The next ones wait for it, but only for a limited time,
     /// because a request that is lost with its leader is answered late.
-    pub(super) fn ask_alone(self, ask: SequencerRequest, state: impl FnOnce(Admission) -> State) -> Handled {
+    pub(super) fn query_alone(self, request: SequencerRequest, state: impl FnOnce(Admission) -> State) -> Handled {
         let Responder { context, connection, origin, .. } = self.responder;
         debug_assert!(origin.rpc.row().class.is_made_in_one_piece());
-        if !connection.may_make(LONG_ANSWERS_MAX) {
+        if !connection.may_make(LONG_RESPONSES_MAX) {
             return Handled(Next::WaitForTurn);
         }
-        let call = Call { weight: LONG_ANSWERS_MAX, ..Call::new(*origin, state(self.admission)) };
+        let call = Call { weight: LONG_RESPONSES_MAX, ..Call::new(*origin, state(self.admission)) };
         let key = context.calls.insert(call);
         let until = context.now + Duration::from_millis(HEAD_START_MILLISECONDS);
-        connection.long_answers.weight += LONG_ANSWERS_MAX;
-        connection.long_answers.alone = Some((key, until));
-        context.ask(key, ask);
+        connection.long_responses.weight += LONG_RESPONSES_MAX;
+        connection.long_responses.alone = Some((key, until));
+        context.send_request(key, request);
         Handled(Next::Nothing)
     }
 
@@ -367,8 +367,8 @@ impl Admitted<'_, '_> {
     ) -> Result<Proposal, Status> {
         let proposal = self.entry(cost, encode);
         let alarms = &self.responder.view.alarms;
-        let refusal = if cost > 0 { alarms.refuse_more() } else { alarms.refuse_change() };
-        if let Some(error) = refusal
+        let rejection = if cost > 0 { alarms.reject_more() } else { alarms.reject_change() };
+        if let Some(error) = rejection
             && self.responder.view.local_read_ok
         {
             return Err(status_of(error));
@@ -440,21 +440,21 @@ impl<'a> Responder<'a> {
     }
 
     /// Records a complete response of so many bytes, of which `recorded` were recorded as parts before.
-    pub(super) fn record_answer(&mut self, bytes: usize, recorded: usize) {
+    pub(super) fn record_response(&mut self, bytes: usize, recorded: usize) {
         self.context.recorder.ended(&self.origin, self.connection, &Status::OK, bytes, self.context.now);
-        self.context.recorder.answered(&self.origin, 1, bytes - recorded);
+        self.context.recorder.note_response(&self.origin, 1, bytes - recorded);
     }
 
     /// Answers a unary RPC with a small message.
-    pub(super) fn answer(&mut self, message: &impl Encode) {
+    pub(super) fn respond(&mut self, message: &impl Encode) {
         let bytes = encode_small(message);
-        self.record_answer(bytes.len(), 0);
+        self.record_response(bytes.len(), 0);
         self.connection.session.send_unary(self.origin.stream, &bytes);
     }
 
     /// Answers a unary RPC with a message that may have records.
-    pub(super) fn answer_body(&mut self, body: Body) {
-        self.record_answer(body.message_len(), 0);
+    pub(super) fn response_body(&mut self, body: Body) {
+        self.record_response(body.message_len(), 0);
         let (stream, session) = (self.origin.stream, &mut self.connection.session);
         // A longer message is not worth a copy.
         match body.contiguous().filter(|bytes| bytes.len() <= limits::response::PART_BYTES) {
@@ -468,14 +468,14 @@ impl<'a> Responder<'a> {
     /// Sends a small message of a stream.
     pub(super) fn send(&mut self, message: &impl Encode) {
         let bytes = encode_small(message);
-        self.context.recorder.answered(&self.origin, 1, bytes.len());
+        self.context.recorder.note_response(&self.origin, 1, bytes.len());
         self.connection.session.send_message(self.origin.stream, &bytes);
     }
 
     /// Sends a message of a stream that may have records.
     pub(super) fn send_body(&mut self, body: Body) {
         let (pieces, bytes) = body.finish();
-        self.context.recorder.answered(&self.origin, 1, bytes);
+        self.context.recorder.note_response(&self.origin, 1, bytes);
         let pieces = pieces.into_iter().map(session_piece).collect();
         self.connection.session.send_message_pieces(self.origin.stream, pieces);
     }
@@ -483,7 +483,7 @@ impl<'a> Responder<'a> {
     /// Sends a part of a message whose length was announced.
     pub(super) fn append_body(&mut self, body: Body) {
         let (pieces, bytes) = body.finish();
-        self.context.recorder.answered(&self.origin, 0, bytes);
+        self.context.recorder.note_response(&self.origin, 0, bytes);
         let pieces = pieces.into_iter().map(session_piece).collect();
         self.connection.session.append_pieces(self.origin.stream, pieces);
     }
@@ -522,7 +522,7 @@ impl<'a> Responder<'a> {
         let Context { watches, recorder, now, .. } = &mut *self.context;
         let stream = watches.open(*now);
         watches.hub.create(stream, watch, Ok(()), &self.view.kv);
-        recorder.counters.bounds_reached[Bound::Watches as usize] += watches.hub.drain_refused();
+        recorder.counters.bounds_reached[Bound::Watches as usize] += watches.hub.drain_rejected();
         stream
     }
 
@@ -539,9 +539,9 @@ impl<'a> Responder<'a> {
 
     /// Waits until the client has room on the request's stream. If the client has cancelled the stream, the
     /// request ends here, because no event will come for it.
-    pub(super) fn wait_for_room(&mut self) -> Slice {
-        if self.connection.session.want_room(self.origin.stream) {
-            return Slice::NoRoom;
+    pub(super) fn wait_for_space(&mut self) -> Slice {
+        if self.connection.session.want_space(self.origin.stream) {
+            return Slice::NoSpace;
         }
         self.end(&status::CONTEXT_CANCELED);
         Slice::Done
@@ -550,7 +550,7 @@ impl<'a> Responder<'a> {
     /// Lets a request wait for its turn among the connection's long answers.
     pub(super) fn wait_for_turn(&mut self, meta: Meta, message: Bytes) {
         let call = self.open_charged_call(State::Waiting { message, meta });
-        self.connection.long_answers.waiting.push_back(call);
+        self.connection.long_responses.waiting.push_back(call);
     }
 }
 

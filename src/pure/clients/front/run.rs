@@ -53,22 +53,22 @@ pub(super) fn begin(request: &mut Request<'_>) {
         let may_catch_up = revision > view.kv.revision() && view.leader != 0 && !view.is_left_behind;
         return if may_catch_up { wait_for_revision(request) } else { run(request) };
     }
-    if view.refuses_clients() && freshness == Freshness::Linearizable {
-        let refusal = learner_refusal(view, &request.meta);
-        return request.without_admission().end(&refusal);
+    if view.rejects_clients() && freshness == Freshness::Linearizable {
+        let rejection = learner_rejection(view, &request.meta);
+        return request.without_admission().end(&rejection);
     }
     let meta = std::mem::take(&mut request.meta);
     let mut call = Call::new(origin, State::ReadIndex { message: message.clone(), meta });
     let ConnectionScope { context, connection, .. } = request.scope();
     connection.charge(&mut call);
     let key = context.calls.insert(call);
-    context.ask(key, SequencerRequest::ReadIndex);
+    context.send_request(key, SequencerRequest::ReadIndex);
 }
 
 /// How a learner refuses a request. A shadow stays in the list of members for days, and clients of the
 /// gateway, such as Patroni, leave a member only after `Unavailable`. etcd's client for gRPC tries another
 /// member only after the usual refusal.
-pub(super) fn learner_refusal(view: &View, meta: &Meta) -> Status {
+pub(super) fn learner_rejection(view: &View, meta: &Meta) -> Status {
     if view.verdict.is_some() && meta.is_json {
         status::LEARNER_UNAVAILABLE
     } else {
@@ -164,7 +164,7 @@ pub(super) fn take_message(scope: &mut ConnectionScope<'_>, stream: Key, message
     connection.charge(&mut call);
     let key = context.calls.insert(call);
     context.calls.get_mut(stream).expect("it was found above").messages_waiting += 1;
-    context.ask(key, SequencerRequest::ReadIndex);
+    context.send_request(key, SequencerRequest::ReadIndex);
 }
 
 /// Handles a message that has waited for ReadIndex. If ReadIndex failed and the token may still be a good
@@ -175,8 +175,8 @@ fn resume_with_message(scope: &mut ConnectionScope<'_>, stream: Key, message: &B
     call.messages_waiting -= 1;
     let (is_last, id) = (call.messages_waiting == 0, call.origin.stream);
     let mut request = stream_request(scope, stream, message);
-    if let (Reply::Refused(refusal), true) = (reply, request.is_ahead()) {
-        return scope.context.end_stream(scope.connection, stream, &refusal.status());
+    if let (Reply::Rejected(rejection), true) = (reply, request.is_ahead()) {
+        return scope.context.end_stream(scope.connection, stream, &rejection.status());
     }
     handle_message(&mut request, stream);
     if is_last && scope.connection.session.release_messages(id) {
@@ -251,13 +251,13 @@ pub(super) fn begin_with_leader(scope: &mut ConnectionScope<'_>) {
 /// Runs the requests of a connection that wait for their turn, as long as there is room and the turn has work
 /// left for them.
 pub(super) fn run_waiting(scope: &mut ConnectionScope<'_>) {
-    while let Some(key) = scope.connection.long_answers.waiting.front().copied() {
+    while let Some(key) = scope.connection.long_responses.waiting.front().copied() {
         let may_go_on = scope.context.calls.get(key).is_none()
             || scope.context.has_turn(scope.connection) && scope.context.may_work(scope.connection);
         if !may_go_on {
             return;
         }
-        scope.connection.long_answers.waiting.pop_front();
+        scope.connection.long_responses.waiting.pop_front();
         let Some(mut call) = scope.context.calls.remove(key) else { continue };
         scope.connection.take_up(&mut call);
         let State::Waiting { message, meta } = call.state else {
@@ -269,10 +269,10 @@ pub(super) fn run_waiting(scope: &mut ConnectionScope<'_>) {
 
 /// Ends the time for which the connection's other requests wait for an answer that is made in one piece.
 pub(super) fn end_late_turn(scope: &mut ConnectionScope<'_>, now: Monotonic) {
-    let long_answers = &mut scope.connection.long_answers;
-    let late = long_answers.alone.take_if(|(_, until)| *until <= now);
+    let long_responses = &mut scope.connection.long_responses;
+    let late = long_responses.alone.take_if(|(_, until)| *until <= now);
     if let Some(call) = late.and_then(|(key, _)| scope.context.calls.get_mut(key)) {
-        long_answers.weight -= std::mem::take(&mut call.weight);
+        long_responses.weight -= std::mem::take(&mut call.weight);
     }
 }
 
@@ -286,12 +286,12 @@ pub(super) fn take_reply(
 ) {
     context.recorder.replied(call, connection.as_deref_mut(), &message, context.now);
     let FromSequencer { reply, units, .. } = message;
-    context.sequencer.answered(call.outstanding_bytes);
+    context.sequencer.note_response(call.outstanding_bytes);
     if call.reserved_bytes > 0 {
         context.scheduler.shares.release(call.origin.client, call.reserved_bytes, &mut context.sequencer);
     }
     let took = context.now.0.saturating_sub(call.origin.begun.0);
-    context.scheduler.answered(call.origin.client, call.outstanding_bytes, took, units);
+    context.scheduler.note_response(call.origin.client, call.outstanding_bytes, took, units);
     if context.handle_late_reply(call, &reply) {
         if let Some(connection) = connection
             && call.charged_bytes > 0
@@ -302,7 +302,7 @@ pub(super) fn take_reply(
     }
     // Only proposals have a payload.
     let is_proposal = call.outstanding_bytes > 0;
-    let is_lost = matches!(&reply, Reply::Refused(refusal) if refusal.is_loss());
+    let is_lost = matches!(&reply, Reply::Rejected(rejection) if rejection.is_loss());
     let mut has_client = false;
     if let Some(connection) = connection {
         has_client = !connection.take_given_up(call.origin.stream);
@@ -316,14 +316,14 @@ pub(super) fn take_reply(
 /// Continues a call that has a reply of the sequencer.
 fn handle_reply(scope: &mut ConnectionScope<'_>, call: &mut Call, reply: Reply) {
     if let State::Renewal { lease, of, header } = call.state {
-        return lease::answer_keepalive(scope, of, lease, header, &reply);
+        return lease::respond_to_keepalive(scope, of, lease, header, &reply);
     }
     scope.connection.release(call);
     if matches!(call.state, State::Members { .. }) {
         scope.connection.calls.remove(&call.origin.stream);
     }
     if matches!(call.state, State::Contender(_)) {
-        let State::Contender(contender) = std::mem::replace(&mut call.state, State::Asked) else { return };
+        let State::Contender(contender) = std::mem::replace(&mut call.state, State::Requested) else { return };
         if let Some(call) = steps::handle_reply(scope, call.origin, contender, reply) {
             reads::resume(scope, call, &mut Work::fetching(limits::slice::READ_BEGIN_UNITS));
         }
@@ -335,7 +335,7 @@ fn handle_reply(scope: &mut ConnectionScope<'_>, call: &mut Call, reply: Reply) 
     if let (State::ReadIndex { message, meta }, Reply::ReadIndex) = (&mut call.state, &reply) {
         return run(&mut Request::new(scope.responder(call.origin), std::mem::take(meta), message));
     }
-    services::answer(&mut scope.responder(call.origin), &mut call.state, reply);
+    services::respond(&mut scope.responder(call.origin), &mut call.state, reply);
 }
 
 /// Goes on with a call whose credential job is done.
@@ -348,14 +348,14 @@ pub(super) fn handle_job_done(scope: &mut ConnectionScope<'_>, mut call: Call, r
 }
 
 /// Continues the answers of a call whose stream was full, because the client has room for them again.
-pub(super) fn handle_room(scope: &mut ConnectionScope<'_>, key: Key) {
+pub(super) fn handle_space(scope: &mut ConnectionScope<'_>, key: Key) {
     match scope.context.calls.get(key).map(|call| &call.state) {
         Some(State::Watch { .. }) => services::watch::deliver_and_pace(scope, key),
         Some(State::KeepAlive { .. }) => {
             lease::pace(scope, key);
         }
-        Some(State::Observer(_)) => election::handle_room(scope, key),
-        Some(State::RangeStream(_) | State::Snapshot(_) | State::Answering(_)) => {
+        Some(State::Observer(_)) => election::handle_space(scope, key),
+        Some(State::RangeStream(_) | State::Snapshot(_) | State::Responding(_)) => {
             scope.context.calls.read_in_turn(key);
         }
         _ => {}

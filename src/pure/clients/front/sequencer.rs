@@ -9,7 +9,7 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use etchd_sequencer::node::{Refusal, Reply, SequencerRequest, Ticket, ToSequencer};
+use etchd_sequencer::node::{Rejection, Reply, SequencerRequest, Ticket, ToSequencer};
 use etchd_stdx::limits::request::{PROPOSAL_BYTES_OUTSTANDING_MAX, PROPOSALS_OUTSTANDING_MAX};
 use etchd_stdx::slab::Key;
 
@@ -52,7 +52,7 @@ pub(super) struct SequencerLink {
     /// The requests whose clients have gone, for the next notice.
     given_up: Vec<Ticket>,
     /// Results of [`SequencerLink::begin_read_index`], in the order in which they were asked for.
-    read_indexes: VecDeque<Result<(), Refusal>>,
+    read_indexes: VecDeque<Result<(), Rejection>>,
 }
 
 impl SequencerLink {
@@ -73,13 +73,13 @@ impl SequencerLink {
 
     /// Sends a request for a call, whose key becomes the ticket. Returns the number of bytes that are
     /// outstanding until the reply comes.
-    pub(super) fn ask(&mut self, call: Key, ask: SequencerRequest) -> usize {
-        let bytes = match &ask {
+    pub(super) fn send_request(&mut self, call: Key, request: SequencerRequest) -> usize {
+        let bytes = match &request {
             SequencerRequest::Propose(proposal) => proposal.payload.len(),
             _ => 0,
         };
         self.outstanding.add(bytes);
-        self.requests.push_back(ToSequencer { ticket: self.ticket(call), ask });
+        self.requests.push_back(ToSequencer { ticket: self.ticket(call), request });
         bytes
     }
 
@@ -88,20 +88,20 @@ impl SequencerLink {
     }
 
     /// Sends a request that belongs to no call.
-    fn ask_for_no_call(&mut self, ask: SequencerRequest) {
+    fn send_detached(&mut self, request: SequencerRequest) {
         self.outstanding.add(0);
         let ticket = Ticket { shard: self.shard, request: OF_NO_CALL };
-        self.requests.push_back(ToSequencer { ticket, ask });
+        self.requests.push_back(ToSequencer { ticket, request });
     }
 
     /// Begins to wait for the time when the published view shows everything that any client was told before
     /// this call.
     pub(super) fn begin_read_index(&mut self) {
-        self.ask_for_no_call(SequencerRequest::ReadIndex);
+        self.send_detached(SequencerRequest::ReadIndex);
     }
 
     /// The next result of [`SequencerLink::begin_read_index`].
-    pub(super) fn poll_read_index(&mut self) -> Option<Result<(), Refusal>> {
+    pub(super) fn poll_read_index(&mut self) -> Option<Result<(), Rejection>> {
         self.read_indexes.pop_front()
     }
 
@@ -124,7 +124,7 @@ impl SequencerLink {
             };
             if let Some(notice) = notice {
                 self.is_notifying = true;
-                self.ask_for_no_call(notice);
+                self.send_detached(notice);
             }
         }
         self.requests.pop_front()
@@ -137,16 +137,16 @@ impl SequencerLink {
 
     /// Handles a reply that belongs to no call.
     pub(super) fn handle_reply(&mut self, reply: &Reply) {
-        self.answered(0);
+        self.note_response(0);
         match reply {
             Reply::ReadIndex => self.read_indexes.push_back(Ok(())),
-            Reply::Refused(refusal) => self.read_indexes.push_back(Err(*refusal)),
+            Reply::Rejected(rejection) => self.read_indexes.push_back(Err(*rejection)),
             _ => self.is_notifying = false,
         }
     }
 
     /// Notes that a request with a payload of this many bytes was answered.
-    pub(super) fn answered(&mut self, bytes: usize) {
+    pub(super) fn note_response(&mut self, bytes: usize) {
         self.outstanding.remove(bytes);
     }
 
@@ -161,7 +161,7 @@ impl SequencerLink {
     }
 
     /// Sets the bytes of requests for which the memory has room.
-    pub(super) fn set_room(&mut self, bytes: usize) {
+    pub(super) fn set_space(&mut self, bytes: usize) {
         self.bytes_max = bytes.min(PROPOSAL_BYTES_OUTSTANDING_MAX);
     }
 

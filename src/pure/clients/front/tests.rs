@@ -32,7 +32,7 @@ mod backlog;
 mod blocking;
 mod contests;
 mod early_reads;
-mod entrances;
+mod listeners;
 mod fan_out;
 mod gateway;
 mod headroom;
@@ -57,7 +57,7 @@ fn config() -> Config {
         member_id: 2,
         has_gateway: true,
         access: Arc::default(),
-        asks_certificates: false,
+        requests_certificates: false,
         metrics_expose_names: false,
         monitoring_role: None,
         lease_ttl_seconds_min: 2,
@@ -105,7 +105,7 @@ fn view(store: &mut Store) -> View {
         memory: None,
         spare_memory: u64::MAX,
         full_memory: None,
-        room_for_requests: usize::MAX,
+        request_budget: usize::MAX,
         local_read_ok: true,
         alarms: Alarms::default(),
         hashes: Arc::default(),
@@ -150,7 +150,7 @@ fn call(stream: u32, path: &str, message: &[u8]) -> Vec<u8> {
 /// connection has no room for more meanwhile. Otherwise the cleaner would remove versions that the walk still
 /// needs.
 #[test]
-fn a_chunk_under_way_pins_its_revision() {
+fn a_chunk_in_flight_pins_its_revision() {
     let mut store = Store::new(1);
     let keys = limits::slice::RANGE_UNITS * 5;
     for key in 0..keys {
@@ -174,8 +174,8 @@ fn a_chunk_under_way_pins_its_revision() {
     let connection = keys.insert(());
     front.handle_accepted(connection, 0, Peer::default(), now);
     front.handle_bytes(connection, &hello(&[]), &view, now);
-    let ask = request(1, "/etcdserverpb.KV/RangeStream", [b"k", b"l"], revision);
-    front.handle_bytes(connection, &ask, &view, now);
+    let query = request(1, "/etcdserverpb.KV/RangeStream", [b"k", b"l"], revision);
+    front.handle_bytes(connection, &query, &view, now);
     let chunk = |front: &Front| {
         let read = front.context.calls.iter().find_map(|(_, call)| match &call.state {
             State::RangeStream(read) => Some((read.sent(), read.pinned())),
@@ -189,8 +189,8 @@ fn a_chunk_under_way_pins_its_revision() {
     }
     // Now other streams fill the connection.
     for stream in 0..9 {
-        let ask = request(3 + 2 * stream, "/etcdserverpb.KV/Range", [b"large", b""], 0);
-        front.handle_bytes(connection, &ask, &view, now);
+        let query = request(3 + 2 * stream, "/etcdserverpb.KV/Range", [b"large", b""], 0);
+        front.handle_bytes(connection, &query, &view, now);
     }
     let mut turns = 0;
     loop {
@@ -300,7 +300,7 @@ impl World {
     }
 
     /// Answers all requests for renewals of leases.
-    fn answer_requests(&mut self) {
+    fn respond_to_requests(&mut self) {
         while let Some(request) = self.front.poll_request() {
             let reply = FromSequencer::new(request.ticket, Reply::Renewed(5));
             self.front.handle_reply(reply, &self.view);
@@ -352,10 +352,10 @@ fn a_change_of_the_members_is_given_up_with_its_client() {
     let client = world.connect();
     world.send(client, &call(1, "/etcdserverpb.Cluster/MemberRemove", &[8, 5]));
     let change = world.front.poll_request().expect("the sequencer is asked");
-    assert!(matches!(change.ask, SequencerRequest::ChangeMembers(_)));
+    assert!(matches!(change.request, SequencerRequest::ChangeMembers(_)));
     world.send(client, &raw(kind::RST_STREAM, 0, 1, &8_u32.to_be_bytes()));
     let next = world.front.poll_request().expect("the sequencer is told");
-    assert!(matches!(next.ask, SequencerRequest::GiveUp(of) if of == [change.ticket]));
+    assert!(matches!(next.request, SequencerRequest::GiveUp(of) if of == [change.ticket]));
 }
 
 #[test]
@@ -364,11 +364,11 @@ fn a_keepalive_is_given_up_with_its_stream() {
     let client = world.connect();
     let renewal = |stream| shares::open_stream(stream, "/etcdserverpb.Lease/LeaseKeepAlive", &[b"\x08\x07"]);
     world.send(client, &[renewal(1), renewal(3)].concat());
-    let tickets: Vec<_> = world.asked().iter().map(|request| request.ticket).collect();
+    let tickets: Vec<_> = world.requested().iter().map(|request| request.ticket).collect();
     world.send(client, &raw(kind::RST_STREAM, 0, 3, &8_u32.to_be_bytes()));
-    let asked = world.asked();
+    let requested = world.requested();
     assert!(
-        matches!(&asked[..], [ToSequencer { ask: SequencerRequest::GiveUp(of), .. }] if of[..] == tickets[1..])
+        matches!(&requested[..], [ToSequencer { request: SequencerRequest::GiveUp(of), .. }] if of[..] == tickets[1..])
     );
 }
 
@@ -378,8 +378,8 @@ fn a_proposal_has_failed_if_it_is_lost_or_its_client_has_left() {
     let mut world = World::new(usize::MAX);
     let client = world.connect();
     let applied = || Reply::Applied(Outcome::Put { revision: 2, previous: None });
-    let lost = || Reply::Refused(Refusal::TimedOut);
-    let full = || Reply::Refused(Refusal::NoSpace);
+    let lost = || Reply::Rejected(Rejection::TimedOut);
+    let full = || Reply::Rejected(Rejection::NoSpace);
     let table = [
         (applied(), false, 0),
         (applied(), true, 1),
@@ -425,17 +425,17 @@ fn a_slow_read_only_transaction_may_fail() {
     let range = RangeRequest { key: "small".into(), ..RangeRequest::default() };
     let txn = TxnRequest { success: vec![RequestOp::Range(range)], ..TxnRequest::default() };
     let fields = request::fields("/etcdserverpb.KV/Txn", "localhost");
-    let ask = [headers(1, false, &fields), data(1, true, &framed(&encode(&txn)))].concat();
-    world.send(client, &ask);
+    let request = [headers(1, false, &fields), data(1, true, &framed(&encode(&txn)))].concat();
+    world.send(client, &request);
     let waiting = world.front.poll_request().expect("others are to say who leads");
     world.now = world.now + Duration::from_secs(7);
     world.front.set_time(world.now);
-    let reply = FromSequencer::new(waiting.ticket, Reply::Refused(Refusal::TimedOut));
+    let reply = FromSequencer::new(waiting.ticket, Reply::Rejected(Rejection::TimedOut));
     world.front.handle_reply(reply, &world.view);
     world.settle();
-    let answers = frames(&world.sent[&client].0).iter().filter(|frame| frame.ends()).count();
+    let responses = frames(&world.sent[&client].0).iter().filter(|frame| frame.ends()).count();
     let slow = world.front.context.recorder.slow_log.poll(world.now).expect("it was slow");
-    assert_eq!((answers, slow.rpc, slow.took), (1, Rpc::Txn, Duration::from_secs(7)));
+    assert_eq!((responses, slow.rpc, slow.took), (1, Rpc::Txn, Duration::from_secs(7)));
 }
 
 /// When the shard's memory is used up, connections that hold much of it get no new streams. They are closed
@@ -460,8 +460,8 @@ fn connections_that_hold_much_pay_when_memory_is_short() {
     assert_eq!(world.reached(Bound::Stalled), 2);
     assert!(world.front.gauges().held_bytes < 50_000, "its memory is free");
     world.get(good, 3, b"small");
-    let answers = frames(&world.sent[&good].0).iter().filter(|frame| frame.ends()).count();
-    assert_eq!((world.resets(good), answers), (vec![], 2), "no request of it was refused");
+    let responses = frames(&world.sent[&good].0).iter().filter(|frame| frame.ends()).count();
+    assert_eq!((world.resets(good), responses), (vec![], 2), "no request of it was refused");
 }
 
 #[test]
@@ -564,7 +564,7 @@ fn watch(stream: u32) -> Vec<u8> {
 /// A client that does not read the answers to its keepalives can't send any number of them. When it reads the
 /// answers, it gets all of them.
 #[test]
-fn keepalives_wait_until_answers_are_taken() {
+fn keepalives_wait_until_responses_are_taken() {
     const MESSAGES: usize = 2_000;
     let mut world = World::new(limits::shard::SHARD_HELD_BYTES_MAX);
     let client = world.connect();
@@ -572,38 +572,38 @@ fn keepalives_wait_until_answers_are_taken() {
     let fields = request::fields("/etcdserverpb.Lease/LeaseKeepAlive", "localhost");
     world.send(client, &headers(1, false, &fields));
     let messages = framed(b"\x08\x01").repeat(MESSAGES);
-    let (mut window, mut asked) = (65_535, 0);
+    let (mut window, mut requested) = (65_535, 0);
     for _ in 0..200 {
         if window >= messages.len() {
             world.send(client, &data(1, false, &messages));
             window -= messages.len();
-            asked += MESSAGES;
+            requested += MESSAGES;
         }
-        world.answer_requests();
+        world.respond_to_requests();
         window += world.take_windows(client, 1);
     }
-    assert!(window < messages.len() && asked < 30 * MESSAGES, "it was held back after {asked}");
+    assert!(window < messages.len() && requested < 30 * MESSAGES, "it was held back after {requested}");
     let unsent = world.front.queues().session.unsent_bytes;
-    assert!(unsent < 2 * limits::request::UNREAD_ANSWERS_BYTES_MAX, "{unsent} bytes wait for it");
+    assert!(unsent < 2 * limits::request::UNREAD_RESPONSES_BYTES_MAX, "{unsent} bytes wait for it");
     world.send(client, &[window_update(0, 1 << 30), window_update(1, 1 << 30)].concat());
     for _ in 0..10 {
-        world.answer_requests();
+        world.respond_to_requests();
     }
     let sent = frames(&world.sent[&client].0);
-    let answered: usize = sent
+    let responded: usize = sent
         .iter()
         .filter(|frame| frame.kind == kind::DATA && frame.stream == 1)
         .map(|frame| frame.payload.len())
         .sum();
-    let each = answered / asked;
-    assert!((10..60).contains(&each) && answered == each * asked, "{answered} bytes for {asked}");
+    let each = responded / requested;
+    assert!((10..60).contains(&each) && responded == each * requested, "{responded} bytes for {requested}");
     window += world.take_windows(client, 1);
     assert!(window >= messages.len(), "it may go on: {window}");
 }
 
 /// If a lease was revoked at a revision, no answer may say that it lived at that revision.
 #[test]
-fn a_keepalive_is_answered_with_the_revision_from_before_the_renewal() {
+fn a_keepalive_gets_a_response_with_the_revision_from_before_the_renewal() {
     let mut world = World::new(limits::shard::SHARD_HELD_BYTES_MAX);
     let client = world.connect();
     let fields = request::fields("/etcdserverpb.Lease/LeaseKeepAlive", "localhost");
@@ -616,11 +616,11 @@ fn a_keepalive_is_answered_with_the_revision_from_before_the_renewal() {
     }
     world.view = view(&mut store);
     assert!(world.view.kv.revision() > revision);
-    world.answer_requests();
+    world.respond_to_requests();
     let header = ResponseHeader { cluster_id: 1, member_id: 2, revision, raft_term: 1 };
-    let answer = framed(&encode(&LeaseKeepAliveResponse { header, id: 5, ttl: 5 }));
-    let answers = frames(&world.sent[&client].0).into_iter().filter(|frame| frame.kind == kind::DATA);
-    assert_eq!(answers.map(|frame| frame.payload.to_vec()).collect::<Vec<_>>(), [answer]);
+    let response = framed(&encode(&LeaseKeepAliveResponse { header, id: 5, ttl: 5 }));
+    let responses = frames(&world.sent[&client].0).into_iter().filter(|frame| frame.kind == kind::DATA);
+    assert_eq!(responses.map(|frame| frame.payload.to_vec()).collect::<Vec<_>>(), [response]);
 }
 
 /// Takes what is sent on all connections, like sockets that always have room, and adds the DATA of each
@@ -719,12 +719,12 @@ fn without_a_leader_streams_end_that_want_one() {
 fn without_a_leader_new_requests_wait_for_one_election() {
     let mut world = World::new(limits::shard::SHARD_HELD_BYTES_MAX);
     let client = world.connect();
-    let ask = |stream, path, message: &[u8], ends| {
+    let request = |stream, path, message: &[u8], ends| {
         let fields = [&request::fields(path, "localhost")[..], &[("hasleader", "true")]].concat();
         [headers(stream, false, &fields), data(stream, ends, &framed(message))].concat()
     };
-    let get = |stream| ask(stream, "/etcdserverpb.KV/Range", b"\x0a\x05small", true);
-    let watch = |stream| ask(stream, "/etcdserverpb.Watch/Watch", b"\x0a\x05\x0a\x03hot", false);
+    let get = |stream| request(stream, "/etcdserverpb.KV/Range", b"\x0a\x05small", true);
+    let watch = |stream| request(stream, "/etcdserverpb.Watch/Watch", b"\x0a\x05\x0a\x03hot", false);
     world.hear_of(0);
     world.send(client, &[get(1), watch(3), get(5)].concat());
     world.get(client, 7, b"small");
@@ -740,8 +740,8 @@ fn without_a_leader_new_requests_wait_for_one_election() {
     assert_eq!(world.ended(client)[3..], [11, 13], "these are refused at once");
     world.wait(2);
     assert_eq!(world.ended(client)[5..], [3]);
-    let refused = world.front.counters().rpcs()[Rpc::Range as usize].handled[Code::Unavailable as usize];
-    assert_eq!((refused, world.front.context.calls.len()), (2, 0));
+    let rejected = world.front.counters().rpcs()[Rpc::Range as usize].handled[Code::Unavailable as usize];
+    assert_eq!((rejected, world.front.context.calls.len()), (2, 0));
 }
 
 #[test]
@@ -784,10 +784,10 @@ fn watches_beyond_the_bound_are_counted() {
     let view = view(&mut store);
     front.handle_bytes(connection, &hello(&[]), &view, now);
     let mut received = BTreeMap::new();
-    for (stream, refused) in [(1, 0), (3, 1), (5, 2)] {
+    for (stream, rejected) in [(1, 0), (3, 1), (5, 2)] {
         front.handle_bytes(connection, &watch(stream), &view, now);
         take_sent(&mut front, &view, now, &mut received);
-        assert_eq!(front.counters().bounds_reached()[Bound::Watches as usize], refused);
+        assert_eq!(front.counters().bounds_reached()[Bound::Watches as usize], rejected);
     }
     let text = |stream| String::from_utf8_lossy(&received[&stream]).into_owned();
     assert!(!text(1).contains("too many"));
@@ -836,7 +836,7 @@ impl Lister {
 
     /// The bytes that the account holds for long answers and for requests that wait for them.
     fn kept(&mut self) -> usize {
-        self.held(MemoryPurpose::LongAnswers) + self.held(MemoryPurpose::LongRequests)
+        self.held(MemoryPurpose::LongResponses) + self.held(MemoryPurpose::LongRequests)
     }
 
     fn held(&mut self, purpose: MemoryPurpose) -> usize {
@@ -845,10 +845,10 @@ impl Lister {
     }
 
     fn is_making(&mut self) -> bool {
-        self.front.connections.get_mut(self.connection).expect("is there").long_answers.is_making()
+        self.front.connections.get_mut(self.connection).expect("is there").long_responses.is_making()
     }
 
-    fn answered(&self) -> u64 {
+    fn completed(&self) -> u64 {
         self.front.counters().rpcs()[Rpc::Range as usize].handled[0]
     }
 
@@ -857,14 +857,14 @@ impl Lister {
         self.send(&[settings, window_update(0, 1 << 30)].concat());
     }
 
-    fn whole_answers(&self) -> usize {
+    fn whole_responses(&self) -> usize {
         self.received.values().filter(|bytes| bytes.len() > 10 * LISTED).count()
     }
 }
 
 /// In a large store, the gets that arrive together are looked up together.
 #[test]
-fn gets_that_arrive_together_are_answered_like_single_ones() {
+fn gets_that_arrive_together_get_responses_like_single_ones() {
     let mut store = Store::new(1);
     for key in 0..20_000 {
         store.put(format!("k{key:06}.long").as_bytes(), format!("of {key}").as_bytes(), 0);
@@ -891,7 +891,7 @@ fn gets_that_arrive_together_are_answered_like_single_ones() {
     [&mut together, &mut single].into_iter().for_each(Lister::turn);
     assert_eq!(together.received, single.received);
     assert_eq!(
-        together.received.values().filter(|answer| answer.windows(3).any(|part| part == b"of ")).count(),
+        together.received.values().filter(|response| response.windows(3).any(|part| part == b"of ")).count(),
         3
     );
 
@@ -910,13 +910,13 @@ fn gets_that_arrive_together_are_answered_like_single_ones() {
 /// A long answer that is ready only after its client has cancelled the request keeps nothing: no event would
 /// ever end it.
 #[test]
-fn a_long_answer_for_nobody_is_dropped() {
+fn a_long_response_for_nobody_is_dropped() {
     let mut lister = Lister::new();
     lister.view.local_read_ok = false;
     lister.list(1);
-    let asked = lister.front.poll_request().expect("the read waits for ReadIndex");
+    let requested = lister.front.poll_request().expect("the read waits for ReadIndex");
     lister.send(&raw(kind::RST_STREAM, 0, 1, &8_u32.to_be_bytes()));
-    lister.front.handle_reply(FromSequencer::new(asked.ticket, Reply::ReadIndex), &lister.view);
+    lister.front.handle_reply(FromSequencer::new(requested.ticket, Reply::ReadIndex), &lister.view);
     while lister.front.is_reading() {
         lister.turn();
     }
@@ -930,18 +930,18 @@ fn lists_that_nobody_takes_wait_and_short_reads_do_not() {
     const LISTS: u32 = 400;
     let mut lister = Lister::new();
     (0..LISTS).for_each(|list| lister.list(2 * list + 1));
-    let kept = lister.held(MemoryPurpose::LongAnswers);
+    let kept = lister.held(MemoryPurpose::LongResponses);
     let (max, one) =
-        (limits::account::ANSWERS_BYTES_MAX / 2, LISTED * 2 * size_of::<etchd_store::mvcc::RecordRef>());
+        (limits::account::RESPONSES_BYTES_MAX / 2, LISTED * 2 * size_of::<etchd_store::mvcc::RecordRef>());
     let waiting = |front: &Front| {
         front.context.calls.iter().filter(|(_, call)| matches!(call.state, State::Waiting { .. })).count()
     };
     assert!((max / 4..max + one).contains(&kept), "{kept}");
     assert!(waiting(&lister.front) > LISTS as usize / 2, "{}", waiting(&lister.front));
-    let answered = lister.answered();
+    let responded = lister.completed();
     lister.send(&request(2 * LISTS + 1, "/etcdserverpb.KV/Range", [b"k000007", b""], 0));
     lister.turn();
-    assert_eq!(lister.answered(), answered + 1, "a short one does not wait");
+    assert_eq!(lister.completed(), responded + 1, "a short one does not wait");
     // The client cancels some of the lists, both those that are being made and those that wait.
     for list in [0, 1, LISTS - 1] {
         lister.send(&raw(kind::RST_STREAM, 0, 2 * list + 1, &8_u32.to_be_bytes()));
@@ -950,7 +950,7 @@ fn lists_that_nobody_takes_wait_and_short_reads_do_not() {
     for _ in 0..100 * LISTS {
         lister.turn();
     }
-    assert_eq!(lister.whole_answers(), LISTS as usize - 3);
+    assert_eq!(lister.whole_responses(), LISTS as usize - 3);
     assert_eq!((lister.kept(), lister.is_making(), lister.front.context.calls.len()), (0, false, 0));
 }
 
@@ -960,25 +960,25 @@ fn where_too_many_lists_wait_all_requests_do() {
     const LISTS: u32 = 2_000;
     let mut lister = Lister::new();
     (0..LISTS).for_each(|list| lister.list(2 * list + 1));
-    let max = limits::account::ANSWERS_BYTES_MAX;
+    let max = limits::account::RESPONSES_BYTES_MAX;
     assert!(lister.kept() < max + LISTED * 100);
     assert!(lister.front.context.calls.len() < LISTS as usize, "{}", lister.front.context.calls.len());
-    let answered = lister.answered();
+    let responded = lister.completed();
     lister.send(&request(2 * LISTS + 1, "/etcdserverpb.KV/Range", [b"k000007", b""], 0));
     lister.turn();
-    assert_eq!(lister.answered(), answered);
+    assert_eq!(lister.completed(), responded);
     lister.open_windows();
     for _ in 0..100 * LISTS {
         lister.turn();
     }
-    assert_eq!((lister.whole_answers(), lister.answered()), (LISTS as usize, u64::from(LISTS) + 1));
+    assert_eq!((lister.whole_responses(), lister.completed()), (LISTS as usize, u64::from(LISTS) + 1));
     assert_eq!((lister.kept(), lister.front.context.calls.len()), (0, 0));
 }
 
 /// A proposal that is lost with its leader is answered late, so the other requests wait for it only for a
 /// limited time.
 #[test]
-fn a_transaction_without_an_answer_holds_others_up_for_a_second() {
+fn a_transaction_without_a_response_holds_others_up_for_a_second() {
     let mut world = World::new(usize::MAX);
     let client = world.connect();
     let list = RangeRequest { key: "k".into(), range_end: "l".into(), ..RangeRequest::default() };
@@ -998,7 +998,7 @@ fn a_transaction_without_an_answer_holds_others_up_for_a_second() {
 /// The reply to a transaction comes together with those to other requests, which must not wait until its
 /// answer is made.
 #[test]
-fn the_long_answer_of_a_transaction_is_made_in_later_turns() {
+fn the_long_response_of_a_transaction_is_made_in_later_turns() {
     let mut lister = Lister::new();
     lister.open_windows();
     let list = RangeRequest { key: "k".into(), range_end: "l".into(), ..RangeRequest::default() };
@@ -1020,7 +1020,7 @@ fn the_long_answer_of_a_transaction_is_made_in_later_turns() {
         lister.turn();
         turns += 1;
     }
-    assert_eq!(lister.whole_answers(), 1);
+    assert_eq!(lister.whole_responses(), 1);
     assert!(turns > 10 * LISTED / limits::slice::RANGE_UNITS as usize, "it took only {turns} turns");
 }
 
@@ -1033,19 +1033,19 @@ fn requests_of_one_connection_give_way() {
     let gets = (0..GETS).map(|get| request(2 * get + 1, "/etcdserverpb.KV/Range", [b"k000007", b""], 0));
     lister.send(&gets.collect::<Vec<_>>().concat());
     let part = |units: u32| u64::from(units / limits::slice::EVENT_UNITS);
-    let first = lister.answered();
+    let first = lister.completed();
     assert!((1..=part(limits::slice::EVENTS_UNITS)).contains(&first), "{first}");
     assert!(lister.front.has_bulk());
     // The completion of each send is an opportunity to receive more.
     for _ in 0..2 {
         lister.turn();
     }
-    let later = lister.answered() - first;
+    let later = lister.completed() - first;
     assert!(later <= 2 * part(limits::slice::EVENTS_UNITS_PER_TURN), "{later}");
     while lister.front.has_bulk() {
         lister.turn();
     }
-    assert_eq!(lister.answered(), u64::from(GETS));
+    assert_eq!(lister.completed(), u64::from(GETS));
 }
 
 /// Input that waits is handled before more is received. A client that requests more than it is served reaches

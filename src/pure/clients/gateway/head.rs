@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::{Refused, refused};
+use super::{Rejected, rejected};
 use etchd_protocol::session::{Code, Meta, Texts};
 use etchd_protocol::wire::grpc::trace_context::TraceContext;
 use etchd_protocol::wire::http::names_proxy;
@@ -58,15 +58,15 @@ impl<'a> Fields<'a> {
     ///
     /// # Errors
     /// Returns the answer to a value that is not understood.
-    pub(super) fn timeout(self) -> Result<Option<Duration>, Refused> {
+    pub(super) fn timeout(self) -> Result<Option<Duration>, Rejected> {
         let Some(value) = self.first("grpc-timeout").filter(|value| !value.is_empty()) else {
             return Ok(None);
         };
         let Some(nanos) = timeout_nanos(value) else {
             return Err(match std::str::from_utf8(value) {
-                Ok(value) => refused(Code::InvalidArgument, format!("invalid grpc-timeout: {value}")),
+                Ok(value) => rejected(Code::InvalidArgument, format!("invalid grpc-timeout: {value}")),
                 // grpc-gateway cannot put such a text into JSON.
-                Err(_) => refused(Code::Internal, "failed to marshal error message".to_owned()),
+                Err(_) => rejected(Code::Internal, "failed to marshal error message".to_owned()),
             });
         };
         Ok((nanos != 0).then(|| Duration::from_nanos(u64::try_from(nanos).unwrap_or(0))))
@@ -76,7 +76,7 @@ impl<'a> Fields<'a> {
     ///
     /// # Errors
     /// Returns the answer to a value that is no base64.
-    pub(super) fn check_binary(self) -> Result<(), Refused> {
+    pub(super) fn check_binary(self) -> Result<(), Rejected> {
         let is_binary = |name: &str| name.starts_with(METADATA) && name.ends_with("-bin");
         let mut wrong = self.0.iter().filter(|(name, _)| is_binary(name));
         let wrong = wrong.find_map(|(name, value)| Some((name, invalid_base64_at(value)?)));
@@ -84,23 +84,23 @@ impl<'a> Fields<'a> {
         let words: Vec<String> = name.split('-').map(capitalized).collect();
         let text =
             format!("invalid binary header {}: illegal base64 data at input byte {at}", words.join("-"));
-        Err(refused(Code::InvalidArgument, text))
+        Err(rejected(Code::InvalidArgument, text))
     }
 
     /// Checks the fields that grpc-gateway passes on without looking at them, as gRPC then does.
     ///
     /// # Errors
     /// Returns the answer to a field that gRPC does not send.
-    pub(super) fn check_metadata(self) -> Result<(), Refused> {
+    pub(super) fn check_metadata(self) -> Result<(), Rejected> {
         if self.first(METADATA).is_some() {
-            return Err(refused(Code::Internal, "there is an empty key in the header".to_owned()));
+            return Err(rejected(Code::Internal, "there is an empty key in the header".to_owned()));
         }
         let mut passed_on = ["authorization", "x-forwarded-for", "x-forwarded-host"].into_iter();
         match passed_on.find(|name| !self.all(name).all(is_printable)) {
             Some(name) => {
                 let text =
                     format!("header key \"{name}\" contains value with non-printable ASCII characters");
-                Err(refused(Code::Internal, text))
+                Err(rejected(Code::Internal, text))
             }
             None => Ok(()),
         }

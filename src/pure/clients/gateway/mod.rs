@@ -21,7 +21,7 @@ use bytes::Bytes;
 
 use head::Fields;
 
-use etchd_protocol::session::{Code, HttpRequest, JsonMessage, Meta, Pressure, Status, refuse_in_text};
+use etchd_protocol::session::{Code, HttpRequest, JsonMessage, Meta, Pressure, Status, reject_in_text};
 use etchd_protocol::wire::http1::reason;
 use etchd_state::api::rpcs::{Kind, Rpc};
 use etchd_state::api::schema::{API_FILES, Schema, SchemaRpc};
@@ -46,7 +46,7 @@ pub struct Begun {
 const TIMEOUT_MIN: Duration = Duration::from_micros(1);
 
 /// An HTTP status, and the gRPC status that belongs to it.
-pub type Refused = (u16, Status);
+pub type Rejected = (u16, Status);
 
 /// True for all paths below the gateway's prefixes, whether there is an RPC or not.
 pub fn is_path(path: &str) -> bool {
@@ -57,7 +57,7 @@ pub fn is_path(path: &str) -> bool {
 ///
 /// # Errors
 /// Returns etcd's answer to a request that is not executed.
-pub fn begin(request: &HttpRequest, message_bytes_max: usize) -> Result<Begun, Refused> {
+pub fn begin(request: &HttpRequest, message_bytes_max: usize) -> Result<Begun, Rejected> {
     let Some(rpc) = rpc_at(&request.path) else {
         return Err((404, Status::new(Code::NotFound, "Not Found")));
     };
@@ -67,10 +67,10 @@ pub fn begin(request: &HttpRequest, message_bytes_max: usize) -> Result<Begun, R
     }
     let timeout = fields.timeout()?;
     fields.check_binary()?;
-    let messages = messages(rpc, &request.body).map_err(|text| refused(Code::InvalidArgument, text))?;
+    let messages = messages(rpc, &request.body).map_err(|text| rejected(Code::InvalidArgument, text))?;
     fields.check_metadata()?;
     if timeout.is_some_and(|timeout| timeout < TIMEOUT_MIN) {
-        return Err(refused(Code::DeadlineExceeded, "context deadline exceeded".to_owned()));
+        return Err(rejected(Code::DeadlineExceeded, "context deadline exceeded".to_owned()));
     }
     check_lengths(&messages, message_bytes_max)?;
     Ok(Begun { rpc, meta: fields.meta(), timeout, messages })
@@ -82,13 +82,13 @@ fn rpc_at(path: &str) -> Option<Rpc> {
     Rpc::ALL.iter().find(|rpc| rpc.row().gateway_paths.contains(&&path[..])).copied()
 }
 
-fn check_lengths(messages: &[Bytes], bytes_max: usize) -> Result<(), Refused> {
+fn check_lengths(messages: &[Bytes], bytes_max: usize) -> Result<(), Rejected> {
     let Some(long) = messages.iter().find(|message| message.len() > bytes_max) else { return Ok(()) };
     let text = format!("grpc: received message larger than max ({} vs. {bytes_max})", long.len());
-    Err(refused(Code::ResourceExhausted, text))
+    Err(rejected(Code::ResourceExhausted, text))
 }
 
-fn refused(code: Code, text: String) -> Refused {
+fn rejected(code: Code, text: String) -> Rejected {
     (http_status(code), Status::new(code, text))
 }
 
@@ -157,9 +157,9 @@ fn code_and_message(code: Code, text: &str, out: &mut Vec<u8>) {
 
 /// The answer to a request that is refused before its body was received. At paths of the gateway it is JSON,
 /// with the status that a gRPC client gets for the same reason.
-pub fn refusal(path: &str, status: u16) -> (u16, &'static str, String) {
+pub fn rejection(path: &str, status: u16) -> (u16, &'static str, String) {
     if !is_path(path) {
-        return refuse_in_text(path, status);
+        return reject_in_text(path, status);
     }
     let (code, text) = match status {
         413 => (Code::ResourceExhausted, "grpc: received message larger than max"),

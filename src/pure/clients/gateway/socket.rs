@@ -150,7 +150,7 @@ mod tests {
 
     /// The key and its proof are those of RFC 6455, section 1.3.
     #[test]
-    fn a_handshake_is_answered_with_a_proof() {
+    fn a_handshake_gets_a_response_with_a_proof() {
         assert!(is_upgrade(&request("GET", &[])));
         assert!(!is_upgrade(&HttpRequest { version: HttpVersion::Http2, ..request("GET", &[]) }));
         let opened = open(&request("GET", &GOOD)).expect("it is valid");
@@ -197,7 +197,7 @@ mod tests {
 
     #[test]
     fn tokens_come_in_cookies_protocols_and_the_fields_of_http() {
-        for (field, value, token, answers) in [
+        for (field, value, token, responses) in [
             ("sec-websocket-protocol", "Bearer, abc.1", "Bearer abc.1", 4),
             ("sec-websocket-protocol", "Bearer,abc.1", "Bearer abc.1", 4),
             ("authorization", "abc.1", "abc.1", 3),
@@ -208,7 +208,7 @@ mod tests {
             let opened =
                 open(&request("GET", &[&GOOD[..], &[(field, value)]].concat())).expect("it is valid");
             assert_eq!(opened.meta.token().map(|token| &token[..]), Some(token.as_bytes()), "{value}");
-            assert_eq!(opened.fields.len(), answers);
+            assert_eq!(opened.fields.len(), responses);
         }
     }
 }

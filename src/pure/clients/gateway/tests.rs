@@ -19,7 +19,7 @@ fn request(path: &str, body: &str) -> HttpRequest {
     }
 }
 
-fn read(path: &str, body: &str) -> Result<Vec<Bytes>, Refused> {
+fn read(path: &str, body: &str) -> Result<Vec<Bytes>, Rejected> {
     begin(&request(path, body), 1 << 20).map(|begun| begun.messages)
 }
 
@@ -71,7 +71,7 @@ fn members_of_unions_are_there_even_if_they_are_zero() {
 
 /// `tests/compat/gateway.toml` has many more cases, which are tried on etcd, too.
 #[test]
-fn what_can_not_be_read_is_refused_in_the_words_of_go() {
+fn what_can_not_be_read_is_rejected_in_the_words_of_go() {
     for (body, says) in [
         ("null", "proto: syntax error (line 1:1): unexpected token null"),
         (" []", "proto: syntax error (line 1:1): unexpected token ["),
@@ -182,15 +182,15 @@ fn requests_of_a_stream_follow_each_other() {
 
 #[test]
 fn paths_and_methods_are_etcds() {
-    let refused = |request| {
+    let rejected = |request| {
         let (http, status) = begin(&request, 100).expect_err("it is refused");
         (http, status.code as u32)
     };
-    assert_eq!(refused(request("/v3/kv/ranges", "")), (404, 5));
-    assert_eq!(refused(request("/v3/kv/range/", "")), (404, 5));
-    assert_eq!(refused(HttpRequest { method: "GET".into(), ..request("/v3/kv/range", "") }), (501, 12));
+    assert_eq!(rejected(request("/v3/kv/ranges", "")), (404, 5));
+    assert_eq!(rejected(request("/v3/kv/range/", "")), (404, 5));
+    assert_eq!(rejected(HttpRequest { method: "GET".into(), ..request("/v3/kv/range", "") }), (501, 12));
     let long = format!("{{\"key\":\"{}\"}}", "a".repeat(200));
-    assert_eq!(refused(request("/v3/kv/range", &long)), (429, 8));
+    assert_eq!(rejected(request("/v3/kv/range", &long)), (429, 8));
     for path in
         ["/v3/kv/%72ange", "/v3/kv%2frange", "/%763/kv/range", "/v3beta/kv/range", "/v3%62eta/kv/range"]
     {
@@ -199,7 +199,7 @@ fn paths_and_methods_are_etcds() {
     assert!(!is_path("/v3%2Fkv/range") && !is_path("/v3/%zz") && !is_path("/v3/%7"));
     let form = [("content-type", "application/x-www-form-urlencoded"), ("x-http-method-override", "get")];
     let fields = form.map(|(name, value)| (name.to_owned(), Bytes::from_static(value.as_bytes()))).to_vec();
-    assert_eq!(refused(HttpRequest { fields, ..request("/v3/kv/range", "") }), (501, 12));
+    assert_eq!(rejected(HttpRequest { fields, ..request("/v3/kv/range", "") }), (501, 12));
     assert!(is_path("/v3/x") && !is_path("/v3") && !is_path("/v2/keys") && !is_path("/v3alpha/kv/range"));
     // Every RPC of etcd has a path, except for newer ones and those of the health service.
     let without: Vec<&str> =
@@ -237,7 +237,7 @@ fn header_fields_are_metadata() {
 }
 
 #[test]
-fn header_fields_are_refused_as_in_grpc_gateway() {
+fn header_fields_are_rejected_as_in_grpc_gateway() {
     for (name, value, expected) in [
         ("grpc-timeout", "10S", Ok(Some(Duration::from_secs(10)))),
         ("grpc-timeout", "+010m", Ok(Some(Duration::from_millis(10)))),
@@ -280,7 +280,7 @@ fn whole(mut message: Box<dyn JsonMessage>, bytes: &[u8]) -> String {
 }
 
 #[test]
-fn answers_are_written_as_protojson_writes_them() {
+fn responses_are_written_as_protojson_writes_them() {
     let written = |rpc: Rpc, bytes: &[u8]| whole(message(rpc as u16, bytes.len()), bytes);
     assert_eq!(written(Rpc::Put, b""), "{}");
     // This is a header with revision 5, two pairs, and the count 2.
@@ -318,7 +318,7 @@ fn requests_survive_the_way_there_and_back() {
 
 /// The JSON does not depend on how a message is cut into pieces, or on how much is written at a time.
 #[test]
-fn answers_may_be_written_in_any_parts() {
+fn responses_may_be_written_in_any_parts() {
     let mut prng = Prng::new(5);
     // This is a header with revision 5, pairs with keys and values of all lengths, and the count 2.
     let mut message = b"\x0a\x02\x18\x05".to_vec();

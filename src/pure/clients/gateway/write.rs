@@ -72,9 +72,9 @@ impl Writer {
 
     /// Writes the next field, or about `room` bytes of a long one. Returns false if nothing can be written
     /// before more of the message arrives.
-    fn step(&mut self, room: usize, out: &mut Vec<u8>) -> bool {
+    fn step(&mut self, space: usize, out: &mut Vec<u8>) -> bool {
         if let Some(value) = &mut self.value {
-            let has_moved = value.write(&mut self.input, room, out);
+            let has_moved = value.write(&mut self.input, space, out);
             if value.is_over() {
                 self.value = None;
             }
@@ -196,9 +196,9 @@ impl Message {
 impl BytesValue {
     /// Appends about `room` bytes of base64, and the closing quote at the end. Returns false if there is no
     /// input.
-    fn write(&mut self, input: &mut Input, room: usize, out: &mut Vec<u8>) -> bool {
+    fn write(&mut self, input: &mut Input, space: usize, out: &mut Vec<u8>) -> bool {
         let mut bytes = input.first();
-        bytes = &bytes[..bytes.len().min(self.left).min(room.div_ceil(4) * 3)];
+        bytes = &bytes[..bytes.len().min(self.left).min(space.div_ceil(4) * 3)];
         if bytes.is_empty() && self.left > 0 {
             return false;
         }

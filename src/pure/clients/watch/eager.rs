@@ -42,11 +42,11 @@ pub(super) struct EagerProgress {
 
 #[derive(Clone, Copy)]
 struct ProgressRequester {
-    asked_at: Monotonic,
+    requested_at: Monotonic,
     has_repeated: bool,
     /// The last revision that the stream was considered for, and the time of that.
-    told: Revision,
-    told_at: Monotonic,
+    reported: Revision,
+    reported_at: Monotonic,
     /// The newest revision that its connection has read.
     read: Revision,
 }
@@ -54,31 +54,31 @@ struct ProgressRequester {
 impl ProgressRequester {
     /// The time of its next notification, or else the time at which it is forgotten.
     fn due(&self) -> Monotonic {
-        let spacing = match (self.read > self.told, self.has_repeated) {
+        let spacing = match (self.read > self.reported, self.has_repeated) {
             (true, _) => SPACING_AFTER_READ,
             (false, true) => SPACING,
             (false, false) => PERIOD,
         };
-        let next = self.told_at + spacing;
-        if next < self.asked_at + PERIOD { next } else { self.asked_at + REPEAT_WITHIN }
+        let next = self.reported_at + spacing;
+        if next < self.requested_at + PERIOD { next } else { self.requested_at + REPEAT_WITHIN }
     }
 }
 
 impl EagerProgress {
     /// Notes a progress request, whose answer will have at least this revision.
-    pub(crate) fn asked(&mut self, key: StreamKey, revision: Revision, now: Monotonic) {
+    pub(crate) fn note_request(&mut self, key: StreamKey, revision: Revision, now: Monotonic) {
         let has_repeated = self.streams.contains_key(&key);
         self.set(
             key,
-            ProgressRequester { asked_at: now, has_repeated, told: revision, told_at: now, read: revision },
+            ProgressRequester { requested_at: now, has_repeated, reported: revision, reported_at: now, read: revision },
         );
     }
 
     /// Notes that the stream's connection has read this revision. False if it has not asked lately.
     pub(crate) fn has_read(&mut self, key: StreamKey, read: Revision) -> bool {
-        let Some(&asker) = self.streams.get(&key) else { return false };
-        if read > asker.read {
-            self.set(key, ProgressRequester { read, ..asker });
+        let Some(&requester) = self.streams.get(&key) else { return false };
+        if read > requester.read {
+            self.set(key, ProgressRequester { read, ..requester });
         }
         true
     }
@@ -100,24 +100,24 @@ impl EagerProgress {
             && !work.is_spent()
         {
             work.charge(1);
-            let asker = self.streams[&key];
-            if asker.asked_at + REPEAT_WITHIN <= now {
+            let requester = self.streams[&key];
+            if requester.requested_at + REPEAT_WITHIN <= now {
                 self.timers.pop_first();
                 self.streams.remove(&key);
                 continue;
             }
-            if delivered > asker.told && now < asker.asked_at + PERIOD {
+            if delivered > requester.reported && now < requester.requested_at + PERIOD {
                 notify(registry, key, delivered);
             }
-            self.set(key, ProgressRequester { told: delivered.max(asker.told), told_at: now, ..asker });
+            self.set(key, ProgressRequester { reported: delivered.max(requester.reported), reported_at: now, ..requester });
         }
     }
 
-    fn set(&mut self, key: StreamKey, asker: ProgressRequester) {
-        if let Some(before) = self.streams.insert(key, asker) {
+    fn set(&mut self, key: StreamKey, requester: ProgressRequester) {
+        if let Some(before) = self.streams.insert(key, requester) {
             self.timers.remove(&(before.due(), key));
         }
-        self.timers.insert((asker.due(), key));
+        self.timers.insert((requester.due(), key));
     }
 }
 

@@ -539,10 +539,10 @@ impl Flow {
         if number == NONE {
             return;
         }
-        let room = registry.room();
+        let space = registry.budget();
         let watcher = &mut registry.watchers[number];
         let Some(stream) = registry.streams.get_mut(watcher.stream.0) else { return };
-        let bytes_max = if self.place == Place::Synced { room.of(stream) } else { room.of_sweep(stream) };
+        let bytes_max = if self.place == Place::Synced { space.of(stream) } else { space.of_sweep(stream) };
         let more = self.events.bytes(list) - self.events.bytes(committed)
             + if committed == EMPTY { MESSAGE_OVERHEAD_BYTES } else { 0 };
         if stream.admits(more, bytes_max) {

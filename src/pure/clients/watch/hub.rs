@@ -160,7 +160,7 @@ impl Hub {
         let is_taken = request.watch_id != 0
             && (stream.lost.contains(&request.watch_id)
                 || self.registry.find(stream, request.watch_id).is_some());
-        let refusal = if request.start_revision < 0 {
+        let rejection = if request.start_revision < 0 {
             Some(watch_reason::NEGATIVE_START.into())
         } else if let Err(reason) = permitted {
             Some(reason)
@@ -169,18 +169,18 @@ impl Hub {
         } else if is_taken {
             Some(watch_reason::DUPLICATE_ID.into())
         } else if stream.ids.len() + stream.lost.len() >= self.registry.config.watches_per_stream_max {
-            self.registry.refused += 1;
+            self.registry.rejected += 1;
             Some(watch_reason::TOO_MANY.into())
         } else if self.registry.count() + self.registry.watches_elsewhere >= self.registry.config.watches_max
         {
-            self.registry.refused += 1;
+            self.registry.rejected += 1;
             Some(watch_reason::TOO_MANY_OF_MEMBER.into())
         } else {
             None
         };
         let revision = view.revision();
-        if let Some(reason) = refusal {
-            self.registry.push(key, Queued::Refused { revision, reason: reason.into_boxed_str() });
+        if let Some(reason) = rejection {
+            self.registry.push(key, Queued::Rejected { revision, reason: reason.into_boxed_str() });
             return None;
         }
         let id = if request.watch_id == 0 { self.choose_id(key) } else { request.watch_id };
@@ -277,10 +277,10 @@ impl Hub {
         }
         stream.progress = Some(view.revision());
         if self.registry.config.has_eager_progress && stream.notified_count > 0 {
-            self.eager.asked(key, view.revision(), now);
+            self.eager.note_request(key, view.revision(), now);
         }
         if self.head.is_inside() {
-            self.registry.mark_answerable(key);
+            self.registry.mark_progress_due(key);
         } else {
             self.registry.try_progress(key, self.head.delivered());
         }
@@ -346,9 +346,9 @@ impl Hub {
             sweep.end_slice(&mut self.registry);
         }
         if !self.head.is_inside() {
-            for key in std::mem::take(&mut self.registry.answerable) {
+            for key in std::mem::take(&mut self.registry.progress_due) {
                 if let Some(stream) = self.registry.streams.get_mut(key.0) {
-                    stream.is_answerable = false;
+                    stream.is_progress_due = false;
                 }
                 self.registry.try_progress(key, self.head.delivered());
             }
@@ -377,7 +377,7 @@ impl Hub {
                 let may_start = || sweep.start(&self.registry, &self.head).is_some();
                 (!sweep.is_idle() || self.registry.behind_count > 0 && may_start()) && sweep.wait.is_over()
             })
-            || !self.registry.answerable.is_empty();
+            || !self.registry.progress_due.is_empty();
         // Sweeps and answers may wait for the head.
         flows_have_work && self.head.wait.is_over()
             || !self.unread.is_empty() && self.unread.wait.is_over()
@@ -403,9 +403,9 @@ impl Hub {
     /// counts as stalled until the client has taken everything, and little is queued on it. A message that
     /// has to be read from the disk first is not returned, and the stream becomes ready again when that is
     /// done.
-    pub fn poll_message(&mut self, key: StreamKey, room: usize) -> Option<WatchMessage> {
+    pub fn poll_message(&mut self, key: StreamKey, space: usize) -> Option<WatchMessage> {
         let stream = self.registry.streams.get_mut(key.0)?;
-        if room == 0 {
+        if space == 0 {
             stream.is_stalled = !stream.is_drained();
             return None;
         }
@@ -418,7 +418,7 @@ impl Hub {
         self.registry.events_pending -= message.events();
         self.registry.events_sent += message.events();
         self.registry.relieve(key);
-        self.registry.mark_answerable(key);
+        self.registry.mark_progress_due(key);
         if let Queued::Compacted { is_last: true, .. } | Queued::Denied { is_last: true, .. } = message {
             self.ending.add(key);
         }
@@ -428,7 +428,7 @@ impl Hub {
     /// The number of bytes that may wait for the stream's client in addition to what is queued here, if they
     /// are copies.
     pub fn unsent_bytes_max(&self, key: StreamKey) -> usize {
-        self.registry.streams.get(key.0).map_or(0, |stream| self.registry.room().copied(stream))
+        self.registry.streams.get(key.0).map_or(0, |stream| self.registry.budget().copied(stream))
     }
 
     /// The number of a stream's watches, including those that a compaction has cancelled and its client has
@@ -438,8 +438,8 @@ impl Hub {
     }
 
     /// The number of create requests that were refused because of a bound since the last call.
-    pub fn drain_refused(&mut self) -> u64 {
-        std::mem::take(&mut self.registry.refused)
+    pub fn drain_rejected(&mut self) -> u64 {
+        std::mem::take(&mut self.registry.rejected)
     }
 
     /// The number of watches, including those that are behind.

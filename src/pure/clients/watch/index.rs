@@ -818,7 +818,7 @@ mod tests {
     }
 
     #[test]
-    fn a_prefix_is_told_from_other_ranges() {
+    fn a_prefix_is_notified_from_other_ranges() {
         assert!(is_prefix(b"a", b"b"));
         assert!(is_prefix(b"a\xff", b"b"));
         assert!(is_prefix(b"\0", b"\x01"));

@@ -148,7 +148,7 @@ pub(super) struct Registry {
     /// Streams that have had messages since they were last empty.
     pub ready: VecDeque<StreamKey>,
     /// Streams whose progress request may be answered.
-    pub answerable: Vec<StreamKey>,
+    pub progress_due: Vec<StreamKey>,
     /// The streams with blocked watchers, by their [`Stream::pin`].
     pub pins: BTreeSet<(Revision, StreamKey)>,
     /// The first revision whose events certainly exist. Pins keep it below the compact revision.
@@ -163,7 +163,7 @@ pub(super) struct Registry {
     pub queued_bytes: usize,
     /// The number of create requests that were refused because of a bound, since the caller last counted
     /// them.
-    pub refused: u64,
+    pub rejected: u64,
     /// The number of watches of the other shards, as last reported.
     pub watches_elsewhere: usize,
     serial: u32,
@@ -181,7 +181,7 @@ impl Registry {
             resumed: BTreeMap::new(),
             released: VecDeque::new(),
             ready: VecDeque::new(),
-            answerable: Vec::new(),
+            progress_due: Vec::new(),
             pins: BTreeSet::new(),
             history_start: Revision::MIN,
             synced_count: 0,
@@ -190,7 +190,7 @@ impl Registry {
             events_pending: 0,
             became_unsynced: 0,
             queued_bytes: 0,
-            refused: 0,
+            rejected: 0,
             watches_elsewhere: 0,
             serial: 0,
             hasher: FixedState::with_seed(config.seed),
@@ -216,7 +216,7 @@ impl Registry {
     }
 
     /// How much the streams may queue at the moment.
-    pub(crate) fn room(&self) -> WatchQueueBudget {
+    pub(crate) fn budget(&self) -> WatchQueueBudget {
         WatchQueueBudget {
             open_bytes: self.config.queue_bytes_max,
             stalled_bytes: self.config.stalled_queue_bytes,
@@ -307,7 +307,7 @@ impl Registry {
         }
         self.watchers[number].place = Place::Free;
         self.free.push(number);
-        self.mark_answerable(key);
+        self.mark_progress_due(key);
     }
 
     /// Takes a watcher out of the waiting, blocked or held ones. The caller gives it another place.
@@ -469,7 +469,7 @@ impl Registry {
         if let Some(stream) = self.streams.get_mut(key.0) {
             stream.behind -= 1;
         }
-        self.mark_answerable(key);
+        self.mark_progress_due(key);
     }
 
     /// Queues a message on a stream, unless the stream is closed.
@@ -499,7 +499,7 @@ impl Registry {
         let Watcher { stream: key, id, .. } = self.watchers[number];
         if self.watchers[number].is_synced_at(delivered)
             && let Some(stream) = self.streams.get(key.0)
-            && stream.admits(MESSAGE_OVERHEAD_BYTES, self.room().of(stream))
+            && stream.admits(MESSAGE_OVERHEAD_BYTES, self.budget().of(stream))
         {
             self.push(key, Queued::Progress { watch_id: id, revision: delivered });
         }
@@ -532,28 +532,28 @@ impl Registry {
     }
 
     /// Marks the stream's progress request, if it has one, as possibly answerable.
-    pub(crate) fn mark_answerable(&mut self, key: StreamKey) {
+    pub(crate) fn mark_progress_due(&mut self, key: StreamKey) {
         if let Some(stream) = self.streams.get_mut(key.0)
             && stream.progress.is_some()
             && stream.behind == 0
-            && !stream.is_answerable
+            && !stream.is_progress_due
         {
-            stream.is_answerable = true;
-            self.answerable.push(key);
+            stream.is_progress_due = true;
+            self.progress_due.push(key);
         }
     }
 
     /// Answers the stream's progress request if everything up to `delivered` has been queued.
     pub(crate) fn try_progress(&mut self, key: StreamKey, delivered: Revision) {
-        let room = self.room();
+        let space = self.budget();
         let Some(stream) = self.streams.get_mut(key.0) else { return };
-        let Some(asked) = stream.progress else { return };
+        let Some(requested) = stream.progress else { return };
         if stream.behind > 0 {
             // This is called again when the last watcher that is behind has caught up.
             return;
         }
-        if delivered < asked {
-            self.mark_answerable(key);
+        if delivered < requested {
+            self.mark_progress_due(key);
             return;
         }
         if stream.ids.is_empty()
@@ -563,7 +563,7 @@ impl Registry {
             stream.progress = None;
             return;
         }
-        if !stream.admits(MESSAGE_OVERHEAD_BYTES, room.of(stream)) {
+        if !stream.admits(MESSAGE_OVERHEAD_BYTES, space.of(stream)) {
             // This is called again when a message has been taken.
             return;
         }

@@ -61,7 +61,7 @@ pub(super) struct Stream {
     /// A progress request that waits until everything up to this revision is delivered.
     pub progress: Option<Revision>,
     /// True if the stream is in the hub's list of streams whose progress request may be answered.
-    pub is_answerable: bool,
+    pub is_progress_due: bool,
     /// Watchers that want periodic progress notifications, with their serial numbers. Some may be gone.
     pub notified: Vec<(u32, u32)>,
     /// The number of watchers in `notified` that still exist.
@@ -81,7 +81,7 @@ pub(super) enum Queued {
     Events { watch_id: i64, revision: Revision, batch: Arc<Batch>, fragment: bool },
     Progress { watch_id: i64, revision: Revision },
     Created { watch_id: i64, revision: Revision },
-    Refused { revision: Revision, reason: Box<str> },
+    Rejected { revision: Revision, reason: Box<str> },
     Canceled { watch_id: i64, revision: Revision },
     Denied { watch_id: i64, revision: Revision, next_revision: Revision, is_last: bool },
     Compacted { watch_id: i64, compact_revision: Revision, is_last: bool },
@@ -155,7 +155,7 @@ impl Stream {
             held: 0,
             future: BTreeSet::new(),
             progress: None,
-            is_answerable: false,
+            is_progress_due: false,
             notified: Vec::new(),
             notified_count: 0,
             tick_at: 0,
@@ -253,8 +253,8 @@ impl Stream {
     /// The number of bytes that the stream holds, without the answers to the client's own requests.
     #[cfg(any(test, feature = "testing"))]
     pub(crate) fn event_bytes(&self) -> usize {
-        let answers = self.queue.iter().filter(|queued| queued.events() == 0).map(Queued::cost);
-        self.queued_bytes - answers.sum::<usize>()
+        let responses = self.queue.iter().filter(|queued| queued.events() == 0).map(Queued::cost);
+        self.queued_bytes - responses.sum::<usize>()
     }
 
     /// The events of the queued messages.
@@ -297,7 +297,7 @@ impl Queued {
             Queued::Events { batch, .. } => u64::from(batch.events),
             Queued::Progress { .. }
             | Queued::Created { .. }
-            | Queued::Refused { .. }
+            | Queued::Rejected { .. }
             | Queued::Canceled { .. }
             | Queued::Denied { .. }
             | Queued::Compacted { .. }
@@ -310,7 +310,7 @@ impl Queued {
         MESSAGE_OVERHEAD_BYTES
             + match self {
                 Queued::Events { batch, .. } => batch.bytes,
-                Queued::Refused { reason, .. } => reason.len(),
+                Queued::Rejected { reason, .. } => reason.len(),
                 Queued::Progress { .. }
                 | Queued::Created { .. }
                 | Queued::Canceled { .. }
@@ -341,7 +341,7 @@ impl Queued {
             Queued::Created { watch_id, revision } => {
                 WatchMessage { watch_id, revision, created: true, ..empty }
             }
-            Queued::Refused { revision, reason } => {
+            Queued::Rejected { revision, reason } => {
                 let cancel_reason = String::from(reason).into();
                 WatchMessage { revision, created: true, canceled: true, cancel_reason, ..empty }
             }

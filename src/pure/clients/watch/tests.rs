@@ -214,7 +214,7 @@ struct Client {
     responses_large: u64,
     compacted: u64,
     catch_ups: u64,
-    progress_answers: u64,
+    progress_responses: u64,
 }
 
 macro_rules! check {
@@ -240,7 +240,7 @@ impl Client {
             responses_large: 0,
             compacted: 0,
             catch_ups: 0,
-            progress_answers: 0,
+            progress_responses: 0,
         }
     }
 
@@ -261,23 +261,23 @@ impl Client {
         match made {
             Some(id) => self.creates.push_back((id, revision, String::new(), Some(watch))),
             None if start < 0 => {
-                self.refused(revision, "etcdserver: mvcc: required revision has been compacted")
+                self.rejected(revision, "etcdserver: mvcc: required revision has been compacted")
             }
             None if !request.range_end.is_empty()
                 && request.range_end[..] != [0]
                 && request.key >= request.range_end =>
             {
-                self.refused(revision, "mvcc: watcher range is empty");
+                self.rejected(revision, "mvcc: watcher range is empty");
             }
             None if start < view.compact_revision() && !is_taken => {
                 let id = if request.watch_id == 0 { i64::MIN } else { request.watch_id };
                 self.creates.push_back((id, revision, String::new(), Some(watch)));
             }
-            None => self.refused(revision, "mvcc: duplicate watch ID provided on the WatchStream"),
+            None => self.rejected(revision, "mvcc: duplicate watch ID provided on the WatchStream"),
         }
     }
 
-    fn refused(&mut self, revision: i64, reason: &str) {
+    fn rejected(&mut self, revision: i64, reason: &str) {
         self.creates.push_back((-1, revision, reason.into(), None));
     }
 
@@ -352,9 +352,9 @@ impl Client {
     fn receive_progress(&mut self, id: i64, revision: i64, log: &Log) -> Result<(), String> {
         check!(revision <= log.revision(), "progress of the future");
         if id == -1 {
-            let asked = self.progress.pop_front().ok_or("progress without a request")?;
-            check!(revision >= asked, "progress {revision} for {asked}");
-            self.progress_answers += 1;
+            let requested = self.progress.pop_front().ok_or("progress without a request")?;
+            check!(revision >= requested, "progress {revision} for {requested}");
+            self.progress_responses += 1;
             check!(!self.watches.is_empty(), "progress without a watch");
         }
         for (&of, watch) in &mut self.watches {
@@ -548,9 +548,9 @@ impl World {
         let at = self.prng.below(self.clients.len() as u64) as usize;
         let id = self.prng.below(8) as i64;
         let client = &mut self.clients[at];
-        let answers = self.hub.has_watch(client.key, id);
+        let responses = self.hub.has_watch(client.key, id);
         self.hub.cancel(client.key, id, &self.view);
-        if answers {
+        if responses {
             client.cancels.push_back(id);
         }
     }
@@ -608,12 +608,12 @@ impl World {
         self.note_behind();
         for client in &mut self.clients {
             let bytes = self.hub.queued_bytes(client.key);
-            let answers = (client.creates.len() * 2 + client.cancels.len() + client.watches.len()) * 200;
+            let responses = (client.creates.len() * 2 + client.cancels.len() + client.watches.len()) * 200;
             // Each message counts for a minimum size, which makes tiny fragments more expensive.
             let events = self.queue_bytes_max.max(self.revision_bytes_max + 200);
             let envelopes = events / self.fragment_bytes.saturating_sub(40) * 2 * 64;
             check!(
-                bytes <= events + envelopes + answers,
+                bytes <= events + envelopes + responses,
                 "{bytes} bytes in a queue of {}",
                 self.queue_bytes_max
             );
@@ -625,8 +625,8 @@ impl World {
         let mut any = false;
         loop {
             // A stream whose client has no more room counts as stalled.
-            let room = usize::from(messages > 0);
-            let Some(message) = self.hub.poll_message(self.clients[at].key, room) else { break };
+            let space = usize::from(messages > 0);
+            let Some(message) = self.hub.poll_message(self.clients[at].key, space) else { break };
             self.clients[at].receive(&message, &self.log, self.fragment_bytes)?;
             any = true;
             messages -= 1;
@@ -743,7 +743,7 @@ fn every_watch_gets_what_the_history_says() {
             large += client.responses_large;
             compacted += client.compacted;
             catch_ups += client.catch_ups;
-            progress += client.progress_answers;
+            progress += client.progress_responses;
         }
     }
     assert!(events > 20_000, "{events} events");
@@ -818,7 +818,7 @@ fn revision_of(response: &WatchResponse) -> i64 {
 
 /// Every kind of refusal has etcd's text and comes in the order of etcd's checks. The stream continues.
 #[test]
-fn refused_creates_are_answered_and_change_nothing() {
+fn rejected_creates_get_responses_and_change_nothing() {
     let mut scene = Scene::new(|config| config.watches_per_stream_max = 1);
     let view = scene.log.store.view();
     let empty = WatchCreate { range_end: "a".into(), ..on("b") };
@@ -830,20 +830,20 @@ fn refused_creates_are_answered_and_change_nothing() {
     assert_eq!(scene.create(WatchCreate { watch_id: 7, ..empty }), None);
     assert_eq!(scene.create(WatchCreate { watch_id: 7, ..on("a") }), None);
     assert_eq!(scene.create(on("a")), None);
-    let answers = scene.all();
-    assert!(answers[0].created && !answers[0].canceled && answers[0].watch_id == 7);
-    for (answer, reason) in answers[1..].iter().zip([
+    let responses = scene.all();
+    assert!(responses[0].created && !responses[0].canceled && responses[0].watch_id == 7);
+    for (response, reason) in responses[1..].iter().zip([
         "etcdserver: mvcc: required revision has been compacted",
         "rpc error: code = PermissionDenied desc = etcdserver: permission denied",
         "mvcc: watcher range is empty",
         "mvcc: duplicate watch ID provided on the WatchStream",
         "etcdserver: too many watches on the stream",
     ]) {
-        assert_eq!(answer.cancel_reason, reason);
-        assert!(answer.created && answer.canceled);
-        assert_eq!((answer.watch_id, answer.compact_revision, revision_of(answer)), (-1, 0, 1));
+        assert_eq!(response.cancel_reason, reason);
+        assert!(response.created && response.canceled);
+        assert_eq!((response.watch_id, response.compact_revision, revision_of(response)), (-1, 0, 1));
     }
-    assert_eq!(answers.len(), 6);
+    assert_eq!(responses.len(), 6);
     scene.log.put("a", b"1");
     assert_eq!(scene.all().len(), 1);
 }
@@ -862,8 +862,8 @@ fn ids_are_chosen_given_and_used_again() {
     scene.hub.cancel(scene.stream, 99, &view);
     assert_eq!(scene.create(WatchCreate { watch_id: 1, ..on("a") }), Some(1));
     assert_eq!(scene.create(on("a")), Some(3));
-    let answers = scene.all();
-    let canceled: Vec<_> = answers.iter().filter(|answer| answer.canceled).collect();
+    let responses = scene.all();
+    let canceled: Vec<_> = responses.iter().filter(|response| response.canceled).collect();
     assert_eq!(canceled.len(), 1);
     assert_eq!((canceled[0].watch_id, revision_of(canceled[0])), (1, 1));
     assert!(canceled[0].cancel_reason.is_empty());
@@ -881,17 +881,17 @@ fn a_compacted_start_is_created_and_cancelled() {
     scene.log.clean(4, true);
     assert_eq!(scene.create(WatchCreate { start_revision: 3, ..on("a") }), None);
     assert_eq!(scene.create(WatchCreate { start_revision: 4, prev_kv: true, ..on("a") }), Some(1));
-    let answers = scene.all();
-    assert!(answers[0].created && !answers[0].canceled);
-    let canceled = &answers[1];
+    let responses = scene.all();
+    assert!(responses[0].created && !responses[0].canceled);
+    let canceled = &responses[1];
     assert!(canceled.canceled && !canceled.created && canceled.cancel_reason.is_empty());
     assert_eq!((canceled.watch_id, canceled.compact_revision, revision_of(canceled)), (0, 4, 0));
     let revisions: Vec<_> =
-        answers[3].events.iter().map(|event| event.kv.as_ref().map_or(0, |kv| kv.mod_revision)).collect();
+        responses[3].events.iter().map(|event| event.kv.as_ref().map_or(0, |kv| kv.mod_revision)).collect();
     assert_eq!(revisions, [4, 5, 6]);
-    let has_prev: Vec<_> = answers[3].events.iter().map(|event| event.prev_kv.is_some()).collect();
+    let has_prev: Vec<_> = responses[3].events.iter().map(|event| event.prev_kv.is_some()).collect();
     assert_eq!(has_prev, [false, true, true]);
-    assert_eq!(revision_of(&answers[3]), 6);
+    assert_eq!(revision_of(&responses[3]), 6);
 }
 
 /// A compaction up to the newest revision does not disturb a synced watch, and its events keep their previous
@@ -910,10 +910,10 @@ fn a_watch_in_flow_survives_every_compaction() {
         let pinned = scene.hub.pinned().expect("a synced watch");
         assert_eq!(pinned, first - 1);
         scene.log.clean(pinned.min(last + 1), true);
-        let answers = scene.all();
-        assert_eq!(answers.iter().map(revision_of).collect::<Vec<_>>(), [first, last, last + 1]);
-        assert!(answers.iter().all(|answer| !answer.canceled && answer.events.len() == 1));
-        let prevs: Vec<_> = answers.iter().map(|answer| answer.events[0].prev_kv.is_some()).collect();
+        let responses = scene.all();
+        assert_eq!(responses.iter().map(revision_of).collect::<Vec<_>>(), [first, last, last + 1]);
+        assert!(responses.iter().all(|response| !response.canceled && response.events.len() == 1));
+        let prevs: Vec<_> = responses.iter().map(|response| response.events[0].prev_kv.is_some()).collect();
         assert_eq!(prevs, [true, true, false]);
     }
 }
@@ -933,14 +933,14 @@ fn progress_is_late_rather_than_early() {
     let view = scene.log.store.view();
     scene.hub.request_progress(scene.stream, &view, Monotonic(0));
     assert!(!scene.hub.has_work(&view) || scene.taken().len() == 1, "no answer yet");
-    let mut answers = Vec::new();
+    let mut responses = Vec::new();
     while scene.hub.has_work(&view) {
-        answers.extend(scene.all());
+        responses.extend(scene.all());
     }
-    let (last, events) = answers.split_last().expect("an answer");
+    let (last, events) = responses.split_last().expect("an answer");
     assert_eq!((last.watch_id, revision_of(last), last.events.len()), (-1, 3_001, 0));
-    assert_eq!(events.iter().map(|answer| answer.events.len()).sum::<usize>(), 3_000);
-    assert!(events.iter().all(|answer| answer.events.len() <= 1_000));
+    assert_eq!(events.iter().map(|response| response.events.len()).sum::<usize>(), 3_000);
+    assert!(events.iter().all(|response| response.events.len() <= 1_000));
     scene.create(WatchCreate { start_revision: 3_002, ..on("a") });
     let view = scene.log.store.view();
     scene.hub.request_progress(scene.stream, &view, Monotonic(0));
@@ -948,9 +948,9 @@ fn progress_is_late_rather_than_early() {
     scene.log.put("b", b"v");
     let view = scene.log.store.view();
     scene.hub.request_progress(scene.stream, &view, Monotonic(0));
-    let answers = scene.all();
-    assert_eq!(answers.iter().map(revision_of).collect::<Vec<_>>(), [3_002, 3_002]);
-    assert_eq!(answers[1].watch_id, -1);
+    let responses = scene.all();
+    assert_eq!(responses.iter().map(revision_of).collect::<Vec<_>>(), [3_002, 3_002]);
+    assert_eq!(responses[1].watch_id, -1);
 }
 
 /// Each tick sends a notification to the watches that want it, except those that had events, are behind, or
@@ -971,10 +971,10 @@ fn periodic_progress_comes_to_idle_watches() {
         let next = scene.hub.next_timeout().expect("a stream is open");
         let period = next.since(due);
         assert!(period >= Duration::from_secs(10) && period <= Duration::from_secs(11), "{period:?}");
-        let mut told: Vec<_> =
-            scene.taken().iter().map(|answer| (answer.watch_id, revision_of(answer))).collect();
-        told.sort_unstable();
-        told
+        let mut reported: Vec<_> =
+            scene.taken().iter().map(|response| (response.watch_id, revision_of(response))).collect();
+        reported.sort_unstable();
+        reported
     };
     assert_eq!(tick(&mut scene), [(0, 1), (1, 1)]);
     scene.log.put("a", b"v");
@@ -1011,11 +1011,11 @@ fn a_stalled_stream_is_bounded_and_harms_nobody() {
     assert_eq!((got, scene.hub.counts().slow_watchers), (5_000, 1));
     let mut revisions = Vec::new();
     loop {
-        let answers = scene.all();
-        if answers.is_empty() {
+        let responses = scene.all();
+        if responses.is_empty() {
             break;
         }
-        for event in answers.iter().flat_map(|answer| &answer.events) {
+        for event in responses.iter().flat_map(|response| &response.events) {
             revisions.push(event.kv.as_ref().map_or(0, |kv| kv.mod_revision));
         }
     }
@@ -1063,7 +1063,7 @@ fn a_large_delete_copies_few_of_the_previous_values() {
 /// All events of a large transaction come in one response, or in fragments below the limit if the client
 /// allows them.
 #[test]
-fn fragments_come_only_if_asked_for() {
+fn fragments_come_only_if_requested() {
     let mut scene = Scene::new(|config| config.fragment_bytes = 20_000);
     scene.create(everything());
     scene.create(WatchCreate { fragment: true, ..everything() });
@@ -1073,11 +1073,11 @@ fn fragments_come_only_if_asked_for() {
     let changes: Vec<_> =
         keys.iter().zip(&values).map(|(key, value)| Change::Put(key.as_bytes(), value)).collect();
     scene.log.txn(&changes);
-    let answers = scene.all();
+    let responses = scene.all();
     let shapes: Vec<_> =
-        answers.iter().map(|answer| (answer.watch_id, answer.events.len(), answer.fragment)).collect();
+        responses.iter().map(|response| (response.watch_id, response.events.len(), response.fragment)).collect();
     assert_eq!(shapes, [(0, 6, false), (1, 2, true), (1, 1, true), (1, 3, false)]);
-    assert!(answers.iter().all(|answer| revision_of(answer) == 2));
+    assert!(responses.iter().all(|response| revision_of(response) == 2));
 }
 
 /// Ten thousand watches of one key, on many streams, get each event once, and it is encoded only once.
@@ -1165,16 +1165,16 @@ impl Crowd {
     }
 
     /// Makes one put and delivers it to clients, each of which takes `room` messages.
-    fn put(&mut self, room: impl Fn(usize) -> usize) {
+    fn put(&mut self, space: impl Fn(usize) -> usize) {
         self.scene.log.put("hot", &[b'v'; 256]);
-        self.deliver(room);
+        self.deliver(space);
     }
 
-    fn deliver(&mut self, room: impl Fn(usize) -> usize) {
+    fn deliver(&mut self, space: impl Fn(usize) -> usize) {
         let view = self.scene.log.store.view();
         while self.scene.hub.pump(&view, &mut Work::new(1_000)) != Step::Done(()) {}
         for (at, &stream) in self.streams.iter().enumerate() {
-            for left in (0..=room(at)).rev() {
+            for left in (0..=space(at)).rev() {
                 let Some(message) = self.scene.hub.poll_message(stream, left) else { break };
                 self.events[at] += message.event_count();
             }
@@ -1266,7 +1266,7 @@ fn a_slow_reader_turns_behind_seldom() {
     for _ in 0..1_000 {
         scene.log.put("hot", &[b'v'; 256]);
     }
-    assert_eq!(scene.all().iter().map(|answer| answer.events.len()).sum::<usize>(), 11_000);
+    assert_eq!(scene.all().iter().map(|response| response.events.len()).sum::<usize>(), 11_000);
     for _ in 0..1_000 {
         scene.create(on("hot"));
     }
@@ -1325,11 +1325,11 @@ fn a_stalled_stream_behind_a_compaction_is_cancelled() {
     assert_eq!(crowd.scene.hub.pinned(), Some(last));
     crowd.scene.log.clean(last, true);
     crowd.scene.stream = crowd.streams[0];
-    let mut answers = crowd.scene.taken();
-    answers.extend(crowd.scene.all());
-    let (cancel, events) = answers.split_last().expect("answers");
+    let mut responses = crowd.scene.taken();
+    responses.extend(crowd.scene.all());
+    let (cancel, events) = responses.split_last().expect("answers");
     assert!(cancel.canceled && cancel.compact_revision == last && cancel.events.is_empty());
-    let revisions = events.iter().flat_map(|answer| &answer.events).filter_map(|event| event.kv.as_ref());
+    let revisions = events.iter().flat_map(|response| &response.events).filter_map(|event| event.kv.as_ref());
     let revisions: Vec<i64> = revisions.map(|kv| kv.mod_revision).collect();
     assert_eq!(revisions, (2..2 + revisions.len() as i64).collect::<Vec<_>>());
     assert!(revisions.len() > 50 && revisions.len() < 300);
@@ -1347,15 +1347,15 @@ fn the_watches_of_a_member_are_bounded() {
     assert_eq!(scene.create(on("a")), Some(0));
     assert_eq!(scene.hub.create(other, &on("a"), Ok(()), &view), Some(0));
     assert_eq!(scene.create(on("b")), Some(1));
-    assert_eq!((scene.create(on("c")), scene.hub.drain_refused()), (None, 1));
-    let refused = scene.all().pop().expect("an answer");
-    assert!(refused.created && refused.canceled && refused.watch_id == -1);
-    assert_eq!(refused.cancel_reason, "etcdserver: too many watches on the member");
+    assert_eq!((scene.create(on("c")), scene.hub.drain_rejected()), (None, 1));
+    let rejected = scene.all().pop().expect("an answer");
+    assert!(rejected.created && rejected.canceled && rejected.watch_id == -1);
+    assert_eq!(rejected.cancel_reason, "etcdserver: too many watches on the member");
     scene.hub.cancel(other, 0, &view);
-    assert_eq!((scene.create(on("c")), scene.hub.drain_refused()), (Some(2), 0));
+    assert_eq!((scene.create(on("c")), scene.hub.drain_rejected()), (Some(2), 0));
     scene.hub.cancel(scene.stream, 0, &view);
     scene.hub.set_watches_elsewhere(1);
-    assert_eq!((scene.create(on("d")), scene.hub.drain_refused()), (None, 1));
+    assert_eq!((scene.create(on("d")), scene.hub.drain_rejected()), (None, 1));
     scene.hub.set_watches_elsewhere(0);
     assert_eq!(scene.create(on("d")), Some(3));
     // Watches that are behind count too.
@@ -1415,16 +1415,16 @@ fn only_the_stream_that_gets_a_previous_version_waits_for_the_disk() {
 
 impl Scene {
     /// Requests progress at the time 0, and takes the answer.
-    fn ask_progress(&mut self) {
+    fn request_progress(&mut self) {
         self.hub.request_progress(self.stream, &self.log.store.view(), Monotonic(0));
-        assert_eq!(self.all().last().map(|answer| answer.watch_id), Some(-1));
+        assert_eq!(self.all().last().map(|response| response.watch_id), Some(-1));
     }
 
     /// The watch ids and revisions of the notifications that are due at this time.
     fn notified_at(&mut self, millis: u64) -> Vec<(i64, i64)> {
         self.all();
         self.hub.handle_timeout(Monotonic(millis * 1_000_000), &mut Work::new(1_000));
-        self.taken().iter().map(|answer| (answer.watch_id, revision_of(answer))).collect()
+        self.taken().iter().map(|response| (response.watch_id, revision_of(response))).collect()
     }
 }
 
@@ -1434,7 +1434,7 @@ fn eager_progress_follows_reads_and_ends_after_its_period() {
     scene.create(WatchCreate { progress_notify: true, ..on("quiet") });
     scene.create(WatchCreate { progress_notify: true, ..on("busy") });
     scene.create(on("plain"));
-    (0..2).for_each(|_| scene.ask_progress());
+    (0..2).for_each(|_| scene.request_progress());
     scene.log.put("busy", b"v");
     assert_eq!(scene.notified_at(10), [], "nobody has read that revision here");
     assert!(scene.hub.note_read(scene.stream, &scene.log.store.view()));
@@ -1453,19 +1453,19 @@ fn eager_progress_follows_reads_and_ends_after_its_period() {
 }
 
 #[test]
-fn the_timer_of_eager_progress_is_for_small_streams_that_have_asked_again() {
-    for (is_on, asks, watchers, told) in
+fn the_timer_of_eager_progress_is_for_small_streams_that_have_requested_again() {
+    for (is_on, requests, watchers, reported) in
         [(true, 2, 4, 4), (false, 2, 4, 0), (true, 1, 4, 0), (true, 0, 4, 0), (true, 2, 5, 0)]
     {
         let mut scene = Scene::new(|config| config.has_eager_progress = is_on);
         for _ in 0..watchers {
             scene.create(WatchCreate { progress_notify: true, ..on("quiet") });
         }
-        for _ in 0..asks {
-            scene.ask_progress();
+        for _ in 0..requests {
+            scene.request_progress();
         }
         scene.log.put("other", b"v");
-        assert_eq!(scene.notified_at(50).len(), told);
+        assert_eq!(scene.notified_at(50).len(), reported);
     }
 }
 

@@ -76,12 +76,12 @@ impl Unread {
 fn require(stream: &Stream, work: &mut Work) -> usize {
     let mut bytes = 0;
     let pieces = stream.unread_pieces().take(2 * RECORDS_MAX).take_while(|piece| {
-        let has_room = bytes < BYTES_MAX;
-        if let (Piece::Record(record), true) = (piece, has_room) {
+        let has_space = bytes < BYTES_MAX;
+        if let (Piece::Record(record), true) = (piece, has_space) {
             record.require(work);
             bytes += record.kv_len();
         }
-        has_room
+        has_space
     });
     pieces.count()
 }

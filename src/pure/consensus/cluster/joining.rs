@@ -73,10 +73,10 @@ pub fn is_too_old(cluster: &str) -> bool {
 /// The reason why a server of version `own` may not join them.
 pub fn check_versions<'a>(
     own: &str,
-    answers: impl IntoIterator<Item = Versions<'a>>,
+    responses: impl IntoIterator<Item = Versions<'a>>,
 ) -> Result<(), Incompatible> {
     let mut result = Err(Incompatible::Unknown);
-    for Versions { server, cluster } in answers {
+    for Versions { server, cluster } in responses {
         if let Some(old) = [server, cluster].into_iter().find(|version| is_too_old(version)) {
             return Err(Incompatible::Older(old.to_owned()));
         }
@@ -93,20 +93,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn one_member_of_another_version_is_enough_to_refuse() {
-        let judge = |answers: &[(&'static str, &'static str)]| {
-            let answers = answers.iter().map(|(server, cluster)| Versions { server, cluster });
-            check_versions("3.7.0", answers)
+    fn one_member_of_another_version_is_enough_to_reject() {
+        let check = |responses: &[(&'static str, &'static str)]| {
+            let responses = responses.iter().map(|(server, cluster)| Versions { server, cluster });
+            check_versions("3.7.0", responses)
         };
         let older = |version: &str| Err(Incompatible::Older(version.to_owned()));
         let newer = |version: &str| Err(Incompatible::Newer(version.to_owned()));
-        assert_eq!(judge(&[("3.7.4", "3.7.0"), ("3.8.0", "3.7.0")]), Ok(()));
-        assert_eq!(judge(&[("3.5.1", "3.5.0")]), Ok(()));
-        assert_eq!(judge(&[("3.7.4", "not_decided"), ("3.5.1", "3.0.0")]), Ok(()));
-        assert_eq!(judge(&[("3.5.1", "3.0.0"), ("3.4.23", "3.0.0")]), older("3.4.23"));
-        assert_eq!(judge(&[("3.5.1", "3.4.0")]), older("3.4.0"), "somebody is away who is");
-        assert_eq!(judge(&[("3.8.0", "3.7.0"), ("3.8.0", "3.8.0")]), newer("3.8.0"));
-        assert_eq!(judge(&[("4.0.0", "4.0.0")]), newer("4.0.0"));
-        assert_eq!(judge(&[]), Err(Incompatible::Unknown));
+        assert_eq!(check(&[("3.7.4", "3.7.0"), ("3.8.0", "3.7.0")]), Ok(()));
+        assert_eq!(check(&[("3.5.1", "3.5.0")]), Ok(()));
+        assert_eq!(check(&[("3.7.4", "not_decided"), ("3.5.1", "3.0.0")]), Ok(()));
+        assert_eq!(check(&[("3.5.1", "3.0.0"), ("3.4.23", "3.0.0")]), older("3.4.23"));
+        assert_eq!(check(&[("3.5.1", "3.4.0")]), older("3.4.0"), "somebody is away who is");
+        assert_eq!(check(&[("3.8.0", "3.7.0"), ("3.8.0", "3.8.0")]), newer("3.8.0"));
+        assert_eq!(check(&[("4.0.0", "4.0.0")]), newer("4.0.0"));
+        assert_eq!(check(&[]), Err(Incompatible::Unknown));
     }
 }

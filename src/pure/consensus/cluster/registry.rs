@@ -7,7 +7,7 @@ use etchd_protocol::wire::protobuf::{DecodeError, Reader, Value, put_bytes_field
 /// The requests of a new member to the service.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Registry {
-    folder: String,
+    directory: String,
     own_key: String,
 }
 
@@ -53,23 +53,23 @@ impl Registry {
                 _ => parts.push(part),
             }
         }
-        let folder = format!("/{}", parts.join("/"));
-        Registry { own_key: format!("{folder}/members/{member_id:x}"), folder }
+        let directory = format!("/{}", parts.join("/"));
+        Registry { own_key: format!("{directory}/members/{member_id:x}"), directory }
     }
 
     /// The key that has the size of the cluster.
     pub fn size_key(&self) -> String {
-        format!("{}/_config/size", self.folder)
+        format!("{}/_config/size", self.directory)
     }
 
     /// The RangeRequest for the size.
-    pub fn ask_size(&self) -> Vec<u8> {
+    pub fn request_size(&self) -> Vec<u8> {
         range(&self.size_key(), b"")
     }
 
     /// The RangeRequest for all members that have registered.
-    pub fn ask_members(&self) -> Vec<u8> {
-        let prefix = format!("{}/members", self.folder);
+    pub fn query_members(&self) -> Vec<u8> {
+        let prefix = format!("{}/members", self.directory);
         let mut end = prefix.clone().into_bytes();
         *end.last_mut().expect("it ends with a letter") += 1;
         range(&prefix, &end)
@@ -158,13 +158,13 @@ mod tests {
 
     #[test]
     fn keys() {
-        let folder = |token| Registry::new(token, 0xab).folder;
-        assert_eq!(folder("t"), "/_etcd/registry/t");
-        assert_eq!(folder("/a//b/./c/../"), "/_etcd/registry/a/b");
+        let directory = |token| Registry::new(token, 0xab).directory;
+        assert_eq!(directory("t"), "/_etcd/registry/t");
+        assert_eq!(directory("/a//b/./c/../"), "/_etcd/registry/a/b");
         let registry = Registry::new("t", 0xab);
-        assert_eq!(registry.ask_size(), b"\x0a\x1e/_etcd/registry/t/_config/size");
+        assert_eq!(registry.request_size(), b"\x0a\x1e/_etcd/registry/t/_config/size");
         assert_eq!(
-            registry.ask_members(),
+            registry.query_members(),
             b"\x0a\x19/_etcd/registry/t/members\x12\x19/_etcd/registry/t/membert"
         );
         assert_eq!(registry.register_request("a=b"), b"\x0a\x1c/_etcd/registry/t/members/ab\x12\x03a=b");

@@ -34,7 +34,7 @@ pub struct Verdict {
 
 /// Why the survivors can't be judged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Unfit {
+pub enum InvalidSurvivors {
     /// There is none.
     Nobody,
     /// These two belong to different clusters.
@@ -51,19 +51,19 @@ pub enum Unfit {
 ///
 /// # Errors
 /// The survivors are not different members of one cluster with one history.
-pub fn judge(survivors: &[Survivor]) -> Result<Verdict, Unfit> {
-    let first = survivors.first().ok_or(Unfit::Nobody)?;
+pub fn evaluate(survivors: &[Survivor]) -> Result<Verdict, InvalidSurvivors> {
+    let first = survivors.first().ok_or(InvalidSurvivors::Nobody)?;
     if let Some(other) = survivors.iter().position(|survivor| survivor.cluster != first.cluster) {
-        return Err(Unfit::Apart(0, other));
+        return Err(InvalidSurvivors::Apart(0, other));
     }
     for (at, survivor) in survivors.iter().enumerate() {
         if let Some(earlier) = survivors[..at].iter().position(|earlier| earlier.id == survivor.id) {
-            return Err(Unfit::Twice(earlier, at));
+            return Err(InvalidSurvivors::Twice(earlier, at));
         }
     }
-    let newest = (0..survivors.len()).rev().max_by_key(|at| survivors[*at].last).ok_or(Unfit::Nobody)?;
+    let newest = (0..survivors.len()).rev().max_by_key(|at| survivors[*at].last).ok_or(InvalidSurvivors::Nobody)?;
     if let Some(other) = survivors.iter().position(|other| !may_precede(other, &survivors[newest])) {
-        return Err(Unfit::Histories(newest.min(other), newest.max(other)));
+        return Err(InvalidSurvivors::Histories(newest.min(other), newest.max(other)));
     }
     let members = &survivors[newest].members;
     let is_here = |member: &Member| survivors.iter().any(|survivor| survivor.id == member.id);
@@ -116,14 +116,14 @@ mod tests {
             committed: (LogIndex(committed.0), committed.1),
             ..survivor(id, (term, index), 3)
         };
-        let newest = |one, other| judge(&[one, other]).map(|verdict| verdict.newest);
+        let newest = |one, other| evaluate(&[one, other]).map(|verdict| verdict.newest);
         let before = || at(1, 6, (60, 31), (60, 31));
         // The revision was raised by the restore, or only by a write, or the restored cluster has the later
         // term.
-        assert_eq!(newest(at(2, 2, (8, 1_000_032), (7, 1_000_031)), before()), Err(Unfit::Histories(0, 1)));
-        assert_eq!(newest(at(2, 2, (8, 32), (8, 32)), before()), Err(Unfit::Histories(0, 1)));
-        assert_eq!(newest(before(), at(2, 7, (20, 32), (20, 32))), Err(Unfit::Histories(0, 1)));
-        assert_eq!(newest(before(), at(2, 7, (90, 1_000_040), (90, 1_000_040))), Err(Unfit::Histories(0, 1)));
+        assert_eq!(newest(at(2, 2, (8, 1_000_032), (7, 1_000_031)), before()), Err(InvalidSurvivors::Histories(0, 1)));
+        assert_eq!(newest(at(2, 2, (8, 32), (8, 32)), before()), Err(InvalidSurvivors::Histories(0, 1)));
+        assert_eq!(newest(before(), at(2, 7, (20, 32), (20, 32))), Err(InvalidSurvivors::Histories(0, 1)));
+        assert_eq!(newest(before(), at(2, 7, (90, 1_000_040), (90, 1_000_040))), Err(InvalidSurvivors::Histories(0, 1)));
         // A former leader has writes that were never committed, and the newest member has not heard of the
         // last commit.
         assert_eq!(newest(at(2, 5, (70, 45), (50, 25)), before()), Ok(1));
@@ -135,14 +135,14 @@ mod tests {
         let newest = |lasts: &[(u64, u64)]| {
             let survivors: Vec<Survivor> =
                 lasts.iter().zip(1..).map(|(last, id)| survivor(id, *last, 3)).collect();
-            judge(&survivors).map(|verdict| verdict.newest)
+            evaluate(&survivors).map(|verdict| verdict.newest)
         };
         assert_eq!(newest(&[(2, 90), (3, 10), (3, 11)]), Ok(2));
         assert_eq!(newest(&[(2, 90), (2, 90)]), Ok(0));
-        assert_eq!(newest(&[]), Err(Unfit::Nobody));
+        assert_eq!(newest(&[]), Err(InvalidSurvivors::Nobody));
         let other = Survivor { cluster: 8, ..survivor(2, (1, 1), 3) };
-        assert_eq!(judge(&[survivor(1, (1, 1), 3), other]), Err(Unfit::Apart(0, 1)));
-        assert_eq!(judge(&[1, 2, 1].map(|id| survivor(id, (1, 1), 3))), Err(Unfit::Twice(0, 2)));
+        assert_eq!(evaluate(&[survivor(1, (1, 1), 3), other]), Err(InvalidSurvivors::Apart(0, 1)));
+        assert_eq!(evaluate(&[1, 2, 1].map(|id| survivor(id, (1, 1), 3))), Err(InvalidSurvivors::Twice(0, 2)));
     }
 
     /// With these numbers of survivors among so many voters, a majority can't have been among the others.
@@ -151,7 +151,7 @@ mod tests {
         for (voters, enough) in [(1, 1), (2, 1), (3, 2), (4, 2), (5, 3), (7, 4)] {
             for count in 1..=voters {
                 let survivors: Vec<Survivor> = (1..=count).map(|id| survivor(id, (1, id), voters)).collect();
-                let verdict = judge(&survivors).expect("they belong together");
+                let verdict = evaluate(&survivors).expect("they belong together");
                 assert_eq!(verdict.is_complete, count >= enough, "{count} of {voters}");
                 // The learner is missing, too, but has no say.
                 assert_eq!(verdict.missing.len() as u64, voters + 1 - count);

@@ -268,7 +268,7 @@ mod tests {
     /// A real etcd 3.5.1 gives these texts for the same arguments. Only the rules for socket files are those
     /// of 3.6, which allow more.
     #[test]
-    fn refused_forms() {
+    fn rejected_forms() {
         let table = [
             ("foo", "URL scheme must be http, https, unix, or unixs: foo"),
             ("", "URL scheme must be http, https, unix, or unixs: "),

@@ -135,7 +135,7 @@ fn a_new_term_is_never_left_out() {
     assert_eq!(wire[at], 2);
 }
 
-fn refusal(channel: Channel, wire: &[u8]) -> Error {
+fn rejection(channel: Channel, wire: &[u8]) -> Error {
     let mut decoder = Decoder::new(channel, MemberId(1), MemberId(2));
     decoder.push(wire);
     loop {
@@ -147,7 +147,7 @@ fn refusal(channel: Channel, wire: &[u8]) -> Error {
 }
 
 #[test]
-fn what_would_hurt_is_refused() {
+fn what_would_hurt_is_rejected() {
     let framed = |message: &Message| {
         let mut out = vec![2];
         encode_snapshot_head(message, &[], &mut out);
@@ -155,25 +155,25 @@ fn what_would_hurt_is_refused() {
     };
     let mut gap = append(2, 5, 3, 5);
     gap.entries.remove(1);
-    assert_eq!(refusal(Channel::Append, &framed(&gap)), Error::Gap);
+    assert_eq!(rejection(Channel::Append, &framed(&gap)), Error::Gap);
     let mut older = append(2, 5, 3, 5);
     older.entries[1].term = Term(1);
-    assert_eq!(refusal(Channel::Append, &framed(&older)), Error::Gap);
+    assert_eq!(rejection(Channel::Append, &framed(&older)), Error::Gap);
     let mut newer = append(2, 5, 3, 5);
     newer.entries[2].term = Term(3);
-    assert_eq!(refusal(Channel::Append, &framed(&newer)), Error::Gap);
+    assert_eq!(rejection(Channel::Append, &framed(&newer)), Error::Gap);
     // These entries follow nothing, because the position is (0, 0) at first.
     let alone = bytes("01 0000000000000001 0000000000000004 10021805 0000000000000000");
-    assert_eq!(refusal(Channel::Append, &alone), Error::Gap);
+    assert_eq!(rejection(Channel::Append, &alone), Error::Gap);
 
     let vote = Message { kind: MessageKind::Vote, term: Term(1), ..Message::default() };
-    assert_eq!(refusal(Channel::Append, &framed(&vote)), Error::Value);
-    assert_eq!(refusal(Channel::Append, &[3]), Error::Frame(3));
-    assert_eq!(refusal(Channel::Message, &bytes("0000000000000002 0880")), Error::Malformed);
+    assert_eq!(rejection(Channel::Append, &framed(&vote)), Error::Value);
+    assert_eq!(rejection(Channel::Append, &[3]), Error::Frame(3));
+    assert_eq!(rejection(Channel::Message, &bytes("0000000000000002 0880")), Error::Malformed);
     let long = (FRAME_BYTES_MAX as u64 + 1).to_be_bytes();
-    assert_eq!(refusal(Channel::Message, &long), Error::TooLarge);
+    assert_eq!(rejection(Channel::Message, &long), Error::TooLarge);
     let many = [&[1][..], &(ENTRIES_MAX as u64 + 1).to_be_bytes()].concat();
-    assert_eq!(refusal(Channel::Append, &many), Error::TooLarge);
+    assert_eq!(rejection(Channel::Append, &many), Error::TooLarge);
     let hollow = Bytes::from([0x3a, 0].repeat(ENTRIES_MAX + 1));
     assert_eq!(decode_message(&hollow), Err(Error::TooLarge));
     let strange_entry = bytes("0803 3a020803");

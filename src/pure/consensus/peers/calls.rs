@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
-use super::answers::Reply;
+use super::responses::Reply;
 use super::config::Config;
 use super::effects::ConnectionId;
 use super::http::cluster_of;
-use super::questions::Kind;
+use super::queries::Kind;
 use crate::raft::MemberId;
-use etchd_protocol::wire::http1::{self, Body, Refused, take_response};
+use etchd_protocol::wire::http1::{self, Body, Rejected, take_response};
 use etchd_stdx::limits::peers::FRAME_BYTES_MAX;
 use etchd_stdx::time::Monotonic;
 
@@ -18,7 +18,7 @@ pub(super) enum Purpose {
     Post,
     Probe,
     Snapshot,
-    Ask(Kind),
+    Query(Kind),
 }
 
 /// A request in progress, or the pause between two requests.
@@ -51,13 +51,13 @@ impl Call {
     }
 
     /// Returns the next response in the input once it is complete.
-    pub(super) fn next(&mut self, now: Monotonic, id: ConnectionId) -> Result<Option<Completed>, Refused> {
+    pub(super) fn next(&mut self, now: Monotonic, id: ConnectionId) -> Result<Option<Completed>, Rejected> {
         if self.response.is_none() {
             self.response = take_response(&mut self.input)?;
         }
         let Some((head, body)) = &mut self.response else { return Ok(None) };
-        let room = FRAME_BYTES_MAX - self.body.len();
-        if !body.take(&mut self.input, room, |part| self.body.extend_from_slice(part))? {
+        let space = FRAME_BYTES_MAX - self.body.len();
+        if !body.take(&mut self.input, space, |part| self.body.extend_from_slice(part))? {
             return Ok(None);
         }
         let cluster = cluster_of(head.field("x-etcd-cluster-id"));

@@ -49,7 +49,7 @@ pub(super) struct Connection {
     pub(super) url: String,
     pub(super) is_open: bool,
     /// True while the expected response is missing. If the connection ends then, its URL may be the cause.
-    pub(super) is_unanswered: bool,
+    pub(super) is_outstanding: bool,
     pub(super) heard_at: Monotonic,
 }
 
@@ -112,7 +112,7 @@ impl Connections {
         let is_open = matches!(role, Role::Serving);
         let mut output = Output::open(now);
         output.busy_since = if is_open { None } else { Some(now) };
-        let state = Connection { output, role, url, is_open, is_unanswered: !is_open, heard_at: now };
+        let state = Connection { output, role, url, is_open, is_outstanding: !is_open, heard_at: now };
         self.all.insert(id, state);
         self.touched.insert(id);
         id

@@ -5,7 +5,7 @@ use std::time::Duration;
 use etchd_stdx::histogram::Histogram;
 
 /// The counters of one member since this process began. They are kept when the member leaves. All except
-/// `under_way` only grow.
+/// `in_flight` only grow.
 #[derive(Clone, Debug)]
 pub struct Counts {
     /// Bytes sent to the member on connections for messages, snapshots and probes, with their HTTP framing
@@ -30,7 +30,7 @@ pub struct Counts {
 #[derive(Clone, Debug)]
 pub struct Transfers {
     /// Snapshots that have begun and not ended yet.
-    pub under_way: u64,
+    pub in_flight: u64,
     /// Snapshots that arrived.
     pub done: u64,
     /// Snapshots that were given up by either side.
@@ -57,18 +57,18 @@ impl Default for Counts {
 impl Default for Transfers {
     fn default() -> Transfers {
         // 0.1 s to 51.2 s, as in etcd.
-        Transfers { under_way: 0, done: 0, failed: 0, seconds: Histogram::doubling(0.1, 10) }
+        Transfers { in_flight: 0, done: 0, failed: 0, seconds: Histogram::doubling(0.1, 10) }
     }
 }
 
 impl Transfers {
     pub(super) fn begin(&mut self) {
-        self.under_way += 1;
+        self.in_flight += 1;
     }
 
     /// Counts the end of a transfer. `took` is `None` if the snapshot did not arrive.
     pub(super) fn end(&mut self, took: Option<Duration>) {
-        self.under_way -= 1;
+        self.in_flight -= 1;
         match took {
             Some(took) => {
                 self.done += 1;

@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::answers::Reply;
-use super::news::Probe;
-use super::questions::PeerQuery;
+use super::responses::Reply;
+use super::events::Probe;
+use super::queries::PeerQuery;
 use crate::raft::{MemberId, Message};
 
 /// Identifies a connection. An id is never used for another one.
@@ -15,7 +15,7 @@ pub struct ConnectionId(pub u64);
 
 /// Identifies a question to another member. An id is never used for another one.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct QuestionId(pub(super) u64);
+pub struct QueryId(pub(super) u64);
 
 /// Identifies a request of another member that waits for the node's answer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -30,7 +30,7 @@ pub struct PeerRequest {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CallFailed {
     /// Nobody listens at that address.
-    Refused,
+    Rejected,
     /// No complete response arrived in time.
     Lost,
 }
@@ -39,7 +39,7 @@ pub enum CallFailed {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum DialFailed {
     /// The other machine reports that nobody listens.
-    Refused,
+    Rejected,
     /// Any other reason: a timeout, a reset, no route, or a certificate.
     Other,
 }
@@ -86,16 +86,16 @@ pub enum Effect {
     /// The other members say that this member was removed from the cluster. It has to stop.
     Removed,
     /// Another member asks the node a question. Answer it with [`super::Peers::answer`].
-    Asked {
+    Requested {
         /// The request that waits for the answer.
         request: PeerRequest,
         /// The question that the node has to answer.
-        question: PeerQuery,
+        query: PeerQuery,
     },
     /// The result of a [`super::Peers::ask`].
-    Answered {
+    Responded {
         /// The id that [`super::Peers::ask`] returned.
-        question: QuestionId,
+        query: QueryId,
         /// The response, whatever its status.
         reply: Result<Reply, CallFailed>,
     },
@@ -135,7 +135,7 @@ pub enum SnapshotEvent {
         /// The bytes of this part.
         bytes: Bytes,
     },
-    /// The snapshot is complete. Call [`super::Peers::answer_snapshot`] when it is durable and Raft has the
+    /// The snapshot is complete. Call [`super::Peers::respond_to_snapshot`] when it is durable and Raft has the
     /// message.
     Ends(ConnectionId),
     /// The rest of the snapshot will not arrive. Delete its parts.

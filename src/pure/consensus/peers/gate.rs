@@ -5,12 +5,12 @@ use super::core::Core;
 use super::effects::Effect;
 use super::http::{MIN_CLUSTER_VERSION, Response, cluster_of, hex};
 use super::members::Contact;
-use super::questions::{Asks, PeerQuery};
+use super::queries::{QueryKind, PeerQuery};
 use crate::cluster::major_minor;
 use crate::peer_wire::Channel;
 use crate::raft::MemberId;
 use etchd_protocol::wire::http1::Request;
-use etchd_stdx::limits::peers::{FRAME_BYTES_MAX, QUESTION_BYTES_MAX};
+use etchd_stdx::limits::peers::{FRAME_BYTES_MAX, QUERY_BYTES_MAX};
 
 /// The purpose of a request, as far as its head shows it.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -22,9 +22,9 @@ pub(super) enum Route {
     /// A snapshot that another member sends.
     Snapshot,
     /// A question that is complete without a body.
-    Question(PeerQuery),
+    Query(PeerQuery),
     /// A question that the body contains.
-    Asks(Asks),
+    QueryBody(QueryKind),
 }
 
 impl Route {
@@ -32,7 +32,7 @@ impl Route {
     pub(super) fn body_bytes_max(&self) -> usize {
         match self {
             Route::Message => FRAME_BYTES_MAX,
-            Route::Stream(_) | Route::Snapshot | Route::Question(_) | Route::Asks(_) => QUESTION_BYTES_MAX,
+            Route::Stream(_) | Route::Snapshot | Route::Query(_) | Route::QueryBody(_) => QUERY_BYTES_MAX,
         }
     }
 }
@@ -45,19 +45,19 @@ pub(super) fn admit(core: &mut Core, request: &Request) -> Result<Route, Respons
         "/raft/snapshot" => {
             only("POST", request).and_then(|()| admit_member(core, request)).map(|()| Route::Snapshot)
         }
-        "/raft/probing" => Ok(Route::Question(PeerQuery::Clock)),
-        "/members" => only("GET", request).map(|()| Route::Question(PeerQuery::Members)),
-        "/version" => only("GET", request).map(|()| Route::Question(PeerQuery::Versions)),
-        "/downgrade/enabled" => only("GET", request).map(|()| Route::Question(PeerQuery::IsDowngradeEnabled)),
+        "/raft/probing" => Ok(Route::Query(PeerQuery::Clock)),
+        "/members" => only("GET", request).map(|()| Route::Query(PeerQuery::Members)),
+        "/version" => only("GET", request).map(|()| Route::Query(PeerQuery::Versions)),
+        "/downgrade/enabled" => only("GET", request).map(|()| Route::Query(PeerQuery::IsDowngradeEnabled)),
         "/members/hashkv" => admit_hash_kv(core, request),
-        "/leases" => lease(request, Asks::RenewLease),
-        "/leases/internal" => lease(request, Asks::LeaseTimeToLive),
+        "/leases" => lease(request, QueryKind::RenewLease),
+        "/leases/internal" => lease(request, QueryKind::LeaseTimeToLive),
         _ => {
             if let Some(rest) = path.strip_prefix("/raft/stream/") {
                 admit_stream(core, rest, request)
             } else if let Some(id) = path.strip_prefix("/members/promote/") {
                 only("POST", request)?;
-                promotion(id, request).map_err(|refused| refused.named(&core.config))
+                promotion(id, request).map_err(|rejected| rejected.named(&core.config))
             } else {
                 Err(Response::error(404, "404 page not found"))
             }
@@ -102,25 +102,25 @@ fn admit_stream(core: &mut Core, rest: &str, request: &Request) -> Result<Route,
     only("GET", request)?;
     admit_member(core, request).map_err(|response| response.versioned(&core.config))?;
     let Core { config, members, effects, .. } = core;
-    let refused = |status, text| Err(Response::error(status, text).named(config).versioned(config));
+    let rejected = |status, text| Err(Response::error(status, text).named(config).versioned(config));
     let (channel, id) = match rest.split_once('/') {
         Some(("msgapp", id)) if !id.contains('/') => (Channel::Append, id),
         Some(("message", id)) if !id.contains('/') => (Channel::Message, id),
-        _ => return refused(404, "invalid path"),
+        _ => return rejected(404, "invalid path"),
     };
-    let Some(to) = hex(id) else { return refused(404, "invalid from") };
+    let Some(to) = hex(id) else { return rejected(404, "invalid from") };
     if members.is_removed(to) {
-        return refused(410, "removed member");
+        return rejected(410, "removed member");
     }
     let is_for_this_member = text(request, "x-raft-to") == format!("{:x}", config.member.0);
     if !members.is_in_log(to) {
         if is_for_this_member {
             effects.push_back(Effect::UnknownPeer(to));
         }
-        return refused(404, "error sender not found");
+        return rejected(404, "error sender not found");
     }
     if !is_for_this_member {
-        return refused(412, "to field mismatch");
+        return rejected(412, "to field mismatch");
     }
     Ok(Route::Stream(StreamId { member: to, channel }))
 }
@@ -131,7 +131,7 @@ fn admit_hash_kv(core: &Core, request: &Request) -> Result<Route, Response> {
     if !cluster.is_empty() && cluster != format!("{:x}", core.config.cluster) {
         return Err(Response::error(412, "cluster ID mismatch"));
     }
-    Ok(Route::Asks(Asks::HashKv))
+    Ok(Route::QueryBody(QueryKind::HashKv))
 }
 
 fn only(method: &'static str, request: &Request) -> Result<(), Response> {
@@ -142,9 +142,9 @@ fn only(method: &'static str, request: &Request) -> Result<(), Response> {
 }
 
 /// Does the check of [`only`]. For these paths, etcd does not say which method it would allow.
-fn lease(request: &Request, asks: Asks) -> Result<Route, Response> {
+fn lease(request: &Request, requests: QueryKind) -> Result<Route, Response> {
     if request.method == "POST" {
-        Ok(Route::Asks(asks))
+        Ok(Route::QueryBody(requests))
     } else {
         Err(Response::error(405, "Method Not Allowed"))
     }
@@ -154,7 +154,7 @@ fn promotion(id: &str, request: &Request) -> Result<Route, Response> {
     let is_decimal = id.bytes().all(|digit| digit.is_ascii_digit());
     if is_decimal && let Ok(member) = id.parse().map(MemberId) {
         let token = text(request, "authorization").to_owned();
-        return Ok(Route::Question(PeerQuery::Promote { member, token }));
+        return Ok(Route::Query(PeerQuery::Promote { member, token }));
     }
     Err(Response::error(404, &format!("member {id} not found in cluster")))
 }

@@ -5,7 +5,7 @@ use std::io::Write;
 use super::config::Config;
 use crate::cluster::urls::authority;
 use crate::raft::MemberId;
-use etchd_protocol::wire::http1::{Refused, reason};
+use etchd_protocol::wire::http1::{Rejected, reason};
 
 /// The oldest cluster version in which this member can work. All members of version 3.x announce this one.
 pub(super) const MIN_CLUSTER_VERSION: &str = "3.0.0";
@@ -123,7 +123,7 @@ impl Response {
     }
 }
 
-pub(super) fn refusal(Refused(status): Refused) -> Response {
+pub(super) fn rejection(Rejected(status): Rejected) -> Response {
     Response::error(status, reason(status))
 }
 

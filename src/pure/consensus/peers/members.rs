@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use super::counts::Counts;
 use super::effects::DialFailed;
-use super::news::PeerEvent;
+use super::events::PeerEvent;
 use crate::raft::{MemberId, Message};
 use etchd_stdx::limits::peers::URLS_MAX;
 use etchd_stdx::time::Monotonic;
@@ -60,15 +60,15 @@ pub(super) struct Peer {
     /// What the member's last stream has said about it.
     pub(super) traits: PeerCapabilities,
     /// The last news that was reported about the member.
-    pub(super) told: Option<PeerEvent>,
+    pub(super) reported: Option<PeerEvent>,
 }
 
 impl Peer {
     /// Returns true if the member's process has ended, once for each time that it has run.
     pub(super) fn take_gone(&mut self) -> bool {
         let has_stream = self.connected_since.is_some() || self.streams_to > 0;
-        let is_refused = self.urls.all.iter().all(|url| self.urls.refused.contains(url));
-        !has_stream && is_refused && std::mem::take(&mut self.was_reached)
+        let is_rejected = self.urls.all.iter().all(|url| self.urls.rejected.contains(url));
+        !has_stream && is_rejected && std::mem::take(&mut self.was_reached)
     }
 }
 
@@ -78,13 +78,13 @@ pub(super) struct Urls {
     all: Vec<String>,
     picked: usize,
     /// The URLs at which nobody listened at the last attempt.
-    refused: BTreeSet<String>,
+    rejected: BTreeSet<String>,
 }
 
 impl Urls {
     fn new(all: &[String]) -> Urls {
         assert!(!all.is_empty(), "a member is somewhere");
-        Urls { all: all[..all.len().min(URLS_MAX)].to_vec(), picked: 0, refused: BTreeSet::new() }
+        Urls { all: all[..all.len().min(URLS_MAX)].to_vec(), picked: 0, rejected: BTreeSet::new() }
     }
 
     pub(super) fn pick(&self) -> &str {
@@ -97,14 +97,14 @@ impl Urls {
             self.picked = (self.picked + 1) % self.all.len();
         }
         match why {
-            DialFailed::Refused => self.refused.insert(url.to_owned()),
-            DialFailed::Other => self.refused.remove(url),
+            DialFailed::Rejected => self.rejected.insert(url.to_owned()),
+            DialFailed::Other => self.rejected.remove(url),
         };
     }
 
     /// Notes that somebody listens at this URL.
     pub(super) fn handle_listener(&mut self, url: &str) {
-        self.refused.remove(url);
+        self.rejected.remove(url);
     }
 }
 
@@ -118,7 +118,7 @@ pub(super) struct Members {
     pub(super) counts: BTreeMap<MemberId, Counts>,
     /// True if the members or their streams have changed since the driver has asked.
     pub(super) has_changed: bool,
-    pub(super) news: VecDeque<PeerEvent>,
+    pub(super) events: VecDeque<PeerEvent>,
     /// The members of other clusters that were reported. Beyond a limit, no further ones are.
     strangers: BTreeSet<PeerEvent>,
 }
@@ -193,27 +193,27 @@ impl Members {
         if is_heard {
             peer.connected_since.get_or_insert(now);
             peer.was_reached = true;
-            self.note_news(id, PeerEvent::Heard(id));
+            self.note_event(id, PeerEvent::Heard(id));
         } else if peer.connected_since.take().is_some() {
             self.count(id, |counts| counts.disconnections += 1);
-            self.note_news(id, PeerEvent::Silent(id));
+            self.note_event(id, PeerEvent::Silent(id));
         }
     }
 
     /// Notes the new state of a member.
-    pub(super) fn note_news(&mut self, member: MemberId, news: PeerEvent) {
+    pub(super) fn note_event(&mut self, member: MemberId, events: PeerEvent) {
         if let Some(peer) = self.known.get_mut(&member)
-            && peer.told.replace(news.clone()).as_ref() != Some(&news)
+            && peer.reported.replace(events.clone()).as_ref() != Some(&events)
         {
-            self.news.push_back(news);
+            self.events.push_back(events);
         }
     }
 
     /// Notes that a member of another cluster was refused.
     pub(super) fn note_stranger(&mut self, member: MemberId, cluster: u64) {
-        let news = PeerEvent::Stranger { member, cluster };
-        if self.strangers.len() < REMOTES_MAX && self.strangers.insert(news.clone()) {
-            self.news.push_back(news);
+        let events = PeerEvent::Stranger { member, cluster };
+        if self.strangers.len() < REMOTES_MAX && self.strangers.insert(events.clone()) {
+            self.events.push_back(events);
         }
     }
 }

@@ -43,8 +43,8 @@
 //! all of them share, and calls no other part. Only [`Peers`] ends connections: a part returns `Next::Close`,
 //! and is then told of the end like of any other. No file uses one that uses it back.
 
-mod answers;
-mod asking;
+mod responses;
+mod querying;
 mod calls;
 mod config;
 mod connections;
@@ -54,11 +54,11 @@ mod effects;
 mod gate;
 mod http;
 mod members;
-mod news;
+mod events;
 mod output;
 mod pauses;
 mod probes;
-mod questions;
+mod queries;
 mod receiving;
 mod sending;
 mod serving;
@@ -73,7 +73,7 @@ use crate::raft::{MemberId, Message};
 use etchd_stdx::limits::peers::{ACCEPTED_MAX, STREAM_BYTES_MAX};
 use etchd_stdx::time::Monotonic;
 
-use asking::{PeerQueryClient, PoolId};
+use querying::{PeerQueryClient, PoolId};
 use calls::{Call, Purpose};
 use connections::{Connection, Connections, Next, Role};
 use core::Core;
@@ -85,13 +85,13 @@ use sending::{Sender, keep_last_responses};
 use serving::{Phase, Serving};
 use snapshots::SnapshotSender;
 
-pub use answers::{Answer, LeaseLeft, Reply};
+pub use responses::{PeerResponse, LeaseLeft, Reply};
 pub use config::{Config, Timeouts};
 pub use counts::{Counts, Transfers};
-pub use effects::{CallFailed, ConnectionId, DialFailed, Effect, PeerRequest, QuestionId, SnapshotEvent};
+pub use effects::{CallFailed, ConnectionId, DialFailed, Effect, PeerRequest, QueryId, SnapshotEvent};
 pub use members::{Contact, LockRules, PeerCapabilities};
-pub use news::{PeerEvent, Probe};
-pub use questions::PeerQuery;
+pub use events::{PeerEvent, Probe};
+pub use queries::PeerQuery;
 
 /// All links of a member to the others.
 #[derive(Debug)]
@@ -102,7 +102,7 @@ pub struct Peers {
     /// Asks for the streams of other members, and reads them.
     receiver: Receiver,
     /// Sends the node's questions.
-    asker: PeerQueryClient,
+    requester: PeerQueryClient,
     /// Measures round trips, and compares clocks.
     prober: Prober,
     /// Sends snapshots. One that arrives belongs to its served connection.
@@ -141,7 +141,7 @@ impl Peers {
             },
             sender: Sender::new(STREAM_BYTES_MAX),
             receiver: Receiver::default(),
-            asker: PeerQueryClient::default(),
+            requester: PeerQueryClient::default(),
             prober: Prober::default(),
             snapshots: SnapshotSender::default(),
             served: BTreeMap::new(),
@@ -177,10 +177,10 @@ impl Peers {
 
     /// Adds a member that this one was told of while it joins. This member asks it for streams before the log
     /// names it. So joining also works if the other members can't connect to this one.
-    pub fn add_told(&mut self, told: &Contact) {
-        self.add_remote(told);
-        if self.core.members.known.contains_key(&told.id) {
-            self.receiver.want(Monotonic::default(), told.id);
+    pub fn add_reported(&mut self, reported: &Contact) {
+        self.add_remote(reported);
+        if self.core.members.known.contains_key(&reported.id) {
+            self.receiver.want(Monotonic::default(), reported.id);
             self.core.wake(Monotonic::default());
         }
     }
@@ -218,8 +218,8 @@ impl Peers {
 
     /// Returns the next change to report.
     #[inline]
-    pub fn poll_news(&mut self) -> Option<PeerEvent> {
-        self.core.members.news.pop_front()
+    pub fn poll_peer_event(&mut self) -> Option<PeerEvent> {
+        self.core.members.events.pop_front()
     }
 
     /// Compares a member's clock with this one's, which shows `own` since 1970. As in etcd, only the member
@@ -239,26 +239,26 @@ impl Peers {
 
     /// Returns the bytes of proposals that may be forwarded to a member now. Further ones have to wait until
     /// more has been written, because they would be dropped in the end.
-    pub fn forwarding_room(&self, to: MemberId) -> usize {
-        self.sender.forwarding_room(&self.core, to)
+    pub fn forwarding_budget(&self, to: MemberId) -> usize {
+        self.sender.forwarding_budget(&self.core, to)
     }
 
     /// Asks a member a question. Exactly one [`Effect::Answered`] follows.
-    pub fn ask(&mut self, now: Monotonic, to: MemberId, question: PeerQuery) -> QuestionId {
-        self.asker.ask(&mut self.core, now, to, question)
+    pub fn send_request(&mut self, now: Monotonic, to: MemberId, query: PeerQuery) -> QueryId {
+        self.requester.send_request(&mut self.core, now, to, query)
     }
 
     /// Gives up the questions that only a leader answers, because the leader has changed. The former one may
     /// be silent, and its connections would then hold them for seconds.
-    pub fn withdraw_questions(&mut self, now: Monotonic) {
-        self.close(now, self.asker.connections_to_leaders());
+    pub fn withdraw_queries(&mut self, now: Monotonic) {
+        self.close(now, self.requester.connections_to_leaders());
     }
 
     /// Answers an [`Effect::Asked`]. The response leaves after those to earlier requests of the connection.
     /// Does nothing if the connection is gone.
-    pub fn answer(&mut self, now: Monotonic, request: PeerRequest, answer: &Answer) {
+    pub fn respond(&mut self, now: Monotonic, request: PeerRequest, response: &PeerResponse) {
         let Some(serving) = self.served.get_mut(&request.connection) else { return };
-        let next = serving.answer(&mut self.core, now, request.number, answer);
+        let next = serving.respond(&mut self.core, now, request.number, response);
         self.proceed(now, request.connection, next);
     }
 
@@ -291,9 +291,9 @@ impl Peers {
 
     /// Confirms a snapshot, or refuses it with a text. It may be refused before all of it has arrived. Does
     /// nothing if the transfer has already ended.
-    pub fn answer_snapshot(&mut self, now: Monotonic, connection: ConnectionId, result: Result<(), &str>) {
+    pub fn respond_to_snapshot(&mut self, now: Monotonic, connection: ConnectionId, result: Result<(), &str>) {
         let Some(serving) = self.served.get_mut(&connection) else { return };
-        serving.answer_snapshot(&mut self.core, now, result);
+        serving.respond_to_snapshot(&mut self.core, now, result);
     }
 
     /// Handles a connection that somebody opened to this member.
@@ -320,8 +320,8 @@ impl Peers {
         let Role::Calling(call) = &mut state.role else { return };
         // Opening a connection takes round trips of its own, with TLS several.
         call.began_at = now;
-        if let Call { to, purpose: Purpose::Ask(kind), .. } = *call {
-            self.asker.begin(&mut self.core, now, connection, PoolId { to, kind });
+        if let Call { to, purpose: Purpose::Query(kind), .. } = *call {
+            self.requester.begin(&mut self.core, now, connection, PoolId { to, kind });
         }
     }
 
@@ -434,12 +434,12 @@ impl Peers {
             let state = core.connections.touch(connection);
             let Ok(done) = state.call().next(now, connection) else { return Next::Close };
             let Some(done) = done else { return Next::Keep };
-            state.is_unanswered = false;
+            state.is_outstanding = false;
             let next = match state.call().purpose {
                 Purpose::Post => self.sender.handle_reply(core, now, &done),
                 Purpose::Probe => Prober::handle_reply(core, &done),
                 Purpose::Snapshot => self.snapshots.handle_reply(core, &done),
-                Purpose::Ask(kind) => self.asker.handle_reply(core, now, kind, done),
+                Purpose::Query(kind) => self.requester.handle_reply(core, now, kind, done),
             };
             if !matches!(next, Next::Keep) {
                 return next;
@@ -473,7 +473,7 @@ impl Peers {
     fn end(&mut self, now: Monotonic, connection: ConnectionId, why: DialFailed) {
         let core = &mut self.core;
         let Some(state) = core.connections.all.remove(&connection) else { return };
-        if state.is_unanswered
+        if state.is_outstanding
             && let Some(member) = state.member()
             && let Some(peer) = core.members.known.get_mut(&member)
         {
@@ -491,8 +491,8 @@ impl Peers {
             Role::Receiving(stream) => self.receiver.end(core, now, stream),
             Role::Calling(Call { to, purpose, .. }) => match purpose {
                 Purpose::Post => self.sender.end_post(core, connection, to),
-                Purpose::Ask(kind) => self.asker.end(core, connection, PoolId { to, kind }, why),
-                Purpose::Snapshot if state.is_unanswered => self.snapshots.handle_lost(core, to, why),
+                Purpose::Query(kind) => self.requester.end(core, connection, PoolId { to, kind }, why),
+                Purpose::Snapshot if state.is_outstanding => self.snapshots.handle_lost(core, to, why),
                 Purpose::Snapshot | Purpose::Probe => {}
             },
         }

@@ -94,16 +94,16 @@ impl Output {
         }
         self.cut_pieces();
         let mut write = Vec::new();
-        let mut room = WRITE_BYTES_MAX;
-        while room > 0 && write.len() < SEND_PIECES_MAX {
+        let mut space = WRITE_BYTES_MAX;
+        while space > 0 && write.len() < SEND_PIECES_MAX {
             let Some(mut piece) = self.pieces.pop_front() else { break };
-            if piece.len() > room {
-                self.pieces.push_front(piece.split_off(room));
+            if piece.len() > space {
+                self.pieces.push_front(piece.split_off(space));
             }
-            room -= piece.len();
+            space -= piece.len();
             write.push(piece);
         }
-        self.uncopied_bytes -= WRITE_BYTES_MAX - room;
+        self.uncopied_bytes -= WRITE_BYTES_MAX - space;
         self.busy_since = Some(now);
         self.written_at = now;
         Some(write)

@@ -3,13 +3,13 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use super::answers::read_clock;
+use super::responses::read_clock;
 use super::calls::{Completed, Purpose};
 use super::connections::Next;
 use super::core::Core;
 use super::effects::Effect;
-use super::news::{PeerEvent, Probe};
-use super::questions::PeerQuery;
+use super::events::{PeerEvent, Probe};
+use super::queries::PeerQuery;
 use crate::raft::MemberId;
 use etchd_stdx::limits::peers::PROBE_SECONDS;
 use etchd_stdx::time::Monotonic;
@@ -42,9 +42,9 @@ impl Prober {
                 *at = now + Duration::from_secs(PROBE_SECONDS);
                 let connection = core.dial_call(now, member, Purpose::Probe);
                 core.request(connection, &PeerQuery::Clock.http_request());
-                if core.members.known[&member].told.is_none() {
+                if core.members.known[&member].reported.is_none() {
                     // Members that start together have found each other by now.
-                    core.members.note_news(member, PeerEvent::Silent(member));
+                    core.members.note_event(member, PeerEvent::Silent(member));
                 }
             }
             core.wake(*at);
@@ -68,7 +68,7 @@ impl Prober {
         {
             self.warn_at.insert(probe.member, now + Duration::from_secs(CLOCK_WARNING_SECONDS));
             core.members
-                .news
+                .events
                 .push_back(PeerEvent::ClockBehind { probe, drift: behind - probe.round_trip / 2 });
         }
     }

@@ -9,7 +9,7 @@ use super::core::Core;
 use super::effects::{ConnectionId, Effect};
 use super::http::{HttpRequest, cluster_of};
 use super::members::{LockRules, PeerCapabilities};
-use super::news::PeerEvent;
+use super::events::PeerEvent;
 use crate::peer_wire::{Channel, Decoder};
 use crate::raft::{MemberId, Message};
 use etchd_protocol::wire::http1::{Body, Response, take_response};
@@ -76,10 +76,10 @@ impl Receiver {
         if stream.body.is_none() {
             let Ok(response) = take_response(&mut stream.input) else { return Next::Close };
             let Some((head, body)) = response else { return Next::Keep };
-            core.connections.touch(stream.connection).is_unanswered = false;
+            core.connections.touch(stream.connection).is_outstanding = false;
             let cluster = cluster_of(head.field("x-etcd-cluster-id"));
             if let Some(cluster) = cluster.filter(|cluster| *cluster != core.config.cluster) {
-                core.members.note_news(id.member, PeerEvent::OfOtherCluster { member: id.member, cluster });
+                core.members.note_event(id.member, PeerEvent::OfOtherCluster { member: id.member, cluster });
             }
             if head.status == 410 {
                 core.effects.push_back(Effect::Removed);

@@ -59,11 +59,11 @@ impl Sender {
         self.posts.get(&to).map_or(0, |posts| posts.waiting.len())
     }
 
-    pub(super) fn forwarding_room(&self, core: &Core, to: MemberId) -> usize {
-        let room = self.stream_bytes_max / FORWARDING_PARTS;
+    pub(super) fn forwarding_budget(&self, core: &Core, to: MemberId) -> usize {
+        let space = self.stream_bytes_max / FORWARDING_PARTS;
         match self.connection(StreamId { member: to, channel: Channel::Message }) {
-            Some(id) => room.saturating_sub(core.connections.all[&id].output.waiting_bytes()),
-            None if self.waiting_posts(to) < POSTS_WAITING_MAX / 2 => room,
+            Some(id) => space.saturating_sub(core.connections.all[&id].output.waiting_bytes()),
+            None if self.waiting_posts(to) < POSTS_WAITING_MAX / 2 => space,
             None => 0,
         }
     }
@@ -98,8 +98,8 @@ impl Sender {
         }
         // etcd never gives up a silent stream. After a partition, its messages would wait until TCP repeats a
         // packet, which may take as long as the partition did. Without the stream they are posted.
-        let patience = core.config.timeouts.write.max(core.config.election_timeout);
-        core.effects.push_back(Effect::LimitUnacknowledged(connection, patience));
+        let timeout = core.config.timeouts.write.max(core.config.election_timeout);
+        core.effects.push_back(Effect::LimitUnacknowledged(connection, timeout));
         let state = core.connections.touch(connection);
         head.write_stream_head(state.output.buffer());
         state.role = Role::Sending(stream);
@@ -146,8 +146,8 @@ impl Sender {
         // Any other status in response to a message counts as a failure. This includes 403, which makes
         // etcd's senders believe that they were removed. It also comes from a member that has taken over
         // another one's URL; the streams report a removal reliably.
-        state.is_unanswered = done.reply.status != 204;
-        if state.is_unanswered || !done.keeps_connection {
+        state.is_outstanding = done.reply.status != 204;
+        if state.is_outstanding || !done.keeps_connection {
             return Next::Close;
         }
         state.call().until = now + Duration::from_secs(CALL_IDLE_SECONDS);
@@ -182,16 +182,16 @@ impl Sender {
 
 /// Keeps only the last of several answers to the appends of one leader, because it includes the others.
 pub(super) fn keep_last_responses(messages: &mut Vec<Message>) {
-    let mut answered = BTreeSet::new();
+    let mut responded = BTreeSet::new();
     messages.reverse();
-    messages.retain(|message| message.kind != MessageKind::AppendResponse || answered.insert(message.to));
+    messages.retain(|message| message.kind != MessageKind::AppendResponse || responded.insert(message.to));
     messages.reverse();
 }
 
 /// Posts a message on a connection that is new, or whose last post was answered.
 fn post_on(core: &mut Core, now: Monotonic, connection: ConnectionId, message: &Message) {
     let state = core.connections.touch(connection);
-    state.is_unanswered = true;
+    state.is_outstanding = true;
     *state.call() = Call::new(&core.config, now, message.to, Purpose::Post);
     let mut body = Vec::with_capacity(message_len(message, &[]));
     encode_message(message, &[], &mut body);

@@ -5,17 +5,17 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::answers::Answer;
+use super::responses::PeerResponse;
 use super::connections::Next;
 use super::core::Core;
 use super::effects::{ConnectionId, Effect, PeerRequest};
 use super::gate::{Route, admit};
-use super::http::{Response, refusal};
-use super::news::PeerEvent;
-use super::questions::PeerQuery;
+use super::http::{Response, rejection};
+use super::events::PeerEvent;
+use super::queries::PeerQuery;
 use super::snapshots::Incoming;
 use crate::peer_wire::{Sink, decode_message};
-use etchd_protocol::wire::http1::{Body, Refused, take_request};
+use etchd_protocol::wire::http1::{Body, Rejected, take_request};
 use etchd_stdx::limits::peers::{LINGER_SECONDS, PIPELINED_MAX};
 use etchd_stdx::time::Monotonic;
 
@@ -128,17 +128,17 @@ impl Serving {
                 Phase::Head => self.serve_head(core, now),
                 Phase::Body(_) => self.serve_body(core, now),
                 Phase::Snapshot(incoming) if !incoming.is_complete() => {
-                    let Err(refused) = incoming.receive(core, now, &mut self.input) else {
+                    let Err(rejected) = incoming.receive(core, now, &mut self.input) else {
                         return Next::Keep;
                     };
-                    Err(refused.named(&core.config))
+                    Err(rejected.named(&core.config))
                 }
                 Phase::Snapshot(_) | Phase::Over { .. } => return Next::Keep,
             };
             match step {
                 Ok(None) => {}
                 Ok(Some(next)) => return next,
-                Err(response) => self.respond(core, now, response, false),
+                Err(response) => self.send_response(core, now, response, false),
             }
         }
     }
@@ -150,15 +150,15 @@ impl Serving {
         }
         let head = take_request(&mut self.input);
         if head.is_err() && self.input.starts_with(b"PRI * HTTP/2") {
-            core.members.news.push_back(PeerEvent::Client);
+            core.members.events.push_back(PeerEvent::Client);
         }
-        let Some((request, body)) = head.map_err(refusal)? else { return Ok(Some(Next::Keep)) };
+        let Some((request, body)) = head.map_err(rejection)? else { return Ok(Some(Next::Keep)) };
         let keeps_connection = request.keeps_connection();
         match admit(core, &request) {
             // There is no need to wait for the body of a refused request.
-            Err(response) => self.respond(core, now, response, keeps_connection && body == Body::NONE),
+            Err(response) => self.send_response(core, now, response, keeps_connection && body == Body::NONE),
             // They take the whole connection.
-            Ok(Route::Stream(_) | Route::Snapshot) if !self.is_idle() => return Err(refusal(Refused(400))),
+            Ok(Route::Stream(_) | Route::Snapshot) if !self.is_idle() => return Err(rejection(Rejected(400))),
             Ok(Route::Stream(stream)) => return Ok(Some(Next::Send(stream))),
             Ok(Route::Snapshot) => self.phase = Phase::Snapshot(Incoming::new(self.connection, body).into()),
             Ok(route) => self.phase = Phase::Body(Begun { route, keeps_connection, body, bytes: vec![] }),
@@ -168,55 +168,55 @@ impl Serving {
 
     fn serve_body(&mut self, core: &mut Core, now: Monotonic) -> Step {
         let Phase::Body(begun) = &mut self.phase else { unreachable!("told by the caller") };
-        let room = begun.route.body_bytes_max() - begun.bytes.len();
-        let taken = begun.body.take(&mut self.input, room, |part| begun.bytes.extend_from_slice(part));
-        if !taken.map_err(refusal)? {
+        let space = begun.route.body_bytes_max() - begun.bytes.len();
+        let taken = begun.body.take(&mut self.input, space, |part| begun.bytes.extend_from_slice(part));
+        if !taken.map_err(rejection)? {
             return Ok(Some(Next::Keep));
         }
         let body = Bytes::from(std::mem::take(&mut begun.bytes));
         let keeps_connection = begun.keeps_connection;
         match begun.route.clone() {
-            Route::Question(question) => self.ask_node(core, question, keeps_connection),
-            Route::Asks(asks) => match asks.read(&body) {
-                Ok(question) => self.ask_node(core, question, keeps_connection),
-                Err(response) => self.respond(core, now, response, keeps_connection),
+            Route::Query(query) => self.query_node(core, query, keeps_connection),
+            Route::QueryBody(requests) => match requests.read(&body) {
+                Ok(query) => self.query_node(core, query, keeps_connection),
+                Err(response) => self.send_response(core, now, response, keeps_connection),
             },
             Route::Message => {
                 let response = take_message(core, &body)?;
-                self.respond(core, now, response, keeps_connection);
+                self.send_response(core, now, response, keeps_connection);
             }
             Route::Stream(_) | Route::Snapshot => unreachable!("they have phases of their own"),
         }
         Ok(None)
     }
 
-    fn ask_node(&mut self, core: &mut Core, question: PeerQuery, keeps_connection: bool) {
+    fn query_node(&mut self, core: &mut Core, query: PeerQuery, keeps_connection: bool) {
         let number = self.written + self.pending.len() as u64;
         let request = PeerRequest { connection: self.connection, number };
-        let is_named = question.concerns_cluster();
-        let is_pipelined = question.kind().is_pipelined();
+        let is_named = query.concerns_cluster();
+        let is_pipelined = query.kind().is_pipelined();
         self.pending.push_back(Pending { response: None, keeps_connection, is_named, is_pipelined });
         self.phase = Phase::Head;
-        core.effects.push_back(Effect::Asked { request, question });
+        core.effects.push_back(Effect::Requested { request, query });
     }
 
-    pub(super) fn answer(&mut self, core: &mut Core, now: Monotonic, number: u64, answer: &Answer) -> Next {
+    pub(super) fn respond(&mut self, core: &mut Core, now: Monotonic, number: u64, reply: &PeerResponse) -> Next {
         let pending = &mut self.pending[(number - self.written) as usize];
-        let response = answer.to_response(&core.config.version);
+        let response = reply.to_response(&core.config.version);
         pending.response = Some(if pending.is_named { response.named(&core.config) } else { response });
         self.write_responses(core, now);
         self.serve(core, now)
     }
 
-    pub(super) fn answer_snapshot(&mut self, core: &mut Core, now: Monotonic, result: Result<(), &str>) {
+    pub(super) fn respond_to_snapshot(&mut self, core: &mut Core, now: Monotonic, result: Result<(), &str>) {
         if matches!(self.phase, Phase::Snapshot(_)) {
             let response = result.map_or_else(|text| Response::error(500, text), |()| Response::empty(204));
-            self.respond(core, now, response.named(&core.config), false);
+            self.send_response(core, now, response.named(&core.config), false);
         }
     }
 
     /// Ends the request that is being read with a response.
-    fn respond(&mut self, core: &mut Core, now: Monotonic, response: Response, keeps_connection: bool) {
+    fn send_response(&mut self, core: &mut Core, now: Monotonic, response: Response, keeps_connection: bool) {
         if let Phase::Snapshot(incoming) = &self.phase {
             incoming.end(core, now, response.status == 204);
         }

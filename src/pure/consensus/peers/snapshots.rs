@@ -9,8 +9,8 @@ use super::calls::{Completed, Purpose};
 use super::connections::{Connection, Next};
 use super::core::Core;
 use super::effects::{ConnectionId, DialFailed, Effect, SnapshotEvent};
-use super::http::{HttpRequest, Response, refusal};
-use super::news::PeerEvent;
+use super::http::{HttpRequest, Response, rejection};
+use super::events::PeerEvent;
 use crate::peer_wire::{Envelope, Sink, SnapshotHead, encode_snapshot_head};
 use crate::raft::{MemberId, Message, MessageKind};
 use etchd_protocol::wire::http1::Body;
@@ -26,7 +26,7 @@ pub(super) const STALLED: Duration = Duration::from_secs(SNAPSHOT_STALLED_SECOND
 /// Sends snapshots, at most one to each member at a time.
 #[derive(Debug, Default)]
 pub(super) struct SnapshotSender {
-    under_way: BTreeMap<MemberId, ConnectionId>,
+    in_flight: BTreeMap<MemberId, ConnectionId>,
     /// The receivers for which the node has not been asked for the next part yet.
     ready: BTreeSet<MemberId>,
     /// Why the last snapshot to a member has failed, if it has.
@@ -39,12 +39,12 @@ impl SnapshotSender {
     }
 
     pub(super) fn connections(&self) -> Vec<ConnectionId> {
-        self.under_way.values().copied().collect()
+        self.in_flight.values().copied().collect()
     }
 
     pub(super) fn begin(&mut self, core: &mut Core, now: Monotonic, message: &Message, data: &[u8]) -> bool {
         assert!(message.snapshot.is_some(), "a snapshot says what it covers");
-        if !core.members.known.contains_key(&message.to) || self.under_way.contains_key(&message.to) {
+        if !core.members.known.contains_key(&message.to) || self.in_flight.contains_key(&message.to) {
             return false;
         }
         let connection = core.dial_call(now, message.to, Purpose::Snapshot);
@@ -54,7 +54,7 @@ impl SnapshotSender {
             .write_head(&core.config, url, output.buffer());
         output.buffer().extend_from_slice(b"Transfer-Encoding: chunked\r\n\r\n");
         output.put_chunk(|out| encode_snapshot_head(message, data, out));
-        self.under_way.insert(message.to, connection);
+        self.in_flight.insert(message.to, connection);
         self.ready.insert(message.to);
         core.members.count(message.to, |counts| counts.snapshots_sent.begin());
         true
@@ -66,7 +66,7 @@ impl SnapshotSender {
     }
 
     pub(super) fn send_part(&mut self, core: &mut Core, to: MemberId, part: &Bytes) {
-        let Some(connection) = self.under_way.get(&to) else { return };
+        let Some(connection) = self.in_flight.get(&to) else { return };
         let output = &mut core.connections.touch(*connection).output;
         if part.is_empty() {
             output.buffer().extend_from_slice(b"0\r\n\r\n");
@@ -92,7 +92,7 @@ impl SnapshotSender {
     /// Handles a connection that has ended without a response.
     pub(super) fn handle_lost(&mut self, core: &mut Core, to: MemberId, why: DialFailed) {
         let text = match why {
-            DialFailed::Refused => "the member's peer URL refuses connections",
+            DialFailed::Rejected => "the member's peer URL refuses connections",
             DialFailed::Other => "the connection to the member failed",
         };
         self.fail(core, to, text.to_owned());
@@ -102,14 +102,14 @@ impl SnapshotSender {
         core.members.count(to, |counts| counts.send_failures += 1);
         if core.members.known.contains_key(&to) && self.failures.get(&to) != Some(&reason) {
             self.failures.insert(to, reason.clone());
-            core.members.news.push_back(PeerEvent::SnapshotFailed { member: to, reason });
+            core.members.events.push_back(PeerEvent::SnapshotFailed { member: to, reason });
         }
         self.finish(core, to, None);
     }
 
     /// Ends a transfer. `took` is `None` if the snapshot did not arrive.
     fn finish(&mut self, core: &mut Core, to: MemberId, took: Option<Duration>) {
-        self.under_way.remove(&to);
+        self.in_flight.remove(&to);
         self.ready.remove(&to);
         core.members.count(to, |counts| counts.snapshots_sent.end(took));
         core.effects.push_back(Effect::Snapshot(SnapshotEvent::Sent { to, is_done: took.is_some() }));
@@ -174,7 +174,7 @@ impl Incoming {
                 counts.snapshots_received.begin();
             }
         }
-        if is_over.map_err(refusal)? {
+        if is_over.map_err(rejection)? {
             let Stage::Parts(from) = self.stage else {
                 return Err(Response::error(400, "failed to decode raft message (unexpected EOF)"));
             };
@@ -191,8 +191,8 @@ impl Incoming {
     fn take(&mut self, core: &mut Core, mut bytes: Bytes) -> Result<(), Response> {
         let connection = self.connection;
         if let Stage::Head(head) = &mut self.stage {
-            let refusal = |error| Response::error(400, &format!("failed to decode raft message ({error})"));
-            let Some((envelope, rest)) = head.push(&bytes).map_err(refusal)? else { return Ok(()) };
+            let rejection = |error| Response::error(400, &format!("failed to decode raft message ({error})"));
+            let Some((envelope, rest)) = head.push(&bytes).map_err(rejection)? else { return Ok(()) };
             let envelope = envelope.filter(|Envelope { message, .. }| {
                 message.kind == MessageKind::Snapshot && message.snapshot.is_some()
             });

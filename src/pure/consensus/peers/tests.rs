@@ -1,4 +1,4 @@
-mod asking;
+mod querying;
 mod gate;
 mod network;
 
@@ -53,7 +53,7 @@ fn streams(peers: &Peers, to: usize) -> Vec<ConnectionId> {
 }
 
 #[test]
-fn messages_travel_on_the_streams_that_their_receiver_has_asked_for() {
+fn messages_travel_on_the_streams_that_their_receiver_has_requested() {
     let mut network = Network::new(3, 1);
     network.run(MOMENT);
     for (member, peers) in network.members.iter().enumerate() {
@@ -69,12 +69,12 @@ fn messages_travel_on_the_streams_that_their_receiver_has_asked_for() {
     delivered.sort_by_key(|message| (message.kind as u64, message.index));
     assert_eq!(delivered, [&sent[1], &sent[2], &sent[0]].map(Clone::clone));
     assert_eq!(network.delivered(2), [sent[3].clone()]);
-    assert!(network.told[0].is_empty());
+    assert!(network.reported[0].is_empty());
 }
 
 /// A member that the log does not name yet can only be answered by posts.
 #[test]
-fn who_has_not_asked_for_streams_gets_posts() {
+fn a_peer_without_streams_gets_posts() {
     let mut network = Network::new(2, 2);
     network.members[0].set_members(network.now, &[], &[]);
     network.run(MOMENT);
@@ -100,12 +100,12 @@ fn who_has_not_asked_for_streams_gets_posts() {
     assert_eq!(posts.count(), 0, "etcd would close them");
     let is_unknown =
         |(_, effect): &(_, Effect)| matches!(effect, Effect::UnknownPeer(peer) if *peer == id(1));
-    assert!(!network.told[0].is_empty() && network.told[0].iter().all(is_unknown), "{:?}", network.told[0]);
+    assert!(!network.reported[0].is_empty() && network.reported[0].iter().all(is_unknown), "{:?}", network.reported[0]);
 }
 
 /// The log that names the other members arrives on streams that only those members provide.
 #[test]
-fn who_joins_asks_for_streams_even_if_nobody_gets_through_to_it() {
+fn a_joining_member_requests_streams_even_if_nobody_reaches_it() {
     let mut network = Network::new(3, 5);
     network.run(MOMENT);
     network.stop(1);
@@ -113,7 +113,7 @@ fn who_joins_asks_for_streams_even_if_nobody_gets_through_to_it() {
     // Nobody listens at the URL at which the other member looks for this one.
     network.members[0].set_members(network.now, &[Contact { id: id(1), urls: vec![url(2)] }], &[]);
     network.start(1, &[]);
-    network.members[1].add_told(&contact(0));
+    network.members[1].add_reported(&contact(0));
     network.run(MOMENT);
     let sent = heartbeat(0, 1, 5);
     network.members[0].send(network.now, vec![sent.clone()]);
@@ -141,7 +141,7 @@ fn silent_streams_stay() {
     let round_trip = round_trips.sum() / round_trips.count() as f64;
     assert!((2.0 * LATENCY.as_secs_f64()..3.0 * LATENCY.as_secs_f64()).contains(&round_trip), "{round_trip}");
     assert_eq!((counts.disconnections, counts.send_failures), (0, 0));
-    assert!(network.told.iter().all(Vec::is_empty));
+    assert!(network.reported.iter().all(Vec::is_empty));
 }
 
 #[test]
@@ -189,11 +189,11 @@ fn dead_streams_are_given_up() {
     assert!(network.members[0].connected_since(id(1)).is_some());
     network.run(Duration::from_millis(5_200));
     assert_eq!(network.members[0].connected_since(id(1)), None);
-    assert!(!network.was_told(0, &Effect::Gone(id(1))), "nobody has refused");
+    assert!(!network.was_reported(0, &Effect::Gone(id(1))), "nobody has refused");
     network.cut.clear();
     network.run(Duration::from_millis(2_200));
     assert_eq!(streams(&network.members[0], 1).len(), 2);
-    assert!(network.was_told(0, &Effect::Unreachable(id(1))));
+    assert!(network.was_reported(0, &Effect::Unreachable(id(1))));
 }
 
 #[test]
@@ -203,8 +203,8 @@ fn a_process_that_is_gone_is_known_at_once() {
     network.stop(1);
     network.run(3 * LATENCY);
     for survivor in [0, 2] {
-        assert!(network.was_told(survivor, &Effect::Gone(id(1))));
-        assert!(!network.was_told(survivor, &Effect::Gone(id(2 - survivor))));
+        assert!(network.was_reported(survivor, &Effect::Gone(id(1))));
+        assert!(!network.was_reported(survivor, &Effect::Gone(id(2 - survivor))));
     }
     // Each of the two streams is asked for every 100 ms.
     let before = dials(&network, 0);
@@ -220,14 +220,14 @@ fn a_member_behind_a_firewall_is_gone_only_when_its_own_connections_end() {
     let mut network = Network::new(2, 5);
     network.rejected.insert((0, 1));
     network.run(Duration::from_secs(3));
-    assert!(!network.was_told(0, &Effect::Gone(id(1))));
+    assert!(!network.was_reported(0, &Effect::Gone(id(1))));
     network.stop(1);
     network.run(Duration::from_secs(3));
-    assert_eq!(network.told[0].iter().filter(|(_, told)| *told == Effect::Gone(id(1))).count(), 1);
+    assert_eq!(network.reported[0].iter().filter(|(_, reported)| *reported == Effect::Gone(id(1))).count(), 1);
 }
 
 #[test]
-fn a_stream_tells_the_traits_of_its_sender_and_limits_unacknowledged_bytes() {
+fn a_stream_reports_the_traits_of_its_sender_and_limits_unacknowledged_bytes() {
     let mut network = Network::new(3, 5);
     assert_eq!(network.members[0].traits(id(2)), PeerCapabilities::default());
     network.run(MOMENT);
@@ -252,32 +252,32 @@ fn another_url_is_tried() {
     network.members[0].set_members(network.now, &[Contact { id: id(1), urls }], &[]);
     network.run(Duration::from_millis(110));
     assert!(network.members[0].connected_since(id(1)).is_some());
-    assert!(!network.was_told(0, &Effect::Gone(id(1))));
+    assert!(!network.was_reported(0, &Effect::Gone(id(1))));
     network.stop(1);
     network.run(Duration::from_millis(350));
-    assert!(network.was_told(0, &Effect::Gone(id(1))));
+    assert!(network.was_reported(0, &Effect::Gone(id(1))));
 }
 
-fn news(network: &mut Network, member: usize) -> Vec<PeerEvent> {
-    std::iter::from_fn(|| network.members[member].poll_news()).collect()
+fn take_events(network: &mut Network, member: usize) -> Vec<PeerEvent> {
+    std::iter::from_fn(|| network.members[member].poll_peer_event()).collect()
 }
 
 #[test]
-fn who_is_heard_and_who_is_not_is_told_once() {
+fn who_is_heard_and_who_is_not_is_notified_once() {
     let mut network = Network::new(3, 6);
     network.stop(2);
     network.run(Duration::from_secs(1));
-    assert_eq!(news(&mut network, 0), [PeerEvent::Heard(id(1))]);
+    assert_eq!(take_events(&mut network, 0), [PeerEvent::Heard(id(1))]);
     network.stop(1);
     network.run(Duration::from_secs(20));
-    assert_eq!(news(&mut network, 0), [PeerEvent::Silent(id(1)), PeerEvent::Silent(id(2))]);
+    assert_eq!(take_events(&mut network, 0), [PeerEvent::Silent(id(1)), PeerEvent::Silent(id(2))]);
     network.start(1, &[contact(0)]);
     network.run(Duration::from_secs(20));
-    assert_eq!(news(&mut network, 0), [PeerEvent::Heard(id(1))]);
+    assert_eq!(take_events(&mut network, 0), [PeerEvent::Heard(id(1))]);
 }
 
 #[test]
-fn both_sides_are_told_of_two_clusters_at_one_address() {
+fn both_sides_are_notified_of_two_clusters_at_one_address() {
     let mut network = Network::new(2, 6);
     let other = Config { cluster: 0xc2, ..config(1) };
     network.members[1] = Peers::new(other);
@@ -285,29 +285,29 @@ fn both_sides_are_told_of_two_clusters_at_one_address() {
     network.run(Duration::from_secs(20));
     for (member, cluster) in [(0, 0xc2), (1, 0xc1)] {
         let other = id(1 - member);
-        let mut told = news(&mut network, member);
-        told.sort_unstable();
+        let mut reported = take_events(&mut network, member);
+        reported.sort_unstable();
         let expected = [
             PeerEvent::OfOtherCluster { member: other, cluster },
             PeerEvent::Stranger { member: other, cluster },
         ];
-        assert_eq!(told, expected, "each once");
+        assert_eq!(reported, expected, "each once");
     }
 }
 
 #[test]
-fn a_removed_member_is_told_so_and_not_heard() {
+fn a_removed_member_is_notified_so_and_not_heard() {
     let mut network = Network::new(2, 7);
     network.run(MOMENT);
     network.members[0].set_members(network.now, &[], &[id(1)]);
     network.members[1].send(network.now, vec![heartbeat(1, 0, 1)]);
     network.run(Duration::from_millis(200));
-    assert!(network.was_told(1, &Effect::Removed));
+    assert!(network.was_reported(1, &Effect::Removed));
     // The streams of that member are closed, so the message is posted.
     network.members[1].send(network.now, vec![heartbeat(1, 0, 2)]);
     network.run(MOMENT);
     assert_eq!(network.delivered(0), []);
-    assert!(network.was_told(1, &Effect::Unreachable(id(0))));
+    assert!(network.was_reported(1, &Effect::Unreachable(id(0))));
     network.members[0].send(network.now, vec![heartbeat(0, 1, 3)]);
     network.run(MOMENT);
     assert_eq!(network.delivered(1), []);
@@ -316,15 +316,15 @@ fn a_removed_member_is_told_so_and_not_heard() {
 /// Of several answers to appends, only the last one to each leader counts. There may be two leaders for a
 /// moment.
 #[test]
-fn superseded_answers_are_not_sent() {
+fn superseded_responses_are_not_sent() {
     let mut network = Network::new(3, 8);
     network.run(MOMENT);
-    let answers = [(1, 5), (2, 6), (1, 7), (2, 8)]
+    let responses = [(1, 5), (2, 6), (1, 7), (2, 8)]
         .map(|(to, index)| message(MessageKind::AppendResponse, 0, to, index));
-    network.members[0].send(network.now, [answers.to_vec(), vec![heartbeat(0, 1, 1)]].concat());
+    network.members[0].send(network.now, [responses.to_vec(), vec![heartbeat(0, 1, 1)]].concat());
     network.run(MOMENT);
-    assert_eq!(network.delivered(1), [answers[2].clone(), heartbeat(0, 1, 1)]);
-    assert_eq!(network.delivered(2), [answers[3].clone()]);
+    assert_eq!(network.delivered(1), [responses[2].clone(), heartbeat(0, 1, 1)]);
+    assert_eq!(network.delivered(2), [responses[3].clone()]);
 }
 
 #[test]
@@ -341,7 +341,7 @@ fn what_a_slow_member_does_not_take_is_bounded_and_reported() {
     let waiting = sender.core.connections.all[&connection].output.waiting_bytes();
     assert!(waiting > STREAM_BYTES_MAX && waiting < STREAM_BYTES_MAX + 2 * payload);
     network.run(Duration::from_secs(1));
-    assert!(network.was_told(0, &Effect::Unreachable(id(1))));
+    assert!(network.was_reported(0, &Effect::Unreachable(id(1))));
     assert!(network.delivered(1).len() < fits + 2);
 }
 
@@ -368,7 +368,7 @@ fn a_snapshot_goes_part_by_part() {
     network.keep(1);
     network.run(Duration::from_secs(5));
     let sent = Effect::Snapshot(SnapshotEvent::Sent { to: id(1), is_done: true });
-    assert!(network.was_told(0, &sent), "{:?}", network.told[0]);
+    assert!(network.was_reported(0, &sent), "{:?}", network.reported[0]);
     // The source returns its parts starting from the end.
     let expected: Vec<u8> = database.rchunks(50_000).flatten().copied().collect();
     assert!(network.snapshots == expected);
@@ -377,11 +377,11 @@ fn a_snapshot_goes_part_by_part() {
     for (transfers, bytes) in
         [(sent.snapshots_sent, sent.sent_bytes), (received.snapshots_received, received.received_bytes)]
     {
-        assert_eq!((transfers.under_way, transfers.done, transfers.failed), (0, 1, 0));
+        assert_eq!((transfers.in_flight, transfers.done, transfers.failed), (0, 1, 0));
         assert_eq!(transfers.seconds.count(), 1);
         assert!((expected.len() as u64..expected.len() as u64 + 10_000).contains(&bytes), "{bytes}");
     }
-    let begun = &network.told[1][0].1;
+    let begun = &network.reported[1][0].1;
     let Effect::Snapshot(SnapshotEvent::Begins { message, data, .. }) = begun else { panic!("{begun:?}") };
     assert_eq!((message, &data[..]), (&snapshot(1), &b"{}"[..]));
 }
@@ -400,43 +400,43 @@ fn half_a_snapshot(seed: u64) -> Network {
 #[test]
 fn both_sides_know_of_a_snapshot_that_breaks() {
     let mut network = half_a_snapshot(11);
-    assert_eq!(counts(&network, 0, 1).snapshots_sent.under_way, 1);
-    assert_eq!(counts(&network, 1, 0).snapshots_received.under_way, 1);
+    assert_eq!(counts(&network, 0, 1).snapshots_sent.in_flight, 1);
+    assert_eq!(counts(&network, 1, 0).snapshots_received.in_flight, 1);
     network.resets = 1;
     network.is_disk_stuck = false;
     network.keep(1);
     network.run(MOMENT);
-    assert!(network.was_told(0, &Effect::Snapshot(SnapshotEvent::Sent { to: id(1), is_done: false })));
+    assert!(network.was_reported(0, &Effect::Snapshot(SnapshotEvent::Sent { to: id(1), is_done: false })));
     assert!(
-        network.told[1].iter().any(|(_, effect)| matches!(effect, Effect::Snapshot(SnapshotEvent::Lost(_))))
+        network.reported[1].iter().any(|(_, effect)| matches!(effect, Effect::Snapshot(SnapshotEvent::Lost(_))))
     );
     for transfers in [counts(&network, 0, 1).snapshots_sent, counts(&network, 1, 0).snapshots_received] {
-        assert_eq!((transfers.under_way, transfers.done, transfers.failed), (0, 0, 1));
+        assert_eq!((transfers.in_flight, transfers.done, transfers.failed), (0, 0, 1));
     }
 }
 
 /// A full disk reports its error in the middle of the snapshot.
 #[test]
-fn a_snapshot_that_can_not_be_kept_is_refused_before_its_end() {
+fn a_snapshot_that_can_not_be_kept_is_rejected_before_its_end() {
     let mut network = half_a_snapshot(13);
-    let begun = network.told[1].iter().find_map(|(_, effect)| match effect {
+    let begun = network.reported[1].iter().find_map(|(_, effect)| match effect {
         Effect::Snapshot(SnapshotEvent::Begins { connection, .. }) => Some(*connection),
         _ => None,
     });
-    network.members[1].answer_snapshot(
+    network.members[1].respond_to_snapshot(
         network.now,
         begun.expect("it has begun"),
         Err("no space left on device"),
     );
     network.keep(1);
     network.run(Duration::from_secs(10));
-    assert!(network.was_told(0, &Effect::Snapshot(SnapshotEvent::Sent { to: id(1), is_done: false })));
+    assert!(network.was_reported(0, &Effect::Snapshot(SnapshotEvent::Sent { to: id(1), is_done: false })));
     let reason = "the peer responded with 500: no space left on device".to_owned();
-    assert!(news(&mut network, 0).contains(&PeerEvent::SnapshotFailed { member: id(1), reason }));
+    assert!(take_events(&mut network, 0).contains(&PeerEvent::SnapshotFailed { member: id(1), reason }));
 }
 
 #[test]
-fn the_reason_for_failed_snapshots_is_told_once() {
+fn the_reason_for_failed_snapshots_is_notified_once() {
     let mut network = Network::new(2, 14);
     network.stop(1);
     for _ in 0..3 {
@@ -444,7 +444,7 @@ fn the_reason_for_failed_snapshots_is_told_once() {
         network.run(MOMENT);
     }
     let reason = "the member's peer URL refuses connections".to_owned();
-    assert_eq!(news(&mut network, 0), [PeerEvent::SnapshotFailed { member: id(1), reason }]);
+    assert_eq!(take_events(&mut network, 0), [PeerEvent::SnapshotFailed { member: id(1), reason }]);
 }
 
 #[test]
@@ -455,27 +455,27 @@ fn a_clock_that_is_more_than_a_second_behind_is_reported_twice_a_minute() {
         network.run(Duration::from_secs(60));
         let mut warnings = |member| {
             let is_right = |drift: &Duration| drift.abs_diff(Duration::from_millis(milliseconds)) < LATENCY;
-            let told = news(&mut network, member);
-            told.iter()
-                .filter(|news| matches!(news, PeerEvent::ClockBehind { drift, .. } if is_right(drift)))
+            let reported = take_events(&mut network, member);
+            reported.iter()
+                .filter(|events| matches!(events, PeerEvent::ClockBehind { drift, .. } if is_right(drift)))
                 .count()
         };
         assert_eq!((warnings(0), warnings(1)), (0, expected), "{milliseconds}");
     }
     let east = br#"{"OK":true,"Now":"1970-01-01T02:00:01.5+02:00"}"#;
-    assert_eq!(answers::read_clock(east), Some(Duration::from_millis(1_500)));
+    assert_eq!(responses::read_clock(east), Some(Duration::from_millis(1_500)));
 }
 
 #[test]
 fn proposals_wait_while_the_stream_to_the_leader_is_busy() {
     let mut network = Network::new(2, 16);
     network.run(MOMENT);
-    let room = network.members[0].forwarding_room(id(1));
-    let proposal = Message { kind: MessageKind::Propose, ..append(0, 1, 0, room) };
+    let space = network.members[0].forwarding_budget(id(1));
+    let proposal = Message { kind: MessageKind::Propose, ..append(0, 1, 0, space) };
     network.members[0].send(network.now, vec![proposal]);
-    assert_eq!(network.members[0].forwarding_room(id(1)), 0);
+    assert_eq!(network.members[0].forwarding_budget(id(1)), 0);
     network.run(MOMENT);
-    assert!(room > 0 && network.members[0].forwarding_room(id(1)) == room);
+    assert!(space > 0 && network.members[0].forwarding_budget(id(1)) == space);
 }
 
 /// A member has taken over the address of another one, and a third member still looks for the other one
@@ -488,10 +488,10 @@ fn what_is_for_another_member_is_not_taken() {
     assert!(network.members[0].send_snapshot(network.now, &snapshot(1), b""));
     network.members[0].send(network.now, vec![heartbeat(0, 1, 1)]);
     network.run(Duration::from_secs(1));
-    assert!(network.was_told(0, &Effect::Snapshot(SnapshotEvent::Sent { to: id(1), is_done: false })));
-    assert!(network.was_told(0, &Effect::Unreachable(id(1))));
+    assert!(network.was_reported(0, &Effect::Snapshot(SnapshotEvent::Sent { to: id(1), is_done: false })));
+    assert!(network.was_reported(0, &Effect::Unreachable(id(1))));
     assert_eq!(network.members[0].connected_since(id(1)), None);
-    assert!(network.told[2].is_empty(), "{:?}", network.told[2]);
+    assert!(network.reported[2].is_empty(), "{:?}", network.reported[2]);
 }
 
 /// The network breaks connections, and members stop. Every message that does not arrive is reported after it
@@ -521,9 +521,9 @@ fn nothing_is_lost_in_silence() {
         network.run(Duration::from_secs(1));
         let delivered = [network.delivered(1), network.delivered(2)].concat();
         let reported = |at, to| {
-            network.told[0]
+            network.reported[0]
                 .iter()
-                .any(|(told_at, effect)| *told_at >= at && *effect == Effect::Unreachable(to))
+                .any(|(reported_at, effect)| *reported_at >= at && *effect == Effect::Unreachable(to))
         };
         for (at, message) in &sent {
             assert!(delivered.contains(message) || reported(*at, message.to), "seed {seed}: {message:?}");

@@ -11,7 +11,7 @@ const NUMBER_MAX: u64 = 1 << 62;
 
 /// Why a message was refused. Nothing was changed; for the cluster it is as if the message had been lost.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum MessageRefused {
+pub enum MessageRejected {
     /// The message is for another member, or its sender is not the one that it names.
     Misaddressed,
     /// A response from a member that this one does not know.
@@ -51,11 +51,11 @@ pub(super) fn check_envelope(
     message: &Message,
     sender: MemberId,
     own: MemberId,
-) -> Result<(), MessageRefused> {
+) -> Result<(), MessageRejected> {
     let forwarded = matches!(message.kind, MessageKind::Propose | MessageKind::ReadIndex);
     let known_sender = forwarded || message.from == sender && message.from != own;
     if message.to != own || !known_sender || message.from == MemberId::NONE {
-        return Err(MessageRefused::Misaddressed);
+        return Err(MessageRejected::Misaddressed);
     }
     possible(forwarded == (message.term == Term(0)), "an unexpected or missing term")?;
     let numbers =
@@ -64,7 +64,7 @@ pub(super) fn check_envelope(
 }
 
 /// Checks a message with a valid envelope against this member's state.
-pub(super) fn check_content(message: &Message, own: Own<'_>) -> Result<(), MessageRefused> {
+pub(super) fn check_content(message: &Message, own: Own<'_>) -> Result<(), MessageRejected> {
     match message.kind {
         MessageKind::Propose => check_proposals(message),
         MessageKind::ReadIndex => possible(message.entries.len() == 1, "a read without a context"),
@@ -89,15 +89,15 @@ pub(super) fn check_content(message: &Message, own: Own<'_>) -> Result<(), Messa
     }
 }
 
-fn possible(is_so: bool, why: &'static str) -> Result<(), MessageRefused> {
-    if is_so { Ok(()) } else { Err(MessageRefused::Impossible(why)) }
+fn possible(is_so: bool, why: &'static str) -> Result<(), MessageRejected> {
+    if is_so { Ok(()) } else { Err(MessageRejected::Impossible(why)) }
 }
 
-fn check_member(message: &Message, own: Own<'_>) -> Result<(), MessageRefused> {
-    if own.conf.contains(message.from) { Ok(()) } else { Err(MessageRefused::UnknownSender) }
+fn check_member(message: &Message, own: Own<'_>) -> Result<(), MessageRejected> {
+    if own.conf.contains(message.from) { Ok(()) } else { Err(MessageRejected::UnknownSender) }
 }
 
-fn check_proposals(message: &Message) -> Result<(), MessageRefused> {
+fn check_proposals(message: &Message) -> Result<(), MessageRejected> {
     possible(!message.entries.is_empty(), "an empty proposal")?;
     let known = message.entries.iter().all(|entry| match entry.kind {
         EntryKind::Normal => !entry.payload.is_empty(),
@@ -107,11 +107,11 @@ fn check_proposals(message: &Message) -> Result<(), MessageRefused> {
     possible(known, "a proposal that no member could apply")
 }
 
-fn one_leader(message: &Message, own: Own<'_>) -> Result<(), MessageRefused> {
+fn one_leader(message: &Message, own: Own<'_>) -> Result<(), MessageRejected> {
     possible(!own.leads || message.term != own.term, "a second leader in the same term")
 }
 
-fn check_append(message: &Message, own: Own<'_>) -> Result<(), MessageRefused> {
+fn check_append(message: &Message, own: Own<'_>) -> Result<(), MessageRejected> {
     one_leader(message, own)?;
     // The engine treats term 0 as the term of an entry past the end of its log, and would acknowledge the
     // entry.
@@ -127,21 +127,21 @@ fn check_append(message: &Message, own: Own<'_>) -> Result<(), MessageRefused> {
     Ok(())
 }
 
-fn check_heartbeat(message: &Message, own: Own<'_>) -> Result<(), MessageRefused> {
+fn check_heartbeat(message: &Message, own: Own<'_>) -> Result<(), MessageRejected> {
     one_leader(message, own)?;
     // A heartbeat of an older term gets an answer, but its commit index is not believed.
     if own.term <= message.term && own.last < message.commit {
-        return Err(MessageRefused::LogLost);
+        return Err(MessageRejected::LogLost);
     }
     Ok(())
 }
 
-fn check_snapshot(message: &Message, own: Own<'_>) -> Result<(), MessageRefused> {
+fn check_snapshot(message: &Message, own: Own<'_>) -> Result<(), MessageRejected> {
     one_leader(message, own)?;
     let meta = message
         .snapshot
         .as_ref()
-        .ok_or(MessageRefused::Impossible("a snapshot message without a snapshot"))?;
+        .ok_or(MessageRejected::Impossible("a snapshot message without a snapshot"))?;
     let is_term = Term(0) < meta.term && meta.term <= message.term;
     possible(
         is_term && LogIndex(0) < meta.index && meta.index.0 < NUMBER_MAX,

@@ -6,7 +6,7 @@ use ::raft::StateRole;
 use ::raft::eraftpb::{self, MessageType};
 use bytes::Bytes;
 
-use super::check::{self, MessageRefused, Own};
+use super::check::{self, MessageRejected, Own};
 use super::conf::{ConfChange, ConfChangeKind, ConfState};
 use super::convert;
 use super::disk::Disk;
@@ -38,7 +38,7 @@ pub struct Raft {
     pub(super) stranded: DeferredProposals,
     pub(super) flow: Flow,
     /// Bytes of proposals that the stream to the leader still takes.
-    pub(super) forwarding_room: usize,
+    pub(super) forwarding_budget: usize,
     /// The term, leader and role that were reported last.
     standing: LeadershipState,
     /// While this member leads: index of the entry that began its term.
@@ -64,15 +64,15 @@ pub struct Raft {
     /// Entries up to this index were already subtracted as committed.
     counted: LogIndex,
     /// Effects that are handed out after those for the disk.
-    pub(super) news: VecDeque<Effect>,
+    pub(super) events: VecDeque<Effect>,
     pub(super) effects: VecDeque<Effect>,
     /// Bytes of applied entries that stay in memory for other members.
     pub(super) log_bytes_kept: usize,
     /// Bytes that the memory has room for. If they are more, the last [`Config::catch_up_entries`] may take
     /// them.
-    pub(super) catch_up_room: usize,
+    pub(super) catch_up_budget: usize,
     /// The bytes of the whole log for which the memory has room.
-    pub(super) log_room: usize,
+    pub(super) log_budget: usize,
     /// The members that were active before the leader's last check of the quorum. The engine forgets them at
     /// that check.
     pub(super) were_active: Vec<u64>,
@@ -97,7 +97,7 @@ pub struct RaftBugs {
     /// M60: a sole voter elects itself without listening for a leader.
     pub skips_listening: bool,
     /// M61: a sole voter that leads responds to a leader outside its membership.
-    pub answers_foreign_leader: bool,
+    pub responds_to_foreign_leader: bool,
     /// M62: a membership change is applied before its commit is durable.
     pub skips_commit_write: bool,
     /// M80: a member under repair votes for candidates below its floor.
@@ -193,7 +193,7 @@ struct LeadershipState {
 
 /// Why a member can't start with the given state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum StartRefused {
+pub enum StartRejected {
     /// `before <= applied <= commit <= last` does not hold, the entries have a gap, or an entry has a later
     /// term than the hard state.
     Log,
@@ -206,21 +206,21 @@ impl Start {
     ///
     /// # Errors
     /// What is impossible about it.
-    pub fn check(&self) -> Result<(), StartRefused> {
+    pub fn check(&self) -> Result<(), StartRejected> {
         let Start { conf_state, hard_state, before, entries, applied } = self;
         let mut last = *before;
         for entry in entries {
             if entry.index != last.1.next() || entry.term < last.0 {
-                return Err(StartRefused::Log);
+                return Err(StartRejected::Log);
             }
             last = (entry.term, entry.index);
         }
         let in_order = before.1 <= *applied && *applied <= hard_state.commit && hard_state.commit <= last.1;
         if !in_order || hard_state.term < last.0 {
-            return Err(StartRefused::Log);
+            return Err(StartRejected::Log);
         }
         if conf_state.voters.is_empty() && !conf_state.learners.is_empty() {
-            return Err(StartRefused::NoVoter);
+            return Err(StartRejected::NoVoter);
         }
         Ok(())
     }
@@ -232,7 +232,7 @@ pub struct NoVoterLeft;
 
 /// Why leadership is not transferred.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum TransferRefused {
+pub enum TransferRejected {
     /// This member does not lead. The leader is the given one, if it is known.
     NotLeader(Option<MemberId>),
     /// The target has no vote.
@@ -262,7 +262,7 @@ impl Raft {
     ///
     /// # Errors
     /// The given state is impossible.
-    pub fn restart(config: Config, start: Start) -> Result<Raft, StartRefused> {
+    pub fn restart(config: Config, start: Start) -> Result<Raft, StartRejected> {
         start.check()?;
         let Start { conf_state, hard_state, before, entries, applied } = start;
         let mut log = Log::new(before, hard_state, conf_state);
@@ -292,7 +292,7 @@ impl Raft {
             reads: Reads::default(),
             stranded: DeferredProposals::default(),
             flow: Flow::default(),
-            forwarding_room: usize::MAX,
+            forwarding_budget: usize::MAX,
             standing,
             term_start: LogIndex(0),
             shared_to: LogIndex(0),
@@ -303,11 +303,11 @@ impl Raft {
             applying: applied,
             early_to: LogIndex(0),
             uncommitted_bytes: 0,
-            news: VecDeque::new(),
+            events: VecDeque::new(),
             effects: VecDeque::new(),
             log_bytes_kept: LOG_BYTES_KEPT,
-            catch_up_room: LOG_BYTES_KEPT,
-            log_room: usize::MAX,
+            catch_up_budget: LOG_BYTES_KEPT,
+            log_budget: usize::MAX,
             were_active: Vec::new(),
             #[cfg(any(test, feature = "testing"))]
             injected_bugs: RaftBugs::default(),
@@ -341,7 +341,7 @@ impl Raft {
     #[cfg(any(test, feature = "testing"))]
     pub fn keep_log_bytes(&mut self, bytes: usize) {
         self.log_bytes_kept = bytes;
-        self.catch_up_room = bytes;
+        self.catch_up_budget = bytes;
     }
 
     /// Sends a member this many bytes before it has to answer, in messages of at most `message_bytes`.
@@ -355,7 +355,7 @@ impl Raft {
     ///
     /// # Errors
     /// The message was refused. The process that sent it may be told so.
-    pub fn handle_message(&mut self, sender: MemberId, message: Message) -> Result<(), MessageRefused> {
+    pub fn handle_message(&mut self, sender: MemberId, message: Message) -> Result<(), MessageRejected> {
         check::check_envelope(&message, sender, self.config.id)?;
         self.screen_for_repair(&message)?;
         self.screen_rival(&message)?;
@@ -370,18 +370,18 @@ impl Raft {
         match message.kind {
             MessageKind::Propose => return self.handle_proposals(message),
             MessageKind::ReadIndex => return self.handle_read(message),
-            MessageKind::TransferLeader if !self.leads() => return Err(MessageRefused::NoLeader),
+            MessageKind::TransferLeader if !self.leads() => return Err(MessageRejected::NoLeader),
             MessageKind::TimeoutNow if !self.may_campaign() || self.commits_change_after(self.applied()) => {
-                return Err(MessageRefused::NotReady);
+                return Err(MessageRejected::NotReady);
             }
-            MessageKind::AppendResponse if self.take_late_answer(&message) => return Ok(()),
+            MessageKind::AppendResponse if self.take_late_response(&message) => return Ok(()),
             // If nothing can be applied, only further entries lead to a commit, and so to room.
             MessageKind::Append
                 if !message.entries.is_empty() && self.is_log_full() && self.applied() < self.committed() =>
             {
-                return Err(MessageRefused::Full);
+                return Err(MessageRejected::Full);
             }
-            MessageKind::HeartbeatResponse => self.elections.note_answer(sender),
+            MessageKind::HeartbeatResponse => self.elections.note_response(sender),
             _ => {}
         }
         self.take_accepted_probe(&message);
@@ -437,25 +437,25 @@ impl Raft {
     ///
     /// # Errors
     /// This member does not lead, or the target has no vote.
-    pub fn transfer_leader(&mut self, target: MemberId) -> Result<(), TransferRefused> {
+    pub fn transfer_leader(&mut self, target: MemberId) -> Result<(), TransferRejected> {
         if !self.leads() {
-            return Err(TransferRefused::NotLeader(self.leader()));
+            return Err(TransferRejected::NotLeader(self.leader()));
         }
         if !self.conf_state().voters.contains(&target) {
-            return Err(TransferRefused::NoSuchVoter);
+            return Err(TransferRejected::NoSuchVoter);
         }
-        self.tell_engine(MessageType::MsgTransferLeader, target, false);
+        self.notify_engine(MessageType::MsgTransferLeader, target, false);
         Ok(())
     }
 
     /// Restarts the timeout of the transfer in progress, if the transferee has the whole log and was therefore
     /// told to campaign. Returns whether it did.
     pub fn extend_transfer(&mut self) -> bool {
-        let is_told = self.transferee().and_then(|to| self.match_index(to)) == Some(self.last_index());
-        if is_told {
+        let is_reported = self.transferee().and_then(|to| self.match_index(to)) == Some(self.last_index());
+        if is_reported {
             self.engine.election_elapsed = 0;
         }
-        is_told
+        is_reported
     }
 
     /// Returns the voter to which this leader is transferring its leadership.
@@ -465,11 +465,11 @@ impl Raft {
 
     /// Reports that a message to that member was lost.
     pub fn handle_unreachable(&mut self, member: MemberId) {
-        self.tell_engine(MessageType::MsgUnreachable, member, false);
+        self.notify_engine(MessageType::MsgUnreachable, member, false);
     }
 
     /// Passes to the engine what it expects as a message from a member to itself.
-    pub(super) fn tell_engine(&mut self, kind: MessageType, about: MemberId, reject: bool) {
+    pub(super) fn notify_engine(&mut self, kind: MessageType, about: MemberId, reject: bool) {
         let message = eraftpb::Message { msg_type: kind, from: about.0, reject, ..Default::default() };
         self.step(message);
         self.settle();
@@ -521,7 +521,7 @@ impl Raft {
             self.flow.restart();
             self.drop_reads();
             if before.leader != 0 || now.leader != 0 {
-                self.news.push_back(Effect::LeaderChanged { term: self.term(), leader: self.leader() });
+                self.events.push_back(Effect::LeaderChanged { term: self.term(), leader: self.leader() });
             }
         }
     }

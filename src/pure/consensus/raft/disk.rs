@@ -11,7 +11,7 @@ const DISK_BYTES_PER_TICK_MIN: usize = 1 << 20;
 
 /// Why a report of the disk is impossible.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum PersistedRefused {
+pub enum PersistedRejected {
     /// It reports more than the disk was given.
     NotHanded,
     /// It reports less than an earlier report.
@@ -93,12 +93,12 @@ impl Disk {
 
     /// Handles a report that came at the tick `now`. An entry that an open order overrides does not count:
     /// the disk is about to lose it, and another order may bring the same index and term again later.
-    pub(super) fn report(&mut self, persisted: Persisted, now: u64) -> Result<Settled, PersistedRefused> {
+    pub(super) fn report(&mut self, persisted: Persisted, now: u64) -> Result<Settled, PersistedRejected> {
         if self.given < persisted.ticket || self.last < persisted.index {
-            return Err(PersistedRefused::NotHanded);
+            return Err(PersistedRejected::NotHanded);
         }
         if persisted.ticket < self.done {
-            return Err(PersistedRefused::OutOfOrder);
+            return Err(PersistedRejected::OutOfOrder);
         }
         self.done = persisted.ticket;
         self.reported = now;
@@ -147,13 +147,13 @@ impl Disk {
     /// Returns true if the disk has had work for more than `patience` ticks and has not reported anything,
     /// and for more than twice as long as another voter needed for that work. It gets more time for large
     /// entries.
-    pub(super) fn is_stuck(&self, now: u64, patience: u64) -> bool {
+    pub(super) fn is_stuck(&self, now: u64, timeout: u64) -> bool {
         let Some((_, oldest)) = self.open.front() else { return false };
         let Some(copied) = oldest.copied else { return false };
         let began = oldest.now.max(self.reported);
         // Later orders are not part of the write that is under way.
         let writes = self.open.iter().map(|(_, write)| write).take_while(|write| write.now <= began);
         let (bytes, silence) = (writes.map(|write| write.bytes).sum::<usize>(), now - began);
-        silence > patience + (bytes / DISK_BYTES_PER_TICK_MIN) as u64 && silence > 2 * (copied - oldest.now)
+        silence > timeout + (bytes / DISK_BYTES_PER_TICK_MIN) as u64 && silence > 2 * (copied - oldest.now)
     }
 }

@@ -36,7 +36,7 @@ pub(super) struct Elections {
     /// Ticks since the start.
     now: u64,
     /// Ticks without a leader after which the next campaign begins.
-    patience: u64,
+    timeout: u64,
     /// Set while the leader's process is known to be dead: a shorter patience, valid until a given tick.
     hurry: Option<FastElection>,
     /// Ticks that the member waits longer than others, because it avoids leading.
@@ -45,7 +45,7 @@ pub(super) struct Elections {
     led_at: u64,
     /// The tick of each member's last answer to a heartbeat. Answers that are older than half an election
     /// timeout are dropped at the leader's ticks.
-    answered: BTreeMap<MemberId, u64>,
+    responded: BTreeMap<MemberId, u64>,
 }
 
 /// What a leader knows of another voter.
@@ -54,7 +54,7 @@ pub struct Follower {
     /// The voter's id.
     pub id: MemberId,
     /// True if it has answered a heartbeat within half an election timeout.
-    pub answers: bool,
+    pub responses: bool,
     /// True while it is sent each new entry, and false after a message to it was lost.
     pub is_replicating: bool,
     /// The last entry that it is known to have.
@@ -64,7 +64,7 @@ pub struct Follower {
 #[derive(Clone, Copy, Debug)]
 struct FastElection {
     until: u64,
-    patience: u64,
+    timeout: u64,
 }
 
 impl Elections {
@@ -72,16 +72,16 @@ impl Elections {
         let election_ticks = u64::from(config.election_ticks.max(2));
         let prng = Prng::new(config.seed);
         let reluctance = if config.avoids_leading { election_ticks } else { 0 };
-        let answered = BTreeMap::new();
+        let responded = BTreeMap::new();
         let mut elections = Elections {
             prng,
             election_ticks,
             now: 0,
-            patience: 0,
+            timeout: 0,
             hurry: None,
             reluctance,
             led_at: 0,
-            answered,
+            responded,
         };
         elections.draw();
         elections
@@ -92,8 +92,8 @@ impl Elections {
     }
 
     /// Notes that a member has answered a heartbeat.
-    pub(super) fn note_answer(&mut self, member: MemberId) {
-        self.answered.insert(member, self.now);
+    pub(super) fn note_response(&mut self, member: MemberId) {
+        self.responded.insert(member, self.now);
     }
 
     /// Draws a new timeout after a change of term, role or leader. `calm` is true if there is a leader or an
@@ -102,14 +102,14 @@ impl Elections {
         if calm {
             self.hurry = None;
         }
-        self.answered.clear();
+        self.responded.clear();
         self.draw();
     }
 
     fn draw(&mut self) {
         let random = self.prng.below(self.election_ticks);
         let hurry = self.hurry.filter(|hurry| self.now < hurry.until);
-        self.patience = hurry.map_or(self.election_ticks + self.reluctance + random, |hurry| hurry.patience);
+        self.timeout = hurry.map_or(self.election_ticks + self.reluctance + random, |hurry| hurry.timeout);
     }
 }
 
@@ -160,9 +160,9 @@ impl Raft {
                 self.engine.tick();
                 // A candidate without pre-vote restarts the engine's count with each term. A member that
                 // waits longer than that candidate would never stand, although only its log may win.
-                let Elections { now, led_at, reluctance, patience, .. } = self.elections;
+                let Elections { now, led_at, reluctance, timeout, .. } = self.elections;
                 let leaderless = if reluctance > 0 { now - led_at } else { 0 };
-                if leaderless.max(self.engine.election_elapsed as u64) >= patience {
+                if leaderless.max(self.engine.election_elapsed as u64) >= timeout {
                     self.campaign();
                     self.forget_silent_leader();
                 }
@@ -191,7 +191,7 @@ impl Raft {
         let rank = voters.clone().take_while(|voter| **voter != self.config.id).count() as u64;
         let rank = if self.config.avoids_leading { rank + voters.count() as u64 } else { rank };
         let until = self.elections.now + self.elections.election_ticks;
-        self.elections.hurry = Some(FastElection { until, patience: 1 + rank * RANK_TICKS });
+        self.elections.hurry = Some(FastElection { until, timeout: 1 + rank * RANK_TICKS });
         let term = self.engine.term;
         self.engine.become_follower(term, 0);
         if rank == 0 {
@@ -244,7 +244,7 @@ impl Raft {
     /// Notes how quick the disks of the other voters are, and forgets their older answers.
     fn tick_disk(&mut self) {
         let Elections { now, election_ticks, .. } = self.elections;
-        self.elections.answered.retain(|_, at| now - *at <= election_ticks / 2);
+        self.elections.responded.retain(|_, at| now - *at <= election_ticks / 2);
         if let Some(copied) = self.followers().map(|voter| voter.matched).max() {
             self.disk.note_copied(copied, now);
         }
@@ -253,16 +253,16 @@ impl Raft {
     /// Returns true if this member leads, and another one should because its disk is stuck. If all disks are
     /// slow, nothing is gained by that.
     pub fn is_disk_stuck(&self) -> bool {
-        let is_needed = self.followers().filter(|voter| voter.answers).count() < self.conf_state().quorum();
+        let is_needed = self.followers().filter(|voter| voter.responses).count() < self.conf_state().quorum();
         let elections = if is_needed { NEEDED_DISK_ELECTIONS } else { STUCK_DISK_ELECTIONS };
-        let patience = elections * self.elections.election_ticks;
+        let timeout = elections * self.elections.election_ticks;
         #[cfg(any(test, feature = "testing"))]
-        let patience = match self.injected_bugs {
+        let timeout = match self.injected_bugs {
             bugs if bugs.ignores_late_disk => return false,
             bugs if bugs.is_impatient => self.elections.election_ticks / 2,
-            _ => patience,
+            _ => timeout,
         };
-        self.leads() && self.disk.is_stuck(self.elections.now, patience)
+        self.leads() && self.disk.is_stuck(self.elections.now, timeout)
     }
 
     /// Returns true with [`Config::avoids_leading`].
@@ -278,7 +278,7 @@ impl Raft {
             let progress = self.engine.prs().get(id.0)?;
             Some(Follower {
                 id: *id,
-                answers: self.elections.answered.contains_key(id),
+                responses: self.elections.responded.contains_key(id),
                 is_replicating: progress.state == ProgressState::Replicate,
                 matched: LogIndex(progress.matched),
             })

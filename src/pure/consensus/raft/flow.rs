@@ -121,10 +121,10 @@ impl Raft {
                 let is_behind = progress.next_idx <= last;
                 let is_paused = is_behind && window.uncollected > APPEND_BYTES / 2;
                 flow.is_paused |= is_paused;
-                let has_room = !is_paused && !window.is_full(flow.bytes_max);
+                let has_space = !is_paused && !window.is_full(flow.bytes_max);
                 progress.ins.free_to(u64::MAX);
-                progress.ins.set_cap(usize::from(has_room));
-                if follows && has_room && is_behind {
+                progress.ins.set_cap(usize::from(has_space));
+                if follows && has_space && is_behind {
                     behind.push(*id);
                 }
             }
@@ -145,16 +145,16 @@ impl Raft {
             };
             let window = self.flow.windows.get_mut(&id).expect("it was just listed");
             if window.is_full(self.flow.bytes_max) {
-                self.ask_for_acknowledgement(id, next - 1);
+                self.request_acknowledgement(id, next - 1);
             } else if window.snapshot_at.take_if(|at| *at <= self.elections.now()).is_some() {
-                self.tell_engine(MessageType::MsgSnapStatus, MemberId(id), true);
+                self.notify_engine(MessageType::MsgSnapStatus, MemberId(id), true);
             }
         }
     }
 
     /// Sends a message without entries that follows the entry `index`. A full window would otherwise stay
     /// full after the member had dropped its messages, or after its answers were lost.
-    fn ask_for_acknowledgement(&mut self, to: u64, index: u64) {
+    fn request_acknowledgement(&mut self, to: u64, index: u64) {
         let log = &self.engine.raft_log;
         let Some(log_term) = log.term(index).ok().filter(|term| *term > 0) else {
             // The entry has left the log, so that the member needs a snapshot.
@@ -191,14 +191,14 @@ impl Raft {
 
     /// Lets a member follow the log if it has accepted a probe without entries. The engine waits for an
     /// answer that acknowledges something new.
-    pub(super) fn take_accepted_probe(&mut self, answer: &Message) {
-        let is_accepted = answer.kind == MessageKind::AppendResponse && !answer.reject;
+    pub(super) fn take_accepted_probe(&mut self, response: &Message) {
+        let is_accepted = response.kind == MessageKind::AppendResponse && !response.reject;
         if is_accepted
             && self.leads()
-            && answer.term == self.term()
-            && let Some(progress) = self.engine.mut_prs().get_mut(answer.from.0)
+            && response.term == self.term()
+            && let Some(progress) = self.engine.mut_prs().get_mut(response.from.0)
             && progress.state == ProgressState::Probe
-            && (progress.matched, progress.next_idx) == (answer.index.0, answer.index.0 + 1)
+            && (progress.matched, progress.next_idx) == (response.index.0, response.index.0 + 1)
         {
             progress.become_replicate();
         }
@@ -217,6 +217,6 @@ impl Raft {
                 return;
             }
         }
-        self.tell_engine(MessageType::MsgSnapStatus, member, !arrived);
+        self.notify_engine(MessageType::MsgSnapStatus, member, !arrived);
     }
 }

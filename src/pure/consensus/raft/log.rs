@@ -11,7 +11,7 @@ use super::types::{Entry, EntryKind, HardState};
 use etchd_stdx::types::{LogIndex, Term};
 
 /// Entries for which room is kept when entries are taken out. The batches of a loaded member are smaller.
-const ENTRIES_ROOM_KEPT: usize = 16 * 1024;
+const ENTRIES_CAPACITY_KEPT: usize = 16 * 1024;
 
 /// Returns the bytes of memory that an entry takes.
 fn cost(entry: &Entry) -> usize {
@@ -146,7 +146,7 @@ impl Log {
         let taken: Vec<Entry> = self.entries.drain(..self.position(to)).collect();
         self.bytes -= taken.iter().map(cost).sum::<usize>();
         // A start puts the whole log here at once, and that room is not needed again.
-        self.entries.shrink_to(ENTRIES_ROOM_KEPT);
+        self.entries.shrink_to(ENTRIES_CAPACITY_KEPT);
         self.before = taken.last().map_or(self.before, |last| (last.term, last.index));
         taken
     }
@@ -173,12 +173,12 @@ impl Storage for Log {
         if low <= self.before.1.0 {
             return Err(StorageError::Compacted.into());
         }
-        let mut room = max_size.into().unwrap_or(u64::MAX);
+        let mut space = max_size.into().unwrap_or(u64::MAX);
         let fits = |(nth, entry): &(usize, &Entry)| {
             let bytes = cost(entry) as u64;
             // The first entry is taken whatever its size.
-            let fits = *nth == 0 || bytes <= room;
-            room = room.saturating_sub(bytes);
+            let fits = *nth == 0 || bytes <= space;
+            space = space.saturating_sub(bytes);
             fits
         };
         let range = self.range(LogIndex(low - 1), LogIndex(high - 1)).enumerate().take_while(fits);

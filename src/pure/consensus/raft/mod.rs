@@ -23,7 +23,7 @@
 //! | an entry was applied (after the call above, if any) | [`Raft::handle_applied`] |
 //! | leadership is to be transferred | [`Raft::transfer_leader`] |
 //! | a message to a member was lost | [`Raft::handle_unreachable`] |
-//! | the stream to the leader has more or less room | [`Raft::set_forwarding_room`] |
+//! | the stream to the leader has more or less room | [`Raft::set_forwarding_budget`] |
 //! | a snapshot to a member arrived or was lost | [`Raft::handle_snapshot_sent`] |
 //! | another member's process is dead, not only silent | [`Raft::handle_peer_dead`] |
 //! | a peer outside the membership has connected | [`Raft::handle_unknown_peer`] |
@@ -34,10 +34,10 @@
 //!
 //! **The log in memory** holds the entries that are not applied yet. Before them it keeps `LOG_BYTES_KEPT`
 //! bytes of applied entries for members that are a little behind, or the last [`Config::catch_up_entries`],
-//! both as far as [`Raft::set_catch_up_room`] allows. The log on disk goes back no further, so entries are
+//! both as far as [`Raft::set_catch_up_budget`] allows. The log on disk goes back no further, so entries are
 //! never read back from disk: a member that needs older ones gets a snapshot. While a member catches up, with
 //! or without a snapshot, the entries that it still needs stay in memory, up to that number or until the log
-//! is full (`LOG_BYTES_MAX`), but never beyond [`Raft::set_log_room`]. A single member keeps no entry that it
+//! is full (`LOG_BYTES_MAX`), but never beyond [`Raft::set_log_budget`]. A single member keeps no entry that it
 //! has handed out to be applied; the first member that joins it gets a snapshot.
 //!
 //! Always true: there is at most one leader in a term. An entry that was applied anywhere is in the log of
@@ -68,17 +68,17 @@ mod sole_voter;
 mod status;
 mod types;
 
-pub use check::MessageRefused;
+pub use check::MessageRejected;
 pub use conf::{ConfChange, ConfChangeKind, ConfState};
 #[cfg(any(test, feature = "testing"))]
 pub use core::RaftBugs;
-pub use core::{Config, NoVoterLeft, Raft, Role, Start, StartRefused, TransferRefused};
-pub use disk::PersistedRefused;
+pub use core::{Config, NoVoterLeft, Raft, Role, Start, StartRejected, TransferRejected};
+pub use disk::PersistedRejected;
 pub use effects::{Effect, Persist};
 pub use elections::Follower;
 pub use message::{Message, MessageKind, SnapshotMeta};
-pub use proposals::ProposeRefused;
-pub use reads::ReadRefused;
+pub use proposals::ProposeRejected;
+pub use reads::ReadRejected;
 pub use repair::{Floor, Repair};
 pub use sole_voter::LOCAL_PEERS_WAIT;
 pub use status::{MemberProgress, RaftStatus};

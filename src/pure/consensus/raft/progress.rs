@@ -4,7 +4,7 @@ use ::raft::{Progress, ProgressState};
 
 use super::convert;
 use super::core::Raft;
-use super::disk::{PersistedRefused, Write};
+use super::disk::{PersistedRejected, Write};
 use super::effects::{Effect, Persist};
 use super::message::{Message, MessageKind};
 use super::reads;
@@ -23,9 +23,9 @@ impl Raft {
     /// # Errors
     /// The report goes back, or names something that the disk was never given. The driver is faulty in that
     /// case.
-    pub fn handle_persisted(&mut self, persisted: Persisted) -> Result<(), PersistedRefused> {
+    pub fn handle_persisted(&mut self, persisted: Persisted) -> Result<(), PersistedRejected> {
         if persisted.index.0 < self.engine.raft_log.persisted {
-            return Err(PersistedRefused::OutOfOrder);
+            return Err(PersistedRejected::OutOfOrder);
         }
         let settled = self.disk.report(persisted, self.elections.now())?;
         if let Some(index) = settled.snapshot {
@@ -36,10 +36,10 @@ impl Raft {
         // Entries that were handed out to be applied may have left memory. They need no check any more.
         if let Some(term) = self.engine.raft_log.store.term_at(to) {
             if to == persisted.index && term != persisted.term {
-                return Err(PersistedRefused::OtherTerm);
+                return Err(PersistedRejected::OtherTerm);
             }
             self.engine.on_persist_entries(to.0, term.0);
-            self.tell_engine_applied();
+            self.notify_engine_applied();
         }
         self.settle();
         Ok(())
@@ -59,7 +59,7 @@ impl Raft {
     pub fn handle_applied(&mut self, index: LogIndex) {
         assert!(index <= self.applying, "applied is what was given to apply");
         self.engine.raft_log.store.set_applied(index);
-        self.tell_engine_applied();
+        self.notify_engine_applied();
         // Two entries go for each that comes, so that the log shrinks under any load.
         _ = self.forget_one() && self.forget_one();
         if !self.leads() {
@@ -69,7 +69,7 @@ impl Raft {
 
     /// The engine does not allow that entries are applied before they are on disk, so it learns of them
     /// later.
-    fn tell_engine_applied(&mut self) {
+    fn notify_engine_applied(&mut self) {
         self.engine.commit_apply(self.applied().min(self.persisted()).0);
     }
 
@@ -88,14 +88,14 @@ impl Raft {
     /// Sets the bytes that applied entries may take for members that are away. Beyond `LOG_BYTES_KEPT` only
     /// the last [`Config::catch_up_entries`](super::Config::catch_up_entries) stay. What exceeds
     /// `LOG_BYTES_KEPT` also raises the size at which the log is full.
-    pub fn set_catch_up_room(&mut self, bytes: usize) {
-        self.catch_up_room = bytes;
+    pub fn set_catch_up_budget(&mut self, bytes: usize) {
+        self.catch_up_budget = bytes;
     }
 
     /// Sets the bytes of the whole log for which the memory has room. Beyond them no applied entry stays,
     /// whoever lacks it.
-    pub fn set_log_room(&mut self, bytes: usize) {
-        self.log_room = bytes;
+    pub fn set_log_budget(&mut self, bytes: usize) {
+        self.log_budget = bytes;
     }
 
     /// Returns the bytes of memory that the entries take which are kept, whether they are applied or not.
@@ -106,8 +106,8 @@ impl Raft {
     /// Returns true if a follower has to apply entries before it takes more, and a leader keeps no more for
     /// members that catch up.
     pub(super) fn is_log_full(&self) -> bool {
-        let beside_large_data = self.catch_up_room.saturating_sub(self.log_bytes_kept);
-        self.log_bytes() > self.log_room.min(LOG_BYTES_MAX.saturating_add(beside_large_data))
+        let beside_large_data = self.catch_up_budget.saturating_sub(self.log_bytes_kept);
+        self.log_bytes() > self.log_budget.min(LOG_BYTES_MAX.saturating_add(beside_large_data))
     }
 
     /// Goes on with what is too long for one turn: sends the next entries to members that catch up, and
@@ -141,14 +141,14 @@ impl Raft {
         if first > log.applied().min(self.persisted()) {
             return false;
         }
-        if self.is_alone() || log.bytes() > self.log_room {
+        if self.is_alone() || log.bytes() > self.log_budget {
             return true;
         }
-        if log.bytes() <= self.log_bytes_kept.min(self.catch_up_room) {
+        if log.bytes() <= self.log_bytes_kept.min(self.catch_up_budget) {
             return false;
         }
         let are_few = log.last().1.0 - log.before().1.0 <= self.config.catch_up_entries;
-        let is_held = are_few && log.bytes() <= self.catch_up_room
+        let is_held = are_few && log.bytes() <= self.catch_up_budget
             || (are_few || !self.is_log_full()) && self.is_wanted(first);
         !is_held
     }
@@ -168,31 +168,31 @@ impl Raft {
     }
 
     /// Handles an answer that arrives after a later one of the same member. Returns false if it is not late.
-    pub(super) fn take_late_answer(&mut self, answer: &Message) -> bool {
-        if !self.leads() || answer.term != self.term() {
+    pub(super) fn take_late_response(&mut self, response: &Message) -> bool {
+        if !self.leads() || response.term != self.term() {
             return false;
         }
-        let Some(progress) = self.engine.prs().get(answer.from.0) else { return false };
-        let is_late = if answer.reject {
-            self.contradicts_acknowledged(answer, progress)
+        let Some(progress) = self.engine.prs().get(response.from.0) else { return false };
+        let is_late = if response.reject {
+            self.contradicts_acknowledged(response, progress)
         } else {
             // It was sent before a snapshot. The engine would go back to the acknowledged index and send the
             // snapshot again.
-            progress.state == ProgressState::Probe && answer.index.0 + 1 < progress.next_idx
+            progress.state == ProgressState::Probe && response.index.0 + 1 < progress.next_idx
         };
         if !is_late {
             return false;
         }
-        let progress = self.engine.mut_prs().get_mut(answer.from.0).expect("its progress was just looked at");
+        let progress = self.engine.mut_prs().get_mut(response.from.0).expect("its progress was just looked at");
         progress.recent_active = true;
-        if answer.reject {
+        if response.reject {
             // Continue with the entry after the last one that the member has acknowledged.
             progress.next_idx = progress.matched + 1;
             progress.resume();
-            self.engine.send_append(answer.from.0);
+            self.engine.send_append(response.from.0);
             self.settle();
         } else {
-            progress.maybe_update(answer.index.0);
+            progress.maybe_update(response.index.0);
         }
         true
     }
@@ -219,7 +219,7 @@ impl Raft {
             // before.
             self.collect_persist();
             self.collect_messages();
-            self.effects.append(&mut self.news);
+            self.effects.append(&mut self.events);
             self.collect_apply();
         }
         self.effects.pop_front()

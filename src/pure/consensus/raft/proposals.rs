@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use super::check::MessageRefused;
+use super::check::MessageRejected;
 use super::conf::ConfChange;
 use super::core::Raft;
 use super::effects::Effect;
@@ -12,7 +12,7 @@ use etchd_stdx::limits::raft::MESSAGE_BYTES_MAX;
 
 /// Why proposals were refused. None of them was accepted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum ProposeRefused {
+pub enum ProposeRejected {
     /// There is no leader, or leadership is being transferred. Try again.
     NoLeader,
     /// Too many bytes wait to be committed, or to be sent to the leader.
@@ -40,7 +40,7 @@ impl Raft {
     }
 
     /// Handles proposals that another member forwarded.
-    pub(super) fn handle_proposals(&mut self, message: Message) -> Result<(), MessageRefused> {
+    pub(super) fn handle_proposals(&mut self, message: Message) -> Result<(), MessageRejected> {
         if self.is_between_leaders() {
             return self.strand(message);
         }
@@ -49,12 +49,12 @@ impl Raft {
         }
         let changes = message.entries.iter().filter(|entry| entry.kind != EntryKind::Normal).count();
         if changes > 1 || changes == 1 && self.engine.has_pending_conf() {
-            return Err(MessageRefused::ConfChangePending);
+            return Err(MessageRejected::ConfChangePending);
         }
-        self.may_append().map_err(|refused| match refused {
-            ProposeRefused::Full => MessageRefused::Full,
-            ProposeRefused::NoLeader => MessageRefused::NoLeader,
-            ProposeRefused::ConfChangePending => MessageRefused::ConfChangePending,
+        self.may_append().map_err(|rejected| match rejected {
+            ProposeRejected::Full => MessageRejected::Full,
+            ProposeRejected::NoLeader => MessageRejected::NoLeader,
+            ProposeRejected::ConfChangePending => MessageRejected::ConfChangePending,
         })?;
         self.append(message.entries.into_iter());
         Ok(())
@@ -65,11 +65,11 @@ impl Raft {
         self.leader().is_none() || self.leads() && self.engine.lead_transferee.is_some()
     }
 
-    fn strand(&mut self, message: Message) -> Result<(), MessageRefused> {
+    fn strand(&mut self, message: Message) -> Result<(), MessageRejected> {
         let bytes: usize = message.entries.iter().map(|entry| entry.payload.len()).sum();
         let stranded = &mut self.stranded;
         if stranded.bytes + bytes > self.config.uncommitted_bytes_max {
-            return Err(MessageRefused::NoLeader);
+            return Err(MessageRejected::NoLeader);
         }
         if stranded.messages.is_empty() {
             stranded.since = self.elections.now();
@@ -96,15 +96,15 @@ impl Raft {
     }
 
     /// Forwards a message to the leader. Its sender believed that this member leads.
-    pub(super) fn forward(&mut self, mut message: Message) -> Result<(), MessageRefused> {
-        message.to = self.leader().ok_or(MessageRefused::NoLeader)?;
-        self.news.push_back(Effect::Send { message, after: None });
+    pub(super) fn forward(&mut self, mut message: Message) -> Result<(), MessageRejected> {
+        message.to = self.leader().ok_or(MessageRejected::NoLeader)?;
+        self.events.push_back(Effect::Send { message, after: None });
         Ok(())
     }
 
     /// Notes how many bytes of proposals the stream to the leader takes now.
-    pub fn set_forwarding_room(&mut self, bytes: usize) {
-        self.forwarding_room = bytes;
+    pub fn set_forwarding_budget(&mut self, bytes: usize) {
+        self.forwarding_budget = bytes;
     }
 
     /// Appends requests in order and in one step. A follower forwards them to the leader instead, and leaves
@@ -113,13 +113,13 @@ impl Raft {
     ///
     /// # Errors
     /// There is no leader, too many bytes are uncommitted, or the stream to the leader is full.
-    pub fn propose(&mut self, payloads: impl IntoIterator<Item = Bytes>) -> Result<(), ProposeRefused> {
+    pub fn propose(&mut self, payloads: impl IntoIterator<Item = Bytes>) -> Result<(), ProposeRejected> {
         let entry = |payload: Bytes| {
             assert!(!payload.is_empty(), "an empty entry is the leader's own");
             Entry { payload, ..Entry::default() }
         };
-        if self.forwarding_room == 0 && !self.leads() {
-            return Err(ProposeRefused::Full);
+        if self.forwarding_budget == 0 && !self.leads() {
+            return Err(ProposeRejected::Full);
         }
         self.propose_entries(payloads.into_iter().map(entry))
     }
@@ -128,49 +128,49 @@ impl Raft {
     ///
     /// # Errors
     /// There is no leader, too many bytes are uncommitted, or an earlier change has not been applied yet.
-    pub fn propose_conf_change(&mut self, change: &ConfChange) -> Result<(), ProposeRefused> {
+    pub fn propose_conf_change(&mut self, change: &ConfChange) -> Result<(), ProposeRejected> {
         if self.leads() && self.engine.has_pending_conf() {
-            return Err(ProposeRefused::ConfChangePending);
+            return Err(ProposeRejected::ConfChangePending);
         }
         let entry = Entry { kind: EntryKind::ConfChange, payload: change.encode(), ..Entry::default() };
         self.propose_entries([entry].into_iter())
     }
 
-    fn propose_entries(&mut self, entries: impl Iterator<Item = Entry>) -> Result<(), ProposeRefused> {
+    fn propose_entries(&mut self, entries: impl Iterator<Item = Entry>) -> Result<(), ProposeRejected> {
         if self.leads() {
             self.may_append()?;
             self.append(entries);
             return Ok(());
         }
-        let to = self.leader().ok_or(ProposeRefused::NoLeader)?;
+        let to = self.leader().ok_or(ProposeRejected::NoLeader)?;
         let message = Message { to, from: self.config.id, ..Message::default() };
         let (mut some, mut bytes) = (Vec::new(), 0);
         for entry in entries {
             if bytes + entry.payload.len() > MESSAGE_BYTES_MAX && !some.is_empty() {
                 let message = Message { entries: std::mem::take(&mut some), ..message.clone() };
-                self.news.push_back(Effect::Send { message, after: None });
+                self.events.push_back(Effect::Send { message, after: None });
                 bytes = 0;
             }
             bytes += entry.payload.len();
-            self.forwarding_room = self.forwarding_room.saturating_sub(entry.payload.len());
+            self.forwarding_budget = self.forwarding_budget.saturating_sub(entry.payload.len());
             some.push(entry);
-            if self.forwarding_room == 0 {
+            if self.forwarding_budget == 0 {
                 break;
             }
         }
         if !some.is_empty() {
-            self.news.push_back(Effect::Send { message: Message { entries: some, ..message }, after: None });
+            self.events.push_back(Effect::Send { message: Message { entries: some, ..message }, after: None });
         }
         Ok(())
     }
 
-    fn may_append(&self) -> Result<(), ProposeRefused> {
+    fn may_append(&self) -> Result<(), ProposeRejected> {
         let is_voter = self.conf_state().voters.contains(&self.config.id);
         if self.engine.lead_transferee.is_some() || !is_voter {
-            return Err(ProposeRefused::NoLeader);
+            return Err(ProposeRejected::NoLeader);
         }
         if self.uncommitted_bytes > self.config.uncommitted_bytes_max {
-            return Err(ProposeRefused::Full);
+            return Err(ProposeRejected::Full);
         }
         Ok(())
     }

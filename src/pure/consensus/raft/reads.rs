@@ -13,7 +13,7 @@ use std::collections::VecDeque;
 
 use bytes::Bytes;
 
-use super::check::MessageRefused;
+use super::check::MessageRejected;
 use super::convert;
 use super::core::Raft;
 use super::effects::Effect;
@@ -48,14 +48,14 @@ impl Reads {
 }
 
 /// Restores the original context in the answer to another member's read.
-pub(super) fn restore_context(answer: &mut Message) {
-    let context = &mut answer.entries[0].payload;
+pub(super) fn restore_context(response: &mut Message) {
+    let context = &mut response.entries[0].payload;
     *context = context.slice(NUMBER_BYTES..);
 }
 
 /// There is no read index because no leader is known.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct ReadRefused;
+pub struct ReadRejected;
 
 impl Raft {
     /// Returns how many reads wait for their read index: this member's own, and all those that a leader has
@@ -72,12 +72,12 @@ impl Raft {
     ///
     /// # Errors
     /// There is no leader to ask.
-    pub fn read_index(&mut self, context: u64) -> Result<(), ReadRefused> {
-        let to = self.leader().ok_or(ReadRefused)?;
+    pub fn read_index(&mut self, context: u64) -> Result<(), ReadRejected> {
+        let to = self.leader().ok_or(ReadRejected)?;
         if self.reads.own.len() == READS_WAITING_MAX {
             // Its answer was probably lost.
             let oldest = self.reads.own.pop_front();
-            self.news.extend(oldest.map(|context| Effect::ReadDropped { context }));
+            self.events.extend(oldest.map(|context| Effect::ReadDropped { context }));
         }
         self.reads.own.push_back(context);
         let payload = Bytes::copy_from_slice(&context.to_be_bytes());
@@ -88,18 +88,18 @@ impl Raft {
             // If the queue is full, this is like a lost message.
             _ = self.handle_read(message);
         } else {
-            self.news.push_back(Effect::Send { message, after: None });
+            self.events.push_back(Effect::Send { message, after: None });
         }
         Ok(())
     }
 
     /// Handles a leader's own read, or one that another member forwarded.
-    pub(super) fn handle_read(&mut self, message: Message) -> Result<(), MessageRefused> {
+    pub(super) fn handle_read(&mut self, message: Message) -> Result<(), MessageRejected> {
         if !self.leads() {
             return self.forward(message);
         }
         if self.reads.early.len() + self.engine.pending_read_count() >= READS_WAITING_MAX {
-            return Err(MessageRefused::Full);
+            return Err(MessageRejected::Full);
         }
         self.reads.early.push(message);
         self.settle();
@@ -117,13 +117,13 @@ impl Raft {
         // The answers that a leader gives to itself still have the number in front. Those of another leader
         // do not.
         let number_bytes = if self.leads() { NUMBER_BYTES } else { 0 };
-        for answer in std::mem::take(&mut self.engine.read_states) {
-            let context = answer.request_ctx.get(number_bytes..).unwrap_or_default();
+        for response in std::mem::take(&mut self.engine.read_states) {
+            let context = response.request_ctx.get(number_bytes..).unwrap_or_default();
             let place = self.reads.own.iter().position(|own| own.to_be_bytes() == context);
             if let Some(place) = place {
                 let context = self.reads.own.remove(place);
-                let index = LogIndex(answer.index);
-                self.news.extend(context.map(|context| Effect::ReadReady { context, index }));
+                let index = LogIndex(response.index);
+                self.events.extend(context.map(|context| Effect::ReadReady { context, index }));
             }
         }
     }
@@ -132,6 +132,6 @@ impl Raft {
     pub(super) fn drop_reads(&mut self) {
         self.reads.early.clear();
         let dropped = self.reads.own.drain(..).map(|context| Effect::ReadDropped { context });
-        self.news.extend(dropped);
+        self.events.extend(dropped);
     }
 }

@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 
-use super::check::MessageRefused;
+use super::check::MessageRejected;
 use super::core::Raft;
 use super::effects::Effect;
 use super::message::{Message, MessageKind};
@@ -97,7 +97,7 @@ impl Raft {
     ///
     /// # Errors
     /// The engine must not get the message.
-    pub(super) fn screen_for_repair(&mut self, message: &Message) -> Result<(), MessageRefused> {
+    pub(super) fn screen_for_repair(&mut self, message: &Message) -> Result<(), MessageRejected> {
         use MessageKind::{Append, Heartbeat, PreVote, PreVoteResponse, Snapshot, Vote};
         let Some(Repair { floor, .. }) = self.config.repair else { return Ok(()) };
         let is_dropped = match (message.kind, floor) {
@@ -114,7 +114,7 @@ impl Raft {
                 let (from, to, term) = (self.config.id, message.from, floor.term);
                 let message =
                     Message { kind: PreVoteResponse, from, to, term, reject: true, ..Message::default() };
-                self.news.push_back(Effect::Send { message, after: None });
+                self.events.push_back(Effect::Send { message, after: None });
                 true
             }
             (Vote | PreVote, Some(floor)) => {
@@ -127,7 +127,7 @@ impl Raft {
             }
             _ => false,
         };
-        if is_dropped { Err(MessageRefused::Repairing) } else { Ok(()) }
+        if is_dropped { Err(MessageRejected::Repairing) } else { Ok(()) }
     }
 
     fn note_term(&mut self, voter: MemberId, term: Term) {
@@ -160,7 +160,7 @@ impl Raft {
         if let Some((successor, _)) = successors.find(|(_, term)| term.is_some()) {
             let (kind, from, to) = (MessageKind::TransferLeader, *successor, leader.from);
             let message = Message { kind, from, to, term: leader.term, ..Message::default() };
-            self.news.push_back(Effect::Send { message, after: None });
+            self.events.push_back(Effect::Send { message, after: None });
         }
     }
 
@@ -171,7 +171,7 @@ impl Raft {
         for to in self.config.repair.iter().filter(is_needed).flat_map(Repair::silent_voters) {
             let (kind, from) = (MessageKind::PreVote, self.config.id);
             let message = Message { kind, from, to, term: PROBE_TERM, ..Message::default() };
-            self.news.push_back(Effect::Send { message, after: None });
+            self.events.push_back(Effect::Send { message, after: None });
         }
     }
 

@@ -10,7 +10,7 @@
 
 use std::time::Duration;
 
-use super::check::MessageRefused;
+use super::check::MessageRejected;
 use super::conf::{ConfChange, ConfChangeKind};
 use super::core::Raft;
 use super::message::{Message, MessageKind};
@@ -81,7 +81,7 @@ impl Raft {
     ///
     /// # Errors
     /// This member is a sole voter and has to drop the message without a response.
-    pub(super) fn screen_rival(&mut self, message: &Message) -> Result<(), MessageRefused> {
+    pub(super) fn screen_rival(&mut self, message: &Message) -> Result<(), MessageRejected> {
         use MessageKind::{Append, Heartbeat, PreVote, Snapshot, TimeoutNow, Vote};
         let is_from_leader = match message.kind {
             Append | Heartbeat | Snapshot | TimeoutNow => true,
@@ -96,7 +96,7 @@ impl Raft {
         };
         self.handle_unknown_peer(message.from);
         if self.is_sole() && self.ignores(message, is_from_leader) {
-            return Err(MessageRefused::SoleVoter);
+            return Err(MessageRejected::SoleVoter);
         }
         if is_from_leader && message.term >= self.term() {
             self.sole_voter.announced = self.sole_voter.announced.max((message.commit, message.from));
@@ -117,7 +117,7 @@ impl Raft {
 
     fn ignores(&self, message: &Message, is_from_leader: bool) -> bool {
         #[cfg(any(test, feature = "testing"))]
-        if self.injected_bugs.answers_foreign_leader {
+        if self.injected_bugs.responds_to_foreign_leader {
             return false;
         }
         // A member under repair only passes through that membership, and its learner needs a sole voter's term.

@@ -456,7 +456,7 @@ pub(super) fn walk_frames<'a>(
 /// Returns true if the broken part of a batch with a valid header lies in the header's own sector. A disk
 /// writes a sector as a whole or not at all, so a power failure can't have caused this: the batch was
 /// complete and was damaged later.
-pub(super) fn is_damaged_in_first_sector(header: &BatchHeader, batch: &[u8], broken: BrokenAt) -> bool {
+pub(super) fn is_corrupt_in_first_sector(header: &BatchHeader, batch: &[u8], broken: BrokenAt) -> bool {
     let (at, used) = (broken.0 as usize, header.used_bytes as usize);
     if at >= SECTOR_BYTES {
         return false;
@@ -474,7 +474,7 @@ pub(super) fn is_damaged_in_first_sector(header: &BatchHeader, batch: &[u8], bro
 /// Returns true if the bytes at a batch's place are that batch's header with some damage. `expected` holds
 /// the fields that are known before the header is read. Neither the rest of an earlier batch nor a torn write
 /// looks like this, because a sector is written as a whole or not at all.
-pub(super) fn is_damaged_header(bytes: &[u8], expected: &BatchHeader) -> bool {
+pub(super) fn is_corrupt_header(bytes: &[u8], expected: &BatchHeader) -> bool {
     let Some(head) = bytes.get(..BATCH_HEADER_BYTES) else { return false };
     let agree = [
         u32_at(head, 4) == BATCH_MAGIC,

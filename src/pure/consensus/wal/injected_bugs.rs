@@ -9,7 +9,7 @@ pub struct WalBugs {
     pub skip_sync_every: u64,
     /// M16: recovery cuts the log at the first bad record, although `durable_to` covers that record.
     #[cfg(any(test, feature = "testing"))]
-    pub cut_at_damage: bool,
+    pub cut_at_corruption: bool,
     /// M15: recovery accepts frames even if their checksums are wrong.
     #[cfg(any(test, feature = "testing"))]
     pub ignore_checksums: bool,
@@ -30,9 +30,9 @@ impl WalBugs {
         self.skip_sync_every != 0 && batch_number.is_multiple_of(self.skip_sync_every)
     }
 
-    pub(super) fn cuts_at_damage(&self) -> bool {
+    pub(super) fn cuts_at_corruption(&self) -> bool {
         #[cfg(any(test, feature = "testing"))]
-        return self.cut_at_damage;
+        return self.cut_at_corruption;
         #[cfg(not(any(test, feature = "testing")))]
         return false;
     }
@@ -46,7 +46,7 @@ impl WalBugs {
 
     pub(super) fn ignores_end_mark(&self) -> bool {
         #[cfg(any(test, feature = "testing"))]
-        return self.ignore_end_mark || self.cut_at_damage;
+        return self.ignore_end_mark || self.cut_at_corruption;
         #[cfg(not(any(test, feature = "testing")))]
         return false;
     }

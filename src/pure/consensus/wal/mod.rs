@@ -30,7 +30,7 @@ pub use format::{
 pub use fresh::FreshSegment;
 pub use injected_bugs::WalBugs;
 pub use recovery::{
-    Corrupt, Damage, End, NoLog, Outcome, Recovered, Recovery, RecoveryStart, Refused, SegmentBlock,
+    Corrupt, WalCorruption, End, NoLog, Outcome, Recovered, Recovery, RecoveryStart, Rejected, SegmentBlock,
 };
 pub use salvage::{SalvagedLog, salvage};
 pub use verify::{Remains, verify};

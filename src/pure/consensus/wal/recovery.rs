@@ -22,7 +22,7 @@ use bytes::{Bytes, BytesMut};
 
 use super::format::{
     BATCH_EARLY, BATCH_HEADER_BYTES, BatchHeader, FORMAT_VERSION, Frame, FrameKind, Identity, Lsn,
-    SEGMENT_HEADER_BYTES, SegmentHead, SegmentHeader, is_damaged_header, is_damaged_in_first_sector, is_zero,
+    SEGMENT_HEADER_BYTES, SegmentHead, SegmentHeader, is_corrupt_header, is_corrupt_in_first_sector, is_zero,
     walk_frames,
 };
 use super::fresh::{FreshSegment, FreshSpec, TailBatch, frame_fresh, grouped, kept_frames};
@@ -71,7 +71,7 @@ impl RecoveryStart {
 /// Why a log is refused. The member must not start with it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[must_use]
-pub enum Refused {
+pub enum Rejected {
     /// Something that was durable is missing.
     Corrupt(Corrupt),
     /// The log was written in another version of the format.
@@ -97,21 +97,21 @@ pub struct Corrupt {
     /// The position up to which the log is known to have been durable.
     pub durable_to: Lsn,
     /// What is wrong there.
-    pub damage: Damage,
+    pub corruption: WalCorruption,
 }
 
 impl fmt::Display for Corrupt {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Corrupt { lsn, durable_to, damage, .. } = self;
+        let Corrupt { lsn, durable_to, corruption, .. } = self;
         if durable_to <= lsn {
             return write!(
                 f,
-                "{damage}: a power failure cannot cause this, and the write may have been acknowledged"
+                "{corruption}: a power failure cannot cause this, and the write may have been acknowledged"
             );
         }
         write!(
             f,
-            "{damage}: the WAL was durable up to position {}, but is readable only up to {}",
+            "{corruption}: the WAL was durable up to position {}, but is readable only up to {}",
             durable_to.0, lsn.0
         )
     }
@@ -119,7 +119,7 @@ impl fmt::Display for Corrupt {
 
 /// The kinds of damage.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Damage {
+pub enum WalCorruption {
     /// The segment's header can't be read although batches follow it.
     SegmentHeader,
     /// The segment belongs to another data directory.
@@ -139,17 +139,17 @@ pub enum Damage {
     Content,
 }
 
-impl fmt::Display for Damage {
+impl fmt::Display for WalCorruption {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            Damage::SegmentHeader => "invalid segment header",
-            Damage::ForeignSegment => "the file belongs to another data directory",
-            Damage::MissingSegment => "the next segment is missing",
-            Damage::Truncated => "the file is truncated",
-            Damage::LostEnd => "the last writes or the last segment are missing",
-            Damage::BatchHeader => "invalid batch header",
-            Damage::Frame => "checksum mismatch",
-            Damage::Content => "the contents are inconsistent with the preceding records",
+            WalCorruption::SegmentHeader => "invalid segment header",
+            WalCorruption::ForeignSegment => "the file belongs to another data directory",
+            WalCorruption::MissingSegment => "the next segment is missing",
+            WalCorruption::Truncated => "the file is truncated",
+            WalCorruption::LostEnd => "the last writes or the last segment are missing",
+            WalCorruption::BatchHeader => "invalid batch header",
+            WalCorruption::Frame => "checksum mismatch",
+            WalCorruption::Content => "the contents are inconsistent with the preceding records",
         })
     }
 }
@@ -345,7 +345,7 @@ struct Segment {
 struct Stop {
     segment: u64,
     offset: u64,
-    damage: Damage,
+    corruption: WalCorruption,
     /// True if nothing there belongs to the log.
     clean: bool,
     /// True if the bytes there were a complete batch once, whatever the headers claim.
@@ -380,7 +380,7 @@ impl Recovery {
         config: Config,
         start: RecoveryStart,
         mut blocks: Vec<SegmentBlock>,
-    ) -> Result<Recovery, Refused> {
+    ) -> Result<Recovery, Rejected> {
         blocks.sort_unstable_by_key(|block| block.number);
         let mut segments = Vec::with_capacity(blocks.len());
         let (mut salt, mut durable_to) = (None, start.durable_to);
@@ -388,20 +388,20 @@ impl Recovery {
             let header = match SegmentHeader::decode(&bytes) {
                 SegmentHead::Header(header) => Some(header).filter(|header| header.number == number),
                 SegmentHead::OtherVersion(found) => {
-                    return Err(Refused::OtherVersion { segment: number, found, known: FORMAT_VERSION });
+                    return Err(Rejected::OtherVersion { segment: number, found, known: FORMAT_VERSION });
                 }
                 SegmentHead::None => None,
             };
             if let Some(header) = header {
                 if *salt.get_or_insert(header.salt) != header.salt {
-                    let damage = Damage::ForeignSegment;
+                    let corruption = WalCorruption::ForeignSegment;
                     let lsn = header.first_lsn;
-                    return Err(Refused::Corrupt(Corrupt {
+                    return Err(Rejected::Corrupt(Corrupt {
                         segment: number,
                         offset: 0,
                         lsn,
                         durable_to,
-                        damage,
+                        corruption,
                     }));
                 }
                 durable_to = durable_to.max(header.durable_to);
@@ -466,7 +466,7 @@ impl Recovery {
     ///
     /// # Errors
     /// The log is certainly damaged.
-    pub fn handle_segment(&mut self, number: u64, image: Bytes) -> Result<(), Refused> {
+    pub fn handle_segment(&mut self, number: u64, image: Bytes) -> Result<(), Rejected> {
         assert_eq!(self.poll_segment(), Some(number), "segments are read in the order that is asked for");
         let segment = &self.segments[self.at];
         let (header, end) = (segment.header, segment.end);
@@ -478,7 +478,7 @@ impl Recovery {
         if self.stop.is_none() && header.first_lsn <= self.lsn && self.lsn < end {
             if header.first_lsn < self.lsn {
                 // Two headers claim the same range, which no crash leaves behind.
-                return Err(self.corrupt(number, 0, Damage::Content));
+                return Err(self.corrupt(number, 0, WalCorruption::Content));
             }
             offset = self.walk(&header, end, &image)?;
             self.tail.iter_mut().for_each(|batch| batch.bytes = Bytes::copy_from_slice(&batch.bytes));
@@ -489,7 +489,7 @@ impl Recovery {
             self.scan_for_claims(&header, &image, offset);
             // There is no need to read on, unless a missing header may be the reason for the stop.
             if self.segments[self.at..].iter().all(|segment| !segment.headless) {
-                self.judge(stop)?;
+                self.evaluate(stop)?;
             }
         }
         Ok(())
@@ -518,42 +518,42 @@ impl Recovery {
     ///
     /// # Errors
     /// The log is damaged at a position that was durable.
-    pub fn finish(mut self, mark: Option<EndMark>) -> Result<Outcome, Refused> {
+    pub fn finish(mut self, mark: Option<EndMark>) -> Result<Outcome, Rejected> {
         assert_eq!(self.poll_segment(), None, "all segments were read");
         let highest = self.segments.last().map_or(0, |segment| segment.number);
         let number =
-            highest.checked_add(1).ok_or_else(|| self.corrupt(highest, 0, Damage::ForeignSegment))?;
+            highest.checked_add(1).ok_or_else(|| self.corrupt(highest, 0, WalCorruption::ForeignSegment))?;
         let stop = self.stop.unwrap_or_else(|| self.stop_at_gap(highest));
         let blamed = self.suspect.filter(|_| stop.clean).map_or(stop, |segment| Stop {
             segment,
             offset: 0,
-            damage: Damage::SegmentHeader,
+            corruption: WalCorruption::SegmentHeader,
             clean: false,
             was_whole: false,
         });
-        self.judge(blamed)?;
+        self.evaluate(blamed)?;
         let unreached =
             mark.filter(|mark| self.ends_before(*mark) && !self.config.injected_bugs.ignores_end_mark());
         if unreached.is_some_and(|mark| !mark.is_copy || self.salt.is_none()) {
-            let damage = if blamed.clean || self.salt.is_none() { Damage::LostEnd } else { blamed.damage };
-            return Err(self.corrupt(blamed.segment, blamed.offset, damage));
+            let corruption = if blamed.clean || self.salt.is_none() { WalCorruption::LostEnd } else { blamed.corruption };
+            return Err(self.corrupt(blamed.segment, blamed.offset, corruption));
         }
         let (Some(salt), Some(identity)) = (self.salt, self.state.identity) else {
             if self.salt.is_some() && self.lsn > Lsn(0) {
-                return Err(self.corrupt(stop.segment, stop.offset, Damage::Content));
+                return Err(self.corrupt(stop.segment, stop.offset, WalCorruption::Content));
             }
             let unused = sizes_of(&self.segments, |segment| segment.used.is_none());
             return Ok(Outcome::NoLog(NoLog { number, unused }));
         };
         if self.state.hard_state.commit > self.state.last.1 {
-            return Err(self.corrupt(stop.segment, stop.offset, Damage::Content));
+            return Err(self.corrupt(stop.segment, stop.offset, WalCorruption::Content));
         }
         // Headers after the end may have raised the claims.
         self.trim_tail();
         let first_lsn = self.tail.front().map_or(self.lsn, |batch| batch.header.lsn);
         if self.durable_to < first_lsn {
             // The recorded position is inside a batch.
-            return Err(self.corrupt(stop.segment, stop.offset, Damage::Content));
+            return Err(self.corrupt(stop.segment, stop.offset, WalCorruption::Content));
         }
         // If the segment's header was never synced, it may be missing at the next start, together with what
         // it claims.
@@ -663,7 +663,7 @@ impl Recovery {
 
     /// Reads the batches of one segment and returns the offset at which that ended. Sets `stop` unless the
     /// segment's part of the log was read to its end.
-    fn walk(&mut self, header: &SegmentHeader, end: Lsn, image: &Bytes) -> Result<u64, Refused> {
+    fn walk(&mut self, header: &SegmentHeader, end: Lsn, image: &Bytes) -> Result<u64, Rejected> {
         let mut offset = SEGMENT_HEADER_BYTES as u64;
         self.segment_first_lsn = header.first_lsn;
         self.segment_header_is_durable = false;
@@ -700,10 +700,10 @@ impl Recovery {
         image: &'a [u8],
         offset: u64,
     ) -> Result<(BatchHeader, Vec<Frame<'a>>), Stop> {
-        let stop = |at, damage, was_whole| Stop {
+        let stop = |at, corruption, was_whole| Stop {
             segment: header.number,
             offset: at,
-            damage,
+            corruption,
             clean: false,
             was_whole,
         };
@@ -711,7 +711,7 @@ impl Recovery {
         let rest = image.get(start..).unwrap_or(&[]);
         let head = &rest[..rest.len().min(BATCH_HEADER_BYTES)];
         if head.len() < BATCH_HEADER_BYTES && (image.len() as u64) < header.file_bytes {
-            return Err(stop(offset, Damage::Truncated, true));
+            return Err(stop(offset, WalCorruption::Truncated, true));
         }
         let found = BatchHeader::decode(head).filter(|batch| {
             batch.segment == header.number
@@ -722,19 +722,19 @@ impl Recovery {
                 && u64::from(batch.bytes) <= end.0 - self.lsn.0
         });
         let Some(batch) = found else {
-            let was_whole = is_damaged_header(head, &self.expected_header(header));
+            let was_whole = is_corrupt_header(head, &self.expected_header(header));
             let clean = !was_whole && is_clean_end(header.number, rest);
-            return Err(Stop { clean, ..stop(offset, Damage::BatchHeader, was_whole) });
+            return Err(Stop { clean, ..stop(offset, WalCorruption::BatchHeader, was_whole) });
         };
         let Some(bytes) = rest.get(..batch.bytes as usize) else {
             // The writer never writes past the end of a file, so the file was longer.
-            return Err(stop(offset, Damage::Frame, true));
+            return Err(stop(offset, WalCorruption::Frame, true));
         };
         let mut frames = Vec::new();
         let checked = !self.config.injected_bugs.ignores_checksums();
         walk_frames(&batch, bytes, checked, |frame, _| frames.push(frame)).map_err(|broken| {
-            let was_whole = is_damaged_in_first_sector(&batch, bytes, broken);
-            stop(offset + broken.0, Damage::Frame, was_whole)
+            let was_whole = is_corrupt_in_first_sector(&batch, bytes, broken);
+            stop(offset + broken.0, WalCorruption::Frame, was_whole)
         })?;
         Ok((batch, frames))
     }
@@ -761,11 +761,11 @@ impl Recovery {
         frames: &[Frame<'_>],
         image: &Bytes,
         offset: u64,
-    ) -> Result<(), Refused> {
+    ) -> Result<(), Rejected> {
         let before = self.state.last;
         for frame in frames {
             if !self.state.accept(frame) {
-                return Err(self.corrupt(batch.segment, offset, Damage::Content));
+                return Err(self.corrupt(batch.segment, offset, WalCorruption::Content));
             }
         }
         self.durable_to = self.durable_to.max(batch.durable_to);
@@ -809,7 +809,7 @@ impl Recovery {
 
     /// Searches a segment without a header. Such a segment never counted, unless it holds a batch that was
     /// written after its header was durable. What a batch claims is true in any case.
-    fn scan_without_header(&mut self, number: u64, image: &[u8]) -> Result<(), Refused> {
+    fn scan_without_header(&mut self, number: u64, image: &[u8]) -> Result<(), Rejected> {
         for offset in (SEGMENT_HEADER_BYTES..image.len()).step_by(BLOCK_BYTES) {
             let found = BatchHeader::decode(&image[offset..]).filter(|batch| {
                 // Other batches are left over from the file's earlier number, or a checkpoint covers them.
@@ -825,18 +825,18 @@ impl Recovery {
                 // The log would continue here. If it has to continue, this segment is the damaged one.
                 self.suspect = Some(number);
             }
-            if !is_early(&batch) && !self.config.injected_bugs.cuts_at_damage() {
-                return Err(self.corrupt(number, 0, Damage::SegmentHeader));
+            if !is_early(&batch) && !self.config.injected_bugs.cuts_at_corruption() {
+                return Err(self.corrupt(number, 0, WalCorruption::SegmentHeader));
             }
         }
         Ok(())
     }
 
     /// Decides whether the stop is damage, by what has been claimed so far.
-    fn judge(&self, stop: Stop) -> Result<(), Refused> {
-        let is_damage = self.lsn < self.durable_to || stop.was_whole;
-        if is_damage && !self.config.injected_bugs.cuts_at_damage() {
-            return Err(self.corrupt(stop.segment, stop.offset, stop.damage));
+    fn evaluate(&self, stop: Stop) -> Result<(), Rejected> {
+        let is_corruption = self.lsn < self.durable_to || stop.was_whole;
+        if is_corruption && !self.config.injected_bugs.cuts_at_corruption() {
+            return Err(self.corrupt(stop.segment, stop.offset, stop.corruption));
         }
         Ok(())
     }
@@ -845,14 +845,14 @@ impl Recovery {
     fn stop_at_gap(&self, segment: u64) -> Stop {
         let read = &self.segments[..self.at];
         let headless = read.iter().rev().take_while(|s| s.used.is_none()).find(|s| s.headless);
-        let (segment, damage) =
-            headless.map_or((segment, Damage::MissingSegment), |s| (s.number, Damage::SegmentHeader));
-        Stop { segment, offset: 0, damage, clean: self.segments.is_empty(), was_whole: false }
+        let (segment, corruption) =
+            headless.map_or((segment, WalCorruption::MissingSegment), |s| (s.number, WalCorruption::SegmentHeader));
+        Stop { segment, offset: 0, corruption, clean: self.segments.is_empty(), was_whole: false }
     }
 
-    fn corrupt(&self, segment: u64, offset: u64, damage: Damage) -> Refused {
+    fn corrupt(&self, segment: u64, offset: u64, corruption: WalCorruption) -> Rejected {
         let (lsn, durable_to) = (self.lsn, self.durable_to);
-        Refused::Corrupt(Corrupt { segment, offset, lsn, durable_to, damage })
+        Rejected::Corrupt(Corrupt { segment, offset, lsn, durable_to, corruption })
     }
 }
 

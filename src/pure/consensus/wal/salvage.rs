@@ -28,7 +28,7 @@ pub struct SalvagedLog {
     /// The entries by their indexes. Some may be missing.
     pub entries: BTreeMap<LogIndex, Entry>,
     /// The number of flipped bits that were put right.
-    pub mended: usize,
+    pub repaired: usize,
     /// True if something after the last entry can't be read. Earlier losses show as gaps.
     pub is_cut: bool,
 }
@@ -93,7 +93,7 @@ pub fn salvage(start: RecoveryStart, segments: Vec<SegmentBlock>, mark: Option<E
             let place = Place { salt, segment: segment.number, lsn, image: segment.image.slice(offset..) };
             let was_cut = log.is_cut;
             log.is_cut |= read_to < lsn;
-            let (bytes, is_read) = match place.header(&mut log.mended) {
+            let (bytes, is_read) = match place.header(&mut log.repaired) {
                 _ if lsn < start.first_lsn => (BLOCK_BYTES, false),
                 Head::Other => (BLOCK_BYTES, false),
                 Head::Batch(header) => {
@@ -104,7 +104,7 @@ pub fn salvage(start: RecoveryStart, segments: Vec<SegmentBlock>, mark: Option<E
                     (header.bytes as usize, true)
                 }
                 // The frames may be whole though the header is not.
-                Head::Damaged => {
+                Head::Corrupt => {
                     let read = place.read(usize::MAX, false, &mut log);
                     last_batch = last_batch.saturating_add(u64::from(read > 0));
                     (block_aligned(read).max(BLOCK_BYTES), read > 0)
@@ -137,13 +137,13 @@ enum Head {
     /// The header of a batch.
     Batch(BatchHeader),
     /// Something that can't be read.
-    Damaged,
+    Corrupt,
     /// Nothing, or a batch that is left over from the time when the file had another number.
     Other,
 }
 
 impl Place {
-    fn header(&self, mended: &mut usize) -> Head {
+    fn header(&self, repaired: &mut usize) -> Head {
         let is_own = |header: &BatchHeader| {
             (header.segment, header.salt, header.lsn) == (self.segment, self.salt, self.lsn)
         };
@@ -156,14 +156,14 @@ impl Place {
         let mut head = head.to_vec();
         let (stored, covered) = head.split_at_mut(4);
         let number = u32::from_le_bytes(*stored.first_chunk().expect("4 bytes"));
-        let is_mended = flipped::mend(covered, number, crc32c::crc32c);
+        let is_repaired = flipped::repair(covered, number, crc32c::crc32c);
         stored.copy_from_slice(&crc32c::crc32c(covered).to_le_bytes());
-        match BatchHeader::decode(&head).filter(|header| is_mended && is_own(header)) {
+        match BatchHeader::decode(&head).filter(|header| is_repaired && is_own(header)) {
             Some(header) => {
-                *mended += 1;
+                *repaired += 1;
                 Head::Batch(header)
             }
-            None => Head::Damaged,
+            None => Head::Corrupt,
         }
     }
 
@@ -179,8 +179,8 @@ impl Place {
             let checksum = |frame: &[u8]| frame_crc(seed, self.lsn.plus(at as u64), frame);
             let mut whole = whole_frame(&rest, checksum);
             if whole.is_none() && has_header {
-                whole = mended_frame(&rest, checksum);
-                log.mended += usize::from(whole.is_some());
+                whole = repaired_frame(&rest, checksum);
+                log.repaired += usize::from(whole.is_some());
             }
             if let Some(frame) = whole.as_ref().and_then(|bytes| read_frame(bytes)) {
                 log.take(&frame);
@@ -212,11 +212,11 @@ fn whole_frame(rest: &Bytes, checksum: impl Fn(&[u8]) -> u32) -> Option<Bytes> {
 }
 
 /// Returns the frame at the front of `rest` as it was before a single bit was flipped.
-fn mended_frame(rest: &Bytes, checksum: impl Fn(&[u8]) -> u32) -> Option<Bytes> {
+fn repaired_frame(rest: &Bytes, checksum: impl Fn(&[u8]) -> u32) -> Option<Bytes> {
     let (stored, length) = (u32::from_le_bytes(*rest.first_chunk()?), payload_bytes(rest)?);
     let frame_of = |length: usize| rest.get(..FRAME_HEADER_BYTES + length).map(<[u8]>::to_vec);
     if let Some(mut frame) = frame_of(length)
-        && flipped::mend(&mut frame[4..], stored, &checksum)
+        && flipped::repair(&mut frame[4..], stored, &checksum)
         && payload_bytes(&frame) == Some(length)
     {
         return Some(frame.into());
@@ -325,24 +325,24 @@ mod tests {
     fn a_flipped_bit_costs_nothing() {
         let (image, place) = segment();
         let (whole, all) = read(&image);
-        assert_eq!((all.len() as u64, whole.mended, whole.is_cut), (ENTRIES, 0, false));
+        assert_eq!((all.len() as u64, whole.repaired, whole.is_cut), (ENTRIES, 0, false));
         assert_eq!(whole.identity, Some(Identity { cluster_id: 1, member_id: 2 }));
         for bit in 8 * place.start..8 * place.end {
-            let mut damaged = image.clone();
-            damaged[bit / 8] ^= 1 << (bit % 8);
-            let (log, _) = read(&damaged);
+            let mut corrupt = image.clone();
+            corrupt[bit / 8] ^= 1 << (bit % 8);
+            let (log, _) = read(&corrupt);
             // The padding between frames holds nothing.
-            assert!(log.entries == whole.entries && log.mended <= 1 && !log.is_cut, "bit {bit}: {log:?}");
+            assert!(log.entries == whole.entries && log.repaired <= 1 && !log.is_cut, "bit {bit}: {log:?}");
         }
     }
 
     #[test]
-    fn entries_behind_the_damage_are_read() {
+    fn entries_behind_the_corruption_are_read() {
         let (image, place) = segment();
         let with = |change: &dyn Fn(&mut Vec<u8>)| {
-            let mut damaged = image.clone();
-            change(&mut damaged);
-            let (log, indexes) = read(&damaged);
+            let mut corrupt = image.clone();
+            change(&mut corrupt);
+            let (log, indexes) = read(&corrupt);
             (indexes.len() as u64, log.gaps_after(LogIndex(0)), log.is_cut)
         };
         let lost = |first, last| vec![(LogIndex(first), LogIndex(last))];
@@ -363,9 +363,9 @@ mod tests {
         let (image, place) = segment_with(5);
         assert!(!read(&image).0.is_cut);
         for lost in [place.clone(), place.end - 20..place.end - 8] {
-            let mut damaged = image.clone();
-            damaged[lost.clone()].fill(0);
-            let (log, indexes) = read(&damaged);
+            let mut corrupt = image.clone();
+            corrupt[lost.clone()].fill(0);
+            let (log, indexes) = read(&corrupt);
             assert!(log.is_cut || !log.gaps_after(LogIndex(0)).is_empty(), "{lost:?}: {indexes:?}");
         }
     }

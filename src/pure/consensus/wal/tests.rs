@@ -60,7 +60,7 @@ fn first_blocks(images: &Images) -> Vec<SegmentBlock> {
 }
 
 /// Reads a directory in the way in which `edge` does it.
-fn recover(config: Config, images: &Images, drain: bool) -> Result<(Outcome, Vec<Entry>), Refused> {
+fn recover(config: Config, images: &Images, drain: bool) -> Result<(Outcome, Vec<Entry>), Rejected> {
     recover_from(config, RecoveryStart::WHOLE, images, drain)
 }
 
@@ -69,7 +69,7 @@ fn recover_from(
     start: RecoveryStart,
     images: &Images,
     drain: bool,
-) -> Result<(Outcome, Vec<Entry>), Refused> {
+) -> Result<(Outcome, Vec<Entry>), Rejected> {
     recover_marked(config, start, images, drain, None)
 }
 
@@ -79,7 +79,7 @@ fn recover_marked(
     images: &Images,
     drain: bool,
     mark: Option<EndMark>,
-) -> Result<(Outcome, Vec<Entry>), Refused> {
+) -> Result<(Outcome, Vec<Entry>), Rejected> {
     let mut recovery = Recovery::new(config, start, first_blocks(images))?;
     let mut committed = Vec::new();
     while let Some(number) = recovery.poll_segment() {
@@ -215,7 +215,7 @@ impl World {
         let drain = self.prng.chance(1, 2);
         let read = recover_marked(self.config, RecoveryStart::WHOLE, &images(&self.disk), drain, self.mark);
         let (outcome, committed) = read.map_err(|r| format!("start refused: {r:?}"))?;
-        let found = self.judge(&known(&outcome, committed))?;
+        let found = self.evaluate(&known(&outcome, committed))?;
         let (fresh, resume) = match outcome {
             Outcome::NoLog(none) => none.create(&self.config, SALT, IDENTITY),
             Outcome::Log(log) if in_place => (log.fresh, log.in_place),
@@ -245,7 +245,7 @@ impl World {
     }
 
     /// Returns which of the possible states was found, or an error if it was none of them.
-    fn judge(&self, found: &Option<Known>) -> Result<Option<Known>, String> {
+    fn evaluate(&self, found: &Option<Known>) -> Result<Option<Known>, String> {
         let empty = found.as_ref().is_none_or(|known| *known == Known::default());
         let fits = *found == self.durable
             || (self.in_flight.is_some() && *found == self.in_flight)
@@ -281,7 +281,7 @@ impl World {
         let drain = self.cuts.is_multiple_of(2);
         let (outcome, committed) =
             recover(self.config, &cuts.mix(choices), drain).map_err(|r| format!("refused: {r:?}"))?;
-        let found = self.judge(&known(&outcome, committed))?;
+        let found = self.evaluate(&known(&outcome, committed))?;
         if self.prng.chance(127, 128) {
             return Ok(());
         }
@@ -586,7 +586,7 @@ fn every_flipped_bit_below_the_mark_is_found() {
         places
             .extend(clean.iter().filter(|s| segments.contains(&s.0)).map(|s| (s.0, 0, SEGMENT_HEADER_BYTES)));
         let m16 =
-            Config { injected_bugs: WalBugs { cut_at_damage: true, ..WalBugs::default() }, ..world.config };
+            Config { injected_bugs: WalBugs { cut_at_corruption: true, ..WalBugs::default() }, ..world.config };
         let truth = known(&recover(world.config, &clean, false).unwrap().0, vec![]);
         let (mut cut_silently, mut healed, mut elsewhere) = (0, 0, 0);
         for _ in 0..1_500 {
@@ -602,8 +602,8 @@ fn every_flipped_bit_below_the_mark_is_found() {
             match recover(world.config, &flipped, world.prng.chance(1, 2)) {
                 // If the header of a segment made by recovery is unreadable, recovery may follow the batches
                 // that this segment overrode, to their end in the segment before, and stop there.
-                Err(Refused::Corrupt(c)) if offset == 0 && c.segment < segment => elsewhere += 1,
-                Err(Refused::Corrupt(c)) => {
+                Err(Rejected::Corrupt(c)) if offset == 0 && c.segment < segment => elsewhere += 1,
+                Err(Rejected::Corrupt(c)) => {
                     assert_eq!(c.segment, segment, "byte {byte}: {c:?}");
                     let at = c.offset as usize;
                     assert!(offset <= at && at < offset + bytes, "byte {byte} of batch at {offset}: {c:?}");
@@ -644,7 +644,7 @@ fn log_that_ends_with(payload_bytes: usize) -> (Images, (u64, usize, usize)) {
 /// No header covers the last write before a crash. Only its own sectors tell damage from a torn write,
 /// because a disk writes each of them as a whole or not at all.
 #[test]
-fn damage_to_the_last_write_is_told_from_a_torn_one() {
+fn corruption_to_the_last_write_is_notified_from_a_torn_one() {
     let changed = |images: &Images, segment: u64, change: &dyn Fn(&mut [u8])| {
         let mut images = images.clone();
         let image = images.iter_mut().find(|(number, _)| *number == segment).expect("is there");
@@ -661,7 +661,7 @@ fn damage_to_the_last_write_is_told_from_a_torn_one() {
     assert_eq!(at_end(&images, &|_| ()), Ok((End::Clean, 3)));
     for byte in 0..SECTOR_BYTES {
         match at_end(&images, &|image| image[at + byte] ^= 0x10) {
-            Err(Refused::Corrupt(corrupt)) => {
+            Err(Rejected::Corrupt(corrupt)) => {
                 assert!(
                     corrupt.segment == segment
                         && corrupt.to_string().contains("a power failure cannot cause this"),
@@ -846,10 +846,10 @@ fn the_end_mark_exposes_a_zeroed_end_and_a_deleted_segment() {
     let (mark, (last, bytes)) = (world.writer().end_mark(), world.writer().needed_segments().last().unwrap());
     let mut whole = images(&world.disk);
     whole.retain(|(number, _)| *number <= last);
-    let damage =
+    let corruption =
         |images: &Images, mark| match recover_marked(small(), RecoveryStart::WHOLE, images, false, mark) {
             Ok(_) => None,
-            Err(Refused::Corrupt(corrupt)) => Some(corrupt.damage),
+            Err(Rejected::Corrupt(corrupt)) => Some(corrupt.corruption),
             Err(other) => panic!("{other:?}"),
         };
     let zeroed = |from: &dyn Fn(u64) -> usize| -> Images {
@@ -866,18 +866,18 @@ fn the_end_mark_exposes_a_zeroed_end_and_a_deleted_segment() {
             images.iter().map(|(number, image)| SegmentBlock { number: *number, bytes: image.to_vec() });
         salvage(RecoveryStart::WHOLE, segments.collect(), Some(mark)).is_cut
     };
-    assert_eq!((damage(&tail(bytes as usize), Some(mark)), is_cut(&whole)), (None, false));
+    assert_eq!((corruption(&tail(bytes as usize), Some(mark)), is_cut(&whole)), (None, false));
     for lost in [tail(BLOCK_BYTES), tail(0), whole[..whole.len() - 1].to_vec()] {
         let of_other_wal = EndMark { salt: SALT + 1, ..mark };
-        let damages = [None, Some(of_other_wal), Some(mark)].map(|mark| damage(&lost, mark));
-        assert_eq!(damages, [None, None, Some(Damage::LostEnd)]);
+        let corruptions = [None, Some(of_other_wal), Some(mark)].map(|mark| corruption(&lost, mark));
+        assert_eq!(corruptions, [None, None, Some(WalCorruption::LostEnd)]);
         let copied = Some(EndMark { is_copy: true, ..mark });
         let read = recover_marked(small(), RecoveryStart::WHOLE, &lost, false, copied);
         assert!(matches!(read, Ok((Outcome::Log(log), _)) if log.verdict == End::OutdatedCopy));
         assert!(is_cut(&lost));
     }
-    assert_eq!(damage(&zeroed(&|_| 0), Some(mark)), Some(Damage::LostEnd));
-    assert_eq!(damage(&Vec::new(), Some(mark)), None, "an operator has emptied the directory");
+    assert_eq!(corruption(&zeroed(&|_| 0), Some(mark)), Some(WalCorruption::LostEnd));
+    assert_eq!(corruption(&Vec::new(), Some(mark)), None, "an operator has emptied the directory");
     let mut bytes = mark.encode();
     assert_eq!((bytes.len(), EndMark::decode(&bytes)), (EndMark::BYTES, Some(mark)));
     bytes[9] ^= 1;
@@ -970,7 +970,7 @@ fn without_space_the_writer_says_what_it_can_take_and_goes_on_later() {
     let mut config = Config::standard();
     config.segment_bytes_first = 1 << 20;
     let mut writer = new_writer(config);
-    assert_eq!(writer.room(), u64::MAX);
+    assert_eq!(writer.spare_capacity(), u64::MAX);
     let payload = [7; 100_000];
     writer.append(Ticket(1), None, vec![entry(1, 1, &payload)]);
     assert_eq!(drain(&mut writer), [1]);
@@ -982,11 +982,11 @@ fn without_space_the_writer_says_what_it_can_take_and_goes_on_later() {
     let need = writer.poll_segment().expect("asked for when an eighth is full");
     assert_eq!((need.number, need.bytes, writer.poll_segment()), (2, config.segment_bytes, None));
     writer.handle_segment_failed(2);
-    let room = writer.room();
-    assert!(0 < room && room < 500_000, "{room}");
+    let space = writer.spare_capacity();
+    assert!(0 < space && space < 500_000, "{space}");
     // All entries that `room` allows find a place.
     let mut index = 6;
-    while Writer::cost_of(payload.len()) <= writer.room() {
+    while Writer::cost_of(payload.len()) <= writer.spare_capacity() {
         index += 1;
         writer.append(Ticket(index), None, vec![entry(1, index, &payload)]);
     }
@@ -997,20 +997,20 @@ fn without_space_the_writer_says_what_it_can_take_and_goes_on_later() {
         writer.append(Ticket(index), None, vec![entry(1, index, &payload)]);
     }
     drain(&mut writer);
-    assert!(writer.has_pending() && writer.room() == 0);
+    assert!(writer.has_pending() && writer.spare_capacity() == 0);
     // Each attempt asks for half as much, down to the size of the first segment.
     for bytes in [8 << 20, 4 << 20, 2 << 20, 1 << 20, 1 << 20] {
         writer.retry_segment();
         assert_eq!(writer.poll_segment(), Some(NeedSegment { bytes, ..need }));
-        assert!(writer.lacks_room() && writer.is_full(), "a retry in flight is not yet space");
+        assert!(writer.lacks_space() && writer.is_full(), "a retry in flight is not yet space");
         writer.handle_segment_failed(2);
     }
     writer.retry_segment();
     assert!(writer.poll_segment().is_some());
     writer.handle_segment_ready(2);
-    assert!(!writer.lacks_room() && !writer.is_full());
+    assert!(!writer.lacks_space() && !writer.is_full());
     assert_eq!(drain(&mut writer), [index]);
-    assert_eq!((writer.segment_number(), writer.room()), (2, u64::MAX));
+    assert_eq!((writer.segment_number(), writer.spare_capacity()), (2, u64::MAX));
     assert_eq!(writer.persisted().ticket, Ticket(index));
 }
 
@@ -1107,20 +1107,20 @@ fn strange_directories() {
         numbers.dedup();
         numbers
     };
-    let mut refused = 0;
+    let mut rejected = 0;
     for gone in &used[..used.len() - 1] {
         let rest: Images = clean.iter().filter(|s| s.0 != *gone).cloned().collect();
         match recovered(&rest) {
-            Err(Refused::Corrupt(c)) => {
-                assert!(matches!(c.damage, Damage::MissingSegment | Damage::BatchHeader), "{c:?}");
-                refused += 1;
+            Err(Rejected::Corrupt(c)) => {
+                assert!(matches!(c.corruption, WalCorruption::MissingSegment | WalCorruption::BatchHeader), "{c:?}");
+                rejected += 1;
             }
             // The segment was made by recovery, and the one that it was made from is still there.
             other => assert_eq!(other, Ok(truth.clone()), "without {gone}"),
         }
     }
 
-    assert!(refused > 1);
+    assert!(rejected > 1);
 
     // A segment of another format version, and one of another data directory.
     let with_header = |change: &dyn Fn(&mut [u8])| {
@@ -1134,11 +1134,11 @@ fn strange_directories() {
         other
     };
     let newer = with_header(&|header| header[8] = 9);
-    assert_eq!(recovered(&newer), Err(Refused::OtherVersion { segment: used[0], found: 9, known: 1 }));
-    let Err(Refused::Corrupt(c)) = recovered(&with_header(&|header| header[24] ^= 1)) else {
+    assert_eq!(recovered(&newer), Err(Rejected::OtherVersion { segment: used[0], found: 9, known: 1 }));
+    let Err(Rejected::Corrupt(c)) = recovered(&with_header(&|header| header[24] ^= 1)) else {
         panic!("foreign")
     };
-    assert_eq!(c.damage, Damage::ForeignSegment);
+    assert_eq!(c.corruption, WalCorruption::ForeignSegment);
 }
 
 #[test]

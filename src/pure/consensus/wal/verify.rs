@@ -4,9 +4,9 @@ use std::io::{self, Read};
 
 use super::format::{
     BATCH_HEADER_BYTES, BatchHeader, FrameKind, Identity, Lsn, SEGMENT_HEADER_BYTES, SegmentHead,
-    SegmentHeader, decode_frames, is_damaged_header,
+    SegmentHeader, decode_frames, is_corrupt_header,
 };
-use super::recovery::{Damage, is_clean_end};
+use super::recovery::{WalCorruption, is_clean_end};
 use super::{Config, EndMark};
 use crate::raft::{ConfChange, EntryKind, Floor};
 use etchd_stdx::limits::log::BLOCK_BYTES;
@@ -30,22 +30,22 @@ fn is_at(batch: &BatchHeader, segment: &SegmentHeader, offset: u64) -> bool {
 /// # Errors
 /// [`io::ErrorKind::InvalidData`] with the offset of the corruption, or the error of the file.
 pub fn verify(number: u64, bytes: u64, mut file: impl Read) -> io::Result<()> {
-    let corrupt = |damage: Damage, at: u64| {
-        io::Error::new(io::ErrorKind::InvalidData, format!("{damage} at byte {at}"))
+    let corrupt = |corruption: WalCorruption, at: u64| {
+        io::Error::new(io::ErrorKind::InvalidData, format!("{corruption} at byte {at}"))
     };
     let mut buffer = vec![0; SEGMENT_HEADER_BYTES];
     file.read_exact(&mut buffer)?;
-    let segment = header_of(number, &buffer).ok_or_else(|| corrupt(Damage::SegmentHeader, 0))?;
+    let segment = header_of(number, &buffer).ok_or_else(|| corrupt(WalCorruption::SegmentHeader, 0))?;
     let mut offset = SEGMENT_HEADER_BYTES as u64;
     while offset < bytes {
         buffer.truncate(BLOCK_BYTES);
         file.read_exact(&mut buffer)?;
         let batch = BatchHeader::decode(&buffer)
             .filter(|batch| is_at(batch, &segment, offset) && offset + u64::from(batch.bytes) <= bytes)
-            .ok_or_else(|| corrupt(Damage::BatchHeader, offset))?;
+            .ok_or_else(|| corrupt(WalCorruption::BatchHeader, offset))?;
         buffer.resize(batch.bytes as usize, 0);
         file.read_exact(&mut buffer[BLOCK_BYTES..])?;
-        decode_frames(&batch, &buffer, |_, _| ()).map_err(|at| corrupt(Damage::Frame, offset + at.0))?;
+        decode_frames(&batch, &buffer, |_, _| ()).map_err(|at| corrupt(WalCorruption::Frame, offset + at.0))?;
         offset += u64::from(batch.bytes);
     }
     Ok(())
@@ -113,7 +113,7 @@ impl Remains {
                 let next =
                     BatchHeader { lsn, batch_number: previous?.batch_number.wrapping_add(1), ..previous? };
                 let is_end = rest.len() >= BATCH_HEADER_BYTES
-                    && !is_damaged_header(rest, &next)
+                    && !is_corrupt_header(rest, &next)
                     && is_clean_end(number, rest);
                 let is_end = is_end && segment.durable_to <= lsn || config.injected_bugs.ends_at_corruption();
                 is_end.then_some((previous?, last.map_or(Floor::above(term), |last| Floor { term, last })))

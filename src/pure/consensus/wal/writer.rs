@@ -9,7 +9,7 @@ use super::format::{
 use super::fresh::{push_hard_state, push_identity};
 use super::{Config, EndMark, NEXT_SEGMENT_DIVISOR, RecoveryStart, Resume, SegmentSpan};
 use crate::raft::{Entry, HardState, Persisted, Ticket};
-use etchd_stdx::limits::log::{BLOCK_BYTES, ENTRY_BYTES_MAX, ROOM_RESERVE_BYTES};
+use etchd_stdx::limits::log::{BLOCK_BYTES, ENTRY_BYTES_MAX, SPACE_RESERVE_BYTES};
 use etchd_stdx::types::{LogIndex, Term};
 
 /// Segments that are kept for reuse once no checkpoint needs them. Further ones are removed.
@@ -89,7 +89,7 @@ struct Segment {
 enum Next {
     NotNeeded,
     Wanted(NeedSegment),
-    Asked(NeedSegment),
+    Requested(NeedSegment),
     Failed(NeedSegment),
     Ready(NeedSegment),
 }
@@ -360,7 +360,7 @@ impl Writer {
             Some(plan) => Some(self.form_batch(&plan, out)),
             None => match self.next {
                 Next::Ready(next) if self.fits(next) => Some(self.form_header(next, out)),
-                Next::Ready(_) | Next::NotNeeded | Next::Wanted(_) | Next::Asked(_) | Next::Failed(_) => None,
+                Next::Ready(_) | Next::NotNeeded | Next::Wanted(_) | Next::Requested(_) | Next::Failed(_) => None,
             },
         };
         // The next segment's header proves the end of a full segment.
@@ -484,15 +484,15 @@ impl Writer {
     /// Returns the order for the next segment, once.
     pub fn poll_segment(&mut self) -> Option<NeedSegment> {
         let Next::Wanted(need) = self.next else { return None };
-        self.next = Next::Asked(need);
+        self.next = Next::Requested(need);
         Some(need)
     }
 
     /// Reports that the segment exists: its file holds zeros and is synced, and so is its directory.
     pub fn handle_segment_ready(&mut self, number: u64) {
         match self.next {
-            Next::Asked(need) | Next::Failed(need) if need.number == number => self.next = Next::Ready(need),
-            Next::NotNeeded | Next::Wanted(_) | Next::Asked(_) | Next::Failed(_) | Next::Ready(_) => {
+            Next::Requested(need) | Next::Failed(need) if need.number == number => self.next = Next::Ready(need),
+            Next::NotNeeded | Next::Wanted(_) | Next::Requested(_) | Next::Failed(_) | Next::Ready(_) => {
                 panic!("segment {number} was not asked for")
             }
         }
@@ -504,7 +504,7 @@ impl Writer {
     /// Reports that the segment can't be made because there is no space. Writing continues to the end of the
     /// current one.
     pub fn handle_segment_failed(&mut self, number: u64) {
-        let Next::Asked(need) = self.next else { panic!("segment {number} was not asked for") };
+        let Next::Requested(need) = self.next else { panic!("segment {number} was not asked for") };
         assert_eq!(need.number, number, "one segment is asked for at a time");
         self.next = Next::Failed(need);
         self.has_segment_failed = true;
@@ -528,22 +528,22 @@ impl Writer {
     }
 
     /// Returns true if the disk had no space for the next segment, and no retry has succeeded yet.
-    pub fn lacks_room(&self) -> bool {
+    pub fn lacks_space(&self) -> bool {
         self.has_segment_failed
     }
 
-    /// Returns true if [`Writer::lacks_room`], and the current segment is used up.
+    /// Returns true if [`Writer::lacks_space`], and the current segment is used up.
     pub fn is_full(&self) -> bool {
-        self.lacks_room() && self.segment_bytes_left() <= ROOM_RESERVE_BYTES
+        self.lacks_space() && self.segment_bytes_left() <= SPACE_RESERVE_BYTES
     }
 
     /// Returns the bytes, counted by [`Writer::cost_of`], that are sure to find a place. There is no limit
     /// unless the next segment could not be made. In that case the node answers proposals that cost more with
     /// `etcdserver: no space`. No entry that was taken is lost: those that do not fit wait.
-    pub fn room(&self) -> u64 {
+    pub fn spare_capacity(&self) -> u64 {
         match self.next {
-            Next::Failed(_) => self.segment_bytes_left().saturating_sub(ROOM_RESERVE_BYTES),
-            Next::NotNeeded | Next::Wanted(_) | Next::Asked(_) | Next::Ready(_) => u64::MAX,
+            Next::Failed(_) => self.segment_bytes_left().saturating_sub(SPACE_RESERVE_BYTES),
+            Next::NotNeeded | Next::Wanted(_) | Next::Requested(_) | Next::Ready(_) => u64::MAX,
         }
     }
 
@@ -556,8 +556,8 @@ impl Writer {
     /// their place in a segment that exists. They reach the disk then, however full it is.
     pub fn has_place_for_pending(&self, bytes_max: u64) -> bool {
         let next = if let Next::Ready(next) = self.next { next.bytes } else { 0 };
-        let room = next.max(self.segment.bytes - self.segment.offset).saturating_sub(ROOM_RESERVE_BYTES);
-        self.entries.cost_bytes <= room.min(bytes_max)
+        let space = next.max(self.segment.bytes - self.segment.offset).saturating_sub(SPACE_RESERVE_BYTES);
+        self.entries.cost_bytes <= space.min(bytes_max)
     }
 
     /// Returns the bytes on disk that an entry with such a payload takes at most, which is when it is alone
@@ -751,7 +751,7 @@ impl Writer {
                 }
             }
             Next::Ready(next) if !self.fits(next) => self.next = Next::Wanted(self.need(next.number + 1)),
-            Next::Ready(_) | Next::Wanted(_) | Next::Asked(_) | Next::Failed(_) => {}
+            Next::Ready(_) | Next::Wanted(_) | Next::Requested(_) | Next::Failed(_) => {}
         }
     }
 

@@ -11,7 +11,7 @@ use super::{SessionEvent, StreamId};
 use crate::wire::h2::account::{Account, Pressure};
 use crate::wire::h2::error::{Bound, Bounds};
 use crate::wire::h2::transmit::{Piece, Transmit};
-use crate::wire::http1::{Body, HeadReader, Refused, reason};
+use crate::wire::http1::{Body, HeadReader, Rejected, reason};
 use etchd_stdx::limits::http2::{
     CONNECTION_SEND_BYTES_MAX, HANDSHAKE_SECONDS, HTTP1_HEAD_BYTES_MAX, HTTP1_SHORT_HEAD_BYTES_MAX,
     HTTP1_SKIPPED_BYTES_MAX, KEPT_CAPACITY_BYTES, LINGER_SECONDS,
@@ -36,13 +36,13 @@ enum Phase {
         request: Box<HttpRequest>,
         body: Body,
     },
-    Answering(Answer),
+    Responding(ResponseState),
     /// The answer is complete; what follows it begins when the time is known.
-    Answered,
+    Responded,
     /// The request was refused because of its body. Many clients read no answer before they have sent
     /// everything, and lose it if the connection is closed in the meantime. The rest of the body is therefore
     /// read and discarded, up to a number of bytes and a time.
-    Refused {
+    Rejected {
         body: Body,
         bytes_left: usize,
         until: Monotonic,
@@ -52,7 +52,7 @@ enum Phase {
 
 /// The properties of the answer in progress.
 #[derive(Clone, Copy, Debug)]
-struct Answer {
+struct ResponseState {
     keep: bool,
     bodyless: bool,
     chunked: bool,
@@ -61,10 +61,10 @@ struct Answer {
 
 /// Lets the application choose the answer to a request that the session refuses: status, content type and
 /// text. The path is empty if it is not known.
-pub type Refusal = fn(path: &str, status: u16) -> (u16, &'static str, String);
+pub type Rejection = fn(path: &str, status: u16) -> (u16, &'static str, String);
 
 /// Refuses a request with a text for people.
-pub fn refuse_in_text(_: &str, status: u16) -> (u16, &'static str, String) {
+pub fn reject_in_text(_: &str, status: u16) -> (u16, &'static str, String) {
     (status, "text/plain; charset=utf-8", format!("{status} {}", reason(status)))
 }
 
@@ -80,7 +80,7 @@ pub(super) struct Http1 {
     head_bytes: usize,
     body: Vec<u8>,
     pub(super) body_bytes_max: usize,
-    refusal: Refusal,
+    rejection: Rejection,
     ready: Option<HttpRequest>,
     pub(super) output: Vec<u8>,
     /// A long body, which is sent after `output` without being copied.
@@ -108,7 +108,7 @@ pub(super) struct Http1 {
 }
 
 impl Http1 {
-    pub(super) fn new(body_bytes_max: usize, refusal: Refusal, now: Monotonic) -> Http1 {
+    pub(super) fn new(body_bytes_max: usize, rejection: Rejection, now: Monotonic) -> Http1 {
         Http1 {
             phase: Phase::Head { since: None },
             input: Vec::new(),
@@ -116,7 +116,7 @@ impl Http1 {
             head_bytes: 0,
             body: Vec::new(),
             body_bytes_max,
-            refusal,
+            rejection,
             ready: None,
             output: Vec::new(),
             tail: None,
@@ -142,7 +142,7 @@ impl Http1 {
         self.input.extend_from_slice(bytes);
         self.received_at = now;
         // A client that sends more requests than `wants_read` allows is disconnected.
-        if matches!(self.phase, Phase::Answering(_)) && self.input.len() > self.input_bytes_max() {
+        if matches!(self.phase, Phase::Responding(_)) && self.input.len() > self.input_bytes_max() {
             self.bounds.note(Bound::Http1);
             self.phase = Phase::Closed;
             return;
@@ -156,7 +156,7 @@ impl Http1 {
         if self.socket.is_some() {
             self.cancel_json();
             self.close();
-        } else if !self.is_answering() || self.end_json_stream() {
+        } else if !self.is_responding() || self.end_json_stream() {
             self.phase = Phase::Closed;
         }
     }
@@ -176,9 +176,9 @@ impl Http1 {
         match &self.phase {
             Phase::Head { since: Some(since) } => Some(*since + Duration::from_secs(HANDSHAKE_SECONDS)),
             // The next request can begin at once.
-            Phase::Answered => Some(self.received_at),
-            Phase::Refused { until, .. } => Some(*until),
-            Phase::Answering(_) => self.json.as_ref().and_then(|json| json.deadline()),
+            Phase::Responded => Some(self.received_at),
+            Phase::Rejected { until, .. } => Some(*until),
+            Phase::Responding(_) => self.json.as_ref().and_then(|json| json.deadline()),
             Phase::Head { since: None } => self.idle_until,
             Phase::Body { .. } | Phase::Closed => None,
         }
@@ -192,8 +192,8 @@ impl Http1 {
 
     pub(super) fn wants_read(&self) -> bool {
         match &self.phase {
-            Phase::Head { .. } | Phase::Body { .. } | Phase::Refused { .. } => true,
-            Phase::Answering(_) | Phase::Answered => {
+            Phase::Head { .. } | Phase::Body { .. } | Phase::Rejected { .. } => true,
+            Phase::Responding(_) | Phase::Responded => {
                 let is_starved = self.socket.as_ref().is_some_and(|socket| socket.is_starved);
                 (self.input.len() < HTTP1_SHORT_HEAD_BYTES_MAX || is_starved)
                     && self.output.len() < CONNECTION_SEND_BYTES_MAX
@@ -233,15 +233,15 @@ impl Http1 {
     /// The bound that refuses the request that is arriving, if there is no memory for it.
     pub(super) fn lack_of_memory(&self) -> Option<Bound> {
         let own = self.unfinished_bytes();
-        self.pressure.refuses(own, own)
+        self.pressure.rejects(own, own)
     }
 
     /// Lets an incomplete request wait for its next bytes, if there is memory for it.
-    fn wait_for_more(&self) -> Result<bool, Refused> {
+    fn wait_for_more(&self) -> Result<bool, Rejected> {
         match self.lack_of_memory() {
             None => Ok(false),
-            Some(Bound::ClientBytes) => Err(Refused(429)),
-            Some(_) => Err(Refused(503)),
+            Some(Bound::ClientBytes) => Err(Rejected(429)),
+            Some(_) => Err(Rejected(503)),
         }
     }
 
@@ -257,8 +257,8 @@ impl Http1 {
         !self.greeted && !self.is_silent()
     }
 
-    pub(super) fn is_answering(&self) -> bool {
-        matches!(self.phase, Phase::Answering(_))
+    pub(super) fn is_responding(&self) -> bool {
+        matches!(self.phase, Phase::Responding(_))
     }
 
     /// True if an answer of unknown length is framed in chunks.
@@ -266,7 +266,7 @@ impl Http1 {
         self.socket.is_none()
             && matches!(
                 self.phase,
-                Phase::Answering(Answer { version: HttpVersion::Http11, bodyless: false, .. })
+                Phase::Responding(ResponseState { version: HttpVersion::Http11, bodyless: false, .. })
             )
     }
 
@@ -288,7 +288,7 @@ impl Http1 {
             if self.is_measuring() && transmit.is_empty() {
                 self.measure_json();
             }
-            if transmit.has_room() && !self.is_measuring() {
+            if transmit.has_space() && !self.is_measuring() {
                 self.write_json();
             }
             if !self.has_unsent() {
@@ -297,16 +297,16 @@ impl Http1 {
         }
     }
 
-    fn write_head(&mut self, status: u16, fields: &[(&str, &str)], answer: Answer) {
+    fn write_head(&mut self, status: u16, fields: &[(&str, &str)], response: ResponseState) {
         self.settle_tail();
         write!(self.output, "HTTP/1.1 {status} {}\r\n", reason(status)).expect("memory takes all");
         for (name, value) in fields {
             write!(self.output, "{name}: {value}\r\n").expect("memory takes all");
         }
         self.stopping |= self.idle_until.is_some();
-        if !answer.keep || self.stopping {
+        if !response.keep || self.stopping {
             self.output.extend_from_slice(b"Connection: close\r\n");
-        } else if answer.version == HttpVersion::Http10 {
+        } else if response.version == HttpVersion::Http10 {
             self.output.extend_from_slice(b"Connection: keep-alive\r\n");
         }
     }
@@ -333,14 +333,14 @@ impl Http1 {
         }
     }
 
-    fn answered(&mut self, answer: Answer) {
+    fn note_response(&mut self, response: ResponseState) {
         self.head_bytes = 0;
-        self.phase = if !answer.keep || self.stopping { Phase::Closed } else { Phase::Answered };
+        self.phase = if !response.keep || self.stopping { Phase::Closed } else { Phase::Responded };
     }
 
     /// Continues with the next request after an answer.
     pub(super) fn resume(&mut self, now: Monotonic) {
-        if matches!(self.phase, Phase::Answered) {
+        if matches!(self.phase, Phase::Responded) {
             self.phase = Phase::Head { since: None };
             self.advance(now);
         }
@@ -364,13 +364,13 @@ impl Http1 {
                     self.read_head()
                 }
                 Phase::Body { .. } => self.read_body(),
-                Phase::Refused { .. } => return self.skip_body(),
-                Phase::Answering(_) | Phase::Answered | Phase::Closed => return,
+                Phase::Rejected { .. } => return self.skip_body(),
+                Phase::Responding(_) | Phase::Responded | Phase::Closed => return,
             };
             match step {
                 Ok(true) => {}
                 Ok(false) => return,
-                Err(Refused(status)) => self.refuse(status, now),
+                Err(Rejected(status)) => self.reject(status, now),
             }
         }
     }
@@ -382,7 +382,7 @@ impl Http1 {
         }
     }
 
-    fn refuse(&mut self, status: u16, now: Monotonic) {
+    fn reject(&mut self, status: u16, now: Monotonic) {
         self.bounds.note(match status {
             429 => Bound::ClientBytes,
             503 => Bound::Memory,
@@ -392,7 +392,7 @@ impl Http1 {
         let (path, phase) = match std::mem::replace(&mut self.phase, Phase::Closed) {
             Phase::Body { request, body } if status != 400 => {
                 let until = now + Duration::from_secs(LINGER_SECONDS);
-                (request.path, Phase::Refused { body, bytes_left: HTTP1_SKIPPED_BYTES_MAX, until })
+                (request.path, Phase::Rejected { body, bytes_left: HTTP1_SKIPPED_BYTES_MAX, until })
             }
             _ => (String::new(), Phase::Closed),
         };
@@ -402,7 +402,7 @@ impl Http1 {
         if self.is_closed() {
             self.input = Vec::new();
         }
-        let (status, kind, text) = (self.refusal)(&path, status);
+        let (status, kind, text) = (self.rejection)(&path, status);
         write!(
             self.output,
             "HTTP/1.1 {status} {}\r\nContent-Type: {kind}\r\nConnection: close\r\nContent-Length: {}\r\n\r\n{text}",
@@ -414,7 +414,7 @@ impl Http1 {
 
     /// Discards what was received of a refused body.
     fn skip_body(&mut self) {
-        let Phase::Refused { body, bytes_left, .. } = &mut self.phase else {
+        let Phase::Rejected { body, bytes_left, .. } = &mut self.phase else {
             unreachable!("called in this phase")
         };
         *bytes_left = bytes_left.saturating_sub(self.input.len());
@@ -425,7 +425,7 @@ impl Http1 {
     }
 
     /// Returns true if a request head, or empty lines before one, were taken from the input.
-    fn read_head(&mut self) -> Result<bool, Refused> {
+    fn read_head(&mut self) -> Result<bool, Rejected> {
         let Some((request, body)) = self.head.take(&mut self.input)? else {
             // Input that had only empty lines has begun no request.
             return if self.input.is_empty() { Ok(true) } else { self.wait_for_more() };
@@ -439,7 +439,7 @@ impl Http1 {
             && *left > self.body_bytes_max
         {
             self.phase = Phase::Body { request: Box::new(request), body };
-            return Err(Refused(413));
+            return Err(Rejected(413));
         }
         // RFC 9110 section 10.1.1: the client may wait for this before it sends the body.
         let expects = request.field("expect").is_some_and(|v| v.eq_ignore_ascii_case(b"100-continue"));
@@ -452,10 +452,10 @@ impl Http1 {
     }
 
     /// Returns true when the body is complete.
-    fn read_body(&mut self) -> Result<bool, Refused> {
+    fn read_body(&mut self) -> Result<bool, Rejected> {
         let Phase::Body { body, .. } = &mut self.phase else { unreachable!("called in this phase") };
-        let room = self.body_bytes_max - self.body.len();
-        let complete = body.take(&mut self.input, room, |part| self.body.extend_from_slice(part))?;
+        let space = self.body_bytes_max - self.body.len();
+        let complete = body.take(&mut self.input, space, |part| self.body.extend_from_slice(part))?;
         if !complete {
             return self.wait_for_more();
         }
@@ -464,7 +464,7 @@ impl Http1 {
         };
         let mut request = *request;
         request.body = Bytes::from(std::mem::take(&mut self.body));
-        self.phase = Phase::Answering(Answer {
+        self.phase = Phase::Responding(ResponseState {
             keep: request.keeps_connection(),
             bodyless: request.method == "HEAD",
             chunked: false,
@@ -479,53 +479,53 @@ impl Http1 {
 /// The caller has to call [`Http1::resume`] after the end of an answer.
 impl HttpWriter for Http1 {
     fn respond(&mut self, status: u16, fields: &[(&str, &str)], body: Bytes) {
-        let Phase::Answering(answer) = self.phase else { return };
-        if answer.chunked {
+        let Phase::Responding(response) = self.phase else { return };
+        if response.chunked {
             return;
         }
         if self.socket.is_some() {
             self.write_text(&body, true);
             return self.end_socket();
         }
-        self.write_head(status, fields, answer);
+        self.write_head(status, fields, response);
         let length = body.len();
         if !(100..200).contains(&status) && status != 204 && status != 304 {
             write!(self.output, "Content-Length: {length}\r\n").expect("memory takes all");
         }
         self.output.extend_from_slice(b"\r\n");
-        if !answer.bodyless && length > 0 {
+        if !response.bodyless && length > 0 {
             self.tail = Some(body);
         }
-        self.answered(answer);
+        self.note_response(response);
     }
 
     /// Begins an answer in chunks. For HTTP/1.0, the end of the connection marks the end of the answer.
     fn begin(&mut self, status: u16, fields: &[(&str, &str)]) {
-        let Phase::Answering(mut answer) = self.phase else { return };
+        let Phase::Responding(mut response) = self.phase else { return };
         if self.socket.is_some() {
             return;
         }
-        answer.keep &= answer.version == HttpVersion::Http11;
-        self.write_head(status, fields, answer);
-        if answer.version == HttpVersion::Http11 {
+        response.keep &= response.version == HttpVersion::Http11;
+        self.write_head(status, fields, response);
+        if response.version == HttpVersion::Http11 {
             self.output.extend_from_slice(b"Transfer-Encoding: chunked\r\n");
         }
         self.output.extend_from_slice(b"\r\n");
-        answer.chunked = true;
-        self.phase = Phase::Answering(answer);
+        response.chunked = true;
+        self.phase = Phase::Responding(response);
     }
 
     fn chunk(&mut self, chunk: &[u8]) {
-        let Phase::Answering(answer) = self.phase else { return };
+        let Phase::Responding(response) = self.phase else { return };
         if self.socket.is_some() {
             // Only the last part of a message in a stream has a new line.
             let line = chunk.strip_suffix(b"\n");
             return self.write_text(line.unwrap_or(chunk), line.is_some());
         }
-        if !answer.chunked || answer.bodyless || chunk.is_empty() {
+        if !response.chunked || response.bodyless || chunk.is_empty() {
             return;
         }
-        if answer.version == HttpVersion::Http10 {
+        if response.version == HttpVersion::Http10 {
             self.output.extend_from_slice(chunk);
             return;
         }
@@ -543,17 +543,17 @@ impl HttpWriter for Http1 {
     }
 
     fn end(&mut self) {
-        let Phase::Answering(answer) = self.phase else { return };
+        let Phase::Responding(response) = self.phase else { return };
         if self.socket.is_some() {
             return self.end_socket();
         }
-        if !answer.chunked {
+        if !response.chunked {
             return;
         }
-        if answer.version == HttpVersion::Http11 && !answer.bodyless {
+        if response.version == HttpVersion::Http11 && !response.bodyless {
             self.output.extend_from_slice(b"0\r\n\r\n");
         }
-        self.answered(answer);
+        self.note_response(response);
     }
 
     /// Ends the connection, even in the middle of an answer.

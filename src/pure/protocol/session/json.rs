@@ -104,7 +104,7 @@ pub(super) struct Exchange {
     has_begun: bool,
     /// The status with which the application has ended the answer.
     end: Option<(Code, String)>,
-    pub(super) wants_room: bool,
+    pub(super) wants_space: bool,
     /// What `messages` hold.
     sizes: Sizes,
     /// A duplicate of the first message while it is measured, and the bytes of JSON so far.
@@ -184,7 +184,7 @@ impl Exchange {
             is_inside: false,
             has_begun: false,
             end: None,
-            wants_room: false,
+            wants_space: false,
             sizes: Sizes::default(),
             measuring: None,
         }
@@ -229,7 +229,7 @@ impl Exchange {
         self.events = VecDeque::new();
         self.event_bytes = 0;
         self.is_held = false;
-        self.wants_room = false;
+        self.wants_space = false;
     }
 
     /// Adds an event for the application.
@@ -409,10 +409,10 @@ impl Http1 {
     }
 
     pub(super) fn poll_json(&mut self) -> Option<SessionEvent> {
-        let has_room = self.unsent_bytes() <= STREAM_SEND_BYTES_MAX / 2;
+        let has_space = self.unsent_bytes() <= STREAM_SEND_BYTES_MAX / 2;
         let json = self.json.as_mut()?;
-        if has_room && std::mem::take(&mut json.wants_room) {
-            return Some(SessionEvent::Room { stream: json.stream });
+        if has_space && std::mem::take(&mut json.wants_space) {
+            return Some(SessionEvent::Writable { stream: json.stream });
         }
         if json.is_held { None } else { json.pop_event() }
     }
@@ -432,9 +432,9 @@ impl Http1 {
         self.exchange(stream).is_some_and(|json| std::mem::take(&mut json.is_held))
     }
 
-    pub(super) fn stream_room(&mut self, stream: StreamId) -> usize {
-        let room = STREAM_SEND_BYTES_MAX.saturating_sub(self.unsent_bytes());
-        if self.exchange(stream).is_some() { room } else { 0 }
+    pub(super) fn stream_space(&mut self, stream: StreamId) -> usize {
+        let space = STREAM_SEND_BYTES_MAX.saturating_sub(self.unsent_bytes());
+        if self.exchange(stream).is_some() { space } else { 0 }
     }
 
     pub(super) fn stream_unsent(&mut self, stream: StreamId) -> usize {
@@ -442,8 +442,8 @@ impl Http1 {
         if self.exchange(stream).is_some() { unsent } else { 0 }
     }
 
-    pub(super) fn want_room(&mut self, stream: StreamId) -> bool {
-        self.exchange(stream).map(|json| json.wants_room = true).is_some()
+    pub(super) fn want_space(&mut self, stream: StreamId) -> bool {
+        self.exchange(stream).map(|json| json.wants_space = true).is_some()
     }
 
     pub(super) fn send_pieces(&mut self, stream: StreamId, pieces: Vec<Piece>) {
@@ -526,7 +526,7 @@ impl Http1 {
         if let Some(json) = self.json.as_mut().filter(|json| json.end.is_none()) {
             json.events = VecDeque::from([SessionEvent::Cancelled { stream: json.stream }]);
             json.is_held = false;
-            json.wants_room = false;
+            json.wants_space = false;
         }
     }
 }
@@ -612,7 +612,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn a_unary_answer_is_one_value_and_the_connection_goes_on() {
+    fn a_unary_response_is_one_value_and_the_connection_goes_on() {
         let mut session = session(RpcKind::Unary);
         for (text, code) in [("", Code::Ok), ("no", Code::Internal)] {
             let Some(SessionEvent::Call { stream, route: 7, message, .. }) = session.poll_event() else {
@@ -622,12 +622,12 @@ pub(super) mod tests {
             session.send_message(stream, b"12345");
             assert_eq!(sent(&mut session), "", "its status may still say no");
             session.send_status(stream, code, text);
-            let answer = sent(&mut session);
+            let response = sent(&mut session);
             let expected = if code == Code::Ok { "HTTP/1.1 200" } else { "HTTP/1.1 500" };
-            assert!(answer.starts_with(expected) && answer.contains("A: b\r\n"), "{answer}");
+            assert!(response.starts_with(expected) && response.contains("A: b\r\n"), "{response}");
             assert!(
-                answer.ends_with(if code == Code::Ok { "\r\n\r\n7*****" } else { "\r\n\r\n{13:no}" }),
-                "{answer}"
+                response.ends_with(if code == Code::Ok { "\r\n\r\n7*****" } else { "\r\n\r\n{13:no}" }),
+                "{response}"
             );
             // The RPC is already answered, so this has no effect.
             session.send_unary(stream, b"x");
@@ -638,7 +638,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn an_answer_of_many_messages_has_a_line_for_each() {
+    fn a_response_of_many_messages_has_a_line_for_each() {
         let mut session = session(RpcKind::ClientStream);
         let Some(SessionEvent::Request { stream, .. }) = session.poll_event() else { panic!("it begins") };
         session.hold_messages(stream);
@@ -649,11 +649,11 @@ pub(super) mod tests {
         session.send_message(stream, b"12");
         session.send_message(stream, b"");
         session.send_status(stream, Code::Unavailable, "gone");
-        let answer = sent(&mut session);
-        let lines: Vec<&str> = answer.lines().filter(|line| line.starts_with('{')).collect();
+        let response = sent(&mut session);
+        let lines: Vec<&str> = response.lines().filter(|line| line.starts_with('{')).collect();
         assert_eq!(lines, ["{\"result\":7**}", "{\"result\":7}", "{\"error\":{14:gone}}"]);
-        assert!(answer.starts_with("HTTP/1.1 200") && answer.ends_with("0\r\n\r\n"), "{answer}");
-        assert!(answer.contains("\r\nX-Accel-Buffering: no\r\n"), "proxies pass each line on: {answer}");
+        assert!(response.starts_with("HTTP/1.1 200") && response.ends_with("0\r\n\r\n"), "{response}");
+        assert!(response.contains("\r\nX-Accel-Buffering: no\r\n"), "proxies pass each line on: {response}");
     }
 
     /// The number of stars that one send takes from the answer, without the framing of chunks.
@@ -664,7 +664,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn a_long_answer_is_written_as_it_is_taken() {
+    fn a_long_response_is_written_as_it_is_taken() {
         const BYTES: usize = 50 << 20;
         const SEND_BYTES: usize = 100_000;
         let mut session = session(RpcKind::Unary);
@@ -685,18 +685,18 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn an_answer_in_parts_begins_before_its_end_is_there() {
+    fn a_response_in_parts_begins_before_its_end_is_there() {
         let mut session = session(RpcKind::Unary);
         let Some(SessionEvent::Call { stream, .. }) = session.poll_event() else { panic!("it was begun") };
         assert!(session.begin_message(stream, 3 * STREAM_SEND_BYTES_MAX));
         for _ in 0..3 {
-            assert_eq!(session.stream_room(stream), STREAM_SEND_BYTES_MAX);
+            assert_eq!(session.stream_space(stream), STREAM_SEND_BYTES_MAX);
             session.append_pieces(stream, vec![Piece::from(vec![0; STREAM_SEND_BYTES_MAX])]);
-            assert_eq!(session.stream_room(stream), 0);
-            session.want_room(stream);
+            assert_eq!(session.stream_space(stream), 0);
+            session.want_space(stream);
             assert!(session.poll_event().is_none());
             assert_eq!(stars(&mut session, usize::MAX), STREAM_SEND_BYTES_MAX);
-            assert!(matches!(session.poll_event(), Some(SessionEvent::Room { .. })));
+            assert!(matches!(session.poll_event(), Some(SessionEvent::Writable { .. })));
         }
         assert_eq!(sent(&mut session), "");
         session.send_status(stream, Code::Ok, "");
@@ -713,7 +713,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn an_answer_ends_at_its_deadline() {
+    fn a_response_ends_at_its_deadline() {
         for kind in [RpcKind::Unary, RpcKind::ServerStream] {
             let mut session = session(kind);
             assert!(matches!(session.poll_event(), Some(SessionEvent::Call { .. })));
@@ -721,8 +721,8 @@ pub(super) mod tests {
             session.handle_timeout(DEADLINE);
             assert!(matches!(session.poll_event(), Some(SessionEvent::DeadlineExceeded { .. })));
             assert!(session.poll_event().is_none());
-            let answer = sent(&mut session);
-            assert!(answer.contains("{4:context deadline exceeded}"), "{answer}");
+            let response = sent(&mut session);
+            assert!(response.contains("{4:context deadline exceeded}"), "{response}");
             assert!(!session.is_closed());
         }
     }

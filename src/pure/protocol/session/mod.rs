@@ -42,7 +42,7 @@ pub use crate::wire::h2::guard::PingPolicy;
 pub use crate::wire::h2::streams::StreamId;
 pub use crate::wire::h2::transmit::{Part, Piece, SharedBytes, SharedMemory, Transmit};
 pub use events::Upcoming;
-pub use http1::{HttpRequest, HttpVersion, Refusal, refuse_in_text};
+pub use http1::{HttpRequest, HttpVersion, Rejection, reject_in_text};
 use json::HttpWriter;
 
 pub use json::{JsonCall, JsonMessage, JsonWriter};
@@ -60,7 +60,7 @@ pub struct Config {
     /// Finds an RPC in the application's table.
     pub resolver: Resolver,
     /// Chooses the answer to an HTTP request that the session refuses.
-    pub refusal: Refusal,
+    pub rejection: Rejection,
     /// The protocols that this listener accepts.
     pub protocols: Protocols,
     /// True if the application wants [`Meta::trace`].
@@ -86,7 +86,7 @@ impl Config {
             message_bytes_max: REQUEST_BYTES_MAX_DEFAULT + ENVELOPE_BYTES,
             http_body_bytes_max: HTTP_BODY_BYTES_MAX,
             resolver,
-            refusal: http1::refuse_in_text,
+            rejection: http1::reject_in_text,
             protocols: Protocols::Both,
             is_traced: false,
         }
@@ -164,8 +164,8 @@ pub enum SessionEvent {
         /// The stream of the request.
         stream: StreamId,
     },
-    /// A stream has room again, after a call of `want_room`.
-    Room {
+    /// A stream has room again, after a call of `want_space`.
+    Writable {
         /// The stream of the request.
         stream: StreamId,
     },
@@ -227,7 +227,7 @@ impl Session {
     pub fn handle_bytes(&mut self, now: Monotonic, bytes: &[u8]) {
         if let Protocol::Sniffing { matched, deadline, drain } = self.protocol {
             self.sniff(now, matched, deadline, bytes);
-            drain.into_iter().for_each(|(_, patience)| self.go_away_graceful(now, patience));
+            drain.into_iter().for_each(|(_, timeout)| self.go_away_graceful(now, timeout));
             return;
         }
         match &mut self.protocol {
@@ -443,12 +443,12 @@ impl Session {
     /// A client of HTTP/2 has `patience` to confirm that it sends no more. HTTP/1 has no way to warn a
     /// client, whose next request may be on its way. So an idle connection stays for a moment, and a request
     /// on it gets an answer that says that it is the last.
-    pub fn go_away_graceful(&mut self, now: Monotonic, patience: Duration) {
+    pub fn go_away_graceful(&mut self, now: Monotonic, timeout: Duration) {
         let idle_until = now + Duration::from_millis(DRAIN_IDLE_MILLISECONDS);
         match &mut self.protocol {
-            Protocol::Http2(rpc) => rpc.go_away_graceful(now + patience),
+            Protocol::Http2(rpc) => rpc.go_away_graceful(now + timeout),
             Protocol::Http1(http1) => http1.go_away_graceful(idle_until),
-            Protocol::Sniffing { drain, .. } => *drain = Some((idle_until, patience)),
+            Protocol::Sniffing { drain, .. } => *drain = Some((idle_until, timeout)),
             Protocol::Closed => {}
         }
     }
@@ -533,10 +533,10 @@ impl Session {
 
     /// The number of bytes that should be queued on a stream at most now. This is not enforced. 0 for a
     /// stream that has ended.
-    pub fn stream_room(&mut self, stream: StreamId) -> usize {
+    pub fn stream_space(&mut self, stream: StreamId) -> usize {
         match &mut self.protocol {
-            Protocol::Http2(rpc) => rpc.stream_room(stream),
-            Protocol::Http1(http1) => http1.stream_room(stream),
+            Protocol::Http2(rpc) => rpc.stream_space(stream),
+            Protocol::Http1(http1) => http1.stream_space(stream),
             Protocol::Sniffing { .. } | Protocol::Closed => 0,
         }
     }
@@ -587,10 +587,10 @@ impl Session {
 
     /// Asks for one `Room` event when half of the stream's queue is free. Returns false if the stream is
     /// gone, so that no event will come.
-    pub fn want_room(&mut self, stream: StreamId) -> bool {
+    pub fn want_space(&mut self, stream: StreamId) -> bool {
         match &mut self.protocol {
-            Protocol::Http2(rpc) => rpc.want_room(stream),
-            Protocol::Http1(http1) => http1.want_room(stream),
+            Protocol::Http2(rpc) => rpc.want_space(stream),
+            Protocol::Http1(http1) => http1.want_space(stream),
             Protocol::Sniffing { .. } | Protocol::Closed => false,
         }
     }
@@ -617,10 +617,10 @@ impl Session {
     }
 
     /// True if a request is neither answered nor reset.
-    pub fn is_unanswered(&mut self, stream: StreamId) -> bool {
+    pub fn is_outstanding(&mut self, stream: StreamId) -> bool {
         match &mut self.protocol {
-            Protocol::Http2(rpc) => rpc.find_unanswered(stream).is_some(),
-            Protocol::Http1(http1) => http1.last_stream == stream && http1.is_answering(),
+            Protocol::Http2(rpc) => rpc.find_outstanding(stream).is_some(),
+            Protocol::Http1(http1) => http1.last_stream == stream && http1.is_responding(),
             Protocol::Sniffing { .. } | Protocol::Closed => false,
         }
     }
@@ -731,7 +731,7 @@ impl Session {
     pub fn requests_live(&self) -> usize {
         match &self.protocol {
             Protocol::Http2(rpc) => rpc.streams_live(),
-            Protocol::Http1(http1) => usize::from(http1.is_answering()),
+            Protocol::Http1(http1) => usize::from(http1.is_responding()),
             Protocol::Sniffing { .. } | Protocol::Closed => 0,
         }
     }
@@ -753,7 +753,7 @@ impl Session {
                 self.bounds.note(Bound::Tls);
             }
             let mut http1 =
-                Box::new(http1::Http1::new(self.config.http_body_bytes_max, self.config.refusal, now));
+                Box::new(http1::Http1::new(self.config.http_body_bytes_max, self.config.rejection, now));
             http1.handle_bytes(now, &PREFACE[..matched]);
             http1.handle_bytes(now, bytes);
             self.protocol = Protocol::Http1(http1);

@@ -10,7 +10,7 @@ use self::http::Http;
 use self::long::{Long, LongMessages};
 use super::deadlines::Deadlines;
 use super::events::{Pending, Upcoming, What, pop};
-use super::{Config, Protocols, Refusal, SessionEvent};
+use super::{Config, Protocols, Rejection, SessionEvent};
 use crate::wire::grpc::gzip;
 use crate::wire::grpc::head::{Encoding, HeadReader, Meta, RpcKind};
 use crate::wire::grpc::message::{Assembler, Framed, PREFIX_BYTES, only_message};
@@ -26,7 +26,7 @@ use etchd_stdx::limits::shard::RECEIVE_BUFFER_BYTES;
 use etchd_stdx::slab::Key;
 use etchd_stdx::time::Monotonic;
 
-mod answers;
+mod responses;
 mod backlog;
 mod http;
 mod long;
@@ -51,7 +51,7 @@ pub(super) struct Rpc {
     unread: VecDeque<Vec<u8>>,
     message_bytes_max: usize,
     http_body_bytes_max: usize,
-    refusal: Refusal,
+    rejection: Rejection,
     /// True if requests that are no gRPC are accepted.
     accepts_http: bool,
     long: LongMessages,
@@ -77,10 +77,10 @@ enum Phase {
     /// The only message was received, but not the end of the request.
     Whole,
     /// There is an event for the request.
-    Told,
+    Reported,
     /// The last answer was given by the application or by the session. A part of it may still wait to be
     /// sent.
-    Answered,
+    Responded,
 }
 
 /// The state of a stream. There may be ten thousands of them, so fields that few streams need are kept
@@ -198,7 +198,7 @@ impl Rpc {
             unread: VecDeque::new(),
             message_bytes_max: config.message_bytes_max,
             http_body_bytes_max: config.http_body_bytes_max,
-            refusal: config.refusal,
+            rejection: config.rejection,
             accepts_http: config.protocols != Protocols::Grpc,
             long: LongMessages::default(),
             delayed_until: None,
@@ -329,9 +329,9 @@ impl Rpc {
     }
 
     #[inline]
-    fn poll_room(&mut self) -> Option<StreamId> {
-        while let Some(stream) = self.connection.poll_room() {
-            if self.pass_room(stream) {
+    fn poll_space(&mut self) -> Option<StreamId> {
+        while let Some(stream) = self.connection.poll_space() {
+            if self.pass_space(stream) {
                 return Some(stream);
             }
         }
@@ -339,8 +339,8 @@ impl Rpc {
     }
 
     pub(super) fn poll_event(&mut self) -> Option<SessionEvent> {
-        if let Some(stream) = self.poll_room() {
-            return Some(SessionEvent::Room { stream });
+        if let Some(stream) = self.poll_space() {
+            return Some(SessionEvent::Writable { stream });
         }
         if self.delayed_until.is_some() && !self.connection.is_closed() {
             return None;
@@ -387,9 +387,9 @@ impl Rpc {
 
     /// True if the client reads its answers fast enough for new ones to be made.
     fn takes_calls(&self) -> bool {
-        let has_room =
-            self.connection.account.has_room(MemoryPurpose::LongRequests) && !self.connection.is_backlogged();
-        has_room || self.connection.is_closed()
+        let has_space =
+            self.connection.account.has_space(MemoryPurpose::LongRequests) && !self.connection.is_backlogged();
+        has_space || self.connection.is_closed()
     }
 
     /// True if requests that had to wait can continue.
@@ -504,12 +504,12 @@ impl Rpc {
     }
 
     pub(super) fn hold_messages(&mut self, stream: StreamId) {
-        let Some(key) = self.find_unanswered(stream) else { return };
+        let Some(key) = self.find_outstanding(stream) else { return };
         self.connection.app_mut(key).expect("found alive").rare().is_held = true;
     }
 
     pub(super) fn release_messages(&mut self, stream: StreamId) -> bool {
-        let Some(key) = self.find_unanswered(stream) else { return false };
+        let Some(key) = self.find_outstanding(stream) else { return false };
         let call = self.connection.app_mut(key).expect("found alive");
         if !call.is_held() {
             return false;
@@ -560,7 +560,7 @@ impl Rpc {
     pub(super) fn levels(&mut self, now: Monotonic) -> Vec<(&'static str, usize, usize)> {
         let mut levels = self.connection.levels(now);
         let account = &self.connection.account;
-        let uses = [("requests", MemoryPurpose::Requests), ("answers", MemoryPurpose::Answers)];
+        let uses = [("requests", MemoryPurpose::Requests), ("answers", MemoryPurpose::Responses)];
         levels.extend(uses.map(|(name, what)| (name, account.held(what), account.bytes_max(what))));
         let messages = account.held(MemoryPurpose::Messages);
         levels.push(("messages", messages, etchd_stdx::limits::shard::SHARD_HELD_BYTES_MAX));
@@ -573,9 +573,9 @@ impl Rpc {
         self.connection.counters
     }
 
-    pub(super) fn stream_room(&mut self, stream: StreamId) -> usize {
+    pub(super) fn stream_space(&mut self, stream: StreamId) -> usize {
         let key = self.connection.find(stream);
-        key.map_or(0, |key| self.connection.stream_room(key).saturating_sub(self.json_unwritten(key)))
+        key.map_or(0, |key| self.connection.stream_space(key).saturating_sub(self.json_unwritten(key)))
     }
 
     pub(super) fn stream_unsent(&mut self, stream: StreamId) -> usize {
@@ -583,12 +583,12 @@ impl Rpc {
         key.map_or(0, |key| self.connection.stream_unsent(key) + self.json_unwritten(key))
     }
 
-    pub(super) fn want_room(&mut self, stream: StreamId) -> bool {
+    pub(super) fn want_space(&mut self, stream: StreamId) -> bool {
         let key = self.connection.find(stream);
         if let Some(key) = key
-            && !self.answer_json(key, |json| json.wants_room = true)
+            && !self.respond_json(key, |json| json.wants_space = true)
         {
-            self.connection.want_room(key);
+            self.connection.want_space(key);
         }
         key.is_some()
     }
@@ -611,9 +611,9 @@ impl Rpc {
         }
         let accepted = match self.head.finish(now) {
             Ok(accepted) => accepted,
-            Err(refused) => {
-                let Status { code, text } = &refused.status;
-                let block = status::trailers_only_block(refused.http_status, &refused.subtype, *code, text);
+            Err(rejected) => {
+                let Status { code, text } = &rejected.status;
+                let block = status::trailers_only_block(rejected.http_status, &rejected.subtype, *code, text);
                 self.connection.send_head(key, &block, true);
                 return;
             }
@@ -629,7 +629,7 @@ impl Rpc {
         call.meta = accepted.meta;
         let (meta_bytes, request_bytes) = (call.meta.text_bytes(), call.request_bytes());
         if call.kind == RpcKind::ClientStream {
-            call.phase = Phase::Told;
+            call.phase = Phase::Reported;
             self.connection.set_endless(key);
             self.push(stream, What::Request);
         }
@@ -654,7 +654,7 @@ impl Rpc {
         let bytes_max = self.message_bytes_max;
         let only = |body| only_message(body).filter(|message| message.len() <= bytes_max);
         let Some(message) = self.connection.read_whole_body(key, input, only) else { return };
-        self.connection.app_mut(key).expect("it has a body").phase = Phase::Told;
+        self.connection.app_mut(key).expect("it has a body").phase = Phase::Reported;
         self.queue(Pending {
             message: message.into(),
             stream,
@@ -694,7 +694,7 @@ impl Rpc {
         while !input.is_empty() {
             let Some(call) = self.connection.app_mut(key) else { break };
             // Like in grpc-go, a unary request is not read after its only message.
-            if call.phase == Phase::Answered || call.kind == RpcKind::Unary && call.phase == Phase::Told {
+            if call.phase == Phase::Responded || call.kind == RpcKind::Unary && call.phase == Phase::Reported {
                 owed_stream += input.len();
                 break;
             }
@@ -747,17 +747,17 @@ impl Rpc {
         }
         let account = &self.connection.account;
         if request_bytes > 0
-            && !account.has_room(MemoryPurpose::Requests)
+            && !account.has_space(MemoryPurpose::Requests)
             && account.held(MemoryPurpose::Requests) > request_bytes
         {
             return self.overflow(key, Bound::KeptBytes);
         }
-        match self.connection.pressure.refuses(own, account.unfinished()) {
+        match self.connection.pressure.rejects(own, account.unfinished()) {
             None => {}
             // Keepalives have no limit, and the application refuses the other streams when it takes them.
             Some(Bound::ClientBytes)
                 if call.kind == RpcKind::ClientStream && call.message_bytes() <= STREAM_BYTES_FREE => {}
-            Some(Bound::ClientBytes) if call.http().is_some() => self.refuse_http(key, Bound::ClientBytes),
+            Some(Bound::ClientBytes) if call.http().is_some() => self.reject_http(key, Bound::ClientBytes),
             Some(Bound::ClientBytes) => {
                 self.connection.bounds.note(Bound::ClientBytes);
                 self.fail(key, &Status::new(Code::ResourceExhausted, Pressure::CLIENT_TEXT));
@@ -800,7 +800,7 @@ impl Rpc {
                 // request, and no other may follow.
                 0
             }
-            (RpcKind::ServerStream, Phase::Whole | Phase::Told | Phase::Answered) => {
+            (RpcKind::ServerStream, Phase::Whole | Phase::Reported | Phase::Responded) => {
                 let text =
                     "cardinality violation: received multiple request messages for non-client-streaming RPC";
                 self.fail(key, &Status::new(Code::Internal, text));
@@ -812,16 +812,16 @@ impl Rpc {
                 held
             }
             (RpcKind::Unary, _) => {
-                self.tell(key, framed);
+                self.notify(key, framed);
                 held
             }
         }
     }
 
     /// Queues the event for a request with one message.
-    fn tell(&mut self, key: Key, framed: Framed) {
+    fn notify(&mut self, key: Key, framed: Framed) {
         let stream = self.connection.stream_of(key).expect("called for a live stream");
-        self.connection.app_mut(key).expect("called for a live stream").phase = Phase::Told;
+        self.connection.app_mut(key).expect("called for a live stream").phase = Phase::Reported;
         self.push_message(stream, What::Call, framed);
     }
 
@@ -838,7 +838,7 @@ impl Rpc {
         }
         let (kind, phase, inside) = (call.kind, call.phase, call.assembler.is_inside());
         match (kind, phase) {
-            (_, Phase::Answered) | (RpcKind::Unary, Phase::Told) => {}
+            (_, Phase::Responded) | (RpcKind::Unary, Phase::Reported) => {}
             // grpc-go reports these errors with the code Unknown for unary requests, and with Internal for
             // others.
             (RpcKind::Unary, _) => {
@@ -852,20 +852,20 @@ impl Rpc {
                 // The event may wait for long, so it holds the connection's window from now on.
                 let held = PREFIX_BYTES + framed.bytes.len();
                 self.connection.credit(-(held as i64));
-                self.tell(key, framed);
+                self.notify(key, framed);
             }
             (RpcKind::ServerStream, Phase::Waiting) => {
                 let text = "cardinality violation: received no request message from non-client-streaming RPC";
                 self.fail(key, &Status::new(Code::Internal, text));
             }
-            (RpcKind::ServerStream, Phase::Told) => {}
+            (RpcKind::ServerStream, Phase::Reported) => {}
             (RpcKind::ClientStream, _) => self.push(stream, What::HalfClosed),
         }
     }
 
     fn gone(&mut self, stream: StreamId, call: Call) {
         self.forget(&call);
-        if call.phase == Phase::Told && call.delivered {
+        if call.phase == Phase::Reported && call.delivered {
             self.push(stream, What::Cancelled);
         }
         self.ended_streams += 1;
@@ -877,7 +877,7 @@ impl Rpc {
         // Nothing was done for a request that the application does not know, so the client may send it again.
         let code = match self.connection.app(key).expect("alive").phase {
             Phase::Waiting | Phase::Whole => ResetCode::RefusedStream,
-            Phase::Told | Phase::Answered => ResetCode::EnhanceYourCalm,
+            Phase::Reported | Phase::Responded => ResetCode::EnhanceYourCalm,
         };
         self.connection.bounds.note(bound);
         if let Some(call) = self.connection.reset(key, code) {
@@ -901,16 +901,16 @@ impl Rpc {
         if call.deadline > now {
             return;
         }
-        let told = call.phase == Phase::Told && call.delivered;
+        let reported = call.phase == Phase::Reported && call.delivered;
         const TEXT: &str = "context deadline exceeded";
         if self.has_json(key) {
             self.end_json(key, Code::DeadlineExceeded, TEXT);
         } else {
             // This also applies if the answer was given but waits for flow-control windows, because the
             // client cannot read it in time.
-            self.cut_answer(key, ResetCode::Cancel, Code::DeadlineExceeded, TEXT);
+            self.cut_response(key, ResetCode::Cancel, Code::DeadlineExceeded, TEXT);
         }
-        if told {
+        if reported {
             self.push(stream, What::DeadlineExceeded);
         }
     }

@@ -10,7 +10,7 @@ use super::http1::Http1;
 use super::json::{Exchange, JsonCall};
 use super::{Code, Meta, Pressure, RpcKind, SessionEvent, StreamId};
 use crate::wire::h2::error::Bound;
-use crate::wire::websocket::{self, Fault, Frame, answer_close, kind, read_frame, write_frame};
+use crate::wire::websocket::{self, Fault, Frame, respond_to_close, kind, read_frame, write_frame};
 use etchd_stdx::limits::http2::FRAME_BYTES_MAX;
 
 /// Converts the messages of a client to requests in protobuf. A message may have several requests, or a part
@@ -132,7 +132,7 @@ impl Http1 {
 
     /// Reads frames until there is an event for the application.
     pub(super) fn read_socket(&mut self) {
-        if !self.is_answering() {
+        if !self.is_responding() {
             return;
         }
         let Some(mut socket) = self.socket.take() else { return };
@@ -160,7 +160,7 @@ impl Http1 {
                 Err(fault) => Err(fault),
             };
             closes = step.unwrap_or_else(|fault| {
-                self.refuse_socket(Bound::Http1, fault);
+                self.reject_socket(Bound::Http1, fault);
                 true
             });
         }
@@ -174,7 +174,7 @@ impl Http1 {
         if is_arriving && let Some(bound) = self.lack_of_memory() {
             let text =
                 if bound == Bound::ClientBytes { Pressure::CLIENT_TEXT } else { "no memory for the message" };
-            self.refuse_socket(bound, Fault(websocket::TRY_AGAIN_LATER, text));
+            self.reject_socket(bound, Fault(websocket::TRY_AGAIN_LATER, text));
             closes = true;
         }
         if closes {
@@ -189,7 +189,7 @@ impl Http1 {
     }
 
     /// Tells the client why its connection ends.
-    fn refuse_socket(&mut self, bound: Bound, Fault(code, text): Fault) {
+    fn reject_socket(&mut self, bound: Bound, Fault(code, text): Fault) {
         self.bounds().note(bound);
         write_frame(
             &mut self.output,
@@ -206,7 +206,7 @@ impl Http1 {
             (kind::PING, _) => write_frame(&mut self.output, kind::PONG, true, &frame.payload),
             (kind::PONG, _) => {}
             (kind::CLOSE, _) => {
-                write_frame(&mut self.output, kind::CLOSE, true, answer_close(&frame.payload)?);
+                write_frame(&mut self.output, kind::CLOSE, true, respond_to_close(&frame.payload)?);
                 return Ok(true);
             }
             (kind::CONTINUATION, Some(partial)) => {
@@ -318,7 +318,7 @@ mod tests {
     }
 
     #[test]
-    fn messages_are_requests_and_answers_are_messages() {
+    fn messages_are_requests_and_responses_are_messages() {
         let (mut session, stream) = session(RpcKind::ClientStream);
         assert_eq!(events(&mut session), ["request"]);
         let two = [masked(0x81, b"a b"), masked(0x82, b"c"), masked(0x89, b"hi")].concat();
@@ -353,7 +353,7 @@ mod tests {
     }
 
     #[test]
-    fn an_rpc_with_one_request_is_answered_and_ends() {
+    fn an_rpc_with_one_request_gets_a_response_and_ends() {
         let (mut session, stream) = session(RpcKind::Unary);
         session.handle_bytes(NOW, &[masked(0x81, b"a"), masked(0x81, b"b")].concat());
         assert_eq!(events(&mut session), ["call b\"a\""]);
@@ -367,7 +367,7 @@ mod tests {
     }
 
     #[test]
-    fn a_long_answer_is_one_message_in_parts() {
+    fn a_long_response_is_one_message_in_parts() {
         let (mut session, stream) = session(RpcKind::Unary);
         session.handle_bytes(NOW, &masked(0x81, b"a"));
         assert_eq!(events(&mut session).len(), 1);
@@ -398,8 +398,8 @@ mod tests {
             let (mut session, _) = session(RpcKind::ClientStream);
             session.handle_bytes(NOW, &bytes);
             assert_eq!(events(&mut session), ["request", "cancelled"]);
-            let answer = sent(&mut session);
-            assert_eq!((answer[0], &answer[4..]), (0x88, text));
+            let response = sent(&mut session);
+            assert_eq!((response[0], &response[4..]), (0x88, text));
             assert!(session.wants_close());
         }
     }

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::http1::{Http1, refuse_in_text};
+use super::http1::{Http1, reject_in_text};
 use super::json::HttpWriter;
 use super::{
     Bound, Code, Config, Piece, Pressure, Protocol, Protocols, ResetCode, RpcKind, Session, SessionEvent,
@@ -123,7 +123,7 @@ fn line(event: &SessionEvent) -> String {
         SessionEvent::HalfClosed { stream } => format!("half-closed {}", stream.0),
         SessionEvent::Cancelled { stream } => format!("cancelled {}", stream.0),
         SessionEvent::DeadlineExceeded { stream } => format!("deadline {}", stream.0),
-        SessionEvent::Room { stream } => format!("room {}", stream.0),
+        SessionEvent::Writable { stream } => format!("room {}", stream.0),
         SessionEvent::Undone { bytes } => format!("undone {bytes}"),
         SessionEvent::Http { request, .. } => {
             format!("{} {}?{} {}", request.method, request.path, request.query, request.body.len())
@@ -334,17 +334,17 @@ fn broken_calls_get_the_statuses_of_grpc_go() {
     for (method, extra, payload, expected) in cases {
         let mut client = Client::greeted(&[]);
         client.send(&[head(1, method, extra), data(1, true, &payload)].concat());
-        let mut told = client.events();
-        told.retain(|line| !line.starts_with("undone"));
+        let mut reported = client.events();
+        reported.retain(|line| !line.starts_with("undone"));
         let words = client.words();
         assert_eq!(words[0], format!("1 [:status: 200, grpc-status: {expected}] end"));
-        assert!(told.is_empty() || told == ["request 1 3", "cancelled 1"], "{told:?}");
+        assert!(reported.is_empty() || reported == ["request 1 3", "cancelled 1"], "{reported:?}");
         assert_eq!(client.session.requests_live(), 0);
     }
 }
 
 #[test]
-fn gzip_requests_get_gzip_answers() {
+fn gzip_requests_get_gzip_responses() {
     let message = vec![b'm'; 5_000];
     let packed = gzip::deflate(&message);
     for flagged in [true, false] {
@@ -398,7 +398,7 @@ fn events_not_taken_hold_the_windows_back() {
 }
 
 #[test]
-fn a_deadline_ends_a_call_once_and_late_answers_are_dropped() {
+fn a_deadline_ends_a_call_once_and_late_responses_are_dropped() {
     let mut client = Client::greeted(&[]);
     client.send(&[head(1, "Unary", &[("grpc-timeout", "100m")]), body(1, true, b"x")].concat());
     assert_eq!(client.events(), ["call 1 1 1"]);
@@ -416,7 +416,7 @@ fn a_deadline_ends_a_call_once_and_late_answers_are_dropped() {
     client.session.send_status(StreamId(1), Code::Ok, "");
     client.session.reset(StreamId(1), ResetCode::Cancel);
     assert_eq!(client.words().len(), 0);
-    assert_eq!(client.session.stream_room(StreamId(1)), 0);
+    assert_eq!(client.session.stream_space(StreamId(1)), 0);
 }
 
 #[test]
@@ -435,7 +435,7 @@ fn resets_and_disconnects_cancel_what_the_application_knows() {
 }
 
 #[test]
-fn an_answered_stream_ends_once_even_if_its_bytes_still_wait() {
+fn a_completed_stream_ends_once_even_if_its_bytes_still_wait() {
     let mut client = Client::greeted(&[(setting::INITIAL_WINDOW_SIZE, 3)]);
     client.send(&[head(1, "Unary", &[("grpc-timeout", "1S")]), body(1, true, b"")].concat());
     client.events();
@@ -478,11 +478,11 @@ fn a_deadline_never_puts_trailers_behind_half_a_message() {
         (99, "Unary", &|session| begin_in_parts(session, b"01234"), &[whole[0], "1 10"], "1 reset 8"),
         (0, "Unary", &|session| begin_in_parts(session, b"01234"), &whole[..1], status),
     ];
-    for (window, rpc, answer, before, after) in cases {
+    for (window, rpc, response, before, after) in cases {
         let mut client = Client::greeted(&[(setting::INITIAL_WINDOW_SIZE, window)]);
         client.send(&[head(1, rpc, &[("grpc-timeout", "1S")]), body(1, true, b"")].concat());
         client.events();
-        answer(&mut client.session);
+        response(&mut client.session);
         assert_eq!(client.words(), before, "{rpc} {window}");
         client.session.handle_timeout(Monotonic(1_000_000_000));
         assert_eq!(client.words(), [after], "{rpc} {window}");
@@ -498,14 +498,14 @@ fn begin_in_parts(session: &mut Session, part: &[u8]) {
 }
 
 #[test]
-fn room_is_told_and_a_slow_client_gets_no_new_work_done() {
+fn writability_is_reported_and_a_slow_client_gets_no_new_work_done() {
     let mut client = Client::greeted(&[(setting::INITIAL_WINDOW_SIZE, 0)]);
     client.send(&head(1, "Both", &[]));
     client.events();
-    assert_eq!(client.session.stream_room(StreamId(1)), STREAM_SEND_BYTES_MAX);
+    assert_eq!(client.session.stream_space(StreamId(1)), STREAM_SEND_BYTES_MAX);
     client.session.send_message(StreamId(1), &vec![0; STREAM_SEND_BYTES_MAX]);
-    assert_eq!(client.session.stream_room(StreamId(1)), 0);
-    client.session.want_room(StreamId(1));
+    assert_eq!(client.session.stream_space(StreamId(1)), 0);
+    client.session.want_space(StreamId(1));
     client.send(&[window_update(0, 1 << 30), window_update(1, STREAM_SEND_BYTES_MAX as u32 / 2)].concat());
     client.received();
     assert_eq!(client.events().len(), 0);
@@ -524,16 +524,16 @@ fn room_is_told_and_a_slow_client_gets_no_new_work_done() {
 }
 
 #[test]
-fn a_stream_has_some_room_whatever_waits_on_others() {
+fn a_stream_has_some_space_whatever_waits_on_others() {
     let mut client = Client::greeted(&[(setting::INITIAL_WINDOW_SIZE, 1 << 20)]);
     client.send(&[window_update(0, 1 << 30), head(1, "Both", &[]), head(3, "Both", &[])].concat());
     client.events();
     client.session.send_message(StreamId(1), &vec![0; CONNECTION_SEND_BYTES_MAX + (2 << 20)]);
     client.received();
-    assert_eq!(client.session.stream_room(StreamId(3)), STREAM_SEND_BYTES_MIN);
+    assert_eq!(client.session.stream_space(StreamId(3)), STREAM_SEND_BYTES_MIN);
     client.session.send_message_pieces(StreamId(3), vec![vec![0; STREAM_SEND_BYTES_MIN].into()]);
-    assert_eq!(client.session.stream_room(StreamId(3)), 0);
-    client.session.want_room(StreamId(3));
+    assert_eq!(client.session.stream_space(StreamId(3)), 0);
+    client.session.want_space(StreamId(3));
     client.received();
     assert_eq!(client.events(), ["room 3"]);
 }
@@ -585,8 +585,8 @@ fn a_stopping_server_lets_calls_finish() {
 #[test]
 fn idle_connections_of_a_stopping_server_get_a_moment() {
     let moment = Duration::from_millis(100);
-    for (mut client, patience) in [(Client::greeted(&[]), moment), (Client::new(), 50 * moment)] {
-        client.session.go_away_graceful(client.now, patience);
+    for (mut client, timeout) in [(Client::greeted(&[]), moment), (Client::new(), 50 * moment)] {
+        client.session.go_away_graceful(client.now, timeout);
         assert_eq!(
             (client.session.next_timeout(), client.session.is_closed()),
             (Some(client.now + moment), false)
@@ -666,7 +666,7 @@ fn events_that_nobody_takes_are_bounded() {
 }
 
 #[test]
-fn deadlines_of_answered_calls_are_forgotten() {
+fn deadlines_of_completed_calls_are_forgotten() {
     let mut client = Client::greeted(&[]);
     for i in 0..5_000 {
         let id = 2 * i + 1;
@@ -699,24 +699,24 @@ fn http1_requests_one_after_the_other() {
         }
     }
     assert_eq!(seen, ["GET /health?serializable=true 0", "POST /v3/kv/put? 3", "PUT /c? 5", "HEAD /h? 0"]);
-    let answer = |body: &str| {
+    let response = |body: &str| {
         format!("HTTP/1.1 200 OK\r\nContent-Type: text/plain\r\nContent-Length: {}\r\n\r\n{body}", body.len())
     };
     let last =
         "HTTP/1.1 200 OK\r\nContent-Type: text/plain\r\nConnection: close\r\nContent-Length: 2\r\n\r\n";
-    let expected = [answer("/health"), answer("/v3/kv/put"), answer("/c"), last.to_owned()].concat();
+    let expected = [response("/health"), response("/v3/kv/put"), response("/c"), last.to_owned()].concat();
     assert_eq!(String::from_utf8(bytes).unwrap(), expected);
     assert!(client.session.wants_close());
 }
 
 #[test]
-fn http1_answers_in_chunks() {
+fn http1_responds_in_chunks() {
     for (version, expected) in [
         ("1.1", "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n5\r\nhello\r\n1\r\n!\r\n0\r\n\r\n"),
         ("1.0", "HTTP/1.1 200 OK\r\nConnection: close\r\n\r\nhello!"),
     ] {
         let (now, mut transmit) = (Monotonic(1), Transmit::new(1 << 20, 16));
-        let mut http1 = Http1::new(0, refuse_in_text, now);
+        let mut http1 = Http1::new(0, reject_in_text, now);
         let request = format!("POST /v3/watch HTTP/{version}\r\nHost: x\r\nConnection: keep-alive\r\n\r\n");
         http1.handle_bytes(now, request.as_bytes());
         assert_eq!(std::iter::from_fn(|| http1.poll_event()).count(), 1);
@@ -731,7 +731,7 @@ fn http1_answers_in_chunks() {
 }
 
 #[test]
-fn bad_http1_is_refused() {
+fn bad_http1_is_rejected() {
     let long = format!("GET / HTTP/1.1\r\nHost: x\r\nA: {}\r\n\r\n", "a".repeat(HTTP1_HEAD_BYTES_MAX));
     let many = format!("GET / HTTP/1.1\r\nHost: x\r\n{}\r\n", "A: b\r\n".repeat(HTTP1_FIELDS_MAX));
     let cases = [
@@ -751,8 +751,8 @@ fn bad_http1_is_refused() {
     for (bytes, status) in cases {
         let mut client = Client::new();
         client.send(bytes.as_bytes());
-        let answer = String::from_utf8(client.bytes()).unwrap();
-        assert!(answer.starts_with(&format!("HTTP/1.1 {status} ")), "{bytes:.80}: {answer}");
+        let response = String::from_utf8(client.bytes()).unwrap();
+        assert!(response.starts_with(&format!("HTTP/1.1 {status} ")), "{bytes:.80}: {response}");
         assert_eq!(client.session.wants_close(), status != "413", "a body may still come");
         assert_eq!(client.events().len(), 0);
     }
@@ -761,7 +761,7 @@ fn bad_http1_is_refused() {
 /// Many clients read the answer only after they have sent everything. They would lose it if the connection
 /// were closed before.
 #[test]
-fn a_refused_body_is_read_to_its_end() {
+fn a_rejected_body_is_read_to_its_end() {
     const BODY_BYTES: usize = HTTP_BODY_BYTES_MAX + 1;
     let (part, sized) = (vec![b'a'; 100_000], format!("Content-Length: {BODY_BYTES}\r\n\r\n"));
     let chunked = format!("Transfer-Encoding: chunked\r\n\r\n{BODY_BYTES:x}\r\n");
@@ -769,8 +769,8 @@ fn a_refused_body_is_read_to_its_end() {
         let head = format!("POST /v3/kv/put HTTP/1.1\r\nHost: x\r\n{framing}");
         let mut client = Client::new();
         client.send(head.as_bytes());
-        let answer = String::from_utf8(client.bytes()).unwrap();
-        assert!(answer.starts_with("HTTP/1.1 413 ") && answer.contains("Content-Length: 28\r\n"), "{answer}");
+        let response = String::from_utf8(client.bytes()).unwrap();
+        assert!(response.starts_with("HTTP/1.1 413 ") && response.contains("Content-Length: 28\r\n"), "{response}");
         let mut left = BODY_BYTES;
         while left > 0 {
             assert!(client.session.wants_read() && !client.session.wants_close(), "{left} bytes are to come");
@@ -839,12 +839,12 @@ fn random_conversations_never_panic_and_agree_byte_by_byte() {
             // not answers.
             let heads: Vec<Frame> =
                 client.received().into_iter().filter(|f| f.kind == kind::HEADERS).collect();
-            let told = (client.events(), heads);
+            let reported = (client.events(), heads);
             client.session.handle_disconnect();
             client.events();
             client.received();
             assert_eq!(client.session.held_bytes(), 0, "seed {seed}: the account is even at the end");
-            told
+            reported
         };
         let whole = run(usize::MAX);
         assert_eq!(run(1), whole, "seed {seed}");
@@ -979,7 +979,7 @@ fn giving_up_calls_that_have_waited_delays_nothing() {
 }
 
 #[test]
-fn closing_streams_that_were_answered_delays_nothing() {
+fn closing_completed_streams_delays_nothing() {
     const STREAMS: u32 = 3_000;
     let mut client = Client::greeted(&[]);
     let ids = || (0..STREAMS).map(|i| 2 * i + 1);
@@ -1010,9 +1010,9 @@ fn a_burst_within_what_is_advertised_is_served_whole() {
     let ids = |count: u32| (0..count).map(|i| 2 * i + 1);
     let streams = STREAMS_LIVE_MAX as u32;
     ids(streams).for_each(|id| client.send(&head(id, "Unary", &[])));
-    let (mut bodies, mut answered, mut held) = (ids(streams).peekable(), 0, 0);
+    let (mut bodies, mut responded, mut held) = (ids(streams).peekable(), 0, 0);
     let mut window = CONNECTION_WINDOW_BYTES as usize;
-    while answered < streams {
+    while responded < streams {
         while window > MESSAGE.len() + PREFIX_BYTES
             && let Some(id) = bodies.next()
         {
@@ -1032,7 +1032,7 @@ fn a_burst_within_what_is_advertised_is_served_whole() {
                     window += u32::from_be_bytes(frame.payload[..].try_into().unwrap()) as usize
                 }
                 kind::DATA => taken += frame.payload.len() as u32,
-                kind::HEADERS => answered += u32::from(frame.ends()),
+                kind::HEADERS => responded += u32::from(frame.ends()),
                 _ => panic!("{frame:?}"),
             }
         }
@@ -1046,19 +1046,19 @@ fn a_burst_within_what_is_advertised_is_served_whole() {
 /// A client exceeds the advertised number of streams. Their messages arrive after the streams were refused,
 /// and must not end the connection.
 #[test]
-fn messages_of_refused_streams_end_no_connection() {
+fn messages_of_rejected_streams_end_no_connection() {
     const STREAMS: u32 = 60_000;
     let mut client = Client::greeted(&[]);
     let ids = (0..STREAMS).map(|i| 2 * i + 1);
-    let mut refused = 0;
+    let mut rejected = 0;
     for id in ids.clone() {
         client.send(&head(id, "Unary", &[]));
-        refused += client.received().iter().filter(|f| f.kind == kind::RST_STREAM).count();
+        rejected += client.received().iter().filter(|f| f.kind == kind::RST_STREAM).count();
     }
-    assert!(refused > 30_000, "{refused}");
+    assert!(rejected > 30_000, "{rejected}");
     ids.for_each(|id| client.send(&body(id, true, b"put")));
     assert!(!client.session.is_closed());
-    assert_eq!(client.events().len(), STREAMS as usize - refused);
+    assert_eq!(client.events().len(), STREAMS as usize - rejected);
     assert_eq!(reached(&mut client, Bound::CheapFrames), 0);
 }
 
@@ -1077,12 +1077,12 @@ fn messages_are_inflated_when_they_are_taken() {
     let events = client.events();
     assert_eq!(events.len(), 100);
     assert!(events.iter().all(|event| event.ends_with(&format!(" {}", 2 << 20))), "{events:?}");
-    let answered: usize = client.session.held_bytes();
-    assert!(answered <= held, "what is taken is held no more: {answered}");
+    let responded: usize = client.session.held_bytes();
+    assert!(responded <= held, "what is taken is held no more: {responded}");
 }
 
 #[test]
-fn without_memory_new_streams_are_refused() {
+fn without_memory_new_streams_are_rejected() {
     let mut client = Client::greeted(&[]);
     client.send(&[head(1, "Unary", &[]), data(1, false, &framed(&[1; 100])[..50])].concat());
     client.session.set_pressure(Pressure { is_shard_full: true, client_excess: 0 });
@@ -1261,7 +1261,7 @@ fn who_speaks_tls_where_there_is_none_is_counted() {
 /// Where etcd serves only HTTP/1, it tells gRPC clients that there are no services. Without an answer they
 /// would keep waiting.
 #[test]
-fn a_listener_of_http1_answers_grpc() {
+fn an_http1_listener_responds_to_grpc() {
     let config = Config { protocols: Protocols::Http, ..Config::default() };
     let mut session = Session::new(config, Monotonic(1));
     let mut client = PREFACE.to_vec();

@@ -125,17 +125,17 @@ pub fn partial_success(response: &[u8]) -> Option<(u64, String)> {
 pub fn retry_delay(code: u32, details: &[u8]) -> Option<Duration> {
     use Code::{Aborted, Canceled, DataLoss, DeadlineExceeded, OutOfRange, ResourceExhausted, Unavailable};
     let details = proto::RpcStatus::decode(details).unwrap_or_default().details;
-    let asked = details.iter().find(|any| any.type_url.ends_with("/google.rpc.RetryInfo")).map(|any| {
+    let requested = details.iter().find(|any| any.type_url.ends_with("/google.rpc.RetryInfo")).map(|any| {
         let delay = proto::RetryInfo::decode(&any.value[..]).unwrap_or_default().retry_delay;
         let nanos = Duration::from_nanos(at_least_zero(delay.nanos.into()));
         Duration::from_secs(at_least_zero(delay.seconds)).saturating_add(nanos)
     });
     let passing = [Canceled, DeadlineExceeded, Aborted, OutOfRange, Unavailable, DataLoss];
     if passing.iter().any(|passing| *passing as u32 == code) {
-        return Some(asked.unwrap_or_default());
+        return Some(requested.unwrap_or_default());
     }
     // Without the collector's word that this will pass, the request may simply be too large.
-    if code == ResourceExhausted as u32 { asked } else { None }
+    if code == ResourceExhausted as u32 { requested } else { None }
 }
 
 fn at_least_zero(number: i64) -> u64 {

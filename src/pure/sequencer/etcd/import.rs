@@ -294,8 +294,8 @@ impl<'a> Import<'a> {
                 self.next = Some(pair);
                 break;
             }
-            let damaged = |_| schema::Error::Pair { bucket: "key", key: pair.key.to_vec() };
-            self.log.add(&record).map_err(damaged)?;
+            let corrupt = |_| schema::Error::Pair { bucket: "key", key: pair.key.to_vec() };
+            self.log.add(&record).map_err(corrupt)?;
             // A compaction leaves at most one version of each key.
             self.keys += u64::from(record.version == 1 || record.main <= self.compact_revision);
         }

@@ -30,7 +30,7 @@ use etchd_store::files::ReceiveJob;
 
 /// Snapshots that a member refuses at their beginning after one did not fit in memory, unless the limit has
 /// risen. They take about half a minute. The next one is received, because the store may have shrunk.
-const SNAPSHOTS_REFUSED_UNSEEN_MAX: u32 = 12;
+const SNAPSHOTS_REJECTED_UNSEEN_MAX: u32 = 12;
 
 /// The first line of a marker whose WAL already follows the snapshot. Releases up to 0.6 cannot parse it, which
 /// keeps them from resetting that WAL.
@@ -79,15 +79,15 @@ pub struct Receiver {
     /// What the end of that job means; `None` if the job belongs to a database that was given up.
     outcome: Option<JobResult>,
     /// How many more databases may be refused at their beginning.
-    refusals_left: u32,
+    rejections_left: u32,
 }
 
 impl Receiver {
     /// Starts with a new database and gives up the one before.
     pub fn begin(&mut self) {
         self.forget_jobs();
-        self.jobs.push_back(ReceiveJob::Begin { follows_failure: self.refusals_left > 0 });
-        self.refusals_left = self.refusals_left.saturating_sub(1);
+        self.jobs.push_back(ReceiveJob::Begin { follows_failure: self.rejections_left > 0 });
+        self.rejections_left = self.rejections_left.saturating_sub(1);
     }
 
     /// Adds the next part of the database.
@@ -156,7 +156,7 @@ impl Receiver {
         if result.is_err() {
             self.forget_jobs();
             if outcome == JobResult::Durable {
-                self.refusals_left = SNAPSHOTS_REFUSED_UNSEEN_MAX;
+                self.rejections_left = SNAPSHOTS_REJECTED_UNSEEN_MAX;
             }
         }
         Some(result.map(|()| outcome))
@@ -383,7 +383,7 @@ mod tests {
     }
 
     #[test]
-    fn after_a_failure_the_next_databases_need_room_from_the_beginning() {
+    fn after_a_failure_the_next_databases_need_space_from_the_beginning() {
         let mut receiver = Receiver::default();
         receiver.begin();
         receiver.add(PART);
@@ -392,14 +392,14 @@ mod tests {
             receiver.poll_job();
             receiver.handle_done(result);
         }
-        let refused = |_| {
+        let rejected = |_| {
             receiver.begin();
             receiver.add(PART);
             let job = receiver.poll_job();
             receiver.handle_done(Err("full"));
             job
         };
-        let mut jobs: Vec<_> = (0..=SNAPSHOTS_REFUSED_UNSEEN_MAX).map(refused).collect();
+        let mut jobs: Vec<_> = (0..=SNAPSHOTS_REJECTED_UNSEEN_MAX).map(rejected).collect();
         assert_eq!(jobs.pop(), Some(Some(BEGIN)), "the store may have shrunk");
         assert!(jobs.iter().all(|job| *job == Some(ReceiveJob::Begin { follows_failure: true })), "{jobs:?}");
     }

@@ -45,7 +45,7 @@ impl fmt::Display for Version {
 
 /// Why the target version could not start with this member's data.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Refusal {
+pub enum Rejection {
     /// The member was removed from its cluster.
     Removed,
     /// The member has not yet applied the entry that adds it, sets the first cluster version, or lowers it.
@@ -107,17 +107,17 @@ impl Rollback {
     ///
     /// # Errors
     /// The first obstacle.
-    pub fn check(&self, target: Version) -> Result<(), Refusal> {
+    pub fn check(&self, target: Version) -> Result<(), Rejection> {
         let (view, own) = (&self.view, self.identity.member_id);
         if view.removed_members.ids.contains(&own) {
-            return Err(Refusal::Removed);
+            return Err(Rejection::Removed);
         }
         if self.has_second_learner {
-            return Err(Refusal::SecondLearner);
+            return Err(Rejection::SecondLearner);
         }
         let is_listed = view.members.iter().any(|member| member.id == own);
         let cluster = view.cluster_version.as_deref().and_then(Version::parse);
-        let cluster = cluster.filter(|_| is_listed).ok_or(Refusal::Unsettled)?;
+        let cluster = cluster.filter(|_| is_listed).ok_or(Rejection::Unsettled)?;
         let (mut newest, mut last) = (cluster, cluster);
         let mut downgrade = view.downgrade_target.as_deref().and_then(Version::parse);
         for entry in &self.tail {
@@ -134,15 +134,15 @@ impl Rollback {
         }
         if newest > target {
             let is_downgrading = last <= target || (downgrade == Some(target) && last == Version::own());
-            return Err(if is_downgrading { Refusal::Unsettled } else { Refusal::ClusterNewer(last) });
+            return Err(if is_downgrading { Rejection::Unsettled } else { Rejection::ClusterNewer(last) });
         }
         // A new etcd cluster has version 3.0 until all members have reported theirs.
         if last >= Version::OLDEST && target.1 > last.1 + 1 {
-            return Err(Refusal::ClusterOlder(last));
+            return Err(Rejection::ClusterOlder(last));
         }
         match downgrade {
             Some(other) if target == Version::OLDEST && other != target => {
-                Err(Refusal::OtherDowngrade(other))
+                Err(Rejection::OtherDowngrade(other))
             }
             _ => Ok(()),
         }

@@ -29,7 +29,7 @@ impl Source<'_> {
         let data = with(bytes.saturating_mul(GROWTH_MAX))
             .is_short()
             .then(|| self.memory_bytes(before.budget.is_some(), 1 + bytes / SAMPLE_BYTES))?;
-        Some(with(data)).filter(|after| after.is_short() && data >= after.room_for_data_min())
+        Some(with(data)).filter(|after| after.is_short() && data >= after.data_budget_min())
     }
 
     /// Does the same if the member could not even start. It takes the state of a leader that is only short of

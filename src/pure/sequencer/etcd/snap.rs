@@ -94,7 +94,7 @@ pub fn encode_store(members: &[Member], removed: &[u64], version: &str) -> Vec<u
     fn leaf(path: String, value: &str) -> Json {
         json!({ "Path": path, "Value": value })
     }
-    fn folder(path: &str, children: serde_json::Map<String, Json>) -> Json {
+    fn directory(path: &str, children: serde_json::Map<String, Json>) -> Json {
         json!({ "Path": path, "Children": children })
     }
     let member = |member: &Member| {
@@ -109,22 +109,22 @@ pub fn encode_store(members: &[Member], removed: &[u64], version: &str) -> Vec<u
         if !member.name.is_empty() {
             children.insert("attributes".into(), leaf(format!("{path}/attributes"), &own));
         }
-        (id, folder(&path, children))
+        (id, directory(&path, children))
     };
     let removed =
         removed.iter().map(|id| (format!("{id:x}"), leaf(format!("/0/removed_members/{id:x}"), "")));
     let cluster = [
-        ("members".to_owned(), folder("/0/members", members.iter().map(member).collect())),
-        ("removed_members".to_owned(), folder("/0/removed_members", removed.collect())),
+        ("members".to_owned(), directory("/0/members", members.iter().map(member).collect())),
+        ("removed_members".to_owned(), directory("/0/removed_members", removed.collect())),
     ];
     // etcd 3.5 panics on an empty version, but accepts a missing one.
     let version =
         (!version.is_empty()).then(|| ("version".to_owned(), leaf("/0/version".to_owned(), version)));
     let root = [
-        ("0".to_owned(), folder("/0", cluster.into_iter().chain(version).collect())),
-        ("1".to_owned(), folder("/1", serde_json::Map::new())),
+        ("0".to_owned(), directory("/0", cluster.into_iter().chain(version).collect())),
+        ("1".to_owned(), directory("/1", serde_json::Map::new())),
     ];
-    json!({ "Root": folder("/", root.into_iter().collect()) }).to_string().into_bytes()
+    json!({ "Root": directory("/", root.into_iter().collect()) }).to_string().into_bytes()
 }
 
 /// True if the v2 store holds keys of clients. etchd drops them.

@@ -177,25 +177,25 @@ fn a_log_may_end_anywhere_in_its_last_file() {
 }
 
 #[test]
-fn a_damaged_log_is_refused() {
+fn a_corrupt_log_is_rejected() {
     let case = case!("3.7.3");
     let whole = Source::of_member(&case.files()).unwrap();
     let end = case.log.iter().rposition(|byte| *byte != 0).unwrap();
     let mut accepted = 0;
     for at in 0..end {
-        let mut damaged = case.clone();
-        damaged.log[at] ^= 4;
+        let mut corrupt = case.clone();
+        corrupt.log[at] ^= 4;
         // A record with a wrong length may look like an incomplete last record.
-        if let Ok(found) = Source::of_member(&damaged.files()) {
+        if let Ok(found) = Source::of_member(&corrupt.files()) {
             assert_eq!(found.entries, whole.entries[..found.entries.len()], "byte {at}");
             accepted += usize::from(found.entries.len() < whole.entries.len());
         }
     }
     assert!(accepted < 100, "{accepted} of {end}, in the last records");
     let record = |error| wal::Error::Record { segment: segment(0, b"").name, offset: 80, error };
-    let mut damaged = case.log.clone();
-    damaged[100] ^= 4;
-    assert_eq!(Log::read(&[segment(0, &damaged)]).unwrap_err(), record(RecordError::Checksum));
+    let mut corrupt = case.log.clone();
+    corrupt[100] ^= 4;
+    assert_eq!(Log::read(&[segment(0, &corrupt)]).unwrap_err(), record(RecordError::Checksum));
     assert_eq!(Log::read(&[]).unwrap_err(), wal::Error::Empty);
     let missing = Log::read(&[segment(0, &case.log), segment(2, &case.log)]).unwrap_err();
     assert_eq!(
@@ -250,15 +250,15 @@ fn a_snapshot_is_known_by_its_checksum() {
     assert_eq!((source.member, source.entries.len(), source.applied.1), (None, 0, LogIndex(43)));
     assert_eq!(check_snapshot(&database).unwrap_err(), Error::NoChecksum);
     for at in [0, database.len() / 2, file.len() - 1] {
-        let mut damaged = file.clone();
-        damaged[at] ^= 1;
-        assert_eq!(check_snapshot(&damaged).unwrap_err(), Error::Checksum);
+        let mut corrupt = file.clone();
+        corrupt[at] ^= 1;
+        assert_eq!(check_snapshot(&corrupt).unwrap_err(), Error::Checksum);
     }
 }
 
 /// Payloads that etcd 3.5.1 wrote.
 #[test]
-fn requests_that_etchd_does_not_know_are_told_by_name() {
+fn requests_that_etchd_does_not_know_are_reported_by_name() {
     let decode = |kind, payload: &[u8]| {
         let entry =
             Entry { term: Term(2), index: LogIndex(7), kind, payload: Bytes::copy_from_slice(payload) };
@@ -462,24 +462,24 @@ fn a_snapshot_becomes_each_member_of_a_new_cluster() {
 }
 
 #[test]
-fn who_needs_others_is_refused() {
+fn who_needs_others_is_rejected() {
     let case = case!("3.5.1");
     let source = || Source::of_member(&case.files()).unwrap();
     let mut several = source();
     several.tables.membership.members.push(Member { id: 9, ..Member::default() });
-    let refused = start(several.clone(), ImportAs::Itself, 0).err().unwrap();
-    assert_eq!(refused.to_string(), "its cluster has 1 other members");
-    let refusal = |version: &str, import_as| {
+    let rejected = start(several.clone(), ImportAs::Itself, 0).err().unwrap();
+    assert_eq!(rejected.to_string(), "its cluster has 1 other members");
+    let rejection = |version: &str, import_as| {
         let mut old = several.clone();
         old.tables.membership.cluster_version = Some(version.to_owned());
         Import::new(old, options(import_as, 0)).err()
     };
     let old = import::Error::OldCluster("3.4.0".to_owned());
-    assert_eq!(refusal("3.4.0", ImportAs::ItselfInPlace), Some(old), "its members would end");
-    assert_eq!(refusal("3.5.0", ImportAs::ItselfInPlace), None);
-    assert_eq!(refusal("3.4.0", ImportAs::ItselfAlone), None);
+    assert_eq!(rejection("3.4.0", ImportAs::ItselfInPlace), Some(old), "its members would end");
+    assert_eq!(rejection("3.5.0", ImportAs::ItselfInPlace), None);
+    assert_eq!(rejection("3.4.0", ImportAs::ItselfAlone), None);
     assert_eq!(
-        refusal("3.8.0", ImportAs::ItselfInPlace),
+        rejection("3.8.0", ImportAs::ItselfInPlace),
         Some(import::Error::NewCluster("3.8.0".to_owned()))
     );
     let alone = start(several, ImportAs::ItselfAlone, 0).unwrap();
@@ -541,7 +541,7 @@ fn the_members_of_a_received_database_are_those_of_its_message() {
     let stored = vec![listed(1, true), listed(2, true), listed(3, false), listed(4, false)];
     let moved =
         Member { name: "moved".to_owned(), peer_urls: vec!["http://new:1".to_owned()], ..listed(1, false) };
-    let told = Membership {
+    let reported = Membership {
         members: vec![moved.clone(), listed(2, false), listed(3, false)],
         removed: vec![4],
         cluster_version: None,
@@ -563,7 +563,7 @@ fn the_members_of_a_received_database_are_those_of_its_message() {
         };
         mark.import(source, PageSource::HEAP).unwrap().finish()
     };
-    let Imported { manifest, replicated, .. } = installed(Some(told));
+    let Imported { manifest, replicated, .. } = installed(Some(reported));
     assert_eq!((votes(&replicated.members), &replicated.members[0]), ("1 2 3? 5".to_owned(), &moved));
     assert_eq!((manifest.applied, &replicated.removed_members.ids[..]), ((Term(7), LogIndex(99)), &[4][..]));
     assert_eq!(replicated.cluster_version.as_deref(), Some("3.5.0"));
@@ -589,14 +589,14 @@ fn a_take_over_corrects_the_members_by_the_configuration_of_raft() {
 }
 
 #[test]
-fn the_list_shows_which_changes_of_the_configuration_were_refused() {
+fn the_list_shows_which_changes_of_the_configuration_were_rejected() {
     use ConfChangeKind::{AddLearnerNode, AddNode, RemoveNode, UpdateNode};
     let membership =
         Membership { members: [1, 3, 4].map(|id| listed(id, false)).into(), ..Membership::default() };
     let made = [(RemoveNode, 2), (AddLearnerNode, 3), (AddNode, 3), (AddLearnerNode, 4), (UpdateNode, 4)];
-    let refused = [(RemoveNode, 1), (AddLearnerNode, 3), (AddLearnerNode, 5), (AddNode, 6)];
+    let rejected = [(RemoveNode, 1), (AddLearnerNode, 3), (AddLearnerNode, 5), (AddNode, 6)];
     let change = |(kind, id)| ConfChange { kind, member: MemberId(id), ..ConfChange::default() };
-    let changes = made.into_iter().chain(refused).map(change);
+    let changes = made.into_iter().chain(rejected).map(change);
     let after = changes.fold(conf_state(&[1, 2], &[]), |before, change| membership.replay(before, &change));
     assert_eq!(after, conf_state(&[1, 3], &[4]));
 }

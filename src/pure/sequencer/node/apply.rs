@@ -5,7 +5,7 @@
 use std::time::Duration;
 
 use super::core::Core;
-use super::messages::Refusal;
+use super::messages::Rejection;
 use super::reports::Report;
 use super::requests::Waiter;
 use super::storage::{MayApply, Memory};
@@ -179,8 +179,8 @@ impl Apply {
                 MayApply::Yes => {}
                 MayApply::No => return None,
                 // The client is told what it is told after a timeout: that the request may have taken effect.
-                MayApply::WithoutAnswer => match core.requests.take_waiter(*id) {
-                    Some(Waiter::Client(ticket)) => core.refuse(ticket, Refusal::TimedOut),
+                MayApply::WithoutResponse => match core.requests.take_waiter(*id) {
+                    Some(Waiter::Client(ticket)) => core.reject(ticket, Rejection::TimedOut),
                     _ => unreachable!("only clients ask for lists"),
                 },
             }
@@ -252,7 +252,7 @@ impl Apply {
         let Some(outcome) = core.applier.begin(caller, request.operation) else {
             // As in etcd, only the member that was asked makes the answer.
             if core.requests.waiter(request.id).is_none() {
-                core.applier.forgo_answer();
+                core.applier.forgo_response();
             }
             self.running = Some(Running { index, id, operation, since: core.now });
             return None;

@@ -84,7 +84,7 @@ pub struct ClusterPolicy {
     /// When the members compare their data.
     pub corruption_checks: CorruptionChecks,
     /// `--auto-promote`: a member without a vote asks for one as soon as it has caught up.
-    pub asks_for_vote: bool,
+    pub requests_promotion: bool,
     /// Gate `LeaseCheckpoint`: the interval at which the remaining time of long leases is written to the log,
     /// so that the next leader goes on with it. `None` turns this off.
     pub notes_lease_times: Option<Duration>,
@@ -115,7 +115,7 @@ impl Default for ClusterPolicy {
             learners_max: limits::raft::LEARNERS_MAX_DEFAULT,
             is_strict: true,
             corruption_checks: CorruptionChecks::default(),
-            asks_for_vote: false,
+            requests_promotion: false,
             notes_lease_times: None,
             version_policy: VersionPolicy::FollowEtcd,
             learner_age_max: None,

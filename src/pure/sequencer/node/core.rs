@@ -15,7 +15,7 @@ use super::fatal_error::FatalError;
 use super::injected_bugs::InjectedBugs;
 #[cfg(any(test, feature = "testing"))]
 use super::injected_bugs::MessageLog;
-use super::messages::{FromSequencer, QueryOrigin, Refusal, Reply, Ticket};
+use super::messages::{FromSequencer, QueryOrigin, Rejection, Reply, Ticket};
 use super::reports::Report;
 use super::requests::{Requests, Waiter};
 use super::settings::{Operator, SettingsChange, SettingsChanged};
@@ -286,8 +286,8 @@ impl Core {
         self.replies.push(FromSequencer::new(ticket, reply));
     }
 
-    pub(super) fn refuse(&mut self, ticket: Ticket, refusal: Refusal) {
-        self.reply(ticket, Reply::Refused(refusal));
+    pub(super) fn reject(&mut self, ticket: Ticket, rejection: Rejection) {
+        self.reply(ticket, Reply::Rejected(rejection));
     }
 
     pub(super) fn report(&mut self, report: Report) {
@@ -310,11 +310,11 @@ impl Core {
     }
 
     /// Asks all other members, and returns their number.
-    pub(super) fn ask_others(&mut self, asker: QueryOrigin, question: &PeerQuery) -> usize {
+    pub(super) fn query_others(&mut self, requester: QueryOrigin, query: &PeerQuery) -> usize {
         let (own, before) = (self.own_id(), self.effects.len());
         let others = self.applier.members().iter().map(|member| MemberId(member.id));
-        let asked = others.filter(|member| *member != own);
-        self.effects.extend(asked.map(|member| Effect::Ask { member, asker, question: question.clone() }));
+        let requested = others.filter(|member| *member != own);
+        self.effects.extend(requested.map(|member| Effect::Query { member, requester, query: query.clone() }));
         self.effects.len() - before
     }
 
@@ -400,13 +400,13 @@ impl Core {
 
     /// The refusal of a request that is given up. A member that stops does that early if it can't get an
     /// answer.
-    pub(super) fn late_refusal(&self) -> Refusal {
-        if self.stop == Stop::No { Refusal::TimedOut } else { Refusal::Stopped }
+    pub(super) fn late_rejection(&self) -> Rejection {
+        if self.stop == Stop::No { Rejection::TimedOut } else { Rejection::Stopped }
     }
 
     /// Why a proposal was not applied in time.
-    pub(super) fn timeout_refusal(&self) -> Refusal {
+    pub(super) fn timeout_rejection(&self) -> Rejection {
         let lost_leader = self.requests.timeouts.lost_leader_within(self.request_timeout(), self.now);
-        if lost_leader && self.stop == Stop::No { Refusal::LeaderFailed } else { self.late_refusal() }
+        if lost_leader && self.stop == Stop::No { Rejection::LeaderFailed } else { self.late_rejection() }
     }
 }

@@ -54,7 +54,7 @@ struct Running {
     count: usize,
     /// The number of members that have not answered.
     awaited: usize,
-    answers: Vec<(MemberId, Option<Theirs>)>,
+    responses: Vec<(MemberId, Option<Theirs>)>,
     /// True if different hashes prove nothing. After a compaction that left no key, etcd has two different
     /// hashes, that of the compaction and that of the current data, and a member may answer with either. Data
     /// that was compacted further can't be compared at all. A later comparison decides.
@@ -72,7 +72,7 @@ impl Running {
     /// The members that have other data, as far as this comparison can tell.
     fn others(&self) -> impl Iterator<Item = (MemberId, HistoryHash)> {
         let own = self.own();
-        let theirs = self.answers.iter().filter_map(|(member, theirs)| Some((*member, (*theirs)?.1)));
+        let theirs = self.responses.iter().filter_map(|(member, theirs)| Some((*member, (*theirs)?.1)));
         let differs = move |theirs: &HistoryHash| is_comparable(&own, theirs) && theirs.hash != own.hash;
         theirs.filter(move |(_, theirs)| !self.is_vague && differs(theirs))
     }
@@ -151,14 +151,14 @@ impl CorruptionChecker {
     fn begin(&mut self, core: &mut Core, hashes: &mut Hashes, what: Compared) {
         let taken = hashes.taken().iter().filter(|hash| hash.revision > self.same_at);
         let earlier = taken.filter(|_| what == Compared::Compactions).copied().collect();
-        let (own, awaited, answers) = (None, 0, Vec::new());
-        self.running = Some(Running { what, own, earlier, count: 0, awaited, answers, is_vague: false });
+        let (own, awaited, responses) = (None, 0, Vec::new());
+        self.running = Some(Running { what, own, earlier, count: 0, awaited, responses, is_vague: false });
         match (what, &self.alarm_search) {
             (Compared::Compactions, _) => self.compare_next(core),
             (Compared::Alarm, Some(search)) => {
-                hashes.ask(Requester::Comparison, search.start.midpoint(search.end))
+                hashes.send_request(Requester::Comparison, search.start.midpoint(search.end))
             }
-            _ => hashes.ask(Requester::Comparison, 0),
+            _ => hashes.send_request(Requester::Comparison, 0),
         }
     }
 
@@ -175,14 +175,14 @@ impl CorruptionChecker {
 
     /// Asks the other members for their hash of the revision for which this member has the hash `own`.
     pub(super) fn compare(&mut self, core: &mut Core, own: HistoryHash) {
-        let awaited = core.ask_others(QueryOrigin::Comparison, &PeerQuery::HashKv { revision: own.revision });
+        let awaited = core.query_others(QueryOrigin::Comparison, &PeerQuery::HashKv { revision: own.revision });
         let running = self.running();
         running.own = Some(own);
         running.awaited = awaited;
         running.count += 1;
-        running.answers.clear();
+        running.responses.clear();
         if awaited == 0 {
-            self.judge(core);
+            self.evaluate(core);
         }
     }
 
@@ -192,23 +192,23 @@ impl CorruptionChecker {
         core: &mut Core,
         reads: &mut ReadIndex,
         member: MemberId,
-        answer: Option<&Reply>,
+        response: Option<&Reply>,
     ) {
         let running = self.running();
-        let theirs = answer.and_then(|answer| answer.hash_kv(running.own().revision));
-        running.answers.push((member, theirs));
+        let theirs = response.and_then(|response| response.hash_kv(running.own().revision));
+        running.responses.push((member, theirs));
         running.awaited -= 1;
         match (running.awaited, running.what) {
             // A follower must not be ahead of what is committed, so the leader first has to know what that
             // is.
             (0, Compared::Present) => reads.add(core, Reader::Comparison),
-            (0, _) => self.judge(core),
+            (0, _) => self.evaluate(core),
             _ => {}
         }
     }
 
     /// Evaluates the comparison when all members have answered.
-    pub(super) fn judge(&mut self, core: &mut Core) {
+    pub(super) fn evaluate(&mut self, core: &mut Core) {
         let running = self.running.as_mut().expect("only a comparison asks for this");
         let (what, own) = (running.what, running.own());
         if running.others().next().is_some() {
@@ -231,7 +231,7 @@ impl CorruptionChecker {
                 let is_repaired = core.repair.as_ref().is_some_and(|marker| marker.is_mismatch);
                 let others = core.raft.conf_state().voters.iter().filter(|id| **id != core.own_id());
                 let is_same = votes_for(core, running, own.hash) == others.count();
-                let is_ahead = running.answers.iter().all(|(_, theirs)| theirs.is_none());
+                let is_ahead = running.responses.iter().all(|(_, theirs)| theirs.is_none());
                 let search = match self.alarm_search.take() {
                     None if is_same && is_repaired => {
                         clear_alarms(core);
@@ -271,21 +271,21 @@ impl CorruptionChecker {
                 }
                 self.end(core);
             }
-            Compared::Compactions => self.judge_compaction(core),
+            Compared::Compactions => self.check_compaction(core),
         }
     }
 
-    fn judge_compaction(&mut self, core: &mut Core) {
+    fn check_compaction(&mut self, core: &mut Core) {
         let running = self.running();
         if running.is_vague {
             return self.end(core);
         }
         let own = running.own();
-        let theirs = running.answers.iter().filter_map(|(member, theirs)| Some((member.0, (*theirs)?.1)));
+        let theirs = running.responses.iter().filter_map(|(member, theirs)| Some((member.0, (*theirs)?.1)));
         let theirs = theirs.filter(|(_, theirs)| is_comparable(&own, theirs));
         let theirs = theirs.map(|(member, theirs)| (member, theirs.hash));
         let hashes: Vec<(u64, u32)> = theirs.chain([(core.config.member_id, own.hash)]).collect();
-        let members = running.answers.len() + 1;
+        let members = running.responses.len() + 1;
         if hashes.iter().any(|(_, hash)| *hash != own.hash) {
             minority(&hashes, members).into_iter().for_each(|member| raise_alarm(core, member));
         } else if hashes.len() == members {
@@ -298,8 +298,8 @@ impl CorruptionChecker {
     }
 
     fn end(&mut self, core: &mut Core) {
-        let Running { what, count, answers, .. } = self.running.take().expect("it has not ended before");
-        let members = answers.iter().filter(|(_, theirs)| theirs.is_some()).count();
+        let Running { what, count, responses, .. } = self.running.take().expect("it has not ended before");
+        let members = responses.iter().filter(|(_, theirs)| theirs.is_some()).count();
         core.report(Report::DataCompared { what, members, compactions: count });
     }
 
@@ -314,7 +314,7 @@ impl CorruptionChecker {
 fn votes_for(core: &Core, running: &Running, hash: u32) -> usize {
     let own = running.own();
     let agrees = |theirs: Theirs| is_comparable(&own, &theirs.1) && theirs.1.hash == hash;
-    let of_release = running.answers.iter().filter(|(id, _)| core.voters_of_release.contains(id));
+    let of_release = running.responses.iter().filter(|(id, _)| core.voters_of_release.contains(id));
     of_release.filter(|(_, theirs)| theirs.is_some_and(agrees)).count()
 }
 
@@ -330,7 +330,7 @@ fn is_outvoted(core: &Core, running: &Running) -> bool {
     }
     let conf = core.raft.conf_state();
     let is_other_release = |id: &MemberId| conf.voters.contains(id) && !core.voters_of_release.contains(id);
-    let is_mixed = running.answers.iter().any(|(id, theirs)| theirs.is_some() && is_other_release(id));
+    let is_mixed = running.responses.iter().any(|(id, theirs)| theirs.is_some() && is_other_release(id));
     let has_majority =
         running.others().any(|(_, theirs)| votes_for(core, running, theirs.hash) >= conf.quorum());
     core.policy.self_repair && !is_mixed && has_majority
@@ -355,8 +355,8 @@ fn raise_alarm(core: &mut Core, member_id: u64) {
 fn first_other(running: &Running, present: (Revision, Revision)) -> Option<MemberId> {
     let is_ahead = |(revision, theirs): Theirs| revision > present.0 || theirs.compact_revision > present.1;
     let is_other = |id| running.others().any(|(other, _)| other == id);
-    let mut answers = running.answers.iter();
-    answers.find(|(id, theirs)| theirs.is_some_and(is_ahead) || is_other(*id)).map(|(id, _)| *id)
+    let mut responses = running.responses.iter();
+    responses.find(|(id, theirs)| theirs.is_some_and(is_ahead) || is_other(*id)).map(|(id, _)| *id)
 }
 
 /// The members whose hash differs from that of the majority. If there is no majority, the result is 0, which
@@ -377,15 +377,15 @@ mod tests {
         HistoryHash { revision: 9, compact_revision, hash }
     }
 
-    fn running(answers: &[Option<Theirs>]) -> Running {
-        let answers = answers.iter().zip(1..).map(|(theirs, id)| (MemberId(id), *theirs)).collect();
+    fn running(responses: &[Option<Theirs>]) -> Running {
+        let responses = responses.iter().zip(1..).map(|(theirs, id)| (MemberId(id), *theirs)).collect();
         Running {
             what: Compared::Present,
             own: Some(hash(7, 4)),
             earlier: Vec::new(),
             count: 1,
             awaited: 0,
-            answers,
+            responses,
             is_vague: false,
         }
     }
@@ -393,7 +393,7 @@ mod tests {
     #[test]
     fn one_that_is_ahead_of_its_leader_or_has_another_hash_is_found() {
         let same = Some((12, hash(7, 4)));
-        for (answers, expected) in [
+        for (responses, expected) in [
             (vec![same, None, same], None),
             (vec![same, Some((12, hash(8, 4)))], Some(2)),
             // A different compact revision proves nothing.
@@ -401,8 +401,8 @@ mod tests {
             (vec![Some((12, hash(7, 6)))], Some(1)),
             (vec![same, Some((13, hash(7, 4))), Some((12, hash(8, 4)))], Some(2)),
         ] {
-            let found = first_other(&running(&answers), (12, 5));
-            assert_eq!(found, expected.map(MemberId), "{answers:?}");
+            let found = first_other(&running(&responses), (12, 5));
+            assert_eq!(found, expected.map(MemberId), "{responses:?}");
         }
     }
 

@@ -55,7 +55,7 @@ pub struct Counters {
     /// Learners that got their vote while this member led.
     pub promotions: u64,
     /// How often this member refused a learner its vote while it led, for each reason.
-    pub refused_promotions: BTreeMap<String, u64>,
+    pub rejected_promotions: BTreeMap<String, u64>,
     /// The durations of applying entries.
     pub apply_times: ApplyTimes,
 }
@@ -85,7 +85,7 @@ impl Default for Counters {
             slow_applies: 0,
             late_heartbeats: 0,
             promotions: 0,
-            refused_promotions: BTreeMap::new(),
+            rejected_promotions: BTreeMap::new(),
             apply_times: ApplyTimes::default(),
         }
     }
@@ -111,7 +111,7 @@ impl Counters {
         self.txns += u64::from(operations > 1);
     }
 
-    pub(super) fn add_refused_promotion(&mut self, reason: &str) {
-        *self.refused_promotions.entry(reason.to_owned()).or_default() += 1;
+    pub(super) fn add_rejected_promotion(&mut self, reason: &str) {
+        *self.rejected_promotions.entry(reason.to_owned()).or_default() += 1;
     }
 }

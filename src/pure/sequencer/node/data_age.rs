@@ -25,7 +25,7 @@ pub(super) struct DataAge {
     pub is_too_old: bool,
     /// The first turn. A member is ready only after an entry that it has proposed since then.
     began: Option<Monotonic>,
-    ask_at: Monotonic,
+    send_at: Monotonic,
     open: usize,
 }
 
@@ -33,7 +33,7 @@ impl DataAge {
     /// The next question, or the moment at which the data gets too old.
     pub(crate) fn next_timeout(&self, core: &Core) -> Option<Monotonic> {
         let too_old_at = (self.fresh_at? + core.policy.learner_age_max?, !self.is_too_old);
-        let times = [too_old_at, (self.ask_at, self.open < OPEN_MAX)];
+        let times = [too_old_at, (self.send_at, self.open < OPEN_MAX)];
         times.into_iter().filter(|(at, counts)| *counts && *at < Monotonic(u64::MAX)).map(|(at, _)| at).min()
     }
 
@@ -44,11 +44,11 @@ impl DataAge {
         let fresh_at = (core.is_serving_learner() && core.is_ready()).then(|| self.fresh_at.unwrap_or(began));
         if let Some(read_index) = read_index
             && fresh_at.is_some()
-            && self.ask_at <= core.now
+            && self.send_at <= core.now
             && self.open < OPEN_MAX
         {
             read_index.add(core, Reader::Age(core.now));
-            self.ask_at = core.now + INTERVAL.min(limit / 4);
+            self.send_at = core.now + INTERVAL.min(limit / 4);
             self.open += 1;
         }
         let is_too_old = fresh_at.is_some_and(|at| core.now.since(at) >= limit);
@@ -60,10 +60,10 @@ impl DataAge {
     }
 
     /// Handles the end of a question. `asked` is its time, if its index is applied now.
-    pub(crate) fn answered(&mut self, core: &mut Core, asked: Option<Monotonic>) {
+    pub(crate) fn note_response(&mut self, core: &mut Core, requested: Option<Monotonic>) {
         self.open -= 1;
-        let asked = asked.map(|asked| if core.bugs().ages_from_answer { core.now } else { asked });
-        self.fresh_at = self.fresh_at.map(|at| asked.map_or(at, |asked| asked.max(at)));
+        let requested = requested.map(|requested| if core.bugs().ages_from_response { core.now } else { requested });
+        self.fresh_at = self.fresh_at.map(|at| requested.map_or(at, |requested| requested.max(at)));
         core.is_view_outdated = true;
         self.turn(core, None);
     }

@@ -7,7 +7,7 @@ use std::time::Duration;
 use super::messages::{FromSequencer, QueryOrigin};
 use super::reports::Report;
 use super::view::View;
-use etchd_consensus::peers::{self, Answer, CallFailed, PeerQuery, PeerRequest};
+use etchd_consensus::peers::{self, PeerResponse, CallFailed, PeerQuery, PeerRequest};
 use etchd_consensus::raft::{HardState, MemberId, Message};
 use etchd_consensus::wal::Writer;
 use etchd_state::apply::Applier;
@@ -23,13 +23,13 @@ use etchd_store::mvcc::Retired;
 /// have methods of their own.
 pub enum Event {
     /// Another member has answered an [`Effect::Ask`], or could not be asked.
-    Answered {
+    Responded {
         /// The member that was asked.
         member: MemberId,
         /// The part of this member that has asked.
-        asker: QueryOrigin,
+        requester: QueryOrigin,
         /// The answer.
-        answer: Result<peers::Reply, CallFailed>,
+        response: Result<peers::Reply, CallFailed>,
     },
     /// For each of the other members, the time since which it has been heard without a break. Members that
     /// are away are not in the list.
@@ -37,7 +37,7 @@ pub enum Event {
     /// What the other voters have said about themselves.
     Voters(Vec<(MemberId, peers::PeerCapabilities)>),
     /// The stream to the leader takes this many bytes of proposals now.
-    ForwardingRoom(usize),
+    ForwardingBudget(usize),
     /// A message to this member was lost.
     Unreachable(MemberId),
     /// This member's connections have ended, and nothing listens at its addresses: its process is gone.
@@ -51,7 +51,7 @@ pub enum Event {
     },
     /// The leader's snapshot, which ends with this entry, could not be stored. The disk or the memory may
     /// have no room for it.
-    SnapshotRefused(LogIndex),
+    SnapshotRejected(LogIndex),
     /// [`Effect::AcceptSnapshot`] was carried out, and this is the writer of the new WAL.
     WalReplaced(Box<Writer>),
     /// [`Effect::InstallSnapshot`] was carried out. There is no state if it does not fit beside the old one.
@@ -103,18 +103,18 @@ pub enum Effect {
     /// Call [`Garbage::free`] on another thread.
     Free(Box<Garbage>),
     /// Ask another member, and answer with [`Event::Answered`].
-    Ask {
+    Query {
         /// The member to ask.
         member: MemberId,
         /// The part of this member that asks.
-        asker: QueryOrigin,
+        requester: QueryOrigin,
         /// The question.
-        question: PeerQuery,
+        query: PeerQuery,
     },
     /// Give up the questions to the leader, because it has changed. Each still gets its [`Event::Answered`].
-    WithdrawQuestions,
-    /// Answer a question of another member that had to wait (see `Node::answer_member`).
-    Answer(PeerRequest, Answer),
+    WithdrawQueries,
+    /// Answer a question of another member that had to wait (see `Node::respond_to_member`).
+    Response(PeerRequest, PeerResponse),
     /// Send these replies to their shards, in this order.
     Replies(Vec<FromSequencer>),
     /// Write something into the operator's log.

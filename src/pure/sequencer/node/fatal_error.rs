@@ -28,7 +28,7 @@ pub enum FatalError {
     /// a majority.
     OtherList {
         /// A member that has another list.
-        teller: MemberId,
+        reporter: MemberId,
         /// The member about which the lists differ.
         member: MemberId,
     },
@@ -38,10 +38,10 @@ pub enum FatalError {
         revision: Revision,
     },
     /// A file is damaged whose records are no longer in memory.
-    Damaged {
+    Corrupt {
         /// The file's name.
         name: FileName,
         /// What is wrong with it.
-        damage: String,
+        corruption: String,
     },
 }

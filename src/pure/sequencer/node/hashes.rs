@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 use super::core::Core;
 use super::effects::Effect;
-use etchd_consensus::peers::{Answer, PeerRequest};
+use etchd_consensus::peers::{PeerResponse, PeerRequest};
 use etchd_stdx::types::Revision;
 use etchd_stdx::work::{Step, Work};
 use etchd_store::mvcc::{CompactionHashWalk, HashKv, HashWalk, HistoryHash, OutOfReach, Store};
@@ -26,7 +26,7 @@ pub(super) struct Hashes {
     taken: Arc<Vec<HistoryHash>>,
     taking: Option<CompactionHashWalk>,
     /// The requested hashes. The first one may have begun.
-    asked: VecDeque<(Requester, Revision)>,
+    requested: VecDeque<(Requester, Revision)>,
     walk: Option<Box<HashWalk>>,
     /// True from the end of a requested hash to the end of the cleaner's next pass. Hashes of data on the
     /// disk can take longer than the interval of comparisons, and no compaction would ever free its space.
@@ -67,29 +67,29 @@ impl Hashes {
     }
 
     /// Requests the hash of a revision. 0 stands for the current revision.
-    pub(super) fn ask(&mut self, requester: Requester, revision: Revision) {
-        self.asked.push_back((requester, revision));
+    pub(super) fn send_request(&mut self, requester: Requester, revision: Revision) {
+        self.requested.push_back((requester, revision));
     }
 
     /// Gives up everything that refers to the store, which a snapshot replaces. This member's own requests
     /// begin again with the new one.
     pub(super) fn begin_install(&mut self, core: &mut Core) {
-        for (requester, revision) in std::mem::take(self).asked {
+        for (requester, revision) in std::mem::take(self).requested {
             match requester {
-                Requester::Member(request) => core.effects.push_back(Effect::Answer(request, outdated())),
-                Requester::Comparison | Requester::Shadow => self.ask(requester, revision),
+                Requester::Member(request) => core.effects.push_back(Effect::Response(request, outdated())),
+                Requester::Comparison | Requester::Shadow => self.send_request(requester, revision),
             }
         }
     }
 
     /// True while a hash is being computed, or waits for that.
     pub(super) fn is_taking(&self) -> bool {
-        self.taking.is_some() || !self.asked.is_empty()
+        self.taking.is_some() || !self.requested.is_empty()
     }
 
     /// True if a cleaner that has work has to wait.
     pub(super) fn holds_cleaner_up(&self) -> bool {
-        self.taking.is_some() || self.walk.is_some() || !self.asked.is_empty() && !self.lets_cleaner_go_first
+        self.taking.is_some() || self.walk.is_some() || !self.requested.is_empty() && !self.lets_cleaner_go_first
     }
 
     /// Continues for a slice. Returns a requested hash when it is complete.
@@ -105,7 +105,7 @@ impl Hashes {
             }
             return None;
         }
-        let (requester, revision) = *self.asked.front()?;
+        let (requester, revision) = *self.requested.front()?;
         let view = store.view();
         let begun = match self.walk.take() {
             Some(walk) => Ok(HashKv::Walk(walk)),
@@ -129,7 +129,7 @@ impl Hashes {
             }
             Err(why) => Err(why),
         };
-        self.asked.pop_front();
+        self.requested.pop_front();
         self.lets_cleaner_go_first = true;
         Some((requester, found))
     }
@@ -141,17 +141,17 @@ impl Hashes {
 }
 
 /// The answer to another member. `present` is the current revision of this member.
-pub(super) fn answer(found: Found, present: Revision) -> Answer {
-    let refused = |text: &str| Answer::Failed { status: 400, text: text.to_owned() };
+pub(super) fn response_of(found: Found, present: Revision) -> PeerResponse {
+    let rejected = |text: &str| PeerResponse::Failed { status: 400, text: text.to_owned() };
     match found {
-        Ok(hash) => Answer::HashKv { present, hash },
-        Err(OutOfReach::Compacted) => refused("mvcc: required revision has been compacted"),
-        Err(OutOfReach::Future) => refused("mvcc: required revision is a future revision"),
+        Ok(hash) => PeerResponse::HashKv { present, hash },
+        Err(OutOfReach::Compacted) => rejected("mvcc: required revision has been compacted"),
+        Err(OutOfReach::Future) => rejected("mvcc: required revision is a future revision"),
     }
 }
 
 /// The answer during a snapshot install. The old state is no longer that of the cluster: if a compaction has
 /// left no key, the member that compares hashes may find another one, as with etcd.
-pub(super) fn outdated() -> Answer {
-    answer(Err(OutOfReach::Compacted), 0)
+pub(super) fn outdated() -> PeerResponse {
+    response_of(Err(OutOfReach::Compacted), 0)
 }

@@ -51,7 +51,7 @@ pub struct InjectedBugs {
     /// M41: a lone member that stops waits as long for its clients as a member of a cluster.
     pub stops_slowly: bool,
     /// M42: the age of a learner's data counts from the leader's answer.
-    pub ages_from_answer: bool,
+    pub ages_from_response: bool,
     /// M44: the alarm NOSPACE ends as soon as the data is below the limit.
     pub disarms_at_once: bool,
     /// M47: a call of MoveLeader takes the place of the one before it.
@@ -96,7 +96,7 @@ impl InjectedBugs {
             is_impatient: false,
             overlooks_learners: false,
             skips_listening: false,
-            answers_foreign_leader: false,
+            responds_to_foreign_leader: false,
             skips_commit_write: false,
             ignores_floor: false,
             trusts_majority_term: false,
@@ -115,7 +115,7 @@ impl InjectedBugs {
         shadow_changes_values: false,
         shadow_raises_alarm: false,
         stops_slowly: false,
-        ages_from_answer: false,
+        ages_from_response: false,
         disarms_at_once: false,
         forgets_move_leader: false,
         forgets_rounds: false,

@@ -13,11 +13,11 @@ use super::core::Core;
 use super::effects::Effect;
 use super::leases::Leases;
 use super::membership::Membership;
-use super::messages::{QueryOrigin, Recipient, Refusal, Reply, Ticket};
+use super::messages::{QueryOrigin, Recipient, Rejection, Reply, Ticket};
 use super::pending_revokes::PendingRevokes;
 use super::read_index::{ReadIndex, Reader};
 use super::requests::Waiter;
-use etchd_consensus::peers::{self, Answer, CallFailed, LeaseLeft, PeerQuery};
+use etchd_consensus::peers::{self, PeerResponse, CallFailed, LeaseLeft, PeerQuery};
 use etchd_state::api::requests::{LeaseCheckpoint, Operation};
 use etchd_state::api::status;
 use etchd_state::lease::Renewal;
@@ -31,7 +31,7 @@ use etchd_stdx::work::Work;
 const APPLY_WAIT_MILLISECONDS: u64 = 1_000;
 
 /// If a leader has not answered, it is asked again after this time.
-const ASK_AGAIN: Duration = Duration::from_millis(50);
+const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Questions that wait, because another member leads, because there is no leader, or because this one has to
 /// confirm first that it leads.
@@ -39,7 +39,7 @@ const ASK_AGAIN: Duration = Duration::from_millis(50);
 pub(super) struct LeaderQueries {
     waiting: VecDeque<Waiting>,
     /// The questions of clients that the leader was asked, by their numbers. The first one is given up first.
-    asked: BTreeMap<u64, Waiting>,
+    requested: BTreeMap<u64, Waiting>,
     /// The number of questions that have come.
     count: u64,
     revokes: PendingRevokes,
@@ -48,7 +48,7 @@ pub(super) struct LeaderQueries {
 struct Waiting {
     number: u64,
     recipient: Recipient,
-    question: PeerQuery,
+    query: PeerQuery,
     came: Monotonic,
     /// The last entry that was committed when the question came. When it is applied, this member knows all
     /// leases that were granted or revoked before.
@@ -56,7 +56,7 @@ struct Waiting {
     /// The time at which the question is given up.
     until: Monotonic,
     /// The time at which the leader is asked, for the first time or again.
-    ask_at: Monotonic,
+    send_at: Monotonic,
     /// True if the client has gone. The leader is then asked at most once more.
     is_abandoned: bool,
 }
@@ -73,41 +73,41 @@ struct Leader<'a> {
 
 impl LeaderQueries {
     pub(super) fn next_timeout(&self) -> Option<Monotonic> {
-        let waiting = self.waiting.iter().map(|waiting| waiting.until.min(waiting.ask_at));
-        waiting.chain(self.asked.values().take(1).map(|asked| asked.until)).min()
+        let waiting = self.waiting.iter().map(|waiting| waiting.until.min(waiting.send_at));
+        waiting.chain(self.requested.values().take(1).map(|requested| requested.until)).min()
     }
 
     /// Has the questions to the former leader given up, so that the next one is asked.
     pub(super) fn leader_changed(&self, core: &mut Core) {
-        if !self.asked.is_empty() {
-            core.effects.push_back(Effect::WithdrawQuestions);
+        if !self.requested.is_empty() {
+            core.effects.push_back(Effect::WithdrawQueries);
         }
     }
 
     /// Gives up all questions.
     pub(super) fn give_up_all(&mut self, core: &mut Core) {
-        let asked = std::mem::take(&mut self.asked).into_values();
-        self.waiting.drain(..).chain(asked).for_each(|waiting| give_up(core, &waiting));
+        let requested = std::mem::take(&mut self.requested).into_values();
+        self.waiting.drain(..).chain(requested).for_each(|waiting| give_up(core, &waiting));
     }
 
     /// Notes that the clients of some questions have gone.
     pub(super) fn abandon(&mut self, is_gone: impl Fn(Ticket) -> bool) {
-        for waiting in self.waiting.iter_mut().chain(self.asked.values_mut()) {
+        for waiting in self.waiting.iter_mut().chain(self.requested.values_mut()) {
             waiting.is_abandoned |= matches!(waiting.recipient, Recipient::Client(ticket) if is_gone(ticket));
         }
     }
 
     /// Answers the question if this member can. Otherwise keeps it until the leader has answered.
-    pub(super) fn ask(
+    pub(super) fn send_request(
         &mut self,
         core: &mut Core,
         leases: &mut Leases,
         reads: &mut ReadIndex,
         membership: &mut Membership,
         recipient: Recipient,
-        question: PeerQuery,
+        query: PeerQuery,
     ) {
-        if matches!(question, PeerQuery::RenewLease(_)) && core.leads() {
+        if matches!(query, PeerQuery::RenewLease(_)) && core.leads() {
             reads.note_keepalive(core.now);
         }
         // Keys are listed only in turns, where earlier questions come first.
@@ -115,10 +115,10 @@ impl LeaderQueries {
             Leader { leases, reads, membership, revokes: &mut self.revokes, listing: Work::new(0) };
         let (came, committed, until) = (core.now, core.raft.committed(), core.now + core.request_timeout());
         self.count += 1;
-        let (number, ask_at) = (self.count, came);
+        let (number, send_at) = (self.count, came);
         let waiting =
-            Waiting { number, recipient, question, came, committed, until, ask_at, is_abandoned: false };
-        if !leader.answer(core, &waiting) {
+            Waiting { number, recipient, query, came, committed, until, send_at, is_abandoned: false };
+        if !leader.respond(core, &waiting) {
             self.waiting.push_back(waiting);
         }
     }
@@ -132,7 +132,7 @@ impl LeaderQueries {
         reads: &mut ReadIndex,
         membership: &mut Membership,
     ) -> bool {
-        while let Some(late) = self.asked.first_entry().filter(|first| first.get().until <= core.now) {
+        while let Some(late) = self.requested.first_entry().filter(|first| first.get().until <= core.now) {
             give_up(core, &late.remove());
         }
         if self.waiting.is_empty() {
@@ -142,7 +142,7 @@ impl LeaderQueries {
         let mut leader = Leader { leases, reads, membership, revokes: &mut self.revokes, listing };
         let other = core.leader().filter(|found| *found != core.own_id());
         for mut waiting in std::mem::take(&mut self.waiting) {
-            if leader.answer(core, &waiting) {
+            if leader.respond(core, &waiting) {
                 continue;
             }
             // Raft may already know that another member leads, while the leases do not.
@@ -154,12 +154,12 @@ impl LeaderQueries {
                 give_up(core, &waiting);
                 continue;
             }
-            if waiting.ask_at <= core.now {
-                waiting.ask_at = core.now + ASK_AGAIN;
+            if waiting.send_at <= core.now {
+                waiting.send_at = core.now + RETRY_INTERVAL;
                 if let Some(member) = other {
-                    let (asker, question) = (QueryOrigin::Client(waiting.number), waiting.question.clone());
-                    core.effects.push_back(Effect::Ask { member, asker, question });
-                    self.asked.insert(waiting.number, waiting);
+                    let (requester, query) = (QueryOrigin::Client(waiting.number), waiting.query.clone());
+                    core.effects.push_back(Effect::Query { member, requester, query });
+                    self.requested.insert(waiting.number, waiting);
                     continue;
                 }
             }
@@ -169,29 +169,29 @@ impl LeaderQueries {
     }
 
     /// Handles the leader's answer to a client's question, or the failure to ask it.
-    pub(super) fn handle_answer(
+    pub(super) fn handle_response(
         &mut self,
         core: &mut Core,
         reads: &mut ReadIndex,
         number: u64,
-        answer: Result<peers::Reply, CallFailed>,
+        response: Result<peers::Reply, CallFailed>,
     ) {
         // The question may have timed out.
-        let Some(asked) = self.asked.remove(&number) else { return };
-        let Recipient::Client(ticket) = asked.recipient else { unreachable!("other members are sent away") };
-        let Some(reply) = answer.ok().and_then(|answer| reply_of(&asked.question, &answer)) else {
-            if asked.is_abandoned {
-                return give_up(core, &asked);
+        let Some(requested) = self.requested.remove(&number) else { return };
+        let Recipient::Client(ticket) = requested.recipient else { unreachable!("other members are sent away") };
+        let Some(reply) = response.ok().and_then(|response| reply_of(&requested.query, &response)) else {
+            if requested.is_abandoned {
+                return give_up(core, &requested);
             }
-            return self.waiting.push_back(Waiting { ask_at: core.now + ASK_AGAIN, ..asked });
+            return self.waiting.push_back(Waiting { send_at: core.now + RETRY_INTERVAL, ..requested });
         };
         if matches!(reply, Reply::Renewed(0)) {
             // The responses to earlier renewals may still be in flight. They must not report the lease as
             // alive after this one has reported its end.
-            let earlier = self.asked.range(..number).filter(|(_, other)| other.question == asked.question);
+            let earlier = self.requested.range(..number).filter(|(_, other)| other.query == requested.query);
             for number in earlier.map(|(number, _)| *number).collect::<Vec<_>>() {
-                let earlier = self.asked.remove(&number).expect("it was just listed");
-                tell(core, earlier.recipient, &earlier.question, Reply::Renewed(0));
+                let earlier = self.requested.remove(&number).expect("it was just listed");
+                notify(core, earlier.recipient, &earlier.query, Reply::Renewed(0));
             }
         }
         match reply {
@@ -204,16 +204,16 @@ impl LeaderQueries {
 
 impl Leader<'_> {
     /// Answers the question. Returns false if this member does not know the answer, or does not know it yet.
-    fn answer(&mut self, core: &mut Core, waiting: &Waiting) -> bool {
-        let Waiting { recipient, question, came, committed, .. } = waiting;
+    fn respond(&mut self, core: &mut Core, waiting: &Waiting) -> bool {
+        let Waiting { recipient, query, came, committed, .. } = waiting;
         let Some(deadlines) = self.leases.deadlines.as_mut() else { return false };
         let knows_enough = core.applied >= *committed
-            || matches!(question, PeerQuery::RenewLease(id) if core.applier.leases().get(*id).is_some()
+            || matches!(query, PeerQuery::RenewLease(id) if core.applier.leases().get(*id).is_some()
                 && !self.revokes.may_revoke(*id, core.applied, &core.committed, *committed));
         if !knows_enough {
             return false;
         }
-        let reply = match question {
+        let reply = match query {
             // A former leader could renew a lease whose revoke its successor has committed. etcd accepts that
             // for three heartbeat intervals, and saves this round. Our promise that a renewed lease was not
             // revoked rests on it. It could also report such a lease as alive, or a new one as expired.
@@ -241,7 +241,7 @@ impl Leader<'_> {
                     return true;
                 }
                 // The other member asks again until the lease was revoked.
-                (Renewal::Expiring, Recipient::Member(_)) => Reply::Refused(Refusal::NotLeader),
+                (Renewal::Expiring, Recipient::Member(_)) => Reply::Rejected(Rejection::NotLeader),
             },
             PeerQuery::LeaseTimeToLive { with_keys: true, .. } if self.listing.is_spent() => return false,
             PeerQuery::LeaseTimeToLive { lease, with_keys } => {
@@ -263,39 +263,39 @@ impl Leader<'_> {
             _ => unreachable!("nothing else is asked in a client's name"),
         };
         self.listing.charge(reply.units());
-        tell(core, *recipient, question, reply);
+        notify(core, *recipient, query, reply);
         true
     }
 }
 
 fn give_up(core: &mut Core, waiting: &Waiting) {
-    let refusal = if core.has_leader() { core.late_refusal() } else { Refusal::NoLeader };
-    tell(core, waiting.recipient, &waiting.question, Reply::Refused(refusal));
+    let rejection = if core.has_leader() { core.late_rejection() } else { Rejection::NoLeader };
+    notify(core, waiting.recipient, &waiting.query, Reply::Rejected(rejection));
 }
 
 /// Sends an answer to a client or to another member.
-pub(super) fn tell(core: &mut Core, recipient: Recipient, question: &PeerQuery, reply: Reply) {
+pub(super) fn notify(core: &mut Core, recipient: Recipient, query: &PeerQuery, reply: Reply) {
     match recipient {
         Recipient::Client(ticket) => core.reply(ticket, reply),
         Recipient::Member(request) => {
-            let answer = answer_of(question, reply);
-            core.effects.push_back(Effect::Answer(request, answer));
+            let response = peer_response_of(query, reply);
+            core.effects.push_back(Effect::Response(request, response));
         }
     }
 }
 
 /// The answer to another member that corresponds to this reply to a client.
-fn answer_of(question: &PeerQuery, reply: Reply) -> Answer {
-    match (question, reply) {
+fn peer_response_of(query: &PeerQuery, reply: Reply) -> PeerResponse {
+    match (query, reply) {
         (_, Reply::Renewed(0) | Reply::Remaining(None)) => {
-            Answer::Failed { status: 404, text: "lease not found".to_owned() }
+            PeerResponse::Failed { status: 404, text: "lease not found".to_owned() }
         }
         (PeerQuery::RenewLease(lease), Reply::Renewed(ttl_seconds)) => {
-            Answer::LeaseRenewed { lease: *lease, ttl_seconds }
+            PeerResponse::LeaseRenewed { lease: *lease, ttl_seconds }
         }
         (PeerQuery::LeaseTimeToLive { lease, .. }, Reply::Remaining(Some(left))) => {
             let LeaseLeft { ttl_seconds, granted_ttl_seconds, keys } = left;
-            Answer::LeaseTimeToLive { lease: *lease, ttl_seconds, granted_ttl_seconds, keys }
+            PeerResponse::LeaseTimeToLive { lease: *lease, ttl_seconds, granted_ttl_seconds, keys }
         }
         _ => not_primary(),
     }
@@ -304,45 +304,45 @@ fn answer_of(question: &PeerQuery, reply: Reply) -> Answer {
 /// Answers a keepalive, because the remaining time that was noted for the lease is now void.
 pub(super) fn renewed(core: &mut Core, recipient: Recipient, lease: LeaseId) {
     let ttl = core.applier.leases().get(lease).map_or(0, |lease| lease.ttl);
-    tell(core, recipient, &PeerQuery::RenewLease(lease), Reply::Renewed(ttl));
+    notify(core, recipient, &PeerQuery::RenewLease(lease), Reply::Renewed(ttl));
 }
 
 /// Answers a question that every member can answer.
-pub(super) fn answer_at_once(core: &Core, question: &PeerQuery) -> Answer {
-    match question {
-        PeerQuery::Members => Answer::Members(core.members().to_vec()),
+pub(super) fn immediate_response(core: &Core, query: &PeerQuery) -> PeerResponse {
+    match query {
+        PeerQuery::Members => PeerResponse::Members(core.members().to_vec()),
         PeerQuery::Versions => {
-            Answer::ClusterVersion(core.applier.cluster_version().map(|version| version.to_string()))
+            PeerResponse::ClusterVersion(core.applier.cluster_version().map(|version| version.to_string()))
         }
         PeerQuery::IsDowngradeEnabled => {
-            Answer::IsDowngradeEnabled(core.applier.downgrade_target().is_some())
+            PeerResponse::IsDowngradeEnabled(core.applier.downgrade_target().is_some())
         }
         _ => unreachable!("they are answered elsewhere"),
     }
 }
 
 /// The reply to the client for the leader's answer, or `None` if the leader has to be asked again.
-fn reply_of(question: &PeerQuery, answer: &peers::Reply) -> Option<Reply> {
-    let is_about = |text: &[u8]| answer.body.windows(text.len()).any(|part| part == text);
-    Some(match (question, answer.status) {
+fn reply_of(query: &PeerQuery, response: &peers::Reply) -> Option<Reply> {
+    let is_about = |text: &[u8]| response.body.windows(text.len()).any(|part| part == text);
+    Some(match (query, response.status) {
         (PeerQuery::Promote { .. }, 200) => Reply::Done,
-        (PeerQuery::Promote { .. }, 404) => Reply::Refused(Refusal::MemberNotFound),
-        (PeerQuery::Promote { .. }, 412) if is_about(b"in sync") => Reply::Refused(Refusal::LearnerNotReady),
+        (PeerQuery::Promote { .. }, 404) => Reply::Rejected(Rejection::MemberNotFound),
+        (PeerQuery::Promote { .. }, 412) if is_about(b"in sync") => Reply::Rejected(Rejection::LearnerNotReady),
         (PeerQuery::Promote { .. }, 412) if is_about(b"not enough") => {
-            Reply::Refused(Refusal::NotEnoughStarted)
+            Reply::Rejected(Rejection::NotEnoughStarted)
         }
-        (PeerQuery::Promote { .. }, 412) => Reply::Refused(Refusal::NotLearner),
-        (PeerQuery::RenewLease(_), 200) => Reply::Renewed(answer.renewed_seconds()?),
+        (PeerQuery::Promote { .. }, 412) => Reply::Rejected(Rejection::NotLearner),
+        (PeerQuery::RenewLease(_), 200) => Reply::Renewed(response.renewed_seconds()?),
         (PeerQuery::RenewLease(_), 404) => Reply::Renewed(0),
         // The answer contains the keys, because this member may not know the lease yet, or may know other
         // keys.
-        (_, 200) => Reply::Remaining(Some(answer.lease()?)),
+        (_, 200) => Reply::Remaining(Some(response.lease()?)),
         (_, 404) => Reply::Remaining(None),
         _ => return None,
     })
 }
 
 /// The refusal by a member that does not lead.
-pub(super) fn not_primary() -> Answer {
-    Answer::Failed { status: 400, text: status::NOT_PRIMARY_LESSOR.message.into_owned() }
+pub(super) fn not_primary() -> PeerResponse {
+    PeerResponse::Failed { status: 400, text: status::NOT_PRIMARY_LESSOR.message.into_owned() }
 }

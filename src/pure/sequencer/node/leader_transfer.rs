@@ -7,9 +7,9 @@
 use std::collections::VecDeque;
 
 use super::core::{Core, Stop};
-use super::messages::{Refusal, Reply, Ticket};
-use super::reports::{HandOverReason, Report};
-use etchd_consensus::raft::{Follower, MemberId, Message, MessageRefused, TransferRefused};
+use super::messages::{Rejection, Reply, Ticket};
+use super::reports::{TransferReason, Report};
+use etchd_consensus::raft::{Follower, MemberId, Message, MessageRejected, TransferRejected};
 use etchd_stdx::time::Monotonic;
 use etchd_stdx::types::LogIndex;
 
@@ -21,7 +21,7 @@ const LAG_MAX: f64 = 0.8;
 
 /// The state of hand-overs.
 #[derive(Default)]
-pub(super) struct HandOver {
+pub(super) struct LeaderTransfer {
     /// The calls of MoveLeader that wait, oldest first.
     calls: Vec<MoveLeader>,
     /// The members that are known to have `--avoid-leading`.
@@ -54,20 +54,20 @@ struct Attempts {
     needs_more_time: bool,
 }
 
-impl HandOver {
+impl LeaderTransfer {
     pub(super) fn next_timeout(&self) -> Option<Monotonic> {
         self.calls.first().map(|call| call.until)
     }
 
     /// Hands over to the best successor. Does nothing if this member does not lead, hands over already, or
     /// has no successor.
-    pub(super) fn begin(&mut self, core: &mut Core, reason: HandOverReason) {
+    pub(super) fn begin(&mut self, core: &mut Core, reason: TransferReason) {
         if !core.raft.is_between_leaders()
             && let Some(to) = self.successor(core, reason)
         {
             let count = self.attempts.map_or(1, |attempts| attempts.count + 1);
             let lags = core.raft.match_index(to).as_ref() < self.committed.get(1);
-            let needs_more_time = reason == HandOverReason::Reluctance && lags;
+            let needs_more_time = reason == TransferReason::Reluctance && lags;
             self.attempts = Some(Attempts { count, last_at: core.now, last_to: to, needs_more_time });
             transfer(core, to, reason).expect("it leads, and the other one votes");
         }
@@ -75,19 +75,19 @@ impl HandOver {
 
     /// Chooses among the voters that this leader reaches. Writes wait until the successor has the whole log,
     /// so it counts most that it answers and keeps up.
-    fn successor(&self, core: &Core, reason: HandOverReason) -> Option<MemberId> {
+    fn successor(&self, core: &Core, reason: TransferReason) -> Option<MemberId> {
         let has = |voter: &Follower, index: Option<&LogIndex>| {
-            voter.answers && index.is_none_or(|index| voter.matched >= *index)
+            voter.responses && index.is_none_or(|index| voter.matched >= *index)
         };
         let keeps_up = |voter: &Follower| has(voter, self.committed.get(1));
         // Under steady writes a distant voter always lags, but it catches up before the transfer times out.
         let can_catch_up = |voter: &Follower| has(voter, self.committed.back());
         let is_willing = |voter: &Follower| !self.avoiders.contains(&voter.id);
         let is_better = |voter: &Follower| match reason {
-            HandOverReason::Reluctance => can_catch_up(voter) && is_willing(voter),
+            TransferReason::Reluctance => can_catch_up(voter) && is_willing(voter),
             // The others may be short of memory, too.
-            HandOverReason::Memory { has_room } => {
-                has_room.map_or(keeps_up(voter), |member| voter.id == member)
+            TransferReason::Memory { has_space } => {
+                has_space.map_or(keeps_up(voter), |member| voter.id == member)
             }
             _ => true,
         };
@@ -95,7 +95,7 @@ impl HandOver {
             let is_untried = self.attempts.is_none_or(|attempts| attempts.last_to != voter.id);
             (
                 keeps_up(voter),
-                voter.answers,
+                voter.responses,
                 is_untried,
                 is_willing(voter),
                 voter.matched,
@@ -115,11 +115,11 @@ impl HandOver {
             attempts.needs_more_time = !core.raft.extend_transfer();
         }
         if core.raft.is_disk_stuck() {
-            self.begin(core, HandOverReason::StuckDisk);
+            self.begin(core, TransferReason::StuckDisk);
         } else if is_exhausted && self.has_led_long_enough(core) {
-            self.begin(core, HandOverReason::Memory { has_room: None });
+            self.begin(core, TransferReason::Memory { has_space: None });
         } else if core.raft.avoids_leading() && self.has_led_long_enough(core) {
-            self.begin(core, HandOverReason::Reluctance);
+            self.begin(core, TransferReason::Reluctance);
         }
         self.committed.push_front(core.raft.committed());
         let election_ticks = core.config.election_timeout.div_duration_f64(core.config.heartbeat);
@@ -131,18 +131,18 @@ impl HandOver {
     ///
     /// # Errors
     /// Raft has not accepted the message, or not yet.
-    pub(super) fn take_over(&mut self, core: &mut Core, message: Message) -> Result<(), MessageRefused> {
+    pub(super) fn take_over(&mut self, core: &mut Core, message: Message) -> Result<(), MessageRejected> {
         let taken = core.raft.handle_message(message.from, message.clone());
         let until = core.now + core.config.election_timeout / 2;
-        self.take_over = (taken == Err(MessageRefused::NotReady)).then_some((message, until));
+        self.take_over = (taken == Err(MessageRejected::NotReady)).then_some((message, until));
         taken
     }
 
-    /// Tries again what [`HandOver::take_over`] has kept.
+    /// Tries again what [`LeaderTransfer::take_over`] has kept.
     pub(super) fn retry_take_over(&mut self, core: &mut Core) {
         self.take_over.take_if(|(message, until)| {
             *until <= core.now
-                || core.raft.handle_message(message.from, message.clone()) != Err(MessageRefused::NotReady)
+                || core.raft.handle_message(message.from, message.clone()) != Err(MessageRejected::NotReady)
         });
     }
 
@@ -161,10 +161,10 @@ impl HandOver {
         if core.bugs().forgets_move_leader {
             self.calls.clear();
         }
-        match transfer(core, to, HandOverReason::Operator) {
+        match transfer(core, to, TransferReason::Operator) {
             Ok(()) => self.calls.push(MoveLeader { ticket, to, until: core.now + core.request_timeout() }),
-            Err(TransferRefused::NotLeader(_)) => core.refuse(ticket, Refusal::NotLeader),
-            Err(TransferRefused::NoSuchVoter) => core.refuse(ticket, Refusal::BadTransferee),
+            Err(TransferRejected::NotLeader(_)) => core.reject(ticket, Rejection::NotLeader),
+            Err(TransferRejected::NoSuchVoter) => core.reject(ticket, Rejection::BadTransferee),
         }
     }
 
@@ -175,7 +175,7 @@ impl HandOver {
         self.calls.retain(|call| {
             match core.leader() == Some(call.to) {
                 true => core.reply(call.ticket, Reply::Done),
-                false if is_over || call.until <= until => core.refuse(call.ticket, core.late_refusal()),
+                false if is_over || call.until <= until => core.reject(call.ticket, core.late_rejection()),
                 false => return true,
             }
             false
@@ -190,7 +190,7 @@ impl HandOver {
 
     /// Begins the stop of this member, whose clients should not have to wait for an election.
     pub(super) fn begin_stop(&mut self, core: &mut Core) {
-        self.begin(core, HandOverReason::Stop);
+        self.begin(core, TransferReason::Stop);
         self.stopping_since = (core.leads() && core.raft.is_between_leaders()).then_some(core.now);
     }
 
@@ -205,11 +205,11 @@ impl HandOver {
     }
 }
 
-fn transfer(core: &mut Core, to: MemberId, reason: HandOverReason) -> Result<(), TransferRefused> {
+fn transfer(core: &mut Core, to: MemberId, reason: TransferReason) -> Result<(), TransferRejected> {
     let is_new = to != core.own_id() && core.raft.transferee() != Some(to);
     core.raft.transfer_leader(to)?;
     if is_new {
-        core.report(Report::HandOver { to, reason });
+        core.report(Report::LeaderTransfer { to, reason });
     }
     Ok(())
 }

@@ -4,7 +4,7 @@ use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
 
 use super::core::Core;
-use super::messages::{Refusal, Reply, Ticket};
+use super::messages::{Rejection, Reply, Ticket};
 use etchd_state::api::requests::{LeaseRevokeRequest, Operation};
 use etchd_state::lease::Deadlines;
 use etchd_stdx::limits::leases::{BACKLOG_BYTES_MIN, BACKLOG_ENTRIES_MIN};
@@ -131,8 +131,8 @@ impl Leases {
     /// Refuses the keepalives that wait for revocations if an alarm prevents these. In a corrupt cluster this
     /// may last for any time.
     pub(super) fn alarms_changed(&mut self, core: &mut Core) {
-        if core.applier.alarms().refuse_change().is_some() {
-            self.keepalives.drain(..).for_each(|(ticket, _)| core.refuse(ticket, Refusal::Corrupt));
+        if core.applier.alarms().reject_change().is_some() {
+            self.keepalives.drain(..).for_each(|(ticket, _)| core.reject(ticket, Rejection::Corrupt));
         }
     }
 
@@ -173,7 +173,7 @@ impl Leases {
     }
 
     /// Notes a request for the ids of all leases, which [`Leases::list_ids`] answers.
-    pub(super) fn ask_for_ids(&mut self, ticket: Ticket) {
+    pub(super) fn request_ids(&mut self, ticket: Ticket) {
         self.listers.push_back(ticket);
     }
 

@@ -25,17 +25,17 @@ use etchd_stdx::time::Monotonic;
 
 /// A difference has to last for so many election timeouts, in which the other members apply what this one
 /// has.
-const PATIENCE_ELECTIONS: u32 = 2;
+const TIMEOUT_ELECTIONS: u32 = 2;
 
 /// The questions to the other members, and their answers.
 #[derive(Default)]
 pub(super) struct ListCheck {
     /// When the first questions were asked.
     began: Option<Monotonic>,
-    ask_at: Option<Monotonic>,
+    send_at: Option<Monotonic>,
     awaited: BTreeSet<MemberId>,
     /// The last list of each member that has answered.
-    told: BTreeMap<MemberId, Vec<Member>>,
+    reported: BTreeMap<MemberId, Vec<Member>>,
     /// The member about which the lists differ, and since when they do.
     disputed: Option<(MemberId, Monotonic)>,
     is_reading: bool,
@@ -45,12 +45,12 @@ pub(super) struct ListCheck {
 
 impl ListCheck {
     pub(super) fn next_timeout(&self) -> Option<Monotonic> {
-        self.ask_at
+        self.send_at
     }
 
     /// True until the list is confirmed, if it needs that.
     pub(super) fn is_pending(&self, core: &Core) -> bool {
-        self.ask_at.is_some() || core.doubts_members()
+        self.send_at.is_some() || core.doubts_members()
     }
 
     /// Handles the list of another member, or the failure to ask for it.
@@ -58,46 +58,46 @@ impl ListCheck {
         self.awaited.remove(&member);
         // A new member has no list until a leader sends it one, and that may have to be this member.
         let list = list.filter(|list| !list.is_empty());
-        self.told.extend(list.map(|list| (member, list)));
+        self.reported.extend(list.map(|list| (member, list)));
     }
 
     /// Handles the end of a linearizable read, with the time of its beginning if it has succeeded.
-    pub(super) fn read_ended(&mut self, asked: Option<Monotonic>) {
+    pub(super) fn read_ended(&mut self, requested: Option<Monotonic>) {
         self.is_reading = false;
-        self.caught_up_to = asked;
+        self.caught_up_to = requested;
     }
 
     /// Judges the answers so far, and asks again when that is due.
     pub(super) fn turn(&mut self, core: &mut Core, reads: &mut ReadIndex) {
-        if self.ask_at.is_some() {
+        if self.send_at.is_some() {
             match self.difference(core) {
-                Some((teller, member)) => self.dispute(core, reads, teller, member),
-                None => self.count_answers(core),
+                Some((reporter, member)) => self.dispute(core, reads, reporter, member),
+                None => self.count_responses(core),
             }
         } else if core.raft.doubts_members() && core.applied == core.raft.committed() {
             self.began = Some(core.now);
-            self.ask_at = Some(core.now);
+            self.send_at = Some(core.now);
         }
-        if self.ask_at.is_none_or(|at| at > core.now) {
+        if self.send_at.is_none_or(|at| at > core.now) {
             return;
         }
         let pause = if core.doubts_members() { core.config.heartbeat } else { core.config.election_timeout };
-        self.ask_at = Some(core.now + pause);
+        self.send_at = Some(core.now + pause);
         let others =
             core.members().iter().map(|member| MemberId(member.id)).filter(|id| *id != core.own_id());
         let others: Vec<MemberId> = others.filter(|member| self.awaited.insert(*member)).collect();
-        let ask =
-            |member| Effect::Ask { member, asker: QueryOrigin::ListCheck, question: PeerQuery::Members };
-        core.effects.extend(others.into_iter().map(ask));
+        let request =
+            |member| Effect::Query { member, requester: QueryOrigin::ListCheck, query: PeerQuery::Members };
+        core.effects.extend(others.into_iter().map(request));
     }
 
     /// Lets this member go on if enough others agree with its list, and ends the check if nothing more can be
     /// learnt.
-    fn count_answers(&mut self, core: &mut Core) {
+    fn count_responses(&mut self, core: &mut Core) {
         self.disputed = None;
         let conf_state = core.raft.conf_state();
         let silent = |ids: &[MemberId]| {
-            ids.iter().filter(|id| **id != core.own_id() && !self.told.contains_key(id)).count()
+            ids.iter().filter(|id| **id != core.own_id() && !self.reported.contains_key(id)).count()
         };
         let (voters, silent_voters) = (conf_state.voters.len(), silent(&conf_state.voters));
         let silent_learners = silent(&conf_state.learners);
@@ -108,7 +108,7 @@ impl ListCheck {
         }
         if silent_learners == 0 && 2 * silent_voters < voters {
             core.has_confirmed_members = true;
-            self.ask_at = None;
+            self.send_at = None;
         }
         if core.doubts_members() {
             core.raft.trust_members();
@@ -117,17 +117,17 @@ impl ListCheck {
     }
 
     /// Finds out whether this member only lacks the entry that made the difference, and ends it if not.
-    fn dispute(&mut self, core: &mut Core, reads: &mut ReadIndex, teller: MemberId, member: MemberId) {
+    fn dispute(&mut self, core: &mut Core, reads: &mut ReadIndex, reporter: MemberId, member: MemberId) {
         let Some((_, since)) = self.disputed.filter(|(disputed, _)| *disputed == member) else {
             self.disputed = Some((member, core.now));
-            return core.report(Report::OtherList { teller, member });
+            return core.report(Report::OtherList { reporter, member });
         };
         if self.caught_up_to.is_none_or(|at| at < since) {
             if !std::mem::replace(&mut self.is_reading, true) {
                 reads.add(core, Reader::ListCheck(core.now));
             }
-        } else if core.now.since(since) >= PATIENCE_ELECTIONS * core.config.election_timeout {
-            core.fatal_error = Some(FatalError::OtherList { teller, member });
+        } else if core.now.since(since) >= TIMEOUT_ELECTIONS * core.config.election_timeout {
+            core.fatal_error = Some(FatalError::OtherList { reporter, member });
         }
     }
 
@@ -136,19 +136,19 @@ impl ListCheck {
         // No vote is ever taken back, so one list is proof of it, however old that list is.
         let (voters, removed) = (&core.raft.conf_state().voters, core.removed_members());
         let is_unknown = |id: &MemberId| !voters.contains(id) && !removed.contains(id);
-        let unknown_vote = self.told.iter().find_map(|(teller, list)| {
+        let unknown_vote = self.reported.iter().find_map(|(reporter, list)| {
             let mut voters =
                 list.iter().filter(|listed| !listed.is_learner).map(|listed| MemberId(listed.id));
-            Some((*teller, voters.find(is_unknown)?))
+            Some((*reporter, voters.find(is_unknown)?))
         });
         // In all else a single member may be behind.
         let is_denied = |own: &&Member| {
             let knows =
                 |list: &Vec<Member>| list.iter().any(|it| it.id == own.id && it.peer_urls == own.peer_urls);
-            core.doubts_members() && !self.told.values().any(knows)
+            core.doubts_members() && !self.reported.values().any(knows)
         };
         unknown_vote.or_else(|| {
-            Some((*self.told.keys().next()?, MemberId(core.members().iter().find(is_denied)?.id)))
+            Some((*self.reported.keys().next()?, MemberId(core.members().iter().find(is_denied)?.id)))
         })
     }
 }

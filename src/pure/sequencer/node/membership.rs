@@ -8,16 +8,16 @@ use std::time::Duration;
 
 use super::core::Core;
 use super::effects::Effect;
-use super::leader_transfer::HandOver;
-use super::messages::{Refusal, Ticket};
+use super::leader_transfer::LeaderTransfer;
+use super::messages::{Rejection, Ticket};
 use super::read_index::{ReadIndex, Reader};
-use super::reports::{HandOverReason, Report};
+use super::reports::{TransferReason, Report};
 use super::requests::Waiter;
 use etchd_consensus::cluster::change::MembershipError;
 use etchd_consensus::cluster::{Member, context, urls};
-use etchd_consensus::peers::{Answer, PeerRequest};
+use etchd_consensus::peers::{PeerResponse, PeerRequest};
 use etchd_consensus::raft::{
-    ConfChange, ConfChangeKind, Entry, EntryKind, MemberId, Message, MessageKind, ProposeRefused,
+    ConfChange, ConfChangeKind, Entry, EntryKind, MemberId, Message, MessageKind, ProposeRejected,
 };
 use etchd_state::apply::{ApplyError, Outcome};
 use etchd_stdx::time::Monotonic;
@@ -30,7 +30,7 @@ const FAREWELL: Duration = Duration::from_secs(1);
 /// The election timeouts for which it waits for the last voter's next vote request.
 const FAREWELL_ELECTIONS: u32 = 10;
 /// A learner that got no vote asks again after this time.
-const ASK_FOR_VOTE_AGAIN: Duration = Duration::from_secs(1);
+const PROMOTION_RETRY: Duration = Duration::from_secs(1);
 
 /// etcd's texts for promotions that are not possible.
 const NOT_LEARNER: &str = "membership: can only promote a learner member";
@@ -77,22 +77,22 @@ impl Membership {
 
     /// Proposes a change of the members, if enough of them would be left for a quorum.
     pub(super) fn change(&mut self, core: &mut Core, change: ConfChange, waiter: Waiter) {
-        let Err(refusal) = Membership::may_change(core, &change) else {
+        let Err(rejection) = Membership::may_change(core, &change) else {
             core.wait_for(change.id, waiter);
             return self.wanted.push_back(Wanted::new(change));
         };
         let is_known = || core.members().iter().any(|member| member.id == change.member.0);
         if core.leads() && change.kind == ConfChangeKind::AddNode && is_known() {
-            core.counters.add_refused_promotion(&refusal.status().message);
+            core.counters.add_rejected_promotion(&rejection.status().message);
         }
         match waiter {
-            Waiter::Client(ticket) => core.refuse(ticket, refusal),
+            Waiter::Client(ticket) => core.reject(ticket, rejection),
             Waiter::Member(request) => {
-                let status = if refusal == Refusal::MemberNotFound { 404 } else { 412 };
-                let text = refusal.status().message.into_owned();
-                core.effects.push_back(Effect::Answer(request, Answer::Failed { status, text }));
+                let status = if rejection == Rejection::MemberNotFound { 404 } else { 412 };
+                let text = rejection.status().message.into_owned();
+                core.effects.push_back(Effect::Response(request, PeerResponse::Failed { status, text }));
             }
-            Waiter::Vote => self.vote_refused(core),
+            Waiter::Vote => self.vote_rejected(core),
             _ => unreachable!("a member wants no other changes of its own"),
         }
     }
@@ -129,9 +129,9 @@ impl Membership {
     /// Lets this learner get its vote as soon as it has applied everything that is committed now. The learner
     /// proposes this itself. The leader would accept such a request only from a user with the permission, and
     /// a member is not a user.
-    pub(super) fn ask_for_vote(&mut self, core: &Core, reads: &mut ReadIndex, lacks_room: bool) {
+    pub(super) fn request_promotion(&mut self, core: &Core, reads: &mut ReadIndex, lacks_space: bool) {
         let is_learner = core.raft.conf_state().learners.contains(&core.own_id());
-        if !core.policy.asks_for_vote || !is_learner || !core.is_ready() || !core.has_leader() || lacks_room {
+        if !core.policy.requests_promotion || !is_learner || !core.is_ready() || !core.has_leader() || lacks_space {
             self.vote_at = None;
         } else if self.vote_at.is_none_or(|at| at <= core.now) {
             // The read and the change that follow always end, and then set the time for the next attempt.
@@ -142,12 +142,12 @@ impl Membership {
 
     /// Notes that this learner has got no vote yet, because there is no quorum or too few members have
     /// started.
-    pub(super) fn vote_refused(&mut self, core: &Core) {
-        self.vote_at = Some(core.now + ASK_FOR_VOTE_AGAIN);
+    pub(super) fn vote_rejected(&mut self, core: &Core) {
+        self.vote_at = Some(core.now + PROMOTION_RETRY);
     }
 
     /// Checks whether enough members would be left for a quorum.
-    fn may_change(core: &Core, change: &ConfChange) -> Result<(), Refusal> {
+    fn may_change(core: &Core, change: &ConfChange) -> Result<(), Rejection> {
         let own = core.config.member_id;
         let is_there = |member: &Member| {
             member.id == own
@@ -163,19 +163,19 @@ impl Membership {
         let context = context::decode(change.member.0, &change.context);
         let is_promotion = context.as_ref().is_some_and(|context| context.is_promotion);
         if !is_promotion && context.is_some_and(|context| respells_url(&context.member, core.members())) {
-            return Err(Refusal::UrlTaken);
+            return Err(Rejection::UrlTaken);
         }
         if is_promotion && known.is_none() {
-            return Err(Refusal::MemberNotFound);
+            return Err(Rejection::MemberNotFound);
         }
         let is_new = known.is_none()
             && matches!(change.kind, ConfChangeKind::AddNode | ConfChangeKind::AddLearnerNode);
         if is_new && !core.config.can_be_joined {
-            return Err(Refusal::Unhealthy);
+            return Err(Rejection::Unhealthy);
         }
         // A learner that proposes its own promotion has already confirmed that it is ready.
         if is_promotion && change.member.0 != own && !is_ready_to_vote(core, change.member) {
-            return Err(Refusal::LearnerNotReady);
+            return Err(Rejection::LearnerNotReady);
         }
         if !core.policy.is_strict {
             return Ok(());
@@ -185,7 +185,7 @@ impl Membership {
             ConfChangeKind::RemoveNode => {
                 let Some(member) = known.filter(|member| !member.is_learner) else { return Ok(()) };
                 if started < majority(others().count()) {
-                    return Err(Refusal::NotEnoughStarted);
+                    return Err(Rejection::NotEnoughStarted);
                 }
                 // Removing a member that is away does not weaken the quorum.
                 if member.id != own && core.connected_since(MemberId(member.id)).is_none() {
@@ -193,25 +193,25 @@ impl Membership {
                 }
                 let there = voters().filter(|member| is_there(member)).count();
                 let is_enough = there > majority(others().count());
-                return if is_enough { Ok(()) } else { Err(Refusal::Unhealthy) };
+                return if is_enough { Ok(()) } else { Err(Rejection::Unhealthy) };
             }
             // The learner has started. Otherwise it would not be ready.
             ConfChangeKind::AddNode if is_promotion => {
                 let is_enough = started + 1 >= majority(voters().count() + 1);
-                return if is_enough { Ok(()) } else { Err(Refusal::NotEnoughStarted) };
+                return if is_enough { Ok(()) } else { Err(Rejection::NotEnoughStarted) };
             }
             ConfChangeKind::AddNode => {
                 // A cluster of one member could not grow otherwise.
                 let is_second = started == 1 && others().count() == 1;
                 if !is_second && started < majority(others().count() + 1) {
-                    return Err(Refusal::NotEnoughStarted);
+                    return Err(Rejection::NotEnoughStarted);
                 }
             }
             ConfChangeKind::AddLearnerNode => {}
         }
         let (there, all) = (voters().filter(|member| is_there(member)).count(), voters().count());
         // The new member counts as away at first.
-        if all == 1 || there >= majority(all + 1) { Ok(()) } else { Err(Refusal::Unhealthy) }
+        if all == 1 || there >= majority(all + 1) { Ok(()) } else { Err(Rejection::Unhealthy) }
     }
 
     /// Notes that the client of a change has gone. If no leader has the change yet, it is dropped.
@@ -220,16 +220,16 @@ impl Membership {
             |id: &u64| matches!(core.requests.waiter(*id), Some(Waiter::Client(of)) if *of == ticket);
         if let Some(id) = self.wanted.iter().map(|wanted| wanted.change.id).find(is_its) {
             core.requests.take_waiter(id);
-            core.refuse(ticket, Refusal::TimedOut);
+            core.reject(ticket, Rejection::TimedOut);
         }
     }
 
     /// Passes changes to Raft, one after the other.
-    pub(super) fn turn(&mut self, core: &mut Core, hand_over: &mut HandOver) {
+    pub(super) fn turn(&mut self, core: &mut Core, transfer: &mut LeaderTransfer) {
         // If a change has no waiter, it was applied or given up.
         self.wanted.retain(|wanted| core.requests.waiter(wanted.change.id).is_some());
         if let Some(wanted) = self.wanted.front_mut() {
-            hand_to_leader(core, hand_over, wanted);
+            hand_to_leader(core, transfer, wanted);
         }
     }
 
@@ -287,8 +287,8 @@ impl Membership {
         if change.kind == ConfChangeKind::AddNode && core.leads() {
             match result {
                 Ok(()) if core.members().len() == members => core.counters.promotions += 1,
-                Err(MembershipError::NotLearner) => core.counters.add_refused_promotion(NOT_LEARNER),
-                Err(MembershipError::NotFound) => core.counters.add_refused_promotion(NOT_FOUND),
+                Err(MembershipError::NotLearner) => core.counters.add_rejected_promotion(NOT_LEARNER),
+                Err(MembershipError::NotFound) => core.counters.add_rejected_promotion(NOT_FOUND),
                 _ => {}
             }
         }
@@ -358,7 +358,7 @@ fn send_again_at(core: &Core, given: Monotonic) -> Monotonic {
 /// Passes a change to the leader, and repeats this if the former leader may have lost it. The repetition is
 /// harmless: the second of two equal changes has no effect, unless a later change of the same URLs came
 /// between them.
-fn hand_to_leader(core: &mut Core, hand_over: &mut HandOver, wanted: &mut Wanted) {
+fn hand_to_leader(core: &mut Core, transfer: &mut LeaderTransfer, wanted: &mut Wanted) {
     let term = core.raft.term();
     let is_due = wanted.given.is_none_or(|(given, since)| {
         let is_lost = given != term || !core.leads() && core.now >= send_again_at(core, since);
@@ -372,24 +372,24 @@ fn hand_to_leader(core: &mut Core, hand_over: &mut HandOver, wanted: &mut Wanted
     // itself.
     if core.leads() && removes_itself(core, &wanted.change) && !wanted.has_given_way {
         wanted.has_given_way = true;
-        hand_over.begin(core, HandOverReason::Removal);
+        transfer.begin(core, TransferReason::Removal);
     }
     match core.raft.propose_conf_change(&wanted.change) {
         Ok(()) => wanted.given = Some((term, core.now)),
-        Err(ProposeRefused::NoLeader | ProposeRefused::Full | ProposeRefused::ConfChangePending) => {}
+        Err(ProposeRejected::NoLeader | ProposeRejected::Full | ProposeRejected::ConfChangePending) => {}
     }
 }
 
 /// Tells another member the result of the promotion that it has requested.
-pub(super) fn answer_promotion(core: &mut Core, request: PeerRequest, outcome: &Outcome) {
-    let answer = match outcome {
+pub(super) fn respond_to_promotion(core: &mut Core, request: PeerRequest, outcome: &Outcome) {
+    let response = match outcome {
         Outcome::Failed(ApplyError::Members(MembershipError::NotLearner)) => {
-            Answer::Failed { status: 412, text: NOT_LEARNER.to_owned() }
+            PeerResponse::Failed { status: 412, text: NOT_LEARNER.to_owned() }
         }
-        Outcome::Failed(_) => Answer::Failed { status: 404, text: NOT_FOUND.to_owned() },
-        _ => Answer::Members(core.members().to_vec()),
+        Outcome::Failed(_) => PeerResponse::Failed { status: 404, text: NOT_FOUND.to_owned() },
+        _ => PeerResponse::Members(core.members().to_vec()),
     };
-    core.effects.push_back(Effect::Answer(request, answer));
+    core.effects.push_back(Effect::Response(request, response));
 }
 
 /// True if another member has one of this member's peer URLs in another spelling. The check of an applied

@@ -55,12 +55,12 @@ impl MemoryUse {
 
     /// The bytes that the data may always take, whatever else fills the memory. Refusing writes would not
     /// help then.
-    pub fn room_for_data_min(self) -> u64 {
+    pub fn data_budget_min(self) -> u64 {
         self.limit / 8
     }
 
     /// The bytes that answers may take. They may use most of the margin, because they give their memory back.
-    pub fn room_for_answers(self) -> u64 {
+    pub fn response_budget(self) -> u64 {
         self.hard_limit.saturating_sub(self.used).saturating_sub(self.margin() / 4)
     }
 
@@ -86,7 +86,7 @@ impl MemoryUse {
     /// The bytes of the log that a start may hold in memory beside so many keys, and beside the two copies of
     /// a segment that it is reading. A member hardly writes more between two checkpoints, unless it had a
     /// higher limit then.
-    pub fn room_for_replay(self, keys: u64) -> u64 {
+    pub fn replay_budget(self, keys: u64) -> u64 {
         let keys = keys.saturating_mul(KEY_BYTES + START_BYTES_PER_KEY);
         let left =
             self.limit.saturating_sub(self.used).saturating_sub(keys).saturating_sub(2 * SEGMENT_BYTES);

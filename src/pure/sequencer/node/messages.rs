@@ -52,7 +52,7 @@ pub struct ToSequencer {
     /// Names the request. Each ticket gets exactly one reply.
     pub ticket: Ticket,
     /// The kind of the request.
-    pub ask: SequencerRequest,
+    pub request: SequencerRequest,
 }
 
 // Each put is moved several times in this form, and the compiler calls `memcpy` for a value of more than 128
@@ -151,7 +151,7 @@ pub enum Reply {
     /// The request was carried out.
     Done,
     /// The request was refused, or its result is unknown.
-    Refused(Refusal),
+    Rejected(Rejection),
 }
 
 impl Reply {
@@ -168,7 +168,7 @@ impl Reply {
 
 /// The reason why a request was refused, with the text for the client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Refusal {
+pub enum Rejection {
     /// The log or the quota has no room: `etcdserver: mvcc: database space exceeded`.
     NoSpace,
     /// The request needs more memory than this member has left. It was not proposed.
@@ -209,33 +209,33 @@ pub enum Refusal {
     BadTransferee,
 }
 
-impl Refusal {
+impl Rejection {
     /// True if the request was given up because no answer came in time.
     pub fn is_loss(self) -> bool {
-        matches!(self, Refusal::TimedOut | Refusal::NotProposed | Refusal::LeaderFailed)
+        matches!(self, Rejection::TimedOut | Rejection::NotProposed | Rejection::LeaderFailed)
     }
 
     /// The status that etcd gives to the client.
     pub fn status(self) -> Status {
         match self {
-            Refusal::NoSpace => status::NO_SPACE,
-            Refusal::NoMemory => status::NO_MEMORY_FOR_REQUEST,
-            Refusal::NotHere => status::NOT_HERE,
-            Refusal::Corrupt => status::CORRUPT,
-            Refusal::TooManyRequests => status::REQUEST_TOO_MANY_REQUESTS,
-            Refusal::Stopped => status::STOPPED,
-            Refusal::TimedOut => status::TIMEOUT,
-            Refusal::NotProposed => status::CONTEXT_DEADLINE,
-            Refusal::NoLeader => status::NO_LEADER,
-            Refusal::LeaderFailed => status::TIMEOUT_DUE_TO_LEADER_FAIL,
-            Refusal::NotEnoughStarted => status::MEMBER_NOT_ENOUGH_STARTED,
-            Refusal::Unhealthy => status::UNHEALTHY,
-            Refusal::LearnerNotReady => status::LEARNER_NOT_READY,
-            Refusal::MemberNotFound => status::MEMBER_NOT_FOUND,
-            Refusal::UrlTaken => status::PEER_URL_EXIST,
-            Refusal::NotLearner => status::MEMBER_NOT_LEARNER,
-            Refusal::NotLeader => status::NOT_LEADER,
-            Refusal::BadTransferee => status::BAD_LEADER_TRANSFEREE,
+            Rejection::NoSpace => status::NO_SPACE,
+            Rejection::NoMemory => status::NO_MEMORY_FOR_REQUEST,
+            Rejection::NotHere => status::NOT_HERE,
+            Rejection::Corrupt => status::CORRUPT,
+            Rejection::TooManyRequests => status::REQUEST_TOO_MANY_REQUESTS,
+            Rejection::Stopped => status::STOPPED,
+            Rejection::TimedOut => status::TIMEOUT,
+            Rejection::NotProposed => status::CONTEXT_DEADLINE,
+            Rejection::NoLeader => status::NO_LEADER,
+            Rejection::LeaderFailed => status::TIMEOUT_DUE_TO_LEADER_FAIL,
+            Rejection::NotEnoughStarted => status::MEMBER_NOT_ENOUGH_STARTED,
+            Rejection::Unhealthy => status::UNHEALTHY,
+            Rejection::LearnerNotReady => status::LEARNER_NOT_READY,
+            Rejection::MemberNotFound => status::MEMBER_NOT_FOUND,
+            Rejection::UrlTaken => status::PEER_URL_EXIST,
+            Rejection::NotLearner => status::MEMBER_NOT_LEARNER,
+            Rejection::NotLeader => status::NOT_LEADER,
+            Rejection::BadTransferee => status::BAD_LEADER_TRANSFEREE,
         }
     }
 }

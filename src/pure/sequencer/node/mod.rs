@@ -72,9 +72,9 @@ pub use fatal_error::FatalError;
 pub use injected_bugs::InjectedBugs;
 pub use memory_use::{MemoryUse, START_BYTES_PER_KEY, memory_to_hold};
 pub use messages::{
-    FromSequencer, Proposal, QueryOrigin, Refusal, Reply, SequencerRequest, Ticket, ToSequencer,
+    FromSequencer, Proposal, QueryOrigin, Rejection, Reply, SequencerRequest, Ticket, ToSequencer,
 };
-pub use reports::{Compared, Disk, Finding, HandOverReason, Report};
+pub use reports::{Compared, Disk, Finding, TransferReason, Report};
 pub use settings::{
     AccessLogSettings, AutoCompaction, LogLevel, Operator, Settings, SettingsChange, SettingsChanged,
 };
@@ -92,7 +92,7 @@ use foreign_leader::ForeignLeader;
 use hashes::{Hashes, Requester};
 use install::Installer;
 use leader_queries::LeaderQueries;
-use leader_transfer::HandOver;
+use leader_transfer::LeaderTransfer;
 use leases::Leases;
 use list_check::ListCheck;
 use membership::Membership;
@@ -110,9 +110,9 @@ use storage::Storage;
 use tokens::Tokens;
 use versions::Versions;
 
-use etchd_consensus::peers::{Answer, LockRules, PeerQuery, PeerRequest};
+use etchd_consensus::peers::{PeerResponse, LockRules, PeerQuery, PeerRequest};
 use etchd_consensus::raft::{
-    Effect as RaftEffect, HardState, MemberId, Message, MessageKind, MessageRefused, Raft, SnapshotMeta,
+    Effect as RaftEffect, HardState, MemberId, Message, MessageKind, MessageRejected, Raft, SnapshotMeta,
 };
 use etchd_consensus::repair::RepairMarker;
 use etchd_consensus::wal::{BatchBuffer, Identity, Poisoned, WriteBatch, Writer};
@@ -151,7 +151,7 @@ pub struct Node {
     membership: Membership,
     list_check: ListCheck,
     foreign_leader: ForeignLeader,
-    hand_over: HandOver,
+    transfer: LeaderTransfer,
     versions: Versions,
     corruption: CorruptionChecker,
     self_repair: SelfRepair,
@@ -227,7 +227,7 @@ impl Node {
             membership: Membership::default(),
             list_check: ListCheck::default(),
             foreign_leader: ForeignLeader::default(),
-            hand_over: HandOver::default(),
+            transfer: LeaderTransfer::default(),
             versions: Versions::default(),
             corruption: CorruptionChecker::default(),
             self_repair: SelfRepair::default(),
@@ -284,27 +284,27 @@ impl Node {
     }
 
     /// Handles a request of a shard.
-    pub fn handle_ask(&mut self, request: ToSequencer, now: Monotonic) {
+    pub fn handle_sequencer_request(&mut self, request: ToSequencer, now: Monotonic) {
         self.core.now = now;
-        let ToSequencer { ticket, ask } = request;
+        let ToSequencer { ticket, request: query } = request;
         let core = &mut self.core;
-        match ask {
+        match query {
             SequencerRequest::Propose(proposal) => self.storage.propose(core, ticket, proposal),
             SequencerRequest::ReadIndex if self.storage.is_left_behind(core) => {
-                core.refuse(ticket, Refusal::NotHere)
+                core.reject(ticket, Rejection::NotHere)
             }
             SequencerRequest::ReadIndex => self.read_index.add(core, Reader::Client(ticket)),
             SequencerRequest::KeepAlive(lease) => {
-                self.ask_leader(Recipient::Client(ticket), PeerQuery::RenewLease(lease));
+                self.query_leader(Recipient::Client(ticket), PeerQuery::RenewLease(lease));
             }
             SequencerRequest::TimeToLive { lease, with_keys } => {
-                let question = PeerQuery::LeaseTimeToLive { lease, with_keys };
-                self.ask_leader(Recipient::Client(ticket), question);
+                let peer_query = PeerQuery::LeaseTimeToLive { lease, with_keys };
+                self.query_leader(Recipient::Client(ticket), peer_query);
             }
-            SequencerRequest::Leases => self.leases.ask_for_ids(ticket),
+            SequencerRequest::Leases => self.leases.request_ids(ticket),
             // The checks of a change need the current members.
             SequencerRequest::ChangeMembers(_) if core.is_installing() => {
-                core.refuse(ticket, Refusal::NotHere)
+                core.reject(ticket, Rejection::NotHere)
             }
             SequencerRequest::ChangeMembers(change) => {
                 self.membership.change(core, change, Waiter::Client(ticket))
@@ -314,14 +314,14 @@ impl Node {
                 let tickets = BTreeSet::from_iter(tickets);
                 self.leader_queries.abandon(|of| tickets.contains(&of));
                 for (withdrawn, _) in core.requests.withdraw(|of| tickets.contains(&of)) {
-                    core.refuse(withdrawn, Refusal::NotProposed);
+                    core.reject(withdrawn, Rejection::NotProposed);
                 }
                 core.reply(ticket, Reply::Done);
             }
             SequencerRequest::Promote { learner, token } => {
-                self.ask_leader(Recipient::Client(ticket), PeerQuery::Promote { member: learner, token });
+                self.query_leader(Recipient::Client(ticket), PeerQuery::Promote { member: learner, token });
             }
-            SequencerRequest::MoveLeader(to) => self.hand_over.move_leader(core, ticket, to),
+            SequencerRequest::MoveLeader(to) => self.transfer.move_leader(core, ticket, to),
             SequencerRequest::Defragment => {
                 core.report(Report::Defragmenting);
                 self.storage.defragment(ticket, now);
@@ -343,7 +343,7 @@ impl Node {
     ///
     /// # Errors
     /// Returns an error if the message was not accepted.
-    pub fn handle_message(&mut self, message: Message) -> Result<(), MessageRefused> {
+    pub fn handle_message(&mut self, message: Message) -> Result<(), MessageRejected> {
         let core = &mut self.core;
         #[cfg(any(test, feature = "testing"))]
         core.message_log.note_received(&message);
@@ -356,22 +356,22 @@ impl Node {
             && message.term != Term(0)
             && core.applier.removed_members().ids.contains(&message.from.0)
         {
-            return Err(MessageRefused::UnknownSender);
+            return Err(MessageRejected::UnknownSender);
         }
-        let Some(message) = self.storage.take(core, &mut self.hand_over, message) else { return Ok(()) };
+        let Some(message) = self.storage.take(core, &mut self.transfer, message) else { return Ok(()) };
         let Message { from, kind, commit: acknowledged, .. } = message;
         self.membership.see_message(core, &message);
         let taken = match kind {
-            MessageKind::TimeoutNow => self.hand_over.take_over(core, message),
+            MessageKind::TimeoutNow => self.transfer.take_over(core, message),
             _ => core.raft.handle_message(from, message),
         };
-        if taken == Err(MessageRefused::SoleVoter) {
+        if taken == Err(MessageRejected::SoleVoter) {
             self.foreign_leader.ignored(core, from, kind);
         }
         // Only a loss of data causes this, and never the order of events. An entry that a leader counts for
         // this member was acknowledged in the leader's own term, when it was on disk, and in that term no
         // other member makes this one drop it. In a later term the message is not accepted.
-        if taken == Err(MessageRefused::LogLost) {
+        if taken == Err(MessageRejected::LogLost) {
             core.fatal_error = Some(FatalError::LogLost { acknowledged, last: core.raft.last_index() });
         }
         taken
@@ -387,7 +387,7 @@ impl Node {
         message: Message,
         bytes: u64,
         now: Monotonic,
-    ) -> Result<(), MessageRefused> {
+    ) -> Result<(), MessageRejected> {
         self.core.now = now;
         self.handle_message(message)?;
         if self.core.is_installing() {
@@ -398,19 +398,19 @@ impl Node {
 
     /// Answers another member. Returns `None` if the answer follows later as an [`Effect::Answer`] that names
     /// `request`. `signed_for` is the user of the signed token that came with the question.
-    pub fn answer_member(
+    pub fn respond_to_member(
         &mut self,
         request: PeerRequest,
-        question: &PeerQuery,
+        query: &PeerQuery,
         signed_for: Option<&str>,
         now: Monotonic,
-    ) -> Option<Answer> {
+    ) -> Option<PeerResponse> {
         self.core.now = now;
         let core = &mut self.core;
-        match question {
+        match query {
             PeerQuery::Promote { member, token } => {
                 if !core.leads() || !self.tokens.is_admin(core, signed_for, token) {
-                    return Some(Answer::InternalError);
+                    return Some(PeerResponse::InternalError);
                 }
                 self.membership.promote(core, *member, Waiter::Member(request));
             }
@@ -419,26 +419,26 @@ impl Node {
                 if self.leases.deadlines.is_none() || core.members().len() == 1 {
                     return Some(leader_queries::not_primary());
                 }
-                self.ask_leader(Recipient::Member(request), question.clone());
+                self.query_leader(Recipient::Member(request), query.clone());
             }
             // A leader raises the alarm CORRUPT for a hash that differs, and skips a member that gives none.
             PeerQuery::HashKv { .. } if core.is_shadow() => {
-                return Some(Answer::Failed {
+                return Some(PeerResponse::Failed {
                     status: 400,
                     text: "etchd: a shadow shows no hash".to_owned(),
                 });
             }
             PeerQuery::HashKv { .. } if core.is_installing() => return Some(hashes::outdated()),
-            PeerQuery::HashKv { revision } => self.hashes.ask(Requester::Member(request), *revision),
+            PeerQuery::HashKv { revision } => self.hashes.send_request(Requester::Member(request), *revision),
             // Its list may be from the cluster's past, and a corrupt peer would take it for an intact member.
             PeerQuery::Members if core.raft.repair().is_some() => {
-                return Some(Answer::Failed {
+                return Some(PeerResponse::Failed {
                     status: 503,
                     text: "etchd: the member is being repaired".to_owned(),
                 });
             }
             PeerQuery::Clock | PeerQuery::Members | PeerQuery::Versions | PeerQuery::IsDowngradeEnabled => {
-                return Some(leader_queries::answer_at_once(core, question));
+                return Some(leader_queries::immediate_response(core, query));
             }
         }
         None
@@ -449,30 +449,30 @@ impl Node {
         self.core.now = now;
         let core = &mut self.core;
         match event {
-            Event::Answered { asker: QueryOrigin::Client(number), answer, .. } => {
-                self.leader_queries.handle_answer(core, &mut self.read_index, number, answer);
+            Event::Responded { requester: QueryOrigin::Client(number), response, .. } => {
+                self.leader_queries.handle_response(core, &mut self.read_index, number, response);
             }
-            Event::Answered { asker: QueryOrigin::Version, member, answer } => {
-                if let Some(version) = answer.ok().and_then(|answer| answer.server_version()) {
+            Event::Responded { requester: QueryOrigin::Version, member, response } => {
+                if let Some(version) = response.ok().and_then(|response| response.server_version()) {
                     self.versions.handle_version(core, member, &version);
                 }
             }
-            Event::Answered { asker: QueryOrigin::Comparison, member, answer } => {
-                self.corruption.handle_hash(core, &mut self.read_index, member, answer.ok().as_ref());
+            Event::Responded { requester: QueryOrigin::Comparison, member, response } => {
+                self.corruption.handle_hash(core, &mut self.read_index, member, response.ok().as_ref());
                 self.publish_if(Startup::DataCompared);
             }
-            Event::Answered { asker: QueryOrigin::Shadow, member, answer } => {
+            Event::Responded { requester: QueryOrigin::Shadow, member, response } => {
                 let shadow = self.shadow.as_mut().expect("it has asked");
-                shadow.handle_hash(core, member, answer.ok().as_ref());
+                shadow.handle_hash(core, member, response.ok().as_ref());
             }
-            Event::Answered { asker: QueryOrigin::ShadowList, member, answer } => {
+            Event::Responded { requester: QueryOrigin::ShadowList, member, response } => {
                 let cluster = self.storage.identity().cluster_id;
                 let shadow = self.shadow.as_mut().expect("it has asked");
-                shadow.handle_list(core, member, answer.ok().and_then(|answer| answer.members(cluster)));
+                shadow.handle_list(core, member, response.ok().and_then(|response| response.members(cluster)));
             }
-            Event::Answered { asker: QueryOrigin::ListCheck, member, answer } => {
+            Event::Responded { requester: QueryOrigin::ListCheck, member, response } => {
                 let cluster = self.storage.identity().cluster_id;
-                self.list_check.handle_list(member, answer.ok().and_then(|answer| answer.members(cluster)));
+                self.list_check.handle_list(member, response.ok().and_then(|response| response.members(cluster)));
             }
             Event::Connected(connected) => {
                 core.connected = connected;
@@ -488,10 +488,10 @@ impl Node {
                 let of_release = voters.iter().filter(|(_, traits)| traits.is_same_release);
                 core.voters_of_release = of_release.map(|(id, _)| *id).collect();
                 let avoiders = voters.into_iter().filter(|(_, traits)| traits.avoids_leading);
-                self.hand_over.avoiders = avoiders.map(|(id, _)| id).collect();
+                self.transfer.avoiders = avoiders.map(|(id, _)| id).collect();
             }
             Event::UnknownPeer(peer) => core.raft.handle_unknown_peer(peer),
-            Event::ForwardingRoom(bytes) => core.raft.set_forwarding_room(bytes),
+            Event::ForwardingBudget(bytes) => core.raft.set_forwarding_budget(bytes),
             Event::Unreachable(member) => core.raft.handle_unreachable(member),
             // If most members seem to be gone at once, their proxies may be restarting. Nobody could be
             // elected meanwhile anyway.
@@ -500,7 +500,7 @@ impl Node {
             Event::SnapshotSent { member, has_arrived } => {
                 core.raft.handle_snapshot_sent(member, has_arrived)
             }
-            Event::SnapshotRefused(index) => self.storage.refused_snapshot = index,
+            Event::SnapshotRejected(index) => self.storage.rejected_snapshot = index,
             Event::WalReplaced(writer) => self.installer.wal_replaced(core, &mut self.storage, *writer),
             Event::SnapshotLoaded(state) => self.installer.loaded(core, &mut self.storage, state),
             Event::FileCorrupt(file, reason) => self.storage.file_corrupt(core, file, reason),
@@ -510,7 +510,7 @@ impl Node {
             Event::ApplyTimed(time) => core.counters.apply_times.set_short_apply(time),
             Event::Stopping => {
                 core.stop = Stop::Finishing;
-                self.hand_over.begin_stop(core);
+                self.transfer.begin_stop(core);
             }
             Event::Stopped => core.stop = Stop::Done,
         }
@@ -584,7 +584,7 @@ impl Node {
         self.do_what_is_due();
         self.feed_raft();
         self.apply_entries();
-        self.self_repair.turn(&mut self.core, &mut self.hand_over);
+        self.self_repair.turn(&mut self.core, &mut self.transfer);
         if let Some(state) = self.installer.turn(&mut self.core, &self.storage) {
             self.replace_state(*state);
             self.flush();
@@ -602,12 +602,12 @@ impl Node {
         self.reported_alarms.turn(&mut self.core);
         // The results of applying, such as an election or proposals of this member, do not have to wait for
         // another event.
-        self.hand_over.retry_take_over(&mut self.core);
+        self.transfer.retry_take_over(&mut self.core);
         self.feed_raft();
         while let Some(readers) = self.read_index.take_applied(self.core.applied) {
-            readers.for_each(|reader| self.answer_read(reader));
+            readers.for_each(|reader| self.respond_to_read(reader));
         }
-        let questions_wait = self.turn_leader_queries();
+        let queries_wait = self.turn_leader_queries();
         // This comes before the replies are sent, because some of them wait for a checkpoint.
         self.storage.turn_checkpoints(&mut self.core);
         self.flush();
@@ -617,14 +617,14 @@ impl Node {
             self.flush();
         }
         self.may_apply()
-            || self.storage.has_news_for_held(&self.core)
+            || self.storage.has_updates_for_held(&self.core)
             || self.core.raft.is_busy()
             || self.read_index.is_round_due(&self.core)
             || self.core.requests.may_propose()
                 && group_commit::waits_until(&self.core, self.storage.log.writing_since()).is_none()
             || self.reported_alarms.is_measuring()
             || lists_wait
-            || questions_wait
+            || queries_wait
     }
 
     /// The time at which [`Node::turn`] has to be called if nothing else happens.
@@ -643,7 +643,7 @@ impl Node {
             membership,
             list_check,
             foreign_leader,
-            hand_over,
+            transfer,
             versions,
             corruption,
             self_repair,
@@ -665,7 +665,7 @@ impl Node {
             data_age.next_timeout(core),
             leases.next_timeout(core),
             leader_queries.next_timeout(),
-            hand_over.next_timeout(),
+            transfer.next_timeout(),
             tokens.next_timeout(),
             installer.next_timeout(core),
             foreign_leader.next_timeout(),
@@ -723,7 +723,7 @@ impl Node {
             memory: self.storage.permanent_memory(),
             spare_memory: self.storage.spare_memory(),
             full_memory: self.storage.memory_shortage(),
-            room_for_requests: self.storage.room_for_requests(),
+            request_budget: self.storage.request_budget(),
             local_read_ok: core.raft.reads_locally(),
             tokens: self.tokens.table().clone(),
             alarms: core.applier.alarms().clone(),
@@ -799,8 +799,8 @@ impl Node {
         core.fetch(work, &mut self.cleaning_wait);
         match found {
             Some((Requester::Member(request), found)) => {
-                let answer = hashes::answer(found, core.applier.store().revision());
-                core.effects.push_back(Effect::Answer(request, answer));
+                let response = hashes::response_of(found, core.applier.store().revision());
+                core.effects.push_back(Effect::Response(request, response));
             }
             Some((Requester::Comparison, Err(_))) => self.corruption.give_up(),
             Some((Requester::Comparison, Ok(hash))) => {
@@ -828,7 +828,7 @@ impl Node {
         let is_writing = self.shadow.as_ref().is_some_and(|shadow| shadow.is_writing());
         let has_work = !self.core.requests.is_empty() || self.apply.is_running() || is_writing;
         !has_work
-            && !self.hand_over.delays_stop(&self.core, now)
+            && !self.transfer.delays_stop(&self.core, now)
             && (self.core.is_installing() || !self.storage.checkpoints.delays_stop())
     }
 
@@ -871,12 +871,12 @@ impl Node {
         self.tokens.turn(core);
         self.foreign_leader.turn(core);
         self.storage.log.turn(core);
-        self.storage.release_held(core, &mut self.hand_over);
+        self.storage.release_held(core, &mut self.transfer);
         if self.raft_clock.turn(core) {
-            self.hand_over.tick(core, self.storage.memory.is_exhausted());
+            self.transfer.tick(core, self.storage.memory.is_exhausted());
         }
         core.raft.resume();
-        self.give_up_requests(self.core.now, Core::refuse);
+        self.give_up_requests(self.core.now, Core::reject);
         if self.core.stop == Stop::Finishing
             && (!leader_transfer::may_commit(&self.core) || self.core.is_installing())
         {
@@ -888,12 +888,12 @@ impl Node {
             self.do_what_needs_state();
         }
         let core = &mut self.core;
-        self.hand_over.end_calls(core, core.now);
+        self.transfer.end_calls(core, core.now);
         let late = self.read_index.turn(core, self.storage.log.writing_since());
-        self.give_up_reads(late, Core::refuse);
+        self.give_up_reads(late, Core::reject);
         if self.storage.has_stopped_applying(&self.core) && !self.core.is_installing() {
             let readers = self.read_index.take_all();
-            self.give_up_reads(readers, |core, ticket, _| core.refuse(ticket, Refusal::NotHere));
+            self.give_up_reads(readers, |core, ticket, _| core.reject(ticket, Rejection::NotHere));
         }
     }
 
@@ -912,11 +912,11 @@ impl Node {
         if !self.membership.has_pending_change()
             && let Some(until) = self.core.take_lost_until()
         {
-            self.give_up_requests(until, Core::refuse);
+            self.give_up_requests(until, Core::reject);
         }
         let core = &mut self.core;
-        self.membership.turn(core, &mut self.hand_over);
-        self.membership.ask_for_vote(core, &mut self.read_index, self.storage.is_unfit_to_vote(core));
+        self.membership.turn(core, &mut self.transfer);
+        self.membership.request_promotion(core, &mut self.read_index, self.storage.is_ineligible_to_vote(core));
         self.versions.turn(core);
         self.corruption.turn(core, &mut self.hashes);
         if let Some(shadow) = &mut self.shadow {
@@ -973,12 +973,12 @@ impl Node {
         if leader.is_some() {
             self.read_index.leader_found(core);
         }
-        self.hand_over.leader_changed(leader.is_some(), core.now);
+        self.transfer.leader_changed(leader.is_some(), core.now);
         let late = self.read_index.turn(core, self.storage.log.writing_since());
-        self.give_up_reads(late, Core::refuse);
+        self.give_up_reads(late, Core::reject);
         self.leader_queries.leader_changed(&mut self.core);
         for (ticket, lease) in self.leases.leader_changed(&self.core) {
-            self.ask_leader(Recipient::Client(ticket), PeerQuery::RenewLease(lease));
+            self.query_leader(Recipient::Client(ticket), PeerQuery::RenewLease(lease));
         }
     }
 
@@ -997,7 +997,7 @@ impl Node {
             && let Some((waiter, _)) = core.requests.take_late(core.now + core.request_timeout())
         {
             if let Waiter::Client(ticket) | Waiter::ClientAfterCleaning(ticket) = waiter {
-                core.refuse(ticket, Refusal::NoSpace);
+                core.reject(ticket, Rejection::NoSpace);
             }
         }
     }
@@ -1018,7 +1018,7 @@ impl Node {
             membership: _,
             list_check,
             foreign_leader: _,
-            hand_over: _,
+            transfer: _,
             versions: _,
             corruption: _,
             self_repair: _,
@@ -1052,12 +1052,12 @@ impl Node {
 
     /// Gives up all requests and reads, because the server stops.
     fn give_up_all(&mut self) {
-        let refuse = |core: &mut Core, ticket, _| core.refuse(ticket, Refusal::Stopped);
+        let reject = |core: &mut Core, ticket, _| core.reject(ticket, Rejection::Stopped);
         let until = self.core.now + self.core.request_timeout();
-        self.give_up_requests(until, refuse);
-        self.hand_over.end_calls(&mut self.core, until);
+        self.give_up_requests(until, reject);
+        self.transfer.end_calls(&mut self.core, until);
         let readers = self.read_index.take_all();
-        self.give_up_reads(readers, refuse);
+        self.give_up_reads(readers, reject);
     }
 
     /// Returns true if another turn has to follow at once.
@@ -1066,12 +1066,12 @@ impl Node {
         leader_queries.turn(core, leases, read_index, membership)
     }
 
-    fn ask_leader(&mut self, recipient: Recipient, question: PeerQuery) {
+    fn query_leader(&mut self, recipient: Recipient, query: PeerQuery) {
         let Node { core, leader_queries, leases, read_index, membership, .. } = self;
-        if let PeerQuery::RenewLease(id) = question {
+        if let PeerQuery::RenewLease(id) = query {
             leases.keepalive_came(core, id);
         }
-        leader_queries.ask(core, leases, read_index, membership, recipient, question);
+        leader_queries.send_request(core, leases, read_index, membership, recipient, query);
     }
 
     /// True if a slice of applying would find work.
@@ -1126,7 +1126,7 @@ impl Node {
         core.raft.handle_applied(index);
         core.is_view_outdated = true;
         match &mut outcome {
-            Outcome::Auth { answer, .. } => self.tokens.auth_applied(core, index, answer),
+            Outcome::Auth { response: reply, .. } => self.tokens.auth_applied(core, index, reply),
             Outcome::LeaseGrant { id, ttl, .. } => self.leases.granted(core, *id, *ttl),
             Outcome::LeaseRevoke { id, .. } => self.leases.revoked(core, *id),
             Outcome::Alarms(_) => {
@@ -1172,17 +1172,17 @@ impl Node {
                 Outcome::Compaction { .. } => self.storage.wait_for_cleaning(core, ticket, outcome),
                 other => core.reply(ticket, Reply::Applied(other)),
             },
-            Waiter::Member(request) => membership::answer_promotion(core, request, &outcome),
+            Waiter::Member(request) => membership::respond_to_promotion(core, request, &outcome),
             Waiter::ForwardedChange => {}
             Waiter::NoSpaceAlarm => self.storage.quota.alarm_raised(core),
-            Waiter::Vote => self.membership.vote_refused(core),
+            Waiter::Vote => self.membership.vote_rejected(core),
             Waiter::AutoCompaction(revision, since) => {
                 self.auto_compactor.ended(core, revision, since, &outcome);
             }
             Waiter::FormerMemberRemoved => self.publish_if(Startup::RemovingFormerMembers),
             // A later leader has appended the entry, after it had set the deadline from the old checkpoint.
             Waiter::KeepAlive(recipient, lease, term) if term != core.applied_term => {
-                self.ask_leader(recipient, PeerQuery::RenewLease(lease));
+                self.query_leader(recipient, PeerQuery::RenewLease(lease));
             }
             Waiter::KeepAlive(recipient, lease, _) => leader_queries::renewed(core, recipient, lease),
             Waiter::Published => {
@@ -1197,18 +1197,18 @@ impl Node {
 
     /// Gives up the requests whose time ends at `until` or earlier. `refuse` gets those for which nothing was
     /// done.
-    fn give_up_requests(&mut self, until: Monotonic, mut refuse: impl FnMut(&mut Core, Ticket, Refusal)) {
+    fn give_up_requests(&mut self, until: Monotonic, mut reject: impl FnMut(&mut Core, Ticket, Rejection)) {
         while let Some((waiter, is_withdrawn)) = self.core.requests.take_late(until) {
             let core = &mut self.core;
             match waiter {
-                Waiter::Client(ticket) if is_withdrawn => refuse(core, ticket, Refusal::NotProposed),
+                Waiter::Client(ticket) if is_withdrawn => reject(core, ticket, Rejection::NotProposed),
                 Waiter::Client(ticket) | Waiter::ClientAfterCleaning(ticket) => {
-                    let refusal = if is_withdrawn { Refusal::NotProposed } else { core.timeout_refusal() };
-                    core.refuse(ticket, refusal);
+                    let rejection = if is_withdrawn { Rejection::NotProposed } else { core.timeout_rejection() };
+                    core.reject(ticket, rejection);
                 }
                 Waiter::KeepAlive(recipient, lease, _) => {
-                    let reply = Reply::Refused(core.timeout_refusal());
-                    leader_queries::tell(core, recipient, &PeerQuery::RenewLease(lease), reply);
+                    let reply = Reply::Rejected(core.timeout_rejection());
+                    leader_queries::notify(core, recipient, &PeerQuery::RenewLease(lease), reply);
                 }
                 // All entries of this member about itself are proposed again, as in etcd.
                 Waiter::Published => {
@@ -1221,27 +1221,27 @@ impl Node {
                 Waiter::FormerMemberRemoved => unreachable!("a member that goes on alone waits for no other"),
                 Waiter::Member(request) => {
                     let text = status::TIMEOUT.message.into_owned();
-                    let answer = Answer::Failed { status: 408, text };
-                    core.effects.push_back(Effect::Answer(request, answer));
+                    let response = PeerResponse::Failed { status: 408, text };
+                    core.effects.push_back(Effect::Response(request, response));
                 }
                 Waiter::NoSpaceAlarm => {
                     core.counters.proposals_failed += 1;
                     self.storage.quota.alarm_raised(core);
                 }
-                Waiter::Vote => self.membership.vote_refused(core),
+                Waiter::Vote => self.membership.vote_rejected(core),
             }
         }
     }
 
     /// Answers a linearizable read whose index was applied. The client reads the view that is published
     /// before the reply is sent.
-    fn answer_read(&mut self, reader: Reader) {
+    fn respond_to_read(&mut self, reader: Reader) {
         let core = &mut self.core;
         match reader {
             Reader::Client(ticket) => core.reply(ticket, Reply::ReadIndex),
-            Reader::Comparison => self.corruption.judge(core),
-            Reader::ListCheck(asked) => self.list_check.read_ended(Some(asked)),
-            Reader::Age(asked) => self.data_age.answered(core, Some(asked)),
+            Reader::Comparison => self.corruption.evaluate(core),
+            Reader::ListCheck(requested) => self.list_check.read_ended(Some(requested)),
+            Reader::Age(requested) => self.data_age.note_response(core, Some(requested)),
             Reader::Learner => {
                 let own = core.own_id();
                 self.membership.promote(core, own, Waiter::Vote);
@@ -1249,15 +1249,15 @@ impl Node {
         }
     }
 
-    fn give_up_reads(&mut self, readers: Vec<Reader>, mut refuse: impl FnMut(&mut Core, Ticket, Refusal)) {
+    fn give_up_reads(&mut self, readers: Vec<Reader>, mut reject: impl FnMut(&mut Core, Ticket, Rejection)) {
         let core = &mut self.core;
         for reader in readers {
             match reader {
-                Reader::Client(ticket) => refuse(core, ticket, Refusal::TimedOut),
+                Reader::Client(ticket) => reject(core, ticket, Rejection::TimedOut),
                 Reader::Comparison => self.corruption.give_up(),
                 Reader::ListCheck(_) => self.list_check.read_ended(None),
-                Reader::Age(_) => self.data_age.answered(core, None),
-                Reader::Learner => self.membership.vote_refused(core),
+                Reader::Age(_) => self.data_age.note_response(core, None),
+                Reader::Learner => self.membership.vote_rejected(core),
             }
         }
     }

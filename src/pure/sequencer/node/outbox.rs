@@ -24,7 +24,7 @@ pub(super) struct Outbox {
 impl Outbox {
     /// Sends a message as soon as `after` is on disk.
     pub(super) fn send(&mut self, core: &mut Core, message: Message, after: Option<Ticket>) {
-        if self.answers_only_a_commit(&message, core.raft.committed()) {
+        if self.acknowledges_only_a_commit(&message, core.raft.committed()) {
             return;
         }
         match after.filter(|after| *after > self.persisted && !core.bugs().sends_early) {
@@ -36,7 +36,7 @@ impl Outbox {
     /// True for an acknowledgement that repeats the last one because the leader has announced a commit. It
     /// would wake the leader for nothing. A leader that lacks the last one asks again after its next
     /// heartbeat, without a new commit, and gets an answer.
-    fn answers_only_a_commit(&mut self, message: &Message, committed: LogIndex) -> bool {
+    fn acknowledges_only_a_commit(&mut self, message: &Message, committed: LogIndex) -> bool {
         let has_committed = std::mem::replace(&mut self.committed, committed) < committed;
         if message.kind != MessageKind::AppendResponse {
             return false;

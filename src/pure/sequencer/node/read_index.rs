@@ -208,8 +208,8 @@ impl ReadIndex {
     /// Removes and returns all readers, which have to be given up.
     pub(super) fn take_all(&mut self) -> Vec<Reader> {
         let known = self.known.drain(..).flat_map(|(_, readers)| readers);
-        let asked = self.rounds.drain(..).flat_map(|round| round.readers);
-        self.waiting.drain(..).chain(known).chain(asked).map(|(_, reader)| reader).collect()
+        let requested = self.rounds.drain(..).flat_map(|round| round.readers);
+        self.waiting.drain(..).chain(known).chain(requested).map(|(_, reader)| reader).collect()
     }
 
     /// Notes that a keepalive has arrived.

@@ -6,8 +6,8 @@
 
 use super::core::Core;
 use super::fatal_error::FatalError;
-use super::leader_transfer::HandOver;
-use super::reports::{HandOverReason, Report};
+use super::leader_transfer::LeaderTransfer;
+use super::reports::{TransferReason, Report};
 use etchd_consensus::repair::{RepairMarker, RepairStage};
 use etchd_consensus::wal::Identity;
 use etchd_state::apply::alarms::kind;
@@ -28,18 +28,18 @@ impl SelfRepair {
     }
 
     #[inline]
-    pub(super) fn turn(&mut self, core: &mut Core, hand_over: &mut HandOver) {
+    pub(super) fn turn(&mut self, core: &mut Core, transfer: &mut LeaderTransfer) {
         if core.found_corruption.is_some() {
-            self.stop(core, hand_over);
+            self.stop(core, transfer);
         } else if core.repair.is_some() && !self.is_writing {
             self.update_marker(core);
         }
     }
 
     #[cold]
-    fn stop(&mut self, core: &mut Core, hand_over: &mut HandOver) {
+    fn stop(&mut self, core: &mut Core, transfer: &mut LeaderTransfer) {
         if self.stops_at.is_none() {
-            hand_over.begin(core, HandOverReason::Corruption);
+            transfer.begin(core, TransferReason::Corruption);
         }
         let at = *self.stops_at.get_or_insert(core.now + core.config.election_timeout);
         // The successor may need this member's vote.

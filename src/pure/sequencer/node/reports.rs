@@ -59,11 +59,11 @@ pub enum Report {
         term: Term,
     },
     /// This leader begins to hand the leadership over.
-    HandOver {
+    LeaderTransfer {
         /// The successor.
         to: MemberId,
         /// Why it does so.
-        reason: HandOverReason,
+        reason: TransferReason,
     },
     /// A member joined the cluster.
     MemberAdded(Member),
@@ -77,7 +77,7 @@ pub enum Report {
     /// behind.
     OtherList {
         /// A member that has another list.
-        teller: MemberId,
+        reporter: MemberId,
         /// The member about which the lists differ.
         member: MemberId,
     },
@@ -159,7 +159,7 @@ pub enum Report {
         is_alone: bool,
     },
     /// There is room on the disk again.
-    DiskHasRoom,
+    DiskHasSpace,
     /// Older records lie in mapped files from now on.
     ReadsFromDisk {
         /// The bytes of all records.
@@ -205,7 +205,7 @@ pub enum Report {
         left: u64,
     },
     /// There is enough memory again.
-    MemoryHasRoom,
+    MemoryHasSpace,
     /// The data is larger than the quota of this member, which has no vote and goes on.
     LearnerOverQuota {
         /// Bytes of all records.
@@ -237,7 +237,7 @@ pub enum Report {
 
 /// Why a leader hands the leadership over.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum HandOverReason {
+pub enum TransferReason {
     /// An operator has called MoveLeader.
     Operator,
     /// It is about to stop.
@@ -249,7 +249,7 @@ pub enum HandOverReason {
     /// Its memory has no room for the next entry, or for the proposals of another member.
     Memory {
         /// That member, which would have refused its clients if it had no room.
-        has_room: Option<MemberId>,
+        has_space: Option<MemberId>,
     },
     /// It has found its data corrupt.
     Corruption,

@@ -143,16 +143,16 @@ impl SettingsChange {
             ref access_log_keys,
             greedy_percent,
         } = *message;
-        let refused = |text: String| Status::with(Code::InvalidArgument, format!("etchd: {text}"));
+        let rejected = |text: String| Status::with(Code::InvalidArgument, format!("etchd: {text}"));
         let level = LogLevel::ALL.into_iter().find(|(_, name)| name == log_level).map(|(level, _)| level);
         if level.is_none() && !log_level.is_empty() {
-            return Err(refused(format!(
+            return Err(rejected(format!(
                 "unrecognized level: {log_level:?} (expected debug, info, warn, error or fatal)"
             )));
         }
         let keys = AccessLogSettings::KEYS.iter().position(|word| word == access_log_keys);
         if keys.is_none() && !access_log_keys.is_empty() {
-            return Err(refused(format!(
+            return Err(rejected(format!(
                 "the access log's key mode must be `prefix` or `whole`, not {access_log_keys:?}"
             )));
         }
@@ -171,7 +171,7 @@ impl SettingsChange {
             (0, 1..) => Some(AutoCompaction::Revisions(compaction_revisions)),
             _ => {
                 let text = "auto-compaction retention must be either a duration or a number of revisions";
-                return Err(refused(text.to_owned()));
+                return Err(rejected(text.to_owned()));
             }
         };
         Ok(SettingsChange {
@@ -289,7 +289,7 @@ mod tests {
     }
 
     #[test]
-    fn nonsense_is_refused() {
+    fn nonsense_is_rejected() {
         let loud = SettingsMessage { log_level: "loud".to_owned(), ..SettingsMessage::default() };
         let both =
             SettingsMessage { compaction_period: 1, compaction_revisions: 1, ..SettingsMessage::default() };

@@ -67,7 +67,7 @@ enum Present {
     Paused(Monotonic, Monotonic),
     Hashing,
     Hashed(Own),
-    Asked,
+    Requested,
 }
 
 /// A comparison whose questions are under way.
@@ -78,7 +78,7 @@ struct Running {
     spared: Vec<MemberId>,
     awaited: usize,
     /// The hashes that can be compared with the own one.
-    answers: Vec<(MemberId, u32)>,
+    responses: Vec<(MemberId, u32)>,
     /// The highest revision that a voter had when it answered.
     present: Revision,
     lists: Vec<(MemberId, Vec<Member>)>,
@@ -92,7 +92,7 @@ impl Running {
     /// What is known now. Only a shadow that is behind, or has other members, can still get a better result.
     fn finding(&self, core: &Core) -> Finding {
         let has_other_list = |(_, list): &&(MemberId, Vec<Member>)| !are_same_members(list, core.members());
-        match (judge(self.own, &self.answers), self.lists.iter().find(has_other_list)) {
+        match (classify(self.own, &self.responses), self.lists.iter().find(has_other_list)) {
             (Finding::Equal { .. }, _) if self.is_outdated => Finding::Unknown,
             (Finding::Equal { .. }, _) if core.applier.store().revision() < self.present => {
                 Finding::Behind { revision: self.present }
@@ -148,7 +148,7 @@ impl Shadow {
     pub(super) fn next_timeout(&self, core: &Core) -> Option<Monotonic> {
         let present = match self.present {
             Present::Paused(_, at) | Present::Hashed(Own { due: at, .. }) => Some(at),
-            Present::Hashing | Present::Asked => None,
+            Present::Hashing | Present::Requested => None,
         };
         let comparison = [present, self.compactions.first().map(|own| own.due)].into_iter().flatten().min();
         let comparison = if self.running.is_none() && core.is_shadow() { comparison } else { None };
@@ -173,13 +173,13 @@ impl Shadow {
         match self.present {
             Present::Paused(_, at) if at <= core.now && core.is_ready() => {
                 self.present = Present::Hashing;
-                hashes.ask(Requester::Shadow, 0);
+                hashes.send_request(Requester::Shadow, 0);
             }
             Present::Paused(ended, at) if at <= core.now => {
                 self.present = Present::Paused(ended, core.now + self.config.delay);
             }
             Present::Hashed(own) if own.due <= core.now => {
-                self.present = Present::Asked;
+                self.present = Present::Requested;
                 return self.compare(core, own, true);
             }
             _ => {}
@@ -239,34 +239,34 @@ impl Shadow {
             let chosen = followers[(made % followers.len() as u64) as usize];
             (voters, spared) = voters.into_iter().partition(|id| *id == chosen);
         }
-        let (answers, lists) = (Vec::new(), Vec::new());
+        let (responses, lists) = (Vec::new(), Vec::new());
         self.running = Some(Running {
             own,
             is_of_present,
             spared,
             awaited: 0,
-            answers,
+            responses,
             present: 0,
             lists,
             until: None,
             is_outdated: false,
         });
-        self.ask(core, voters);
+        self.send_request(core, voters);
     }
 
-    fn ask(&mut self, core: &mut Core, voters: Vec<MemberId>) {
+    fn send_request(&mut self, core: &mut Core, voters: Vec<MemberId>) {
         let running = self.running.as_mut().expect("a comparison asks");
-        let revision = asked_revision(running.own.hash);
+        let revision = requested_revision(running.own.hash);
         for member in voters {
-            core.effects.push_back(Effect::Ask {
+            core.effects.push_back(Effect::Query {
                 member,
-                asker: QueryOrigin::Shadow,
-                question: PeerQuery::HashKv { revision },
+                requester: QueryOrigin::Shadow,
+                query: PeerQuery::HashKv { revision },
             });
-            core.effects.push_back(Effect::Ask {
+            core.effects.push_back(Effect::Query {
                 member,
-                asker: QueryOrigin::ShadowList,
-                question: PeerQuery::Members,
+                requester: QueryOrigin::ShadowList,
+                query: PeerQuery::Members,
             });
             running.awaited += 2;
         }
@@ -282,14 +282,14 @@ impl Shadow {
     }
 
     /// Handles the answer of a voter, or the failure to ask it.
-    pub(super) fn handle_hash(&mut self, core: &mut Core, member: MemberId, answer: Option<&Reply>) {
+    pub(super) fn handle_hash(&mut self, core: &mut Core, member: MemberId, response: Option<&Reply>) {
         let running = self.running.as_mut().expect("a comparison has asked");
         let own = running.own.hash;
-        let theirs = answer.and_then(|answer| answer.hash_kv(own.revision)).filter(|(present, theirs)| {
+        let theirs = response.and_then(|response| response.hash_kv(own.revision)).filter(|(present, theirs)| {
             theirs.compact_revision == own.compact_revision
-                && (asked_revision(own) > 0 || *present == own.revision)
+                && (requested_revision(own) > 0 || *present == own.revision)
         });
-        running.answers.extend(theirs.map(|(_, theirs)| (member, theirs.hash)));
+        running.responses.extend(theirs.map(|(_, theirs)| (member, theirs.hash)));
         running.present = running.present.max(theirs.map_or(0, |(present, _)| present));
         running.awaited -= 1;
         self.end_if_decided(core);
@@ -304,7 +304,7 @@ impl Shadow {
             Finding::Different { .. } if !running.spared.is_empty() => {
                 running.until = None;
                 let others = std::mem::take(&mut running.spared);
-                self.ask(core, others);
+                self.send_request(core, others);
             }
             Finding::Behind { .. } | Finding::OtherMembers { .. } if core.now < until => {}
             finding => self.end(core, finding),
@@ -374,7 +374,7 @@ impl Shadow {
             }
             (Present::Paused(ended, _), false, true) => Present::Paused(ended, now + present_interval),
             (Present::Paused(ended, at), false, false) => Present::Paused(ended, at.min(ended + self.pause)),
-            (under_way, false, _) => under_way,
+            (in_flight, false, _) => in_flight,
         };
     }
 
@@ -401,13 +401,13 @@ fn voters(core: &Core) -> impl Iterator<Item = MemberId> {
 
 /// The revision that the voters are asked for. For their compact revision they would answer with the hash
 /// that the compaction has stored, or with an error, so they are asked for the present then.
-fn asked_revision(own: HistoryHash) -> Revision {
+fn requested_revision(own: HistoryHash) -> Revision {
     if own.revision == own.compact_revision { 0 } else { own.revision }
 }
 
-fn judge(own: Own, answers: &[(MemberId, u32)]) -> Finding {
-    let same = answers.iter().filter(|(_, hash)| *hash == own.hash.hash).count();
-    match (same, answers.iter().copied().find(|(_, hash)| *hash != own.hash.hash)) {
+fn classify(own: Own, responses: &[(MemberId, u32)]) -> Finding {
+    let same = responses.iter().filter(|(_, hash)| *hash == own.hash.hash).count();
+    match (same, responses.iter().copied().find(|(_, hash)| *hash != own.hash.hash)) {
         (0, None) => Finding::Unknown,
         (members, None) => Finding::Equal { members },
         (_, Some(_)) if !own.has_keys => Finding::Unknown,

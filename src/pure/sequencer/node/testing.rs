@@ -49,7 +49,7 @@ pub struct Held {
     /// Entries of the log, and requests that wait for memory.
     pub log: u64,
     /// The answer of the entry that is being applied.
-    pub answer: u64,
+    pub response: u64,
 }
 
 impl<'a> Testing<'a> {
@@ -62,7 +62,7 @@ impl<'a> Testing<'a> {
             freed: applier.store().bytes_freed_in_pass(),
             records: applier.store().record_bytes_in_memory() + applier.store().orphans().bytes(false),
             log: self.core.log_bytes() + self.waiting_bytes,
-            answer: applier.answer_bytes() as u64,
+            response: applier.response_bytes() as u64,
         }
     }
 

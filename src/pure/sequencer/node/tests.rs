@@ -14,7 +14,7 @@ use etchd_state::api::requests::{AlarmRequest, Secret};
 use etchd_state::api::requests::{
     CompactionRequest, DeleteRangeRequest, InternalRequest, LeaseGrantRequest, PutRequest,
 };
-use etchd_state::api::responses::AuthAnswer;
+use etchd_state::api::responses::AuthOutcome;
 use etchd_state::api::rpcs::Priority;
 use etchd_state::apply::alarms::action;
 use etchd_stdx::append::PageSource;
@@ -30,12 +30,12 @@ mod lists;
 mod majority;
 mod memory;
 mod policies;
-mod refusals;
-mod room;
+mod rejections;
+mod space;
 mod shadow;
 mod stale;
 mod timeouts;
-mod told;
+mod reports;
 
 const PEER_REQUEST: PeerRequest = PeerRequest { connection: peers::ConnectionId(1), number: 0 };
 const MEMBER: u64 = 7;
@@ -56,9 +56,9 @@ struct NodeFixture {
     seen: Vec<Seen>,
     reports: Vec<Report>,
     /// The answers to other members.
-    answers: Vec<Answer>,
+    responses: Vec<PeerResponse>,
     /// The members that a shadow has asked for a hash, with the revision.
-    asked: Vec<(u64, Revision)>,
+    requested: Vec<(u64, Revision)>,
     /// The members to which keepalives were forwarded.
     renewed_at: Vec<u64>,
     /// `None` for the job that replaces the WAL, and `has_old_state` for those that load a snapshot.
@@ -161,8 +161,8 @@ fn desk_with_raft(
         files: Vec::new(),
         seen: Vec::new(),
         reports: Vec::new(),
-        answers: Vec::new(),
-        asked: Vec::new(),
+        responses: Vec::new(),
+        requested: Vec::new(),
         renewed_at: Vec::new(),
         install_jobs: Vec::new(),
         forwarded: Vec::new(),
@@ -206,19 +206,19 @@ impl NodeFixture {
                 Effect::AcceptSnapshot(_) => self.install_jobs.push(None),
                 Effect::InstallSnapshot { has_old_state } => self.install_jobs.push(Some(has_old_state)),
                 Effect::Free(garbage) => garbage.free(),
-                Effect::Ask { member, question: PeerQuery::RenewLease(_), .. } => {
+                Effect::Query { member, query: PeerQuery::RenewLease(_), .. } => {
                     self.renewed_at.push(member.0)
                 }
-                Effect::Ask {
+                Effect::Query {
                     member,
-                    asker: QueryOrigin::Shadow,
-                    question: PeerQuery::HashKv { revision },
+                    requester: QueryOrigin::Shadow,
+                    query: PeerQuery::HashKv { revision },
                 } => {
-                    self.asked.push((member.0, revision));
+                    self.requested.push((member.0, revision));
                 }
                 // The other members do not answer.
-                Effect::Ask { .. } | Effect::WithdrawQuestions => {}
-                Effect::Answer(_, answer) => self.answers.push(answer),
+                Effect::Query { .. } | Effect::WithdrawQueries => {}
+                Effect::Response(_, response) => self.responses.push(response),
                 Effect::Report(report) => self.reports.push(report),
                 Effect::Replies(replies) => {
                     self.seen.extend(
@@ -266,8 +266,8 @@ impl NodeFixture {
         }
     }
 
-    fn ask(&mut self, request: u64, ask: SequencerRequest) {
-        self.node.handle_ask(ToSequencer { ticket: Ticket { shard: 0, request }, ask }, self.now);
+    fn send_request(&mut self, request: u64, query: SequencerRequest) {
+        self.node.handle_sequencer_request(ToSequencer { ticket: Ticket { shard: 0, request }, request: query }, self.now);
     }
 
     fn proposal(&mut self, operation: Operation) -> Proposal {
@@ -279,7 +279,7 @@ impl NodeFixture {
 
     fn propose(&mut self, request: u64, operation: Operation) {
         let proposal = self.proposal(operation);
-        self.ask(request, SequencerRequest::Propose(proposal));
+        self.send_request(request, SequencerRequest::Propose(proposal));
     }
 
     fn put(&mut self, request: u64, key: &str) {
@@ -323,12 +323,12 @@ impl NodeFixture {
     /// Makes this member the leader with the vote of member 8.
     fn is_elected(&mut self) {
         use MessageKind::{AppendResponse, PreVote, PreVoteResponse, Vote, VoteResponse};
-        for (asked, answer) in [(PreVote, PreVoteResponse), (Vote, VoteResponse)] {
-            while !self.sent.contains(&asked) {
+        for (requested, response) in [(PreVote, PreVoteResponse), (Vote, VoteResponse)] {
+            while !self.sent.contains(&requested) {
                 self.now = self.now + Duration::from_millis(100);
                 self.settle();
             }
-            self.hear(answer);
+            self.hear(response);
         }
         // The new leader proposes entries about itself.
         while self.node.core.raft.match_index(MemberId(8)) != Some(self.node.core.raft.last_index()) {
@@ -371,13 +371,13 @@ fn a_write_that_is_given_up_never_reaches_a_later_leader() {
     desk.put(1, "gone");
     desk.put(2, "waits");
     desk.settle();
-    desk.ask(
+    desk.send_request(
         3,
         SequencerRequest::GiveUp(vec![Ticket { shard: 0, request: 1 }, Ticket { shard: 1, request: 2 }]),
     );
     desk.settle();
     assert_eq!(desk.replies(), [1, 3]);
-    assert!(matches!(desk.reply(1), Reply::Refused(Refusal::NotProposed)));
+    assert!(matches!(desk.reply(1), Reply::Rejected(Rejection::NotProposed)));
     desk.is_elected();
     assert!(matches!(desk.reply(2), Reply::Applied(_)));
     assert_eq!(desk.view().kv.revision(), 2);
@@ -396,7 +396,7 @@ fn the_first_start_has_etcds_entries_term_and_version() {
 }
 
 #[test]
-fn nothing_is_answered_before_it_is_on_disk_and_published() {
+fn nothing_gets_a_response_before_it_is_on_disk_and_published() {
     let mut desk = desk();
     desk.put(1, "a");
     desk.put(2, "b");
@@ -458,15 +458,15 @@ fn short_entries_that_write_long_records_are_applied_over_several_turns() {
     }
     desk.turn();
     desk.complete_write();
-    for answered in [4, 8, 10] {
+    for responded in [4, 8, 10] {
         desk.turn();
-        assert_eq!(desk.replies().len(), answered);
-        assert!(desk.busy || answered == 10, "the next turn follows at once");
+        assert_eq!(desk.replies().len(), responded);
+        assert!(desk.busy || responded == 10, "the next turn follows at once");
     }
 }
 
 #[test]
-fn a_physical_compaction_is_answered_when_its_space_is_back() {
+fn a_physical_compaction_gets_a_response_when_its_space_is_back() {
     let mut desk = desk();
     for n in 0..200 {
         desk.put(n, "a");
@@ -475,8 +475,8 @@ fn a_physical_compaction_is_answered_when_its_space_is_back() {
     let before = desk.node.view().db_bytes_in_use;
     let compaction = Operation::Compaction(CompactionRequest { revision: 201, physical: true });
     let proposal = Proposal { until_clean: true, ..desk.proposal(compaction) };
-    desk.ask(300, SequencerRequest::Propose(proposal));
-    desk.ask(301, SequencerRequest::Defragment);
+    desk.send_request(300, SequencerRequest::Propose(proposal));
+    desk.send_request(301, SequencerRequest::Defragment);
     desk.settle();
     assert!(!desk.replies().contains(&300));
     assert_eq!(desk.view().kv.compact_revision(), 201, "reads below fail at once");
@@ -517,7 +517,7 @@ fn a_physical_compaction_does_not_wait_for_readers() {
     desk.settle();
     let compaction = Operation::Compaction(CompactionRequest { revision: 51, physical: true });
     let proposal = Proposal { until_clean: true, ..desk.proposal(compaction) };
-    desk.ask(300, SequencerRequest::Propose(proposal));
+    desk.send_request(300, SequencerRequest::Propose(proposal));
     desk.settle();
     while desk.node.wants_cleaning(Some(20)) {
         assert!(desk.node.clean(Some(20)), "no pause follows a slice that a client waits for");
@@ -528,11 +528,11 @@ fn a_physical_compaction_does_not_wait_for_readers() {
 }
 
 #[test]
-fn without_room_proposals_are_refused_until_there_is() {
+fn without_space_proposals_are_rejected_until_there_is() {
     let config =
         wal::Config { segment_bytes_first: 64 * 1024, segment_bytes: 64 * 1024, ..wal::Config::standard() };
     let mut desk = desk_with(config);
-    let mut refused = 0;
+    let mut rejected = 0;
     for n in 0..100 {
         let put = PutRequest {
             key: format!("k{n}").into(),
@@ -549,13 +549,13 @@ fn without_room_proposals_are_refused_until_there_is() {
                 break;
             }
         }
-        if let Some(Seen::Reply(ticket, Reply::Refused(Refusal::NoSpace))) = desk.seen.last() {
+        if let Some(Seen::Reply(ticket, Reply::Rejected(Rejection::NoSpace))) = desk.seen.last() {
             assert_eq!(*ticket, n);
-            refused += 1;
+            rejected += 1;
         }
     }
-    assert!(refused > 30, "a segment of 64 KiB holds few batches of a block each");
-    let accepted = 100 - refused;
+    assert!(rejected > 30, "a segment of 64 KiB holds few batches of a block each");
+    let accepted = 100 - rejected;
     assert_eq!(desk.node.view().kv.live_keys(), accepted, "what was accepted is there, reads go on");
     desk.now = desk.now + Duration::from_secs(2);
     desk.settle();
@@ -573,19 +573,19 @@ fn an_expired_lease_is_revoked_and_its_keepalive_waits_for_that() {
     desk.propose(2, Operation::Put(put));
     desk.settle();
     desk.now = desk.now + Duration::from_millis(1_900);
-    desk.ask(3, SequencerRequest::KeepAlive(5));
-    desk.ask(4, SequencerRequest::TimeToLive { lease: 5, with_keys: true });
+    desk.send_request(3, SequencerRequest::KeepAlive(5));
+    desk.send_request(4, SequencerRequest::TimeToLive { lease: 5, with_keys: true });
     desk.settle();
     assert!(matches!(desk.reply(3), Reply::Renewed(2)));
     let left = LeaseLeft { ttl_seconds: 1, granted_ttl_seconds: 2, keys: vec!["a".into()] };
     assert!(matches!(desk.reply(4), Reply::Remaining(Some(of)) if *of == left));
     desk.now = desk.now + Duration::from_millis(2_100);
-    desk.ask(5, SequencerRequest::KeepAlive(5));
+    desk.send_request(5, SequencerRequest::KeepAlive(5));
     assert!(desk.seen.iter().all(|seen| !matches!(seen, Seen::Reply(5, _))));
     desk.settle();
     assert!(matches!(desk.reply(5), Reply::Renewed(0)));
     assert_eq!((desk.view().kv.live_keys(), desk.view().kv.revision()), (0, 3));
-    desk.ask(6, SequencerRequest::KeepAlive(5));
+    desk.send_request(6, SequencerRequest::KeepAlive(5));
     desk.settle();
     assert!(matches!(desk.reply(6), Reply::Renewed(0)));
 }
@@ -604,8 +604,8 @@ fn a_turn_makes_few_long_lists_about_leases_and_a_keepalive_passes_the_others() 
         (|| SequencerRequest::TimeToLive { lease: 1, with_keys: true }, 2),
     ] {
         desk.seen.clear();
-        (1..=9).for_each(|ticket| desk.ask(ticket, list()));
-        desk.ask(0, SequencerRequest::KeepAlive(1));
+        (1..=9).for_each(|ticket| desk.send_request(ticket, list()));
+        desk.send_request(0, SequencerRequest::KeepAlive(1));
         desk.turn();
         assert_eq!(desk.replies(), (0..=in_a_turn).collect::<Vec<_>>());
         desk.settle();
@@ -626,7 +626,7 @@ fn a_keepalive_waits_until_the_noted_time_is_void() {
     desk.settle();
     let left = |desk: &NodeFixture| desk.view().leases.get(5).expect("it lives").remaining_ttl;
     assert_eq!(left(&desk), 6);
-    desk.ask(2, SequencerRequest::KeepAlive(5));
+    desk.send_request(2, SequencerRequest::KeepAlive(5));
     desk.turn();
     assert!(desk.seen.iter().all(|seen| !matches!(seen, Seen::Reply(2, _))), "it is not in the log yet");
     desk.settle();
@@ -635,7 +635,7 @@ fn a_keepalive_waits_until_the_noted_time_is_void() {
 
     desk.now = desk.now + Duration::from_secs(4);
     desk.turn();
-    desk.ask(3, SequencerRequest::KeepAlive(5));
+    desk.send_request(3, SequencerRequest::KeepAlive(5));
     desk.settle();
     assert!(matches!(desk.reply(3), Reply::Renewed(9)));
     assert_eq!(left(&desk), 0, "a time that was on its way into the log is void, too");
@@ -645,7 +645,7 @@ fn a_keepalive_waits_until_the_noted_time_is_void() {
 #[test]
 fn who_leads_no_more_sends_other_members_away() {
     let mut desk = majority::leader();
-    let waits = desk.node.answer_member(PEER_REQUEST, &PeerQuery::RenewLease(5), None, desk.now);
+    let waits = desk.node.respond_to_member(PEER_REQUEST, &PeerQuery::RenewLease(5), None, desk.now);
     assert_eq!(waits, None);
     let heartbeat = Message {
         kind: MessageKind::Heartbeat,
@@ -657,7 +657,7 @@ fn who_leads_no_more_sends_other_members_away() {
     desk.node.handle_message(heartbeat).expect("any sender may lead");
     desk.node.turn(desk.now);
     let mut effects = std::iter::from_fn(|| desk.node.poll_effect());
-    assert!(effects.any(|effect| matches!(effect, Effect::Answer(_, Answer::Failed { status: 400, .. }))));
+    assert!(effects.any(|effect| matches!(effect, Effect::Response(_, PeerResponse::Failed { status: 400, .. }))));
 }
 
 /// A follower may not have applied the grant yet, or know other keys than the leader.
@@ -666,54 +666,54 @@ fn a_follower_passes_on_what_the_leader_knows_of_a_lease() {
     let mut desk = desk_among(&[MEMBER, 8, 9], wal::Config::standard(), |_| {});
     desk.settle();
     desk.is_led_by(8);
-    desk.ask(1, SequencerRequest::TimeToLive { lease: 5, with_keys: true });
+    desk.send_request(1, SequencerRequest::TimeToLive { lease: 5, with_keys: true });
     desk.node.turn(desk.now);
-    let asked = std::iter::from_fn(|| desk.node.poll_effect()).find_map(|effect| match effect {
-        Effect::Ask { member, asker, question } => Some((member, asker, question)),
+    let requested = std::iter::from_fn(|| desk.node.poll_effect()).find_map(|effect| match effect {
+        Effect::Query { member, requester, query } => Some((member, requester, query)),
         _ => None,
     });
-    let (member, asker, question) = asked.expect("the leader is asked");
-    assert_eq!((member, question), (MemberId(8), PeerQuery::LeaseTimeToLive { lease: 5, with_keys: true }));
+    let (member, requester, query) = requested.expect("the leader is asked");
+    assert_eq!((member, query), (MemberId(8), PeerQuery::LeaseTimeToLive { lease: 5, with_keys: true }));
     // This is a LeaseInternalResponse of etcd with an empty header, the id, the TTL, the granted TTL and two
     // keys.
     let body = b"\x0a\x0e\x0a\x00\x10\x05\x18\x2a\x20\x3c\x2a\x01a\x2a\x01b";
-    let answer = Ok(peers::Reply { status: 200, cluster: None, body: Bytes::from_static(body) });
-    desk.node.handle_event(Event::Answered { asker, member, answer }, desk.now);
+    let response = Ok(peers::Reply { status: 200, cluster: None, body: Bytes::from_static(body) });
+    desk.node.handle_event(Event::Responded { requester, member, response }, desk.now);
     desk.settle();
     let left = LeaseLeft { ttl_seconds: 42, granted_ttl_seconds: 60, keys: vec!["a".into(), "b".into()] };
     assert!(matches!(desk.reply(1), Reply::Remaining(Some(of)) if *of == left));
 }
 
 #[test]
-fn questions_to_a_former_leader_are_withdrawn_and_put_to_the_next_one() {
+fn queries_to_a_former_leader_are_withdrawn_and_put_to_the_next_one() {
     let mut desk = desk_among(&[MEMBER, 8, 9], wal::Config::standard(), |_| {});
     desk.settle();
     desk.is_led_by(8);
-    desk.ask(1, SequencerRequest::KeepAlive(5));
+    desk.send_request(1, SequencerRequest::KeepAlive(5));
     let turn = |desk: &mut NodeFixture| {
         desk.node.turn(desk.now);
         std::iter::from_fn(|| desk.node.poll_effect()).collect::<Vec<_>>()
     };
-    let asked = |effects: Vec<Effect>| {
+    let requested = |effects: Vec<Effect>| {
         effects.into_iter().find_map(|effect| match effect {
-            Effect::Ask { member, asker, .. } => Some((member, asker)),
+            Effect::Query { member, requester, .. } => Some((member, requester)),
             _ => None,
         })
     };
-    let (member, asker) = asked(turn(&mut desk)).expect("the leader is asked");
+    let (member, requester) = requested(turn(&mut desk)).expect("the leader is asked");
     let term = Term(desk.node.core.raft.term().0 + 1);
     let (kind, from, to) = (MessageKind::Heartbeat, MemberId(9), MemberId(MEMBER));
     desk.node.handle_message(Message { kind, from, to, term, ..Message::default() }).expect("it may lead");
-    assert!(turn(&mut desk).iter().any(|effect| matches!(effect, Effect::WithdrawQuestions)));
-    desk.node.handle_event(Event::Answered { asker, member, answer: Err(peers::CallFailed::Lost) }, desk.now);
+    assert!(turn(&mut desk).iter().any(|effect| matches!(effect, Effect::WithdrawQueries)));
+    desk.node.handle_event(Event::Responded { requester, member, response: Err(peers::CallFailed::Lost) }, desk.now);
     desk.now = desk.now + Duration::from_millis(50);
-    assert_eq!(asked(turn(&mut desk)), Some((MemberId(9), asker)));
+    assert_eq!(requested(turn(&mut desk)), Some((MemberId(9), requester)));
 
-    desk.ask(2, SequencerRequest::GiveUp(vec![Ticket { shard: 0, request: 1 }]));
-    let answer = Err(peers::CallFailed::Lost);
-    desk.node.handle_event(Event::Answered { asker, member: MemberId(9), answer }, desk.now);
+    desk.send_request(2, SequencerRequest::GiveUp(vec![Ticket { shard: 0, request: 1 }]));
+    let response = Err(peers::CallFailed::Lost);
+    desk.node.handle_event(Event::Responded { requester, member: MemberId(9), response }, desk.now);
     desk.now = desk.now + Duration::from_millis(50);
-    assert_eq!(asked(turn(&mut desk)), None, "the client has gone");
+    assert_eq!(requested(turn(&mut desk)), None, "the client has gone");
 }
 
 /// A client that waits for the full timeout of a request learns nothing more.
@@ -731,7 +731,7 @@ fn what_was_lost_with_a_leader_is_given_up_when_the_next_one_has_settled() {
     assert!(desk.replies().is_empty(), "it may still come from somewhere");
     desk.now = desk.now + Duration::from_millis(200);
     desk.settle();
-    assert!(matches!(desk.reply(1), Reply::Refused(_)));
+    assert!(matches!(desk.reply(1), Reply::Rejected(_)));
 }
 
 /// Removing the leader always changes the leader, and the new one may be slow to commit.
@@ -742,7 +742,7 @@ fn a_membership_change_keeps_its_full_timeout_across_a_leader_change() {
     desk.settle();
     desk.is_led_by(8);
     let (kind, member) = (ConfChangeKind::RemoveNode, MemberId(8));
-    desk.ask(
+    desk.send_request(
         1,
         SequencerRequest::ChangeMembers(ConfChange { id: 77, kind, member, ..ConfChange::default() }),
     );
@@ -754,7 +754,7 @@ fn a_membership_change_keeps_its_full_timeout_across_a_leader_change() {
     assert!(desk.replies().is_empty(), "the new leader can still commit it");
     desk.now = deadline;
     desk.settle();
-    assert!(matches!(desk.reply(1), Reply::Refused(refusal) if refusal.is_loss()));
+    assert!(matches!(desk.reply(1), Reply::Rejected(rejection) if rejection.is_loss()));
 }
 
 /// A member with a faster disk can acknowledge the disarm before this one has applied it.
@@ -766,7 +766,7 @@ fn alarms_apply_to_writes_in_log_order() {
     let alarm = |action| Operation::Alarm(AlarmRequest { action, member_id: 8, alarm: kind::NO_SPACE });
     let put = |desk: &mut NodeFixture, request, cost| {
         let proposal = desk.proposal(Operation::Put(PutRequest { key: "k".into(), ..PutRequest::default() }));
-        desk.ask(request, SequencerRequest::Propose(Proposal { cost, ..proposal }));
+        desk.send_request(request, SequencerRequest::Propose(Proposal { cost, ..proposal }));
     };
     desk.propose(1, alarm(action::ACTIVATE));
     desk.settle();
@@ -814,7 +814,7 @@ fn forwarded_change(change: &ConfChange) -> Message {
 
 /// Without this, members of etcd would have no leader until they notice that theirs has gone.
 #[test]
-fn a_leader_hands_over_before_it_is_removed() {
+fn a_leader_transfers_before_it_is_removed() {
     let change = |id| ConfChange {
         id,
         kind: ConfChangeKind::RemoveNode,
@@ -836,7 +836,7 @@ fn a_leader_hands_over_before_it_is_removed() {
                 // The other member repeats its proposal.
                 (0..2).for_each(|_| desk.node.handle_message(forwarded(77)).expect("it is taken"));
             } else {
-                desk.ask(1, SequencerRequest::ChangeMembers(change(77)));
+                desk.send_request(1, SequencerRequest::ChangeMembers(change(77)));
             }
             desk.settle();
             assert!(desk.sent.contains(&MessageKind::TimeoutNow), "{:?}", desk.sent);
@@ -902,14 +902,14 @@ fn a_keepalive_that_could_not_be_heard_in_time_counts() {
     let blocked = Duration::from_millis(1_900);
     desk.now = desk.now + Duration::from_secs(3);
     desk.node.handle_event(Event::Blocked(blocked), desk.now);
-    desk.ask(1, SequencerRequest::KeepAlive(5));
+    desk.send_request(1, SequencerRequest::KeepAlive(5));
     desk.settle();
     assert!(matches!(desk.reply(1), Reply::Renewed(2)));
     // The other lease was not renewed, and has got the time of the pause.
     for (ticket, milliseconds, left) in [(2, 800, 2), (3, 700, 1)] {
         desk.now = desk.now + Duration::from_millis(milliseconds);
         desk.settle();
-        desk.ask(ticket, SequencerRequest::Leases);
+        desk.send_request(ticket, SequencerRequest::Leases);
         desk.settle();
         assert!(matches!(desk.reply(ticket), Reply::Leases(ids) if ids.len() == left));
     }
@@ -942,7 +942,7 @@ fn a_member_that_catches_up_takes_the_tokens_that_are_new_to_it() {
     assert!(!core.is_ready());
     core.reported_to = LogIndex(5);
     for index in [5, 6] {
-        let mut login = AuthAnswer::Authenticated { user: "anna".into(), token: Secret("t".to_owned()) };
+        let mut login = AuthOutcome::Authenticated { user: "anna".into(), token: Secret("t".to_owned()) };
         tokens.auth_applied(core, LogIndex(index), &mut login);
     }
     assert_eq!(["t.4", "t.5"].map(|token| tokens.table().find(token).is_some()), [false, true]);
@@ -963,7 +963,7 @@ fn a_lease_does_not_end_while_its_keepalive_waits_for_the_others() {
     desk.hear(MessageKind::AppendResponse);
     assert_eq!(desk.view().leases.len(), 1);
     desk.now = desk.now + Duration::from_millis(1_800);
-    desk.ask(2, SequencerRequest::KeepAlive(5));
+    desk.send_request(2, SequencerRequest::KeepAlive(5));
     desk.settle();
     desk.now = desk.now + Duration::from_millis(400);
     desk.settle();
@@ -1005,8 +1005,8 @@ fn the_end_mark_follows_every_second_under_load_and_at_a_stop() {
 }
 
 /// Reports what the scrubber would find.
-fn find_damage(desk: &mut NodeFixture, name: FileName, damage: String) {
-    desk.node.handle_event(Event::FileCorrupt(StoredFile::Checkpoint(name), damage), desk.now);
+fn find_corruption(desk: &mut NodeFixture, name: FileName, corruption: String) {
+    desk.node.handle_event(Event::FileCorrupt(StoredFile::Checkpoint(name), corruption), desk.now);
     desk.turn();
 }
 
@@ -1015,7 +1015,7 @@ fn a_defragmentation_scrubs_the_wal_and_a_corrupt_segment_is_replaced() {
     let mut desk = desk();
     desk.put(1, "a");
     desk.settle();
-    desk.ask(2, SequencerRequest::Defragment);
+    desk.send_request(2, SequencerRequest::Defragment);
     desk.settle();
     assert!(desk.files.contains(&Job::Checked(StoredFile::Wal(1))), "{:?}", desk.files);
     assert!(desk.reports.contains(&Report::Scrubbed { was_requested: true }));
@@ -1031,12 +1031,12 @@ fn a_defragmentation_scrubs_the_wal_and_a_corrupt_segment_is_replaced() {
 /// A file of the checkpoint that the disk has damaged is written again under another name, and the damaged
 /// file is removed.
 #[test]
-fn a_damaged_file_is_written_again() {
+fn a_corrupt_file_is_written_again() {
     let mut desk = desk();
     let put = PutRequest { key: "a".into(), value: "1".into(), ..PutRequest::default() };
     desk.propose(1, Operation::Put(put));
     desk.settle();
-    desk.ask(2, SequencerRequest::Defragment);
+    desk.send_request(2, SequencerRequest::Defragment);
     desk.files.clear();
     while desk.node.wants_cleaning(None) {
         desk.node.clean(None);
@@ -1059,7 +1059,7 @@ fn a_damaged_file_is_written_again() {
         desk.files
     );
     desk.files.clear();
-    find_damage(&mut desk, first[0], String::new());
+    find_corruption(&mut desk, first[0], String::new());
     desk.settle();
     let second = records(&desk);
     assert_eq!(second.len(), 1, "{:?}", desk.files);
@@ -1109,7 +1109,7 @@ fn removals_are_urgent_only_if_a_client_or_the_log_waits_for_them() {
             desk.turn();
         }
         if defragments {
-            desk.ask(100, SequencerRequest::Defragment);
+            desk.send_request(100, SequencerRequest::Defragment);
             while desk.node.wants_cleaning(None) {
                 desk.node.clean(None);
             }
@@ -1127,11 +1127,11 @@ fn removals_are_urgent_only_if_a_client_or_the_log_waits_for_them() {
 /// A checkpoint that had no room is tried again. The loop can sleep until then, and the log does not have to
 /// grow.
 #[test]
-fn a_checkpoint_without_room_is_made_later() {
+fn a_checkpoint_without_space_is_made_later() {
     let mut desk = desk();
     desk.put(1, "a");
     desk.settle();
-    desk.ask(2, SequencerRequest::Defragment);
+    desk.send_request(2, SequencerRequest::Defragment);
     while desk.node.wants_cleaning(None) {
         desk.node.clean(None);
     }
@@ -1140,7 +1140,7 @@ fn a_checkpoint_without_room_is_made_later() {
     let (token, _) = desk.jobs.remove(write.expect("a checkpoint begins"));
     desk.node.handle_file_done(token, Err(NoSpace), desk.now);
     desk.settle();
-    assert!(matches!(desk.reply(2), Reply::Refused(Refusal::NoSpace)));
+    assert!(matches!(desk.reply(2), Reply::Rejected(Rejection::NoSpace)));
     desk.now = desk.now + Duration::from_secs(60);
     desk.settle();
     let is_manifest = |job: &Job| matches!(job, Job::Written(FileName::Unfinished(_)));
@@ -1151,7 +1151,7 @@ fn a_checkpoint_without_room_is_made_later() {
 /// After a compaction on a full disk, a checkpoint frees the room without waiting for the log to grow,
 /// because the log can't grow there.
 #[test]
-fn a_compaction_makes_room_on_a_full_disk() {
+fn a_compaction_makes_space_on_a_full_disk() {
     let mut desk = desk();
     desk.node.testing().set_record_segment_bytes(64 * 1024);
     for request in 0..20 {
@@ -1182,7 +1182,7 @@ fn a_compaction_makes_room_on_a_full_disk() {
 
 /// A disk that contains only the log gets room when a checkpoint makes segments useless.
 #[test]
-fn a_full_disk_of_the_log_gets_room_by_a_checkpoint() {
+fn a_full_disk_of_the_log_gets_space_by_a_checkpoint() {
     let config =
         wal::Config { segment_bytes_first: 64 * 1024, segment_bytes: 64 * 1024, ..wal::Config::standard() };
     let mut desk = desk_with(config);
@@ -1211,8 +1211,8 @@ fn a_full_disk_of_the_log_gets_room_by_a_checkpoint() {
         }
     }
     assert!(recycled);
-    let told = |report: &Report| matches!(report, Report::DiskFull { disk: Disk::Log, .. });
-    assert!(desk.reports.iter().any(told), "{:?}", desk.reports);
+    let reported = |report: &Report| matches!(report, Report::DiskFull { disk: Disk::Log, .. });
+    assert!(desk.reports.iter().any(reported), "{:?}", desk.reports);
     desk.now = desk.now + Duration::from_secs(3);
     desk.settle();
     desk.put(900, "last");
@@ -1226,7 +1226,7 @@ fn nobody_is_woken_while_a_file_is_looked_at() {
     let mut desk = desk();
     desk.put(1, "a");
     desk.settle();
-    desk.ask(2, SequencerRequest::Defragment);
+    desk.send_request(2, SequencerRequest::Defragment);
     while desk.node.wants_cleaning(None) {
         desk.node.clean(None);
     }

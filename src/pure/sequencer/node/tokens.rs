@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use super::core::Core;
-use etchd_state::api::responses::AuthAnswer;
+use etchd_state::api::responses::AuthOutcome;
 use etchd_state::auth::{Auth, Caller, User, rules};
 use etchd_state::credentials::{SimpleTokens, TokenTable};
 use etchd_stdx::time::Monotonic;
@@ -50,14 +50,14 @@ impl Tokens {
     /// Updates the tokens after an operation on users. As in etcd, tokens of an earlier process are void, but
     /// those of logins at other members are valid, even if this member was down or starting then. `index` is
     /// that of the operation's entry.
-    pub(super) fn auth_applied(&mut self, core: &Core, index: LogIndex, answer: &mut AuthAnswer) {
+    pub(super) fn auth_applied(&mut self, core: &Core, index: LogIndex, response: &mut AuthOutcome) {
         let is_new = core.is_ready() || index > core.reported_to;
-        match answer {
-            AuthAnswer::TokensVoid(user) => self.0.end_all_of(user),
-            AuthAnswer::Disabled => self.0.end_all(),
+        match response {
+            AuthOutcome::TokensVoid(user) => self.0.end_all_of(user),
+            AuthOutcome::Disabled => self.0.end_all(),
             // The token is empty here if the server signs tokens instead. As in etcd since 3.5.3, its second
             // part is the index that was applied before the entry.
-            AuthAnswer::Authenticated { user, token } if !token.0.is_empty() && is_new => {
+            AuthOutcome::Authenticated { user, token } if !token.0.is_empty() && is_new => {
                 token.0 = format!("{}.{}", token.0, index.0 - 1);
                 self.0.assign(token.0.as_str().into(), Arc::clone(user), core.now);
             }

@@ -32,12 +32,12 @@ type MajorMinor = (u64, u64);
 pub(super) struct Versions {
     /// The answers of members since they were last asked.
     known: Vec<(MemberId, MajorMinor)>,
-    ask_at: Option<Monotonic>,
+    send_at: Option<Monotonic>,
 }
 
 impl Versions {
     pub(super) fn next_timeout(&self) -> Option<Monotonic> {
-        self.ask_at
+        self.send_at
     }
 
     /// Asks the other members, if there are any and this member leads.
@@ -46,15 +46,15 @@ impl Versions {
             *self = Versions::default();
             return;
         }
-        if self.ask_at.is_some_and(|at| at > core.now) {
+        if self.send_at.is_some_and(|at| at > core.now) {
             return;
         }
         // A new cluster needs its version soon. Answers that take longer than that interval still count.
         let has_version = core.applier.cluster_version().is_some();
         self.known.retain(|_| !has_version);
-        self.ask_at =
+        self.send_at =
             Some(core.now + if has_version { INTERVAL } else { core.config.heartbeat.min(INTERVAL) });
-        core.ask_others(QueryOrigin::Version, &PeerQuery::Versions);
+        core.query_others(QueryOrigin::Version, &PeerQuery::Versions);
     }
 
     /// Handles the version of another member, such as `3.5.1`.

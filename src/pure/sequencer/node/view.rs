@@ -82,7 +82,7 @@ pub struct View {
     /// The memory of this member, if it has no room.
     pub full_memory: Option<MemoryUse>,
     /// The bytes of unanswered requests of all shards for which the memory has room.
-    pub room_for_requests: usize,
+    pub request_budget: usize,
     /// True if a read of this view is linearizable without a round of messages. That is so if this member is
     /// the only voter, leads, and has applied an entry of its own term. Before that entry, the view may lack
     /// something that clients were told.
@@ -113,7 +113,7 @@ pub struct View {
 
 impl View {
     /// True for a learner that serves only what etcd's learners serve.
-    pub fn refuses_clients(&self) -> bool {
+    pub fn rejects_clients(&self) -> bool {
         self.is_learner && !self.serves_as_learner
     }
 
@@ -144,7 +144,7 @@ impl View {
             memory: None,
             spare_memory: u64::MAX,
             full_memory: None,
-            room_for_requests: usize::MAX,
+            request_budget: usize::MAX,
             local_read_ok: false,
             tokens: TokenTable::default(),
             alarms: state.alarms().clone(),

@@ -573,31 +573,31 @@ impl Decode for RequestOp {
 fn merge_op(op: &mut RequestOp, from: Source<'_>) -> Result<bool, DecodeError> {
     let mut reader = from.reader();
     // Whether the transaction that the operation consists of so far will be refused.
-    let mut is_refused = false;
+    let mut is_rejected = false;
     while let Some(Field { number, value }) = reader.next()? {
         let Value::Bytes(message) = value else { continue };
         match number {
             1..=3 => merge_leaf(op, number, from.nested(message)?)?,
             4 if from.is_deepest_txn() => {
                 skim_txn(op, message, from.levels())?;
-                is_refused = true;
+                is_rejected = true;
             }
             4 => {
-                is_refused &= matches!(op, RequestOp::Txn(_));
-                is_refused |= merge_txn(become_txn(op), from.nested(message)?)?;
+                is_rejected &= matches!(op, RequestOp::Txn(_));
+                is_rejected |= merge_txn(become_txn(op), from.nested(message)?)?;
             }
             _ => {}
         }
     }
     Ok(match op {
         _ if from.ops_left == UNBOUNDED => false,
-        RequestOp::Txn(_) => is_refused,
-        leaf => is_leaf_refused(leaf),
+        RequestOp::Txn(_) => is_rejected,
+        leaf => is_leaf_rejected(leaf),
     })
 }
 
 #[inline(never)]
-fn is_leaf_refused(op: &RequestOp) -> bool {
+fn is_leaf_rejected(op: &RequestOp) -> bool {
     validate::check_leaf(op).is_err()
 }
 
@@ -666,9 +666,9 @@ fn merge_txn(txn: &mut TxnRequest, from: Source<'_>) -> Result<bool, DecodeError
             2 | 3 => {
                 let place = if number == 2 { Fault::Success } else { Fault::Failure };
                 let (op, inside, too_many) = push_op(txn, place, first, from, reader.left());
-                let is_refused = merge_op(op, inside)?;
+                let is_rejected = merge_op(op, inside)?;
                 forget_after(op, first <= place);
-                match (too_many, is_refused) {
+                match (too_many, is_rejected) {
                     (true, _) => Fault::Count,
                     (false, true) => place,
                     (false, false) => Fault::None,
@@ -688,13 +688,13 @@ fn push_compare(compares: &mut Vec<Compare>, from: Source<'_>) -> Result<Fault, 
         compares.push(compare);
         return Ok(Fault::None);
     }
-    let is_refused = compare.key.is_empty();
+    let is_rejected = compare.key.is_empty();
     if compares.len() <= from.ops_left {
         compares.push(compare);
     }
     Ok(match compares.len() > from.ops_left {
         true => Fault::Count,
-        false if is_refused => Fault::Compare,
+        false if is_rejected => Fault::Compare,
         false => Fault::None,
     })
 }

@@ -31,7 +31,7 @@ use etchd_stdx::limits::response::RECORD_COPIED_BYTES_MAX;
 use etchd_stdx::types::{LeaseId, Revision};
 use etchd_store::mvcc;
 
-pub use auth::{AuthAnswer, AuthResponse};
+pub use auth::{AuthOutcome, AuthResponse};
 pub use long_txn::{LongList, LongTxn};
 pub use pieces::{Body, Piece};
 pub use snapshot::SnapshotResponse;

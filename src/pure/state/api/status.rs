@@ -188,7 +188,7 @@ pub const NOT_LOCAL: Status = Status::new(
     "etchd: while authentication is off, this can only be done from the machine of the member",
 );
 /// An answer would take the last memory of the process. etcd is killed in that case.
-pub const NO_MEMORY_FOR_ANSWER: Status = Status::new(
+pub const NO_MEMORY_FOR_RESPONSE: Status = Status::new(
     Code::ResourceExhausted,
     "etchd: the response does not fit into this member's memory; request fewer keys, or raise the member's memory limit",
 );

@@ -31,7 +31,7 @@ pub mod action {
 pub struct Alarms {
     active: Arc<Vec<AlarmMember>>,
     /// The error that a put gets now, if there is one.
-    refusal: Option<ApplyError>,
+    rejection: Option<ApplyError>,
 }
 
 /// The position of an alarm in the list.
@@ -43,13 +43,13 @@ impl Alarms {
     /// The alarms that were active when a checkpoint was made.
     pub fn new(mut active: Vec<AlarmMember>) -> Alarms {
         active.sort_unstable_by_key(place);
-        let mut alarms = Alarms { active: Arc::new(active), refusal: None };
-        alarms.judge();
+        let mut alarms = Alarms { active: Arc::new(active), rejection: None };
+        alarms.evaluate();
         alarms
     }
 
-    fn judge(&mut self) {
-        self.refusal = match (self.has(kind::CORRUPT), self.has(kind::NO_SPACE)) {
+    fn evaluate(&mut self) {
+        self.rejection = match (self.has(kind::CORRUPT), self.has(kind::NO_SPACE)) {
             (true, _) => Some(ApplyError::Corrupt),
             (false, true) => Some(ApplyError::NoSpace),
             (false, false) => None,
@@ -79,17 +79,17 @@ impl Alarms {
             (action::DEACTIVATE, Ok(at)) => drop(Arc::make_mut(&mut self.active).remove(at)),
             (_, _) => return Vec::new(),
         }
-        self.judge();
+        self.evaluate();
         vec![alarm]
     }
 
     /// The error for requests that add data, if they are refused now.
-    pub fn refuse_more(&self) -> Option<ApplyError> {
-        self.refusal
+    pub fn reject_more(&self) -> Option<ApplyError> {
+        self.rejection
     }
 
     /// The error for requests that change anything, if they are refused now.
-    pub fn refuse_change(&self) -> Option<ApplyError> {
-        self.refusal.filter(|error| *error == ApplyError::Corrupt)
+    pub fn reject_change(&self) -> Option<ApplyError> {
+        self.rejection.filter(|error| *error == ApplyError::Corrupt)
     }
 }

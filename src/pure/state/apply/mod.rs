@@ -137,7 +137,7 @@ impl Applier {
 
     /// About the bytes of memory that the answer of the entry holds which is partly applied.
     #[cfg(any(test, feature = "testing"))]
-    pub fn answer_bytes(&self) -> usize {
+    pub fn response_bytes(&self) -> usize {
         if let Some(Running::Txn(run)) = &self.running { run.kept_bytes() } else { 0 }
     }
 
@@ -249,7 +249,7 @@ impl Applier {
     /// Applies a put without copying its request. Most writes are puts, and one always fits into a slice.
     pub fn put(&mut self, caller: Caller<'_>, put: &PutView<'_>) -> Outcome {
         assert!(self.running.is_none(), "an entry began inside another");
-        if let Some(error) = self.alarms.refuse_more() {
+        if let Some(error) = self.alarms.reject_more() {
             return Outcome::Failed(error);
         }
         if let Err(error) = rules::check_put(&self.auth, &self.leases, caller, put) {
@@ -301,7 +301,7 @@ impl Applier {
             // Reads change nothing. Only logs that etcd wrote contain them.
             Operation::Range(_) => Some(Outcome::Nothing),
             Operation::Auth(operation) => Some(match self.auth.apply(caller, operation) {
-                Ok(answer) => Outcome::Auth { revision: self.store.revision(), answer },
+                Ok(response) => Outcome::Auth { revision: self.store.revision(), response },
                 Err(error) => Outcome::Failed(error.into()),
             }),
         }
@@ -309,14 +309,14 @@ impl Applier {
 
     /// The error of the alarm that refuses an operation, if there is one.
     fn check_alarms(&self, operation: &Operation) -> Option<ApplyError> {
-        self.alarms.refuse_more()?;
+        self.alarms.reject_more()?;
         match operation {
-            Operation::Put(_) | Operation::LeaseGrant(_) => self.alarms.refuse_more(),
-            Operation::Txn(txn) if cost::of_txn(txn) > 0 => self.alarms.refuse_more(),
+            Operation::Put(_) | Operation::LeaseGrant(_) => self.alarms.reject_more(),
+            Operation::Txn(txn) if cost::of_txn(txn) > 0 => self.alarms.reject_more(),
             Operation::Txn(_)
             | Operation::DeleteRange(_)
             | Operation::Compaction(_)
-            | Operation::LeaseRevoke(_) => self.alarms.refuse_change(),
+            | Operation::LeaseRevoke(_) => self.alarms.reject_change(),
             Operation::Range(_)
             | Operation::Alarm(_)
             | Operation::LeaseCheckpoint(_)
@@ -360,9 +360,9 @@ impl Applier {
 
     /// Lets the operation that has begun make no lists for its answer, because nobody gets that. Its effect
     /// is the same.
-    pub fn forgo_answer(&mut self) {
+    pub fn forgo_response(&mut self) {
         match &mut self.running {
-            Some(Running::Txn(run)) => run.is_answered = false,
+            Some(Running::Txn(run)) => run.has_response = false,
             Some(Running::Delete(run)) => run.wants_previous = false,
             Some(Running::Revoke(_)) | None => {}
         }

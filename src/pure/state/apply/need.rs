@@ -27,7 +27,7 @@ pub struct MemoryEstimate {
     /// For keys, versions, records, leases, users and roles, on every member.
     pub data: u64,
     /// For lists in the answer, only on the member that was asked.
-    pub answer: u64,
+    pub response: u64,
     /// True if the operation puts a key, grants a lease, or adds to the users and roles.
     pub adds: bool,
 }
@@ -36,7 +36,7 @@ impl std::iter::Sum for MemoryEstimate {
     fn sum<I: Iterator<Item = MemoryEstimate>>(needs: I) -> MemoryEstimate {
         needs.fold(MemoryEstimate::default(), |a, b| MemoryEstimate {
             data: a.data + b.data,
-            answer: a.answer + b.answer,
+            response: a.response + b.response,
             adds: a.adds || b.adds,
         })
     }
@@ -49,7 +49,7 @@ pub struct EstimateContext {
     pub ahead: usize,
     /// The bytes that the need is compared with. Below them an estimate may be far too high, which makes it
     /// quick.
-    pub room: u64,
+    pub space: u64,
 }
 
 /// True if a transaction copies no stored value and makes no long list. It then needs a small multiple of its
@@ -94,7 +94,7 @@ fn need_of_auth(operation: &AuthOperation) -> MemoryEstimate {
         AuthOperation::RoleGrantPermission(grant) => grant.perm.as_ref().map_or(0, permission_bytes),
         _ => 0,
     };
-    MemoryEstimate { data, answer: 0, adds: data > 0 }
+    MemoryEstimate { data, response: 0, adds: data > 0 }
 }
 
 impl Applier {
@@ -104,7 +104,7 @@ impl Applier {
             Operation::Put(put) => self.need_of_put(&PutView::from(put), outlook.ahead),
             Operation::DeleteRange(delete) => self.need_of_deletes(vec![delete], outlook),
             Operation::Txn(txn) => self.need_of_txn(txn, outlook),
-            Operation::LeaseGrant(_) => MemoryEstimate { data: LEASE_BYTES, answer: 0, adds: true },
+            Operation::LeaseGrant(_) => MemoryEstimate { data: LEASE_BYTES, response: 0, adds: true },
             Operation::Auth(operation) => need_of_auth(operation),
             _ => MemoryEstimate::default(),
         }
@@ -118,7 +118,7 @@ impl Applier {
         let of_lease = if put.lease == 0 { 0 } else { tombstone_bytes(put.key) };
         MemoryEstimate {
             data: self.store.put_bytes(put.key, value_bytes, ahead) + of_lease,
-            answer: 0,
+            response: 0,
             adds: true,
         }
     }
@@ -133,17 +133,17 @@ impl Applier {
             if is_ruled_out { MemoryEstimate::default() } else { self.need_of_branch(branch, outlook) }
         };
         let (a, b) = (of(&txn.success, foreseen(false)), of(&txn.failure, foreseen(true)));
-        MemoryEstimate { data: a.data.max(b.data), answer: a.answer.max(b.answer), adds: a.adds || b.adds }
+        MemoryEstimate { data: a.data.max(b.data), response: a.response.max(b.response), adds: a.adds || b.adds }
     }
 
     fn need_of_branch(&self, branch: &[RequestOp], outlook: EstimateContext) -> MemoryEstimate {
         // Rough estimates must not add up to more than the room.
-        let outlook = EstimateContext { room: outlook.room / branch.len().max(1) as u64, ..outlook };
+        let outlook = EstimateContext { space: outlook.space / branch.len().max(1) as u64, ..outlook };
         let mut deletes = Vec::new();
         let others = branch.iter().map(|op| match op {
             RequestOp::Put(put) => self.need_of_put(&PutView::from(put), outlook.ahead),
             RequestOp::Range(range) => {
-                MemoryEstimate { answer: self.list_bytes(range, outlook), ..MemoryEstimate::default() }
+                MemoryEstimate { response: self.list_bytes(range, outlook), ..MemoryEstimate::default() }
             }
             RequestOp::Txn(nested) => self.need_of_txn(nested, outlook),
             RequestOp::DeleteRange(delete) => {
@@ -169,8 +169,8 @@ impl Applier {
             if delete.range_end.is_empty() && delete.key < *counted_to {
                 continue;
             }
-            need.data += self.store.tombstones_bytes(&keys, outlook.room);
-            need.answer += if delete.prev_kv { self.store.count(&keys) * LISTED_BYTES } else { 0 };
+            need.data += self.store.tombstones_bytes(&keys, outlook.space);
+            need.response += if delete.prev_kv { self.store.count(&keys) * LISTED_BYTES } else { 0 };
             if matches!(keys, KeyRange::From(_)) {
                 break;
             }
@@ -193,7 +193,7 @@ impl Applier {
         let of_sorting = if range.sort_order == 0 && range.sort_target == 0 { 0 } else { SORTED_BYTES };
         // A key without its value is a copy, which is about as long as a tombstone.
         let of_copy =
-            if range.keys_only { self.store.tombstones_bytes(&keys, outlook.room) / live.max(1) } else { 0 };
+            if range.keys_only { self.store.tombstones_bytes(&keys, outlook.space) / live.max(1) } else { 0 };
         count * (LISTED_BYTES + of_sorting + of_copy)
     }
 }

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use crate::api::responses::{AlarmMember, AuthAnswer, TxnResponse};
+use crate::api::responses::{AlarmMember, AuthOutcome, TxnResponse};
 use crate::auth::AuthError;
 use etchd_consensus::cluster::change::MembershipError;
 use etchd_stdx::types::{LeaseId, Revision};
@@ -65,7 +65,7 @@ pub enum Outcome {
         /// The current revision.
         revision: Revision,
         /// The answer to the request.
-        answer: AuthAnswer,
+        response: AuthOutcome,
     },
     /// A lease was revoked.
     LeaseRevoke {

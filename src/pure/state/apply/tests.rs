@@ -148,7 +148,7 @@ fn a_lease_of_any_id_takes_its_keys_along() {
 }
 
 #[test]
-fn what_can_fail_is_refused_before_anything_changes() {
+fn what_can_fail_is_rejected_before_anything_changes() {
     let mut applier = Applier::new(Store::new(1), Replicated::default(), 2);
     put(&mut applier, "a", "1", 0);
     assert_eq!(failure(&put(&mut applier, "a", "2", 99)), Some(ApplyError::LeaseNotFound));
@@ -245,7 +245,7 @@ fn compact_is_checked_against_both_ends() {
 }
 
 #[test]
-fn alarms_refuse_what_etcd_refuses() {
+fn alarms_reject_what_etcd_rejects() {
     use super::alarms::{action, kind};
     use crate::api::requests::AlarmRequest;
 
@@ -280,23 +280,23 @@ fn alarms_refuse_what_etcd_refuses() {
             Operation::Compaction(CompactionRequest { revision: 1_000, physical: false }),
         ]
     };
-    let refusals = |applier: &mut Applier| -> Vec<Option<ApplyError>> {
+    let rejections = |applier: &mut Applier| -> Vec<Option<ApplyError>> {
         operations().map(|operation| failure(&apply(applier, operation))).to_vec()
     };
     let own = [None, None, Some(ApplyError::LeaseNotFound), Some(ApplyError::FutureRevision)];
     alarm(&mut applier, action::ACTIVATE, 5, kind::NO_SPACE);
     let revision = applier.store().revision();
     let full = [Some(ApplyError::NoSpace); 4];
-    assert_eq!(refusals(&mut applier), [full, own].concat());
+    assert_eq!(rejections(&mut applier), [full, own].concat());
     assert_eq!(alarm(&mut applier, action::ACTIVATE, 3, kind::CORRUPT), [(3, 2)]);
-    assert_eq!(refusals(&mut applier), [Some(ApplyError::Corrupt); 8]);
+    assert_eq!(rejections(&mut applier), [Some(ApplyError::Corrupt); 8]);
     assert_eq!(alarm(&mut applier, action::ACTIVATE, 9, kind::NO_SPACE), [(9, 1)]);
     assert_eq!(alarm(&mut applier, action::GET, 0, kind::NONE), [(5, 1), (9, 1), (3, 2)]);
     assert_eq!(alarm(&mut applier, action::GET, 0, kind::CORRUPT), [(3, 2)]);
     alarm(&mut applier, action::DEACTIVATE, 3, kind::CORRUPT);
     alarm(&mut applier, action::DEACTIVATE, 5, kind::NO_SPACE);
-    assert_eq!(refusals(&mut applier), [full, own].concat(), "another member's is enough");
+    assert_eq!(rejections(&mut applier), [full, own].concat(), "another member's is enough");
     assert_eq!(applier.store().revision(), revision, "nothing was changed");
     alarm(&mut applier, action::DEACTIVATE, 9, kind::NO_SPACE);
-    assert_eq!(refusals(&mut applier), [[None; 4], own].concat());
+    assert_eq!(rejections(&mut applier), [[None; 4], own].concat());
 }

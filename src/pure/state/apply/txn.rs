@@ -234,14 +234,14 @@ pub struct TxnRun {
     path: Vec<PathStep>,
     pass: Pass,
     /// False if nobody gets the answer. Ranges are then checked, and not executed.
-    pub(super) is_answered: bool,
+    pub(super) has_response: bool,
 }
 
 impl TxnRun {
     /// Begins a transaction that was validated.
     pub fn new(txn: TxnRequest) -> TxnRun {
         let todo = vec![Todo::Txn(txn)];
-        TxnRun { path: Vec::new(), pass: Pass::Compare { todo, current: None }, is_answered: true }
+        TxnRun { path: Vec::new(), pass: Pass::Compare { todo, current: None }, has_response: true }
     }
 
     /// The approximate number of bytes of the references to records in the answer so far.
@@ -290,7 +290,7 @@ impl TxnRun {
                         *ahead += LOOK_AHEAD;
                         prefetch(&path[*next..path.len().min(*ahead)], state);
                     }
-                    execute_one(path, next, op, open, self.is_answered, state, work)
+                    execute_one(path, next, op, open, self.has_response, state, work)
                 }
             };
             match step {
@@ -505,7 +505,7 @@ fn execute_one(
     next: &mut usize,
     op: &mut Option<OpRun>,
     open: &mut Vec<TxnResponse>,
-    is_answered: bool,
+    has_response: bool,
     state: &mut impl TxnState,
     work: &mut Work,
 ) -> Step<()> {
@@ -532,10 +532,10 @@ fn execute_one(
             }
         }
         PathStep::Op(RequestOp::Put(put)) => respond(open, execute_put(put, state)),
-        PathStep::Op(RequestOp::Range(range)) => *op = is_answered.then(|| OpRun::range(range, state)),
+        PathStep::Op(RequestOp::Range(range)) => *op = has_response.then(|| OpRun::range(range, state)),
         PathStep::Op(RequestOp::DeleteRange(delete)) => {
             let mut run = state.begin_delete(delete);
-            run.wants_previous &= is_answered;
+            run.wants_previous &= has_response;
             *op = Some(OpRun::Delete(run));
         }
         PathStep::Op(RequestOp::None | RequestOp::Txn(_)) => unreachable!("refused before it was proposed"),

@@ -8,9 +8,9 @@ use base64::engine::{DecodePaddingMode, GeneralPurpose, GeneralPurposeConfig};
 
 use super::{Auth, AuthError, Caller, PasswordHash, ROOT, Role, User, order, rules};
 use crate::api::requests::{AuthOperation, Permission, RangeEnd, Secret};
-use crate::api::responses::AuthAnswer;
+use crate::api::responses::AuthOutcome;
 
-type Changed = Result<AuthAnswer, AuthError>;
+type Changed = Result<AuthOutcome, AuthError>;
 
 impl Auth {
     /// Applies an operation of the log, with etcd's checks in etcd's order. An operation that fails changes
@@ -24,14 +24,14 @@ impl Auth {
             AuthOperation::Enable => self.enable(),
             AuthOperation::Disable => Ok(self.disable()),
             AuthOperation::Status => {
-                Ok(AuthAnswer::Status { enabled: self.enabled, revision: self.revision })
+                Ok(AuthOutcome::Status { enabled: self.enabled, revision: self.revision })
             }
             AuthOperation::Authenticate(request) => {
                 if !self.enabled {
                     return Err(AuthError::AuthNotEnabled);
                 }
                 match self.user(&request.name) {
-                    Some(user) if !user.no_password => Ok(AuthAnswer::Authenticated {
+                    Some(user) if !user.no_password => Ok(AuthOutcome::Authenticated {
                         user: Arc::clone(&user.name),
                         token: request.simple_token,
                     }),
@@ -44,9 +44,9 @@ impl Auth {
             }
             AuthOperation::UserGet(request) => self
                 .user(&request.name)
-                .map_or(Err(AuthError::UserNotFound), |user| Ok(AuthAnswer::Roles(user.roles.clone()))),
+                .map_or(Err(AuthError::UserNotFound), |user| Ok(AuthOutcome::Roles(user.roles.clone()))),
             AuthOperation::UserList => {
-                Ok(AuthAnswer::Users(self.users().map(|user| Arc::clone(&user.name)).collect()))
+                Ok(AuthOutcome::Users(self.users().map(|user| Arc::clone(&user.name)).collect()))
             }
             AuthOperation::UserDelete(request) => self.delete_user(&request.name),
             AuthOperation::UserChangePassword(request) => {
@@ -57,7 +57,7 @@ impl Auth {
             AuthOperation::RoleAdd(request) => self.add_role(&request.name),
             AuthOperation::RoleGet(request) => self.get_role(&request.role),
             AuthOperation::RoleList => {
-                Ok(AuthAnswer::Roles(self.roles().map(|role| Arc::clone(&role.name)).collect()))
+                Ok(AuthOutcome::Roles(self.roles().map(|role| Arc::clone(&role.name)).collect()))
             }
             AuthOperation::RoleDelete(request) => self.delete_role(&request.role),
             AuthOperation::RoleGrantPermission(request) => {
@@ -92,9 +92,9 @@ impl Auth {
         }
     }
 
-    fn changed(&mut self, answer: AuthAnswer) -> Changed {
+    fn changed(&mut self, response: AuthOutcome) -> Changed {
         self.revision += 1;
-        Ok(answer)
+        Ok(response)
     }
 
     fn enable(&mut self) -> Changed {
@@ -105,15 +105,15 @@ impl Auth {
             }
             self.enabled = true;
         }
-        Ok(AuthAnswer::Done)
+        Ok(AuthOutcome::Done)
     }
 
-    fn disable(&mut self) -> AuthAnswer {
+    fn disable(&mut self) -> AuthOutcome {
         if self.enabled {
             self.enabled = false;
             self.revision += 1;
         }
-        AuthAnswer::Disabled
+        AuthOutcome::Disabled
     }
 
     fn add_user(&mut self, name: &str, no_password: bool, hash: &Secret) -> Changed {
@@ -125,7 +125,7 @@ impl Auth {
         }
         let password = if no_password { PasswordHash::default() } else { decode_hash(hash)? };
         self.put_user(User { name: name.into(), password, roles: Vec::new(), no_password });
-        self.changed(AuthAnswer::Done)
+        self.changed(AuthOutcome::Done)
     }
 
     fn delete_user(&mut self, name: &str) -> Changed {
@@ -134,7 +134,7 @@ impl Auth {
         }
         let name = Arc::clone(&self.user(name).ok_or(AuthError::UserNotFound)?.name);
         self.users.remove(&name);
-        self.changed(AuthAnswer::TokensVoid(name))
+        self.changed(AuthOutcome::TokensVoid(name))
     }
 
     fn change_password(&mut self, name: &str, hash: &Secret) -> Changed {
@@ -142,7 +142,7 @@ impl Auth {
         user.password = if user.no_password { PasswordHash::default() } else { decode_hash(hash)? };
         let name = Arc::clone(&user.name);
         self.put_user(user);
-        self.changed(AuthAnswer::TokensVoid(name))
+        self.changed(AuthOutcome::TokensVoid(name))
     }
 
     fn grant_role(&mut self, user: &str, role: &str) -> Changed {
@@ -153,10 +153,10 @@ impl Auth {
             None if role == ROOT => role.into(),
             None => return Err(AuthError::RoleNotFound),
         };
-        let Err(place) = user.roles.binary_search(&name) else { return Ok(AuthAnswer::Done) };
+        let Err(place) = user.roles.binary_search(&name) else { return Ok(AuthOutcome::Done) };
         user.roles.insert(place, name);
         self.put_user(user);
-        self.changed(AuthAnswer::Done)
+        self.changed(AuthOutcome::Done)
     }
 
     fn revoke_role(&mut self, user: &str, role: &str) -> Changed {
@@ -169,7 +169,7 @@ impl Auth {
         }
         user.roles.retain(|name| **name != *role);
         self.put_user(user);
-        self.changed(AuthAnswer::Done)
+        self.changed(AuthOutcome::Done)
     }
 
     fn add_role(&mut self, name: &str) -> Changed {
@@ -180,12 +180,12 @@ impl Auth {
             return Err(AuthError::RoleAlreadyExist);
         }
         self.put_role(Role { name: name.into(), permissions: Vec::new() });
-        self.changed(AuthAnswer::Done)
+        self.changed(AuthOutcome::Done)
     }
 
     fn get_role(&self, name: &str) -> Changed {
         let role = self.role(name).ok_or(AuthError::RoleNotFound)?;
-        Ok(AuthAnswer::Permissions(match name {
+        Ok(AuthOutcome::Permissions(match name {
             ROOT => vec![Permission {
                 perm_type: Permission::READWRITE,
                 key: b"".as_slice().into(),
@@ -205,7 +205,7 @@ impl Auth {
             user.roles.retain(|role| *role != name);
             self.put_user(user);
         }
-        self.changed(AuthAnswer::Done)
+        self.changed(AuthOutcome::Done)
     }
 
     fn grant_permission(&mut self, role: &str, permission: Permission) -> Changed {
@@ -249,7 +249,7 @@ impl Auth {
         for user in self.holders(&name) {
             self.put_user(user);
         }
-        self.changed(AuthAnswer::Done)
+        self.changed(AuthOutcome::Done)
     }
 
     /// The users who have this role.

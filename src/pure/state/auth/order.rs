@@ -34,15 +34,15 @@ impl<T, F: Fn(&T, &T) -> bool> Sorter<'_, T, F> {
     }
 
     /// Sorts the elements from `from` to before `to`. After `patience` bad pivots it uses heapsort.
-    fn sort(&mut self, mut from: usize, mut to: usize, mut patience: u32) {
+    fn sort(&mut self, mut from: usize, mut to: usize, mut timeout: u32) {
         let (mut was_balanced, mut was_partitioned) = (true, true);
         while to - from > SHORT {
-            if patience == 0 {
+            if timeout == 0 {
                 return self.sort_by_heap(from, to);
             }
             if !was_balanced {
                 self.break_patterns(from, to);
-                patience -= 1;
+                timeout -= 1;
             }
             let length = to - from;
             let (mut pivot, exchanges) = self.choose_pivot(from, to);
@@ -64,10 +64,10 @@ impl<T, F: Fn(&T, &T) -> bool> Sorter<'_, T, F> {
             let (before, behind) = (middle - from, to - middle);
             was_balanced = before.min(behind) >= length / 8;
             if before < behind {
-                self.sort(from, middle, patience);
+                self.sort(from, middle, timeout);
                 from = middle + 1;
             } else {
-                self.sort(middle + 1, to, patience);
+                self.sort(middle + 1, to, timeout);
                 to = middle;
             }
         }

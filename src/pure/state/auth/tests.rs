@@ -6,7 +6,7 @@ use bytes::Bytes;
 use super::*;
 use crate::api::log_payload;
 use crate::api::requests::*;
-use crate::api::responses::AuthAnswer;
+use crate::api::responses::AuthOutcome;
 use crate::lease::LeaseTable;
 use etchd_stdx::prng::Prng;
 use etchd_stdx::types::LeaseId;
@@ -74,8 +74,8 @@ impl Model {
 
     /// True if every key of the interval is allowed. For an empty interval the first key counts.
     fn may_all(&self, access: AccessKind, key: &[u8], range_end: &[u8]) -> bool {
-        let mut asked = self.keys.iter().filter(|other| is_in(other, key, range_end));
-        self.may(access, key) && asked.all(|key| self.may(access, key))
+        let mut requested = self.keys.iter().filter(|other| is_in(other, key, range_end));
+        self.may(access, key) && requested.all(|key| self.may(access, key))
     }
 
     fn may_put(&self, leases: &LeaseTable, put: &PutRequest) -> bool {
@@ -319,7 +319,7 @@ fn what_says_nothing_is_not_stored() {
 /// The checks come in etcd's order: a missing user, an old token, an unknown user, the keys. Tokens of
 /// administrators never become too old.
 #[test]
-fn who_asks_is_looked_at_first() {
+fn the_user_is_checked_first() {
     let mut auth = limited();
     auth.revision = 5;
     for (name, revision, keys, admin) in [
@@ -386,7 +386,7 @@ fn logins_say_whose_tokens_count() {
         })
     };
     let nobody = Caller::default();
-    let token = AuthAnswer::Authenticated { user: "u".into(), token: Secret("t".to_owned()) };
+    let token = AuthOutcome::Authenticated { user: "u".into(), token: Secret("t".to_owned()) };
     assert_eq!(auth.apply(nobody, login("u")), Ok(token));
     assert_eq!(auth.apply(nobody, login("v")), Err(AuthError::AuthFailed));
     let root = Caller { name: "root", revision: 1 };
@@ -397,12 +397,12 @@ fn logins_say_whose_tokens_count() {
             ..Default::default()
         })
     };
-    assert_eq!(auth.apply(root, change("JDJh\r\nJA==")), Ok(AuthAnswer::TokensVoid("u".into())));
+    assert_eq!(auth.apply(root, change("JDJh\r\nJA==")), Ok(AuthOutcome::TokensVoid("u".into())));
     assert_eq!(auth.user("u").expect("there").password.0, &b"$2a$"[..]);
     for wrong in ["JDJhJA", "JDJhJA=", "*"] {
         assert_eq!(auth.apply(root, change(wrong)), Err(AuthError::NoPasswordUser), "{wrong}");
     }
-    assert_eq!(auth.apply(root, AuthOperation::Disable), Ok(AuthAnswer::Disabled));
+    assert_eq!(auth.apply(root, AuthOperation::Disable), Ok(AuthOutcome::Disabled));
     assert_eq!(auth.apply(nobody, login("u")), Err(AuthError::AuthNotEnabled));
     assert_eq!(auth.revision(), 3);
 }

@@ -87,7 +87,7 @@ pub struct Replicated {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FormatError {
     /// The file is damaged, or it is no file of a checkpoint.
-    Damaged,
+    Corrupt,
     /// The file has this format version, which this release does not know.
     OtherVersion(u32),
 }
@@ -147,12 +147,12 @@ impl Manifest {
     /// See [`FormatError`].
     pub fn decode(file: &[u8]) -> Result<Manifest, FormatError> {
         let (root, version) = root::<disk::Manifest<'_>>(MANIFEST_MAGIC, LISTS_VERSION, file)?;
-        let damaged = FormatError::Damaged;
-        let log = root.log().ok_or(damaged)?;
-        let segments = root.segments().ok_or(damaged)?;
+        let corrupt = FormatError::Corrupt;
+        let log = root.log().ok_or(corrupt)?;
+        let segments = root.segments().ok_or(corrupt)?;
         Ok(Manifest {
             identity: Identity { cluster_id: root.cluster_id(), member_id: root.member_id() },
-            applied: pair(root.applied().ok_or(damaged)?),
+            applied: pair(root.applied().ok_or(corrupt)?),
             marks: Marks {
                 revision: root.revision(),
                 compact_revision: root.compact_revision(),
@@ -166,7 +166,7 @@ impl Manifest {
                     let (file, bytes) = (segment.file(), segment.bytes());
                     let dead = segment
                         .dead()
-                        .map(|marks| decode_marks(marks.bytes(), version, bytes).ok_or(damaged));
+                        .map(|marks| decode_marks(marks.bytes(), version, bytes).ok_or(corrupt));
                     Ok(SegmentEntry { file, bytes, dead: dead.transpose()?.map(Arc::new) })
                 })
                 .collect::<Result<_, _>>()?,
@@ -248,7 +248,7 @@ impl Replicated {
         let mut leases = LeaseTable::default();
         for lease in root.leases().into_iter().flatten() {
             if lease.id() == 0 || leases.get(lease.id()).is_some() {
-                return Err(FormatError::Damaged);
+                return Err(FormatError::Corrupt);
             }
             leases.grant(lease.id(), lease.ttl());
             leases.checkpoint(lease.id(), lease.remaining_ttl());
@@ -307,7 +307,7 @@ fn named<T>(
         .map(|one| {
             let (name, message) = (one.name(), one.message());
             let message = message.map_or(&[][..], |message| message.bytes());
-            decode(name.map_or(&[][..], |name| name.bytes()), message).ok_or(FormatError::Damaged)
+            decode(name.map_or(&[][..], |name| name.bytes()), message).ok_or(FormatError::Corrupt)
         })
         .collect()
 }
@@ -333,14 +333,14 @@ fn frame(magic: [u8; 8], version: u32, body: &[u8]) -> Vec<u8> {
 
 /// Returns a manifest or a state as it was before a single bit of its file was flipped. `None` if the damage
 /// is greater.
-pub fn mend(file: &[u8]) -> Option<Vec<u8>> {
+pub fn repair(file: &[u8]) -> Option<Vec<u8>> {
     let magic = file.first_chunk::<8>()?;
     let is_near =
         |known: &[u8; 8]| (u64::from_le_bytes(*known) ^ u64::from_le_bytes(*magic)).count_ones() <= 1;
     let magic = [MANIFEST_MAGIC, STATE_MAGIC].into_iter().find(is_near)?;
     let stored = u32::from_le_bytes(*file.get(12..)?.first_chunk()?);
     let mut covered = [file.get(8..12)?, file.get(HEADER_BYTES..)?].concat();
-    if crc32c::crc32c(&covered) != stored && !flipped::mend(&mut covered, stored, crc32c::crc32c) {
+    if crc32c::crc32c(&covered) != stored && !flipped::repair(&mut covered, stored, crc32c::crc32c) {
         return None;
     }
     let (version, body) = covered.split_first_chunk()?;
@@ -356,10 +356,10 @@ fn root<'a, T>(magic: [u8; 8], newest: u32, file: &'a [u8]) -> Result<(T, u32), 
 where
     T: flatbuffers::Follow<'a, Inner = T> + flatbuffers::Verifiable + 'a,
 {
-    let (header, body) = file.split_at_checked(HEADER_BYTES).ok_or(FormatError::Damaged)?;
+    let (header, body) = file.split_at_checked(HEADER_BYTES).ok_or(FormatError::Corrupt)?;
     let number = |at: usize| u32::from_le_bytes(header[at..at + 4].try_into().expect("4 bytes"));
     if header[..8] != magic || number(12) != crc_of(number(8), body) {
-        return Err(FormatError::Damaged);
+        return Err(FormatError::Corrupt);
     }
     if !(FORMAT_VERSION..=newest).contains(&number(8)) {
         return Err(FormatError::OtherVersion(number(8)));
@@ -372,5 +372,5 @@ where
     };
     flatbuffers::root_with_opts::<T>(&options, body)
         .map(|root| (root, number(8)))
-        .map_err(|_| FormatError::Damaged)
+        .map_err(|_| FormatError::Corrupt)
 }

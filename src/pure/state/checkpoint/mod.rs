@@ -29,7 +29,7 @@ mod salvage;
 mod tests;
 mod writer;
 
-pub use format::{FormatError, Manifest, Replicated, SegmentEntry, mend};
-pub use restore::{Damage, DamageKind, Restore, Restored, Scan, check_file, check_segment};
+pub use format::{FormatError, Manifest, Replicated, SegmentEntry, repair};
+pub use restore::{CorruptFile, CorruptionKind, Restore, Restored, Scan, check_file, check_segment};
 pub use salvage::{LEASE_TTL_UNKNOWN, in_order, rebuild};
 pub use writer::{Checkpointer, Done, Snapshot};

@@ -11,22 +11,22 @@ use etchd_stdx::append::{AppendBuf, PageSource};
 use etchd_stdx::types::{LogIndex, Term};
 use etchd_stdx::workers::Workers;
 use etchd_store::files::FileName;
-use etchd_store::mvcc::{CheckedImage, Loader, ScannedSegment, SegmentDamage, SegmentScan, Store};
+use etchd_store::mvcc::{CheckedImage, Loader, ScannedSegment, SegmentCorruption, SegmentScan, Store};
 use etchd_store::revfile::HeaderError;
 
 /// The reason why a checkpoint can't be used. The member must not start without it, because the log before it
 /// no longer exists.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Damage {
+pub struct CorruptFile {
     /// The damaged file.
     pub file: FileName,
     /// The kind of damage.
-    pub kind: DamageKind,
+    pub kind: CorruptionKind,
 }
 
 /// A kind of damage to a file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum DamageKind {
+pub enum CorruptionKind {
     /// The manifest, or the state without the keys, can't be read.
     Format(FormatError),
     /// The file is shorter or longer than the manifest says.
@@ -37,36 +37,36 @@ pub enum DamageKind {
         found: u64,
     },
     /// A segment of records is damaged.
-    Records(SegmentDamage),
+    Records(SegmentCorruption),
 }
 
-impl DamageKind {
+impl CorruptionKind {
     /// True if the file is intact, but has a format that this release does not know.
     pub fn is_other_version(self) -> bool {
         matches!(
             self,
-            DamageKind::Format(FormatError::OtherVersion(_))
-                | DamageKind::Records(SegmentDamage::Header(HeaderError::OtherVersion(_)))
+            CorruptionKind::Format(FormatError::OtherVersion(_))
+                | CorruptionKind::Records(SegmentCorruption::Header(HeaderError::OtherVersion(_)))
         )
     }
 }
 
-impl fmt::Display for DamageKind {
+impl fmt::Display for CorruptionKind {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        use SegmentDamage::{Header, Order, Record};
+        use SegmentCorruption::{Header, Order, Record};
         match self {
-            DamageKind::Format(FormatError::Damaged) => write!(f, "its contents are corrupt"),
-            DamageKind::Format(FormatError::OtherVersion(version))
-            | DamageKind::Records(Header(HeaderError::OtherVersion(version))) => {
+            CorruptionKind::Format(FormatError::Corrupt) => write!(f, "its contents are corrupt"),
+            CorruptionKind::Format(FormatError::OtherVersion(version))
+            | CorruptionKind::Records(Header(HeaderError::OtherVersion(version))) => {
                 write!(f, "it has format {version}, which this version does not read")
             }
-            DamageKind::Size { expected, found } => write!(f, "it has {found} bytes instead of {expected}"),
-            DamageKind::Records(Header(HeaderError::Damaged)) => write!(f, "its first page is corrupt"),
-            DamageKind::Records(Header(HeaderError::OtherFile(number))) => {
+            CorruptionKind::Size { expected, found } => write!(f, "it has {found} bytes instead of {expected}"),
+            CorruptionKind::Records(Header(HeaderError::Corrupt)) => write!(f, "its first page is corrupt"),
+            CorruptionKind::Records(Header(HeaderError::OtherFile(number))) => {
                 write!(f, "it has the contents of {}", FileName::Records(*number))
             }
-            DamageKind::Records(Record { offset }) => write!(f, "the record at byte {offset} is corrupt"),
-            DamageKind::Records(Order { offset }) => write!(f, "the record at byte {offset} is out of order"),
+            CorruptionKind::Records(Record { offset }) => write!(f, "the record at byte {offset} is corrupt"),
+            CorruptionKind::Records(Order { offset }) => write!(f, "the record at byte {offset} is out of order"),
         }
     }
 }
@@ -108,14 +108,14 @@ impl Restored {
 ///
 /// # Errors
 /// The damage that was found.
-pub fn check_segment(name: FileName, bytes: u64, image: Arc<AppendBuf>) -> Result<CheckedImage, DamageKind> {
+pub fn check_segment(name: FileName, bytes: u64, image: Arc<AppendBuf>) -> Result<CheckedImage, CorruptionKind> {
     check_size(bytes, &image)?;
-    CheckedImage::new(name.number(), image).map_err(DamageKind::Records)
+    CheckedImage::new(name.number(), image).map_err(CorruptionKind::Records)
 }
 
-fn check_size(expected: u64, image: &AppendBuf) -> Result<(), DamageKind> {
+fn check_size(expected: u64, image: &AppendBuf) -> Result<(), CorruptionKind> {
     let found = image.len() as u64;
-    if found == expected { Ok(()) } else { Err(DamageKind::Size { expected, found }) }
+    if found == expected { Ok(()) } else { Err(CorruptionKind::Size { expected, found }) }
 }
 
 /// A segment of a checkpoint that is being read.
@@ -135,9 +135,9 @@ impl Scan<'_> {
     ///
     /// # Errors
     /// The damage that was found.
-    pub fn finish(self, image: Arc<AppendBuf>) -> Result<ScannedSegment, DamageKind> {
+    pub fn finish(self, image: Arc<AppendBuf>) -> Result<ScannedSegment, CorruptionKind> {
         check_size(self.bytes, &image)?;
-        self.records.finish(image).map_err(DamageKind::Records)
+        self.records.finish(image).map_err(CorruptionKind::Records)
     }
 }
 
@@ -146,15 +146,15 @@ impl Scan<'_> {
 ///
 /// # Errors
 /// The damage that was found.
-pub fn check_file(name: FileName, bytes: Option<u64>, content: Arc<AppendBuf>) -> Result<(), DamageKind> {
+pub fn check_file(name: FileName, bytes: Option<u64>, content: Arc<AppendBuf>) -> Result<(), CorruptionKind> {
     match name {
         FileName::Records(_) => {
             let bytes = bytes.unwrap_or(content.len() as u64);
             check_segment(name, bytes, content).map(drop)
         }
-        FileName::State(_) => Replicated::decode(content.bytes()).map(drop).map_err(DamageKind::Format),
+        FileName::State(_) => Replicated::decode(content.bytes()).map(drop).map_err(CorruptionKind::Format),
         FileName::Manifest(_) | FileName::Unfinished(_) => {
-            Manifest::decode(content.bytes()).map(drop).map_err(DamageKind::Format)
+            Manifest::decode(content.bytes()).map(drop).map_err(CorruptionKind::Format)
         }
     }
 }
@@ -202,10 +202,10 @@ impl Restore {
     ///
     /// # Errors
     /// The damage of the manifest.
-    pub fn new(name: FileName, bytes: &[u8], hash_seed: u64, pages: PageSource) -> Result<Restore, Damage> {
+    pub fn new(name: FileName, bytes: &[u8], hash_seed: u64, pages: PageSource) -> Result<Restore, CorruptFile> {
         let FileName::Manifest(number) = name else { panic!("{name} is no manifest") };
         let manifest = Manifest::decode(bytes)
-            .map_err(|error| Damage { file: name, kind: DamageKind::Format(error) })?;
+            .map_err(|error| CorruptFile { file: name, kind: CorruptionKind::Format(error) })?;
         let loader = Loader::new(hash_seed, pages, manifest.marks);
         Ok(Restore {
             number,
@@ -226,9 +226,9 @@ impl Restore {
     ///
     /// # Errors
     /// The damage of the state file.
-    pub fn add_state(&mut self, bytes: &[u8]) -> Result<(), Damage> {
-        let damage = |error| Damage { file: FileName::State(self.number), kind: DamageKind::Format(error) };
-        self.replicated = Replicated::decode(bytes).map_err(damage)?;
+    pub fn add_state(&mut self, bytes: &[u8]) -> Result<(), CorruptFile> {
+        let corruption = |error| CorruptFile { file: FileName::State(self.number), kind: CorruptionKind::Format(error) };
+        self.replicated = Replicated::decode(bytes).map_err(corruption)?;
         Ok(())
     }
 
@@ -259,9 +259,9 @@ impl Restore {
         let mut left = self.step_bytes.unwrap_or(u64::MAX).max(1);
         let rest = self.manifest.segments.iter().enumerate().skip(self.added);
         let next = rest.take_while(|(_, segment)| {
-            let has_room = left > 0;
+            let has_space = left > 0;
             left = left.saturating_sub(segment.bytes);
-            has_room
+            has_space
         });
         next.map(|(nth, segment)| (nth, FileName::Records(segment.file), segment.bytes)).collect()
     }
@@ -291,10 +291,10 @@ impl Restore {
     ///
     /// # Errors
     /// The damage of the segment.
-    pub fn add_segment(&mut self, segment: Result<ScannedSegment, DamageKind>) -> Result<(), Damage> {
+    pub fn add_segment(&mut self, segment: Result<ScannedSegment, CorruptionKind>) -> Result<(), CorruptFile> {
         let SegmentEntry { file, .. } = &self.manifest.segments[self.added];
-        let added = segment.and_then(|segment| self.loader.add(segment).map_err(DamageKind::Records));
-        added.map_err(|kind| Damage { file: FileName::Records(*file), kind })?;
+        let added = segment.and_then(|segment| self.loader.add(segment).map_err(CorruptionKind::Records));
+        added.map_err(|kind| CorruptFile { file: FileName::Records(*file), kind })?;
         self.added += 1;
         Ok(())
     }

@@ -14,7 +14,7 @@ use etchd_stdx::types::{LogIndex, Revision, Term};
 use etchd_stdx::work::{Step, Work};
 use etchd_stdx::workers::Workers;
 use etchd_store::files::{FileJob, FileName, NoSpace};
-use etchd_store::mvcc::{HashWalk, KeyRange, KvView, LogCursor, RangeQuery, RangeWalk, SegmentDamage, Store};
+use etchd_store::mvcc::{HashWalk, KeyRange, KvView, LogCursor, RangeQuery, RangeWalk, SegmentCorruption, Store};
 
 const IDENTITY: Identity = Identity { cluster_id: 3, member_id: 4 };
 
@@ -79,17 +79,17 @@ impl Disk {
         while let Some(job) = checkpointer.poll_job(false) {
             let mut after = self.clone();
             after.carry_out(job);
-            let has_room = after.bytes() <= capacity.max(self.bytes());
-            if has_room {
+            let has_space = after.bytes() <= capacity.max(self.bytes());
+            if has_space {
                 *self = after;
             }
-            let done = checkpointer.handle_done(if has_room { Ok(()) } else { Err(NoSpace) });
+            let done = checkpointer.handle_done(if has_space { Ok(()) } else { Err(NoSpace) });
             ended = if done == Done::Step { ended } else { done };
         }
         ended
     }
 
-    fn restore(&self) -> Result<Restored, Damage> {
+    fn restore(&self) -> Result<Restored, CorruptFile> {
         let names = self.names();
         let Some(newest) = Restore::newest(&names) else {
             return Ok(Restored::empty(1, PageSource::HEAP, &names));
@@ -260,7 +260,7 @@ fn a_store_that_has_filled_its_disk_shrinks_in_steps() {
 
 /// Records die, and segments are rewritten again or found damaged, while their originals stand in for them.
 #[test]
-fn originals_stand_in_for_segments_without_room() {
+fn originals_stand_in_for_segments_without_space() {
     let mut stood_in = 0;
     for seed in 0..4 {
         let mut prng = Prng::new(seed);
@@ -321,7 +321,7 @@ fn parts(auth: &Auth) -> (bool, u64, Vec<&User>, Vec<&Role>) {
 
 /// Releases without authentication read only version 1.
 #[test]
-fn a_state_that_asks_for_users_has_its_own_version() {
+fn a_state_that_requires_users_has_its_own_version() {
     for (is_enabled, version) in [(false, 1), (true, 2)] {
         let file = Replicated { auth: auth(is_enabled), ..Replicated::default() }.encode();
         assert_eq!(file[8], version);
@@ -460,7 +460,7 @@ fn an_unfinished_checkpoint_changes_nothing() {
 }
 
 #[test]
-fn damage_is_named() {
+fn corruption_is_named() {
     let mut store = Store::new(1);
     store.set_segment_bytes(300);
     let mut prng = Prng::new(5);
@@ -471,11 +471,11 @@ fn damage_is_named() {
     for name in disk.names() {
         let bytes = disk.0[&name].len();
         for _ in 0..60 {
-            let mut damaged = disk.clone();
+            let mut corrupt = disk.clone();
             let (byte, bit) = (prng.below(bytes as u64) as usize, prng.below(8));
-            damaged.0.get_mut(&name).expect("listed")[byte] ^= 1 << bit;
-            let damage = damaged.restore().map(|_| ()).expect_err("a flipped bit is found");
-            assert_eq!(damage.file, name, "byte {byte}");
+            corrupt.0.get_mut(&name).expect("listed")[byte] ^= 1 << bit;
+            let corruption = corrupt.restore().map(|_| ()).expect_err("a flipped bit is found");
+            assert_eq!(corruption.file, name, "byte {byte}");
         }
         let mut short = disk.clone();
         short.0.get_mut(&name).expect("listed").truncate(bytes - 1);
@@ -487,9 +487,9 @@ fn damage_is_named() {
     let mut swapped = disk.clone();
     let other = disk.0[records[1]].clone();
     swapped.0.insert(*records[0], other);
-    let damage = swapped.restore().map(|_| ()).expect_err("is another's");
-    let DamageKind::Records(SegmentDamage::Header(_)) = damage.kind else {
-        assert!(matches!(damage.kind, DamageKind::Size { .. }), "{damage:?}");
+    let corruption = swapped.restore().map(|_| ()).expect_err("is another's");
+    let CorruptionKind::Records(SegmentCorruption::Header(_)) = corruption.kind else {
+        assert!(matches!(corruption.kind, CorruptionKind::Size { .. }), "{corruption:?}");
         return;
     };
 }

@@ -60,7 +60,7 @@ pub enum CredentialResult {
     /// The signed token, or the error that etcd returns to the client.
     Signed(Result<Secret, Status>),
     /// The job was not done. The client gets this error.
-    Refused(Status),
+    Rejected(Status),
 }
 
 /// The error if more than [`etchd_stdx::limits::credentials::JOBS_WAITING_MAX`] jobs wait. etcd has no such

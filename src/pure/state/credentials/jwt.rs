@@ -327,7 +327,7 @@ fn parse_pem(contents: &[u8], wanted: Wanted) -> Result<pem::Pem, Unusable> {
     {
         return Err(Unusable::Unreadable(mistake));
     }
-    pem::parse(contents).map_err(|_| Unusable::Unreadable(Mistake::Damaged))
+    pem::parse(contents).map_err(|_| Unusable::Unreadable(Mistake::Corrupt))
 }
 
 /// Decodes a part of a token that is a JSON object.

@@ -15,4 +15,4 @@ mod simple;
 
 pub use jobs::{CredentialJob, CredentialResult, TOO_MANY_JOBS};
 pub use queue::JobQueue;
-pub use simple::{SimpleTokens, TokenTable, USE_TOLD_AFTER};
+pub use simple::{SimpleTokens, TokenTable, USE_REPORTED_AFTER};

@@ -76,7 +76,7 @@ mod tests {
     }
 
     #[test]
-    fn a_long_password_is_refused_when_it_is_new_and_cut_when_it_is_compared() {
+    fn a_long_password_is_rejected_when_it_is_new_and_cut_when_it_is_compared() {
         let (whole, longer) = ("é".repeat(36), "é".repeat(37));
         assert_eq!(hash(&secret(&longer), COST_MIN, SALT), Err(PASSWORD_TOO_LONG));
         assert!(fits(&secret(&longer), &hash_of(&whole)));

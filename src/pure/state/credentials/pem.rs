@@ -37,7 +37,7 @@ pub enum Mistake {
     Request,
     Trusted,
     OtherPem,
-    Damaged,
+    Corrupt,
     NoPem,
 }
 
@@ -77,7 +77,7 @@ impl fmt::Display for Mistake {
                 "the file is in OpenSSL's trusted certificate format: convert it with openssl x509 -in FILE -out NEW"
             }
             Mistake::OtherPem => "the file contains a different type of PEM block",
-            Mistake::Damaged => "the file is corrupt or truncated",
+            Mistake::Corrupt => "the file is corrupt or truncated",
             Mistake::NoPem => "the file has no line that begins with -----BEGIN",
         })
     }
@@ -177,7 +177,7 @@ mod tests {
     }
 
     #[test]
-    fn labels_tell_what_a_file_is() {
+    fn labels_identify_a_file() {
         use Wanted::{Certificate, PrivateKey, PublicKey};
         for (label, wanted, expected) in [
             ("CERTIFICATE", Certificate, None),
@@ -210,7 +210,7 @@ mod tests {
     }
 
     #[test]
-    fn first_bytes_tell_what_a_file_is() {
+    fn first_bytes_identify_a_file() {
         for (contents, expected) in [
             (&b""[..], Mistake::Empty),
             (b"\xff\xfe-\0-\0", Mistake::Utf16),

@@ -19,12 +19,12 @@ use etchd_stdx::turns::{Queue, RoundRobinQueue};
 #[derive(Debug, Default)]
 pub struct JobQueue {
     /// Jobs of logins whose password was already compared. They take less than 1 ms.
-    short: VecDeque<Asked>,
+    short: VecDeque<Requested>,
     /// All other jobs, first by the hash of the user's password, which differs even between users with equal
     /// passwords, and then by client.
-    long: RoundRobinQueue<Bytes, RoundRobinQueue<u64, VecDeque<Asked>>>,
+    long: RoundRobinQueue<Bytes, RoundRobinQueue<u64, VecDeque<Requested>>>,
     /// Jobs that were handed out and have no result yet.
-    under_way: Vec<Asked>,
+    in_flight: Vec<Requested>,
     /// The number of jobs in both queues. Nobody may be waiting for some of them any more.
     waiting: usize,
     /// The number of jobs that were added since abandoned ones were last searched for.
@@ -32,7 +32,7 @@ pub struct JobQueue {
 }
 
 #[derive(Clone, Debug)]
-struct Asked {
+struct Requested {
     token: u64,
     job: CredentialJob,
 }
@@ -52,7 +52,7 @@ impl JobQueue {
         self.added += 1;
         // A search takes as much time as adding the jobs since the last one.
         if self.added > JOBS_AT_ONCE + self.waiting / 2 {
-            self.retain(|asked| is_wanted(asked.token));
+            self.retain(|requested| is_wanted(requested.token));
             self.added = 0;
         }
         if self.waiting >= JOBS_WAITING_MAX {
@@ -64,22 +64,22 @@ impl JobQueue {
             // New passwords are set by administrators. All of these jobs share one turn.
             CredentialJob::HashPassword { .. } => Bytes::new(),
             CredentialJob::SignToken { .. } | CredentialJob::DrawToken { .. } => {
-                self.short.push_back(Asked { token, job });
+                self.short.push_back(Requested { token, job });
                 return Ok(());
             }
         };
-        self.long.of(user).of(client).push_back(Asked { token, job });
+        self.long.of(user).of(client).push_back(Requested { token, job });
         Ok(())
     }
 
     /// The next job to do, with its token. The caller has to report its end with [`JobQueue::done`]. Returns
     /// `None` also while [`JOBS_AT_ONCE`] jobs are being done.
     pub fn pop(&mut self, is_wanted: impl Fn(u64) -> bool) -> Option<(u64, CredentialJob)> {
-        while self.under_way.len() < JOBS_AT_ONCE {
+        while self.in_flight.len() < JOBS_AT_ONCE {
             let next = self.short.pop().or_else(|| self.long.pop())?;
             self.waiting -= 1;
             if is_wanted(next.token) {
-                self.under_way.push(next.clone());
+                self.in_flight.push(next.clone());
                 return Some((next.token, next.job));
             }
         }
@@ -89,8 +89,8 @@ impl JobQueue {
     /// Handles the result of a job. Other logins as the same user with the same password need no comparison
     /// of their own then.
     pub fn done(&mut self, token: u64, result: &CredentialResult) {
-        let Some(place) = self.under_way.iter().position(|asked| asked.token == token) else { return };
-        let ended = self.under_way.swap_remove(place);
+        let Some(place) = self.in_flight.iter().position(|requested| requested.token == token) else { return };
+        let ended = self.in_flight.swap_remove(place);
         let (CredentialJob::CheckPassword { password, hash }, CredentialResult::Checked { fits, .. }) =
             (ended.job, result)
         else {
@@ -98,20 +98,20 @@ impl JobQueue {
         };
         let short = &mut self.short;
         let Some(of_user) = self.long.get_mut(&hash.0) else { return };
-        of_user.retain(&mut |asked| {
-            let is_equal = matches!(&asked.job, CredentialJob::CheckPassword { password: other, .. } if *other == password);
+        of_user.retain(&mut |requested| {
+            let is_equal = matches!(&requested.job, CredentialJob::CheckPassword { password: other, .. } if *other == password);
             if is_equal {
                 let job = CredentialJob::DrawToken { fits: *fits };
-                short.push_back(Asked { token: asked.token, job });
+                short.push_back(Requested { token: requested.token, job });
             }
             !is_equal
         });
     }
 
-    fn retain(&mut self, is_kept: impl Fn(&Asked) -> bool) {
+    fn retain(&mut self, is_kept: impl Fn(&Requested) -> bool) {
         let mut kept = 0;
-        let mut count = |asked: &Asked| {
-            let is_kept = is_kept(asked);
+        let mut count = |requested: &Requested| {
+            let is_kept = is_kept(requested);
             kept += usize::from(is_kept);
             is_kept
         };
@@ -160,7 +160,7 @@ mod tests {
         let gone = (0..300).collect();
         queue.push(300, 300, check("root", "right"), |token| token >= 300).expect("there is room");
         assert_eq!(carry_out(&mut queue, &gone), [300]);
-        assert_eq!((queue.waiting, queue.under_way.len()), (0, 0));
+        assert_eq!((queue.waiting, queue.in_flight.len()), (0, 0));
     }
 
     #[test]
@@ -184,7 +184,7 @@ mod tests {
             queue.push(token, token, check("anna", password), |_| true).expect("there is room");
         }
         queue.push(0, 1_000, check("berta", "right"), |_| true).expect("there is room");
-        let (mut comparisons, mut answers) = (Vec::new(), BTreeSet::new());
+        let (mut comparisons, mut responses) = (Vec::new(), BTreeSet::new());
         while let Some((token, job)) = queue.pop(|_| true) {
             let fits = match job {
                 CredentialJob::DrawToken { fits } => fits,
@@ -195,14 +195,14 @@ mod tests {
             };
             assert_eq!(fits, token % 2 == 0, "{token}");
             queue.done(token, &checked(fits));
-            assert!(answers.insert(token), "{token} is answered twice");
+            assert!(responses.insert(token), "{token} is answered twice");
         }
         assert_eq!(comparisons, [0, 1_000, 1]);
-        assert_eq!(answers.len(), 1_001);
+        assert_eq!(responses.len(), 1_001);
     }
 
     #[test]
-    fn only_as_many_are_under_way_as_threads_may_need_and_the_rest_has_a_bound() {
+    fn only_as_many_are_in_flight_as_threads_may_need_and_the_rest_has_a_bound() {
         let mut queue = JobQueue::default();
         for token in 0..JOBS_WAITING_MAX as u64 {
             queue.push(token, token, check("anna", &token.to_string()), |_| true).expect("there is room");

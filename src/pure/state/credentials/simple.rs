@@ -14,7 +14,7 @@ use etchd_stdx::cow::Map;
 use etchd_stdx::time::Monotonic;
 
 /// Uses of a token are reported with at most this delay. Tokens last longer by the same time.
-pub const USE_TOLD_AFTER: Duration = Duration::from_secs(1);
+pub const USE_REPORTED_AFTER: Duration = Duration::from_secs(1);
 
 /// The tokens at one moment, as a view contains them. Cloning takes O(1).
 #[derive(Clone, Default)]
@@ -61,7 +61,7 @@ impl SimpleTokens {
     /// An empty set of tokens. Each token lasts for `ttl` after its last use.
     pub fn new(ttl: Duration) -> SimpleTokens {
         SimpleTokens {
-            ttl: ttl + USE_TOLD_AFTER,
+            ttl: ttl + USE_REPORTED_AFTER,
             table: TokenTable::default(),
             ends: HashMap::default(),
             by_end: BTreeSet::new(),

@@ -93,7 +93,7 @@ impl ClientTotals {
     /// Returns a status that names the limit.
     pub fn admit_request(&self, limits: &ClientLimits, now: Monotonic) -> Result<(), Status> {
         if let Some(most) = limits.bytes.filter(|most| self.held(Held::Bytes) > *most) {
-            return Err(refusal("the member is buffering too many bytes for this client", "bytes", most));
+            return Err(rejection("the member is buffering too many bytes for this client", "bytes", most));
         }
         let Some(rate) = limits.requests_per_second else { return Ok(()) };
         let pay = |paid_until: u64| {
@@ -102,7 +102,7 @@ impl ClientTotals {
         };
         match self.paid_until.try_update(Ordering::Relaxed, Ordering::Relaxed, pay) {
             Ok(_) => Ok(()),
-            Err(_) => Err(refusal("this client sends too many requests", "requests-per-second", rate)),
+            Err(_) => Err(rejection("this client sends too many requests", "requests-per-second", rate)),
         }
     }
 
@@ -112,13 +112,13 @@ impl ClientTotals {
     /// Returns a status that names the limit.
     pub fn admit_watch(&self, limits: &ClientLimits, now: Monotonic) -> Result<(), Status> {
         match limits.watches.filter(|most| self.held(Held::Watches) >= *most) {
-            Some(most) => Err(refusal("this client has too many watches", "watches", most)),
+            Some(most) => Err(rejection("this client has too many watches", "watches", most)),
             None => self.admit_request(limits, now),
         }
     }
 }
 
-fn refusal(reason: &str, limit: &str, value: u64) -> Status {
+fn rejection(reason: &str, limit: &str, value: u64) -> Status {
     Status::with(Code::ResourceExhausted, format!("etchd: {reason} (--client-max-{limit}={value})"))
 }
 

@@ -74,13 +74,13 @@ pub struct ProcessorWaits {
 
 /// Judges the waits of one thread with a leaky bucket.
 #[derive(Default)]
-pub struct WaitJudge {
+pub struct WaitChecker {
     last: (Monotonic, ProcessorWaits),
     /// The nanoseconds of waits beyond those that are usual.
     excess: u64,
 }
 
-impl WaitJudge {
+impl WaitChecker {
     /// True if the waits should be read again.
     pub fn is_due(&self, now: Monotonic) -> bool {
         now >= self.last.0 + LOOK_INTERVAL
@@ -109,11 +109,11 @@ mod tests {
 
     /// Whether a thread waits too long at the end of a second in which it has so many waits of this length.
     fn waits_too_long(count: u64, nanoseconds: u64) -> bool {
-        let mut judge = WaitJudge::default();
+        let mut check = WaitChecker::default();
         let verdicts = (1..=100).map(|step| {
             let waits =
                 ProcessorWaits { nanoseconds: step * count * nanoseconds / 100, count: step * count / 100 };
-            judge.waits_too_long(waits, Monotonic(step * 10_000_000))
+            check.waits_too_long(waits, Monotonic(step * 10_000_000))
         });
         verdicts.collect::<Vec<_>>()[99]
     }
@@ -128,6 +128,6 @@ mod tests {
     #[test]
     fn waits_of_long_ago_do_not_count() {
         let waits = ProcessorWaits { nanoseconds: 9_000_000_000, count: 1 };
-        assert!(!WaitJudge::default().waits_too_long(waits, Monotonic(10_000_000_000)));
+        assert!(!WaitChecker::default().waits_too_long(waits, Monotonic(10_000_000_000)));
     }
 }

@@ -20,7 +20,7 @@ mod sketch;
 
 pub use board::{Competition, LogLoad, Period, UsageStats, Window};
 pub use client::{ClientLimits, ClientTotals, Held, Holding};
-pub use crowding::{Crowding, LOOK_INTERVAL, ProcessorWaits, WaitJudge};
+pub use crowding::{Crowding, LOOK_INTERVAL, ProcessorWaits, WaitChecker};
 pub use latency::Latencies;
 pub use size::SizeWalk;
 pub use sketch::Sketch;

@@ -27,7 +27,7 @@ fn includes(outer: &[u8], inner: &[u8]) -> bool {
 /// Sorts rows by their weights, heaviest first, and leaves out those without weight. It also leaves out each
 /// prefix of which a longer one has more than half, so that the first row names the culprit and not all the
 /// prefixes above it.
-pub fn most_telling<R>(rows: &[R], prefix: impl Fn(&R) -> &[u8], weight: impl Fn(&R) -> f64) -> Vec<&R> {
+pub fn most_informative<R>(rows: &[R], prefix: impl Fn(&R) -> &[u8], weight: impl Fn(&R) -> f64) -> Vec<&R> {
     let is_explained = |row: &R| {
         rows.iter().any(|inner| 2.0 * weight(inner) > weight(row) && includes(prefix(row), prefix(inner)))
     };
@@ -63,7 +63,7 @@ mod tests {
     fn the_first_row_is_the_longest_prefix_that_explains_the_load() {
         let rows =
             [("/", 5.0), ("/r/", 100.0), ("/r/a/", 80.0), ("/r/a/x/", 40.0), ("/r/b/", 20.0), ("/z/", 0.0)];
-        let shown = most_telling(&rows, |row| row.0.as_bytes(), |row| row.1);
+        let shown = most_informative(&rows, |row| row.0.as_bytes(), |row| row.1);
         assert_eq!(shown.iter().map(|row| row.0).collect::<Vec<_>>(), ["/r/a/", "/r/a/x/", "/r/b/", "/"]);
     }
 }

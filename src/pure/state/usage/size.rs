@@ -107,7 +107,7 @@ impl SizeRequest {
 impl SizeResponse {
     /// The prefixes that tell best where the bytes are, largest first.
     pub fn largest(&self) -> Vec<&SizeRow> {
-        prefixes::most_telling(&self.prefixes, |row| &row.prefix, |row| row.bytes as f64)
+        prefixes::most_informative(&self.prefixes, |row| &row.prefix, |row| row.bytes as f64)
     }
 }
 

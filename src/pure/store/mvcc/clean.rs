@@ -344,7 +344,7 @@ impl Store {
     /// Replaces the inputs by their copy.
     fn rewrite_end(&mut self) {
         let rewrite = self.cleaner.rewrite.take().expect("the caller looked");
-        assert_eq!(rewrite.output.room(), 0, "what was counted as retained was retained");
+        assert_eq!(rewrite.output.spare_capacity(), 0, "what was counted as retained was retained");
         let buffer = Arc::clone(rewrite.output.buffer());
         let origin = rewrite.origin.unwrap_or_default();
         let output = rewrite

@@ -105,12 +105,12 @@ impl Store {
     /// About the bytes of memory that deleting these keys takes until the next compaction. All keys count as
     /// the longest of the store, unless that is far too many bytes, and more than `room`. The keys are then
     /// looked at, one by one.
-    pub fn tombstones_bytes(&self, keys: &KeyRange, room: u64) -> u64 {
+    pub fn tombstones_bytes(&self, keys: &KeyRange, space: u64) -> u64 {
         let count = self.count(keys);
         let most = count * (TOMBSTONE_BYTES + self.footprint.key_length_max as u64);
         match keys {
             KeyRange::Point(key) => count * tombstone_bytes(key),
-            _ if most <= room || self.footprint.key_length_max <= SHORT_KEY_BYTES_MAX => most,
+            _ if most <= space || self.footprint.key_length_max <= SHORT_KEY_BYTES_MAX => most,
             KeyRange::From(key) | KeyRange::Between(key, _) => {
                 let entries = self.index.look().live_from(From { key, is_after: false }, Revision::MAX);
                 entries.zip(0..count).map(|(entry, _)| tombstone_bytes(entry.key())).sum()

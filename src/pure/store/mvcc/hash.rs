@@ -42,17 +42,17 @@ impl HashKv {
     ///
     /// # Errors
     /// Returns an error if that revision cannot be read.
-    pub fn begin(view: &KvView, taken: &[HistoryHash], asked: Revision) -> Result<HashKv, OutOfReach> {
+    pub fn begin(view: &KvView, taken: &[HistoryHash], requested: Revision) -> Result<HashKv, OutOfReach> {
         // Like etcd, which looks for a stored hash before it checks the revision itself.
-        if let Some(taken) = taken.iter().find(|taken| taken.revision == asked) {
+        if let Some(taken) = taken.iter().find(|taken| taken.revision == requested) {
             return Ok(HashKv::Known(*taken));
         }
-        if asked < 0 {
+        if requested < 0 {
             // etcd accepts a negative revision, and finds nothing to hash below it but the bucket's name.
             let (compact_revision, hash) = (view.compact_revision(), crc32c::crc32c(b"key"));
-            return Ok(HashKv::Known(HistoryHash { revision: asked, compact_revision, hash }));
+            return Ok(HashKv::Known(HistoryHash { revision: requested, compact_revision, hash }));
         }
-        Ok(HashKv::Walk(Box::new(HashWalk::new(view, view.resolve(asked)?))))
+        Ok(HashKv::Walk(Box::new(HashWalk::new(view, view.resolve(requested)?))))
     }
 }
 

@@ -34,8 +34,8 @@ mod sort;
 #[cfg(all(test, not(etchd_loom)))]
 mod tests;
 
-pub use check::{CheckedImage, SegmentDamage};
-pub use foreign::{ForeignLog, ForeignRecord, Unfit};
+pub use check::{CheckedImage, SegmentCorruption};
+pub use foreign::{ForeignLog, ForeignRecord, InvalidRecord};
 pub use salvage::{LostRecords, SalvagedSegment, salvage_segment};
 pub use scan::{ScannedSegment, SegmentScan};
 
@@ -105,16 +105,16 @@ impl Loader {
     /// # Errors
     /// Returns an error if the segment does not follow the one before it. The loader cannot be used any more
     /// then.
-    pub fn add(&mut self, segment: ScannedSegment) -> Result<(), SegmentDamage> {
+    pub fn add(&mut self, segment: ScannedSegment) -> Result<(), SegmentCorruption> {
         let ScannedSegment { checked, number, dead, dead_bytes, notes } = segment;
         let first = checked.first_record().position();
         if first <= self.store.log.end {
-            return Err(SegmentDamage::Order { offset: HEADER_BYTES });
+            return Err(SegmentCorruption::Order { offset: HEADER_BYTES });
         }
         self.store.log.end = checked.last_record().position();
         let CheckedImage { file, image, .. } = checked;
         if self.store.log.end.main > self.marks.revision {
-            return Err(SegmentDamage::Order { offset: image.len() });
+            return Err(SegmentCorruption::Order { offset: image.len() });
         }
         assert_eq!(
             self.store.log.place(&image),
@@ -131,7 +131,7 @@ impl Loader {
     ///
     /// # Errors
     /// See [`Loader::add`].
-    pub fn add_checked(&mut self, segment: CheckedImage, dead: DeadRecords) -> Result<(), SegmentDamage> {
+    pub fn add_checked(&mut self, segment: CheckedImage, dead: DeadRecords) -> Result<(), SegmentCorruption> {
         let scanned = self.scan(self.images.len(), segment.file, Some(dead.into())).finish(segment.image)?;
         self.add(scanned)
     }

@@ -38,7 +38,7 @@ pub use footprint::tombstone_bytes;
 pub use hash::{CompactionHashWalk, HashKv, HashWalk, HistoryHash};
 pub use load::{
     CheckedImage, Cut, ForeignLog, ForeignRecord, Loader, LostRecords, Marks, SalvagedSegment,
-    ScannedSegment, SegmentDamage, SegmentScan, Unfit, salvage_segment,
+    ScannedSegment, SegmentCorruption, SegmentScan, InvalidRecord, salvage_segment,
 };
 pub use origin::Original;
 pub use range::RangeWalk;

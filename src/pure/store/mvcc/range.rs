@@ -52,7 +52,7 @@ pub struct RangeWalk {
     found: Found,
     /// True if the walk is over, and sorted records are being moved to the answer.
     walked: bool,
-    answer: Vec<RecordRef>,
+    response: Vec<RecordRef>,
 }
 
 enum Found {
@@ -116,7 +116,7 @@ impl RangeWalk {
             stubs: RecordArena::default(),
             found,
             walked: false,
-            answer: Vec::new(),
+            response: Vec::new(),
         }
     }
 
@@ -158,7 +158,7 @@ impl RangeWalk {
             // Nodes of the tree are about two thirds full.
             Found::Sorted(set) => set.len() * size_of::<Ranked>() * 3 / 2,
         };
-        found + self.answer.capacity() * size_of::<RecordRef>() + self.stubs.bytes
+        found + self.response.capacity() * size_of::<RecordRef>() + self.stubs.bytes
     }
 
     fn point(&mut self, view: &KvView, key: &[u8], work: &mut Work) -> Step<RangeResult> {
@@ -316,10 +316,10 @@ impl RangeWalk {
     /// Moves the found records to the answer, and cuts it at the limit.
     fn finish(&mut self, view: &KvView, work: &mut Work) -> Step<RangeResult> {
         match &mut self.found {
-            Found::InKeyOrder(records) => self.answer = std::mem::take(records),
+            Found::InKeyOrder(records) => self.response = std::mem::take(records),
             Found::Sorted(set) => {
                 while let Some(ranked) = set.pop_first() {
-                    self.answer.push(ranked.record);
+                    self.response.push(ranked.record);
                     work.charge(1);
                     if work.is_spent() && !set.is_empty() {
                         return Step::More;
@@ -327,7 +327,7 @@ impl RangeWalk {
                 }
             }
         }
-        let mut records = std::mem::take(&mut self.answer);
+        let mut records = std::mem::take(&mut self.response);
         let limit = usize::try_from(self.query.limit).ok().filter(|limit| *limit > 0);
         let more = limit.is_some_and(|limit| records.len() > limit);
         records.truncate(limit.unwrap_or(usize::MAX));

@@ -219,7 +219,7 @@ impl RecordRef {
         let belongs =
             |Position { main, sub }| self.segment.span().is_none_or(|span| span.contains(&(main, sub)));
         if check(record).is_none_or(|checked| checked.length != record.len() || !belongs(checked.position)) {
-            file.damaged(segment, offset);
+            file.abort_on_corruption(segment, offset);
         }
         self.start.fetch_or(CHECKED, Ordering::Relaxed);
     }
@@ -456,7 +456,7 @@ impl RecordArena {
     }
 
     fn block_for(&mut self, record_bytes: usize) -> &mut Appender {
-        self.block.take_if(|block| block.room() < record_bytes);
+        self.block.take_if(|block| block.spare_capacity() < record_bytes);
         self.block.get_or_insert_with(|| {
             let bytes = self.bytes.min(RecordArena::BLOCK_BYTES_MAX).max(record_bytes);
             self.bytes += bytes;

@@ -212,7 +212,7 @@ impl Log {
 
     /// True if there is a growing segment and the change does not fit into it.
     pub(crate) fn is_full(&self, change: &Change<'_>) -> bool {
-        self.active.as_ref().is_some_and(|active| active.appender.room() < change.bytes_max())
+        self.active.as_ref().is_some_and(|active| active.appender.spare_capacity() < change.bytes_max())
     }
 
     /// The size of the next segment in bytes. Segments become larger with the store, so that there are at
@@ -329,7 +329,7 @@ impl Log {
 
     /// Ends the growing segment, and hands all segments over to the caller. The log is empty then, and
     /// continues at its former end.
-    pub(crate) fn hand_over(&mut self) -> Vec<SealedSegment> {
+    pub(crate) fn transfer(&mut self) -> Vec<SealedSegment> {
         let segments = self.seal();
         let next =
             Log::new(self.segment_bytes, self.pages).behind(self.end, self.next_file, self.bytes_total);

@@ -66,12 +66,12 @@ impl KvView {
     ///
     /// # Errors
     /// Returns an error if the revision cannot be read.
-    pub fn resolve(&self, asked: Revision) -> Result<Revision, OutOfReach> {
-        match asked {
+    pub fn resolve(&self, requested: Revision) -> Result<Revision, OutOfReach> {
+        match requested {
             ..=0 => Ok(self.revision),
-            _ if asked > self.revision => Err(OutOfReach::Future),
-            _ if asked < self.compact_revision => Err(OutOfReach::Compacted),
-            _ => Ok(asked),
+            _ if requested > self.revision => Err(OutOfReach::Future),
+            _ if requested < self.compact_revision => Err(OutOfReach::Compacted),
+            _ => Ok(requested),
         }
     }
 

@@ -29,7 +29,7 @@ const MAGIC: [u8; 8] = *b"etchdREV";
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum HeaderError {
     /// There is no header, or it is damaged.
-    Damaged,
+    Corrupt,
     /// The file was written in another version of the format.
     OtherVersion(u32),
     /// The file is a segment with another number.
@@ -52,10 +52,10 @@ pub fn header(file: u64) -> [u8; PAGE_BYTES] {
 /// # Errors
 /// The reason why it is not.
 pub fn check_header(page: &[u8], file: u64) -> Result<(), HeaderError> {
-    let page = page.get(..PAGE_BYTES).ok_or(HeaderError::Damaged)?;
+    let page = page.get(..PAGE_BYTES).ok_or(HeaderError::Corrupt)?;
     let number = |at: usize| u32::from_le_bytes(page[at..at + 4].try_into().expect("4 bytes"));
     if page[..8] != MAGIC || number(12) != crc_of(page) {
-        return Err(HeaderError::Damaged);
+        return Err(HeaderError::Corrupt);
     }
     if number(8) != FORMAT_VERSION {
         return Err(HeaderError::OtherVersion(number(8)));
@@ -160,11 +160,11 @@ mod tests {
         let page = header(7);
         assert_eq!(check_header(&page, 7), Ok(()));
         assert_eq!(check_header(&page, 8), Err(HeaderError::OtherFile(7)));
-        assert_eq!(check_header(&page[1..], 7), Err(HeaderError::Damaged));
+        assert_eq!(check_header(&page[1..], 7), Err(HeaderError::Corrupt));
         for (byte, bit) in [(0, 1), (8, 1), (12, 7), (16, 0), (4_095, 3)] {
-            let mut damaged = page;
-            damaged[byte] ^= 1 << bit;
-            assert_eq!(check_header(&damaged, 7), Err(HeaderError::Damaged), "byte {byte}");
+            let mut corrupt = page;
+            corrupt[byte] ^= 1 << bit;
+            assert_eq!(check_header(&corrupt, 7), Err(HeaderError::Corrupt), "byte {byte}");
         }
         let mut newer = page;
         newer[8] = 2;
@@ -195,7 +195,7 @@ mod tests {
     }
 
     #[test]
-    fn the_dead_are_told_apart() {
+    fn the_dead_are_distinguished() {
         let mut dead = DeadRecords::default();
         let offsets = [0, 25, 50, 24 * 9 + 23].map(|offset| HEADER_BYTES + offset);
         for offset in [offsets[1], offsets[3]] {

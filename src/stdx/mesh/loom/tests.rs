@@ -32,7 +32,7 @@ impl Drop for Watched {
 
 /// Each value arrives completely and in order, and a slot is not written again before it was read.
 #[test]
-fn a_mailbox_hands_over_values() {
+fn a_mailbox_delivers_values() {
     check(3, || {
         const VALUES: usize = 3;
         let (mut sender, mut receiver) = mailbox::<Box<usize>>(1);

@@ -5,7 +5,7 @@ use super::*;
 /// Call 2 begins before the second write ends and reads the value of the first write, which is legal.
 fn old_read(history: &mut History, _: &mut GroundTruth) {
     history.calls[2].invoked = 31;
-    answer(history, 2, 2, found(kv("a", 2, 2, 1, "1")));
+    respond(history, 2, 2, found(kv("a", 2, 2, 1, "1")));
 }
 
 pub(super) const PAIRS: &[Pair] = &[
@@ -38,20 +38,20 @@ pub(super) const PAIRS: &[Pair] = &[
         |h, _| {
             later(h, Request::Range(every(0)), 4, list(vec![kv("a", 2, 3, 2, "2"), kv("b", 4, 4, 1, "3")]))
         },
-        |h, _| answer(h, 9, 4, list(vec![kv("a", 2, 3, 2, "2"), kv("b", 4, 4, 1, "x")])),
+        |h, _| respond(h, 9, 4, list(vec![kv("a", 2, 3, 2, "2"), kv("b", 4, 4, 1, "x")])),
     ),
     pair(
         "C1",
         "a wrong version",
         "was answered",
         |h, _| later(h, Request::Range(one("b", 0)), 4, found(kv("b", 4, 4, 1, "3"))),
-        |h, _| answer(h, 9, 4, found(kv("b", 4, 4, 2, "3"))),
+        |h, _| respond(h, 9, 4, found(kv("b", 4, 4, 2, "3"))),
     ),
     pair(
         "C1",
         "a read of nothing",
         "was answered",
-        |h, _| later(h, Request::Range(one("c", 0)), 4, Answer::Range(Found::default())),
+        |h, _| later(h, Request::Range(one("c", 0)), 4, ResponseBody::Range(Found::default())),
         |h, _| last(h).request = Request::Range(one("b", 0)),
     ),
     pair(
@@ -60,9 +60,9 @@ pub(super) const PAIRS: &[Pair] = &[
         "was answered",
         |h, _| {
             let request = RangeRequest { count_only: true, ..every(0) };
-            later(h, Request::Range(request), 4, Answer::Range(Found { count: 2, ..Found::default() }));
+            later(h, Request::Range(request), 4, ResponseBody::Range(Found { count: 2, ..Found::default() }));
         },
-        |h, _| answer(h, 9, 4, Answer::Range(Found { count: 3, ..Found::default() })),
+        |h, _| respond(h, 9, 4, ResponseBody::Range(Found { count: 3, ..Found::default() })),
     ),
     pair(
         "C1",
@@ -71,21 +71,21 @@ pub(super) const PAIRS: &[Pair] = &[
         |h, _| {
             let request = RangeRequest { limit: 1, ..every(0) };
             let found = Found { kvs: vec![kv("a", 2, 3, 2, "2")], more: true, count: 2 };
-            later(h, Request::Range(request), 4, Answer::Range(found));
+            later(h, Request::Range(request), 4, ResponseBody::Range(found));
         },
         |h, _| {
             let found = Found { kvs: vec![kv("a", 2, 3, 2, "2")], more: false, count: 2 };
-            answer(h, 9, 4, Answer::Range(found));
+            respond(h, 9, 4, ResponseBody::Range(found));
         },
     ),
     pair(
         "C1",
         "two writes of one revision",
         "which it did not make",
-        |h, _| later(h, txn(&[]), 4, Answer::Txn { succeeded: true, answers: Vec::new() }),
+        |h, _| later(h, txn(&[]), 4, ResponseBody::Txn { succeeded: true, responses: Vec::new() }),
         |h, _| {
             last(h).request = txn(&[("c", "4")]);
-            answer(h, 9, 4, Answer::Txn { succeeded: true, answers: vec![Answer::Put(None)] });
+            respond(h, 9, 4, ResponseBody::Txn { succeeded: true, responses: vec![ResponseBody::Put(None)] });
         },
     ),
     pair(
@@ -93,7 +93,7 @@ pub(super) const PAIRS: &[Pair] = &[
         "a revision that never was",
         "which never was",
         |h, _| later(h, Request::Range(one("b", 0)), 4, found(kv("b", 4, 4, 1, "3"))),
-        |h, _| answer(h, 9, 9, found(kv("b", 4, 4, 1, "3"))),
+        |h, _| respond(h, 9, 9, found(kv("b", 4, 4, 1, "3"))),
     )
     .also(&["C8"]),
     pair(
@@ -103,7 +103,7 @@ pub(super) const PAIRS: &[Pair] = &[
         |h, _| {
             let Request::Put(put) = &mut h.calls[1].request else { unreachable!("call 1 puts") };
             put.prev_kv = true;
-            answer(h, 1, 3, Answer::Put(Some(kv("a", 2, 2, 1, "1"))));
+            respond(h, 1, 3, ResponseBody::Put(Some(kv("a", 2, 2, 1, "1"))));
         },
         |h, _| h.calls[1].request = put("a", "2"),
     ),
@@ -111,21 +111,21 @@ pub(super) const PAIRS: &[Pair] = &[
         "C1",
         "the wrong branch",
         "was answered",
-        |h, _| later(h, txn(&[]), 4, Answer::Txn { succeeded: true, answers: Vec::new() }),
-        |h, _| answer(h, 9, 4, Answer::Txn { succeeded: false, answers: Vec::new() }),
+        |h, _| later(h, txn(&[]), 4, ResponseBody::Txn { succeeded: true, responses: Vec::new() }),
+        |h, _| respond(h, 9, 4, ResponseBody::Txn { succeeded: false, responses: Vec::new() }),
     ),
     pair(
         "C1",
         "a future revision that is there",
         "refused as FutureRevision",
-        |h, _| refused(h, range(5, false), Refusal::FutureRevision),
+        |h, _| rejected(h, range(5, false), Rejection::FutureRevision),
         |h, _| last(h).request = range(4, false),
     ),
     pair(
         "C1",
         "compacted although it is not",
         "refused as Compacted",
-        |h, _| refused(h, range(1, false), Refusal::Compacted),
+        |h, _| rejected(h, range(1, false), Rejection::Compacted),
         |h, _| last(h).request = range(2, false),
     ),
     pair(
@@ -133,7 +133,7 @@ pub(super) const PAIRS: &[Pair] = &[
         "compacted before anybody asked for it",
         "refused as Compacted",
         |h, _| {
-            refused(h, range(1, false), Refusal::Compacted);
+            rejected(h, range(1, false), Rejection::Compacted);
             (last(h).invoked, last(h).returned) = (85, 95);
         },
         |h, _| last(h).returned = 89,
@@ -143,7 +143,7 @@ pub(super) const PAIRS: &[Pair] = &[
         "a lease not found that is there",
         "refused as LeaseNotFound",
         |h, _| {
-            refused(h, Request::Put(PutRequest { lease: 8, ..put_request("c", "4") }), Refusal::LeaseNotFound)
+            rejected(h, Request::Put(PutRequest { lease: 8, ..put_request("c", "4") }), Rejection::LeaseNotFound)
         },
         |h, _| last(h).request = Request::Put(PutRequest { lease: 9, ..put_request("c", "4") }),
     ),
@@ -151,14 +151,14 @@ pub(super) const PAIRS: &[Pair] = &[
         "C1",
         "a lease that exists although it does not",
         "refused as LeaseExists",
-        |h, _| refused(h, Request::Grant(LeaseGrantRequest::new(2, 9)), Refusal::LeaseExists),
+        |h, _| rejected(h, Request::Grant(LeaseGrantRequest::new(2, 9)), Rejection::LeaseExists),
         |h, _| last(h).request = Request::Grant(LeaseGrantRequest::new(2, 8)),
     ),
     pair(
         "C1",
         "no space for a read",
         "refused as NoSpace",
-        |h, _| refused(h, put("c", "4"), Refusal::NoSpace),
+        |h, _| rejected(h, put("c", "4"), Rejection::NoSpace),
         |h, _| last(h).request = range(0, false),
     ),
     pair(
@@ -166,10 +166,10 @@ pub(super) const PAIRS: &[Pair] = &[
         "a refusal without reason",
         "refused as Other",
         |h, _| {
-            refused(h, put("c", "4"), Refusal::Other);
+            rejected(h, put("c", "4"), Rejection::Other);
             last(h).outcome = Outcome::Unknown;
         },
-        |h, _| last(h).outcome = Outcome::Refused(Refusal::Other),
+        |h, _| last(h).outcome = Outcome::Rejected(Rejection::Other),
     ),
     pair(
         "C1",
@@ -179,7 +179,7 @@ pub(super) const PAIRS: &[Pair] = &[
             unwatched(h, t);
             last(h).outcome = Outcome::Unknown;
         },
-        |h, _| last(h).outcome = Outcome::Refused(Refusal::NoSpace),
+        |h, _| last(h).outcome = Outcome::Rejected(Rejection::NoSpace),
     )
     .also(&["C8"]),
     pair(
@@ -187,11 +187,11 @@ pub(super) const PAIRS: &[Pair] = &[
         "a call that was made again although it had been taken",
         "and took effect as revision 5",
         |h, t| {
-            later(h, put("zz", "4"), 5, Answer::Put(None));
-            last(h).outcome = Outcome::Refused(Refusal::NotTaken);
+            later(h, put("zz", "4"), 5, ResponseBody::Put(None));
+            last(h).outcome = Outcome::Rejected(Rejection::NotTaken);
             unwatched(h, t);
         },
-        |h, _| last(h).outcome = Outcome::Refused(Refusal::NotTaken),
+        |h, _| last(h).outcome = Outcome::Rejected(Rejection::NotTaken),
     )
     .also(&["C8"]),
     pair(
@@ -199,9 +199,9 @@ pub(super) const PAIRS: &[Pair] = &[
         "a write with the right effect and the wrong answer",
         "was answered",
         |h, t| {
-            later(h, delete("b"), 5, Answer::Delete { deleted: 1, previous: Vec::new() });
+            later(h, delete("b"), 5, ResponseBody::Delete { deleted: 1, previous: Vec::new() });
             publish(h, t, vec![removed("b", 5)]);
         },
-        |h, _| answer(h, 9, 5, Answer::Delete { deleted: 1, previous: vec![kv("b", 4, 4, 1, "3")] }),
+        |h, _| respond(h, 9, 5, ResponseBody::Delete { deleted: 1, previous: vec![kv("b", 4, 4, 1, "3")] }),
     ),
 ];

@@ -7,8 +7,8 @@ use crate::checkers::durable::recovered;
 
 /// One transaction puts `zx` and `zy` as revision 5.
 fn two_unwatched(history: &mut History, truth: &mut GroundTruth) {
-    let answers = vec![Answer::Put(None), Answer::Put(None)];
-    later(history, txn(&[("zx", "4"), ("zy", "5")]), 5, Answer::Txn { succeeded: true, answers });
+    let responses = vec![ResponseBody::Put(None), ResponseBody::Put(None)];
+    later(history, txn(&[("zx", "4"), ("zy", "5")]), 5, ResponseBody::Txn { succeeded: true, responses });
     publish(history, truth, vec![wrote(kv("zx", 5, 5, 1, "4")), wrote(kv("zy", 5, 5, 1, "5"))]);
 }
 
@@ -16,7 +16,7 @@ fn two_unwatched(history: &mut History, truth: &mut GroundTruth) {
 fn two_deleted(history: &mut History, truth: &mut GroundTruth) {
     two_unwatched(history, truth);
     let request = DeleteRangeRequest { key: "zx".into(), range_end: "zz".into(), prev_kv: false };
-    later(history, Request::Delete(request), 6, Answer::Delete { deleted: 2, previous: Vec::new() });
+    later(history, Request::Delete(request), 6, ResponseBody::Delete { deleted: 2, previous: Vec::new() });
     publish(history, truth, vec![removed("zx", 6), removed("zy", 6)]);
 }
 
@@ -31,10 +31,10 @@ pub(super) const PAIRS: &[Pair] = &[
         "an acknowledged put is lost",
         "was told of revision 5, which is lost",
         |h, _| {
-            later(h, put("zz", "4"), 5, Answer::Put(None));
+            later(h, put("zz", "4"), 5, ResponseBody::Put(None));
             unheard(h);
         },
-        |h, _| answer(h, 9, 5, Answer::Put(None)),
+        |h, _| respond(h, 9, 5, ResponseBody::Put(None)),
     )
     .also(&["C1"]),
     pair(
@@ -69,15 +69,15 @@ pub(super) const PAIRS: &[Pair] = &[
             unwatched(h, t);
             unheard(h);
         },
-        |h, _| last(h).outcome = Outcome::Refused(Refusal::LeaseNotFound),
+        |h, _| last(h).outcome = Outcome::Rejected(Rejection::LeaseNotFound),
     )
     .also(&["C1"]),
     pair(
         "C8",
         "an acknowledged delete is lost",
         "was told of revision 4, which is lost",
-        |h, _| later(h, delete("zz"), 4, Answer::Delete { deleted: 0, previous: Vec::new() }),
-        |h, _| answer(h, 9, 4, Answer::Delete { deleted: 1, previous: Vec::new() }),
+        |h, _| later(h, delete("zz"), 4, ResponseBody::Delete { deleted: 0, previous: Vec::new() }),
+        |h, _| respond(h, 9, 4, ResponseBody::Delete { deleted: 1, previous: Vec::new() }),
     )
     .also(&["C1"]),
     pair("C8", "half of an acknowledged delete is lost", "was told of revision 6", two_deleted, |_, t| {
@@ -105,7 +105,7 @@ pub(super) const PAIRS: &[Pair] = &[
         |h, t| {
             two_unwatched(h, t);
             for revision in 6..8 {
-                later(h, put("zx", "6"), revision, Answer::Put(None));
+                later(h, put("zx", "6"), revision, ResponseBody::Put(None));
                 unheard(h);
                 publish(h, t, vec![wrote(kv("zx", 5, revision, revision - 4, "6"))]);
             }
@@ -117,18 +117,18 @@ pub(super) const PAIRS: &[Pair] = &[
         "two deletes, and one call that can have made each of them",
         "nobody can have made revision 8",
         |h, t| {
-            later(h, put("zx", "4"), 5, Answer::Put(None));
+            later(h, put("zx", "4"), 5, ResponseBody::Put(None));
             publish(h, t, vec![wrote(kv("zx", 5, 5, 1, "4"))]);
             // The delete of the interval may have made either revision, the delete of the single key only the
             // first.
             let all = DeleteRangeRequest { key: "zx".into(), range_end: "zz".into(), prev_kv: false };
             for request in [Request::Delete(all), delete("zx")] {
-                later(h, request, 6, Answer::Compact);
+                later(h, request, 6, ResponseBody::Compact);
                 unheard(h);
             }
             publish(h, t, vec![removed("zx", 6)]);
-            let answers = vec![Answer::Put(None), Answer::Put(None)];
-            later(h, txn(&[("zx", "5"), ("zy", "6")]), 7, Answer::Txn { succeeded: true, answers });
+            let responses = vec![ResponseBody::Put(None), ResponseBody::Put(None)];
+            later(h, txn(&[("zx", "5"), ("zy", "6")]), 7, ResponseBody::Txn { succeeded: true, responses });
             publish(h, t, vec![wrote(kv("zx", 7, 7, 1, "5")), wrote(kv("zy", 7, 7, 1, "6"))]);
             later(h, Request::Range(one("b", 0)), 7, found(kv("b", 4, 4, 1, "3")));
             publish(h, t, vec![removed("zx", 8), removed("zy", 8)]);
@@ -189,7 +189,7 @@ pub(super) const PAIRS: &[Pair] = &[
         "a revision without a change",
         "revision 5 changed nothing",
         |h, t| {
-            later(h, txn(&[]), 4, Answer::Txn { succeeded: true, answers: Vec::new() });
+            later(h, txn(&[]), 4, ResponseBody::Txn { succeeded: true, responses: Vec::new() });
             h.calls[9].outcome = Outcome::Unknown;
             t.seen.push(Seen { at: 115, revision: 4, compact_revision: 2 });
         },
@@ -228,7 +228,7 @@ pub(super) const PAIRS: &[Pair] = &[
         "a compaction that is shown lower",
         "a compaction at 4 was acknowledged and is not shown",
         |h, t| {
-            later(h, compact(4), 4, Answer::Compact);
+            later(h, compact(4), 4, ResponseBody::Compact);
             t.seen.push(Seen { at: 115, revision: 4, compact_revision: 4 });
         },
         |_, t| t.seen[5].compact_revision = 3,
@@ -237,7 +237,7 @@ pub(super) const PAIRS: &[Pair] = &[
         "C10",
         "a read below the compaction",
         "answered below the compaction at 2",
-        |h, _| h.calls.push(call(100, 102, range(1, false), 4, Answer::Range(Found::default()))),
+        |h, _| h.calls.push(call(100, 102, range(1, false), 4, ResponseBody::Range(Found::default()))),
         |h, _| last(h).invoked = 101,
     ),
     pair(
@@ -245,7 +245,7 @@ pub(super) const PAIRS: &[Pair] = &[
         "a second compaction below",
         "answered below the compaction at 2",
         |h, t| {
-            later(h, compact(3), 4, Answer::Compact);
+            later(h, compact(3), 4, ResponseBody::Compact);
             t.seen.push(Seen { at: 115, revision: 4, compact_revision: 3 });
         },
         |h, _| last(h).request = compact(2),
@@ -360,17 +360,17 @@ impl Restart {
 
 /// Judges what members have after a restart. Before it there were two puts of `a`, one put of `b`, one
 /// revision with `c` and `d`, and a delete of `b`.
-pub(super) fn judge_recovered() -> Vec<Judged> {
+pub(super) fn check_recovered() -> Vec<PairResult> {
     let (mut history, mut truth) = base();
     two_keys(&mut history, &mut truth);
     publish(&mut history, &mut truth, vec![removed("b", 6)]);
-    let judge = |(name, says, legal, illegal): &(&'static str, &'static str, RestartEdit, RestartEdit)| {
+    let check = |(name, says, legal, illegal): &(&'static str, &'static str, RestartEdit, RestartEdit)| {
         let found = truth.revisions.iter().zip(2..).map(|(published, at)| (at, published.changes.clone()));
         let restart = Restart { found: found.collect(), revision: 6, compact_revision: -1 };
         let found = |restart: &Restart| {
             recovered(&truth, truth.revision(), &restart.found, restart.revision, restart.compact_revision)
         };
-        judge_pair(["C8", name, says], restart, legal, illegal, found)
+        check_pair(["C8", name, says], restart, legal, illegal, found)
     };
-    RESTARTS.iter().map(judge).collect()
+    RESTARTS.iter().map(check).collect()
 }

@@ -7,7 +7,7 @@ use etchd_state::api::requests::LeaseRevokeRequest;
 /// The client revokes the lease after 1.2 s.
 fn revoked(history: &mut History, truth: &mut GroundTruth) {
     let revoke = Request::Revoke(LeaseRevokeRequest { id: 9 });
-    history.calls.push(call(SECOND / 5 * 6, 2 * SECOND, revoke, 4, Answer::Revoke));
+    history.calls.push(call(SECOND / 5 * 6, 2 * SECOND, revoke, 4, ResponseBody::Revoke));
     truth.leases[0].gone = Some(SECOND / 10 * 13);
 }
 

@@ -1,16 +1,16 @@
 //! Pairs for checker C12: a cluster that serves again after faults, and one that does not.
 
-use super::{Judged, SECOND, judge_pair};
+use super::{PairResult, SECOND, check_pair};
 use crate::checkers::liveness::check;
-use crate::history::{Answer, Call, Departure, GroundTruth, History, LateLead, Outcome, Refusal, Request};
+use crate::history::{ResponseBody, Call, Departure, GroundTruth, History, LateLead, Outcome, Rejection, Request};
 use etchd_state::api::requests::{CompactionRequest, RangeRequest};
 
 type Edit = fn(&mut Vec<Call>, &mut GroundTruth);
 type TruthEdit = fn(&mut GroundTruth);
 
 /// Any successful result of a call.
-fn answered() -> Outcome {
-    Outcome::Answered { revision: 1, answer: Answer::Compact }
+fn completed() -> Outcome {
+    Outcome::Responded { revision: 1, response: ResponseBody::Compact }
 }
 
 /// Each row has the name of the fault, the change that makes the legal history, and the change that makes the
@@ -18,29 +18,29 @@ fn answered() -> Outcome {
 const PAIRS: &[(&str, Edit, Edit)] = &[
     (
         "nobody is refused any more, which would be an answer too",
-        |calls, _| calls[9].outcome = Outcome::Refused(Refusal::Compacted),
+        |calls, _| calls[9].outcome = Outcome::Rejected(Rejection::Compacted),
         |calls, _| calls[9].outcome = Outcome::Unknown,
     ),
     ("faults are long over", |_, t| t.settled = 3 * SECOND, |_, t| t.settled = 0),
     ("there was enough time for answers", |_, t| t.rest = 10 * SECOND, |_, t| t.rest = 20 * SECOND),
     (
         "the first call has no answer either",
-        |calls, _| calls[0].outcome = answered(),
+        |calls, _| calls[0].outcome = completed(),
         |calls, _| calls[0].outcome = Outcome::Unknown,
     ),
     (
         "the last call has no answer either",
-        |calls, _| calls[11].outcome = answered(),
+        |calls, _| calls[11].outcome = completed(),
         |calls, _| calls[11].outcome = Outcome::Unknown,
     ),
     (
         "the only answer was for a call during the faults",
-        |calls, t| (calls[1].outcome, t.settled) = (answered(), SECOND),
+        |calls, t| (calls[1].outcome, t.settled) = (completed(), SECOND),
         |_, t| t.settled = 2 * SECOND,
     ),
     (
         "the only answer was for a call that came when all was over",
-        |calls, t| (calls[11].outcome, t.rest) = (answered(), 14 * SECOND),
+        |calls, t| (calls[11].outcome, t.rest) = (completed(), 14 * SECOND),
         |_, t| t.rest = 13 * SECOND,
     ),
     (
@@ -50,14 +50,14 @@ const PAIRS: &[(&str, Edit, Edit)] = &[
     ),
     (
         "another member answers nobody either",
-        |calls, _| (calls[5].life, calls[5].outcome) = (1, answered()),
+        |calls, _| (calls[5].life, calls[5].outcome) = (1, completed()),
         |calls, _| calls[5].outcome = Outcome::Unknown,
     ),
     (
         "writes are stuck as reads are",
         |calls, _| {
             calls[4].request = Request::Compact(CompactionRequest::default());
-            calls[4].outcome = answered();
+            calls[4].outcome = completed();
         },
         |calls, _| calls[4].outcome = Outcome::Unknown,
     ),
@@ -128,33 +128,33 @@ const SHARES: &[(&str, Edit, Edit)] = &[
     ),
 ];
 
-pub(super) fn judge() -> Vec<Judged> {
+pub(super) fn check_histories() -> Vec<PairResult> {
     let has_greedy = |calls: &mut Vec<Call>, truth: &mut GroundTruth| {
-        calls[0].outcome = answered();
+        calls[0].outcome = completed();
         truth.modest_wait_max = Some(SECOND);
         truth.ended = 30 * SECOND;
     };
-    let shares = SHARES.iter().map(|pair| judge_calls(pair, "modest client", has_greedy));
+    let shares = SHARES.iter().map(|pair| check_calls(pair, "modest client", has_greedy));
     let is_faulty = |calls: &mut Vec<Call>, truth: &mut GroundTruth| {
-        calls[0].outcome = answered();
+        calls[0].outcome = completed();
         truth.faulty_lives = [3].into();
         truth.ended = 30 * SECOND;
     };
-    let calls = PAIRS.iter().map(|pair| judge_calls(pair, "nobody", |_, _| {}));
-    let waits = WAITS.iter().map(|pair| judge_calls(pair, "has waited", is_faulty));
-    calls.chain(waits).chain(shares).chain(OTHERS.iter().map(judge_other)).collect()
+    let calls = PAIRS.iter().map(|pair| check_calls(pair, "nobody", |_, _| {}));
+    let waits = WAITS.iter().map(|pair| check_calls(pair, "has waited", is_faulty));
+    calls.chain(waits).chain(shares).chain(OTHERS.iter().map(check_other)).collect()
 }
 
-fn judge_other((name, says, legal, illegal): &(&'static str, &'static str, TruthEdit, TruthEdit)) -> Judged {
+fn check_other((name, says, legal, illegal): &(&'static str, &'static str, TruthEdit, TruthEdit)) -> PairResult {
     let check = |truth: &GroundTruth| check(&History::default(), truth);
-    judge_pair(["C12", name, says], GroundTruth::default(), legal, illegal, check)
+    check_pair(["C12", name, says], GroundTruth::default(), legal, illegal, check)
 }
 
-fn judge_calls(
+fn check_calls(
     (name, legal, illegal): &(&'static str, Edit, Edit),
     says: &'static str,
     base: Edit,
-) -> Judged {
+) -> PairResult {
     let call = |second| Call {
         client: 0,
         life: 0,
@@ -163,12 +163,12 @@ fn judge_calls(
         request: Request::Range(RangeRequest::default()),
         outcome: Outcome::Unknown,
     };
-    let mut judged =
+    let mut checked =
         ((0..12).map(call).collect(), GroundTruth { rest: 20 * SECOND, ..GroundTruth::default() });
-    base(&mut judged.0, &mut judged.1);
+    base(&mut checked.0, &mut checked.1);
     let check = |(calls, truth): &(Vec<Call>, GroundTruth)| {
         check(&History { calls: calls.clone(), ..History::default() }, truth)
     };
     let edit = |edit: Edit| move |(calls, truth): &mut (Vec<Call>, GroundTruth)| edit(calls, truth);
-    judge_pair(["C12", name, says], judged, edit(*legal), edit(*illegal), check)
+    check_pair(["C12", name, says], checked, edit(*legal), edit(*illegal), check)
 }

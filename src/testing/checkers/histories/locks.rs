@@ -11,9 +11,9 @@ fn lock_call(
     rpc: LockRpc,
     key: &'static str,
     [invoked, returned]: [u64; 2],
-    told: Option<Revision>,
+    reported: Option<Revision>,
 ) -> LockCall {
-    LockCall { rpc, key: key.into(), invoked, returned, told }
+    LockCall { rpc, key: key.into(), invoked, returned, reported }
 }
 
 /// Publishes the next revision, which changes one key of lease 9.
@@ -47,7 +47,7 @@ fn two_holders(history: &mut History, truth: &mut GroundTruth) {
 fn two_leaders(history: &mut History, truth: &mut GroundTruth) {
     two_holders(history, truth);
     history.lock_calls[..2].iter_mut().for_each(|call| call.rpc = LockRpc::Campaign);
-    history.lock_calls[1].told = Some(6);
+    history.lock_calls[1].reported = Some(6);
 }
 
 /// The only call has no answer. Its key is added at 210 ns and deleted at 410 ns, and `between` may put it
@@ -88,7 +88,7 @@ pub(super) const PAIRS: &[Pair] = &[
         h.lock_calls[2].invoked = 411;
     }),
     pair("C15", "a release has found the key deleted", "for no reason", two_holders, |h, _| {
-        h.lock_calls[2].told = Some(8);
+        h.lock_calls[2].reported = Some(8);
     }),
     pair(
         "C15",
@@ -109,13 +109,13 @@ pub(super) const PAIRS: &[Pair] = &[
         |h, t| {
             two_holders(h, t);
             h.lock_calls.pop();
-            let revoke = call(500, 505, Request::Revoke(LeaseRevokeRequest { id: 9 }), 0, Answer::Revoke);
+            let revoke = call(500, 505, Request::Revoke(LeaseRevokeRequest { id: 9 }), 0, ResponseBody::Revoke);
             h.calls.push(Call { outcome: Outcome::Unknown, ..revoke });
         },
         |h, _| last(h).request = Request::Revoke(LeaseRevokeRequest { id: 8 }),
     ),
     pair("C15", "two clients hold a lock", "held the lock", two_holders, |h, _| {
-        (h.lock_calls[1].returned, h.lock_calls[1].told) = (409, Some(6));
+        (h.lock_calls[1].returned, h.lock_calls[1].reported) = (409, Some(6));
     }),
     pair("C15", "two clients lead", "held the lock", two_leaders, |h, _| h.lock_calls[1].returned = 409),
     pair(
@@ -126,7 +126,7 @@ pub(super) const PAIRS: &[Pair] = &[
             two_holders(h, t);
             h.lock_calls.push(lock_call(LockRpc::Lock, FIRST, [320, 330], Some(6)));
         },
-        |h, _| h.lock_calls[1].told = Some(6),
+        |h, _| h.lock_calls[1].reported = Some(6),
     ),
     pair(
         "C15",
@@ -134,7 +134,7 @@ pub(super) const PAIRS: &[Pair] = &[
         "that its key does not have",
         two_holders,
         |h, _| {
-            h.lock_calls[0].told = Some(7);
+            h.lock_calls[0].reported = Some(7);
         },
     ),
     pair(
@@ -143,7 +143,7 @@ pub(super) const PAIRS: &[Pair] = &[
         "that its key does not have",
         two_leaders,
         |h, _| {
-            h.lock_calls[1].told = Some(7);
+            h.lock_calls[1].reported = Some(7);
         },
     ),
     pair(

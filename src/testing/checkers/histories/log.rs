@@ -1,6 +1,6 @@
 //! Pairs for checker C9: three members that agree on their log, and one change that Raft forbids.
 
-use super::{Judged, judge_pair};
+use super::{PairResult, check_pair};
 use crate::checkers::log::{check, check_checkpoints, check_sent_states};
 use crate::history::{Committed, RaftStatus, SentRaftState, WrittenCheckpoint};
 
@@ -129,24 +129,24 @@ const SENT_STATES: &[(&str, &str, SentStateEdit, SentStateEdit)] = &[
     ),
 ];
 
-pub(super) fn judge() -> Vec<Judged> {
-    let judge = |(name, says, legal, illegal): &(&'static str, &'static str, Edit, Edit)| {
-        judge_pair(["C9", name, says], base(), legal, illegal, |statuses| check(statuses))
+pub(super) fn check_histories() -> Vec<PairResult> {
+    let verify = |(name, says, legal, illegal): &(&'static str, &'static str, Edit, Edit)| {
+        check_pair(["C9", name, says], base(), legal, illegal, |statuses| check(statuses))
     };
     let first = SentRaftState { member: 2, term: 4, vote: Some(3), last: 0, on_disk: (5, 9) };
     let sent_states = [first, SentRaftState { vote: None, last: 9, ..first }];
-    let judge_sent_states =
+    let sent_state_history =
         |(name, says, legal, illegal): &(&'static str, &'static str, SentStateEdit, SentStateEdit)| {
-            judge_pair(["C9", name, says], sent_states, legal, illegal, |sent_states| {
+            check_pair(["C9", name, says], sent_states, legal, illegal, |sent_states| {
                 check_sent_states(sent_states)
             })
         };
-    let checkpoint = judge_pair(
+    let checkpoint = check_pair(
         ["C9", "a checkpoint is written before its last entry", "ahead of the log"],
         [WrittenCheckpoint { machine: 0, applied: 9, logged: 9 }],
         |_| {},
         |checkpoints| checkpoints[0].logged = 8,
         |checkpoints| check_checkpoints(checkpoints),
     );
-    PAIRS.iter().map(judge).chain(SENT_STATES.iter().map(judge_sent_states)).chain([checkpoint]).collect()
+    PAIRS.iter().map(verify).chain(SENT_STATES.iter().map(sent_state_history)).chain([checkpoint]).collect()
 }

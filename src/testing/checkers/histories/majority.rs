@@ -1,9 +1,9 @@
 //! Pairs for checker C16: a healthy majority that takes writes and keeps leases, and one that does not.
 
-use super::{Edit, Judged, SECOND, judge_pair, put};
+use super::{Edit, PairResult, SECOND, check_pair, put};
 use crate::checkers::majority::check;
 use crate::history::{
-    Answer, Call, GroundTruth, History, LeaseLife, Majority, Outcome, Refusal, Renewal, Request,
+    ResponseBody, Call, GroundTruth, History, LeaseLife, Majority, Outcome, Rejection, Renewal, Request,
 };
 use etchd_state::api::requests::LeaseRevokeRequest;
 
@@ -17,7 +17,7 @@ const PAIRS: &[(&str, &str, Edit, Edit)] = &[
     (
         "a put is not even refused",
         WRITE,
-        |h, _| h.calls[0].outcome = Outcome::Refused(Refusal::LeaseNotFound),
+        |h, _| h.calls[0].outcome = Outcome::Rejected(Rejection::LeaseNotFound),
         |h, _| h.calls[0].outcome = Outcome::Unknown,
     ),
     (
@@ -73,7 +73,7 @@ const PAIRS: &[(&str, &str, Edit, Edit)] = &[
 /// A majority is healthy from second 10 on, while life 9 is silent. A put at second 30 is answered. A
 /// keepalive at second 12 gets no answer, and its lease of 5 s ends at second 17.
 fn base() -> (History, GroundTruth) {
-    let (invoked, outcome) = (30 * SECOND, Outcome::Answered { revision: 2, answer: Answer::Put(None) });
+    let (invoked, outcome) = (30 * SECOND, Outcome::Responded { revision: 2, response: ResponseBody::Put(None) });
     let call =
         Call { client: 0, life: 1, invoked, returned: invoked + SECOND, request: put("a", "1"), outcome };
     let renewal = Renewal { lease: 7, life: 1, sent: 12 * SECOND, returned: 19 * SECOND, ttl: None };
@@ -86,10 +86,10 @@ fn base() -> (History, GroundTruth) {
     (History { calls: vec![call], renewals: vec![renewal], ..History::default() }, truth)
 }
 
-pub(super) fn judge() -> Vec<Judged> {
-    let judge = |(name, says, legal, illegal): &(_, _, Edit, Edit)| {
+pub(super) fn check_histories() -> Vec<PairResult> {
+    let verify = |(name, says, legal, illegal): &(_, _, Edit, Edit)| {
         let (legal, illegal) = (|(h, t): &mut _| legal(h, t), |(h, t): &mut _| illegal(h, t));
-        judge_pair(["C16", *name, *says], base(), legal, illegal, |(history, truth)| check(history, truth))
+        check_pair(["C16", *name, *says], base(), legal, illegal, |(history, truth)| check(history, truth))
     };
-    PAIRS.iter().map(judge).collect()
+    PAIRS.iter().map(verify).collect()
 }

@@ -24,8 +24,8 @@ use bytes::Bytes;
 
 use super::all;
 use crate::history::{
-    Answer, Call, Change, Event, Found, GroundTruth, History, KeyValue, LeaseLife, Life, Majority, Outcome,
-    Published, Refusal, Renewal, Request, ResponseKind, Resumption, Seen, Violation, Watch, WatchResponse,
+    ResponseBody, Call, Change, Event, Found, GroundTruth, History, KeyValue, LeaseLife, Life, Majority, Outcome,
+    Published, Rejection, Renewal, Request, ResponseKind, Resumption, Seen, Violation, Watch, WatchResponse,
 };
 use etchd_state::api::requests::{
     CompactionRequest, DeleteRangeRequest, LeaseGrantRequest, PutRequest, RangeRequest, RequestOp,
@@ -71,7 +71,7 @@ impl Pair {
 }
 
 /// The judgement of one pair.
-pub struct Judged {
+pub struct PairResult {
     /// The checker that the pair tests.
     pub checker: &'static str,
     /// The name of the pair.
@@ -101,23 +101,23 @@ fn problem(
 
 /// Judges one pair: `legal` makes the legal data from `judged`, and `illegal` makes the illegal data from
 /// that. For the illegal data, `check` has to report the text `says`.
-fn judge_pair<T>(
+fn check_pair<T>(
     [checker, name, says]: [&'static str; 3],
-    mut judged: T,
+    mut checked: T,
     legal: impl FnOnce(&mut T),
     illegal: impl FnOnce(&mut T),
     check: impl Fn(&T) -> Vec<Violation>,
-) -> Judged {
-    legal(&mut judged);
-    let blamed = check(&judged);
-    illegal(&mut judged);
-    Judged { checker, name, problem: problem(checker, says, &[], &blamed, &check(&judged)) }
+) -> PairResult {
+    legal(&mut checked);
+    let blamed = check(&checked);
+    illegal(&mut checked);
+    PairResult { checker, name, problem: problem(checker, says, &[], &blamed, &check(&checked)) }
 }
 
 /// Judges all pairs.
-pub fn judge_all() -> Vec<Judged> {
+pub fn check_all() -> Vec<PairResult> {
     let pairs = [calls::PAIRS, reads::PAIRS, watches::PAIRS, leases::PAIRS, durable::PAIRS, locks::PAIRS];
-    let mut judged: Vec<Judged> = pairs
+    let mut checked: Vec<PairResult> = pairs
         .into_iter()
         .flatten()
         .map(|pair| {
@@ -127,18 +127,18 @@ pub fn judge_all() -> Vec<Judged> {
             (pair.illegal)(&mut history, &mut truth);
             let illegal = all(&history, &truth);
             let problem = problem(pair.checker, pair.says, pair.also, &legal, &illegal);
-            Judged { checker: pair.checker, name: pair.name, problem }
+            PairResult { checker: pair.checker, name: pair.name, problem }
         })
         .collect();
-    judged.extend(durable::judge_recovered());
-    judged.extend(traces::judge());
-    judged.extend(queues::judge());
-    judged.extend(states::judge());
-    judged.extend(liveness::judge());
-    judged.extend(log::judge());
-    judged.extend(majority::judge());
-    judged.extend(permissions::judge());
-    judged
+    checked.extend(durable::check_recovered());
+    checked.extend(traces::check_histories());
+    checked.extend(queues::check_histories());
+    checked.extend(states::check_histories());
+    checked.extend(liveness::check_histories());
+    checked.extend(log::check_histories());
+    checked.extend(majority::check_histories());
+    checked.extend(permissions::check_histories());
+    checked
 }
 
 fn kv(key: &'static str, create: Revision, main: Revision, version: i64, value: &'static str) -> KeyValue {
@@ -152,8 +152,8 @@ fn kv(key: &'static str, create: Revision, main: Revision, version: i64, value: 
     }
 }
 
-fn call(invoked: u64, returned: u64, request: Request, revision: Revision, answer: Answer) -> Call {
-    Call { client: 0, life: 0, invoked, returned, request, outcome: Outcome::Answered { revision, answer } }
+fn call(invoked: u64, returned: u64, request: Request, revision: Revision, response: ResponseBody) -> Call {
+    Call { client: 0, life: 0, invoked, returned, request, outcome: Outcome::Responded { revision, response } }
 }
 
 fn put_request(key: &'static str, value: &'static str) -> PutRequest {
@@ -191,13 +191,13 @@ fn range(revision: Revision, serializable: bool) -> Request {
     Request::Range(RangeRequest { serializable, ..one("a", revision) })
 }
 
-fn found(kv: KeyValue) -> Answer {
+fn found(kv: KeyValue) -> ResponseBody {
     list(vec![kv])
 }
 
-fn list(kvs: Vec<KeyValue>) -> Answer {
+fn list(kvs: Vec<KeyValue>) -> ResponseBody {
     let count = kvs.len() as i64;
-    Answer::Range(Found { kvs, more: false, count })
+    ResponseBody::Range(Found { kvs, more: false, count })
 }
 
 fn response(at: u64, revision: Revision, what: ResponseKind) -> WatchResponse {
@@ -237,10 +237,10 @@ fn watch(start_revision: Revision, responses: Vec<WatchResponse>) -> Watch {
         request,
         sent: 11,
         created: Some(1),
-        cancel_asked: false,
+        cancel_requested: false,
         responses,
         closed: None,
-        asked_at_end: false,
+        requested_at_end: false,
         resumed: None,
         awaits_end: false,
         is_denied: false,
@@ -258,18 +258,18 @@ fn values() -> [KeyValue; 3] {
 fn base() -> (History, GroundTruth) {
     let [a2, a3, b4] = values();
     let calls = vec![
-        call(10, 20, put("a", "1"), 2, Answer::Put(None)),
-        call(30, 40, put("a", "2"), 3, Answer::Put(None)),
+        call(10, 20, put("a", "1"), 2, ResponseBody::Put(None)),
+        call(30, 40, put("a", "2"), 3, ResponseBody::Put(None)),
         call(50, 60, range(0, false), 3, found(a3.clone())),
         call(61, 62, range(0, true), 3, found(a3.clone())),
         call(63, 64, range(2, false), 3, found(a2.clone())),
-        call(65, 66, delete("b"), 3, Answer::Delete { deleted: 0, previous: Vec::new() }),
-        call(67, 68, Request::Grant(LeaseGrantRequest::new(2, 9)), 3, Answer::Grant { id: 9, ttl: 2 }),
-        call(70, 80, put("b", "3"), 4, Answer::Put(None)),
-        call(90, 100, compact(2), 4, Answer::Compact),
+        call(65, 66, delete("b"), 3, ResponseBody::Delete { deleted: 0, previous: Vec::new() }),
+        call(67, 68, Request::Grant(LeaseGrantRequest::new(2, 9)), 3, ResponseBody::Grant { id: 9, ttl: 2 }),
+        call(70, 80, put("b", "3"), 4, ResponseBody::Put(None)),
+        call(90, 100, compact(2), 4, ResponseBody::Compact),
     ];
     let watch = Watch {
-        asked_at_end: true,
+        requested_at_end: true,
         ..watch(
             2,
             vec![
@@ -296,15 +296,15 @@ fn base() -> (History, GroundTruth) {
     (History { calls, renewals, watches: vec![watch], ..History::default() }, truth)
 }
 
-fn told_event(history: &mut History, at: usize) -> &mut Event {
+fn reported_event(history: &mut History, at: usize) -> &mut Event {
     match &mut history.watches[0].responses[at].what {
         ResponseKind::Events { events, .. } => &mut events[0],
         other => unreachable!("{other:?} has no events"),
     }
 }
 
-fn answer(history: &mut History, at: usize, revision: Revision, answer: Answer) {
-    history.calls[at].outcome = Outcome::Answered { revision, answer };
+fn respond(history: &mut History, at: usize, revision: Revision, response: ResponseBody) {
+    history.calls[at].outcome = Outcome::Responded { revision, response };
 }
 
 /// The call that was added last.
@@ -313,15 +313,15 @@ fn last(history: &mut History) -> &mut Call {
 }
 
 /// Adds a call after all others. It lasts 10 ns, and the first added one begins at 110 ns.
-fn later(history: &mut History, request: Request, revision: Revision, answer: Answer) {
+fn later(history: &mut History, request: Request, revision: Revision, response: ResponseBody) {
     let invoked = last(history).invoked + 20;
-    history.calls.push(call(invoked, invoked + 10, request, revision, answer));
+    history.calls.push(call(invoked, invoked + 10, request, revision, response));
 }
 
 /// Adds a call that was refused.
-fn refused(history: &mut History, request: Request, refusal: Refusal) {
-    later(history, request, 0, Answer::Compact);
-    last(history).outcome = Outcome::Refused(refusal);
+fn rejected(history: &mut History, request: Request, rejection: Rejection) {
+    later(history, request, 0, ResponseBody::Compact);
+    last(history).outcome = Outcome::Rejected(rejection);
 }
 
 /// Publishes a revision in the middle of the last call. The watch gets its changes if their keys are below
@@ -333,10 +333,10 @@ fn publish(history: &mut History, truth: &mut GroundTruth, changes: Vec<Change>)
     let mut bookmark = watch.responses.pop().expect("the base ends with a bookmark");
     let revision = truth.revision() + 1;
     let of = |change: &Change| Event { is_delete: change.is_delete, ..event(change.kv.clone()) };
-    let news: Vec<Event> =
+    let updates: Vec<Event> =
         changes.iter().filter(|change| change.kv.key < Bytes::from_static(b"z")).map(of).collect();
-    if !news.is_empty() {
-        watch.responses.push(response(at + 1, revision, events(news)));
+    if !updates.is_empty() {
+        watch.responses.push(response(at + 1, revision, events(updates)));
     }
     bookmark.revision = revision;
     watch.responses.push(bookmark);
@@ -346,14 +346,14 @@ fn publish(history: &mut History, truth: &mut GroundTruth, changes: Vec<Change>)
 
 /// One transaction puts `c` and `d` as revision 5. They are in response 4 of the watch.
 fn two_keys(history: &mut History, truth: &mut GroundTruth) {
-    let answers = vec![Answer::Put(None), Answer::Put(None)];
-    later(history, txn(&[("c", "4"), ("d", "5")]), 5, Answer::Txn { succeeded: true, answers });
+    let responses = vec![ResponseBody::Put(None), ResponseBody::Put(None)];
+    later(history, txn(&[("c", "4"), ("d", "5")]), 5, ResponseBody::Txn { succeeded: true, responses });
     publish(history, truth, vec![wrote(kv("c", 5, 5, 1, "4")), wrote(kv("d", 5, 5, 1, "5"))]);
 }
 
 /// Puts `zz`, which no watch covers, as revision 5.
 fn unwatched(history: &mut History, truth: &mut GroundTruth) {
-    later(history, put("zz", "4"), 5, Answer::Put(None));
+    later(history, put("zz", "4"), 5, ResponseBody::Put(None));
     publish(history, truth, vec![wrote(kv("zz", 5, 5, 1, "4"))]);
 }
 
@@ -364,10 +364,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_history_is_judged_rightly() {
-        let wrong: Vec<_> = judge_all()
+    fn every_history_gets_the_right_verdict() {
+        let wrong: Vec<_> = check_all()
             .into_iter()
-            .filter_map(|judged| Some((judged.checker, judged.name, judged.problem?)))
+            .filter_map(|checked| Some((checked.checker, checked.name, checked.problem?)))
             .collect();
         assert_eq!(wrong, []);
     }
@@ -375,7 +375,7 @@ mod tests {
     #[test]
     fn every_checker_has_ten_pairs_of_its_own() {
         let mut counts: BTreeMap<&str, usize> = BTreeMap::new();
-        judge_all().iter().for_each(|judged| *counts.entry(judged.checker).or_default() += 1);
+        check_all().iter().for_each(|checked| *counts.entry(checked.checker).or_default() += 1);
         let checkers: Vec<&str> = counts.keys().copied().collect();
         assert_eq!(
             checkers,

@@ -1,9 +1,9 @@
 //! Pairs for checker C11: a client that does what its role allows, and one that does more or was refused
 //! without reason.
 
-use super::{Judged, SECOND, problem};
+use super::{PairResult, SECOND, problem};
 use crate::checkers::permissions::{check, check_text};
-use crate::history::{Answer, Call, GroundTruth, Guest, History, Outcome, Refusal, Request, Violation};
+use crate::history::{ResponseBody, Call, GroundTruth, Guest, History, Outcome, Rejection, Request, Violation};
 use etchd_state::api::requests::{
     Compare, CompareOperand, DeleteRangeRequest, Permission, PutRequest, RangeRequest, RequestOp, TxnRequest,
 };
@@ -78,45 +78,45 @@ const TEXTS: &[(&str, &str, &str)] = &[
     ("a key as numbers", "members=[107, 49, 48]", "key=[107, 48, 49, 50]"),
 ];
 
-pub(super) fn judge() -> Vec<Judged> {
+pub(super) fn check_histories() -> Vec<PairResult> {
     let truth = |since| GroundTruth {
         guest: Some(Guest { client: 1, grants: grants(), since: Some(since), ..Guest::default() }),
         ..GroundTruth::default()
     };
-    let judge = |request: &Request, outcome: Outcome, client, since| {
+    let verify = |request: &Request, outcome: Outcome, client, since| {
         let (life, invoked, returned) = (0, 2 * SECOND, 3 * SECOND);
         let call = Call { client, life, invoked, returned, request: request.clone(), outcome };
         check(&History { calls: vec![call], ..History::default() }, &truth(since))
     };
-    let answered = || Outcome::Answered { revision: 1, answer: Answer::Compact };
-    let denied = || Outcome::Refused(Refusal::Denied);
-    let judged = |name, legal: [Vec<Violation>; 2], illegal: [Vec<Violation>; 2]| {
+    let responded = || Outcome::Responded { revision: 1, response: ResponseBody::Compact };
+    let denied = || Outcome::Rejected(Rejection::Denied);
+    let checked = |name, legal: [Vec<Violation>; 2], illegal: [Vec<Violation>; 2]| {
         let problems = legal
             .iter()
             .zip(&illegal)
             .find_map(|(legal, illegal)| problem("C11", "came to", &[], legal, illegal));
-        Judged { checker: "C11", name, problem: problems }
+        PairResult { checker: "C11", name, problem: problems }
     };
-    let mut all: Vec<Judged> = pairs()
+    let mut all: Vec<PairResult> = pairs()
         .into_iter()
         .map(|(name, allowed, forbidden)| {
-            let legal = [judge(&allowed, answered(), 1, 0), judge(&forbidden, denied(), 1, 0)];
-            let illegal = [judge(&forbidden, answered(), 1, 0), judge(&allowed, denied(), 1, 0)];
-            judged(name, legal, illegal)
+            let legal = [verify(&allowed, responded(), 1, 0), verify(&forbidden, denied(), 1, 0)];
+            let illegal = [verify(&forbidden, responded(), 1, 0), verify(&allowed, denied(), 1, 0)];
+            checked(name, legal, illegal)
         })
         .collect();
     let (_, _, forbidden) = &pairs()[0];
-    let illegal = || judge(forbidden, answered(), 1, 0);
-    let (before, another) = (judge(forbidden, answered(), 1, 2 * SECOND), judge(forbidden, answered(), 0, 0));
-    all.push(judged(
+    let illegal = || verify(forbidden, responded(), 1, 0);
+    let (before, another) = (verify(forbidden, responded(), 1, 2 * SECOND), verify(forbidden, responded(), 0, 0));
+    all.push(checked(
         "the role was in force, and it was the client that has it",
         [before, another],
         [illegal(), illegal()],
     ));
     all.extend(TEXTS.iter().map(|(name, legal, illegal)| {
-        let judge = |text: &str| -> Vec<Violation> { check_text("a log", text).into_iter().collect() };
-        let [legal, illegal] = [legal, illegal].map(|text| judge(text));
-        Judged { checker: "C11", name, problem: problem("C11", "stored", &[], &legal, &illegal) }
+        let verify = |text: &str| -> Vec<Violation> { check_text("a log", text).into_iter().collect() };
+        let [legal, illegal] = [legal, illegal].map(|text| verify(text));
+        PairResult { checker: "C11", name, problem: problem("C11", "stored", &[], &legal, &illegal) }
     }));
     all
 }

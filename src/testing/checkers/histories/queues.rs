@@ -1,6 +1,6 @@
 //! Pairs for checker C13: queues within their bounds, and one beyond its bound.
 
-use super::{Judged, judge_pair};
+use super::{PairResult, check_pair};
 use crate::checkers::queues::check;
 use crate::history::HighWater;
 
@@ -67,11 +67,11 @@ const PAIRS: &[(&str, &str, Edit, Edit)] = &[
 ];
 
 /// Judges the marks of three queues.
-pub(super) fn judge() -> Vec<Judged> {
-    let judge = |(name, says, legal, illegal): &(&'static str, &'static str, Edit, Edit)| {
+pub(super) fn check_histories() -> Vec<PairResult> {
+    let verify = |(name, says, legal, illegal): &(&'static str, &'static str, Edit, Edit)| {
         let mark = |(queue, bound)| HighWater { queue, highest: 0, bound };
         let marks = [("first", 10), ("second", 200), ("third", 3_000)].map(mark);
-        judge_pair(["C13", name, says], marks, legal, illegal, |marks| check(marks))
+        check_pair(["C13", name, says], marks, legal, illegal, |marks| check(marks))
     };
-    PAIRS.iter().map(judge).collect()
+    PAIRS.iter().map(verify).collect()
 }

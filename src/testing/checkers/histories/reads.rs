@@ -3,8 +3,8 @@
 use super::*;
 
 /// Adds a serializable range at the end of the history.
-fn serializable(history: &mut History, request: RangeRequest, answer: Answer) {
-    later(history, Request::Range(RangeRequest { serializable: true, ..request }), 4, answer);
+fn serializable(history: &mut History, request: RangeRequest, response: ResponseBody) {
+    later(history, Request::Range(RangeRequest { serializable: true, ..request }), 4, response);
 }
 
 fn both() -> Vec<KeyValue> {
@@ -18,7 +18,7 @@ pub(super) const PAIRS: &[Pair] = &[
         "which was shown before",
         |h, _| {
             h.calls[3].life = 1;
-            answer(h, 3, 2, found(kv("a", 2, 2, 1, "1")));
+            respond(h, 3, 2, found(kv("a", 2, 2, 1, "1")));
         },
         |h, _| h.calls[3].life = 0,
     ),
@@ -38,7 +38,7 @@ pub(super) const PAIRS: &[Pair] = &[
         |h, _| {
             serializable(h, every(0), list(both()));
             serializable(h, every(0), found(kv("a", 2, 3, 2, "2")));
-            answer(h, 10, 3, found(kv("a", 2, 3, 2, "2")));
+            respond(h, 10, 3, found(kv("a", 2, 3, 2, "2")));
             h.calls[10].life = 1;
         },
         |h, _| h.calls[10].life = 0,
@@ -49,9 +49,9 @@ pub(super) const PAIRS: &[Pair] = &[
         "was answered",
         |h, _| {
             h.calls[3].invoked = 25;
-            answer(h, 3, 2, found(kv("a", 2, 2, 1, "1")));
+            respond(h, 3, 2, found(kv("a", 2, 2, 1, "1")));
         },
-        |h, _| answer(h, 3, 2, found(kv("a", 2, 2, 1, "x"))),
+        |h, _| respond(h, 3, 2, found(kv("a", 2, 2, 1, "x"))),
     ),
     pair(
         "C2",
@@ -64,7 +64,7 @@ pub(super) const PAIRS: &[Pair] = &[
         "C2",
         "an old revision without its key",
         "was answered",
-        |h, _| h.calls[4] = call(63, 64, range(1, false), 3, Answer::Range(Found::default())),
+        |h, _| h.calls[4] = call(63, 64, range(1, false), 3, ResponseBody::Range(Found::default())),
         |h, _| h.calls[4].request = range(2, false),
     ),
     pair(
@@ -72,14 +72,14 @@ pub(super) const PAIRS: &[Pair] = &[
         "an answer below the revision that was named",
         "was answered at revision 2",
         |h, _| h.calls[4] = call(38, 64, range(3, false), 3, found(kv("a", 2, 3, 2, "2"))),
-        |h, _| answer(h, 4, 2, found(kv("a", 2, 3, 2, "2"))),
+        |h, _| respond(h, 4, 2, found(kv("a", 2, 3, 2, "2"))),
     ),
     pair(
         "C2",
         "an answer at a revision that never was",
         "was answered at revision 5",
         |h, _| serializable(h, one("b", 0), found(kv("b", 4, 4, 1, "3"))),
-        |h, _| answer(h, 9, 5, found(kv("b", 4, 4, 1, "3"))),
+        |h, _| respond(h, 9, 5, found(kv("b", 4, 4, 1, "3"))),
     )
     .also(&["C8"]),
     pair(
@@ -88,7 +88,7 @@ pub(super) const PAIRS: &[Pair] = &[
         "was answered",
         |h, _| {
             let request = RangeRequest { count_only: true, ..every(3) };
-            later(h, Request::Range(request), 4, Answer::Range(Found { count: 1, ..Found::default() }));
+            later(h, Request::Range(request), 4, ResponseBody::Range(Found { count: 1, ..Found::default() }));
         },
         |h, _| last(h).request = Request::Range(RangeRequest { count_only: true, ..every(4) }),
     ),
@@ -120,7 +120,7 @@ pub(super) const PAIRS: &[Pair] = &[
             let request = RangeRequest { sort_order: 2, ..every(0) };
             serializable(h, request, list(both().into_iter().rev().collect()));
         },
-        |h, _| answer(h, 9, 4, list(both())),
+        |h, _| respond(h, 9, 4, list(both())),
     ),
     pair(
         "C2",

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use super::{Judged, judge_pair};
+use super::{PairResult, check_pair};
 use crate::checkers::states::{check, check_hashes};
 use crate::history::AppliedState;
 use etchd_store::mvcc::HistoryHash;
@@ -45,8 +45,8 @@ const PAIRS: &[(&str, &str, Edit, Edit)] = &[
     ("the state of another entry", "after entry 12", |_| {}, |states| states[2].applied = 12),
 ];
 
-pub(super) fn judge() -> Vec<Judged> {
-    let judge = |(name, says, legal, illegal): &(&'static str, &'static str, Edit, Edit)| {
+pub(super) fn check_histories() -> Vec<PairResult> {
+    let verify = |(name, says, legal, illegal): &(&'static str, &'static str, Edit, Edit)| {
         let first = AppliedState {
             applied: 11,
             term: 2,
@@ -60,15 +60,15 @@ pub(super) fn judge() -> Vec<Judged> {
         };
         let next = AppliedState { applied: 12, revision: 7, ..first.clone() };
         let states = [first.clone(), next, first];
-        judge_pair(["C6", name, says], states, legal, illegal, |states| check(states))
+        check_pair(["C6", name, says], states, legal, illegal, |states| check(states))
     };
-    PAIRS.iter().map(judge).chain([judge_hashes()]).collect()
+    PAIRS.iter().map(verify).chain([hash_histories()]).collect()
 }
 
 /// Hashes may differ only if they cover different histories.
-fn judge_hashes() -> Judged {
+fn hash_histories() -> PairResult {
     let hash = |revision, hash| HistoryHash { revision, compact_revision: 3, hash };
     let hashes = BTreeSet::from([hash(6, 1), hash(7, 2)]);
     let illegal = |hashes: &mut BTreeSet<HistoryHash>| hashes.extend([hash(7, 1)]);
-    judge_pair(["C6", "a member has another history", "two hashes"], hashes, |_| {}, illegal, check_hashes)
+    check_pair(["C6", "a member has another history", "two hashes"], hashes, |_| {}, illegal, check_hashes)
 }

@@ -1,6 +1,6 @@
 //! Pairs for checker C14: two equal traces, and one that differs from them in one thing.
 
-use super::{Judged, problem};
+use super::{PairResult, problem};
 use crate::checkers::traces::compare;
 use crate::history::{Trace, TraceEvent};
 
@@ -79,8 +79,8 @@ fn trace(events: &[TraceEvent], keep: bool) -> Trace {
 
 /// Judges each pair twice: with all events kept, where the checker has to name the first difference, and with
 /// hashes alone.
-pub(super) fn judge() -> Vec<Judged> {
-    let judge = |(name, says, both, other): &(&'static str, &str, Edit, Edit)| {
+pub(super) fn check_histories() -> Vec<PairResult> {
+    let check = |(name, says, both, other): &(&'static str, &str, Edit, Edit)| {
         let mut events =
             vec![event(1, 3, 10, 100), event(2, 4, 20, 200), event(3, 5, 30, 300), event(4, 6, 40, 400)];
         both(&mut events);
@@ -91,7 +91,7 @@ pub(super) fn judge() -> Vec<Judged> {
         let blamed = [found(true, &one), found(false, &one)].concat();
         let named = problem("C14", says, &[], &blamed, &found(true, &events));
         let hashed = found(false, &events).is_empty().then(|| "the hashes are equal".to_owned());
-        Judged { checker: "C14", name, problem: named.or(hashed) }
+        PairResult { checker: "C14", name, problem: named.or(hashed) }
     };
-    PAIRS.iter().map(judge).collect()
+    PAIRS.iter().map(check).collect()
 }

@@ -12,8 +12,8 @@ fn together(history: &mut History, _: &mut GroundTruth) {
 /// Adds a second watch, which starts at revision 3 and gets both later events.
 fn second(history: &mut History, _: &mut GroundTruth) {
     let [_, a3, b4] = values();
-    let news = [a3, b4].map(|kv| response(90 + kv.version as u64, kv.mod_revision, events(vec![event(kv)])));
-    history.watches.push(watch(3, news.to_vec()));
+    let updates = [a3, b4].map(|kv| response(90 + kv.version as u64, kv.mod_revision, events(vec![event(kv)])));
+    history.watches.push(watch(3, updates.to_vec()));
 }
 
 /// Revision 5 comes in two fragments, responses 4 and 5, because the client allows fragments.
@@ -28,13 +28,13 @@ fn fragments(history: &mut History, truth: &mut GroundTruth) {
 
 /// `b` is deleted as revision 5, which is response 4 of the watch.
 fn deletion(history: &mut History, truth: &mut GroundTruth) {
-    later(history, delete("b"), 5, Answer::Delete { deleted: 1, previous: Vec::new() });
+    later(history, delete("b"), 5, ResponseBody::Delete { deleted: 1, previous: Vec::new() });
     publish(history, truth, vec![removed("b", 5)]);
 }
 
 /// The client ends the watch after its first event. The confirmation is response 1.
 fn ended(history: &mut History, _: &mut GroundTruth) {
-    history.watches[0].cancel_asked = true;
+    history.watches[0].cancel_requested = true;
     history.watches[0].responses.truncate(1);
     history.watches[0].responses.push(response(50, 3, ResponseKind::Canceled { compact_revision: 0 }));
 }
@@ -44,7 +44,7 @@ fn compacted(history: &mut History, _: &mut GroundTruth) {
     history.watches.push(watch(1, vec![response(110, 4, ResponseKind::Canceled { compact_revision: 2 })]));
 }
 
-fn news(history: &mut History, at: usize) -> &mut Vec<Event> {
+fn events_of(history: &mut History, at: usize) -> &mut Vec<Event> {
     match &mut history.watches[0].responses[at].what {
         ResponseKind::Events { events, .. } => events,
         other => unreachable!("{other:?} has no events"),
@@ -68,7 +68,7 @@ pub(super) const PAIRS: &[Pair] = &[
         h.watches[1].responses.insert(1, again);
     }),
     pair("C3", "events out of order", "an event of revision 2 after a response with 3", together, |h, _| {
-        news(h, 0).swap(0, 1);
+        events_of(h, 0).swap(0, 1);
     })
     .also(&["C4", "C5"]),
     pair(
@@ -85,20 +85,20 @@ pub(super) const PAIRS: &[Pair] = &[
         "an event of revision 5 after a response with 5",
         two_keys,
         |h, _| {
-            let second = news(h, 4).split_off(1);
+            let second = events_of(h, 4).split_off(1);
             h.watches[0].responses.insert(5, response(130, 5, events(second)));
         },
     ),
     pair("C3", "a key twice in a revision", "revision 5 twice, or out of order", two_keys, |h, _| {
-        let again = news(h, 4)[1].clone();
-        news(h, 4).push(again);
+        let again = events_of(h, 4)[1].clone();
+        events_of(h, 4).push(again);
     }),
     pair("C3", "keys of a revision out of order", "revision 5 twice, or out of order", two_keys, |h, _| {
-        news(h, 4).swap(0, 1);
+        events_of(h, 4).swap(0, 1);
     })
     .also(&["C4"]),
     pair("C3", "an event with a wrong value", "instead of", together, |h, _| {
-        news(h, 0)[1].kv.value = "x".into();
+        events_of(h, 0)[1].kv.value = "x".into();
     }),
     pair("C3", "an event with a wrong version", "instead of", second, |h, _| {
         let ResponseKind::Events { events, .. } = &mut h.watches[1].responses[0].what else {
@@ -107,21 +107,21 @@ pub(super) const PAIRS: &[Pair] = &[
         events[0].kv.version = 7;
     }),
     pair("C3", "an event with a wrong create revision", "instead of", two_keys, |h, _| {
-        news(h, 4)[1].kv.create_revision = 4;
+        events_of(h, 4)[1].kv.create_revision = 4;
     }),
     pair(
         "C3",
         "an event without its lease",
         "instead of",
         |h, t| {
-            later(h, Request::Put(PutRequest { lease: 9, ..put_request("c", "4") }), 5, Answer::Put(None));
+            later(h, Request::Put(PutRequest { lease: 9, ..put_request("c", "4") }), 5, ResponseBody::Put(None));
             publish(h, t, vec![wrote(KeyValue { lease: 9, ..kv("c", 5, 5, 1, "4") })]);
             t.leases[0].gone = None;
             t.ended = 4 * SECOND;
         },
-        |h, _| told_event(h, 4).kv.lease = 0,
+        |h, _| reported_event(h, 4).kv.lease = 0,
     ),
-    pair("C3", "a delete told as a put", "instead of", deletion, |h, _| told_event(h, 4).is_delete = false),
+    pair("C3", "a delete told as a put", "instead of", deletion, |h, _| reported_event(h, 4).is_delete = false),
     pair(
         "C3",
         "an event before the start",
@@ -157,7 +157,7 @@ pub(super) const PAIRS: &[Pair] = &[
         },
     ),
     pair("C3", "an event of a key that did not change", "revision 3 did not change", together, |h, _| {
-        news(h, 0)[1].kv.key = "c".into();
+        events_of(h, 0)[1].kv.key = "c".into();
     })
     .also(&["C4"]),
     pair("C3", "a fragment that nobody asked for", "a fragment that nobody asked for", fragments, |h, _| {
@@ -169,9 +169,9 @@ pub(super) const PAIRS: &[Pair] = &[
         "before it None",
         |h, _| {
             h.watches[0].request.prev_kv = true;
-            told_event(h, 1).previous = Some(kv("a", 2, 2, 1, "1"));
+            reported_event(h, 1).previous = Some(kv("a", 2, 2, 1, "1"));
         },
-        |h, _| told_event(h, 1).previous = None,
+        |h, _| reported_event(h, 1).previous = None,
     ),
     pair(
         "C3",
@@ -179,7 +179,7 @@ pub(super) const PAIRS: &[Pair] = &[
         "before it Some",
         |h, _| {
             h.watches[0].request.prev_kv = true;
-            told_event(h, 1).previous = Some(kv("a", 2, 2, 1, "1"));
+            reported_event(h, 1).previous = Some(kv("a", 2, 2, 1, "1"));
         },
         |h, _| h.watches[0].request.prev_kv = false,
     ),
@@ -188,7 +188,7 @@ pub(super) const PAIRS: &[Pair] = &[
     }),
     // Pairs for checker C4.
     pair("C4", "a missing event in the middle", "revision 3 of b\"a\" is missing", together, |h, _| {
-        news(h, 0).truncate(1);
+        events_of(h, 0).truncate(1);
     })
     .also(&["C5"]),
     pair(
@@ -211,11 +211,11 @@ pub(super) const PAIRS: &[Pair] = &[
         },
         |h, _| {
             h.watches[0].closed = None;
-            h.watches[0].asked_at_end = false;
+            h.watches[0].requested_at_end = false;
         },
     ),
     pair("C4", "canceled for no reason", "canceled with compact revision 0", ended, |h, _| {
-        h.watches[0].cancel_asked = false;
+        h.watches[0].cancel_requested = false;
     }),
     pair(
         "C4",
@@ -269,7 +269,7 @@ pub(super) const PAIRS: &[Pair] = &[
         h.watches[1].responses.remove(0);
     }),
     pair("C4", "a missing key of a revision", "revision 5 of b\"d\" is missing", two_keys, |h, _| {
-        news(h, 4).truncate(1);
+        events_of(h, 4).truncate(1);
     }),
     pair(
         "C4",
@@ -278,7 +278,7 @@ pub(super) const PAIRS: &[Pair] = &[
         |h, t| {
             fragments(h, t);
             h.watches[0].responses.truncate(5);
-            h.watches[0].asked_at_end = false;
+            h.watches[0].requested_at_end = false;
             h.watches[0].closed = Some(200);
         },
         |h, _| h.watches[0].closed = None,
@@ -325,9 +325,9 @@ pub(super) const PAIRS: &[Pair] = &[
         "its bookmark is 3 of 4",
         |h, _| {
             h.watches[0].responses.truncate(4);
-            h.watches[0].asked_at_end = false;
+            h.watches[0].requested_at_end = false;
         },
-        |h, _| h.watches[0].asked_at_end = true,
+        |h, _| h.watches[0].requested_at_end = true,
     ),
     pair("C5", "an old bookmark at the end", "its bookmark is 4 of 5", unwatched, |h, _| {
         h.watches[0].responses[4].revision = 4;

@@ -15,10 +15,10 @@ use self::listener::PeerListener;
 use super::early_listener::EarlyListener;
 use super::join::request_members;
 use crate::config::Config;
-use crate::listeners::{Entrance, Unready};
+use crate::listeners::{ClientListeners, Unready};
 use crate::peer_client::SHORT_TIMEOUT;
 use crate::recovery::{self, Decision, Diagnosis, Log, RepairStore, data_error};
-use crate::start::{DAMAGED_ADVICE, StartError};
+use crate::start::{CORRUPTION_ADVICE, StartError};
 use crate::status::http::REPAIRING;
 use etchd_consensus::cluster::Member;
 use etchd_consensus::repair::{Blocked, RepairMarker, RepairStage};
@@ -26,7 +26,7 @@ use etchd_platform::disk::{DataDirectory, Note};
 use etchd_platform::log::progress::Waiting;
 use etchd_platform::os::clock::Clock;
 use etchd_platform::os::{restart, system};
-use etchd_stdx::limits::import::ROOM_BYTES;
+use etchd_stdx::limits::import::FREE_SPACE_BYTES;
 
 /// The repairs within [`DAY`] after which a disk counts as failing.
 const REPAIRS_MAX: usize = 2;
@@ -46,14 +46,14 @@ const POLL: Duration = Duration::from_millis(200);
 pub(super) fn open(
     config: &Config,
     data: &DataDirectory,
-    entrance: &mut Entrance,
+    listeners: &mut ClientListeners,
     early: &mut Option<EarlyListener>,
 ) -> Result<(Log, Option<RepairMarker>), StartError> {
     if config.cluster.force_new_cluster && data.evidence().has_marker() {
         return Err(recovery::under_repair(data));
     }
     let mut waiter =
-        Waiter { config, data, entrance, heard: Vec::new(), recheck: RECHECK_MIN, has_begun: false };
+        Waiter { config, data, listeners, heard: Vec::new(), recheck: RECHECK_MIN, has_begun: false };
     let mut stop = None;
     let opened = recovery::open(config, data, |diagnosis| {
         // The waiter needs the peer addresses for itself.
@@ -74,7 +74,7 @@ pub(super) fn open(
     if let Some(marker) = &marker {
         let evidence = data.evidence().directories().pop().unwrap_or_default();
         tracing::warn!(reason = marker.reason, evidence = %evidence.display(), "repairing this member from its peers");
-        entrance.reject_all(config, Unready::Repairing)?;
+        listeners.reject_all(config, Unready::Repairing)?;
     }
     Ok((log, marker))
 }
@@ -103,7 +103,7 @@ fn check_disk(config: &Config, data: &DataDirectory, marker: &RepairMarker) -> R
     check_disk_health(config, data)?;
     let directory = data.files().path();
     let available = File::open(directory).and_then(|directory| system::available_bytes(directory.as_fd()));
-    let needed = data.evidence().data_bytes() + ROOM_BYTES;
+    let needed = data.evidence().data_bytes() + FREE_SPACE_BYTES;
     match available {
         Ok(available) if marker.is_mismatch && available < needed => Err(StartError::Preflight {
             what: format!(
@@ -159,7 +159,7 @@ pub(super) fn check_disk_health(config: &Config, data: &DataDirectory) -> Result
 struct Waiter<'a> {
     config: &'a Config,
     data: &'a DataDirectory,
-    entrance: &'a mut Entrance,
+    listeners: &'a mut ClientListeners,
     /// Peers that have connected to this member.
     heard: Vec<Member>,
     recheck: Duration,
@@ -181,7 +181,7 @@ impl Waiter<'_> {
         if !is_allowed(config, self.data) || *has_all_members && !has_peers {
             return Ok(Decision::Stop);
         }
-        self.entrance.reject_all(config, Unready::Repairing)?;
+        self.listeners.reject_all(config, Unready::Repairing)?;
         let _waiting = Waiting::begin(REPAIRING);
         let elections = if marker.members.is_empty() { LISTEN_ELECTIONS } else { 1 };
         let until =
@@ -198,13 +198,13 @@ impl Waiter<'_> {
             }
             let listener = match &mut listener {
                 Some(listener) => listener,
-                none => none.insert(PeerListener::bind(config, self.entrance.members.as_ref())?),
+                none => none.insert(PeerListener::bind(config, self.listeners.members.as_ref())?),
             };
             listener.collect(marker.identity.cluster_id, POLL, &mut self.heard);
         };
         let what_to_do = match blocked {
             Blocked::NotListed => "if this member was removed, stop it and move its data aside".to_owned(),
-            _ => format!("start those members. If they are lost or corrupt too: {DAMAGED_ADVICE}"),
+            _ => format!("start those members. If they are lost or corrupt too: {CORRUPTION_ADVICE}"),
         };
         let waits_for = match blocked {
             Blocked::NotListed => "a peer that lists this member".to_owned(),
@@ -236,7 +236,7 @@ impl Waiter<'_> {
                 return None;
             }
             let (cluster_id, members) =
-                request_members(url, self.entrance.members.as_ref(), SHORT_TIMEOUT).ok()?;
+                request_members(url, self.listeners.members.as_ref(), SHORT_TIMEOUT).ok()?;
             (cluster_id == marker.identity.cluster_id).then_some(members)
         })
     }

@@ -277,7 +277,7 @@ fn server(families: &mut Families, now: &Sources) {
         "etcd_server_learner_promote_failures",
         "Learner promotions that were rejected while this member was leader.",
         MetricType::COUNTER,
-        counters.refused_promotions.iter().map(|(reason, count)| counter(&[("Reason", reason)], *count)),
+        counters.rejected_promotions.iter().map(|(reason, count)| counter(&[("Reason", reason)], *count)),
     );
     families.gauge(
         "etcd_server_snapshot_apply_in_progress_total",

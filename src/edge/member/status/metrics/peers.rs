@@ -76,7 +76,7 @@ fn snapshots(families: &mut Families, now: &Sources, verb: &str, label: &str, of
         &name("inflights_total"),
         &format!("Snapshot {verb}s in flight."),
         MetricType::GAUGE,
-        peers().map(|(id, transfers)| gauge(&[(label, &id)], number(transfers.under_way))),
+        peers().map(|(id, transfers)| gauge(&[(label, &id)], number(transfers.in_flight))),
     );
     families.add(
         &name("success"),

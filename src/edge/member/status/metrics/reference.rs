@@ -23,10 +23,10 @@ fn all_families() -> BTreeMap<String, MetricFamily> {
     now.view.verdict = Some(Arc::default());
     now.features.push(Feature { name: "", stage: "", is_on: true });
     now.counters.memory_budget = Some(1);
-    now.counters.refused_promotions.insert(String::new(), 1);
+    now.counters.rejected_promotions.insert(String::new(), 1);
     now.shards.seconds.push(seconds.clone());
     now.shards.durations[Rpc::Put as usize].succeeded.observe(1.0);
-    let Step::Answer(checked) = http::handle("GET", "/readyz/non_learner", &Status::default()) else {
+    let Step::Response(checked) = http::handle("GET", "/readyz/non_learner", &Status::default()) else {
         panic!("this check needs no read")
     };
     now.shards.health.record(&checked);

@@ -35,8 +35,8 @@ pub(super) fn collect(board: &UsageStats, has_names: bool, now: Monotonic) -> Fa
     for measure in Measure::ALL {
         let (name, what) = describe(measure);
         let weight = |row: &UsageRow| row.per_second(report.nanoseconds)[measure as usize];
-        let clients = prefixes::most_telling(&report.clients, |_| b"", weight);
-        let keys = prefixes::most_telling(&report.prefixes, |row| &row.name, weight);
+        let clients = prefixes::most_informative(&report.clients, |_| b"", weight);
+        let keys = prefixes::most_informative(&report.prefixes, |row| &row.name, weight);
         for (label, rows) in [("client", clients), ("prefix", keys)] {
             let series = rows.iter().take(NAMES_IN_METRICS).zip(1..).map(|(row, rank): (_, u32)| {
                 let (name, rank) = (printable(&row.name), rank.to_string());

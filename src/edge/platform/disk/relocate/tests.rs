@@ -6,7 +6,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use etchd_stdx::skip::skip;
 
 use super::*;
-use crate::disk::layout::{RECEIVED_MARK, own_folder};
+use crate::disk::layout::{RECEIVED_MARK, own_directory};
 use crate::disk::{DataDirectory, DiskOptions, Scratch, Syncs};
 
 const EARLIER_NOTE: &str = "The data here belongs to etchd and lies in the folder etchd, beside member.";
@@ -44,8 +44,8 @@ fn start(data_dir: &Path) -> Result<Option<Relocated>, DiskError> {
     Ok(relocated)
 }
 
-fn listed(folder: &Path) -> Vec<String> {
-    names(folder).expect("is a folder").iter().map(|name| name.display().to_string()).collect()
+fn listed(directory: &Path) -> Vec<String> {
+    names(directory).expect("is a folder").iter().map(|name| name.display().to_string()).collect()
 }
 
 fn assert_moved(data_dir: &Path) {
@@ -53,7 +53,7 @@ fn assert_moved(data_dir: &Path) {
     assert!(has_note(data_dir) && !has_earlier_note(data_dir));
     assert_eq!(listed(data_dir), [IMPORTED, MEMBER]);
     assert_eq!(listed(&data_dir.join(MEMBER)), [OWN, "etchd-mirror", "snap", "wal"]);
-    assert_eq!(listed(&own_folder(data_dir)), ["data", "log"]);
+    assert_eq!(listed(&own_directory(data_dir)), ["data", "log"]);
     assert_eq!(fs::read_to_string(data_dir.join("imported/member/snap/db")).expect("is kept"), "bolt");
 }
 
@@ -80,7 +80,7 @@ fn kill_at_each_step(volume: Option<&Path>) -> Vec<&'static str> {
         };
         let step = *killed.downcast::<&str>().expect("it was killed");
         steps.push(step);
-        assert_eq!(served_from(&own_folder(data_dir)), whole(), "{step}");
+        assert_eq!(served_from(&own_directory(data_dir)), whole(), "{step}");
         assert!(!two_states(data_dir) && !has_earlier_note(data_dir), "{step}");
         assert!(has_note(data_dir));
         start(data_dir).expect("goes on");
@@ -96,8 +96,8 @@ fn a_rename_survives_a_kill_at_each_step() {
 #[test]
 fn a_copy_survives_a_kill_at_each_step() {
     let (memory, temporary) = (Path::new("/dev/shm"), std::env::temp_dir());
-    let free = File::open(memory).and_then(|folder| system::available_bytes(folder.as_fd())).unwrap_or(0);
-    if free < 2 * ROOM_AGAIN_BYTES || device(memory).ok() == device(&temporary).ok() {
+    let free = File::open(memory).and_then(|directory| system::available_bytes(directory.as_fd())).unwrap_or(0);
+    if free < 2 * RESUME_SPACE_BYTES || device(memory).ok() == device(&temporary).ok() {
         return skip(&format!("{memory:?} is no second file system with room"));
     }
     let volume = Scratch::below(memory, "volume");
@@ -115,7 +115,7 @@ fn the_symlinks_of_earlier_releases_do_not_prevent_a_start() {
         symlink(Path::new(MEMBER).join(target), data_dir.join(name)).expect("links");
     }
     assert_eq!(start(data_dir).expect("opens"), None);
-    assert_eq!(served_from(&own_folder(data_dir)), whole());
+    assert_eq!(served_from(&own_directory(data_dir)), whole());
     assert_eq!(listed(data_dir), [OWN, IMPORTED, MEMBER]);
 }
 
@@ -140,13 +140,13 @@ fn data_on_a_disk_of_its_own_stays_there() {
             .expect("links");
         let Ok(Some(Relocated::Stays(why))) = start(&data_dir) else { panic!("{linked} was moved") };
         assert!(why.ends_with("is a symlink or a mount point"), "{why}");
-        assert_eq!(served_from(&own_folder(&data_dir)), whole());
+        assert_eq!(served_from(&own_directory(&data_dir)), whole());
         assert!(!is_there(&data_dir.join("member/etchd")));
     }
 }
 
 #[test]
-fn data_in_both_places_is_told_apart() {
+fn data_in_both_places_is_distinguished() {
     let scratch = Scratch::new("move");
     let data_dir = &scratch.0;
     let (former, moved) = (data_dir.join(OWN), data_dir.join("member/etchd"));

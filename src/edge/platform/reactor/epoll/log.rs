@@ -54,13 +54,13 @@ struct Written {
 impl LogThread {
     pub(super) fn start(data: DataDirectory, nudger: Waker) -> Result<LogThread, SetupError> {
         let writes = LogWrites::new(data, nudger.clone(), DEPTH)?;
-        let (requests, mut asked) = mailbox(DEPTH + 1);
-        let (mut answer, results) = mailbox(DEPTH);
+        let (requests, mut requested) = mailbox(DEPTH + 1);
+        let (mut response, results) = mailbox(DEPTH);
         let work = move || {
             loop {
-                match asked.receive() {
+                match requested.receive() {
                     Some(Request::Write(job)) => {
-                        let full = answer.send(job.carry_out()).is_err();
+                        let full = response.send(job.carry_out()).is_err();
                         assert!(!full, "the loop takes a result before it asks again");
                         nudger.wake();
                     }
@@ -130,7 +130,7 @@ impl LogThread {
     /// Handles the results of this thread and of the threads for work on files.
     pub(super) fn take_results(&mut self, fault: &mut Fault, out: &mut Vec<Completion<OwnedFd>>) {
         while let Some(Written { number, block, result }) = self.results.receive() {
-            self.writes.under_way(number).1.give_back(block);
+            self.writes.in_flight(number).1.give_back(block);
             self.writes.completed(number, fault.pass(Operation::LogWrite, result));
             self.writes.give_out(out);
             self.submit();
@@ -151,11 +151,11 @@ impl LogThread {
                 length,
                 durability: next.durability,
             };
-            self.ask(Request::Write(job));
+            self.send_job(Request::Write(job));
         }
     }
 
-    fn ask(&mut self, request: Request) {
+    fn send_job(&mut self, request: Request) {
         let full = self.requests.send(request).is_err();
         assert!(!full, "the thread has at most DEPTH writes");
         self.thread.as_ref().expect("ends in drop only").thread().unpark();
@@ -164,7 +164,7 @@ impl LogThread {
 
 impl Drop for LogThread {
     fn drop(&mut self) {
-        self.ask(Request::End);
+        self.send_job(Request::End);
         if let Some(thread) = self.thread.take() {
             let ended = thread.join();
             if !thread::panicking() {

@@ -284,7 +284,7 @@ impl LogIo for Epoll {
 
 impl FileIo for Epoll {
     fn fetch(&mut self, fetch: Fetch) {
-        self.fetches.ask(fetch);
+        self.fetches.submit(fetch);
     }
 
     fn file_job(&mut self, token: JobToken, job: FileJob) {
@@ -295,7 +295,7 @@ impl FileIo for Epoll {
 
 impl CredentialIo for Epoll {
     fn credential_job(&mut self, token: u64, job: CredentialJob) {
-        self.credentials.ask(token, job);
+        self.credentials.submit(token, job);
     }
 }
 

@@ -92,7 +92,7 @@ struct Connection {
     send: SendProgress,
     sending: bool,
     /// epoll also reports when the socket is ready to send.
-    reports_room: bool,
+    reports_space: bool,
 }
 
 /// The result of an attempt to send.
@@ -255,7 +255,7 @@ impl Sockets {
             ended: false,
             send: SendProgress::default(),
             sending: false,
-            reports_room: false,
+            reports_space: false,
         }));
         let connection = self.connections.get_mut(conn.0).expect("was just made");
         // Bytes that are already there are reported at once.
@@ -298,8 +298,8 @@ impl Sockets {
             return;
         }
         let mut buffer = self.pool.take().expect("checked by the caller");
-        let room = buffer.room().len();
-        let result = system::receive(connection.socket.as_fd(), buffer.room());
+        let space = buffer.spare_capacity().len();
+        let result = system::receive(connection.socket.as_fd(), buffer.spare_capacity());
         match fault.pass(Operation::Receive, result) {
             Ok(0) => {
                 connection.ended = true;
@@ -308,7 +308,7 @@ impl Sockets {
             Ok(count) => {
                 // If the buffer was not filled, the socket is empty. Bytes that arrive later are reported
                 // again, but an end that was already reported is not.
-                connection.may_receive = count == room || connection.hung_up;
+                connection.may_receive = count == space || connection.hung_up;
                 buffer.set_length(count);
                 out.push(Completion::Received { conn, bytes: ReceivedBytes::lent(buffer) });
             }
@@ -343,7 +343,7 @@ impl Sockets {
         connection.send.start(pieces);
         let blocked = !self.go_on_sending(conn, fault, ready);
         let connection = self.connections.get_mut(conn.0).expect("was there");
-        if blocked && !mem::replace(&mut connection.reports_room, true) {
+        if blocked && !mem::replace(&mut connection.reports_space, true) {
             // If the socket has become ready meanwhile, that is reported at once.
             if let Err(error) = connection.watch(conn, epoll, libc::EPOLL_CTL_MOD, libc::EPOLLOUT) {
                 connection.end_send();

@@ -93,7 +93,7 @@ impl LogWriter {
             Ok(count) => Ok(count),
             Err(_) => Err(error_of(reaped.result)),
         };
-        let (file, buffer, durability) = self.writes.under_way(number);
+        let (file, buffer, durability) = self.writes.in_flight(number);
         if reaped.token.operation == Operation::LogSync {
             // The write before the sync was complete.
             result = result.map(|_| buffer.len());

@@ -366,7 +366,7 @@ impl LogIo for Ring {
 
 impl FileIo for Ring {
     fn fetch(&mut self, fetch: Fetch) {
-        self.fetches.ask(fetch);
+        self.fetches.submit(fetch);
     }
 
     fn file_job(&mut self, token: JobToken, job: FileJob) {
@@ -377,7 +377,7 @@ impl FileIo for Ring {
 
 impl CredentialIo for Ring {
     fn credential_job(&mut self, token: u64, job: CredentialJob) {
-        self.credentials.ask(token, job);
+        self.credentials.submit(token, job);
     }
 }
 
@@ -385,11 +385,11 @@ impl Drop for Ring {
     /// Ends all operations in progress, so that no memory is freed while the kernel uses it. Writes of the
     /// log are completed.
     fn drop(&mut self) {
-        const PATIENCE: u32 = 1_000;
+        const WAIT_MAX: u32 = 1_000;
         self.wake.ring_closed();
         self.queue.set_fault(None);
         self.queue.push_plain(Plain::CancelAll, Token::of(Operation::Cancel, 0));
-        for _ in 0..PATIENCE {
+        for _ in 0..WAIT_MAX {
             while self.queue.next().is_some() {}
             if self.queue.in_flight() == 0 {
                 break;

@@ -114,8 +114,8 @@ impl Queue {
     /// Returns whether the kernel supports messages between rings.
     pub(super) fn has_messages(&self) -> bool {
         let mut probe = io_uring::Probe::new();
-        let asked = self.ring.submitter().register_probe(&mut probe);
-        asked.is_ok() && probe.is_supported(io_uring::opcode::MsgRingData::CODE)
+        let requested = self.ring.submitter().register_probe(&mut probe);
+        requested.is_ok() && probe.is_supported(io_uring::opcode::MsgRingData::CODE)
     }
 
     /// Returns the number of operations that will complete again.
@@ -182,7 +182,7 @@ impl Queue {
             Ok(()) => {}
             // The operations stay queued for the next call. The pause keeps the loop from spinning.
             Err(error) if error.raw_os_error() == Some(libc::ENOMEM) => {
-                self.make_room();
+                self.make_space();
                 std::thread::sleep(NO_MEMORY_PAUSE);
             }
             Err(error) => {
@@ -224,7 +224,7 @@ impl Queue {
                 // Completions have overflowed, or the kernel lacks memory. Make space; the rest is submitted
                 // next time.
                 Some(libc::EBUSY | libc::EAGAIN) => {
-                    self.make_room();
+                    self.make_space();
                     Ok(())
                 }
                 _ => Err(error),
@@ -247,7 +247,7 @@ impl Queue {
         Some(reaped)
     }
 
-    fn make_room(&mut self) {
+    fn make_space(&mut self) {
         self.backlog.extend(self.ring.completion().map(Reaped::of));
     }
 }

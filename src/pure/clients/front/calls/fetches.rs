@@ -6,7 +6,7 @@ use std::collections::VecDeque;
 
 use crate::front::schedule::shares::ClientKey;
 use etchd_stdx::fetch::{Fetch, Wait};
-use etchd_stdx::limits::fetch::{UNDER_WAY_MAX, UNDER_WAY_PER_CLIENT_MAX};
+use etchd_stdx::limits::fetch::{IN_FLIGHT_MAX, IN_FLIGHT_PER_CLIENT_MAX};
 use etchd_stdx::slab::Key;
 use etchd_stdx::turns::RoundRobinQueue;
 
@@ -14,7 +14,7 @@ use etchd_stdx::turns::RoundRobinQueue;
 #[derive(Default)]
 pub(crate) struct Fetches {
     waiting: RoundRobinQueue<ClientKey, VecDeque<(ClientKey, Key, Fetch)>>,
-    under_way: Vec<(ClientKey, Key, Wait)>,
+    in_flight: Vec<(ClientKey, Key, Wait)>,
     /// Those of the calls that pin a revision, which are few.
     pinning: Vec<Key>,
 }
@@ -28,13 +28,13 @@ impl Fetches {
     /// The next fetch that may begin. Those of calls that have ended are dropped.
     #[inline]
     pub(crate) fn poll(&mut self, is_alive: impl Fn(Key) -> bool) -> Option<Fetch> {
-        while self.under_way.len() < UNDER_WAY_MAX {
-            let has_room = |client| {
-                self.under_way.iter().filter(|(of, ..)| *of == client).count() < UNDER_WAY_PER_CLIENT_MAX
+        while self.in_flight.len() < IN_FLIGHT_MAX {
+            let has_space = |client| {
+                self.in_flight.iter().filter(|(of, ..)| *of == client).count() < IN_FLIGHT_PER_CLIENT_MAX
             };
-            let (client, call, fetch) = self.waiting.pop_of(has_room)?;
+            let (client, call, fetch) = self.waiting.pop_of(has_space)?;
             if is_alive(call) {
-                self.under_way.push((client, call, fetch.wait()));
+                self.in_flight.push((client, call, fetch.wait()));
                 return Some(fetch);
             }
             self.pinning.retain(|other| *other != call);
@@ -46,7 +46,7 @@ impl Fetches {
     #[inline]
     pub(crate) fn take_done(&mut self) -> Option<Key> {
         let (_, call, _) =
-            self.under_way.remove(self.under_way.iter().position(|(.., wait)| wait.is_over())?);
+            self.in_flight.remove(self.in_flight.iter().position(|(.., wait)| wait.is_over())?);
         self.pinning.retain(|other| *other != call);
         Some(call)
     }

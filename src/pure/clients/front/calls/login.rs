@@ -20,7 +20,7 @@ pub(crate) enum Phase {
     /// A thread compares the password.
     Checking,
     /// The token is being replicated to all members.
-    Asked,
+    Requested,
     /// A thread signs the token. The revision of the key space is for the header of the answer.
     Signing(Revision),
 }
@@ -34,8 +34,8 @@ pub(crate) struct NewPassword {
 
 impl Login {
     /// True if the sequencer will still answer.
-    pub(crate) fn is_asked(&self) -> bool {
-        self.phase == Phase::Asked
+    pub(crate) fn is_requested(&self) -> bool {
+        self.phase == Phase::Requested
     }
 
     /// Bytes of the name and the password.

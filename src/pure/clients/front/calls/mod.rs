@@ -9,7 +9,7 @@
 pub(crate) mod early_reads;
 mod fetches;
 pub(crate) mod login;
-pub(crate) mod long_answer;
+pub(crate) mod long_response;
 pub(crate) mod range_stream;
 pub(crate) mod snapshot;
 pub(crate) mod snapshot_space;
@@ -21,7 +21,7 @@ use bytes::Bytes;
 
 use fetches::Fetches;
 use login::{Login, NewPassword};
-use long_answer::LongAnswer;
+use long_response::LongResponse;
 use range_stream::StreamRead;
 use snapshot::{Pins, SnapshotRead};
 
@@ -40,7 +40,7 @@ use etchd_state::api::rpcs::Rpc;
 use etchd_state::apply::TxnRun;
 use etchd_state::usage::SizeWalk;
 use etchd_stdx::fetch::Fetch;
-use etchd_stdx::limits::account::LONG_ANSWERS_MAX;
+use etchd_stdx::limits::account::LONG_RESPONSES_MAX;
 use etchd_stdx::slab::{Key, Slab};
 use etchd_stdx::time::Monotonic;
 use etchd_stdx::turns::RoundRobinQueue;
@@ -133,7 +133,7 @@ impl Calls {
             match self.all.get(key).map(|call| &call.state) {
                 #[cfg(any(test, feature = "testing"))]
                 _ if self.fetch_bug == Some(FetchBug::LostWake) => {}
-                Some(State::Answering(answer)) if answer.is_short() => return self.all.remove(key),
+                Some(State::Responding(response)) if response.is_short() => return self.all.remove(key),
                 _ => self.read_in_turn(key),
             }
         }
@@ -250,7 +250,7 @@ pub(crate) enum State {
     /// The client waits for a change of this member's settings.
     Settings,
     /// The call waits for the sequencer, whose reply has the whole answer.
-    Asked,
+    Requested,
     /// The call waits until a password was compared, and then for the sequencer to assign a token.
     Login(Box<Login>),
     /// The call waits until a new password was hashed.
@@ -263,7 +263,7 @@ pub(crate) enum State {
     /// Walks a range.
     Range { walk: Box<RangeWalk>, values: Values, revision: Revision },
     /// The call sends an answer that is long or has records in files. It pins no revision.
-    Answering(Box<LongAnswer>),
+    Responding(Box<LongResponse>),
     /// Runs a read-only transaction at one revision.
     Txn { run: Box<TxnRun>, revision: Revision, compact_revision: Revision },
     /// Computes a hash.
@@ -278,7 +278,7 @@ pub(crate) enum State {
     Watch { hub_stream: StreamKey, meta: Meta, watches: Box<WatchHolding> },
     /// A keepalive stream, with the number of renewals that are not answered yet. `half_closed` is true if
     /// the client sends no more. `user` is set once the stream's token was accepted.
-    KeepAlive { unanswered: usize, half_closed: bool, meta: Meta, user: Option<Arc<StreamUser>> },
+    KeepAlive { outstanding: usize, half_closed: bool, meta: Meta, user: Option<Arc<StreamUser>> },
     /// A health watch: it has sent the state once and stays open.
     Health,
     /// The call waits for the transaction that a request to Lock or Election consists of. The answer is only
@@ -297,7 +297,7 @@ pub(crate) enum Slice {
     /// The read goes on with another slice.
     More,
     /// The client has to read what it was sent before the read can go on.
-    NoRoom,
+    NoSpace,
     /// The read goes on when the session is no longer backlogged.
     Deferred,
     /// The read goes on when these records were fetched.
@@ -323,7 +323,7 @@ impl State {
     pub(crate) fn is_unsent(&self) -> bool {
         match self {
             State::Range { .. } | State::Txn { .. } | State::Hash { .. } | State::Size(_) => true,
-            State::Answering(answer) => !answer.announced,
+            State::Responding(response) => !response.announced,
             _ => false,
         }
     }
@@ -338,7 +338,7 @@ impl State {
                 State::RangeStream(read) => request + read.kept_bytes(),
                 State::Snapshot(_) => SnapshotRead::KEPT_BYTES,
                 State::Size(_) => request + SizeWalk::KEPT_BYTES,
-                State::Answering(answer) => answer.kept_bytes(),
+                State::Responding(response) => response.kept_bytes(),
                 State::Waiting { message, .. }
                 | State::ReadIndex { message, .. }
                 | State::Early { message, .. }
@@ -347,7 +347,7 @@ impl State {
                 State::Login(login) => login.kept_bytes(),
                 State::Contender(contender) => contender.kept_bytes(),
                 State::Observer(observer) => observer.kept_bytes(),
-                State::Asked
+                State::Requested
                 | State::Settings
                 | State::TimeToLive { .. }
                 | State::Password(_)
@@ -374,7 +374,7 @@ impl State {
             // These may wait for hours, and must not hold up the other requests of the connection. The
             // numbers of streams and of watches bound them.
             State::Contender(_) | State::Observer(_) => MemoryPurpose::Watches,
-            _ => MemoryPurpose::LongAnswers,
+            _ => MemoryPurpose::LongResponses,
         }
     }
 
@@ -382,7 +382,7 @@ impl State {
     pub(crate) fn weight(&self) -> u32 {
         match self {
             State::Range { .. } | State::Hash { .. } | State::Size(_) => 1,
-            State::Txn { .. } => LONG_ANSWERS_MAX,
+            State::Txn { .. } => LONG_RESPONSES_MAX,
             // Further streams begin only when it is known how much memory these hold while they wait.
             State::RangeStream(read) => u32::from(!read.is_waiting),
             State::Snapshot(read) => u32::from(read.waiting_since.is_none()),
@@ -411,7 +411,7 @@ impl Call {
     /// True while the sequencer will still send a reply for this call.
     pub(crate) fn waits_for_sequencer(&self) -> bool {
         match &self.state {
-            State::Asked
+            State::Requested
             | State::Settings
             | State::TimeToLive { .. }
             | State::Renewal { .. }
@@ -421,8 +421,8 @@ impl Call {
             | State::Withdrawal(_)
             | State::CatchUp
             | State::Members { .. } => true,
-            State::Login(login) => login.is_asked(),
-            State::Contender(contender) => contender.is_asked(),
+            State::Login(login) => login.is_requested(),
+            State::Contender(contender) => contender.is_requested(),
             _ => false,
         }
     }

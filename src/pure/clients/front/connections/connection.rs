@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use hashbrown::HashMap;
 
-use super::long_answers::LongAnswers;
+use super::long_responses::LongResponses;
 use crate::front::calls::Call;
 use crate::front::config::Serves;
 use crate::front::identity::KnownToken;
@@ -16,7 +16,7 @@ use crate::watch::StreamKey;
 use etchd_protocol::session::{self, Account, MemoryPurpose, Session, SharedMemory, StreamId};
 use etchd_state::usage::{ClientTotals, Held, Holding, Usage};
 use etchd_stdx::limits::http2::{DRAIN_SECONDS, FROZEN_SECONDS, LINGER_SECONDS};
-use etchd_stdx::limits::request::UNREAD_ANSWERS_BYTES_MAX;
+use etchd_stdx::limits::request::UNREAD_RESPONSES_BYTES_MAX;
 use etchd_stdx::limits::shard::STALLED_SECONDS_UNDER_MEMORY_PRESSURE;
 use etchd_stdx::slab::Key;
 use etchd_stdx::time::Monotonic;
@@ -46,7 +46,7 @@ pub(crate) struct Connection {
     pub calls: HashMap<StreamId, Key, foldhash::fast::FixedState>,
     /// Requests that the client has given up, and that the sequencer has not answered yet.
     pub given_up: Vec<StreamId>,
-    pub long_answers: LongAnswers,
+    pub long_responses: LongResponses,
     /// Calls that wait for a leader, in the order in which their requests came. Some may have ended.
     pub waiting_for_leader: VecDeque<Key>,
     /// Calls that were taken before the session became backlogged, and wait until the client has read enough
@@ -59,7 +59,7 @@ pub(crate) struct Connection {
     /// True if its next send has had its turn in the fan-out, and does not wait among the long ones.
     pub sends_at_once: bool,
     /// The watch stream that has requested progress last, while the hub wants to hear of reads for it.
-    pub progress_asker: Option<StreamKey>,
+    pub progress_requester: Option<StreamKey>,
     /// True while a send has not ended.
     pub is_sending: bool,
     /// The shared memory in the last send. The kernel reads from it until that send ends.
@@ -132,13 +132,13 @@ impl Connection {
             is_counting: false,
             calls: HashMap::with_hasher(foldhash::fast::FixedState::with_seed(seed)),
             given_up: Vec::new(),
-            long_answers: LongAnswers::default(),
+            long_responses: LongResponses::default(),
             waiting_for_leader: VecDeque::new(),
             deferred: VecDeque::new(),
             ready_calls: VecDeque::new(),
             is_in_lane: [false; 2],
             sends_at_once: false,
-            progress_asker: None,
+            progress_requester: None,
             is_sending: false,
             in_flight: Vec::new(),
             oversized_send: 0,
@@ -177,14 +177,14 @@ impl Connection {
         self.release(call);
         call.charged_bytes = call.state.kept_bytes(call.request_bytes);
         call.weight = call.state.weight();
-        self.long_answers.weight += call.weight;
+        self.long_responses.weight += call.weight;
         self.account().charge(call.state.held_for(), call.charged_bytes);
     }
 
     /// Returns the bytes for which a call was charged, because it has ended or continues outside of the
     /// account.
     pub(crate) fn release(&mut self, call: &mut Call) {
-        self.long_answers.weight -= call.weight;
+        self.long_responses.weight -= call.weight;
         self.account().release(call.state.held_for(), call.charged_bytes);
         call.charged_bytes = 0;
         call.weight = 0;
@@ -200,7 +200,7 @@ impl Connection {
     pub(crate) fn may_make(&mut self, weight: u32) -> bool {
         let sent_lately = self.sent_bytes - self.sent_seen;
         let account = self.session.account().expect("only sessions with an account have calls");
-        self.long_answers.has_room(weight, account, sent_lately) && !self.session.is_backlogged()
+        self.long_responses.has_space(weight, account, sent_lately) && !self.session.is_backlogged()
     }
 
     /// True if a deferred call may continue now.
@@ -216,10 +216,10 @@ impl Connection {
     /// when at most half of that is left. Returns true if requests were released. etcd has the same effect,
     /// because it does not read a stream whose answers wait.
     pub(crate) fn pace(&mut self, stream: StreamId, waiting_bytes: usize) -> bool {
-        if waiting_bytes > UNREAD_ANSWERS_BYTES_MAX {
+        if waiting_bytes > UNREAD_RESPONSES_BYTES_MAX {
             self.session.hold_messages(stream);
         }
-        waiting_bytes <= UNREAD_ANSWERS_BYTES_MAX / 2 && self.session.release_messages(stream)
+        waiting_bytes <= UNREAD_RESPONSES_BYTES_MAX / 2 && self.session.release_messages(stream)
     }
 
     /// Sets the time by which the socket of a session that is over is closed.
@@ -263,13 +263,13 @@ impl Connection {
         let ends_nothing = share.is_some_and(|share| self.session.unfinished_bytes() > share)
             && self.received_seen == received;
         // Answers keep much memory, and the client does not read them.
-        let kept = self.session.account().map_or(0, |account| account.held(MemoryPurpose::LongAnswers));
-        let gives_no_room = share.is_some_and(|share| kept > share) && !self.long_answers.is_making();
-        let stays = self.sent_seen == sent && (takes_nothing || ends_nothing || gives_no_room);
+        let kept = self.session.account().map_or(0, |account| account.held(MemoryPurpose::LongResponses));
+        let gives_no_space = share.is_some_and(|share| kept > share) && !self.long_responses.is_making();
+        let stays = self.sent_seen == sent && (takes_nothing || ends_nothing || gives_no_space);
         self.sent_seen = sent;
         self.received_seen = received;
         self.stalled_since = stays.then(|| self.stalled_since.unwrap_or(now));
-        let patience = Duration::from_secs(STALLED_SECONDS_UNDER_MEMORY_PRESSURE);
-        share.is_some() && self.stalled_since.is_some_and(|since| now.since(since) >= patience)
+        let timeout = Duration::from_secs(STALLED_SECONDS_UNDER_MEMORY_PRESSURE);
+        share.is_some() && self.stalled_since.is_some_and(|since| now.since(since) >= timeout)
     }
 }

@@ -8,7 +8,7 @@
 //! and the bytes of HTTP (`pure/protocol/session`).
 
 pub(crate) mod connection;
-pub(crate) mod long_answers;
+pub(crate) mod long_responses;
 pub(crate) mod output;
 pub(crate) mod registry;
 pub(crate) mod watch_holding;

@@ -183,14 +183,14 @@ impl Connections {
     pub(crate) fn next_timeout(&self) -> Option<Monotonic> {
         let timer = self.timers.first().map(|(at, _)| *at);
         let timer = timer.into_iter().chain((self.live > 0).then_some(self.stalled_look_at)).min();
-        match self.next_to_make_room() {
+        match self.next_to_make_space() {
             None => timer,
             Some((since, _)) => timer.min(Some(since + GRACE)),
         }
     }
 
     /// The connection that has been silent for longest, if descriptors run low.
-    fn next_to_make_room(&self) -> Option<(Monotonic, Key)> {
+    fn next_to_make_space(&self) -> Option<(Monotonic, Key)> {
         if self.live > self.live_plenty { self.silent.first().copied() } else { None }
     }
 
@@ -199,7 +199,7 @@ impl Connections {
     /// only one never.
     #[inline]
     pub(crate) fn poll_silent(&self, now: Monotonic) -> Option<Key> {
-        let (since, key) = self.next_to_make_room()?;
+        let (since, key) = self.next_to_make_space()?;
         (since + GRACE <= now || self.live >= self.live_max && self.silent.len() > 1).then_some(key)
     }
 
@@ -209,7 +209,7 @@ impl Connections {
         let timeouts = [
             connection.session.next_timeout(),
             connection.linger_until,
-            connection.long_answers.next_timeout(),
+            connection.long_responses.next_timeout(),
         ];
         let Some(next) = timeouts.into_iter().flatten().min() else { return };
         if connection.timer.is_some_and(|at| at <= next) {

@@ -118,7 +118,7 @@ impl Contender {
     }
 
     /// True while the sequencer has to answer.
-    pub(crate) fn is_asked(&self) -> bool {
+    pub(crate) fn is_requested(&self) -> bool {
         matches!(self.stage, Stage::Entering | Stage::Confirming)
     }
 

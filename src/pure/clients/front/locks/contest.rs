@@ -29,16 +29,16 @@ pub(crate) fn without_code(status: Status) -> Status {
 pub(crate) fn change(request: &mut Request<'_>, txn: &TxnRequest) -> HandlerResult {
     let mut admitted = request.admit(Wanted::Entry)?;
     let proposal = admitted.proposal(cost::of_txn(txn), |header| log_payload::encode_typed(header, txn))?;
-    Ok(admitted.ask(SequencerRequest::Propose(proposal), State::InnerTxn))
+    Ok(admitted.send_request(SequencerRequest::Propose(proposal), State::InnerTxn))
 }
 
 /// Answers a request that consists of one transaction.
-pub(crate) fn answer_change(to: &mut Responder<'_>, reply: Reply) {
+pub(crate) fn respond_to_change(to: &mut Responder<'_>, reply: Reply) {
     match outcome_of(reply) {
         Ok(Outcome::Txn(txn)) if to.origin.rpc == Rpc::Proclaim && !txn.succeeded => {
             to.end(&status::ELECTION_NOT_LEADER);
         }
-        Ok(Outcome::Txn(txn)) => to.answer(&HeaderOnly { header: to.header(txn.header.revision) }),
+        Ok(Outcome::Txn(txn)) => to.respond(&HeaderOnly { header: to.header(txn.header.revision) }),
         Ok(_) => unreachable!("a transaction was proposed"),
         Err(status) => to.end(&without_code(status)),
     }
@@ -47,7 +47,7 @@ pub(crate) fn answer_change(to: &mut Responder<'_>, reply: Reply) {
 /// The outcome of an entry, or why there is none.
 pub(crate) fn outcome_of(reply: Reply) -> Result<Outcome, Status> {
     match reply {
-        Reply::Refused(refusal) => Err(refusal.status()),
+        Reply::Rejected(rejection) => Err(rejection.status()),
         Reply::Applied(Outcome::Failed(error)) => Err(status_of(error)),
         Reply::Applied(outcome) => Ok(outcome),
         _ => unreachable!("an entry was proposed"),
@@ -70,8 +70,8 @@ pub(crate) fn enter(request: &mut Request<'_>, mut contender: Box<Contender>) ->
     } else {
         let kv = &admitted.view.kv;
         let created = kv.get(&contender.key(), kv.revision()).map(|version| version.create);
-        let told = created.filter(|created| admitted.context.told_keys.contains(*created));
-        let txn = entry(rpc, &contender, told);
+        let reported = created.filter(|created| admitted.context.granted_keys.contains(*created));
+        let txn = entry(rpc, &contender, reported);
         admitted.proposal(cost::of_txn(&txn), |header| log_payload::encode_typed(header, &txn))
     };
     Ok(admitted.propose_for(proposal?, |admission| {
@@ -83,7 +83,7 @@ pub(crate) fn enter(request: &mut Request<'_>, mut contender: Box<Contender>) ->
 /// The transaction that counts the keys of the lock, after it has added the contender's. If the lease has a
 /// key already, the transaction finds out how old that is, and marks it against the clean-up of its creator
 /// (see `locks::withdrawal`). `told` is the create revision of a key that needs no mark.
-fn entry(rpc: Rpc, contender: &Contender, told: Option<Revision>) -> TxnRequest {
+fn entry(rpc: Rpc, contender: &Contender, reported: Option<Revision>) -> TxnRequest {
     let (key, value) = (contender.key(), contender.value.clone());
     let only_if = |compare, put| {
         RequestOp::Txn(TxnRequest { compare, success: vec![RequestOp::Put(put)], failure: Vec::new() })
@@ -93,7 +93,7 @@ fn entry(rpc: Rpc, contender: &Contender, told: Option<Revision>) -> TxnRequest 
     txn.failure.push(RequestOp::Range(RangeRequest { key: key.clone(), ..RangeRequest::default() }));
 
     let mut needs_mark = vec![equals(&key, target::VERSION, CompareOperand::Version(1))];
-    needs_mark.extend(told.map(|told| differs(&key, target::CREATE, CompareOperand::CreateRevision(told))));
+    needs_mark.extend(reported.map(|reported| differs(&key, target::CREATE, CompareOperand::CreateRevision(reported))));
     if rpc == Rpc::Campaign {
         // A client that campaigns again may proclaim another value. That is as good as a mark.
         let value = CompareOperand::Value(contender.value.clone());

@@ -31,10 +31,10 @@ pub(crate) fn campaign(request: &mut Request<'_>) -> HandlerResult {
 }
 
 /// Tells a client that it leads through this key.
-pub(crate) fn answer(to: &mut Responder<'_>, contender: &Contender, key: Bytes) {
+pub(crate) fn respond(to: &mut Responder<'_>, contender: &Contender, key: Bytes) {
     let header = to.header(contender.entered);
     let (name, rev, lease) = (contender.name.clone(), contender.created, contender.lease);
-    to.answer(&CampaignResponse { header, leader: Some(LeaderKey { name, key, rev, lease }) });
+    to.respond(&CampaignResponse { header, leader: Some(LeaderKey { name, key, rev, lease }) });
 }
 
 pub(crate) fn proclaim(request: &mut Request<'_>) -> HandlerResult {
@@ -93,8 +93,8 @@ pub(crate) fn follow_users(calls: &mut Calls, auth: &Auth) {
 pub(crate) fn read(to: &mut Responder<'_>, call: &mut Call, work: &mut Work) -> Slice {
     let State::Observer(observer) = &mut call.state else { unreachable!("the caller has found it") };
     let is_begun = !matches!(observer.stage, Stage::Searching(None));
-    if !is_begun && to.connection.session.stream_room(to.origin.stream) == 0 {
-        return to.wait_for_room();
+    if !is_begun && to.connection.session.stream_space(to.origin.stream) == 0 {
+        return to.wait_for_space();
     }
     let Step::Done((leader, revision)) = observer.search(&to.view.kv, work) else { return Slice::More };
     if let Some(status) = observer.denial(&to.view.auth) {
@@ -106,7 +106,7 @@ pub(crate) fn read(to: &mut Responder<'_>, call: &mut Call, work: &mut Work) -> 
         leader.as_ref().map(|record| LeaderResponse { header, kv: EncodedKeyValue(record.kv_bytes()) });
     if to.origin.rpc == Rpc::ElectionLeader {
         match found {
-            Some(response) => to.answer(&response),
+            Some(response) => to.respond(&response),
             None => to.end(&status::NO_ELECTION_LEADER),
         }
         return Slice::Done;
@@ -116,7 +116,7 @@ pub(crate) fn read(to: &mut Responder<'_>, call: &mut Call, work: &mut Work) -> 
     }
     observer.stage = Stage::Found(leader.map(|record| Bytes::copy_from_slice(record.key())), revision);
     to.connection.release(call);
-    let state = std::mem::replace(&mut call.state, State::Asked);
+    let state = std::mem::replace(&mut call.state, State::Requested);
     to.resume_later(state);
     Slice::Done
 }
@@ -149,7 +149,7 @@ pub(crate) fn watch(to: &mut Responder<'_>, mut observer: Box<Observer>) {
 }
 
 /// Continues an observer whose client has room again.
-pub(crate) fn handle_room(scope: &mut ConnectionScope<'_>, key: Key) {
+pub(crate) fn handle_space(scope: &mut ConnectionScope<'_>, key: Key) {
     let Some(Call { state: State::Observer(observer), .. }) = scope.context.calls.get(key) else { return };
     match observer.stage {
         Stage::Searching(_) => scope.context.calls.read_in_turn(key),
@@ -170,10 +170,10 @@ pub(crate) fn deliver(scope: &mut ConnectionScope<'_>, key: Key) {
         if let Some(status) = observer.denial(&scope.view.auth) {
             return scope.context.end_stream(scope.connection, key, &status);
         }
-        let room = scope.connection.session.stream_room(origin.stream);
-        let Some(message) = scope.context.watches.hub.poll_message(hub_stream, room) else {
-            if room == 0 {
-                scope.connection.session.want_room(origin.stream);
+        let space = scope.connection.session.stream_space(origin.stream);
+        let Some(message) = scope.context.watches.hub.poll_message(hub_stream, space) else {
+            if space == 0 {
+                scope.connection.session.want_space(origin.stream);
             }
             return;
         };

@@ -18,12 +18,12 @@ pub(crate) fn lock(request: &mut Request<'_>) -> HandlerResult {
 
 /// Tells a client that it holds the lock through this key. The revision of the answer is one at which the key
 /// was the oldest, so it is higher than all that earlier holders were told.
-pub(crate) fn answer(to: &mut Responder<'_>, contender: &Contender, key: &[u8]) {
+pub(crate) fn respond(to: &mut Responder<'_>, contender: &Contender, key: &[u8]) {
     let was_alone = !contender.has_rivals;
     #[cfg(any(test, feature = "testing"))]
-    let was_alone = was_alone || to.context.lock_bug == Some(LockBug::TellsOldRevision);
+    let was_alone = was_alone || to.context.lock_bug == Some(LockBug::ReportsOldRevision);
     let header = if was_alone { to.header(contender.entered) } else { to.newest_header() };
-    to.answer(&LockResponse { header, key });
+    to.respond(&LockResponse { header, key });
 }
 
 pub(crate) fn unlock(request: &mut Request<'_>) -> HandlerResult {

@@ -68,7 +68,7 @@ pub(crate) fn search(to: &mut Responder<'_>, call: &mut Call, work: &mut Work) -
         return Slice::More;
     }
     to.connection.release(call);
-    let State::Contender(mut contender) = std::mem::replace(&mut call.state, State::Asked) else {
+    let State::Contender(mut contender) = std::mem::replace(&mut call.state, State::Requested) else {
         unreachable!("it was there just now")
     };
     let is_first = matches!(contender.stage, Stage::Found(None, _));
@@ -95,7 +95,7 @@ pub(crate) fn resume(to: &mut Responder<'_>, mut contender: Box<Contender>) {
         Stage::Found(Some(key), revision) => wait(to, contender, key, revision),
         Stage::Found(None, _) => {
             let call = to.open_charged_call(State::Contender(contender));
-            to.context.ask(call, SequencerRequest::ReadIndex);
+            to.context.send_request(call, SequencerRequest::ReadIndex);
         }
         Stage::Withdrawn => {
             contender.stage = Stage::Entering;
@@ -157,12 +157,12 @@ fn own(to: &mut Responder<'_>, mut contender: Box<Contender>) {
         return lose(to, &mut contender);
     }
     if contender.is_creator {
-        to.context.told_keys.add(contender.created);
+        to.context.granted_keys.add(contender.created);
     }
     if to.origin.rpc == Rpc::Lock {
-        lock::answer(to, &contender, &key);
+        lock::respond(to, &contender, &key);
     } else {
-        election::answer(to, &contender, key);
+        election::respond(to, &contender, key);
     }
     to.context.leave_line(&mut contender);
 }

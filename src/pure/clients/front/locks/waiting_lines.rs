@@ -40,7 +40,7 @@ pub(crate) fn prefix_end(name: &[u8]) -> Vec<u8> {
 pub(crate) struct WaitingLines {
     by_name: BTreeMap<Bytes, Line>,
     /// The bytes that all lines together may still take.
-    room: usize,
+    space: usize,
 }
 
 /// The keys of a lock do not fit into the memory for lines. Its waiters have to walk them.
@@ -78,14 +78,14 @@ struct Keys {
 
 impl Default for WaitingLines {
     fn default() -> WaitingLines {
-        WaitingLines::with_room(LINE_BYTES_MAX)
+        WaitingLines::with_space(LINE_BYTES_MAX)
     }
 }
 
 impl WaitingLines {
     /// Lines that may take so many bytes together.
-    pub(crate) fn with_room(room: usize) -> WaitingLines {
-        WaitingLines { by_name: BTreeMap::new(), room }
+    pub(crate) fn with_space(space: usize) -> WaitingLines {
+        WaitingLines { by_name: BTreeMap::new(), space }
     }
 
     /// Adds a waiter, which has to [leave](WaitingLines::leave) again.
@@ -98,7 +98,7 @@ impl WaitingLines {
         let line = self.by_name.get_mut(name).expect("a waiter has joined its line");
         line.waiters -= 1;
         if line.waiters == 0 {
-            line.clear(&mut self.room);
+            line.clear(&mut self.space);
             self.by_name.remove(name);
         }
     }
@@ -106,7 +106,7 @@ impl WaitingLines {
     /// Makes all lines list their keys again, because their cursors belong to a store that was replaced.
     pub(crate) fn store_replaced(&mut self) {
         for line in self.by_name.values_mut() {
-            line.clear(&mut self.room);
+            line.clear(&mut self.space);
             *line = Line { waiters: line.waiters, ..Line::default() };
         }
     }
@@ -120,9 +120,9 @@ impl WaitingLines {
         work: &mut Work,
     ) -> Result<Step<Option<Bytes>>, TooLong> {
         let line = self.by_name.get_mut(name).expect("a waiter has joined its line");
-        let found = line.key_ahead(name, created, view, work, &mut self.room);
+        let found = line.key_ahead(name, created, view, work, &mut self.space);
         if found.is_err() {
-            line.clear(&mut self.room);
+            line.clear(&mut self.space);
             line.is_too_long = true;
         }
         found
@@ -130,14 +130,14 @@ impl WaitingLines {
 
     /// The bytes that lines may still take, and the number of lines.
     #[cfg(test)]
-    pub(crate) fn room_and_count(&self) -> (usize, usize) {
-        (self.room, self.by_name.len())
+    pub(crate) fn space_and_count(&self) -> (usize, usize) {
+        (self.space, self.by_name.len())
     }
 }
 
 impl Line {
-    fn clear(&mut self, room: &mut usize) {
-        *room += std::mem::take(&mut self.keys).bytes + self.listing.take().map_or(0, |list| list.keys.bytes);
+    fn clear(&mut self, space: &mut usize) {
+        *space += std::mem::take(&mut self.keys).bytes + self.listing.take().map_or(0, |list| list.keys.bytes);
     }
 
     fn key_ahead(
@@ -146,7 +146,7 @@ impl Line {
         created: Revision,
         view: &KvView,
         work: &mut Work,
-        room: &mut usize,
+        space: &mut usize,
     ) -> Result<Step<Option<Bytes>>, TooLong> {
         if self.is_too_long {
             return Err(TooLong);
@@ -155,9 +155,9 @@ impl Line {
             work.charge(1);
             if self.known < created - 1 {
                 if self.should_list(created, view) {
-                    self.list_some(name, view, work, room)?;
+                    self.list_some(name, view, work, space)?;
                 } else {
-                    self.read_record(name, view, room)?;
+                    self.read_record(name, view, space)?;
                 }
                 continue;
             }
@@ -166,7 +166,7 @@ impl Line {
             if view.get(&key, view.revision()).is_some_and(|version| version.create == create) {
                 return Ok(Step::Done(Some(key)));
             }
-            self.keys.remove(create, key, room);
+            self.keys.remove(create, key, space);
         }
         Ok(Step::More)
     }
@@ -189,7 +189,7 @@ impl Line {
         name: &[u8],
         view: &KvView,
         work: &mut Work,
-        room: &mut usize,
+        space: &mut usize,
     ) -> Result<(), TooLong> {
         let listing = self.listing.get_or_insert_with(|| Listing {
             began: view.revision(),
@@ -205,13 +205,13 @@ impl Line {
         let mut page = Work::new(u32::MAX);
         let Step::Done(found) = RangeWalk::new(query).step(view, &mut page) else { return Ok(()) };
         work.charge(page.used());
-        found.records.iter().try_for_each(|record| listing.keys.add(record, room))?;
+        found.records.iter().try_for_each(|record| listing.keys.add(record, space))?;
         if let Some(last) = found.records.last()
             && found.more
         {
             listing.from = [last.key(), b"\0"].concat().into();
         } else if let Some(Listing { began, keys, .. }) = self.listing.take() {
-            self.clear(room);
+            self.clear(space);
             self.known = began;
             self.cursor = Some(LogCursor::at(began + 1));
             self.listed = keys.sorted.len();
@@ -221,7 +221,7 @@ impl Line {
     }
 
     /// Reads the next record of the key space, which may create a key of the lock.
-    fn read_record(&mut self, name: &[u8], view: &KvView, room: &mut usize) -> Result<(), TooLong> {
+    fn read_record(&mut self, name: &[u8], view: &KvView, space: &mut usize) -> Result<(), TooLong> {
         match view.next_record(self.cursor.as_mut().expect("the keys were listed")) {
             None => self.known = view.revision(),
             Some(record) => {
@@ -229,7 +229,7 @@ impl Line {
                 self.known = record.main() - 1;
                 let is_of_lock = record.key().strip_prefix(name).is_some_and(|rest| rest.starts_with(b"/"));
                 if is_of_lock && !record.is_tombstone() {
-                    self.keys.add(&record, room)?;
+                    self.keys.add(&record, space)?;
                 }
             }
         }
@@ -238,20 +238,20 @@ impl Line {
 }
 
 impl Keys {
-    fn add(&mut self, record: &RecordRef, room: &mut usize) -> Result<(), TooLong> {
+    fn add(&mut self, record: &RecordRef, space: &mut usize) -> Result<(), TooLong> {
         let bytes = ENTRY_BYTES + record.key().len();
-        let left = room.checked_sub(bytes).ok_or(TooLong)?;
+        let left = space.checked_sub(bytes).ok_or(TooLong)?;
         if self.sorted.insert((record.create(), Bytes::copy_from_slice(record.key()))) {
             self.bytes += bytes;
-            *room = left;
+            *space = left;
         }
         Ok(())
     }
 
-    fn remove(&mut self, created: Revision, key: Bytes, room: &mut usize) {
+    fn remove(&mut self, created: Revision, key: Bytes, space: &mut usize) {
         let bytes = ENTRY_BYTES + key.len();
         self.sorted.remove(&(created, key));
         self.bytes -= bytes;
-        *room += bytes;
+        *space += bytes;
     }
 }

@@ -24,7 +24,7 @@ use etchd_stdx::types::Revision;
 
 /// Keys of which a shard remembers that their creators hold them. A call that is repeated for an older one
 /// marks it.
-const TOLD_KEYS_MAX: usize = 4_096;
+const GRANTED_KEYS_MAX: usize = 4_096;
 
 /// The number on the wire for a compare that holds if its left side is the greater one.
 const GREATER: i32 = 1;
@@ -91,12 +91,12 @@ impl Withdrawal {
 /// come for these, so that a holder that asks again on its connection needs no mark and makes no revision, as
 /// with etcd.
 #[derive(Default)]
-pub(crate) struct ToldKeys(BTreeSet<Revision>);
+pub(crate) struct GrantedKeys(BTreeSet<Revision>);
 
-impl ToldKeys {
+impl GrantedKeys {
     pub(crate) fn add(&mut self, created: Revision) {
         self.0.insert(created);
-        if self.0.len() > TOLD_KEYS_MAX {
+        if self.0.len() > GRANTED_KEYS_MAX {
             self.0.pop_first();
         }
     }

@@ -91,7 +91,7 @@ pub(super) struct Budget {
     orphans: u64,
     shards: u64,
     /// The time after which a client that reads nothing counts as stalled.
-    patience: Duration,
+    timeout: Duration,
     /// True if clients that do read have to give up their orphans, too.
     includes_readers: bool,
 }
@@ -100,7 +100,7 @@ impl Budget {
     pub(super) fn of(view: &View, resource: Resource, shards: usize) -> Budget {
         let limit = match resource {
             // Responses may hold as much as they leave, which is half of what there would be without them.
-            Resource::Memory => view.spare_memory.max(view.room_for_requests as u64),
+            Resource::Memory => view.spare_memory.max(view.request_budget as u64),
             Resource::OrphansInFiles if view.full_disk.is_some() => 0,
             // A single response pins no more than the store had.
             _ => view.settings.quota_bytes.unwrap_or(view.db_bytes.max(QUOTA_BYTES_DEFAULT)),
@@ -109,9 +109,9 @@ impl Budget {
         let beside_load =
             view.memory.filter(|_| view.install == Install::NoData && resource != Resource::Memory);
         let limit = beside_load.map_or(limit, |memory| memory.orphans_beside_load() / 2);
-        let is_tight = view.spare_memory < view.room_for_requests as u64 || beside_load.is_some();
+        let is_tight = view.spare_memory < view.request_budget as u64 || beside_load.is_some();
         // The member is not full yet if the memory has gone only just now.
-        let patience = match is_tight && view.full_memory.is_none() {
+        let timeout = match is_tight && view.full_memory.is_none() {
             true => Duration::from_millis(URGENT_GRACE_MILLISECONDS),
             false => Duration::from_secs(GRACE_SECONDS),
         };
@@ -120,13 +120,13 @@ impl Budget {
             limit,
             orphans: view.kv.orphans().bytes(resource == Resource::OrphansInFiles),
             shards: shards as u64,
-            patience,
+            timeout,
             includes_readers: is_tight || resource != Resource::Memory,
         }
     }
 
     /// What this shard may add without getting a response aborted.
-    pub(super) fn copy_room(self) -> u64 {
+    pub(super) fn copy_space(self) -> u64 {
         (self.limit / 2).saturating_sub(self.orphans) / self.shards
     }
 }
@@ -213,7 +213,7 @@ impl Ledger {
         };
         let (mut candidates, mut holders_of, mut blocked) = (Vec::new(), BTreeMap::new(), BTreeSet::new());
         for (holder, Holding { blocks, stalled_since, pinning_since, .. }) in &self.holders {
-            let is_stalled = now.since(*stalled_since) >= budget.patience;
+            let is_stalled = now.since(*stalled_since) >= budget.timeout;
             let is_pinning = pinning_since.is_some_and(|since| now.since(since).as_secs() >= GRACE_SECONDS);
             let bytes = blocks.iter().map(size).sum::<u64>();
             if bytes > 0 && (is_stalled || is_pinning && budget.includes_readers) {

@@ -111,7 +111,7 @@ impl Pinned {
                 .map(|resource| Budget::of(view, resource, context.config.shards));
         let mut scan = self.scan.take().unwrap_or_else(|| {
             self.settled_at = Some(orphans.created());
-            Scan::new(memory.copy_room().min(in_memory.copy_room()))
+            Scan::new(memory.copy_space().min(in_memory.copy_space()))
         });
         if scan.step(context, connections, &self.ledger, orphans, &mut Work::new(SLICE_UNITS)) == Step::More {
             self.scan = Some(scan);
@@ -131,7 +131,7 @@ impl Pinned {
 #[inline]
 fn needs_scans(context: &Context, connections: &Connections, view: &View) -> bool {
     let buffered = connections.held_bytes() + context.watches.hub.counts().queued_bytes;
-    buffered * context.config.shards > view.room_for_requests / 2 || !view.kv.orphans().is_empty()
+    buffered * context.config.shards > view.request_budget / 2 || !view.kv.orphans().is_empty()
 }
 
 /// The snapshot downloads that hold back a compaction whose space is needed.

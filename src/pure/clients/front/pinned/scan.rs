@@ -42,12 +42,12 @@ pub(super) struct Scan {
     pub cold: Work,
     cold_records: usize,
     /// The bytes that may still be copied out of files, which frees no memory.
-    copy_room: u64,
+    copy_space: u64,
     pub slices: u32,
 }
 
 impl Scan {
-    pub(super) fn new(copy_room: u64) -> Scan {
+    pub(super) fn new(copy_space: u64) -> Scan {
         let (holders, ledger) = Default::default();
         Scan {
             slot: 0,
@@ -56,7 +56,7 @@ impl Scan {
             ledger,
             cold: Work::fetching(0),
             cold_records: 0,
-            copy_room,
+            copy_space,
             slices: 0,
         }
     }
@@ -148,8 +148,8 @@ impl Visitor<'_> {
             context.watches.hub.batches_mut(hub_stream).for_each(|batch| self.batch(batch));
         }
         match &mut call.state {
-            State::Answering(answer) => {
-                let (lists, encoded) = answer.parts_mut();
+            State::Responding(response) => {
+                let (lists, encoded) = response.parts_mut();
                 lists.iter_mut().for_each(|list| self.records(list.records_mut()));
                 encoded.iter_mut().for_each(|unsent| self.response_pieces(unsent.pieces_mut()));
             }
@@ -224,9 +224,9 @@ impl Visitor<'_> {
     fn replacement(&mut self, record: &RecordRef) -> Option<RecordRef> {
         let (orphan, bytes) = (record.orphan()?, record.stored_bytes() as u64);
         let cost = if orphan.is_file { bytes } else { 0 };
-        let is_worthwhile = self.before.is_sparse(orphan) && cost <= self.scan.copy_room;
+        let is_worthwhile = self.before.is_sparse(orphan) && cost <= self.scan.copy_space;
         let copy = (is_worthwhile && self.is_resident(record)).then(|| {
-            self.scan.copy_room -= cost;
+            self.scan.copy_space -= cost;
             self.work.charge(1 + (record.stored_bytes() / BYTES_PER_UNIT) as u32);
             self.copies.copy(record, self.orphans)
         });

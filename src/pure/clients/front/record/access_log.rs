@@ -104,7 +104,7 @@ impl Open {
     }
 
     /// Counts a message to the client, or a part of one.
-    pub(crate) fn answered(&mut self, bytes: usize) {
+    pub(crate) fn note_response(&mut self, bytes: usize) {
         self.line.response_bytes += bytes as u64;
     }
 

@@ -198,8 +198,8 @@ impl Recorder {
     /// A call sends a request to the sequencer. A write keeps its key, because its message is gone when the
     /// reply comes.
     #[inline]
-    pub(crate) fn asks(&mut self, call: &mut Call, ask: &SequencerRequest) {
-        let SequencerRequest::Propose(proposal) = ask else { return };
+    pub(crate) fn note_sequencer_request(&mut self, call: &mut Call, request: &SequencerRequest) {
+        let SequencerRequest::Propose(proposal) = request else { return };
         let key = match call.origin.rpc {
             Rpc::Put => log_payload::peek_put_key(&proposal.payload),
             rpc @ (Rpc::Txn | Rpc::DeleteRange) => log_payload::peek_txn_or_delete(&proposal.payload)
@@ -297,16 +297,16 @@ impl Recorder {
         origin: &Origin,
         on: &mut Connection,
         key: &[u8],
-        is_refused: bool,
+        is_rejected: bool,
         view: &View,
         now: Monotonic,
     ) {
         if let Some(line) = self.access_log.of(origin) {
             line.runs(Some(key), view.kv.revision(), now);
         }
-        self.counters.over_limits += u64::from(is_refused);
-        on.usage[Measure::Watches as usize] += u64::from(!is_refused);
-        if !is_refused && self.meter.is_sample(Occasion::Watch) {
+        self.counters.over_limits += u64::from(is_rejected);
+        on.usage[Measure::Watches as usize] += u64::from(!is_rejected);
+        if !is_rejected && self.meter.is_sample(Occasion::Watch) {
             let sample =
                 Sample { requests: 1, bytes: key.len(), units: EVENT_UNITS.into(), watches: 1, events: 0 };
             self.meter.count_sample(Occasion::Watch, Some(key), sample);
@@ -332,16 +332,16 @@ impl Recorder {
             self.meter.count_sample(Occasion::Events, message.first_key(), sample);
         }
         if let Some(line) = self.access_log.of(origin) {
-            line.answered(head_bytes() + message.pieces_bytes());
+            line.note_response(head_bytes() + message.pieces_bytes());
         }
     }
 
     /// So many bytes of an answer were given to the session. They begin so many `messages`.
     #[inline]
-    pub(crate) fn answered(&mut self, origin: &Origin, messages: u64, bytes: usize) {
+    pub(crate) fn note_response(&mut self, origin: &Origin, messages: u64, bytes: usize) {
         self.counters.of(origin.rpc).sent += messages;
         if let Some(line) = self.access_log.of(origin) {
-            line.answered(bytes);
+            line.note_response(bytes);
         }
     }
 

@@ -124,17 +124,17 @@ impl Scheduler {
 
     /// Notes a request to the sequencer. Only proposals have `bytes`.
     #[inline]
-    pub(crate) fn asked(&mut self, client: ClientKey, bytes: usize) {
+    pub(crate) fn note_request(&mut self, client: ClientKey, bytes: usize) {
         self.charge_pace(client, if bytes > 0 { PROPOSAL_UNITS } else { 0 });
-        self.shares.asked(client, bytes);
+        self.shares.note_request(client, bytes);
     }
 
     /// Notes the reply to such a request, which came after so many nanoseconds. The sequencer has done
     /// `units` of work for it.
     #[inline]
-    pub(crate) fn answered(&mut self, client: ClientKey, bytes: usize, nanoseconds: u64, units: u32) {
+    pub(crate) fn note_response(&mut self, client: ClientKey, bytes: usize, nanoseconds: u64, units: u32) {
         self.charge_pace(client, units.saturating_sub(PROPOSAL_UNITS));
-        self.shares.answered(client, bytes, nanoseconds, units);
+        self.shares.note_response(client, bytes, nanoseconds, units);
     }
 
     /// Notes a slice of a long read.
@@ -170,7 +170,7 @@ impl Scheduler {
     /// credits.
     #[inline]
     pub(crate) fn may_work(&self, client: ClientKey, link: &SequencerLink) -> bool {
-        !self.work.is_spent() && self.shares.has_room(client, link)
+        !self.work.is_spent() && self.shares.has_space(client, link)
     }
 
     /// True if the connection's next event does not have to wait for its client's share. That is also true if
@@ -181,13 +181,13 @@ impl Scheduler {
             Upcoming::Rpc { route, bytes: ..=URGENT_BYTES_MAX } => {
                 match Rpc::ALL[usize::from(route)].row().class {
                     Class::Liveness => true,
-                    Class::Relief => view.is_full() || view.alarms.refuse_more().is_some(),
+                    Class::Relief => view.is_full() || view.alarms.reject_more().is_some(),
                     _ => false,
                 }
             }
             Upcoming::Rpc { .. } | Upcoming::Unknown => false,
         };
-        is_urgent && self.shares.has_room_for_urgent(connection.client, link)
+        is_urgent && self.shares.has_space_for_urgent(connection.client, link)
     }
 
     /// The units of work that requests have used since [`Scheduler::begin_turn`].
@@ -206,7 +206,7 @@ impl Scheduler {
             return None;
         }
         let mut waiting = std::mem::take(&mut self.waiting);
-        let key = waiting.pop_of(|client| self.shares.has_room(client, link) && self.units_left(client) > 0);
+        let key = waiting.pop_of(|client| self.shares.has_space(client, link) && self.units_left(client) > 0);
         self.waiting = waiting;
         self.waiting_count -= usize::from(key.is_some());
         key
@@ -216,7 +216,7 @@ impl Scheduler {
     pub(crate) fn has_input(&self, link: &SequencerLink) -> bool {
         self.waiting
             .owners()
-            .any(|client| self.shares.has_room(client, link) && self.pause_end(client).is_none())
+            .any(|client| self.shares.has_space(client, link) && self.pause_end(client).is_none())
     }
 
     /// Decides whether long reads give way in this turn to long sends and to requests that wait (`has_bulk`).

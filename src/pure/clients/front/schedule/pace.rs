@@ -13,7 +13,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use etchd_state::usage::{ClientTotals, Crowding, LOOK_INTERVAL, ProcessorWaits, WaitJudge};
+use etchd_state::usage::{ClientTotals, Crowding, LOOK_INTERVAL, ProcessorWaits, WaitChecker};
 use etchd_stdx::limits::pace::{
     BURST_UNITS, CROWDED_MILLISECONDS, MEASURED_UNITS_MIN, MODEST_MILLISECONDS, UNIT_NANOSECONDS_MAX,
     UNIT_NANOSECONDS_MIN,
@@ -32,7 +32,7 @@ pub(crate) struct Bucket(u64);
 /// The pace of one shard.
 pub(crate) struct Pace {
     crowding: Arc<Crowding>,
-    waits: WaitJudge,
+    waits: WaitChecker,
     /// The part of the core that a greedy client gets. `None` if nobody is to be paced.
     percent: Option<u64>,
     /// The CPU time that a unit of work has recently taken, together with all that it caused on this thread.
@@ -54,7 +54,7 @@ impl Pace {
     pub(crate) fn new(crowding: Arc<Crowding>, now: Monotonic) -> Pace {
         Pace {
             crowding,
-            waits: WaitJudge::default(),
+            waits: WaitChecker::default(),
             percent: None,
             unit_nanoseconds: UNIT_NANOSECONDS_MIN,
             measured: Default::default(),

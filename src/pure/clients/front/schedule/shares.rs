@@ -147,7 +147,7 @@ impl Shares {
 
     /// Notes a request to the sequencer. Only proposals have `bytes`.
     #[inline]
-    pub(super) fn asked(&mut self, client: ClientKey, bytes: usize) {
+    pub(super) fn note_request(&mut self, client: ClientKey, bytes: usize) {
         let Some(share) = self.clients.get_mut(client) else { return };
         share.outstanding.add(bytes);
         if bytes > 0 {
@@ -165,7 +165,7 @@ impl Shares {
     /// Notes the reply to such a request, which came after so many nanoseconds. The sequencer has done
     /// `units` of work for it.
     #[inline]
-    pub(super) fn answered(&mut self, client: ClientKey, bytes: usize, nanoseconds: u64, units: u32) {
+    pub(super) fn note_response(&mut self, client: ClientKey, bytes: usize, nanoseconds: u64, units: u32) {
         let Some(share) = self.clients.get_mut(client) else { return };
         share.outstanding.remove(bytes);
         if bytes > 0 {
@@ -199,7 +199,7 @@ impl Shares {
 
     /// True if the client may send another request to the sequencer.
     #[inline]
-    pub(crate) fn has_room(&self, client: ClientKey, link: &SequencerLink) -> bool {
+    pub(crate) fn has_space(&self, client: ClientKey, link: &SequencerLink) -> bool {
         let Some(share) = self.clients.get(client) else { return link.has_credit() };
         self.has_credit(share, link, CREDITS_FOR_EACH_FREE_ONE)
             && self.apply_units_max.is_none_or(|most| share.proposals * share.apply_units < most)
@@ -210,7 +210,7 @@ impl Shares {
     }
 
     /// True if the client may send an urgent request, for which it has more credits and no window.
-    pub(crate) fn has_room_for_urgent(&self, client: ClientKey, link: &SequencerLink) -> bool {
+    pub(crate) fn has_space_for_urgent(&self, client: ClientKey, link: &SequencerLink) -> bool {
         self.clients
             .get(client)
             .is_some_and(|share| self.has_credit(share, link, URGENT_CREDITS_FOR_EACH_FREE_ONE))
@@ -283,15 +283,15 @@ mod tests {
     }
 
     #[test]
-    fn a_client_that_has_gone_keeps_its_share_until_its_requests_are_answered() {
+    fn a_client_that_has_gone_keeps_its_share_until_its_requests_get_responses() {
         let (board, now) = (UsageStats::default(), Monotonic(0));
         let mut shares = Shares::default();
         let (first, _) = shares.join(None, &Peer::default(), &board, now);
-        shares.asked(first, 10);
+        shares.note_request(first, 10);
         shares.leave(first);
         assert_eq!(shares.join(None, &Peer::default(), &board, now).0, first);
         shares.leave(first);
-        shares.answered(first, 10, 0, 0);
+        shares.note_response(first, 10, 0, 0);
         assert!(shares.clients.is_empty() && shares.by_name.is_empty());
     }
 
@@ -303,12 +303,12 @@ mod tests {
             shares.quickest = Some(0);
             shares.adapt(false, true);
             let (client, _) = shares.join(None, &Peer::default(), &board, Monotonic(0));
-            (0..WINDOW_PROPOSALS_MIN / 2).for_each(|_| shares.asked(client, 1));
+            (0..WINDOW_PROPOSALS_MIN / 2).for_each(|_| shares.note_request(client, 1));
             client
         });
-        assert!(!shards[0].has_room(clients[0], &link));
-        (0..WINDOW_PROPOSALS_MIN / 2).for_each(|_| shards[1].answered(clients[1], 1, 0, 0));
-        assert!(shards[0].has_room(clients[0], &link));
+        assert!(!shards[0].has_space(clients[0], &link));
+        (0..WINDOW_PROPOSALS_MIN / 2).for_each(|_| shards[1].note_response(clients[1], 1, 0, 0));
+        assert!(shards[0].has_space(clients[0], &link));
     }
 
     #[test]
@@ -318,8 +318,8 @@ mod tests {
         let (client, _) = shares.join(None, &Peer::default(), &board, Monotonic(0));
         let mut window_after = |times: &[u64], is_shared| {
             for nanoseconds in times {
-                shares.asked(client, 1);
-                shares.answered(client, 1, *nanoseconds, 0);
+                shares.note_request(client, 1);
+                shares.note_response(client, 1, *nanoseconds, 0);
             }
             shares.adapt(false, is_shared);
             shares.window.map(|window| window.requests)

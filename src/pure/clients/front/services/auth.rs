@@ -15,7 +15,7 @@ use etchd_state::api::requests::{
     AuthOperation, AuthUserAddRequest, AuthUserChangePasswordRequest, AuthenticateRequest,
     InternalAuthenticateRequest, Operation, Permission, Secret,
 };
-use etchd_state::api::responses::{AuthAnswer, AuthResponse};
+use etchd_state::api::responses::{AuthOutcome, AuthResponse};
 use etchd_state::api::status::{self, Status};
 use etchd_state::auth::{AuthError, encode_hash};
 use etchd_state::credentials::{CredentialJob, CredentialResult};
@@ -44,8 +44,8 @@ fn propose(mut admitted: Admitted<'_, '_>, operation: AuthOperation) -> HandlerR
     Ok(admitted.propose(entry))
 }
 
-pub(crate) fn answer(to: &mut Responder<'_>, revision: Revision, answer: &AuthAnswer) {
-    to.answer(&AuthResponse { header: to.header(revision), answer });
+pub(crate) fn respond(to: &mut Responder<'_>, revision: Revision, response: &AuthOutcome) {
+    to.respond(&AuthResponse { header: to.header(revision), response });
 }
 
 pub(crate) fn user_add(request: &mut Request<'_>) -> HandlerResult {
@@ -130,14 +130,14 @@ pub(crate) fn handle_job_done(
             if !fits {
                 return Err(status::AUTH_FAILED);
             }
-            tell_members(to, *login, token)?;
+            notify_members(to, *login, token)?;
         }
         (State::Login(login), CredentialResult::Signed(token)) => {
             let Phase::Signing(revision) = login.phase else { unreachable!("only this phase signs") };
             let user = login.request.name.as_str().into();
-            answer(to, revision, &AuthAnswer::Authenticated { user, token: token? });
+            respond(to, revision, &AuthOutcome::Authenticated { user, token: token? });
         }
-        (_, CredentialResult::Refused(status)) => return Err(status),
+        (_, CredentialResult::Rejected(status)) => return Err(status),
         _ => unreachable!("a job gives what its call has asked for"),
     }
     Ok(())
@@ -145,7 +145,7 @@ pub(crate) fn handle_job_done(
 
 /// Proposes the token of a login with the right password, so that all members know it. A signed token is made
 /// later, and no member has to remember it.
-fn tell_members(to: &mut Responder<'_>, login: Login, token: Secret) -> Result<(), Status> {
+fn notify_members(to: &mut Responder<'_>, login: Login, token: Secret) -> Result<(), Status> {
     let simple_token = if to.context.config.jwt.is_some() { Secret::default() } else { token };
     let request = InternalAuthenticateRequest {
         name: login.request.name.clone(),
@@ -157,14 +157,14 @@ fn tell_members(to: &mut Responder<'_>, login: Login, token: Secret) -> Result<(
     let entry = admitted.entry_of(Operation::Auth(AuthOperation::Authenticate(request)));
     admitted.check_size(&entry)?;
     let state =
-        |admission| State::Login(Box::new(Login { admission, request: kept, revision, phase: Phase::Asked }));
-    admitted.ask_for(SequencerRequest::Propose(entry), state);
+        |admission| State::Login(Box::new(Login { admission, request: kept, revision, phase: Phase::Requested }));
+    admitted.request_for(SequencerRequest::Propose(entry), state);
     Ok(())
 }
 
 /// Answers a login that all members know of. If users or roles have changed since the password was looked up,
 /// the password is compared again, as in etcd.
-pub(crate) fn answer_login(to: &mut Responder<'_>, state: State, revision: Revision, answer: &AuthAnswer) {
+pub(crate) fn respond_to_login(to: &mut Responder<'_>, state: State, revision: Revision, response: &AuthOutcome) {
     let State::Login(login) = state else { unreachable!("only logins give tokens") };
     if login.revision != to.view.auth.revision() {
         let Login { admission, request, .. } = *login;
@@ -173,7 +173,7 @@ pub(crate) fn answer_login(to: &mut Responder<'_>, state: State, revision: Revis
         }
         return;
     }
-    let Some(jwt) = &to.context.config.jwt else { return self::answer(to, revision, answer) };
+    let Some(jwt) = &to.context.config.jwt else { return self::respond(to, revision, response) };
     let job = CredentialJob::SignToken {
         jwt: Arc::clone(jwt),
         name: login.request.name.as_str().into(),

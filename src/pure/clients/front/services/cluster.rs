@@ -51,8 +51,8 @@ pub(crate) fn member_promote(request: &mut Request<'_>) -> HandlerResult {
     let MemberPromoteRequest { id } = decode_request(request.message)?;
     // The leader decides about the promotion, and may need the client's token for that.
     let token = request.meta.token().map(|token| String::from_utf8_lossy(token).into_owned());
-    let ask = SequencerRequest::Promote { learner: MemberId(id), token: token.unwrap_or_default() };
-    Ok(request.admit(Wanted::Entry)?.ask_for_change(ask, id))
+    let query = SequencerRequest::Promote { learner: MemberId(id), token: token.unwrap_or_default() };
+    Ok(request.admit(Wanted::Entry)?.request_change(query, id))
 }
 
 fn change_members(
@@ -64,16 +64,16 @@ fn change_members(
     let mut admitted = request.admit(Wanted::Entry)?;
     let id = admitted.context.config.ids.next();
     let change = ConfChange { id, kind, member: MemberId(member), context: context.into() };
-    Ok(admitted.ask_for_change(SequencerRequest::ChangeMembers(change), member))
+    Ok(admitted.request_change(SequencerRequest::ChangeMembers(change), member))
 }
 
 /// Answers a change with the resulting list of members.
-pub(crate) fn answer_change(to: &mut Responder<'_>, changed: u64) {
+pub(crate) fn respond_to_change(to: &mut Responder<'_>, changed: u64) {
     let (header, members) = (to.header(0), &to.view.members[..]);
     let added = members.iter().find(|member| member.id == changed && to.origin.rpc == Rpc::MemberAdd);
     match added.cloned() {
-        Some(member) => to.answer(&MemberAddResponse { header, member, members }),
-        None => to.answer(&MemberListResponse { header, members }),
+        Some(member) => to.respond(&MemberAddResponse { header, member, members }),
+        None => to.respond(&MemberListResponse { header, members }),
     }
 }
 
@@ -81,7 +81,7 @@ pub(crate) fn member_list(request: &mut Request<'_>) -> HandlerResult {
     let MemberListRequest { .. } = decode_request(request.message)?;
     let admitted = request.admit(Wanted::Nothing)?;
     let response = MemberListResponse { header: admitted.header(0), members: &admitted.view.members };
-    Ok(admitted.answer(&response))
+    Ok(admitted.respond(&response))
 }
 
 /// The view that a list of the members needs.

@@ -33,16 +33,16 @@ pub(crate) fn downgrade(request: &mut Request<'_>) -> HandlerResult {
     };
     let Some(change) = change else {
         let response = response(&admitted);
-        return Ok(admitted.answer(&response));
+        return Ok(admitted.respond(&response));
     };
     let entry = admitted.entry_of(Operation::DowngradeInfoSet(change));
     Ok(admitted.propose(entry))
 }
 
 /// Answers a downgrade that was applied.
-pub(crate) fn answer_downgrade(to: &mut Responder<'_>) {
+pub(crate) fn respond_to_downgrade(to: &mut Responder<'_>) {
     let response = response(to);
-    to.answer(&response);
+    to.respond(&response);
 }
 
 fn response(to: &Responder<'_>) -> DowngradeResponse {

@@ -14,12 +14,12 @@ pub(crate) fn check(request: &mut Request<'_>) -> HandlerResult {
     if !check.service.is_empty() {
         return Err(status::HEALTH_UNKNOWN_SERVICE);
     }
-    Ok(admitted.answer(&HealthCheckResponse { status: ServingStatus::Serving }))
+    Ok(admitted.respond(&HealthCheckResponse { status: ServingStatus::Serving }))
 }
 
 pub(crate) fn list(request: &mut Request<'_>) -> HandlerResult {
     let EmptyRequest = decode_request(request.message)?;
-    Ok(request.admit(Wanted::Nothing)?.answer(&HealthListResponse { server: ServingStatus::Serving }))
+    Ok(request.admit(Wanted::Nothing)?.respond(&HealthListResponse { server: ServingStatus::Serving }))
 }
 
 /// Sends the state once and leaves the stream open: the state never changes while the server serves.

@@ -8,7 +8,7 @@ use bytes::Bytes;
 
 use super::freshness::Freshness;
 use crate::front::admission::Wanted;
-use crate::front::calls::long_answer::LongAnswer;
+use crate::front::calls::long_response::LongResponse;
 use crate::front::calls::range_stream::{Chunk, StreamRead};
 use crate::front::calls::{Call, Slice, State};
 use crate::front::request::{Admitted, HandlerResult, Request, Responder};
@@ -62,7 +62,7 @@ fn get_key(request: &mut Request<'_>, key: &[u8]) -> HandlerResult {
         RangeResponse { header, records: Vec::new(), values: Values::Included, more: false, count };
     let mut body = Body::with_capacity(0, capacity_for(record.as_slice()));
     response.encode_with(record.as_slice(), &mut body);
-    answer_records(&mut admitted, body);
+    response_records(&mut admitted, body);
     Ok(admitted.leave())
 }
 
@@ -98,8 +98,8 @@ pub(crate) fn freshness_of_range(message: &Bytes, _: usize) -> Freshness {
 }
 
 /// The revision that a range reads, checked as in etcd.
-fn resolve_revision(asked: Revision, kv: &KvView) -> Result<Revision, Status> {
-    kv.resolve(asked).map_err(status_out_of_reach)
+fn resolve_revision(requested: Revision, kv: &KvView) -> Result<Revision, Status> {
+    kv.resolve(requested).map_err(status_out_of_reach)
 }
 
 /// The status for a revision that can't be read.
@@ -122,10 +122,10 @@ pub(crate) fn read_range(to: &mut Responder<'_>, call: &mut Call, work: &mut Wor
             count: found.count,
         };
         if response.records.len() <= WHOLE_RECORDS_MAX {
-            answer_range(to, &response);
+            respond_to_range(to, &response);
             return Slice::Done;
         }
-        call.state = State::Answering(Box::new(LongAnswer::of_range(response)));
+        call.state = State::Responding(Box::new(LongResponse::of_range(response)));
     }
     read_answer(to, call, work)
 }
@@ -133,65 +133,65 @@ pub(crate) fn read_range(to: &mut Responder<'_>, call: &mut Call, work: &mut Wor
 /// Runs a slice of a long answer. The answer begins only when the call has its turn among the connection's
 /// long answers.
 pub(crate) fn read_answer(to: &mut Responder<'_>, call: &mut Call, work: &mut Work) -> Slice {
-    let State::Answering(answer) = &mut call.state else { unreachable!("the call has its answer") };
-    if call.has_no_turn && !answer.announced { Slice::More } else { send_answer(to, answer, work) }
+    let State::Responding(response) = &mut call.state else { unreachable!("the call has its answer") };
+    if call.has_no_turn && !response.announced { Slice::More } else { send_response(to, response, work) }
 }
 
-fn answer_range(to: &mut Responder<'_>, response: &RangeResponse) {
+fn respond_to_range(to: &mut Responder<'_>, response: &RangeResponse) {
     let mut body = Body::with_capacity(0, capacity_for(&response.records));
     response.encode(&mut body);
-    answer_records(to, body);
+    response_records(to, body);
 }
 
 /// Sends an answer that may have records in files. If they are not in memory, a call waits for them.
 #[inline]
-fn answer_records(to: &mut Responder<'_>, body: Body) {
-    if body.has_unread() { answer_from_files(to, body) } else { to.answer_body(body) }
+fn response_records(to: &mut Responder<'_>, body: Body) {
+    if body.has_unread() { respond_from_files(to, body) } else { to.response_body(body) }
 }
 
 #[cold]
-fn answer_from_files(to: &mut Responder<'_>, body: Body) {
-    let (mut answer, mut work) = (LongAnswer::of_body(body), Work::fetching(limits::slice::READ_BEGIN_UNITS));
-    let slice = send_answer(to, &mut answer, &mut work).or_fetch(&mut work);
+fn respond_from_files(to: &mut Responder<'_>, body: Body) {
+    let (mut response, mut work) = (LongResponse::of_body(body), Work::fetching(limits::slice::READ_BEGIN_UNITS));
+    let slice = send_response(to, &mut response, &mut work).or_fetch(&mut work);
     to.context.scheduler.work.charge(work.used());
     if !matches!(slice, Slice::Done) {
-        let call = Call::new(to.origin, State::Answering(Box::new(answer)));
+        let call = Call::new(to.origin, State::Responding(Box::new(response)));
         to.scope().keep_read(call, slice);
     }
 }
 
 /// Sends parts of a long answer for as long as the client has room.
-fn send_answer(to: &mut Responder<'_>, answer: &mut LongAnswer, work: &mut Work) -> Slice {
-    let Some(length) = answer.measure(work) else { return Slice::More };
+fn send_response(to: &mut Responder<'_>, response: &mut LongResponse, work: &mut Work) -> Slice {
+    let Some(length) = response.measure(work) else { return Slice::More };
     let stream = to.origin.stream;
     // A short answer is queued whole, and thousands of them may have waited for the disk.
-    if answer.is_short() && to.connection.session.is_backlogged() {
-        answer.pause();
+    if response.is_short() && to.connection.session.is_backlogged() {
+        response.pause();
         return Slice::Deferred;
     }
-    if !answer.announced {
-        if answer.is_short() || answer.is_gathering() || !to.connection.session.begin_message(stream, length)
+    if !response.announced {
+        if response.is_short() || response.is_gathering() || !to.connection.session.begin_message(stream, length)
         {
-            let Some(body) = answer.gather(work) else { return Slice::More };
-            to.answer_body(body);
+            let Some(body) = response.gather(work) else { return Slice::More };
+            to.response_body(body);
             return Slice::Done;
         }
-        answer.announced = true;
+        response.announced = true;
     }
     loop {
-        let room = to.connection.session.stream_room(stream);
-        if room == 0 {
-            answer.pause();
-            return to.wait_for_room();
+        let space = to.connection.session.stream_space(stream);
+        if space == 0 {
+            response.pause();
+            return to.wait_for_space();
         }
-        let part = room.min(limits::response::PART_BYTES);
+        let part = space.min(limits::response::PART_BYTES);
         let mut body = Body::with_capacity(0, part);
-        let is_last = answer.fill(&mut body, part, work);
+        let is_last = response.fill(&mut body, part, work);
         if body.message_len() > 0 {
             to.append_body(body);
         }
         if is_last {
-            to.record_answer(length, length);
+            to.record_response(length, length);
             to.connection.session.send_status(stream, Status::OK.code, "");
             return Slice::Done;
         }
@@ -223,9 +223,9 @@ pub(crate) fn read_range_stream(to: &mut Responder<'_>, read: &mut StreamRead, w
     // A chunk that has begun continues even if the client has no room. If it waited for room, it would pin no
     // revision.
     if read.pinned().is_none() {
-        read.is_waiting = to.connection.session.stream_room(to.origin.stream) == 0;
+        read.is_waiting = to.connection.session.stream_space(to.origin.stream) == 0;
         if read.is_waiting {
-            return to.wait_for_room();
+            return to.wait_for_space();
         }
         // Between chunks the stream pins no revision, so a compaction may end it, as in etcd.
         if read.revision() < to.view.kv.compact_revision() {
@@ -256,15 +256,15 @@ pub(crate) fn put(request: &mut Request<'_>) -> HandlerResult {
     Ok(admitted.propose(proposal))
 }
 
-pub(crate) fn answer_put(to: &mut Responder<'_>, revision: Revision, previous: Option<RecordRef>) {
+pub(crate) fn respond_to_put(to: &mut Responder<'_>, revision: Revision, previous: Option<RecordRef>) {
     let header = to.header(revision);
     if previous.is_none() {
-        to.answer(&HeaderOnly { header });
+        to.respond(&HeaderOnly { header });
         return;
     }
     let mut body = Body::new(0);
     PutResponse { header, prev_kv: previous }.encode(&mut body);
-    answer_records(to, body);
+    response_records(to, body);
 }
 
 pub(crate) fn delete_range(request: &mut Request<'_>) -> HandlerResult {
@@ -275,7 +275,7 @@ pub(crate) fn delete_range(request: &mut Request<'_>) -> HandlerResult {
     Ok(admitted.propose(proposal))
 }
 
-pub(crate) fn answer_delete_range(
+pub(crate) fn respond_to_delete_range(
     to: &mut Responder<'_>,
     revision: Revision,
     deleted: i64,
@@ -283,7 +283,7 @@ pub(crate) fn answer_delete_range(
 ) {
     let mut body = Body::new(0);
     DeleteRangeResponse { header: to.header(revision), deleted, prev_kvs: previous }.encode(&mut body);
-    answer_records(to, body);
+    response_records(to, body);
 }
 
 pub(crate) fn txn(request: &mut Request<'_>) -> HandlerResult {
@@ -303,7 +303,7 @@ pub(crate) fn txn(request: &mut Request<'_>) -> HandlerResult {
     proposal.is_plain = need::is_plain(&txn);
     Ok(match response_bytes(&txn) {
         Some(bytes) => admitted.propose_reserving(proposal, bytes.min(limits::request::RESERVED_BYTES_MAX)),
-        None => admitted.ask_alone(SequencerRequest::Propose(proposal), |_| State::Asked),
+        None => admitted.query_alone(SequencerRequest::Propose(proposal), |_| State::Requested),
     })
 }
 
@@ -361,10 +361,10 @@ pub(crate) fn read_txn(to: &mut Responder<'_>, call: &mut Call, work: &mut Work)
         Step::Done(Ok(mut response)) => {
             response.header = to.header(*revision);
             if records_of(&response) > WHOLE_RECORDS_MAX {
-                call.state = State::Answering(Box::new(LongAnswer::of_txn(response)));
+                call.state = State::Responding(Box::new(LongResponse::of_txn(response)));
                 return read_answer(to, call, work);
             }
-            answer_short_txn(to, &response);
+            respond_to_short_txn(to, &response);
         }
         Step::Done(Err(error)) => to.end(&status_of(error)),
     }
@@ -373,17 +373,17 @@ pub(crate) fn read_txn(to: &mut Responder<'_>, call: &mut Call, work: &mut Work)
 
 /// Answers a transaction that was applied. A long answer is made in the turns of the long reads, so that
 /// other requests do not have to wait for it.
-pub(crate) fn answer_txn(to: &mut Responder<'_>, mut response: TxnResponse) {
+pub(crate) fn respond_to_txn(to: &mut Responder<'_>, mut response: TxnResponse) {
     response.header = to.header(response.header.revision);
     // Thousands of transactions may be in flight when the client stops reading, and a short answer copies its
     // records.
     let records_max = if to.connection.session.is_backlogged() { 1 } else { WHOLE_RECORDS_MAX };
     if records_of(&response) > records_max {
-        let state = State::Answering(Box::new(LongAnswer::of_txn(response)));
+        let state = State::Responding(Box::new(LongResponse::of_txn(response)));
         let call = Call::new(to.origin, state);
         to.scope().keep_read(call, Slice::More);
     } else {
-        answer_short_txn(to, &response);
+        respond_to_short_txn(to, &response);
     }
 }
 
@@ -397,14 +397,14 @@ fn records_of(response: &TxnResponse) -> usize {
     lists.sum()
 }
 
-fn answer_short_txn(to: &mut Responder<'_>, response: &TxnResponse) {
+fn respond_to_short_txn(to: &mut Responder<'_>, response: &TxnResponse) {
     let lists = response.responses.iter().map(|response| match response {
         ResponseOp::Range(range) => capacity_for(&range.records),
         ResponseOp::Put(_) | ResponseOp::DeleteRange(_) | ResponseOp::Txn(_) => SMALL_BYTES,
     });
     let mut body = Body::with_capacity(0, SMALL_BYTES + lists.sum::<usize>());
     response.encode(&mut body);
-    answer_records(to, body);
+    response_records(to, body);
 }
 
 pub(crate) fn compact(request: &mut Request<'_>) -> HandlerResult {

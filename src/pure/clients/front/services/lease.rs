@@ -23,7 +23,7 @@ use etchd_stdx::slab::Key;
 use etchd_stdx::types::{LeaseId, Revision};
 
 /// The approximate number of bytes that the answer to a keepalive takes while it is made.
-const KEEPALIVE_ANSWER_BYTES: usize = 64;
+const KEEPALIVE_RESPONSE_BYTES: usize = 64;
 
 pub(crate) fn grant(request: &mut Request<'_>) -> HandlerResult {
     let LeaseGrantRequest { ttl, id, .. } = decode_request(request.message)?;
@@ -50,8 +50,8 @@ fn new_id(request: &mut Request<'_>) -> LeaseId {
     i64::try_from(request.next_id() & (u64::MAX >> 1)).expect("without the sign bit").max(1)
 }
 
-pub(crate) fn answer_grant(to: &mut Responder<'_>, revision: Revision, id: LeaseId, ttl: i64) {
-    to.answer(&LeaseGrantResponse { header: to.header(revision), id, ttl });
+pub(crate) fn respond_to_grant(to: &mut Responder<'_>, revision: Revision, id: LeaseId, ttl: i64) {
+    to.respond(&LeaseGrantResponse { header: to.header(revision), id, ttl });
 }
 
 pub(crate) fn revoke(request: &mut Request<'_>) -> HandlerResult {
@@ -64,12 +64,12 @@ pub(crate) fn revoke(request: &mut Request<'_>) -> HandlerResult {
 pub(crate) fn time_to_live(request: &mut Request<'_>) -> HandlerResult {
     let LeaseTimeToLiveRequest { id: lease, keys } = decode_request(request.message)?;
     let wanted = if keys { Wanted::LeaseKeys(lease) } else { Wanted::Nothing };
-    let ask = SequencerRequest::TimeToLive { lease, with_keys: keys };
+    let query = SequencerRequest::TimeToLive { lease, with_keys: keys };
     let (admitted, state) = (request.admit(wanted)?, |admission| State::TimeToLive { lease, admission });
-    Ok(if keys { admitted.ask_alone(ask, state) } else { admitted.ask_for(ask, state) })
+    Ok(if keys { admitted.query_alone(query, state) } else { admitted.request_for(query, state) })
 }
 
-pub(crate) fn answer_time_to_live(to: &mut Responder<'_>, state: &State, left: Option<LeaseLeft>) {
+pub(crate) fn respond_to_time_to_live(to: &mut Responder<'_>, state: &State, left: Option<LeaseLeft>) {
     let State::TimeToLive { lease: id, admission } = state else {
         unreachable!("only LeaseTimeToLive asks what is left of a lease")
     };
@@ -80,16 +80,16 @@ pub(crate) fn answer_time_to_live(to: &mut Responder<'_>, state: &State, left: O
     }
     let LeaseLeft { ttl_seconds: ttl, granted_ttl_seconds: granted_ttl, keys } = &left;
     let (ttl, granted_ttl) = (*ttl, *granted_ttl);
-    to.answer(&LeaseTimeToLiveResponse { header: to.newest_header(), id: *id, ttl, granted_ttl, keys });
+    to.respond(&LeaseTimeToLiveResponse { header: to.newest_header(), id: *id, ttl, granted_ttl, keys });
 }
 
 pub(crate) fn leases(request: &mut Request<'_>) -> HandlerResult {
     let EmptyRequest = decode_request(request.message)?;
-    Ok(request.admit(Wanted::AllLeases)?.ask_alone(SequencerRequest::Leases, |_| State::Asked))
+    Ok(request.admit(Wanted::AllLeases)?.query_alone(SequencerRequest::Leases, |_| State::Requested))
 }
 
-pub(crate) fn answer_leases(to: &mut Responder<'_>, ids: &[LeaseId]) {
-    to.answer(&LeaseLeasesResponse { header: to.newest_header(), leases: LeaseIds(ids) });
+pub(crate) fn respond_with_leases(to: &mut Responder<'_>, ids: &[LeaseId]) {
+    to.respond(&LeaseLeasesResponse { header: to.newest_header(), leases: LeaseIds(ids) });
 }
 
 /// Begins a stream of keepalives. It authenticates once, because some clients would open the next stream with
@@ -99,7 +99,7 @@ pub(crate) fn open_keepalives(request: &mut Request<'_>) -> Key {
     let meta = std::mem::take(&mut request.meta);
     let to = request.without_admission();
     to.connection.renews_leases = true;
-    to.open_call(State::KeepAlive { unanswered: 0, half_closed: false, meta, user })
+    to.open_call(State::KeepAlive { outstanding: 0, half_closed: false, meta, user })
 }
 
 /// Asks for a renewal; `stream` is the call of the keepalive stream.
@@ -110,10 +110,10 @@ pub(crate) fn keep_alive(request: &mut Request<'_>, stream: Key) -> Result<(), S
     let lacks_user = matches!(call, Some(Call { state: State::KeepAlive { user: None, .. }, .. }));
     let logged_in = if lacks_user { request.logged_in_user() } else { None };
     let mut admitted = request.admit(Wanted::Renewal(lease))?;
-    if let Some(Call { state: State::KeepAlive { unanswered, user, .. }, .. }) =
+    if let Some(Call { state: State::KeepAlive { outstanding, user, .. }, .. }) =
         admitted.context.calls.get_mut(stream)
     {
-        *unanswered += 1;
+        *outstanding += 1;
         if lacks_user {
             *user = logged_in.map(Arc::new);
         }
@@ -121,13 +121,13 @@ pub(crate) fn keep_alive(request: &mut Request<'_>, stream: Key) -> Result<(), S
     // As in etcd, the answer has the revision from before the renewal. Otherwise a client could be told that
     // its lease lived at a revision at which it was already revoked.
     let header = admitted.newest_header();
-    admitted.ask(SequencerRequest::KeepAlive(lease), State::Renewal { lease, of: stream, header });
+    admitted.send_request(SequencerRequest::KeepAlive(lease), State::Renewal { lease, of: stream, header });
     pace(&mut request.scope(), stream);
     Ok(())
 }
 
 /// Answers one keepalive of the stream with this call.
-pub(crate) fn answer_keepalive(
+pub(crate) fn respond_to_keepalive(
     scope: &mut ConnectionScope<'_>,
     stream: Key,
     lease: LeaseId,
@@ -136,13 +136,13 @@ pub(crate) fn answer_keepalive(
 ) {
     let Some(call) = scope.context.calls.get_mut(stream) else { return };
     let origin = call.origin;
-    let State::KeepAlive { unanswered, half_closed, .. } = &mut call.state else { return };
-    *unanswered -= 1;
-    let ends = *half_closed && *unanswered == 0;
+    let State::KeepAlive { outstanding, half_closed, .. } = &mut call.state else { return };
+    *outstanding -= 1;
+    let ends = *half_closed && *outstanding == 0;
     let ttl = match reply {
         Reply::Renewed(ttl) => *ttl,
-        Reply::Refused(refusal) => {
-            return scope.context.end_stream(scope.connection, stream, &refusal.status());
+        Reply::Rejected(rejection) => {
+            return scope.context.end_stream(scope.connection, stream, &rejection.status());
         }
         _ => unreachable!("a keepalive is renewed or refused"),
     };
@@ -160,12 +160,12 @@ pub(crate) fn answer_keepalive(
 /// to be taken now.
 pub(crate) fn pace(scope: &mut ConnectionScope<'_>, stream: Key) -> bool {
     let Some(call) = scope.context.calls.get(stream) else { return false };
-    let (stream, State::KeepAlive { unanswered, .. }) = (call.origin.stream, &call.state) else {
+    let (stream, State::KeepAlive { outstanding, .. }) = (call.origin.stream, &call.state) else {
         return false;
     };
-    let waiting = unanswered * KEEPALIVE_ANSWER_BYTES + scope.connection.session.stream_unsent(stream);
-    if waiting > limits::request::UNREAD_ANSWERS_BYTES_MAX / 2 {
-        scope.connection.session.want_room(stream);
+    let waiting = outstanding * KEEPALIVE_RESPONSE_BYTES + scope.connection.session.stream_unsent(stream);
+    if waiting > limits::request::UNREAD_RESPONSES_BYTES_MAX / 2 {
+        scope.connection.session.want_space(stream);
     }
     scope.connection.pace(stream, waiting)
 }
@@ -173,9 +173,9 @@ pub(crate) fn pace(scope: &mut ConnectionScope<'_>, stream: Key) -> bool {
 /// Handles the end of a client's keepalives. The stream ends when all of them are answered.
 pub(crate) fn half_closed(scope: &mut ConnectionScope<'_>, stream: Key) {
     let Some(call) = scope.context.calls.get_mut(stream) else { return };
-    if let State::KeepAlive { unanswered, half_closed, .. } = &mut call.state {
+    if let State::KeepAlive { outstanding, half_closed, .. } = &mut call.state {
         *half_closed = true;
-        if *unanswered == 0 && call.messages_waiting == 0 {
+        if *outstanding == 0 && call.messages_waiting == 0 {
             scope.context.end_stream(scope.connection, stream, &Status::OK);
         }
     }

@@ -19,7 +19,7 @@ use etchd_state::api::responses::{
 use etchd_state::api::rpcs::Rpc;
 use etchd_state::api::status::{self, Status};
 use etchd_state::apply::alarms::{action, kind};
-use etchd_stdx::limits::files::ROOM_AGAIN_BYTES;
+use etchd_stdx::limits::files::RESUME_SPACE_BYTES;
 use etchd_stdx::types::Revision;
 use etchd_stdx::work::{Step, Work};
 use etchd_store::mvcc::{HashKv, HashWalk, HistoryHash};
@@ -41,7 +41,7 @@ pub(crate) fn status(request: &mut Request<'_>) -> HandlerResult {
         // Released versions of `etchd top` match the first words of this error and the next.
         format!(
             "no space on the disk that holds {disk}: at least {} MiB must be free",
-            ROOM_AGAIN_BYTES >> 20
+            RESUME_SPACE_BYTES >> 20
         )
     });
     let full_memory = view.full_memory.map(|memory| {
@@ -72,7 +72,7 @@ pub(crate) fn status(request: &mut Request<'_>) -> HandlerResult {
             target_version: view.downgrade_target.as_deref().unwrap_or_default().to_owned(),
         },
     };
-    Ok(admitted.answer(&response))
+    Ok(admitted.respond(&response))
 }
 
 fn signed(bytes: u64) -> i64 {
@@ -90,7 +90,7 @@ pub(crate) fn alarm(request: &mut Request<'_>) -> HandlerResult {
         action::GET if admitted.view.local_read_ok || admitted.view.is_full() => {
             let alarms = admitted.view.shown_alarms(admitted.context.config.member_id, alarm.alarm);
             let response = AlarmResponse { header: admitted.newest_header(), alarms: &alarms };
-            Ok(admitted.answer(&response))
+            Ok(admitted.respond(&response))
         }
         // One that was raised through an etcd member can still be listed and cleared.
         action::ACTIVATE if !(kind::NONE..=kind::CORRUPT).contains(&alarm.alarm) => {
@@ -106,8 +106,8 @@ pub(crate) fn alarm(request: &mut Request<'_>) -> HandlerResult {
     }
 }
 
-pub(crate) fn answer_alarms(to: &mut Responder<'_>, alarms: &[AlarmMember]) {
-    to.answer(&AlarmResponse { header: to.newest_header(), alarms });
+pub(crate) fn respond_with_alarms(to: &mut Responder<'_>, alarms: &[AlarmMember]) {
+    to.respond(&AlarmResponse { header: to.newest_header(), alarms });
 }
 
 pub(crate) fn hash(request: &mut Request<'_>) -> HandlerResult {
@@ -128,7 +128,7 @@ pub(crate) fn hash_kv(request: &mut Request<'_>) -> HandlerResult {
         HashKv::Known(HistoryHash { revision, compact_revision, hash }) => {
             let header = admitted.header(revision_now);
             let response = HashKvResponse { header, hash, compact_revision, hash_revision: revision };
-            Ok(admitted.answer(&response))
+            Ok(admitted.respond(&response))
         }
     }
 }
@@ -143,10 +143,10 @@ pub(crate) fn read_hash(
     let Step::Done(hash) = walk.step(&to.view.kv, work) else { return Slice::More };
     let header = to.header(revision);
     if to.origin.rpc == Rpc::Hash {
-        to.answer(&HashResponse { header, hash: digest(hash, to.view) });
+        to.respond(&HashResponse { header, hash: digest(hash, to.view) });
     } else {
         let (compact_revision, hash_revision) = (walk.compact_revision(), walk.revision());
-        to.answer(&HashKvResponse { header, hash, compact_revision, hash_revision });
+        to.respond(&HashKvResponse { header, hash, compact_revision, hash_revision });
     }
     Slice::Done
 }
@@ -182,10 +182,10 @@ pub(crate) fn snapshot(request: &mut Request<'_>) -> HandlerResult {
 
 /// Runs a slice of a snapshot.
 pub(crate) fn read_snapshot(to: &mut Responder<'_>, read: &mut SnapshotRead, work: &mut Work) -> Slice {
-    let is_waiting = to.connection.session.stream_room(to.origin.stream) == 0;
+    let is_waiting = to.connection.session.stream_space(to.origin.stream) == 0;
     read.waiting_since = is_waiting.then(|| read.waiting_since.unwrap_or(to.context.now));
     if is_waiting {
-        return to.wait_for_room();
+        return to.wait_for_space();
     }
     match read.step(&to.view.kv, work) {
         Part::More => {}
@@ -201,17 +201,17 @@ pub(crate) fn read_snapshot(to: &mut Responder<'_>, read: &mut SnapshotRead, wor
 
 fn send_blob(to: &mut Responder<'_>, version: &str, blob: Vec<u8>, remaining_bytes: u64) {
     let (before, after) = SnapshotResponse { remaining_bytes, blob: &blob, version }.around_blob();
-    to.context.recorder.answered(&to.origin, 1, before.len() + blob.len() + after.len());
+    to.context.recorder.note_response(&to.origin, 1, before.len() + blob.len() + after.len());
     let pieces = [before, blob, after].into_iter().map(Piece::from).collect();
     to.connection.session.send_message_pieces(to.origin.stream, pieces);
 }
 
 pub(crate) fn defragment(request: &mut Request<'_>) -> HandlerResult {
     let EmptyRequest = decode_request(request.message)?;
-    Ok(request.admit(Wanted::Nothing)?.ask(SequencerRequest::Defragment, State::Asked))
+    Ok(request.admit(Wanted::Nothing)?.send_request(SequencerRequest::Defragment, State::Requested))
 }
 
 pub(crate) fn move_leader(request: &mut Request<'_>) -> HandlerResult {
     let MoveLeaderRequest { target_id } = decode_request(request.message)?;
-    Ok(request.admit(Wanted::Entry)?.ask(SequencerRequest::MoveLeader(MemberId(target_id)), State::Asked))
+    Ok(request.admit(Wanted::Entry)?.send_request(SequencerRequest::MoveLeader(MemberId(target_id)), State::Requested))
 }

@@ -136,26 +136,26 @@ pub(crate) fn reads_keys(rpc: Rpc, message: &Bytes, ops_max: usize) -> bool {
 }
 
 /// Answers a call with the reply of the sequencer.
-pub(crate) fn answer(to: &mut Responder<'_>, state: &mut State, reply: Reply) {
+pub(crate) fn respond(to: &mut Responder<'_>, state: &mut State, reply: Reply) {
     match (state, reply) {
-        (State::InnerTxn, reply) => contest::answer_change(to, reply),
-        (_, Reply::Refused(refusal)) => to.end(&refusal.status()),
+        (State::InnerTxn, reply) => contest::respond_to_change(to, reply),
+        (_, Reply::Rejected(rejection)) => to.end(&rejection.status()),
         (State::Members { changed }, Reply::ReadIndex | Reply::Applied(Outcome::Members)) => {
-            cluster::answer_change(to, *changed);
+            cluster::respond_to_change(to, *changed);
         }
-        (state @ State::Login(_), Reply::Applied(Outcome::Auth { revision, answer })) => {
-            auth::answer_login(to, std::mem::replace(state, State::Asked), revision, &answer);
+        (state @ State::Login(_), Reply::Applied(Outcome::Auth { revision, response })) => {
+            auth::respond_to_login(to, std::mem::replace(state, State::Requested), revision, &response);
         }
-        (_, Reply::Applied(outcome)) => answer_outcome(to, outcome),
-        (state, Reply::Remaining(left)) => lease::answer_time_to_live(to, state, left),
-        (_, Reply::Leases(ids)) => lease::answer_leases(to, &ids),
-        (State::Settings, Reply::Done) => settings::answer(to),
-        (_, Reply::Done) => to.answer(&Empty),
+        (_, Reply::Applied(outcome)) => respond_with_outcome(to, outcome),
+        (state, Reply::Remaining(left)) => lease::respond_to_time_to_live(to, state, left),
+        (_, Reply::Leases(ids)) => lease::respond_with_leases(to, &ids),
+        (State::Settings, Reply::Done) => settings::respond(to),
+        (_, Reply::Done) => to.respond(&Empty),
         (_, Reply::Renewed(_) | Reply::ReadIndex) => unreachable!("other calls wait for these replies"),
     }
 }
 
-fn answer_outcome(to: &mut Responder<'_>, outcome: Outcome) {
+fn respond_with_outcome(to: &mut Responder<'_>, outcome: Outcome) {
     #[cfg(any(test, feature = "testing"))]
     if to.context.deny_every > 0 && to.view.kv.revision().unsigned_abs().is_multiple_of(to.context.deny_every)
     {
@@ -167,18 +167,18 @@ fn answer_outcome(to: &mut Responder<'_>, outcome: Outcome) {
             unreachable!("no client asks for the member's own entries")
         }
         Outcome::Failed(error) => to.end(&status_of(error)),
-        Outcome::Put { revision, previous } => kv::answer_put(to, revision, previous),
+        Outcome::Put { revision, previous } => kv::respond_to_put(to, revision, previous),
         Outcome::DeleteRange { revision, deleted, previous } => {
-            kv::answer_delete_range(to, revision, deleted, previous);
+            kv::respond_to_delete_range(to, revision, deleted, previous);
         }
-        Outcome::Txn(response) => kv::answer_txn(to, response),
+        Outcome::Txn(response) => kv::respond_to_txn(to, response),
         Outcome::Compaction { revision, .. } | Outcome::LeaseRevoke { revision, .. } => {
-            to.answer(&HeaderOnly { header: to.header(revision) });
+            to.respond(&HeaderOnly { header: to.header(revision) });
         }
-        Outcome::LeaseGrant { revision, id, ttl } => lease::answer_grant(to, revision, id, ttl),
-        Outcome::Alarms(alarms) => maintenance::answer_alarms(to, &alarms),
-        Outcome::Downgrade => downgrade::answer_downgrade(to),
-        Outcome::Auth { revision, answer } => auth::answer(to, revision, &answer),
+        Outcome::LeaseGrant { revision, id, ttl } => lease::respond_to_grant(to, revision, id, ttl),
+        Outcome::Alarms(alarms) => maintenance::respond_with_alarms(to, &alarms),
+        Outcome::Downgrade => downgrade::respond_to_downgrade(to),
+        Outcome::Auth { revision, response: reply } => auth::respond(to, revision, &reply),
     }
 }
 
@@ -187,13 +187,13 @@ pub(crate) fn read(to: &mut Responder<'_>, call: &mut Call, work: &mut Work) -> 
     let slice = match &mut call.state {
         State::Range { .. } => kv::read_range(to, call, work),
         State::Txn { .. } => kv::read_txn(to, call, work),
-        State::Answering(_) => kv::read_answer(to, call, work),
+        State::Responding(_) => kv::read_answer(to, call, work),
         State::Hash { walk, revision } => maintenance::read_hash(to, walk, *revision, work),
         State::Size(walk) => usage::read_size(to, walk, work),
         State::RangeStream(read) => kv::read_range_stream(to, read, work),
         State::Snapshot(read) => maintenance::read_snapshot(to, read, work),
         // They are queued again when the member has data.
-        State::Contender(_) | State::Observer(_) if to.view.install == Install::NoData => Slice::NoRoom,
+        State::Contender(_) | State::Observer(_) if to.view.install == Install::NoData => Slice::NoSpace,
         State::Contender(_) => steps::search(to, call, work),
         State::Observer(_) => election::read(to, call, work),
         State::Waiting { .. }
@@ -204,7 +204,7 @@ pub(crate) fn read(to: &mut Responder<'_>, call: &mut Call, work: &mut Work) -> 
         | State::NoLeader { .. }
         | State::Members { .. }
         | State::Settings
-        | State::Asked
+        | State::Requested
         | State::Login(_)
         | State::Password(_)
         | State::TimeToLive { .. }

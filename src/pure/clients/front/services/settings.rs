@@ -16,22 +16,22 @@ pub(crate) fn change(request: &mut Request<'_>) -> HandlerResult {
         client: connection.memory.client().name().clone(),
         address: connection.peer.address.clone(),
     };
-    Ok(admitted.ask(
+    Ok(admitted.send_request(
         SequencerRequest::ChangeSettings(Box::new((SettingsChange::read(&message)?, by))),
         State::Settings,
     ))
 }
 
 /// Answers with all settings that apply now.
-pub(crate) fn answer(to: &mut Responder<'_>) {
+pub(crate) fn respond(to: &mut Responder<'_>) {
     let header = HeaderOnly { header: to.newest_header() };
-    to.answer(&Answer(header, SettingsMessage::from(&to.view.settings)));
+    to.respond(&SettingsReply(header, SettingsMessage::from(&to.view.settings)));
 }
 
 /// The answer has the fields of two messages: the header, and the settings.
-struct Answer(HeaderOnly, SettingsMessage);
+struct SettingsReply(HeaderOnly, SettingsMessage);
 
-impl Encode for Answer {
+impl Encode for SettingsReply {
     fn encoded_len(&self) -> usize {
         self.0.encoded_len() + self.1.encoded_len()
     }

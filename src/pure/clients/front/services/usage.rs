@@ -33,7 +33,7 @@ pub(crate) fn top(request: &mut Request<'_>) -> HandlerResult {
         members: if view.is_learner { members(view) } else { Vec::new() },
         ..config.board.report(window, NAMES_KEPT, admitted.context.now)
     };
-    answer(&mut admitted, &response);
+    respond(&mut admitted, &response);
     Ok(admitted.leave())
 }
 
@@ -71,7 +71,7 @@ pub(crate) fn size(request: &mut Request<'_>) -> HandlerResult {
 /// Runs a slice of Size.
 pub(crate) fn read_size(to: &mut Responder<'_>, walk: &mut SizeWalk, work: &mut Work) -> Slice {
     let Step::Done(response) = walk.step(&to.view.kv, work) else { return Slice::More };
-    answer(to, &response);
+    respond(to, &response);
     Slice::Done
 }
 
@@ -83,8 +83,8 @@ fn invalid(why: &str) -> Status {
     Status::with(Code::InvalidArgument, format!("etchd: {why}"))
 }
 
-fn answer(to: &mut Responder<'_>, response: &impl Message) {
+fn respond(to: &mut Responder<'_>, response: &impl Message) {
     let mut body = Body::new(0);
     body.out().extend(response.encode_to_vec());
-    to.answer_body(body);
+    to.response_body(body);
 }

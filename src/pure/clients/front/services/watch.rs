@@ -52,7 +52,7 @@ pub(crate) fn handle_message(request: &mut Request<'_>, call: Key) -> Result<(),
         }
         WatchRequest::Progress => {
             context.watches.hub.request_progress(hub_stream, &view.kv, context.now);
-            connection.progress_asker = Some(hub_stream);
+            connection.progress_requester = Some(hub_stream);
         }
     }
     let mut scope = request.scope();
@@ -69,10 +69,10 @@ pub(crate) fn handle_message(request: &mut Request<'_>, call: Key) -> Result<(),
 /// Tells the hub of a read, if the connection has lately requested progress.
 #[inline]
 pub(crate) fn note_read(scope: &mut ConnectionScope<'_>) {
-    if let Some(stream) = scope.connection.progress_asker
+    if let Some(stream) = scope.connection.progress_requester
         && !scope.context.watches.hub.note_read(stream, &scope.view.kv)
     {
-        scope.connection.progress_asker = None;
+        scope.connection.progress_requester = None;
     }
 }
 
@@ -107,7 +107,7 @@ fn create(request: &mut Request<'_>, hub_stream: StreamKey, watch: WatchCreateRe
     if let Some(subscriber) = subscriber.filter(|_| id.is_some()) {
         context.watches.permitted.add(hub_stream, subscriber, is_json, &view.auth);
     }
-    context.recorder.counters.bounds_reached[Bound::Watches as usize] += context.watches.hub.drain_refused();
+    context.recorder.counters.bounds_reached[Bound::Watches as usize] += context.watches.hub.drain_rejected();
     id
 }
 
@@ -122,11 +122,11 @@ fn count_watch(request: &mut Request<'_>, key: &[u8]) -> Result<(), String> {
 /// Sends the messages of a watch stream, and then holds back its requests while answers to them wait. Events
 /// have a bound of their own.
 pub(crate) fn deliver_and_pace(scope: &mut ConnectionScope<'_>, call: Key) {
-    let has_room = deliver(scope, call);
+    let has_space = deliver(scope, call);
     let Some(hub_stream) = stream_of(scope, call) else { return };
     let Some(call) = scope.context.calls.get(call) else { return };
     // If the client has no room, the session will report when there is some.
-    let waiting = if has_room { 0 } else { scope.context.watches.hub.queued_bytes(hub_stream) };
+    let waiting = if has_space { 0 } else { scope.context.watches.hub.queued_bytes(hub_stream) };
     scope.connection.pace(call.origin.stream, waiting);
 }
 
@@ -146,24 +146,24 @@ pub(crate) fn deliver(scope: &mut ConnectionScope<'_>, call: Key) -> bool {
     // Messages in the session are copies for this stream alone, while those in the hub are shared. The
     // session therefore gets only a few.
     let unsent_bytes_max = context.watches.hub.unsent_bytes_max(hub_stream);
-    let mut room = room_of(connection, stream, unsent_bytes_max);
+    let mut space = space_of(connection, stream, unsent_bytes_max);
     loop {
-        let Some(message) = context.watches.hub.poll_message(hub_stream, room) else {
-            if room == 0 {
-                connection.session.want_room(stream);
+        let Some(message) = context.watches.hub.poll_message(hub_stream, space) else {
+            if space == 0 {
+                connection.session.want_space(stream);
             }
-            return room > 0;
+            return space > 0;
         };
         if message.ends_stream {
             context.end_stream(connection, call, &status::WATCH_STREAM_ENDED);
             return true;
         }
         context.recorder.notified(&origin, connection, &message, || encoder.head(&message).len());
-        room = room.saturating_sub(message.pieces_bytes() + limits::watch::MESSAGE_OVERHEAD_BYTES);
+        space = space.saturating_sub(message.pieces_bytes() + limits::watch::MESSAGE_OVERHEAD_BYTES);
         send(connection, stream, &message, &mut encoder);
-        if room == 0 {
+        if space == 0 {
             // A message may have been compressed, or may be smaller than it was counted.
-            room = room_of(connection, stream, unsent_bytes_max);
+            space = space_of(connection, stream, unsent_bytes_max);
         }
     }
 }
@@ -171,12 +171,12 @@ pub(crate) fn deliver(scope: &mut ConnectionScope<'_>, call: Key) -> bool {
 /// The number of bytes for which a watch stream's client has room. It is 0 until the client has read most of
 /// what it was sent before, and then large. While it is 0, some bytes are queued, and their completion
 /// reports the room.
-fn room_of(connection: &mut Connection, stream: StreamId, unsent_bytes_max: usize) -> usize {
+fn space_of(connection: &mut Connection, stream: StreamId, unsent_bytes_max: usize) -> usize {
     let unsent = connection.session.stream_unsent(stream);
     if unsent > unsent_bytes_max / REFILL_PARTS {
         return 0;
     }
-    connection.session.stream_room(stream).min(unsent_bytes_max - unsent)
+    connection.session.stream_space(stream).min(unsent_bytes_max - unsent)
 }
 
 fn send(connection: &mut Connection, stream: StreamId, message: &WatchMessage, encoder: &mut Encoder) {

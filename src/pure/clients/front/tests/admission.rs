@@ -9,7 +9,7 @@ use etchd_protocol::session::{Meta, StreamId};
 use etchd_protocol::wire::grpc::head::Texts;
 use etchd_sequencer::node::SequencerRequest;
 use etchd_state::api::requests::{Permission, Secret};
-use etchd_state::api::responses::{AuthAnswer, LeaseTimeToLiveResponse, ResponseHeader};
+use etchd_state::api::responses::{AuthOutcome, LeaseTimeToLiveResponse, ResponseHeader};
 use etchd_state::api::status::{self, Status};
 use etchd_state::apply::Outcome;
 use etchd_state::auth::{Auth, PasswordHash, Role, User};
@@ -145,13 +145,13 @@ fn a_token_is_waited_for_until_its_login_is_applied() {
     world.view.local_read_ok = false;
     world.view.applied = LogIndex(4);
     let (client, mut tokens) = (world.connect(), SimpleTokens::new(Duration::from_secs(300)));
-    let ask = |stream, path, message: &[u8], token, ends| {
+    let request = |stream, path, message: &[u8], token, ends| {
         let fields = [&request::fields(path, "localhost")[..], &[("token", token)]].concat();
         [headers(stream, false, &fields), data(stream, ends, &framed(message))].concat()
     };
-    let get = |stream, token| ask(stream, "/etcdserverpb.KV/Range", b"\x0a\x04anna\x38\x01", token, true);
+    let get = |stream, token| request(stream, "/etcdserverpb.KV/Range", b"\x0a\x04anna\x38\x01", token, true);
     let path = "/etcdserverpb.Watch/Watch";
-    let watch = |stream, token| ask(stream, path, b"\x0a\x06\x0a\x04anna", token, false);
+    let watch = |stream, token| request(stream, path, b"\x0a\x06\x0a\x04anna", token, false);
     world.send(client, &get(1, "t.3"));
     assert_eq!(world.ended(client), [1], "its login would be known");
     // A second message of the stream has to wait behind the first one.
@@ -163,9 +163,9 @@ fn a_token_is_waited_for_until_its_login_is_applied() {
     world.view.tokens = tokens.table().clone();
     let waiting: Vec<_> = std::iter::from_fn(|| world.front.poll_request()).collect();
     assert_eq!(waiting.len(), 4);
-    for asked in waiting {
-        assert!(matches!(asked.ask, SequencerRequest::ReadIndex));
-        let reply = FromSequencer::new(asked.ticket, Reply::ReadIndex);
+    for requested in waiting {
+        assert!(matches!(requested.request, SequencerRequest::ReadIndex));
+        let reply = FromSequencer::new(requested.ticket, Reply::ReadIndex);
         world.front.handle_reply(reply, &world.view);
         world.settle();
     }
@@ -177,7 +177,7 @@ fn a_token_is_waited_for_until_its_login_is_applied() {
 
 /// Go's client gives up a watch whose token is refused, but opens it again after `Unavailable`.
 #[test]
-fn a_watch_is_not_refused_for_a_token_that_could_not_be_checked() {
+fn a_watch_is_not_rejected_for_a_token_that_could_not_be_checked() {
     let mut world = world();
     world.view.local_read_ok = false;
     let client = world.connect();
@@ -185,10 +185,10 @@ fn a_watch_is_not_refused_for_a_token_that_could_not_be_checked() {
         [&request::fields("/etcdserverpb.Watch/Watch", "localhost")[..], &[("token", "t.7")]].concat();
     let create = framed(&[0x0a, 6, 0x0a, 4, b'a', b'n', b'n', b'a']);
     world.send(client, &[headers(1, false, &fields), data(1, false, &create)].concat());
-    let asked = world.front.poll_request().expect("the member may be behind");
+    let requested = world.front.poll_request().expect("the member may be behind");
     world
         .front
-        .handle_reply(FromSequencer::new(asked.ticket, Reply::Refused(Refusal::TimedOut)), &world.view);
+        .handle_reply(FromSequencer::new(requested.ticket, Reply::Rejected(Rejection::TimedOut)), &world.view);
     world.settle();
     assert_eq!(world.front.counters().rpcs()[Rpc::Watch as usize].handled[Code::Unavailable as usize], 1);
 }
@@ -196,7 +196,7 @@ fn a_watch_is_not_refused_for_a_token_that_could_not_be_checked() {
 /// When another token ends, the connection looks up its own one again. The sequencer still has to be told
 /// that it is used.
 #[test]
-fn a_use_is_told_also_after_another_token_ended() {
+fn a_use_is_notified_also_after_another_token_ended() {
     let mut world = world();
     let mut tokens = SimpleTokens::new(Duration::from_secs(300));
     tokens.assign("t.1".into(), "anna".into(), world.now);
@@ -235,8 +235,8 @@ fn a_certificate_names_the_user_but_not_through_a_gateway() {
     assert_eq!(world.reads(connection, &Meta::default(), b"anna"), Ok(()));
     assert_eq!(world.reads(connection, &with_token("t.1"), b"anna"), Err(status::INVALID_AUTH_TOKEN));
     let forwarded = Meta { via_gateway: true, ..Meta::default() };
-    let refused = world.reads(connection, &forwarded, b"anna").expect_err("nobody asks");
-    assert_eq!(refused.code, Code::InvalidArgument, "{refused:?}");
+    let rejected = world.reads(connection, &forwarded, b"anna").expect_err("nobody asks");
+    assert_eq!(rejected.code, Code::InvalidArgument, "{rejected:?}");
 }
 
 /// Another client's request is admitted while the first one waits for ReadIndex.
@@ -267,7 +267,7 @@ fn a_request_that_has_waited_runs_as_its_own_client() {
 
 /// This member does not know the lease yet. The leader does, and also knows keys that the user may not read.
 #[test]
-fn the_leaders_answer_about_a_lease_is_passed_on_if_the_user_may_see_its_keys() {
+fn the_leaders_response_about_a_lease_is_passed_on_if_the_user_may_see_its_keys() {
     let mut world = world();
     world.front.name_clients(0, "ben");
     let client = world.connect();
@@ -275,17 +275,17 @@ fn the_leaders_answer_about_a_lease_is_passed_on_if_the_user_may_see_its_keys() 
     for (stream, key) in [(1, "anna"), (3, "ben")] {
         // The lease 5, with its keys.
         world.send(client, &call(stream, "/etcdserverpb.Lease/LeaseTimeToLive", &[0x08, 5, 0x10, 1]));
-        let asked = world.front.poll_request().expect("the leader knows it");
-        assert!(matches!(asked.ask, SequencerRequest::TimeToLive { lease: 5, with_keys: true }));
+        let requested = world.front.poll_request().expect("the leader knows it");
+        assert!(matches!(requested.request, SequencerRequest::TimeToLive { lease: 5, with_keys: true }));
         let keys = vec![Bytes::from(key)];
         let left = LeaseLeft { ttl_seconds: 42, granted_ttl_seconds: 60, keys: keys.clone() };
-        let reply = FromSequencer::new(asked.ticket, Reply::Remaining(Some(left)));
+        let reply = FromSequencer::new(requested.ticket, Reply::Remaining(Some(left)));
         world.front.handle_reply(reply, &world.view);
         world.settle();
-        let answer =
+        let response =
             encode(&LeaseTimeToLiveResponse { header, id: 5, ttl: 42, granted_ttl: 60, keys: &keys });
-        let is_told = world.sent[&client].0.windows(answer.len()).any(|bytes| bytes == answer);
-        assert_eq!(is_told, key == "ben");
+        let is_reported = world.sent[&client].0.windows(response.len()).any(|bytes| bytes == response);
+        assert_eq!(is_reported, key == "ben");
     }
     let handled = world.front.counters().rpcs()[Rpc::LeaseTimeToLive as usize].handled;
     assert_eq!((handled[Code::Ok as usize], handled[Code::PermissionDenied as usize]), (1, 1));
@@ -320,13 +320,13 @@ fn a_password_is_compared_again_if_users_changed_meanwhile() {
         compared += 1;
         world.front.handle_credential_done(token, job.carry_out([3; 16]), &world.view, world.now);
         world.settle();
-        let asked = world.front.poll_request().expect("all members are to be told");
-        assert!(matches!(asked.ask, SequencerRequest::Propose(_)));
+        let requested = world.front.poll_request().expect("all members are to be told");
+        assert!(matches!(requested.request, SequencerRequest::Propose(_)));
         world.view.auth = users(revision);
         let token = Secret("token.1".to_owned());
-        let answer = AuthAnswer::Authenticated { user: "anna".into(), token };
-        let reply = Reply::Applied(Outcome::Auth { revision: 1, answer });
-        world.front.handle_reply(FromSequencer::new(asked.ticket, reply), &world.view);
+        let response = AuthOutcome::Authenticated { user: "anna".into(), token };
+        let reply = Reply::Applied(Outcome::Auth { revision: 1, response });
+        world.front.handle_reply(FromSequencer::new(requested.ticket, reply), &world.view);
         world.settle();
     }
     assert_eq!(compared, 2);

@@ -11,9 +11,9 @@ const CALLS: usize = 200;
 const VALUE_BYTES: usize = 4_000;
 /// Few enough for a short answer.
 const KEYS: usize = 15;
-const ANSWER_BYTES: usize = KEYS * VALUE_BYTES;
+const RESPONSE_BYTES: usize = KEYS * VALUE_BYTES;
 /// The answer that reaches the limit is queued whole.
-const UNSENT_BYTES_MAX: usize = limits::http2::CONNECTION_SEND_BYTES_MAX + 2 * ANSWER_BYTES;
+const UNSENT_BYTES_MAX: usize = limits::http2::CONNECTION_SEND_BYTES_MAX + 2 * RESPONSE_BYTES;
 
 /// A shard with a client that has not opened its connection's window.
 fn scene() -> (World, Store, Key) {
@@ -63,13 +63,13 @@ fn assert_bounded_and_complete(world: &mut World, client: Key, unsent_bytes_max:
 
     world.send(client, &window_update(0, 1 << 30));
     finish(world);
-    let mut answers = BTreeMap::<u32, Vec<u8>>::new();
+    let mut responses = BTreeMap::<u32, Vec<u8>>::new();
     for frame in frames(&world.sent[&client].0).into_iter().filter(|frame| frame.kind == kind::DATA) {
-        answers.entry(frame.stream).or_default().extend(frame.payload);
+        responses.entry(frame.stream).or_default().extend(frame.payload);
     }
-    assert!(answers[&1].len() > ANSWER_BYTES && answers.values().all(|answer| *answer == answers[&1]));
+    assert!(responses[&1].len() > RESPONSE_BYTES && responses.values().all(|response| *response == responses[&1]));
     assert_eq!(
-        (answers.len(), world.ended(client).len(), world.front.context.calls.len()),
+        (responses.len(), world.ended(client).len(), world.front.context.calls.len()),
         (CALLS, CALLS, 0)
     );
 }
@@ -92,7 +92,7 @@ fn reads_from_disk_wait_for_the_client() {
     send_calls(&mut world, client, "/etcdserverpb.KV/Range", &encode(&list()));
     assert_eq!(world.front.context.calls.len(), CALLS, "all reads wait for the disk");
     let held = world.front.connections.get_mut(client).expect("it is connected").session.held_bytes();
-    assert!(held < CALLS * ANSWER_BYTES / 10, "they hold {held} bytes");
+    assert!(held < CALLS * RESPONSE_BYTES / 10, "they hold {held} bytes");
     assert_bounded_and_complete(&mut world, client, UNSENT_BYTES_MAX);
 }
 
@@ -113,7 +113,7 @@ fn apply_txns(world: &mut World, client: Key, ranges: Vec<RequestOp>) {
 }
 
 #[test]
-fn answers_of_applied_transactions_wait_for_the_client() {
+fn responses_of_applied_transactions_wait_for_the_client() {
     let (mut world, _, client) = scene();
     apply_txns(&mut world, client, vec![RequestOp::Range(list())]);
     // Each stream may queue its minimum, which is rounded up to two records.
@@ -126,7 +126,7 @@ fn waiting_transactions_are_charged_for_each_range() {
     apply_txns(&mut world, client, vec![get(); KEYS]);
     let waiting = world.front.context.calls.len();
     let account = world.front.connections.get_mut(client).expect("it is connected").session.account();
-    let held = account.expect("it speaks HTTP/2").held(MemoryPurpose::LongAnswers);
+    let held = account.expect("it speaks HTTP/2").held(MemoryPurpose::LongResponses);
     assert!(
         waiting > CALLS / 2 && held > waiting * KEYS * size_of::<LongList>(),
         "{waiting} hold {held} bytes"
@@ -145,7 +145,7 @@ fn deferred_reads_end_with_their_connection() {
 }
 
 /// The memory for requests in flight in the following tests.
-const ROOM_BYTES: usize = 4 << 20;
+const FREE_SPACE_BYTES: usize = 4 << 20;
 
 /// A transaction with a put and these operations.
 fn write_txn(ops: Vec<RequestOp>) -> Vec<u8> {
@@ -161,7 +161,7 @@ fn get() -> RequestOp {
 /// served meanwhile, and all of them must be proposed in the end.
 fn txns_in_flight(ops: Vec<RequestOp>) -> usize {
     let (mut world, _, client) = scene();
-    world.view.room_for_requests = ROOM_BYTES;
+    world.view.request_budget = FREE_SPACE_BYTES;
     world.settle();
     send_calls(&mut world, client, "/etcdserverpb.KV/Txn", &write_txn(ops));
     let in_flight = world.front.context.sequencer.outstanding();
@@ -181,7 +181,7 @@ fn txns_in_flight(ops: Vec<RequestOp>) -> usize {
         let reply = Reply::Applied(Outcome::Txn(response));
         world.front.handle_reply(FromSequencer::new(request.ticket, reply), &world.view);
     }
-    assert_eq!(world.front.context.sequencer.free().bytes, ROOM_BYTES);
+    assert_eq!(world.front.context.sequencer.free().bytes, FREE_SPACE_BYTES);
     in_flight
 }
 
@@ -200,7 +200,7 @@ fn transactions_reserve_memory_for_their_responses() {
         ((0..OPS).map(delete).collect(), VALUE_BYTES),
     ] {
         let in_flight = txns_in_flight(ops);
-        assert!(in_flight > 1 && in_flight < CALLS && in_flight * OPS * op_bytes < ROOM_BYTES, "{in_flight}");
+        assert!(in_flight > 1 && in_flight < CALLS && in_flight * OPS * op_bytes < FREE_SPACE_BYTES, "{in_flight}");
     }
 }
 
@@ -213,10 +213,10 @@ fn compare_and_swap_transactions_are_not_held_back() {
 fn one_nested_transaction_does_not_reserve_everything() {
     let nest = |ops| RequestOp::Txn(TxnRequest { success: ops, ..TxnRequest::default() });
     let (mut world, _, client) = scene();
-    world.view.room_for_requests = ROOM_BYTES;
+    world.view.request_budget = FREE_SPACE_BYTES;
     let delete = DeleteRangeRequest { key: "k".into(), prev_kv: true, ..DeleteRangeRequest::default() };
     let txn = write_txn(vec![nest(vec![RequestOp::DeleteRange(delete); 36]); 36]);
     world.send(client, &call(1, "/etcdserverpb.KV/Txn", &txn));
     let link = &world.front.context.sequencer;
-    assert!(link.outstanding() == 1 && link.free().bytes > ROOM_BYTES / 2);
+    assert!(link.outstanding() == 1 && link.free().bytes > FREE_SPACE_BYTES / 2);
 }

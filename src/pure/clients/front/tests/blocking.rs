@@ -20,22 +20,22 @@ fn world(held_bytes_max: usize) -> World {
 /// Connects a client that asks for all keys on so many streams, and takes only the first window of each.
 fn pause_streams(world: &mut World, streams: u32) -> Key {
     let client = world.connect();
-    let asks = (0..streams).map(|at| request(1 + 2 * at, "/etcdserverpb.KV/RangeStream", [b"k", b"l"], 0));
-    let bytes = [window_update(0, 1 << 30), asks.collect::<Vec<_>>().concat()].concat();
+    let requests = (0..streams).map(|at| request(1 + 2 * at, "/etcdserverpb.KV/RangeStream", [b"k", b"l"], 0));
+    let bytes = [window_update(0, 1 << 30), requests.collect::<Vec<_>>().concat()].concat();
     world.front.handle_bytes(client, &bytes, &world.view, world.now);
     client
 }
 
 #[test]
-fn calls_are_answered_beside_streams_that_their_client_has_paused() {
+fn calls_get_responses_beside_streams_that_their_client_has_paused() {
     let mut world = world(usize::MAX);
     let client = pause_streams(&mut world, 8);
-    world.asked();
+    world.requested();
     let held = world.front.gauges().held_bytes;
-    assert!(held > limits::account::ANSWERS_BYTES_MAX, "{held}");
+    assert!(held > limits::account::RESPONSES_BYTES_MAX, "{held}");
     world.get(client, 101, b"k000007");
     world.send(client, &[request(103, RANGE, [b"k", b"k000100"], 0), window_update(103, 1 << 20)].concat());
-    (0..3).for_each(|_| drop(world.asked()));
+    (0..3).for_each(|_| drop(world.requested()));
     assert_eq!(world.ended(client), [101, 103]);
 }
 
@@ -51,9 +51,9 @@ fn paused_streams_stay_within_the_bounds_of_connection_client_and_shard() {
         let mut world = world(shard_max);
         world.view.settings.client_limits.bytes = client_max;
         (0..clients).for_each(|_| _ = pause_streams(&mut world, 3_000 / clients));
-        (0..5).for_each(|_| drop(world.asked()));
+        (0..5).for_each(|_| drop(world.requested()));
         // Each connection may have begun some more streams with the memory that it always has.
-        let most = bound + clients as usize * 4 * limits::account::ANSWERS_BYTES_MAX;
+        let most = bound + clients as usize * 4 * limits::account::RESPONSES_BYTES_MAX;
         let held = world.front.gauges().held_bytes;
         assert!((bound / 2..most).contains(&held), "{held} of {most} with {shard_max} and {client_max:?}");
     }
@@ -71,8 +71,8 @@ fn without_a_leader_serializable_reads_pass_the_calls_that_wait() {
         let (client, other) = (world.connect(), world.connect());
         let calls = (0..CALLS).map(|at| call(1 + 2 * at, path, &message));
         world.send(client, &calls.collect::<Vec<_>>().concat());
-        let mut asked = world.asked();
-        assert!(asked.len() < CALLS as usize, "some wait in the session");
+        let mut requested = world.requested();
+        assert!(requested.len() < CALLS as usize, "some wait in the session");
         let last = 2 * CALLS + 1;
         for connection in [client, other] {
             assert!(!world.front.connections.get_mut(connection).expect("is there").receive_paused);
@@ -81,13 +81,13 @@ fn without_a_leader_serializable_reads_pass_the_calls_that_wait() {
         }
         // None of the calls that were passed is lost, and they begin in their order.
         world.hear_of(2);
-        while !asked.is_empty() {
-            for ToSequencer { ticket, .. } in asked {
+        while !requested.is_empty() {
+            for ToSequencer { ticket, .. } in requested {
                 world
                     .front
-                    .handle_reply(FromSequencer::new(ticket, Reply::Refused(Refusal::TimedOut)), &world.view);
+                    .handle_reply(FromSequencer::new(ticket, Reply::Rejected(Rejection::TimedOut)), &world.view);
             }
-            asked = world.asked();
+            requested = world.requested();
         }
         assert!(world.ended(client)[1..].iter().copied().eq((1..last).step_by(2)), "{path}");
     }
@@ -101,9 +101,9 @@ fn without_a_leader_serializable_transactions_and_calls_that_require_one_pass_to
     world.view.local_read_ok = false;
     let client = world.connect();
     world.send(client, &(0..5_000).flat_map(|at| call(1 + 2 * at, PUT, b"\x0a\x01k")).collect::<Vec<_>>());
-    world.asked();
+    world.requested();
     world.now = world.now + config().leaderless_max / limits::raft::LEADERLESS_ELECTIONS_MAX;
-    world.asked();
+    world.requested();
     let txn = |operation| encode(&TxnRequest { success: vec![operation], ..TxnRequest::default() });
     let get = RangeRequest { key: "k".into(), serializable: true, ..Default::default() };
     let put = PutRequest { key: "k".into(), ..Default::default() };
@@ -115,7 +115,7 @@ fn without_a_leader_serializable_transactions_and_calls_that_require_one_pass_to
         data(10_005, true, b"\0\0\0\0\x03\x0a\x01k"),
     ];
     world.send(client, &calls.concat());
-    assert!(world.asked().is_empty(), "the write keeps its place");
+    assert!(world.requested().is_empty(), "the write keeps its place");
     let mut ended = world.ended(client);
     ended.sort_unstable();
     assert_eq!(ended, [10_003, 10_005]);
@@ -129,21 +129,21 @@ fn without_a_leader_the_writes_of_clients_that_have_gone_are_given_up() {
     let put = |stream| call(stream, "/etcdserverpb.KV/Put", b"\x0a\x01k");
     world.send(staying, &[put(1), put(3)].concat());
     world.send(leaving, &put(1));
-    let tickets: Vec<_> = world.asked().iter().map(|request| request.ticket).collect();
+    let tickets: Vec<_> = world.requested().iter().map(|request| request.ticket).collect();
     world.send(staying, &raw(kind::RST_STREAM, 0, 3, &8_u32.to_be_bytes()));
     world.front.handle_closed(leaving, true, &world.view, world.now);
-    assert!(world.asked().is_empty(), "a leader has them");
+    assert!(world.requested().is_empty(), "a leader has them");
     world.view.leader = 0;
     world.front.context.sequencer.set_credits(3);
-    let asked = world.asked();
+    let requested = world.requested();
     assert!(
-        matches!(&asked[..], [ToSequencer { ask: SequencerRequest::GiveUp(of), .. }] if of[..] == tickets[1..])
+        matches!(&requested[..], [ToSequencer { request: SequencerRequest::GiveUp(of), .. }] if of[..] == tickets[1..])
     );
 }
 
 /// One response has all events of a revision, so nothing bounds its length.
 #[test]
-fn calls_are_answered_beside_a_long_response_for_a_paused_watcher() {
+fn calls_get_responses_beside_a_long_response_for_a_paused_watcher() {
     let mut store = Store::new(1);
     for key in 0..70 {
         store.put(format!("k{key:06}").as_bytes(), &vec![b'v'; 1 << 20], 0);
@@ -159,7 +159,7 @@ fn calls_are_answered_beside_a_long_response_for_a_paused_watcher() {
     };
     let watch = call(1, "/etcdserverpb.Watch/Watch", &encode(&WatchRequest::Create(create)));
     world.send(client, &[window_update(0, 1 << 30), watch].concat());
-    (0..10).for_each(|_| drop(world.asked()));
+    (0..10).for_each(|_| drop(world.requested()));
     assert!(world.front.queues().session.unsent_bytes > STALLED_SEND_BYTES_MAX);
     world.send(client, &call(3, "/etcdserverpb.Maintenance/Status", &[]));
     assert_eq!(world.ended(client), [3]);

@@ -63,7 +63,7 @@ impl Contest {
     }
 
     /// Answers the next request to the sequencer, if there is one.
-    fn answer_next(&mut self) -> bool {
+    fn respond_to_next(&mut self) -> bool {
         let Some(request) = self.world.front.poll_request() else { return false };
         let reply = self.carry_out(request);
         self.reply(reply);
@@ -83,7 +83,7 @@ impl Contest {
 
     /// Does what the sequencer is asked to, and returns the reply.
     fn carry_out(&mut self, request: ToSequencer) -> FromSequencer {
-        let reply = match request.ask {
+        let reply = match request.request {
             SequencerRequest::Propose(proposal) => {
                 let entry = log_payload::decode(&proposal.payload).expect("an entry");
                 self.callers.push((entry.username.clone(), entry.auth_revision));
@@ -101,7 +101,7 @@ impl Contest {
 
     fn settle(&mut self) {
         self.world.settle();
-        while self.answer_next() {}
+        while self.respond_to_next() {}
     }
 
     /// Sends a request by a new client, and does nothing else.
@@ -150,14 +150,14 @@ impl Contest {
 
     /// The revision in the header of a client's answer.
     fn revision(&self, client: Key) -> i64 {
-        let answer = self.answer(client);
-        let (_, rest) = answer.split_once(r#""revision":""#).expect("it has a header");
+        let response = self.response_of(client);
+        let (_, rest) = response.split_once(r#""revision":""#).expect("it has a header");
         rest.split('"').next().and_then(|number| number.parse().ok()).expect("it is a number")
     }
 
     /// The values that an observer was told.
     fn values(&self, observer: Key) -> Vec<String> {
-        self.answer(observer).split(r#""value":""#).skip(1).map(|rest| rest[..4].to_owned()).collect()
+        self.response_of(observer).split(r#""value":""#).skip(1).map(|rest| rest[..4].to_owned()).collect()
     }
 
     fn delete(&mut self, key: &str) {
@@ -165,7 +165,7 @@ impl Contest {
         self.apply(Caller::default(), Operation::DeleteRange(delete));
     }
 
-    fn answer(&self, client: Key) -> String {
+    fn response_of(&self, client: Key) -> String {
         let sent = String::from_utf8(self.world.sent[&client].0.clone()).expect("it is text");
         sent.split_once("\r\n\r\n").map(|(_, body)| body.to_owned()).unwrap_or_default()
     }
@@ -211,16 +211,16 @@ fn a_lock_goes_from_one_client_to_the_next() {
         let mut contest = Contest::new();
         contest.world.view.local_read_ok = is_alone;
         let [first, second, third] = queue(&mut contest);
-        assert!(contest.answer(first).contains(KEY_1), "{}", contest.answer(first));
+        assert!(contest.response_of(first).contains(KEY_1), "{}", contest.response_of(first));
         assert_eq!(contest.keys(), ["l/1", "l/2", "l/3"]);
-        assert_eq!((contest.answer(second), contest.answer(third)), (String::new(), String::new()));
+        assert_eq!((contest.response_of(second), contest.response_of(third)), (String::new(), String::new()));
         assert_eq!(contest.read_indexes, 0);
         // The second one gives up, so the third one is next.
         contest.leave(second);
         assert_eq!(contest.keys(), ["l/1", "l/3"]);
-        assert_eq!(contest.answer(third), "");
+        assert_eq!(contest.response_of(third), "");
         contest.call("lock/unlock", r#"{"key":"bC8x"}"#);
-        assert!(contest.answer(third).contains(KEY_3), "{}", contest.answer(third));
+        assert!(contest.response_of(third).contains(KEY_3), "{}", contest.response_of(third));
         // After a wait, other members are asked whether the key still exists.
         assert_eq!(contest.read_indexes, usize::from(!is_alone));
         assert_eq!(contest.world.front.gauges().watch.streams, 0);
@@ -228,7 +228,7 @@ fn a_lock_goes_from_one_client_to_the_next() {
 }
 
 #[test]
-fn a_waiter_that_has_lost_its_lease_is_told_at_once() {
+fn a_waiter_that_has_lost_its_lease_is_notified_at_once() {
     for (path, error) in
         [("lock/lock", "mutex: session is expired"), ("election/campaign", "election: not leader")]
     {
@@ -240,7 +240,7 @@ fn a_waiter_that_has_lost_its_lease_is_told_at_once() {
         contest.apply(Caller::default(), Operation::LeaseRevoke(LeaseRevokeRequest { id: 2 }));
         contest.settle();
         assert_eq!(contest.world.front.gauges().watch.streams, 0);
-        assert_eq!(contest.answer(waiting), format!(r#"{{"error":"{error}","code":2,"message":"{error}"}}"#));
+        assert_eq!(contest.response_of(waiting), format!(r#"{{"error":"{error}","code":2,"message":"{error}"}}"#));
     }
 }
 
@@ -252,7 +252,7 @@ fn a_key_that_nobody_knows_of_is_deleted() {
     contest.grant(1);
     let client = contest.send("lock/lock", &lock(1), "");
     contest.world.front.handle_closed(client, true, &contest.world.view, contest.world.now);
-    assert!(contest.answer_next(), "the key is added");
+    assert!(contest.respond_to_next(), "the key is added");
     assert_eq!(contest.keys(), ["l/1"]);
     contest.settle();
     assert!(contest.keys().is_empty());
@@ -301,7 +301,7 @@ fn keys_are_deleted_within_the_credits() {
     assert_eq!(contest.world.front.gauges().outstanding, 3);
     assert!(!contest.world.front.is_empty(), "a stop waits for them");
     let lost = contest.world.front.poll_request().expect("a deletion");
-    let reply = Reply::Refused(Refusal::TimedOut);
+    let reply = Reply::Rejected(Rejection::TimedOut);
     contest.world.front.handle_reply(FromSequencer::new(lost.ticket, reply), &contest.world.view);
     contest.settle();
     assert_eq!(contest.keys(), ["l/1"]);
@@ -336,27 +336,27 @@ fn steps_are_authorized_as_the_client() {
     }
     contest.world.view.tokens = tokens.table().clone();
     for name in ["reads", "writes"] {
-        let refused = contest.send(
+        let rejected = contest.send(
             "lock/lock",
             r#"{"name":"bA==","lease":1}"#,
             &format!("Authorization: {name}.1\r\n"),
         );
         contest.settle();
         assert_eq!(
-            contest.answer(refused),
+            contest.response_of(rejected),
             r#"{"error":"etcdserver: permission denied","code":2,"message":"etcdserver: permission denied"}"#
         );
     }
     let nobody = contest.call("lock/lock", r#"{"name":"bA=="}"#);
     assert_eq!(
-        contest.answer(nobody),
+        contest.response_of(nobody),
         r#"{"error":"etcdserver: user name is empty","code":2,"message":"etcdserver: user name is empty"}"#
     );
     for (token, error) in [("writes.1", "permission denied"), ("ended.0", "invalid auth token")] {
         let observer =
             contest.send("election/observe", r#"{"name":"bA=="}"#, &format!("Authorization: {token}\r\n"));
         contest.settle();
-        assert!(contest.answer(observer).contains(error), "{}", contest.answer(observer));
+        assert!(contest.response_of(observer).contains(error), "{}", contest.response_of(observer));
     }
     assert!(contest.keys().is_empty());
     let clients = [0, 1].map(|_| {
@@ -364,7 +364,7 @@ fn steps_are_authorized_as_the_client() {
         contest.settle();
         client
     });
-    assert!(contest.answer(clients[0]).contains(r#""key":"#));
+    assert!(contest.response_of(clients[0]).contains(r#""key":"#));
     assert_eq!(contest.keys().len(), 2);
     contest.callers.clear();
     contest.leave(clients[1]);
@@ -373,7 +373,7 @@ fn steps_are_authorized_as_the_client() {
 
     let observer = contest.send("election/observe", r#"{"name":"bA=="}"#, "Authorization: reads.1\r\n");
     contest.settle();
-    assert!(contest.answer(observer).contains(r#""key":"#));
+    assert!(contest.response_of(observer).contains(r#""key":"#));
     let deletion = AuthOperation::RoleDelete(AuthRoleDeleteRequest { role: "reads".into() });
     let root = Caller { name: "root", revision: 5 };
     contest.apply(root, Operation::Auth(deletion));
@@ -381,24 +381,24 @@ fn steps_are_authorized_as_the_client() {
         PutRequest { key: contest.keys().remove(0).into(), value: "new".into(), ..PutRequest::default() };
     contest.apply(Caller { revision: 6, ..root }, Operation::Put(put));
     contest.settle();
-    let answer = contest.answer(observer);
-    assert!(answer.contains("permission denied") && !answer.contains("bmV3"), "{answer}");
+    let response = contest.response_of(observer);
+    assert!(response.contains("permission denied") && !response.contains("bmV3"), "{response}");
 }
 
 #[test]
-fn an_observer_is_told_of_every_leader() {
+fn an_observer_is_notified_of_every_leader() {
     let mut contest = Contest::new();
     contest.grant(1);
     contest.grant(2);
     let observer = contest.call("election/observe", r#"{"name":"bA=="}"#);
     let first = contest.call("election/campaign", &campaign("MTEx", 1));
-    assert!(contest.answer(first).contains(KEY_1));
+    assert!(contest.response_of(first).contains(KEY_1));
     let second = contest.call("election/campaign", &campaign("MjIy", 2));
     contest.call("election/proclaim", r#"{"leader":{"key":"bC8x","rev":2},"value":"MTEy"}"#);
     let lease = contest.world.view.kv.get(b"l/1", 4).expect("it leads").lease;
     assert_eq!(lease, 1, "the key keeps its lease");
     contest.call("election/resign", r#"{"leader":{"key":"bC8x","rev":2}}"#);
-    assert!(contest.answer(second).contains(KEY_2));
+    assert!(contest.response_of(second).contains(KEY_2));
     assert_eq!(contest.values(observer), ["MTEx", "MTEy", "MjIy"]);
     contest.leave(observer);
     assert_eq!(contest.world.front.gauges().watch.streams, 0);
@@ -436,8 +436,8 @@ fn a_repeated_call_keeps_its_key_in_every_order() {
                 }
                 contest.call("lock/unlock", r#"{"key":"bC8x"}"#);
                 let rival = contest.call(path, &lock(3));
-                assert!(contest.answer(new).contains(KEY_2), "{path}, {order}: {}", contest.answer(new));
-                assert_eq!(contest.answer(rival), "", "{path}, {order}");
+                assert!(contest.response_of(new).contains(KEY_2), "{path}, {order}: {}", contest.response_of(new));
+                assert_eq!(contest.response_of(rival), "", "{path}, {order}");
                 assert_eq!(contest.keys(), ["l/2", "l/3"]);
             }
         }
@@ -456,7 +456,7 @@ fn a_key_goes_when_all_calls_that_have_waited_with_it_are_given_up() {
             let calls = [0, 1].map(|_| contest.call(path, &lock(2)));
             contest.leave(calls[first_to_leave]);
             assert_eq!(contest.keys(), ["l/1", "l/2"], "the other call has entered again");
-            assert_eq!(contest.answer(calls[1 - first_to_leave]), "");
+            assert_eq!(contest.response_of(calls[1 - first_to_leave]), "");
             contest.leave(calls[1 - first_to_leave]);
             assert_eq!(contest.keys(), ["l/1"]);
         }
@@ -468,11 +468,11 @@ fn a_shared_key_stays_if_it_has_become_the_first_before_the_clean_up() {
     let mut contest = Contest::new();
     (1..=2).for_each(|lease| contest.grant(lease));
     contest.call("lock/lock", &lock(1));
-    let [gone, told] = [0, 1].map(|_| contest.call("lock/lock", &lock(2)));
+    let [gone, reported] = [0, 1].map(|_| contest.call("lock/lock", &lock(2)));
     contest.hang_up(gone);
     let clean_up = contest.hold_next();
     contest.call("lock/unlock", r#"{"key":"bC8x"}"#);
-    assert!(contest.answer(told).contains(KEY_2));
+    assert!(contest.response_of(reported).contains(KEY_2));
     let reply = contest.carry_out(clean_up);
     contest.reply(reply);
     assert_eq!(contest.keys(), ["l/2"]);
@@ -507,7 +507,7 @@ fn beside_members_that_do_not_mark_only_the_clean_ups_of_etcd_are_made() {
     contest.leave(waiters[0]);
     contest.hang_up(waiters[1]);
     let lost = contest.hold_next();
-    contest.reply(FromSequencer::new(lost.ticket, Reply::Refused(Refusal::TimedOut)));
+    contest.reply(FromSequencer::new(lost.ticket, Reply::Rejected(Rejection::TimedOut)));
     contest.settle();
     assert_eq!(contest.keys(), ["l/1", "l/3"]);
     assert_eq!(contest.world.front.context.calls.len(), 0);
@@ -526,13 +526,13 @@ fn a_lost_clean_up_is_not_repeated_for_ever() {
         tries += 1;
         contest.world.wait(7);
         contest.world.settle();
-        contest.reply(FromSequencer::new(lost.ticket, Reply::Refused(Refusal::TimedOut)));
+        contest.reply(FromSequencer::new(lost.ticket, Reply::Rejected(Rejection::TimedOut)));
     }
     assert_eq!(tries, limits::locks::WITHDRAWAL_SECONDS.div_ceil(7));
 }
 
 #[test]
-fn a_holder_that_asks_again_makes_no_revision() {
+fn a_holder_that_locks_again_makes_no_revision() {
     for path in BOTH_SERVICES {
         let mut contest = Contest::new();
         contest.grant(1);
@@ -543,7 +543,7 @@ fn a_holder_that_asks_again_makes_no_revision() {
 
 /// The member of the second client hears of its entry only after the first one has unlocked.
 #[test]
-fn a_later_holder_is_told_a_higher_revision() {
+fn a_later_holder_is_notified_a_higher_revision() {
     let mut contest = Contest::new();
     (1..=3).for_each(|lease| contest.grant(lease));
     let [holder, first] = [1, 2].map(|lease| contest.call("lock/lock", &lock(lease)));
@@ -588,7 +588,7 @@ fn an_observer_goes_on_after_a_leader_that_came_and_went_between_two_turns() {
 #[test]
 fn a_waiting_line_finds_the_key_ahead() {
     let (mut contest, mut lines, mut prng) = (Contest::new(), WaitingLines::default(), Prng::new(1));
-    let room = lines.room_and_count();
+    let space = lines.space_and_count();
     lines.join(b"l");
     for _ in 0..400 {
         let kv = contest.world.view.kv.clone();
@@ -620,7 +620,7 @@ fn a_waiting_line_finds_the_key_ahead() {
         assert_eq!(found, ahead.map(Bytes::from));
     }
     lines.leave(b"l");
-    assert_eq!(lines.room_and_count(), room);
+    assert_eq!(lines.space_and_count(), space);
 }
 
 #[test]
@@ -646,14 +646,14 @@ fn the_work_for_a_waiter_does_not_grow_with_the_line() {
 }
 
 #[test]
-fn waiters_get_their_turns_without_room_for_their_line() {
+fn waiters_get_their_turns_without_space_for_their_line() {
     let mut contest = Contest::new();
-    contest.world.front.context.waiting_lines = WaitingLines::with_room(250);
+    contest.world.front.context.waiting_lines = WaitingLines::with_space(250);
     let [_, second, third] = queue(&mut contest);
     for (unlocked, next, key) in [(KEY_1, second, KEY_2), (KEY_2, third, KEY_3)] {
-        assert_eq!(contest.answer(next), "");
+        assert_eq!(contest.response_of(next), "");
         contest.call("lock/unlock", &format!("{{{unlocked}}}"));
-        assert!(contest.answer(next).contains(key));
+        assert!(contest.response_of(next).contains(key));
     }
-    assert_eq!(contest.world.front.context.waiting_lines.room_and_count(), (250, 0));
+    assert_eq!(contest.world.front.context.waiting_lines.space_and_count(), (250, 0));
 }

@@ -33,8 +33,8 @@ fn catch_up(world: &mut World, revision: i64) {
     }
     world.view.kv = store.view();
     assert_eq!(world.front.gauges().outstanding, 1);
-    let asked = world.front.poll_request().expect("the leader is asked");
-    world.front.handle_reply(FromSequencer::new(asked.ticket, Reply::ReadIndex), &world.view);
+    let requested = world.front.poll_request().expect("the leader is asked");
+    world.front.handle_reply(FromSequencer::new(requested.ticket, Reply::ReadIndex), &world.view);
     world.settle();
 }
 

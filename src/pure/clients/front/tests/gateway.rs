@@ -28,13 +28,13 @@ fn send(front: &mut Front, view: &View, now: Monotonic, reads: bool) -> Vec<u8> 
 }
 
 /// The chunks of an answer so far, or its whole body.
-fn chunks(answer: &[u8]) -> Vec<&[u8]> {
+fn chunks(response: &[u8]) -> Vec<&[u8]> {
     let end_of_line = |bytes: &[u8]| bytes.windows(2).position(|two| two == b"\r\n").expect("a line ends");
-    let head = answer.windows(4).position(|four| four == b"\r\n\r\n").expect("a head") + 4;
-    if !String::from_utf8_lossy(&answer[..head]).contains("chunked") {
-        return vec![&answer[head..]];
+    let head = response.windows(4).position(|four| four == b"\r\n\r\n").expect("a head") + 4;
+    if !String::from_utf8_lossy(&response[..head]).contains("chunked") {
+        return vec![&response[head..]];
     }
-    let (mut rest, mut body) = (&answer[head..], Vec::new());
+    let (mut rest, mut body) = (&response[head..], Vec::new());
     while !rest.is_empty() {
         let line = end_of_line(rest);
         let length = usize::from_str_radix(std::str::from_utf8(&rest[..line]).expect("a number"), 16);
@@ -89,16 +89,16 @@ fn lists_in_json_are_made_as_they_are_taken() {
         front.handle_bytes(reader, &post("/v3/kv/range", r#"{"key":"aw==","range_end":"bA=="}"#), &view, now);
         let (origin, request) = front.poll_http().expect("a request has come");
         front.begin_json(origin, &request, Vec::new(), &view, now);
-        let mut answer = Vec::new();
+        let mut response = Vec::new();
         loop {
             while turn(&mut front, &view, now) {}
             let sent = send(&mut front, &view, now, true);
             if sent.is_empty() {
                 break;
             }
-            answer.extend(sent);
+            response.extend(sent);
         }
-        let json: serde_json::Value = serde_json::from_slice(&chunks(&answer).concat()).expect("it is JSON");
+        let json: serde_json::Value = serde_json::from_slice(&chunks(&response).concat()).expect("it is JSON");
         assert_eq!(json["count"], listed.keys.to_string());
         assert_eq!(json["kvs"].as_array().map(Vec::len), Some(listed.keys));
     }
@@ -111,12 +111,12 @@ fn exchange(view: &View, path: &str, body: &str) -> Vec<u8> {
     front.handle_bytes(key, &post(path, body), view, now);
     let (origin, request) = front.poll_http().expect("a request has come");
     front.begin_json(origin, &request, Vec::new(), view, now);
-    let mut answer = Vec::new();
+    let mut response = Vec::new();
     for _ in 0..1_000 {
         turn(&mut front, view, now);
-        answer.extend(send(&mut front, view, now, true));
+        response.extend(send(&mut front, view, now, true));
     }
-    answer
+    response
 }
 
 #[test]
@@ -127,8 +127,8 @@ fn each_watch_response_is_one_chunk_however_long_it_is() {
         store.end_txn();
     }
     let create = r#"{"create_request":{"key":"aw==","range_end":"bA==","start_revision":1}}"#;
-    let answer = exchange(&view(&mut store), "/v3/watch", create);
-    let events = chunks(&answer).into_iter().map(|chunk| {
+    let response = exchange(&view(&mut store), "/v3/watch", create);
+    let events = chunks(&response).into_iter().map(|chunk| {
         let json: serde_json::Value = serde_json::from_slice(chunk).expect("a chunk is JSON");
         json["result"]["events"].as_array().map_or(0, Vec::len)
     });

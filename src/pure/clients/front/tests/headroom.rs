@@ -4,7 +4,7 @@ use super::*;
 
 /// Lets one client ask for all keys and another for a few, and gives the number of calls that have ended for
 /// lack of memory.
-fn refused(rpc: Rpc, room: u64, ask: impl Fn(&[u8]) -> Vec<u8>) -> u64 {
+fn rejected(rpc: Rpc, space: u64, request: impl Fn(&[u8]) -> Vec<u8>) -> u64 {
     let mut store = Store::new(1);
     for key in 0..80_000 {
         store.put(format!("k{key:06}").as_bytes(), b"value", 0);
@@ -13,25 +13,25 @@ fn refused(rpc: Rpc, room: u64, ask: impl Fn(&[u8]) -> Vec<u8>) -> u64 {
     let mut world = World::new(limits::shard::SHARD_HELD_BYTES_MAX);
     world.view = view(&mut store);
     for (connection, end) in [(world.connect(), &b"l"[..]), (world.connect(), b"k002")] {
-        world.front.handle_bytes(connection, &ask(end), &world.view, world.now);
+        world.front.handle_bytes(connection, &request(end), &world.view, world.now);
     }
     for _ in 0..2_000 {
         world.now = world.now + Duration::from_micros(100);
-        world.front.read_machine(|| 0, Duration::default, Default::default, || room, world.now);
+        world.front.read_machine(|| 0, Duration::default, Default::default, || space, world.now);
         world.front.turn(&world.view, world.now);
         world.front.read(&world.view);
     }
-    world.front.counters().rpcs()[rpc as usize].handled[status::NO_MEMORY_FOR_ANSWER.code as usize]
+    world.front.counters().rpcs()[rpc as usize].handled[status::NO_MEMORY_FOR_RESPONSE.code as usize]
 }
 
 #[test]
-fn only_a_long_list_without_room_is_refused() {
+fn only_a_long_list_without_space_is_rejected() {
     let list = |end: &[u8]| request(1, "/etcdserverpb.KV/Range", [b"k", end], 0);
-    assert_eq!([0, 1].map(|room| refused(Rpc::Range, room, list)), [1, 0]);
+    assert_eq!([0, 1].map(|space| rejected(Rpc::Range, space, list)), [1, 0]);
 }
 
 #[test]
-fn only_a_watch_of_a_large_revision_without_room_ends() {
+fn only_a_watch_of_a_large_revision_without_space_ends() {
     let watch = |end: &[u8]| {
         // The fields are the key, the end of the range and the start revision.
         let create = [&[0x0a, 1, b'k', 0x12, end.len() as u8], end, &[0x18, 2]].concat();
@@ -39,5 +39,5 @@ fn only_a_watch_of_a_large_revision_without_room_ends() {
         let fields = request::fields("/etcdserverpb.Watch/Watch", "localhost");
         [headers(1, false, &fields), data(1, false, &framed(&message))].concat()
     };
-    assert_eq!([1 << 20, 8 << 20].map(|room| refused(Rpc::Watch, room, watch)), [1, 0]);
+    assert_eq!([1 << 20, 8 << 20].map(|space| rejected(Rpc::Watch, space, watch)), [1, 0]);
 }

@@ -76,7 +76,7 @@ impl Scene {
         scene
     }
 
-    fn answered(&self) -> u64 {
+    fn completed(&self) -> u64 {
         self.world.handled(Rpc::Range, Code::Ok)
     }
 
@@ -117,9 +117,9 @@ fn a_paced_client_gets_its_part_of_the_core_and_the_loop_sleeps_in_between() {
     let mut scene = Scene::paced();
     scene.call(scene.greedy, RANGE, 900);
     assert!(!scene.world.front.has_bulk());
-    let before = scene.answered();
+    let before = scene.completed();
     scene.run_for(40);
-    let units = (scene.answered() - before) * u64::from(limits::slice::EVENT_UNITS);
+    let units = (scene.completed() - before) * u64::from(limits::slice::EVENT_UNITS);
     let percent = units * UNIT_NANOSECONDS_MAX * 100 / 40_000_000;
     assert!((PERCENT - 2..=PERCENT + 2).contains(&percent), "{percent}");
 }
@@ -127,18 +127,18 @@ fn a_paced_client_gets_its_part_of_the_core_and_the_loop_sleeps_in_between() {
 #[test]
 fn modest_requests_and_the_greedy_clients_keepalives_pass_a_pause() {
     let mut scene = Scene::paced();
-    let before = scene.answered();
+    let before = scene.completed();
     scene.call(scene.modest, RANGE, 1);
-    assert_eq!(scene.answered(), before + 1);
+    assert_eq!(scene.completed(), before + 1);
     let second = scene.world.connect_from("greedy");
     scene.world.send(second, &open_stream(1, "/etcdserverpb.Lease/LeaseKeepAlive", &[b"\x08\x07"]));
-    assert!(matches!(scene.world.asked()[..], [ToSequencer { ask: SequencerRequest::KeepAlive(7), .. }]));
+    assert!(matches!(scene.world.requested()[..], [ToSequencer { request: SequencerRequest::KeepAlive(7), .. }]));
     scene.call(second, RANGE, 1);
-    assert_eq!(scene.answered(), before + 1);
+    assert_eq!(scene.completed(), before + 1);
 }
 
 #[test]
-fn a_list_is_paced_until_the_modest_client_is_silent_or_the_machine_has_room() {
+fn a_list_is_paced_until_the_modest_client_is_silent_or_the_machine_has_capacity() {
     for (is_silent, milliseconds) in [(true, MODEST_MILLISECONDS), (false, CROWDED_MILLISECONDS)] {
         let mut scene = Scene::paced();
         scene.run_for(40);
@@ -151,8 +151,8 @@ fn a_list_is_paced_until_the_modest_client_is_silent_or_the_machine_has_room() {
             let head = headers(stream, false, &request::fields(RANGE, "localhost"));
             scene.world.send(scene.greedy, &[head, data(stream, true, &framed(range))].concat());
         }
-        let (before, began) = (scene.answered(), scene.world.now);
-        while scene.answered() < before + 2 {
+        let (before, began) = (scene.completed(), scene.world.now);
+        while scene.completed() < before + 2 {
             if is_silent {
                 scene.tick(false);
             } else {

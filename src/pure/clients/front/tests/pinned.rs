@@ -64,7 +64,7 @@ impl Scene {
     }
 
     fn set_spare_memory(&mut self, bytes: usize) {
-        (self.world.view.spare_memory, self.world.view.room_for_requests) = (bytes as u64, bytes / 4);
+        (self.world.view.spare_memory, self.world.view.request_budget) = (bytes as u64, bytes / 4);
     }
 
     fn pinned(&self) -> u64 {

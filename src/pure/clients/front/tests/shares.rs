@@ -37,7 +37,7 @@ impl World {
     }
 
     /// Runs enough turns for all requests that may go, and returns those for the sequencer.
-    pub(super) fn asked(&mut self) -> Vec<ToSequencer> {
+    pub(super) fn requested(&mut self) -> Vec<ToSequencer> {
         (0..100).for_each(|_| self.settle());
         std::iter::from_fn(|| self.front.poll_request()).collect()
     }
@@ -52,7 +52,7 @@ impl World {
     /// Lets these connections write once, so that their clients count as active.
     fn introduce(&mut self, connections: &[Key]) {
         connections.iter().for_each(|connection| self.send(*connection, &calls(PUT, b"k", 1, 1)));
-        let puts = self.asked();
+        let puts = self.requested();
         self.apply(puts);
         self.report();
     }
@@ -69,15 +69,15 @@ fn a_client_that_is_alone_gets_most_credits_and_leaves_some_for_another() {
         let greedy = world.connect_from("greedy");
         world.send(greedy, &calls(PUT, b"k", 1, 1_000));
     }
-    assert_eq!(world.asked().len(), PROPOSALS_OUTSTANDING_MAX / 8 * 7);
+    assert_eq!(world.requested().len(), PROPOSALS_OUTSTANDING_MAX / 8 * 7);
     assert!(!world.front.has_bulk(), "the loop sleeps while the client waits");
     let modest = world.connect_from("modest");
     world.send(modest, &calls(PUT, b"k", 1, 3));
-    assert_eq!(world.asked().len(), 3);
+    assert_eq!(world.requested().len(), 3);
 }
 
 #[test]
-fn a_flood_of_keepalives_leaves_room_for_another_client() {
+fn a_flood_of_keepalives_leaves_space_for_another_client() {
     let keepalives = open_stream(1, "/etcdserverpb.Lease/LeaseKeepAlive", &[&b"\x08\x07"[..]; 100]);
     let most = PROPOSALS_OUTSTANDING_MAX / 16 * 15;
     let mut world = World::new(usize::MAX);
@@ -85,15 +85,15 @@ fn a_flood_of_keepalives_leaves_room_for_another_client() {
         let greedy = world.connect_from("greedy");
         world.send(greedy, &keepalives);
     }
-    let asked = world.asked();
-    assert_eq!(asked.len(), most);
-    for ToSequencer { ticket, .. } in asked {
+    let requested = world.requested();
+    assert_eq!(requested.len(), most);
+    for ToSequencer { ticket, .. } in requested {
         world.front.handle_reply(FromSequencer::new(ticket, Reply::Renewed(5)), &world.view);
     }
-    assert!((1..=most).contains(&world.asked().len()), "the next ones follow");
+    assert!((1..=most).contains(&world.requested().len()), "the next ones follow");
     let modest = world.connect_from("modest");
     world.send(modest, &calls(PUT, b"k", 1, 3));
-    assert_eq!(world.asked().len(), 3);
+    assert_eq!(world.requested().len(), 3);
 }
 
 #[test]
@@ -109,15 +109,15 @@ fn a_writer_has_a_window_only_while_others_write() {
             [world.connect_from("greedy"), world.connect_from("greedy"), world.connect_from(other)];
         world.introduce(&connections);
         connections[..2].iter().for_each(|greedy| world.send(*greedy, &calls(PUT, b"k", 3, 150)));
-        let puts = world.asked();
+        let puts = world.requested();
         assert_eq!(puts.len(), expected, "{other} {on_other_member}");
         world.apply(puts);
-        assert_eq!(world.asked().len(), expected.min(300 - expected));
+        assert_eq!(world.requested().len(), expected.min(300 - expected));
     }
 }
 
 #[test]
-fn a_client_whose_writes_are_expensive_to_apply_has_few_under_way_and_is_charged_for_them() {
+fn a_client_whose_writes_are_expensive_to_apply_has_few_in_flight_and_is_charged_for_them() {
     const AVERAGE: usize = SHARED_APPLY_UNITS_MAX / 2;
     for (other, expected) in [("greedy", APPLY_UNITS_MAX / AVERAGE), ("modest", 2)] {
         let mut world = World::new(usize::MAX);
@@ -126,14 +126,14 @@ fn a_client_whose_writes_are_expensive_to_apply_has_few_under_way_and_is_charged
         world.send(greedy, &calls(PUT, b"k", 3, 1));
         let reply = Reply::Applied(Outcome::Put { revision: 9, previous: None });
         let reply =
-            FromSequencer { units: 2 * AVERAGE as u32, ..FromSequencer::new(world.asked()[0].ticket, reply) };
+            FromSequencer { units: 2 * AVERAGE as u32, ..FromSequencer::new(world.requested()[0].ticket, reply) };
         world.front.handle_reply(reply, &world.view);
         world.report();
         let report = world.front.context.config.board.report(Window::Now, 9, world.now);
         let greedy_row = report.clients.iter().find(|row| *row.name == *b"greedy").expect("it has written");
         assert!(greedy_row.nanoseconds > 1_000_000, "it has caused most of the millisecond");
         world.send(greedy, &calls(PUT, b"k", 5, 100));
-        assert_eq!(world.asked().len(), expected);
+        assert_eq!(world.requested().len(), expected);
     }
 }
 
@@ -148,7 +148,7 @@ fn the_work_of_applying_a_delete_or_a_transaction_counts_for_its_prefix() {
         world.send(client, &calls(RANGE, b"/r/1", 1, 20));
         world.send(client, &call(41, path, message));
         let reply = FromSequencer::new(
-            world.asked()[0].ticket,
+            world.requested()[0].ticket,
             Reply::Applied(Outcome::Put { revision: 9, previous: None }),
         );
         world.front.handle_reply(FromSequencer { units: 100_000, ..reply }, &world.view);
@@ -162,7 +162,7 @@ fn the_work_of_applying_a_delete_or_a_transaction_counts_for_its_prefix() {
 }
 
 #[test]
-fn a_connection_asks_for_one_list_about_leases_at_a_time_and_its_client_is_charged_for_it() {
+fn a_connection_requests_one_list_about_leases_at_a_time_and_its_client_is_charged_for_it() {
     let left = LeaseLeft { keys: vec![Bytes::new(); 5_000], ..LeaseLeft::default() };
     for (method, message, reply) in [
         ("LeaseLeases", &b""[..], Reply::Leases(vec![1; 5_000])),
@@ -174,9 +174,9 @@ fn a_connection_asks_for_one_list_about_leases_at_a_time_and_its_client_is_charg
         for stream in [1, 3, 5] {
             world.send(lister, &call(stream, &format!("/etcdserverpb.Lease/{method}"), message));
         }
-        let [ToSequencer { ticket, .. }] = world.asked()[..] else { panic!("{method}: only one is asked") };
+        let [ToSequencer { ticket, .. }] = world.requested()[..] else { panic!("{method}: only one is asked") };
         world.front.handle_reply(FromSequencer::new(ticket, reply), &world.view);
-        assert_eq!(world.asked().len(), 1, "{method}");
+        assert_eq!(world.requested().len(), 1, "{method}");
         world.report();
         let clients = world.front.context.config.board.report(Window::Now, 9, world.now).clients;
         assert!(
@@ -193,15 +193,15 @@ fn keepalives_pass_their_own_clients_writes_and_so_do_deletes_during_an_alarm() 
         ["greedy", "greedy", "greedy", "modest"].map(|address| world.connect_from(address));
     world.introduce(&[greedy, modest]);
     world.send(greedy, &calls(PUT, b"k", 3, 200));
-    assert_eq!(world.asked().len(), WINDOW_PROPOSALS_MIN);
+    assert_eq!(world.requested().len(), WINDOW_PROPOSALS_MIN);
     world.send(second, &open_stream(1, "/etcdserverpb.Lease/LeaseKeepAlive", &[b"\x08\x07"]));
-    assert!(matches!(world.asked()[..], [ToSequencer { ask: SequencerRequest::KeepAlive(7), .. }]));
+    assert!(matches!(world.requested()[..], [ToSequencer { request: SequencerRequest::KeepAlive(7), .. }]));
     let delete = calls("/etcdserverpb.KV/DeleteRange", b"k", 3, 1);
     world.send(second, &delete);
-    assert_eq!(world.asked().len(), 0);
+    assert_eq!(world.requested().len(), 0);
     world.view.alarms = Alarms::new(vec![AlarmMember { member_id: 2, alarm: alarm::NO_SPACE }]);
     world.send(third, &delete);
-    assert_eq!(world.asked().len(), 1);
+    assert_eq!(world.requested().len(), 1);
 }
 
 #[test]
@@ -218,12 +218,12 @@ fn all_connections_of_a_client_share_its_part_of_a_turn() {
     assert!((1..=u64::from(TURN_UNITS / limits::slice::EVENT_UNITS)).contains(&before), "{before}");
     world.front.handle_bytes(modest, &calls(RANGE, b"small", 3, 1), &world.view, world.now);
     assert_eq!(world.handled(Rpc::Range, Code::Ok), before + 1);
-    world.asked();
+    world.requested();
     assert_eq!(world.handled(Rpc::Range, Code::Ok), 801, "the others follow in later turns");
 }
 
 #[test]
-fn short_answers_leave_in_turns_by_client() {
+fn short_responses_leave_in_turns_by_client() {
     let mut world = World::new(usize::MAX);
     let connections = ["greedy", "greedy", "greedy", "modest"].map(|address| world.connect_from(address));
     for connection in connections {
@@ -264,7 +264,7 @@ fn long_reads_take_turns_by_client_and_are_not_starved_by_requests() {
 }
 
 #[test]
-fn limits_refuse_what_is_over_them_and_spare_keepalives_and_other_clients() {
+fn limits_reject_what_is_over_them_and_spare_keepalives_and_other_clients() {
     let mut world = World::new(usize::MAX);
     world.view.settings.client_limits.requests_per_second = Some(4);
     let [first, second, other] = ["greedy", "greedy", "other"].map(|address| world.connect_from(address));
@@ -273,7 +273,7 @@ fn limits_refuse_what_is_over_them_and_spare_keepalives_and_other_clients() {
         .for_each(|connection| world.send(connection, &calls(RANGE, b"small", 1, 3)));
     assert_eq!([Code::Ok, Code::ResourceExhausted].map(|code| world.handled(Rpc::Range, code)), [7, 2]);
     world.send(first, &open_stream(7, "/etcdserverpb.Lease/LeaseKeepAlive", &[b"\x08\x07"]));
-    assert_eq!(world.asked().len(), 1);
+    assert_eq!(world.requested().len(), 1);
 
     world.view.settings.client_limits =
         etchd_state::usage::ClientLimits { requests_per_second: None, watches: Some(3), bytes: None };
@@ -288,7 +288,7 @@ fn limits_refuse_what_is_over_them_and_spare_keepalives_and_other_clients() {
 }
 
 #[test]
-fn a_client_that_reads_nothing_is_refused_once_its_answers_are_over_its_limit() {
+fn a_client_that_reads_nothing_is_rejected_once_its_responses_are_over_its_limit() {
     let mut world = World::new(usize::MAX);
     let [greedy, second, other] = ["greedy", "greedy", "other"].map(|address| world.connect_from(address));
     let mut store = Store::new(1);
@@ -335,7 +335,7 @@ fn a_line_of_the_access_log_has_the_time_of_each_stage() {
     let at = |milliseconds| begun + Duration::from_millis(milliseconds);
     let stages = Some(Box::new(Stages { write_began: at(1), durable: at(3), committed: at(6) }));
     let (ticket, reply) =
-        (world.asked()[0].ticket, Reply::Applied(Outcome::Put { revision: 9, previous: None }));
+        (world.requested()[0].ticket, Reply::Applied(Outcome::Put { revision: 9, previous: None }));
     world.front.set_time(at(10));
     world.front.handle_reply(FromSequencer { ticket, reply, stages, units: 0 }, &world.view);
     assert_eq!(world.front.take_records(at(10)).lines, [], "the answer has not left yet");
@@ -377,7 +377,7 @@ fn a_keepalive_overtakes_the_waiting_writes_of_its_connection() {
     let client = world.connect_from("client");
     world.send(client, &open_stream(1, "/etcdserverpb.Lease/LeaseKeepAlive", &[]));
     world.send(client, &calls(PUT, b"k", 3, 100));
-    assert!(world.asked().len() < 100);
+    assert!(world.requested().len() < 100);
     world.send(client, &data(1, false, &framed(&[8, 5])));
-    assert!(matches!(world.asked()[..], [ToSequencer { ask: SequencerRequest::KeepAlive(5), .. }]));
+    assert!(matches!(world.requested()[..], [ToSequencer { request: SequencerRequest::KeepAlive(5), .. }]));
 }

@@ -2,7 +2,7 @@
 
 use super::shares::{PUT, RANGE};
 use super::*;
-use etchd_sequencer::node::Refusal;
+use etchd_sequencer::node::Rejection;
 
 fn world() -> (World, Key) {
     let mut world = World::new(usize::MAX);
@@ -21,7 +21,7 @@ impl World {
         reply: Reply,
     ) -> Option<SlowRequests> {
         self.send(client, request);
-        let ticket = self.asked()[0].ticket;
+        let ticket = self.requested()[0].ticket;
         self.now = self.now + Duration::from_millis(milliseconds);
         self.front.set_time(self.now);
         self.front.handle_reply(FromSequencer { ticket, reply, stages: None, units: 0 }, &self.view);
@@ -56,7 +56,7 @@ fn failed_requests_are_reported_with_their_keys() {
     world.view.local_read_ok = false;
     for (stream, path, key) in [(1, PUT, b"/a/put"), (3, RANGE, b"/a/get")] {
         let request = request(stream, path, [key, b""], 0);
-        let slow = world.delay(client, &request, 7_000, Reply::Refused(Refusal::TimedOut)).expect(path);
+        let slow = world.delay(client, &request, 7_000, Reply::Rejected(Rejection::TimedOut)).expect(path);
         assert_eq!((slow.key.as_deref(), slow.response_bytes), (Some(&key[..]), 0));
     }
 }

@@ -18,7 +18,7 @@ fn world() -> World {
     world
 }
 
-fn ask(stream: u32) -> Vec<u8> {
+fn send_request(stream: u32) -> Vec<u8> {
     let fields = request::fields("/etcdserverpb.Maintenance/Snapshot", "localhost");
     [headers(stream, false, &fields), data(stream, true, &framed(b""))].concat()
 }
@@ -50,7 +50,7 @@ fn parts(world: &World, key: Key) -> Vec<(Vec<u8>, u64)> {
 fn a_snapshot_waits_for_its_client_and_pins_its_revision() {
     let mut world = world();
     let key = world.connect();
-    world.send(key, &ask(1));
+    world.send(key, &send_request(1));
     let first = parts(&world, key);
     assert!(first.len() == 1 && first[0].1 > 3 << 20, "a window's worth was sent");
     assert_eq!(world.front.oldest_pinned(), Some(5), "while it waits, its history is kept");
@@ -75,8 +75,8 @@ fn a_snapshot_waits_for_its_client_and_pins_its_revision() {
 fn a_snapshot_that_is_given_up_holds_nothing_back() {
     let mut world = world();
     let (key, other) = (world.connect(), world.connect());
-    world.send(key, &ask(1));
-    world.send(other, &ask(1));
+    world.send(key, &send_request(1));
+    world.send(other, &send_request(1));
     world.send(key, &raw(kind::RST_STREAM, 0, 1, &8_u32.to_be_bytes()));
     assert_eq!(world.front.oldest_pinned(), Some(5));
     assert!(world.front.handle_closed(other, true, &world.view, world.now));
@@ -90,7 +90,7 @@ fn snapshots_of_one_connection_have_turns() {
     let mut world = world();
     let key = world.connect();
     for stream in 0..40 {
-        world.send(key, &ask(1 + 2 * stream));
+        world.send(key, &send_request(1 + 2 * stream));
     }
     let begun =
         world.front.context.calls.iter().filter(|(_, call)| matches!(call.state, State::Snapshot(_))).count();

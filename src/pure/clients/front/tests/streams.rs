@@ -103,7 +103,7 @@ impl Fixture {
     /// Sends a keepalive for lease 7. True if the stream is still open.
     fn renews(&mut self) -> bool {
         self.send(b"\x08\x07");
-        self.world.answer_requests();
+        self.world.respond_to_requests();
         !self.has_ended()
     }
 }

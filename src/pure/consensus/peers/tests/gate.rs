@@ -7,7 +7,7 @@ use etchd_stdx::limits::peers::ACCEPTED_MAX;
 const SECOND: Duration = Duration::from_secs(1);
 
 /// Returns the response of a member that knows one other member.
-fn answer(request: &[u8]) -> String {
+fn response_of(request: &[u8]) -> String {
     let now = Monotonic(1);
     let mut peers = Peers::new(config(0));
     peers.set_members(now, &[contact(1)], &[id(2)]);
@@ -20,9 +20,9 @@ fn answer(request: &[u8]) -> String {
                 written.extend(pieces.concat());
                 peers.handle_written(now, connection);
             }
-            Effect::Asked { request, question } => {
-                let text = format!("{question:?}");
-                peers.answer(now, request, &Answer::Failed { status: 408, text });
+            Effect::Requested { request, query } => {
+                let text = format!("{query:?}");
+                peers.respond(now, request, &PeerResponse::Failed { status: 408, text });
             }
             _ => {}
         }
@@ -30,8 +30,8 @@ fn answer(request: &[u8]) -> String {
     String::from_utf8(written).expect("text")
 }
 
-fn status_and_body(answer: &str) -> (&str, &str) {
-    let (head, body) = answer.split_once("\r\n\r\n").expect("a head");
+fn status_and_body(response: &str) -> (&str, &str) {
+    let (head, body) = response.split_once("\r\n\r\n").expect("a head");
     (&head["HTTP/1.1 ".len()..][..3], body)
 }
 
@@ -77,16 +77,16 @@ fn requests_are_checked_in_etcds_order() {
         ("GET /downgrade/enabled", "", "408", "IsDowngradeEnabled\n"),
     ] {
         let request = format!("{line} HTTP/1.1\r\nHost: m0\r\n{fields}\r\n");
-        let answer = answer(request.as_bytes());
-        assert_eq!(status_and_body(&answer), (status, body), "{line} {fields}");
-        assert_eq!(answer.contains("Allow: "), status == "405" && !line.contains("/leases"), "{line}");
+        let response = response_of(request.as_bytes());
+        assert_eq!(status_and_body(&response), (status, body), "{line} {fields}");
+        assert_eq!(response.contains("Allow: "), status == "405" && !line.contains("/leases"), "{line}");
         let is_stream = line.contains("/stream/") && status != "405";
-        assert_eq!(answer.contains("X-Server-Version: 3.7.0\r\n"), is_stream, "{line}");
+        assert_eq!(response.contains("X-Server-Version: 3.7.0\r\n"), is_stream, "{line}");
     }
 }
 
 #[test]
-fn a_stream_begins_with_an_endless_answer() {
+fn a_stream_begins_with_an_endless_response() {
     let request =
         format!("GET /raft/stream/message/a1 HTTP/1.1\r\nHost: m0\r\nX-Raft-To: a0\r\n{MEMBER}\r\n");
     let expected = format!(
@@ -94,7 +94,7 @@ fn a_stream_begins_with_an_endless_answer() {
          X-Etchd-Release: {}\r\nTransfer-Encoding: chunked\r\n\r\n",
         env!("CARGO_PKG_VERSION")
     );
-    assert_eq!(answer(request.as_bytes()), expected);
+    assert_eq!(response_of(request.as_bytes()), expected);
 }
 
 /// A member may notice the loss of a stream before this one does.
@@ -103,7 +103,7 @@ fn a_newer_stream_replaces_the_older() {
     let now = Monotonic(1);
     let mut peers = Peers::new(config(0));
     peers.set_members(now, &[contact(1)], &[]);
-    let mut ask = |kind: &str| {
+    let mut request = |kind: &str| {
         let connection = peers.handle_accepted(now);
         let line = format!("GET /raft/stream/{kind}/a1 HTTP/1.1\r\nHost: m0\r\nX-Raft-To: a0\r\n");
         peers.handle_bytes(now, connection, format!("{line}{MEMBER}\r\n").as_bytes());
@@ -111,14 +111,14 @@ fn a_newer_stream_replaces_the_older() {
         let closed: Vec<Effect> = effects.filter(|effect| matches!(effect, Effect::Close(_))).collect();
         (connection, closed)
     };
-    let (older, nothing) = ask("msgapp");
+    let (older, nothing) = request("msgapp");
     assert_eq!(nothing, []);
-    assert_eq!(ask("message").1, [], "another kind");
-    assert_eq!(ask("msgapp").1, [Effect::Close(older)]);
+    assert_eq!(request("message").1, [], "another kind");
+    assert_eq!(request("msgapp").1, [Effect::Close(older)]);
 }
 
 #[test]
-fn posted_messages_are_answered_when_raft_has_them() {
+fn posted_messages_get_responses_when_raft_has_them() {
     for (body, status, text) in [
         // The cases are: a message to this member, a kind that never travels, a message to another member,
         // one from a removed member, and invalid bytes.
@@ -130,17 +130,17 @@ fn posted_messages_are_answered_when_raft_has_them() {
     ] {
         let length = body.len();
         let head = format!("POST /raft HTTP/1.1\r\nHost: m0\r\n{MEMBER}Content-Length: {length}\r\n\r\n");
-        let answer = answer(&[head.as_bytes(), body].concat());
-        assert_eq!(status_and_body(&answer), (status, text), "{body:?}");
-        assert_eq!(answer.contains("Connection: close"), status == "500");
+        let response = response_of(&[head.as_bytes(), body].concat());
+        assert_eq!(status_and_body(&response), (status, text), "{body:?}");
+        assert_eq!(response.contains("Connection: close"), status == "500");
     }
 }
 
 /// Every question is understood as it was asked, and its answer has etcd's bytes.
 #[test]
-fn questions_are_understood() {
+fn queries_are_understood() {
     let lease = 0x7fff;
-    for (question, status, body) in [
+    for (query, status, body) in [
         (PeerQuery::Clock, 200, &b"{\"OK\":true,\"Now\":\"1970-01-01T00:00:00.000600001Z\"}\n"[..]),
         (PeerQuery::Members, 200, b"[{\"id\":160,\"peerURLs\":[\"http://m0:2380\"]}]\n"),
         (
@@ -167,32 +167,32 @@ fn questions_are_understood() {
         ),
     ] {
         let mut network = Network::new(2, 1);
-        let asked = network.members[1].ask(network.now, id(0), question.clone());
+        let requested = network.members[1].send_request(network.now, id(0), query.clone());
         network.run(SECOND);
-        let cluster = question.concerns_cluster().then_some(0xc1);
+        let cluster = query.concerns_cluster().then_some(0xc1);
         let reply = Ok(Reply { status, cluster, body: Bytes::copy_from_slice(body) });
-        let answered = Effect::Answered { question: asked, reply };
-        assert!(network.was_told(1, &answered), "{question:?}: {:?}", network.told[1]);
+        let responded = Effect::Responded { query: requested, reply };
+        assert!(network.was_reported(1, &responded), "{query:?}: {:?}", network.reported[1]);
     }
 }
 
 #[test]
-fn a_question_to_nobody_fails() {
+fn a_query_to_nobody_fails() {
     let mut network = Network::new(2, 1);
     network.stop(0);
-    let refused = network.members[1].ask(network.now, id(0), PeerQuery::Members);
+    let rejected = network.members[1].send_request(network.now, id(0), PeerQuery::Members);
     network.run(SECOND);
-    assert!(network.was_told(1, &Effect::Answered { question: refused, reply: Err(CallFailed::Refused) }));
+    assert!(network.was_reported(1, &Effect::Responded { query: rejected, reply: Err(CallFailed::Rejected) }));
     network.start(0, &[]);
     network.cut = [(0, 1)].into();
-    let lost = network.members[1].ask(network.now, id(0), PeerQuery::Members);
+    let lost = network.members[1].send_request(network.now, id(0), PeerQuery::Members);
     network.run(10 * SECOND);
-    assert!(network.was_told(1, &Effect::Answered { question: lost, reply: Err(CallFailed::Lost) }));
+    assert!(network.was_reported(1, &Effect::Responded { query: lost, reply: Err(CallFailed::Lost) }));
 }
 
 /// Clients that connect and send nothing do not block others for long.
 #[test]
-fn idle_connections_make_room() {
+fn idle_connections_make_space() {
     let mut peers = Peers::new(config(0));
     let first = peers.handle_accepted(Monotonic(1));
     peers.handle_bytes(Monotonic(1), first, b"POST /raft HTTP/1.1\r\nHost: m0\r\n");
@@ -222,13 +222,13 @@ fn members_are_listed_as_etcd_does() {
         is_learner: false,
     };
     let learner = Member { id: 5, peer_urls: urls("http://a:1"), is_learner: true, ..Member::default() };
-    let listed = Answer::Members(vec![started, learner]).to_response("3.7.0").body;
+    let listed = PeerResponse::Members(vec![started, learner]).to_response("3.7.0").body;
     let expected = "[{\"id\":5,\"peerURLs\":[\"http://a:1\"],\"isLearner\":true},\
                     {\"id\":7,\"peerURLs\":[\"http://b:1\"],\"name\":\"m\\\"7\",\"clientURLs\":[\"http://b:2\"]}]\n";
     assert_eq!(String::from_utf8(listed).expect("JSON"), expected);
     assert!(
         String::from_utf8_lossy(
-            &Answer::Clock(Duration::from_millis(1_795_231_690_120)).to_response("").body
+            &PeerResponse::Clock(Duration::from_millis(1_795_231_690_120)).to_response("").body
         )
         .contains("\"2026-11-21T03:28:10.12Z\"")
     );

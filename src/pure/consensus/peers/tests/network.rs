@@ -14,7 +14,7 @@ use etchd_store::mvcc::HistoryHash;
 #[derive(Debug)]
 enum Event {
     Connected,
-    Refused,
+    Rejected,
     Bytes(Bytes),
     Written,
     Closed,
@@ -27,7 +27,7 @@ pub(crate) struct Network {
     pub now: Monotonic,
     pub members: Vec<Peers>,
     /// The effects of each member, except for those that concern connections.
-    pub told: Vec<Vec<(Monotonic, Effect)>>,
+    pub reported: Vec<Vec<(Monotonic, Effect)>>,
     /// The limits on unacknowledged bytes that connections were given.
     pub limits: Vec<Duration>,
     /// Members whose process does not run.
@@ -41,7 +41,7 @@ pub(crate) struct Network {
     /// If true, the receiver of a snapshot writes to disk only when the test calls [`Network::keep`].
     pub is_disk_stuck: bool,
     /// If true, questions are among the effects in `told`, and the test answers them.
-    pub holds_answers: bool,
+    pub holds_responses: bool,
     /// By how much the clocks of all other members are ahead of the first one's.
     pub others_ahead: Duration,
     /// Bytes that wait to be written to disk.
@@ -91,14 +91,14 @@ impl Network {
         let mut network = Network {
             now: Monotonic(1),
             members: (0..members).map(|member| Peers::new(config(member))).collect(),
-            told: vec![Vec::new(); members],
+            reported: vec![Vec::new(); members],
             limits: Vec::new(),
             stopped: BTreeSet::new(),
             cut: BTreeSet::new(),
             rejected: BTreeSet::new(),
             resets: 0,
             is_disk_stuck: false,
-            holds_answers: false,
+            holds_responses: false,
             others_ahead: Duration::ZERO,
             unkept: Vec::new(),
             snapshots: Vec::new(),
@@ -164,15 +164,15 @@ impl Network {
 
     /// Returns the messages that a member received.
     pub(crate) fn delivered(&self, member: usize) -> Vec<Message> {
-        let delivered = self.told[member].iter().filter_map(|(_, effect)| match effect {
+        let delivered = self.reported[member].iter().filter_map(|(_, effect)| match effect {
             Effect::Deliver(message) => Some(message.clone()),
             _ => None,
         });
         delivered.collect()
     }
 
-    pub(crate) fn was_told(&self, member: usize, effect: &Effect) -> bool {
-        self.told[member].iter().any(|(_, told)| told == effect)
+    pub(crate) fn was_reported(&self, member: usize, effect: &Effect) -> bool {
+        self.reported[member].iter().any(|(_, reported)| reported == effect)
     }
 
     fn carry_out(&mut self, member: usize) {
@@ -189,8 +189,8 @@ impl Network {
                     let waiting = self.paused.remove(&(member, connection)).expect("it was paused");
                     waiting.iter().for_each(|(from, bytes)| self.write(*from, bytes));
                 }
-                Effect::Asked { request, question } if !self.holds_answers => {
-                    self.answer(member, request, &question);
+                Effect::Requested { request, query } if !self.holds_responses => {
+                    self.respond(member, request, &query);
                 }
                 Effect::Probed(probe) => {
                     let own = self.clock(member);
@@ -208,9 +208,9 @@ impl Network {
                     }
                 }
                 Effect::Snapshot(SnapshotEvent::Ends(connection)) => {
-                    self.members[member].answer_snapshot(self.now, connection, Ok(()));
+                    self.members[member].respond_to_snapshot(self.now, connection, Ok(()));
                 }
-                told => self.told[member].push((self.now, told)),
+                reported => self.reported[member].push((self.now, reported)),
             }
         }
     }
@@ -222,28 +222,28 @@ impl Network {
         }
     }
 
-    pub(crate) fn answer(&mut self, member: usize, request: PeerRequest, question: &PeerQuery) {
-        let answer = self.reply(member, question);
-        self.members[member].answer(self.now, request, &answer);
+    pub(crate) fn respond(&mut self, member: usize, request: PeerRequest, query: &PeerQuery) {
+        let response = self.reply(member, query);
+        self.members[member].respond(self.now, request, &response);
     }
 
     fn clock(&self, member: usize) -> Duration {
         Duration::from_nanos(self.now.0) + if member == 0 { Duration::ZERO } else { self.others_ahead }
     }
 
-    fn reply(&self, member: usize, question: &PeerQuery) -> Answer {
+    fn reply(&self, member: usize, query: &PeerQuery) -> PeerResponse {
         let listed = Member { id: id(member).0, peer_urls: vec![url(member)], ..Member::default() };
-        match question {
-            PeerQuery::Clock => Answer::Clock(self.clock(member)),
-            PeerQuery::Members | PeerQuery::Promote { .. } => Answer::Members(vec![listed]),
-            PeerQuery::Versions => Answer::ClusterVersion(None),
-            PeerQuery::IsDowngradeEnabled => Answer::IsDowngradeEnabled(false),
-            PeerQuery::HashKv { revision } => Answer::HashKv {
+        match query {
+            PeerQuery::Clock => PeerResponse::Clock(self.clock(member)),
+            PeerQuery::Members | PeerQuery::Promote { .. } => PeerResponse::Members(vec![listed]),
+            PeerQuery::Versions => PeerResponse::ClusterVersion(None),
+            PeerQuery::IsDowngradeEnabled => PeerResponse::IsDowngradeEnabled(false),
+            PeerQuery::HashKv { revision } => PeerResponse::HashKv {
                 present: 9,
                 hash: HistoryHash { revision: *revision, compact_revision: -1, hash: 7 },
             },
-            PeerQuery::RenewLease(lease) => Answer::LeaseRenewed { lease: *lease, ttl_seconds: 60 },
-            PeerQuery::LeaseTimeToLive { lease, with_keys } => Answer::LeaseTimeToLive {
+            PeerQuery::RenewLease(lease) => PeerResponse::LeaseRenewed { lease: *lease, ttl_seconds: 60 },
+            PeerQuery::LeaseTimeToLive { lease, with_keys } => PeerResponse::LeaseTimeToLive {
                 lease: *lease,
                 ttl_seconds: 5,
                 granted_ttl_seconds: 60,
@@ -260,7 +260,7 @@ impl Network {
     fn connect(&mut self, from: End, url: &str) {
         let to = (0..self.members.len()).find(|member| url == self::url(*member));
         match to.filter(|to| !self.stopped.contains(to) && !self.rejected.contains(&(from.0, *to))) {
-            None => self.schedule(LATENCY, from, Event::Refused),
+            None => self.schedule(LATENCY, from, Event::Rejected),
             Some(to) if self.cut.contains(&(from.0, to)) || self.cut.contains(&(to, from.0)) => {}
             Some(to) => {
                 let accepted = (to, self.members[to].handle_accepted(self.now));
@@ -308,7 +308,7 @@ impl Network {
         let peers = &mut self.members[member];
         match event {
             Event::Connected => peers.handle_connected(now, connection),
-            Event::Refused => peers.handle_dial_failed(now, connection, DialFailed::Refused),
+            Event::Rejected => peers.handle_dial_failed(now, connection, DialFailed::Rejected),
             Event::Bytes(bytes) => peers.handle_bytes(now, connection, &bytes),
             Event::Written => peers.handle_written(now, connection),
             Event::Closed => peers.handle_closed(now, connection),

@@ -382,11 +382,11 @@ impl Cluster {
         let raft = self.raft(to).expect("it was just seen");
         let result = raft.handle_message(message.from, message);
         match result {
-            Err(MessageRefused::Impossible(why)) => {
+            Err(MessageRejected::Impossible(why)) => {
                 self.violation = Some(format!("member {from} sent {to} what can't be: {why}"));
             }
-            Err(MessageRefused::LogLost) if self.set_back.contains(&to) => return self.crash(to, 0, 0),
-            Err(MessageRefused::LogLost) => {
+            Err(MessageRejected::LogLost) if self.set_back.contains(&to) => return self.crash(to, 0, 0),
+            Err(MessageRejected::LogLost) => {
                 self.violation = Some(format!("member {to} lacks what it has acknowledged to {from}"));
             }
             _ => {}
@@ -452,14 +452,14 @@ impl Cluster {
     }
 
     fn read_ready(&mut self, id: u64, context: u64, index: LogIndex) {
-        let Some((begun, answer)) = self.reads.get_mut(&context) else {
+        let Some((begun, response)) = self.reads.get_mut(&context) else {
             self.violation = Some(format!("read {context} of member {id} was never asked"));
             return;
         };
-        if answer.is_some() || index.0 < *begun {
+        if response.is_some() || index.0 < *begun {
             self.violation = Some(format!("read {context} of member {id} at {}, begun at {begun}", index.0));
         }
-        *answer = Some(index.0);
+        *response = Some(index.0);
     }
 
     fn leader_changed(&mut self, id: u64, term: Term, leader: Option<MemberId>) {

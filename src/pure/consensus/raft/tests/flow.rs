@@ -33,7 +33,7 @@ fn appended(raft: &mut Raft) -> Vec<u64> {
     entries.map(|entry| entry.index.0).collect()
 }
 
-fn answer(raft: &mut Raft, from: MemberId, kind: MessageKind, index: u64) {
+fn respond(raft: &mut Raft, from: MemberId, kind: MessageKind, index: u64) {
     raft.handle_message(from, Message { from, index: LogIndex(index), ..from_other(kind, 2) }).unwrap();
 }
 
@@ -47,10 +47,10 @@ fn a_slow_member_is_sent_one_window_and_each_entry_once() {
     let mut raft = leader_with(40);
     assert_eq!(appended(&mut raft), Vec::from_iter(4..4 + WINDOW));
     for _ in 0..50 {
-        answer(&mut raft, OTHER, MessageKind::HeartbeatResponse, 0);
+        respond(&mut raft, OTHER, MessageKind::HeartbeatResponse, 0);
     }
     assert_eq!(appended(&mut raft), [0; 0], "answers to heartbeats make no room");
-    answer(&mut raft, OTHER, MessageKind::AppendResponse, 5);
+    respond(&mut raft, OTHER, MessageKind::AppendResponse, 5);
     assert_eq!(appended(&mut raft), [4 + WINDOW, 5 + WINDOW]);
 }
 
@@ -75,7 +75,7 @@ fn a_member_that_has_got_its_last_part_learns_of_the_commit() {
     poll(&mut raft);
     raft.handle_persisted(on_disk(raft.disk.all().unwrap().0, 2, 4)).unwrap();
     raft.propose([Bytes::from(vec![1; MIB])]).unwrap();
-    answer(&mut raft, THIRD, MessageKind::AppendResponse, 4);
+    respond(&mut raft, THIRD, MessageKind::AppendResponse, 4);
     assert_eq!(sent(&mut raft, OTHER, MessageKind::Append).last().unwrap().commit, LogIndex(4));
 }
 
@@ -84,19 +84,19 @@ fn a_full_window_opens_again_after_a_loss_that_nobody_has_reported() {
     let mut raft = leader_with(40);
     poll(&mut raft);
     raft.handle_tick();
-    let [asked] = &sent(&mut raft, OTHER, MessageKind::Append)[..] else { panic!("it asks once in a tick") };
-    assert_eq!((asked.index.0, asked.entries.len()), (3 + WINDOW, 0));
+    let [requested] = &sent(&mut raft, OTHER, MessageKind::Append)[..] else { panic!("it asks once in a tick") };
+    assert_eq!((requested.index.0, requested.entries.len()), (3 + WINDOW, 0));
     let rejection = Message {
         reject: true,
-        index: asked.index,
+        index: requested.index,
         reject_hint: LogIndex(3),
         ..from_other(MessageKind::AppendResponse, 2)
     };
     raft.handle_message(OTHER, rejection).unwrap();
-    answer(&mut raft, OTHER, MessageKind::HeartbeatResponse, 0);
+    respond(&mut raft, OTHER, MessageKind::HeartbeatResponse, 0);
     let probes = sent(&mut raft, OTHER, MessageKind::Append);
     assert!(!probes.is_empty() && probes.iter().all(|probe| probe.index.0 == 3 && probe.entries.is_empty()));
-    answer(&mut raft, OTHER, MessageKind::AppendResponse, 3);
+    respond(&mut raft, OTHER, MessageKind::AppendResponse, 3);
     assert_eq!(appended(&mut raft), Vec::from_iter(4..4 + WINDOW));
 }
 
@@ -104,15 +104,15 @@ fn a_full_window_opens_again_after_a_loss_that_nobody_has_reported() {
 fn a_member_that_catches_up_needs_no_snapshot_after_a_burst_of_large_entries() {
     let last = 3 + 2 * (LOG_BYTES_MAX / MIB) as u64;
     let mut raft = leader_with(last as usize - 3);
-    answer(&mut raft, THIRD, MessageKind::AppendResponse, 3);
+    respond(&mut raft, THIRD, MessageKind::AppendResponse, 3);
     poll(&mut raft);
     raft.handle_persisted(on_disk(3, 2, last)).unwrap();
-    answer(&mut raft, OTHER, MessageKind::AppendResponse, last);
+    respond(&mut raft, OTHER, MessageKind::AppendResponse, last);
     poll(&mut raft);
     raft.handle_applied(LogIndex(last));
-    answer(&mut raft, THIRD, MessageKind::AppendResponse, 4);
+    respond(&mut raft, THIRD, MessageKind::AppendResponse, 4);
     assert_eq!(sent(&mut raft, THIRD, MessageKind::Append).len(), 1);
-    answer(&mut raft, THIRD, MessageKind::AppendResponse, last);
+    respond(&mut raft, THIRD, MessageKind::AppendResponse, last);
     poll(&mut raft);
     assert!(
         raft.engine.raft_log.store.bytes() < LOG_BYTES_MAX,
@@ -121,8 +121,8 @@ fn a_member_that_catches_up_needs_no_snapshot_after_a_burst_of_large_entries() {
 }
 
 #[test]
-fn a_member_that_was_away_gets_entries_as_far_as_there_is_room_for_them() {
-    for (missed, room, catch_up_entries, expected) in [
+fn a_member_that_was_away_gets_entries_as_far_as_there_is_space_for_them() {
+    for (missed, space, catch_up_entries, expected) in [
         (50, 100 * MIB, 5_000, MessageKind::Append),
         (50, 40 * MIB, 5_000, MessageKind::Snapshot),
         (50, 100 * MIB, 40, MessageKind::Snapshot),
@@ -131,51 +131,51 @@ fn a_member_that_was_away_gets_entries_as_far_as_there_is_room_for_them() {
     ] {
         let (mut raft, last) = (leader_with(missed), missed as u64 + 3);
         raft.config.catch_up_entries = catch_up_entries;
-        raft.set_catch_up_room(room);
+        raft.set_catch_up_budget(space);
         poll(&mut raft);
         raft.handle_persisted(on_disk(3, 2, last)).unwrap();
-        answer(&mut raft, OTHER, MessageKind::AppendResponse, last);
+        respond(&mut raft, OTHER, MessageKind::AppendResponse, last);
         poll(&mut raft);
         raft.handle_applied(LogIndex(last));
-        answer(&mut raft, THIRD, MessageKind::HeartbeatResponse, 0);
-        assert_eq!(sent(&mut raft, THIRD, expected).len(), 1, "{room} bytes, {catch_up_entries} entries");
+        respond(&mut raft, THIRD, MessageKind::HeartbeatResponse, 0);
+        assert_eq!(sent(&mut raft, THIRD, expected).len(), 1, "{space} bytes, {catch_up_entries} entries");
     }
 }
 
 #[test]
-fn a_long_snapshot_is_followed_by_entries_as_far_as_there_is_room_for_them() {
-    for (room, expected) in [(2 * LOG_BYTES_MAX, MessageKind::Append), (100 * MIB, MessageKind::Snapshot)] {
+fn a_long_snapshot_is_followed_by_entries_as_far_as_there_is_space_for_them() {
+    for (space, expected) in [(2 * LOG_BYTES_MAX, MessageKind::Append), (100 * MIB, MessageKind::Snapshot)] {
         let last = 3 + 2 * (LOG_BYTES_MAX / MIB) as u64;
         let mut raft = leader_with(last as usize - 3);
         raft.config.catch_up_entries = 50;
-        raft.set_catch_up_room(room);
+        raft.set_catch_up_budget(space);
         raft.handle_message(THIRD, rejection_of_whole_log()).unwrap();
         assert_eq!(sent(&mut raft, THIRD, MessageKind::Snapshot).len(), 1);
         raft.handle_persisted(on_disk(3, 2, last)).unwrap();
-        answer(&mut raft, OTHER, MessageKind::AppendResponse, last);
+        respond(&mut raft, OTHER, MessageKind::AppendResponse, last);
         poll(&mut raft);
         raft.handle_applied(LogIndex(last));
         poll(&mut raft);
         raft.handle_snapshot_sent(THIRD, true);
-        answer(&mut raft, THIRD, MessageKind::HeartbeatResponse, 0);
-        assert_eq!(sent(&mut raft, THIRD, expected).len(), 1, "{room} bytes");
+        respond(&mut raft, THIRD, MessageKind::HeartbeatResponse, 0);
+        assert_eq!(sent(&mut raft, THIRD, expected).len(), 1, "{space} bytes");
     }
 }
 
 #[test]
-fn entries_stay_for_a_slow_member_only_as_far_as_the_memory_has_room() {
-    for (room, stay) in [(210 * MIB, true), (100 * MIB, false)] {
+fn entries_stay_for_a_slow_member_only_as_far_as_the_memory_has_space() {
+    for (space, stay) in [(210 * MIB, true), (100 * MIB, false)] {
         let mut raft = leader_with(200);
-        answer(&mut raft, THIRD, MessageKind::AppendResponse, 3);
-        raft.set_log_room(room);
+        respond(&mut raft, THIRD, MessageKind::AppendResponse, 3);
+        raft.set_log_budget(space);
         poll(&mut raft);
         raft.handle_persisted(on_disk(3, 2, 203)).unwrap();
-        answer(&mut raft, OTHER, MessageKind::AppendResponse, 203);
+        respond(&mut raft, OTHER, MessageKind::AppendResponse, 203);
         poll(&mut raft);
         raft.handle_applied(LogIndex(203));
         poll(&mut raft);
-        assert!(raft.log_bytes() <= room);
-        assert_eq!(raft.log_bytes() > 190 * MIB, stay, "{room} bytes");
+        assert!(raft.log_bytes() <= space);
+        assert_eq!(raft.log_bytes() > 190 * MIB, stay, "{space} bytes");
     }
 }
 
@@ -188,12 +188,12 @@ fn the_pause_between_failed_snapshots_grows() {
         while !sent(&mut raft, THIRD, MessageKind::Snapshot).is_empty() {
             attempts.push(tick);
             raft.handle_snapshot_sent(THIRD, false);
-            answer(&mut raft, THIRD, MessageKind::HeartbeatResponse, 0);
+            respond(&mut raft, THIRD, MessageKind::HeartbeatResponse, 0);
         }
         raft.handle_tick();
         [OTHER, THIRD]
             .into_iter()
-            .for_each(|from| answer(&mut raft, from, MessageKind::HeartbeatResponse, 0));
+            .for_each(|from| respond(&mut raft, from, MessageKind::HeartbeatResponse, 0));
     }
     assert_eq!(attempts, [0, 0, 1, 4, 11, 26, 56, 86]);
 }
@@ -202,10 +202,10 @@ fn the_pause_between_failed_snapshots_grows() {
 fn a_follower_forwards_what_the_stream_takes() {
     let mut raft = one_of_three();
     raft.handle_message(OTHER, from_other(MessageKind::Heartbeat, 1)).unwrap();
-    raft.set_forwarding_room(5);
+    raft.set_forwarding_budget(5);
     let mut payloads = vec![Bytes::from_static(b"abc"); 4].into_iter();
     assert_eq!((raft.propose(&mut payloads), payloads.len()), (Ok(()), 2));
-    assert_eq!((raft.propose(&mut payloads), payloads.len()), (Err(ProposeRefused::Full), 2));
+    assert_eq!((raft.propose(&mut payloads), payloads.len()), (Err(ProposeRejected::Full), 2));
     assert_eq!(sent(&mut raft, OTHER, MessageKind::Propose)[0].entries.len(), 2);
 }
 
@@ -231,9 +231,9 @@ fn a_leader_keeps_leading_if_the_disks_of_the_others_are_as_slow() {
         for tick in 1..=24 {
             raft.handle_tick();
             for member in [OTHER, THIRD] {
-                answer(&mut raft, member, MessageKind::HeartbeatResponse, 0);
+                respond(&mut raft, member, MessageKind::HeartbeatResponse, 0);
             }
-            answer(&mut raft, OTHER, MessageKind::AppendResponse, if tick >= ticks_of_other { 4 } else { 3 });
+            respond(&mut raft, OTHER, MessageKind::AppendResponse, if tick >= ticks_of_other { 4 } else { 3 });
             poll(&mut raft);
             was_stuck |= raft.is_disk_stuck();
         }

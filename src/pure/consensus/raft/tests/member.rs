@@ -135,7 +135,7 @@ fn changes_of_members_keep_the_bytes_of_etcd() {
     let learner =
         ConfChange { id: 5, kind: ConfChangeKind::AddLearnerNode, member: OTHER, ..ConfChange::default() };
     raft.propose_conf_change(&learner).unwrap();
-    assert_eq!(raft.propose_conf_change(&learner), Err(ProposeRefused::ConfChangePending));
+    assert_eq!(raft.propose_conf_change(&learner), Err(ProposeRejected::ConfChangePending));
     let Some(Effect::Persist(order)) = raft.poll_effect() else { panic!("it is written first") };
     assert_eq!(
         (order.entries[0].kind, &order.entries[0].payload),
@@ -191,7 +191,7 @@ fn a_leader_that_is_removed_steps_down_with_a_write_open() {
 }
 
 #[test]
-fn a_member_that_has_not_answered_the_new_leader_learns_of_its_removal() {
+fn a_member_that_has_without_a_response_the_new_leader_learns_of_its_removal() {
     let mut raft = leader_of_three();
     let change = ConfChange { kind: ConfChangeKind::RemoveNode, member: THIRD, ..ConfChange::default() };
     raft.propose_conf_change(&change).unwrap();
@@ -258,7 +258,7 @@ fn a_sole_voter_does_not_campaign_with_a_write_open() {
     poll(&mut raft);
     (0..50).for_each(|_| raft.handle_tick());
     let now = from_other(MessageKind::TimeoutNow, 9);
-    assert_eq!(raft.handle_message(OTHER, now), Err(MessageRefused::NotReady));
+    assert_eq!(raft.handle_message(OTHER, now), Err(MessageRejected::NotReady));
     assert_eq!(raft.role(), Role::Follower);
     (0..30).for_each(|_| raft.handle_tick());
     raft.handle_persisted(on_disk(4, 2, 3)).unwrap();
@@ -266,7 +266,7 @@ fn a_sole_voter_does_not_campaign_with_a_write_open() {
 }
 
 #[test]
-fn heartbeats_are_answered_while_the_log_is_written() {
+fn heartbeats_get_responses_while_the_log_is_written() {
     let mut raft = one_of_three();
     raft.handle_message(OTHER, append(2, 1, 2, vec![entry(2, 3, b"c")])).unwrap();
     raft.handle_message(OTHER, from_other(MessageKind::Heartbeat, 2)).unwrap();
@@ -293,8 +293,8 @@ fn heartbeats_are_answered_while_the_log_is_written() {
 }
 
 #[test]
-fn what_no_member_sends_is_refused() {
-    let refused = |raft: &mut Raft, message: Message| {
+fn what_no_member_sends_is_rejected() {
+    let rejected = |raft: &mut Raft, message: Message| {
         let before = (raft.term(), raft.role(), raft.last_index());
         let result = raft.handle_message(OTHER, message);
         assert_eq!((raft.term(), raft.role(), raft.last_index()), before);
@@ -317,32 +317,32 @@ fn what_no_member_sends_is_refused() {
     ];
     for message in impossible {
         let shown = format!("{message:?}");
-        assert!(matches!(refused(raft, message), MessageRefused::Impossible(_)), "{shown}");
+        assert!(matches!(rejected(raft, message), MessageRejected::Impossible(_)), "{shown}");
     }
     let far = Message { commit: LogIndex(3), ..from_other(MessageKind::Heartbeat, 1) };
-    assert_eq!(refused(raft, far), MessageRefused::LogLost);
+    assert_eq!(rejected(raft, far), MessageRejected::LogLost);
     let astray = Message { to: THIRD, ..from_other(MessageKind::Vote, 5) };
-    assert_eq!(refused(raft, astray), MessageRefused::Misaddressed);
+    assert_eq!(rejected(raft, astray), MessageRejected::Misaddressed);
     let forged = Message { from: THIRD, ..from_other(MessageKind::Vote, 5) };
-    assert_eq!(refused(raft, forged), MessageRefused::Misaddressed);
+    assert_eq!(rejected(raft, forged), MessageRejected::Misaddressed);
     let second = leader_of_three();
     let raft = &mut { second };
     poll(raft);
-    assert!(matches!(refused(raft, append(2, 2, 3, vec![])), MessageRefused::Impossible(_)));
+    assert!(matches!(rejected(raft, append(2, 2, 3, vec![])), MessageRejected::Impossible(_)));
     let beyond = Message { index: LogIndex(99), ..from_other(MessageKind::AppendResponse, 2) };
-    assert!(matches!(refused(raft, beyond), MessageRefused::Impossible(_)));
+    assert!(matches!(rejected(raft, beyond), MessageRejected::Impossible(_)));
 }
 
 /// Whatever a peer sends, the process continues.
 #[test]
 fn noise_of_peers_stops_nobody() {
-    let (mut prng, mut refused) = (Prng::new(5), 0);
+    let (mut prng, mut rejected) = (Prng::new(5), 0);
     for round in 0..1_000 {
         let mut raft = if round % 2 == 0 { one_of_three() } else { leader_of_three() };
         let (mut ticket, mut last) = (0, on_disk(0, 0, 0));
         for _ in 0..40 {
             let message = noise(&mut prng);
-            refused += u32::from(raft.handle_message(message.from, message).is_err());
+            rejected += u32::from(raft.handle_message(message.from, message).is_err());
             if prng.chance(1, 4) {
                 raft.handle_tick();
             }
@@ -361,7 +361,7 @@ fn noise_of_peers_stops_nobody() {
             }
         }
     }
-    assert!((1_000..35_000).contains(&refused), "{refused}: noise is both refused and taken");
+    assert!((1_000..35_000).contains(&rejected), "{rejected}: noise is both refused and taken");
 }
 
 fn noise(prng: &mut Prng) -> Message {
@@ -398,7 +398,7 @@ fn noise(prng: &mut Prng) -> Message {
 #[test]
 fn an_early_read_waits_for_the_own_entry() {
     let mut raft = one_of_three();
-    assert_eq!(raft.read_index(1), Err(ReadRefused));
+    assert_eq!(raft.read_index(1), Err(ReadRejected));
     while raft.role() == Role::Follower {
         raft.handle_tick();
     }
@@ -414,9 +414,9 @@ fn an_early_read_waits_for_the_own_entry() {
     raft.handle_persisted(on_disk(2, 2, 3)).unwrap();
     let acknowledged = Message { index: LogIndex(3), ..from_other(MessageKind::AppendResponse, 2) };
     raft.handle_message(OTHER, acknowledged).unwrap();
-    let asked = heartbeats(&mut raft);
-    assert_eq!(asked.len(), 2, "each read asks whether this one still leads");
-    raft.handle_message(OTHER, answer(&asked[1])).unwrap();
+    let requested = heartbeats(&mut raft);
+    assert_eq!(requested.len(), 2, "each read asks whether this one still leads");
+    raft.handle_message(OTHER, response_of(&requested[1])).unwrap();
     let effects: Vec<Effect> = std::iter::from_fn(|| raft.poll_effect()).collect();
     let [Effect::Send { message, .. }, Effect::ReadReady { context: 2, index: LogIndex(3) }] = &effects[..]
     else {
@@ -439,7 +439,7 @@ fn heartbeats(raft: &mut Raft) -> Vec<Bytes> {
 }
 
 /// Makes the answer of [`OTHER`] to a heartbeat of term 2.
-fn answer(heartbeat: &Bytes) -> Message {
+fn response_of(heartbeat: &Bytes) -> Message {
     Message { context: heartbeat.clone(), ..from_other(MessageKind::HeartbeatResponse, 2) }
 }
 
@@ -480,26 +480,26 @@ fn a_disk_is_stuck_after_two_election_timeouts_but_large_entries_have_their_time
 /// first request must not confirm the second one, because the members that sent them may follow another
 /// leader by now.
 #[test]
-fn a_late_answer_to_a_heartbeat_confirms_no_later_read() {
+fn a_late_response_to_a_heartbeat_confirms_no_later_read() {
     let mut raft = leader_of_three();
     // A member that answers a heartbeat is also sent entries, which are left out here.
-    let answered = |raft: &mut Raft| {
+    let responded = |raft: &mut Raft| {
         let is_read = |line: &String| line.starts_with("Read") || line.starts_with("read");
         poll(raft).into_iter().filter(is_read).collect::<Vec<_>>()
     };
     let entries = vec![Entry { payload: Bytes::from_static(b"theirs"), ..Entry::default() }];
-    let ask = Message { from: THIRD, entries, ..from_other(MessageKind::ReadIndex, 0) };
-    raft.handle_message(THIRD, ask.clone()).unwrap();
+    let request = Message { from: THIRD, entries, ..from_other(MessageKind::ReadIndex, 0) };
+    raft.handle_message(THIRD, request.clone()).unwrap();
     let first = heartbeats(&mut raft);
-    raft.handle_message(THIRD, Message { from: THIRD, ..answer(&first[0]) }).unwrap();
-    assert_eq!(answered(&mut raft), ["ReadIndexResponse to 9 term 2 index 3"]);
+    raft.handle_message(THIRD, Message { from: THIRD, ..response_of(&first[0]) }).unwrap();
+    assert_eq!(responded(&mut raft), ["ReadIndexResponse to 9 term 2 index 3"]);
     raft.read_index(5).unwrap();
-    raft.handle_message(THIRD, ask).unwrap();
+    raft.handle_message(THIRD, request).unwrap();
     let second = heartbeats(&mut raft);
-    raft.handle_message(OTHER, answer(&first[0])).unwrap();
-    assert_eq!(answered(&mut raft), [""; 0], "it does not know whether it still leads");
-    raft.handle_message(OTHER, answer(&second[1])).unwrap();
-    assert_eq!(answered(&mut raft), ["ReadIndexResponse to 9 term 2 index 3", "read 5 at 3"]);
+    raft.handle_message(OTHER, response_of(&first[0])).unwrap();
+    assert_eq!(responded(&mut raft), [""; 0], "it does not know whether it still leads");
+    raft.handle_message(OTHER, response_of(&second[1])).unwrap();
+    assert_eq!(responded(&mut raft), ["ReadIndexResponse to 9 term 2 index 3", "read 5 at 3"]);
 }
 
 /// A rejection from before an acknowledgement must not make the leader send again what the member has.
@@ -596,7 +596,7 @@ fn bootstrap_goes_as_in_etcd() {
     // and no campaign begins.
     (0..50).for_each(|_| raft.handle_tick());
     assert_eq!(poll(&mut raft), [""; 0]);
-    assert_eq!(raft.propose([Bytes::from_static(b"early")]), Err(ProposeRefused::NoLeader));
+    assert_eq!(raft.propose([Bytes::from_static(b"early")]), Err(ProposeRejected::NoLeader));
     raft.handle_persisted(on_disk(1, 1, 2)).unwrap();
     assert_eq!(poll(&mut raft), ["apply [conf 1@1 conf 2@1]"]);
     (0..50).for_each(|_| raft.handle_tick());
@@ -650,18 +650,18 @@ fn the_tail_of_a_restart_commits_with_the_own_entry() {
 }
 
 #[test]
-fn reports_of_the_disk_that_can_not_be_are_refused() {
+fn reports_of_the_disk_that_can_not_be_are_rejected() {
     let mut raft = leader();
     raft.propose([Bytes::from_static(b"a"), Bytes::from_static(b"b")]).unwrap();
     // The entry is appended, but the disk was not given it yet.
-    assert_eq!(raft.handle_persisted(on_disk(2, 2, 3)), Err(PersistedRefused::NotHanded));
+    assert_eq!(raft.handle_persisted(on_disk(2, 2, 3)), Err(PersistedRejected::NotHanded));
     poll(&mut raft);
-    assert_eq!(raft.handle_persisted(on_disk(4, 2, 3)), Err(PersistedRefused::NotHanded));
-    assert_eq!(raft.handle_persisted(on_disk(3, 1, 3)), Err(PersistedRefused::OtherTerm));
+    assert_eq!(raft.handle_persisted(on_disk(4, 2, 3)), Err(PersistedRejected::NotHanded));
+    assert_eq!(raft.handle_persisted(on_disk(3, 1, 3)), Err(PersistedRejected::OtherTerm));
     assert_eq!((raft.committed(), poll(&mut raft)), (LogIndex(2), vec![]));
     raft.handle_persisted(on_disk(3, 2, 4)).unwrap();
-    assert_eq!(raft.handle_persisted(on_disk(3, 2, 3)), Err(PersistedRefused::OutOfOrder));
-    assert_eq!(raft.handle_persisted(on_disk(2, 2, 4)), Err(PersistedRefused::OutOfOrder));
+    assert_eq!(raft.handle_persisted(on_disk(3, 2, 3)), Err(PersistedRejected::OutOfOrder));
+    assert_eq!(raft.handle_persisted(on_disk(2, 2, 4)), Err(PersistedRejected::OutOfOrder));
 }
 
 #[test]
@@ -669,7 +669,7 @@ fn uncommitted_bytes_are_bounded() {
     let large = || [Bytes::from(vec![1; 1_001])];
     let mut raft = leader();
     raft.propose(large()).unwrap();
-    assert_eq!(raft.propose(large()), Err(ProposeRefused::Full));
+    assert_eq!(raft.propose(large()), Err(ProposeRejected::Full));
     poll(&mut raft);
     raft.handle_persisted(on_disk(3, 2, 3)).unwrap();
     raft.propose(large()).unwrap();
@@ -677,21 +677,21 @@ fn uncommitted_bytes_are_bounded() {
     let mut raft = leader_of_three();
     raft.propose(large()).unwrap();
     let forwarded = Message { entries: vec![entry(0, 0, b"a")], ..from_other(MessageKind::Propose, 0) };
-    assert_eq!(raft.handle_message(OTHER, forwarded), Err(MessageRefused::Full));
+    assert_eq!(raft.handle_message(OTHER, forwarded), Err(MessageRejected::Full));
 }
 
 #[test]
-fn a_start_that_can_not_be_is_refused() {
+fn a_start_that_can_not_be_is_rejected() {
     let entries = vec![entry(2, 1, b"a"), entry(2, 2, b"b")];
     for (hard_state, applied) in [(state(2, ME, 3), 0), (state(2, ME, 1), 2), (state(1, ME, 1), 0)] {
         let (entries, applied) = (entries.clone(), LogIndex(applied));
         let start =
             Start { conf_state: ConfState::sole(ME), hard_state, entries, applied, ..Start::default() };
-        assert_eq!(Raft::restart(config(), start).err(), Some(StartRefused::Log));
+        assert_eq!(Raft::restart(config(), start).err(), Some(StartRejected::Log));
     }
     let start =
         Start { conf_state: ConfState { voters: Vec::new(), learners: vec![ME] }, ..Start::default() };
-    assert_eq!(Raft::restart(config(), start).err(), Some(StartRefused::NoVoter));
+    assert_eq!(Raft::restart(config(), start).err(), Some(StartRejected::NoVoter));
 }
 
 /// The expected bytes are those in the log of a real etcd 3.5.1.

@@ -175,7 +175,7 @@ impl Run {
             .leader()
             .ok_or_else(|| format!("nobody leads in the end: {}", self.cluster.show()))?;
         let raft = self.cluster.raft(leader).unwrap();
-        raft.propose([Bytes::from_static(b"last")]).map_err(|refused| format!("{refused:?} in the end"))?;
+        raft.propose([Bytes::from_static(b"last")]).map_err(|rejected| format!("{rejected:?} in the end"))?;
         let conf = raft.conf_state().clone();
         for _ in 0..3 {
             self.cluster.run();
@@ -217,7 +217,7 @@ fn run(seed: u64, bug: Option<Bug>) -> Result<Tally, String> {
     let tally = Tally {
         applied: cluster.history.len(),
         leaders: cluster.leaders.len(),
-        reads: cluster.reads.values().filter(|(_, answer)| answer.is_some()).count(),
+        reads: cluster.reads.values().filter(|(_, response)| response.is_some()).count(),
         snapshots: cluster.snapshots,
         hash: cluster.hash,
     };

@@ -15,7 +15,7 @@ fn repairing(floor: Option<Floor>) -> Raft {
 
 fn report_term(raft: &mut Raft, from: MemberId, term: u64) {
     let response = Message { from, reject: true, ..from_other(MessageKind::PreVoteResponse, term) };
-    assert_eq!(raft.handle_message(from, response), Err(MessageRefused::Repairing));
+    assert_eq!(raft.handle_message(from, response), Err(MessageRejected::Repairing));
 }
 
 #[test]
@@ -36,7 +36,7 @@ fn it_follows_nobody_until_all_voters_have_reported_their_terms() {
     report_term(&mut raft, OTHER, 4);
     assert_eq!(
         raft.handle_message(OTHER, from_other(MessageKind::Heartbeat, 9)),
-        Err(MessageRefused::Repairing)
+        Err(MessageRejected::Repairing)
     );
     report_term(&mut raft, THIRD, 6);
     assert_eq!((raft.term(), raft.repair().unwrap().floor()), (Term(6), Some(Floor::above(Term(6)))));

@@ -49,7 +49,7 @@ impl Scenario {
             }
             ["propose", id, payloads @ ..] => {
                 let payloads = payloads.iter().map(|word| Bytes::copy_from_slice(word.as_bytes()));
-                self.raft(number(id)?)?.propose(payloads).map_err(|refused| format!("{refused:?}"))?;
+                self.raft(number(id)?)?.propose(payloads).map_err(|rejected| format!("{rejected:?}"))?;
             }
             [kind @ ("voter" | "learner" | "remove"), member, "by", id] => {
                 let kind = match *kind {
@@ -59,12 +59,12 @@ impl Scenario {
                 };
                 let change = ConfChange { kind, member: MemberId(number(member)?), ..ConfChange::default() };
                 let proposed = self.raft(number(id)?)?.propose_conf_change(&change);
-                proposed.map_err(|refused| format!("{refused:?}"))?;
+                proposed.map_err(|rejected| format!("{rejected:?}"))?;
             }
             ["transfer", id, "to", target] => {
                 let target = MemberId(number(target)?);
                 let moved = self.raft(number(id)?)?.transfer_leader(target);
-                moved.map_err(|refused| format!("{refused:?}"))?;
+                moved.map_err(|rejected| format!("{rejected:?}"))?;
             }
             ["read", id, context] => cluster.read(number(id)?, number(context)?),
             ["dead", id, "seen", "by", witness] => {
@@ -144,14 +144,14 @@ impl Scenario {
     fn expect(&mut self, words: &[&str]) -> Result<(), String> {
         if let ["read", context, expected @ ..] = words {
             let context = context.parse().map_err(|_| "a read is a number")?;
-            let answer =
+            let response =
                 match (self.cluster.dropped_reads.contains(&context), self.cluster.reads.get(&context)) {
                     (true, _) => "dropped".to_owned(),
                     (_, None) => "refused".to_owned(),
                     (_, Some((_, None))) => "waits".to_owned(),
                     (_, Some((_, Some(index)))) => format!("at {index}"),
                 };
-            return equal(&answer, &expected.join(" "));
+            return equal(&response, &expected.join(" "));
         }
         if let ["down", id] = words {
             let id = id.parse().map_err(|_| "a member is a number")?;
@@ -195,8 +195,8 @@ fn equal(found: &str, expected: &str) -> Result<(), String> {
 
 #[test]
 fn stories_end_as_they_say() {
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../../tests/scenarios/raft");
-    let mut files: Vec<_> = std::fs::read_dir(folder).unwrap().map(|file| file.unwrap().path()).collect();
+    let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../../tests/scenarios/raft");
+    let mut files: Vec<_> = std::fs::read_dir(directory).unwrap().map(|file| file.unwrap().path()).collect();
     files.retain(|file| file.extension().is_some_and(|extension| extension == "txt"));
     files.sort();
     assert!(!files.is_empty(), "there are stories");

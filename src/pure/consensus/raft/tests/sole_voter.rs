@@ -72,7 +72,7 @@ fn it_never_leads_without_entries_that_a_leader_has_committed() {
 
 #[test]
 fn it_votes_for_another_member_only_if_it_has_no_data() {
-    assert_eq!(restarted(config()).handle_message(OTHER, vote_request()), Err(MessageRefused::SoleVoter));
+    assert_eq!(restarted(config()).handle_message(OTHER, vote_request()), Err(MessageRejected::SoleVoter));
     let mut raft = Raft::bootstrap(config(), vec![(ME, "{}".into())]);
     raft.handle_message(OTHER, vote_request()).unwrap();
     assert!(poll(&mut raft).iter().any(|effect| effect.starts_with("PreVoteResponse to 8")));
@@ -96,7 +96,7 @@ fn it_ignores_other_leaders_once_it_has_led_alongside_them() {
     for (mut raft, terms) in [(leader(), 1..=9), (restarted(config()), 1..=2)] {
         for term in terms {
             let heartbeat = Message { commit: LogIndex(50), ..from_other(MessageKind::Heartbeat, term) };
-            assert_eq!(raft.handle_message(OTHER, heartbeat), Err(MessageRefused::SoleVoter));
+            assert_eq!(raft.handle_message(OTHER, heartbeat), Err(MessageRejected::SoleVoter));
         }
         assert_eq!((raft.term(), poll(&mut raft)), (Term(2), vec![]));
     }

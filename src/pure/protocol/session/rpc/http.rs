@@ -96,12 +96,12 @@ impl Rpc {
             body_bytes: length,
             is_bodyless: request.method == "HEAD",
             json: None,
-            charged: (MemoryPurpose::Answers, 0),
+            charged: (MemoryPurpose::Responses, 0),
             request: Some(request),
         }));
         self.connection.account.charge(MemoryPurpose::Requests, request_bytes);
         if length.is_some_and(|length| length > self.http_body_bytes_max) {
-            self.refuse_http(key, Bound::MessageBytes);
+            self.reject_http(key, Bound::MessageBytes);
         } else if end {
             // A few bytes of a header block can stand for a long list, so even a complete request needs room.
             self.bound_request(key);
@@ -127,7 +127,7 @@ impl Rpc {
         let after = call.message_bytes();
         self.connection.account.change(MemoryPurpose::Messages, before, after);
         if !fits {
-            self.refuse_http(key, Bound::MessageBytes);
+            self.reject_http(key, Bound::MessageBytes);
         } else if end {
             self.end_http(key);
         } else {
@@ -143,7 +143,7 @@ impl Rpc {
         if call.phase != Phase::Waiting {
             return;
         }
-        call.phase = Phase::Told;
+        call.phase = Phase::Reported;
         let before = call.message_bytes();
         let long = mem::take(&mut call.rare().long);
         let body = mem::take(&mut call.http_mut().expect("called for such a request").body);
@@ -171,23 +171,23 @@ impl Rpc {
     }
 
     /// Answers a request whose body is too long, or whose client holds too much memory.
-    pub(super) fn refuse_http(&mut self, key: Key, bound: Bound) {
+    pub(super) fn reject_http(&mut self, key: Key, bound: Bound) {
         self.connection.bounds.note(bound);
         let status = if bound == Bound::ClientBytes { 429 } else { 413 };
         let http = self.connection.app(key).and_then(Call::http);
         let path = http.and_then(|http| http.request.as_ref()).map_or("", |request| &request.path);
-        let (status, kind, text) = (self.refusal)(path, status);
-        self.write_answer(key, status, &[("Content-Type", kind)], Bytes::from(text));
+        let (status, kind, text) = (self.rejection)(path, status);
+        self.write_response(key, status, &[("Content-Type", kind)], Bytes::from(text));
     }
 
     pub(crate) fn respond(&mut self, stream: StreamId, status: u16, fields: &[(&str, &str)], body: Bytes) {
-        let Some(key) = self.find_unanswered(stream) else { return };
+        let Some(key) = self.find_outstanding(stream) else { return };
         if self.connection.app(key).and_then(Call::http).is_some_and(|http| http.json.is_none()) {
-            self.write_answer(key, status, fields, body);
+            self.write_response(key, status, fields, body);
         }
     }
 
-    fn write_answer(&mut self, key: Key, status: u16, fields: &[(&str, &str)], body: Bytes) {
+    fn write_response(&mut self, key: Key, status: u16, fields: &[(&str, &str)], body: Bytes) {
         let http = self.settle_http(key);
         let is_bodyless = http.is_some_and(|http| http.is_bodyless);
         HttpStream { connection: &mut self.connection, key, is_bodyless }.respond(status, fields, body);
@@ -198,7 +198,7 @@ impl Rpc {
     fn settle_http(&mut self, key: Key) -> Option<Box<Http>> {
         let call = self.connection.app_mut(key)?;
         let http = call.rare().http.take();
-        let ended = Call { phase: Phase::Answered, delivered: call.delivered, ..Call::default() };
+        let ended = Call { phase: Phase::Responded, delivered: call.delivered, ..Call::default() };
         let call = mem::replace(call, ended);
         self.forget(&call);
         let released = http.as_ref().map_or(0, |http| http.request_bytes);
@@ -209,7 +209,7 @@ impl Rpc {
     }
 
     pub(crate) fn begin_json(&mut self, stream: StreamId, mut json: JsonCall) {
-        let Some(key) = self.find_unanswered(stream) else { return };
+        let Some(key) = self.find_outstanding(stream) else { return };
         self.set_deadline(key, stream, json.deadline);
         let is_endless = json.kind == RpcKind::ClientStream;
         if is_endless {
@@ -246,7 +246,7 @@ impl Rpc {
 
     /// Changes the answer to an RPC that came as JSON, and writes what the client can take of it. Returns
     /// false, and does nothing, if the stream belongs to gRPC.
-    pub(super) fn answer_json(&mut self, key: Key, change: impl FnOnce(&mut Exchange)) -> bool {
+    pub(super) fn respond_json(&mut self, key: Key, change: impl FnOnce(&mut Exchange)) -> bool {
         let Some(json) = self.connection.app_mut(key).and_then(Call::json_mut) else { return false };
         change(json);
         self.write_json(key);
@@ -258,7 +258,7 @@ impl Rpc {
         // The exchange goes on until the client has taken everything.
         let http = self.settle_http(key);
         self.connection.app_mut(key).expect("alive").rare().http = http;
-        self.answer_json(key, |json| json.set_end(code, text));
+        self.respond_json(key, |json| json.set_end(code, text));
     }
 
     /// Ends the answer to a request that is no gRPC before everything of it was sent.
@@ -285,8 +285,8 @@ impl Rpc {
                 return;
             }
         }
-        if json.has_output() || json.wants_room {
-            self.connection.want_room(key);
+        if json.has_output() || json.wants_space {
+            self.connection.want_space(key);
         }
         let charged = json.held_bytes();
         self.connection.account.charge(purpose, charged);
@@ -297,7 +297,7 @@ impl Rpc {
 
     /// Goes on with an answer in JSON after the client has taken a part of it. Returns false if the
     /// application does not have to know of the room.
-    pub(super) fn pass_room(&mut self, stream: StreamId) -> bool {
+    pub(super) fn pass_space(&mut self, stream: StreamId) -> bool {
         let Some(key) = self.connection.find(stream) else { return true };
         if self.connection.app(key).and_then(Call::http).is_none() {
             return true;
@@ -305,7 +305,7 @@ impl Rpc {
         self.write_json(key);
         let unsent = self.json_unwritten(key) + self.connection.stream_unsent(key);
         let Some(json) = self.connection.app_mut(key).and_then(Call::json_mut) else { return false };
-        unsent <= STREAM_SEND_BYTES_MAX / 2 && mem::take(&mut json.wants_room)
+        unsent <= STREAM_SEND_BYTES_MAX / 2 && mem::take(&mut json.wants_space)
     }
 
     /// Bytes of an answer in JSON that are not written yet.

@@ -71,7 +71,7 @@ impl Rpc {
         let Some(call) = self.connection.app(key) else { return };
         let window = self.connection.stream_window(key);
         let missing = self.missing_bytes(call, window);
-        if missing == 0 || call.phase == Phase::Answered {
+        if missing == 0 || call.phase == Phase::Responded {
             return;
         }
         let long = call.long();

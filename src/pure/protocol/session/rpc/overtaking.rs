@@ -9,15 +9,15 @@ impl Rpc {
         &mut self,
         may_overtake: impl Fn(u16, &Meta, &[u8]) -> bool,
     ) -> Option<SessionEvent> {
-        if let Some(stream) = self.poll_room() {
-            return Some(SessionEvent::Room { stream });
+        if let Some(stream) = self.poll_space() {
+            return Some(SessionEvent::Writable { stream });
         }
         // A list that overtakes may have to wait for its turn. Such requests get as much memory again as
         // those before them.
         let account = &self.connection.account;
-        let has_room =
+        let has_space =
             account.held(MemoryPurpose::LongRequests) / 2 <= account.bytes_max(MemoryPurpose::LongRequests);
-        if !has_room || self.delayed_until.is_some() || self.connection.is_backlogged() {
+        if !has_space || self.delayed_until.is_some() || self.connection.is_backlogged() {
             return None;
         }
         loop {

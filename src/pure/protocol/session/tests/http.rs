@@ -8,7 +8,7 @@ use crate::session::{HttpRequest, HttpVersion, JsonCall, Meta};
 use crate::wire::h2::testkit::block;
 use etchd_stdx::limits::http2::JSON_PART_BYTES;
 
-fn asked(stream: u32, end: bool, method: &str, path: &str, more: &[(&str, &str)]) -> Vec<u8> {
+fn requested(stream: u32, end: bool, method: &str, path: &str, more: &[(&str, &str)]) -> Vec<u8> {
     let base = [(":method", method), (":authority", "a:1"), (":scheme", "http"), (":path", path)];
     headers(stream, end, &[&base[..], more].concat())
 }
@@ -46,7 +46,7 @@ fn body_of(frames: &[Frame]) -> (Vec<u8>, bool) {
 fn a_request_without_grpc_is_the_same_value_as_over_http1() {
     let mut client = Client::greeted(&[]);
     let idle = kept(&mut client);
-    client.send(&asked(1, true, "GET", "/health?exclude=x", &[("accept", "*/*"), ("host", "b")]));
+    client.send(&requested(1, true, "GET", "/health?exclude=x", &[("accept", "*/*"), ("host", "b")]));
     let (stream, request) = taken(&mut client);
     assert_eq!((&*request.method, &*request.path, &*request.query), ("GET", "/health", "exclude=x"));
     assert_eq!((request.field("host"), request.field("accept")), (Some(&b"a:1"[..]), Some(&b"*/*"[..])));
@@ -56,7 +56,7 @@ fn a_request_without_grpc_is_the_same_value_as_over_http1() {
     assert_eq!(kept(&mut client), idle);
 
     // The body arrives in parts, beside a call of gRPC.
-    client.send(&asked(3, false, "POST", "/v3/kv/range", &[("content-type", "application/json")]));
+    client.send(&requested(3, false, "POST", "/v3/kv/range", &[("content-type", "application/json")]));
     client.send(&data(3, false, b"{\"a\""));
     client.send(&[head(5, "Unary", &[]), body(5, true, b"x")].concat());
     client.send(&data(3, true, b":1}"));
@@ -65,7 +65,7 @@ fn a_request_without_grpc_is_the_same_value_as_over_http1() {
     client.session.respond(client.now, StreamId(3), 200, &[], Bytes::from("again"));
     client.session.send_unary(StreamId(5), b"");
     assert_eq!(client.words()[0], "3 [:status: 204] end");
-    client.send(&asked(7, true, "HEAD", "/", &[]));
+    client.send(&requested(7, true, "HEAD", "/", &[]));
     let (stream, _) = taken(&mut client);
     client.session.respond(client.now, stream, 200, &[], Bytes::from("body"));
     assert_eq!(client.words(), ["7 [:status: 200, content-length: 4] end"]);
@@ -80,7 +80,7 @@ fn a_long_body_is_admitted_up_to_the_bound() {
         let announced = length.unwrap_or(300_000);
         let field = announced.to_string();
         let fields = length.map(|_| ("content-length", &*field));
-        client.send(&asked(stream, false, "POST", "/x", fields.as_slice()));
+        client.send(&requested(stream, false, "POST", "/x", fields.as_slice()));
         let (mut window, mut sent) = (STREAM_WINDOW_BYTES as usize, 0);
         while sent < announced {
             let part = FRAME_BYTES_MAX.min(announced - sent);
@@ -101,7 +101,7 @@ fn a_long_body_is_admitted_up_to_the_bound() {
         assert_eq!(kept(&mut client), idle);
     }
     let field = (HTTP_BODY_BYTES_MAX + 1).to_string();
-    client.send(&asked(5, false, "POST", "/x", &[("content-length", &field)]));
+    client.send(&requested(5, false, "POST", "/x", &[("content-length", &field)]));
     assert!(client.words()[0].starts_with("5 [:status: 413"), "it is refused by its head");
     assert_eq!(client.events(), [""; 0]);
     assert_eq!(kept(&mut client), idle);
@@ -112,9 +112,9 @@ fn a_request_ends_with_its_client() {
     let mut client = Client::greeted(&[]);
     let idle = kept(&mut client);
     let reset = raw(kind::RST_STREAM, 0, 1, &8_u32.to_be_bytes());
-    client.send(&[asked(1, false, "POST", "/x", &[]), data(1, false, b"begun"), reset].concat());
+    client.send(&[requested(1, false, "POST", "/x", &[]), data(1, false, b"begun"), reset].concat());
     assert_eq!(client.events(), [""; 0]);
-    client.send(&asked(3, true, "POST", "/v3/watch", &[]));
+    client.send(&requested(3, true, "POST", "/v3/watch", &[]));
     let (stream, _) = taken(&mut client);
     begin(&mut client, stream, RpcKind::ClientStream);
     assert_eq!(client.events(), ["request 3 7", "message 3 3", "half-closed 3"]);
@@ -125,10 +125,10 @@ fn a_request_ends_with_its_client() {
 }
 
 #[test]
-fn an_rpc_by_json_is_answered_on_its_stream() {
+fn an_rpc_by_json_gets_a_response_on_its_stream() {
     let mut client = Client::greeted(&[]);
     let idle = kept(&mut client);
-    client.send(&[asked(1, true, "POST", "/x", &[]), asked(3, true, "POST", "/y", &[])].concat());
+    client.send(&[requested(1, true, "POST", "/x", &[]), requested(3, true, "POST", "/y", &[])].concat());
     let (one, _) = taken(&mut client);
     let (two, _) = taken(&mut client);
     begin(&mut client, one, RpcKind::Unary);
@@ -149,10 +149,10 @@ fn an_rpc_by_json_is_answered_on_its_stream() {
 }
 
 #[test]
-fn an_answer_by_json_ends_at_its_deadline() {
+fn a_response_by_json_ends_at_its_deadline() {
     for kind in [RpcKind::Unary, RpcKind::ServerStream] {
         let mut client = Client::greeted(&[]);
-        client.send(&asked(1, true, "POST", "/x", &[]));
+        client.send(&requested(1, true, "POST", "/x", &[]));
         let (stream, _) = taken(&mut client);
         begin(&mut client, stream, kind);
         assert_eq!(client.events(), ["call 1 7 3"]);
@@ -165,26 +165,26 @@ fn an_answer_by_json_ends_at_its_deadline() {
 }
 
 #[test]
-fn a_long_answer_by_json_is_written_as_it_is_taken() {
+fn a_long_response_by_json_is_written_as_it_is_taken() {
     const BYTES: usize = 5 << 20;
     let mut client = Client::greeted(&[(setting::INITIAL_WINDOW_SIZE, 1 << 30)]);
     client.send(&window_update(0, 1 << 30));
     let idle = kept(&mut client);
-    client.send(&asked(1, true, "POST", "/x", &[]));
+    client.send(&requested(1, true, "POST", "/x", &[]));
     let (stream, _) = taken(&mut client);
     begin(&mut client, stream, RpcKind::Unary);
     assert_eq!(client.events(), ["call 1 7 3"]);
     assert!(client.session.begin_message(stream, BYTES));
     let (mut given, mut seen, mut ended) = (0, 0, false);
     while !ended {
-        while given < BYTES && client.session.stream_room(stream) > 0 {
-            let part = client.session.stream_room(stream).min(BYTES - given);
+        while given < BYTES && client.session.stream_space(stream) > 0 {
+            let part = client.session.stream_space(stream).min(BYTES - given);
             client.session.append_pieces(stream, vec![Piece::from(vec![0; part])]);
             given += part;
             if given == BYTES {
                 client.session.send_status(stream, Code::Ok, "");
             } else {
-                client.session.want_room(stream);
+                client.session.want_space(stream);
             }
         }
         assert!(kept(&mut client) < idle + 5 * JSON_PART_BYTES, "{} are held", kept(&mut client));
@@ -199,10 +199,10 @@ fn a_long_answer_by_json_is_written_as_it_is_taken() {
 }
 
 #[test]
-fn a_listener_of_grpc_refuses_other_requests() {
+fn a_listener_of_grpc_rejects_other_requests() {
     let config = Config { protocols: Protocols::Grpc, ..Config::new(resolve) };
     let mut client = Client { session: Session::new(config, Monotonic(0)), now: Monotonic(0) };
-    client.send(&[hello(&[]), asked(1, true, "GET", "/health", &[])].concat());
+    client.send(&[hello(&[]), requested(1, true, "GET", "/health", &[])].concat());
     assert!(client.words().iter().any(|word| word.starts_with("1 [:status: 415")));
     assert_eq!(client.events(), [""; 0]);
 }

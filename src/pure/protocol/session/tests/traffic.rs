@@ -84,7 +84,7 @@ struct Replay {
     block: Vec<u8>,
     continuations: usize,
     peaks: BTreeMap<&'static str, (usize, usize)>,
-    answered: BTreeSet<u32>,
+    responded: BTreeSet<u32>,
     calls: usize,
 }
 
@@ -98,7 +98,7 @@ impl Replay {
             block: Vec::new(),
             continuations: 0,
             peaks: BTreeMap::new(),
-            answered: BTreeSet::new(),
+            responded: BTreeSet::new(),
             calls: 0,
         }
     }
@@ -142,7 +142,7 @@ impl Replay {
         }
         if matches!(kind, kind::DATA | kind::HEADERS) && flags & flag::END_STREAM != 0 {
             self.session.send_status(StreamId(stream), Code::Ok, "");
-            self.answered.insert(stream);
+            self.responded.insert(stream);
         }
         self.settle();
     }

@@ -15,18 +15,18 @@ use base64::engine::general_purpose::STANDARD_NO_PAD;
 use crate::wire::grpc::message::{self, Assembler};
 use crate::wire::h2::frame::{self, FrameHead, HEAD_BYTES, INITIAL_WINDOW, PREFACE, flag, kind, setting};
 use crate::wire::hpack::{Decoder, FieldSink, encoder};
-use etchd_stdx::limits::discovery::ANSWER_BYTES_MAX;
+use etchd_stdx::limits::discovery::RESPONSE_BYTES_MAX;
 use etchd_stdx::limits::http2::{FRAME_BYTES_MAX, HEADER_BLOCK_BYTES_MAX};
 
 /// Bytes that the server may send before it has to wait for the client, on the connection and on a stream.
 const WINDOW_BYTES: u32 = 4 << 20;
 
 /// The result of a call: a message, or the status which says why there is none.
-pub type Answer = Result<Box<[u8]>, Refusal>;
+pub type CallResult = Result<Box<[u8]>, Rejection>;
 
 /// A status other than OK.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Refusal {
+pub struct Rejection {
     /// The code. It can be a number that gRPC does not define, if the server has sent one.
     pub code: u32,
     /// The text that belongs to the code.
@@ -64,9 +64,9 @@ pub struct Client {
     /// Bytes that were received, and for which the server has got no new room yet: on the connection, and on
     /// the stream.
     unreturned: [u32; 2],
-    answer_bytes_max: usize,
+    response_bytes_max: usize,
     /// The answers that are complete, and that the caller has not got yet.
-    answers: VecDeque<Answer>,
+    responses: VecDeque<CallResult>,
     /// True from a ping until the server sends anything.
     is_silent: bool,
     /// True if the server will not answer further calls.
@@ -136,8 +136,8 @@ impl Client {
             initial_window: i64::from(INITIAL_WINDOW),
             unsent: VecDeque::new(),
             unreturned: [0; 2],
-            answer_bytes_max: ANSWER_BYTES_MAX,
-            answers: VecDeque::new(),
+            response_bytes_max: RESPONSE_BYTES_MAX,
+            responses: VecDeque::new(),
             is_silent: false,
             is_leaving: false,
             reading: Reading::default(),
@@ -145,9 +145,9 @@ impl Client {
         }
     }
 
-    /// Changes the bound on the bytes of an answer, which is [`ANSWER_BYTES_MAX`] at first.
-    pub fn accept_answers_of(&mut self, bytes_max: usize) {
-        self.answer_bytes_max = bytes_max;
+    /// Changes the bound on the bytes of an answer, which is [`RESPONSE_BYTES_MAX`] at first.
+    pub fn set_response_bytes_max(&mut self, bytes_max: usize) {
+        self.response_bytes_max = bytes_max;
     }
 
     /// Starts a call. The call before it must have got its answer.
@@ -219,8 +219,8 @@ impl Client {
     /// Sends as much of the request as the windows allow, unless the server has answered without the rest.
     fn send(&mut self) {
         while self.is_waiting {
-            let room = usize::try_from(self.windows[0].min(self.windows[1])).unwrap_or(0);
-            let length = self.unsent.len().min(room).min(FRAME_BYTES_MAX);
+            let space = usize::try_from(self.windows[0].min(self.windows[1])).unwrap_or(0);
+            let length = self.unsent.len().min(space).min(FRAME_BYTES_MAX);
             if length == 0 {
                 return;
             }
@@ -260,11 +260,11 @@ impl Client {
     ///
     /// # Errors
     /// The server breaks the protocol, or gives up the call.
-    pub fn receive(&mut self, bytes: &[u8]) -> Result<Option<Answer>, ConnectionError> {
+    pub fn receive(&mut self, bytes: &[u8]) -> Result<Option<CallResult>, ConnectionError> {
         self.is_silent &= bytes.is_empty();
         self.input.extend_from_slice(bytes);
-        if let Some(answer) = self.answers.pop_front() {
-            return Ok(Some(answer));
+        if let Some(response) = self.responses.pop_front() {
+            return Ok(Some(response));
         }
         let input = std::mem::take(&mut self.input);
         let mut rest = &input[..];
@@ -275,19 +275,19 @@ impl Client {
             }
             let Some((payload, after)) = tail.split_at_checked(head.length as usize) else { break };
             let last = self.handle(head, payload)?;
-            self.answers.extend(last);
+            self.responses.extend(last);
             rest = after;
             // A later frame may end the connection, and the caller must get the answers before that error.
-            if self.is_streaming && !self.answers.is_empty() {
+            if self.is_streaming && !self.responses.is_empty() {
                 break;
             }
         }
         self.input = rest.to_vec();
         self.send();
-        Ok(self.answers.pop_front())
+        Ok(self.responses.pop_front())
     }
 
-    fn handle(&mut self, head: FrameHead, payload: &[u8]) -> Result<Option<Answer>, ConnectionError> {
+    fn handle(&mut self, head: FrameHead, payload: &[u8]) -> Result<Option<CallResult>, ConnectionError> {
         const MALFORMED: ConnectionError = "the server sent a malformed frame";
         if self.reading.block.is_some() != (head.kind == kind::CONTINUATION) {
             return Err(MALFORMED);
@@ -319,20 +319,20 @@ impl Client {
             kind::GOAWAY => return Err("the server is closing the connection"),
             kind::RST_STREAM if is_ours => return Err("the server reset the stream"),
             kind::DATA => {
-                self.make_room(0, head.length);
+                self.make_space(0, head.length);
                 // This bit means priority in HEADERS, but nothing in DATA.
                 let head = FrameHead { flags: head.flags & !flag::PRIORITY, ..head };
                 let mut body = frame::without_padding(head, payload).map_err(|_| MALFORMED)?;
                 if is_ours {
-                    self.make_room(head.stream, head.length);
+                    self.make_space(head.stream, head.length);
                     while !body.is_empty() {
-                        let whole = self.reading.body.feed(&mut body, self.answer_bytes_max);
+                        let whole = self.reading.body.feed(&mut body, self.response_bytes_max);
                         match whole.map_err(|_| TOO_LONG)? {
                             None => break,
                             Some(message) if message.flag != 0 => {
                                 return Err("the server's response is compressed");
                             }
-                            Some(message) if self.is_streaming => self.answers.push_back(Ok(message.bytes)),
+                            Some(message) if self.is_streaming => self.responses.push_back(Ok(message.bytes)),
                             Some(message) => self.reading.message = Some(message.bytes),
                         }
                     }
@@ -349,7 +349,7 @@ impl Client {
 
     /// Lets the server send these bytes again, on the connection (0) or on the stream. Few updates do for
     /// many frames.
-    fn make_room(&mut self, stream: u32, bytes: u32) {
+    fn make_space(&mut self, stream: u32, bytes: u32) {
         let unreturned = &mut self.unreturned[usize::from(stream != 0)];
         *unreturned += bytes;
         if *unreturned >= WINDOW_BYTES / 4 {
@@ -361,7 +361,7 @@ impl Client {
         self.is_waiting && head.stream == self.stream
     }
 
-    fn handle_block(&mut self, head: FrameHead, payload: &[u8]) -> Result<Option<Answer>, ConnectionError> {
+    fn handle_block(&mut self, head: FrameHead, payload: &[u8]) -> Result<Option<CallResult>, ConnectionError> {
         const MALFORMED: ConnectionError = "the server sent malformed headers";
         const TOO_LONG: ConnectionError = "the server sent headers that are too large";
         let (block, ends) = match self.reading.block.take() {
@@ -403,7 +403,7 @@ impl Client {
             (Some(0), Some(message)) => Ok(message),
             (Some(0), None) if self.is_streaming => return Err("the server closed the stream"),
             (Some(0), None) => return Err("the server's response has no message"),
-            (code, _) => Err(Refusal { code: code.ok_or(MALFORMED)?, text: plain(&fields.text) }),
+            (code, _) => Err(Rejection { code: code.ok_or(MALFORMED)?, text: plain(&fields.text) }),
         }))
     }
 }

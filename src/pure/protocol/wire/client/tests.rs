@@ -1,12 +1,12 @@
 //! Tests the client with the server side of this project, and with a server that breaks the rules.
 
-use super::{Answer, Client, ConnectionError};
+use super::{CallResult, Client, ConnectionError};
 use crate::session::{Code, Config, ResetCode, RpcKind, Session, SessionEvent, Transmit};
 use crate::wire::grpc::head::Resolved;
 use crate::wire::grpc::message::prefix;
 use crate::wire::h2::frame::{flag, kind, setting, write_goaway, write_ping, write_settings};
 use crate::wire::h2::testkit::{block, data, raw};
-use etchd_stdx::limits::discovery::ANSWER_BYTES_MAX;
+use etchd_stdx::limits::discovery::RESPONSE_BYTES_MAX;
 use etchd_stdx::time::Monotonic;
 
 fn resolve(path: &[u8]) -> Resolved {
@@ -24,7 +24,7 @@ struct Server {
 }
 
 impl Server {
-    fn answer(&mut self, client: &mut Client) -> Answer {
+    fn response_of(&mut self, client: &mut Client) -> CallResult {
         let now = Monotonic(0);
         loop {
             for part in client.take_output().chunks(self.bytes) {
@@ -47,8 +47,8 @@ impl Server {
             let sent: Vec<u8> = transmit.slices().flatten().copied().collect();
             assert!(!sent.is_empty(), "both wait");
             for part in sent.chunks(self.bytes) {
-                if let Some(answer) = client.receive(part).expect("the server keeps the rules") {
-                    return answer;
+                if let Some(response_of) = client.receive(part).expect("the server keeps the rules") {
+                    return response_of;
                 }
             }
         }
@@ -63,40 +63,40 @@ fn calls_one_after_the_other() {
         for length in [0, 1, 9_000, 16_000] {
             let message = vec![b'x'; length];
             client.call("/t.S/Echo", &[("token", "t")], &message).expect("there is room");
-            assert_eq!(server.answer(&mut client).as_deref(), Ok(&message[..]));
+            assert_eq!(server.response_of(&mut client).as_deref(), Ok(&message[..]));
         }
         client.call("/t.S/Fail", &[], b"").expect("there is room");
-        let refusal = server.answer(&mut client).expect_err("it fails");
-        assert_eq!((refusal.code, refusal.text.as_str()), (Code::NotFound as u32, "50 % of “it”"));
+        let rejection = server.response_of(&mut client).expect_err("it fails");
+        assert_eq!((rejection.code, rejection.text.as_str()), (Code::NotFound as u32, "50 % of “it”"));
         client.call("/t.T/Fail", &[], b"").expect("there is room");
-        let refusal = server.answer(&mut client).expect_err("there is none");
-        assert_eq!(refusal.code, Code::Unimplemented as u32);
+        let rejection = server.response_of(&mut client).expect_err("there is none");
+        assert_eq!(rejection.code, Code::Unimplemented as u32);
     }
 }
 
 /// The result of a call that is answered with these frames.
-fn after_call(frames: &[&[u8]]) -> Result<Option<Answer>, ConnectionError> {
+fn after_call(frames: &[&[u8]]) -> Result<Option<CallResult>, ConnectionError> {
     let mut client = Client::new("x:1".to_owned(), true);
     client.call("/t.S/Echo", &[], b"").expect("there is room");
     client.receive(&frames.concat())
 }
 
 #[test]
-fn answers_of_all_forms() {
+fn responses_of_all_forms() {
     let head = block(&[(":status", "200"), ("content-type", "application/grpc")]);
     let ok = block(&[("grpc-status", "0")]);
     let (first, rest) = ok.split_at(3);
     let ends = flag::END_HEADERS | flag::END_STREAM;
     let message = [&prefix(false, 2)[..], b"ok"].concat();
     let padded = [&[3][..], &message, b"000"].concat();
-    let answer = after_call(&[
+    let response = after_call(&[
         &raw(kind::HEADERS, flag::END_HEADERS | flag::PRIORITY, 1, &[&[0; 5][..], &head].concat()),
         &raw(kind::DATA, flag::PADDED | flag::PRIORITY, 1, &padded),
         &data(3, true, b"of another stream"),
         &raw(kind::HEADERS, flag::END_STREAM, 1, first),
         &raw(kind::CONTINUATION, flag::END_HEADERS, 1, rest),
     ]);
-    assert_eq!(answer, Ok(Some(Ok(b"ok"[..].into()))));
+    assert_eq!(response, Ok(Some(Ok(b"ok"[..].into()))));
     // The server does not need the rest of the request.
     let reset = raw(kind::RST_STREAM, 0, 1, &[0; 4]);
     let alone = raw(
@@ -105,11 +105,11 @@ fn answers_of_all_forms() {
         1,
         &block(&[(":status", "200"), ("grpc-status", "99"), ("grpc-message", "a%")]),
     );
-    let refusal = after_call(&[&alone, &reset])
+    let rejection = after_call(&[&alone, &reset])
         .expect("it is an answer")
         .expect("it is whole")
         .expect_err("it is none");
-    assert_eq!((refusal.code, refusal.text.as_str()), (99, "a%"));
+    assert_eq!((rejection.code, rejection.text.as_str()), (99, "a%"));
 }
 
 #[test]
@@ -122,7 +122,7 @@ fn servers_that_break_the_rules() {
         (raw(kind::HEADERS, ends, 1, b"\xff"), "the server sent malformed headers"),
         (raw(kind::HEADERS, ends | flag::PADDED, 1, &[200]), "the server sent malformed headers"),
         (data(1, true, b""), "the server's response ended without a status"),
-        (data(1, false, &prefix(false, ANSWER_BYTES_MAX + 1)), "the server's response is too large"),
+        (data(1, false, &prefix(false, RESPONSE_BYTES_MAX + 1)), "the server's response is too large"),
         (raw(kind::CONTINUATION, 0, 1, &ok), "the server sent a malformed frame"),
         (raw(kind::PING, 0, 0, b"1"), "the server sent a malformed frame"),
         (raw(kind::RST_STREAM, 0, 1, &[0; 4]), "the server reset the stream"),
@@ -134,13 +134,13 @@ fn servers_that_break_the_rules() {
 }
 
 #[test]
-fn what_the_server_asks_for() {
+fn what_the_server_requests() {
     let mut client = Client::new("x:1".to_owned(), true);
     client.take_output();
-    let mut asked = Vec::new();
-    write_settings(&mut asked, &[(setting::INITIAL_WINDOW_SIZE, 10)]);
-    write_ping(&mut asked, *b"12345678");
-    assert_eq!(client.receive(&asked), Ok(None));
+    let mut requested = Vec::new();
+    write_settings(&mut requested, &[(setting::INITIAL_WINDOW_SIZE, 10)]);
+    write_ping(&mut requested, *b"12345678");
+    assert_eq!(client.receive(&requested), Ok(None));
     let expected = [raw(kind::SETTINGS, flag::ACK, 0, b""), raw(kind::PING, flag::ACK, 0, b"12345678")];
     assert_eq!(client.take_output(), expected.concat());
     client.call("/x", &[], b"123456").expect("the server stays");
@@ -167,7 +167,7 @@ fn a_request_waits_for_the_window_of_the_connection() {
 }
 
 #[test]
-fn a_stream_gives_all_its_answers_in_order_and_then_its_status() {
+fn a_stream_gives_all_its_responses_in_order_and_then_its_status() {
     let mut client = Client::new("x:1".to_owned(), true);
     client.open_stream("/x", &[], b"", false).expect("the server stays");
     assert!(client.take_output().ends_with(&data(1, false, &prefix(false, 0))), "the stream stays open");
@@ -176,12 +176,12 @@ fn a_stream_gives_all_its_answers_in_order_and_then_its_status() {
     let end = raw(kind::HEADERS, flag::END_HEADERS | flag::END_STREAM, 1, &status);
     assert_eq!(client.receive(&[data(1, false, &messages), end].concat()), Ok(Some(Ok(b"a"[..].into()))));
     assert_eq!(client.receive(&[]), Ok(Some(Ok(b"b"[..].into()))));
-    assert!(matches!(client.receive(&[]), Ok(Some(Err(refusal))) if refusal.code == 14));
+    assert!(matches!(client.receive(&[]), Ok(Some(Err(rejection))) if rejection.code == 14));
     assert_eq!(client.receive(&[]), Ok(None));
 }
 
 #[test]
-fn the_answers_of_a_stream_come_before_the_error_that_follows_them() {
+fn the_responses_of_a_stream_come_before_the_error_that_follows_them() {
     let mut client = Client::new("x:1".to_owned(), true);
     client.open_stream("/x", &[], b"", false).expect("the server stays");
     let messages = [&prefix(false, 1)[..], b"a", &prefix(false, 1), b"b"].concat();

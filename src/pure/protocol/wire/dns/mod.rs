@@ -43,12 +43,12 @@ pub enum Answer {
 }
 
 /// Encodes a question for the SRV records of a name; `None` if the name is invalid.
-pub fn ask(number: u16, name: &str) -> Option<Vec<u8>> {
+pub fn query(number: u16, name: &str) -> Option<Vec<u8>> {
     encode_question(number, name, TYPE::SRV)
 }
 
 /// Encodes a question for the PTR records of a name; `None` if the name is invalid.
-pub fn ask_reverse(number: u16, name: &str) -> Option<Vec<u8>> {
+pub fn query_reverse(number: u16, name: &str) -> Option<Vec<u8>> {
     encode_question(number, name, TYPE::PTR)
 }
 
@@ -75,8 +75,8 @@ pub fn read_answer(number: u16, name: &str, message: &[u8], by_datagram: bool) -
         return Answer::Truncated;
     }
     let Ok(answer) = Packet::parse(message) else { return Answer::Failed("cannot unmarshal DNS message") };
-    let asked = Name::new(name).ok();
-    if answer.questions.first().is_none_or(|question| Some(&question.qname) != asked.as_ref()) {
+    let requested = Name::new(name).ok();
+    if answer.questions.first().is_none_or(|question| Some(&question.qname) != requested.as_ref()) {
         return Answer::Foreign;
     }
     match answer.rcode() {
@@ -106,9 +106,9 @@ pub fn read_answer(number: u16, name: &str, message: &[u8], by_datagram: bool) -
         services.push(Service { priority, port, host: service.target.to_string() });
     }
     let knows = PacketFlag::AUTHORITATIVE_ANSWER;
-    let asks_others = PacketFlag::RECURSION_AVAILABLE;
+    let queries_others = PacketFlag::RECURSION_AVAILABLE;
     if services.is_empty() {
-        let is_final = answer.has_flags(knows) || answer.has_flags(asks_others);
+        let is_final = answer.has_flags(knows) || answer.has_flags(queries_others);
         return if is_final { Answer::None } else { Answer::Failed("lame referral") };
     }
     // etcd numbers the members in this order. RFC 2782 leaves the order of equal priorities open; here they
@@ -138,7 +138,7 @@ mod tests {
 
     /// The answer of a server to question number 7.
     fn answer(records: Vec<RData<'_>>, change: impl FnOnce(&mut Packet<'_>)) -> Vec<u8> {
-        let question = ask(7, NAME).expect("it is a name");
+        let question = query(7, NAME).expect("it is a name");
         let mut answer = Packet::parse(&question).expect("it is a question").into_reply();
         answer.set_flags(PacketFlag::RECURSION_AVAILABLE);
         let record = |data| ResourceRecord::new(Name::new_unchecked("x.example.com"), CLASS::IN, 60, data);
@@ -153,13 +153,13 @@ mod tests {
 
     #[test]
     fn a_question_has_all_that_servers_want() {
-        let question = ask(7, NAME).expect("it is a name");
+        let question = query(7, NAME).expect("it is a name");
         let expected =
             b"\0\x07\x01\0\0\x01\0\0\0\0\0\x01\x0c_etcd-server\x04_tcp\x07example\x03com\0\0\x21\0\x01";
         assert_eq!(question[..expected.len()], expected[..]);
         // The number of bytes that an answer may have (RFC 6891).
         assert_eq!(question[expected.len()..], *b"\0\0\x29\x04\xd0\0\0\0\0\0\0");
-        assert_eq!(ask(7, &"x".repeat(64)), None);
+        assert_eq!(query(7, &"x".repeat(64)), None);
     }
 
     #[test]
@@ -192,7 +192,7 @@ mod tests {
     }
 
     #[test]
-    fn what_does_not_fit_is_asked_for_by_tcp() {
+    fn what_does_not_fit_is_requested_by_tcp() {
         let mut message = answer(vec![service(1, "a.x")], |answer| answer.set_flags(PacketFlag::TRUNCATION));
         assert!(matches!(read_answer(7, NAME, &message, false), Answer::Services(_)));
         message.truncate(message.len() - 20);
@@ -206,7 +206,7 @@ mod tests {
         assert_eq!(read_answer(8, NAME, &message, true), Answer::Foreign);
         assert_eq!(read_answer(7, "_other._tcp.example.com", &message, true), Answer::Foreign);
         assert!(matches!(read_answer(7, &NAME.to_uppercase(), &message, true), Answer::Services(_)));
-        assert_eq!(read(&ask(7, NAME).expect("it is a name")), Answer::Foreign);
+        assert_eq!(read(&query(7, NAME).expect("it is a name")), Answer::Foreign);
         for length in 0..message.len() {
             assert!(!matches!(read(&message[..length]), Answer::Services(_)), "{length} bytes");
         }

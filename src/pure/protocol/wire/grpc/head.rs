@@ -141,7 +141,7 @@ struct Plain {
 
 /// The answer to a head that was refused.
 #[derive(Debug, PartialEq, Eq)]
-pub struct Refused {
+pub struct Rejected {
     /// The value of `:status`.
     pub http_status: u16,
     /// The values of `grpc-status` and `grpc-message`.
@@ -301,7 +301,7 @@ impl HeadReader {
 
     /// Decides about the head whose fields were read.
     #[inline]
-    pub fn finish(&mut self, now: Monotonic) -> Result<Accepted, Refused> {
+    pub fn finish(&mut self, now: Monotonic) -> Result<Accepted, Rejected> {
         let Some(Plain { route, kind, encoding, timeout, meta }) = self.repeated.take() else {
             return self.finish_new(now);
         };
@@ -309,9 +309,9 @@ impl HeadReader {
         Ok(Accepted { route, kind, encoding, subtype: Box::default(), deadline, meta })
     }
 
-    fn finish_new(&mut self, now: Monotonic) -> Result<Accepted, Refused> {
+    fn finish_new(&mut self, now: Monotonic) -> Result<Accepted, Rejected> {
         let subtype = std::mem::take(&mut self.subtype).into_boxed_slice();
-        let verdict = self.judge();
+        let verdict = self.evaluate();
         let mut meta = std::mem::take(&mut self.meta);
         if self.texts != Texts::default() {
             meta.texts = Some(self.share_texts());
@@ -340,7 +340,7 @@ impl HeadReader {
                 Ok(Accepted { route, kind, encoding, subtype, deadline, meta })
             }
             (Ok(_), _) => unreachable!("judge refuses what is no RPC"),
-            (Err((http_status, status)), _) => Err(Refused { http_status, status, subtype }),
+            (Err((http_status, status)), _) => Err(Rejected { http_status, status, subtype }),
         }
     }
 
@@ -376,43 +376,43 @@ impl HeadReader {
         }
     }
 
-    fn judge(&mut self) -> Result<Encoding, (u16, Status)> {
-        let refuse = |http, code, text: String| Err((http, Status::new(code, text)));
+    fn evaluate(&mut self) -> Result<Encoding, (u16, Status)> {
+        let reject = |http, code, text: String| Err((http, Status::new(code, text)));
         if self.hosts > 1 {
             let text = format!(
                 "num values of :authority: {}, num values of host: {}, both must only have 1 value as per HTTP/2 spec",
                 self.authorities, self.hosts
             );
-            return refuse(400, Code::Internal, text);
+            return reject(400, Code::Internal, text);
         }
         if !self.content_type_valid {
             let text = format!("invalid gRPC request content-type {}", quote(&self.content_type));
-            return refuse(415, Code::InvalidArgument, text);
+            return reject(415, Code::InvalidArgument, text);
         }
         if let Some(status) = self.fault.take() {
             return Err((400, status));
         }
         if self.authorities + self.hosts == 0 {
-            return refuse(400, Code::Internal, "no host or :authority header present".to_owned());
+            return reject(400, Code::Internal, "no host or :authority header present".to_owned());
         }
         if !self.post {
             let text =
                 format!("Received a HEADERS frame with :method {} which should be POST", quote(&self.method));
-            return refuse(405, Code::Internal, text);
+            return reject(405, Code::Internal, text);
         }
         if self.timeout.is_some_and(|timeout| timeout.is_zero()) {
-            return refuse(200, Code::DeadlineExceeded, "context deadline exceeded".to_owned());
+            return reject(200, Code::DeadlineExceeded, "context deadline exceeded".to_owned());
         }
-        self.judge_target()?;
+        self.check_target()?;
         let Some(encoding) = self.encoding else {
             let name = quote(&self.encoding_name);
             let text = format!("grpc: Decompressor is not installed for grpc-encoding {name}");
-            return refuse(200, Code::Unimplemented, text);
+            return reject(200, Code::Unimplemented, text);
         };
         Ok(encoding)
     }
 
-    fn judge_target(&self) -> Result<(), (u16, Status)> {
+    fn check_target(&self) -> Result<(), (u16, Status)> {
         let path = String::from_utf8_lossy(&self.path);
         let (service, method) = path.strip_prefix('/').and_then(|p| p.rsplit_once('/')).unwrap_or_default();
         let text = match self.target {

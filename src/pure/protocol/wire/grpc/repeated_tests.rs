@@ -67,10 +67,10 @@ impl Server {
 
     /// Returns all that the server has understood, and all that it sends.
     fn read(&mut self, mut bytes: &[u8]) -> String {
-        let mut told = String::new();
+        let mut reported = String::new();
         while let Some(received) = self.connection.handle_bytes(NOW, &mut bytes, &mut self.reader) {
             if let Received::Head { key, .. } = received {
-                told += &match self.reader.heads.take_http() {
+                reported += &match self.reader.heads.take_http() {
                     Some(request) => format!("{request:?}"),
                     None => format!("{:?}", self.reader.heads.finish(NOW)),
                 };
@@ -79,7 +79,7 @@ impl Server {
         }
         let mut transmit = Transmit::new(1 << 20, 64);
         self.connection.poll_transmit(&mut transmit);
-        format!("{told} {:?}", transmit.slices().collect::<Vec<_>>())
+        format!("{reported} {:?}", transmit.slices().collect::<Vec<_>>())
     }
 }
 

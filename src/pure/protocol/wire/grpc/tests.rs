@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::gzip;
-use super::head::{Accepted, Encoding, HeadReader, Refused, Resolved, RpcKind};
+use super::head::{Accepted, Encoding, HeadReader, Rejected, Resolved, RpcKind};
 use super::message::{Assembler, Framed, TooLong, prefix};
 use super::status::{self, Code, quote};
 use crate::wire::hpack::FieldSink;
@@ -40,7 +40,7 @@ fn messages_come_whole_out_of_any_pieces() {
 }
 
 #[test]
-fn a_long_message_is_refused_by_its_prefix_and_costs_nothing() {
+fn a_long_message_is_rejected_by_its_prefix_and_costs_nothing() {
     let mut assembler = Assembler::default();
     let bytes = prefix(false, 11);
     assert_eq!(assembler.feed(&mut &bytes[..], 10), Err(TooLong(11)));
@@ -99,7 +99,7 @@ const PUT: [(&str, &str); 5] = [
     ("content-type", "application/grpc"),
 ];
 
-fn read_with(reader: &mut HeadReader, fields: &[(&str, &str)]) -> Result<Accepted, Refused> {
+fn read_with(reader: &mut HeadReader, fields: &[(&str, &str)]) -> Result<Accepted, Rejected> {
     reader.begin();
     for (name, value) in fields {
         let tag = reader.classify(name.as_bytes(), value.as_bytes());
@@ -110,7 +110,7 @@ fn read_with(reader: &mut HeadReader, fields: &[(&str, &str)]) -> Result<Accepte
 }
 
 /// Reads the head of a PUT in which fields are added or replaced. A field with the value `-` is left out.
-fn read(changes: &[(&str, &str)]) -> Result<Accepted, Refused> {
+fn read(changes: &[(&str, &str)]) -> Result<Accepted, Rejected> {
     let changed = |name: &str| changes.iter().any(|(n, _)| *n == name);
     let mut fields: Vec<_> = PUT.iter().copied().filter(|(n, _)| !changed(n)).collect();
     fields.extend(changes.iter().filter(|(_, v)| *v != "-"));
@@ -118,7 +118,7 @@ fn read(changes: &[(&str, &str)]) -> Result<Accepted, Refused> {
 }
 
 #[test]
-fn heads_are_refused_as_grpc_go_does() {
+fn heads_are_rejected_as_grpc_go_does() {
     let long = "x".repeat(9);
     type Changes<'a> = &'a [(&'a str, &'a str)];
     let cases: &[(Changes, u16, Code, &str)] = &[
@@ -198,9 +198,9 @@ fn heads_are_refused_as_grpc_go_does() {
         ),
     ];
     for (changes, http_status, code, text) in cases {
-        let refused = read(changes).expect_err(text);
+        let rejected = read(changes).expect_err(text);
         assert_eq!(
-            (refused.http_status, refused.status.code, &*refused.status.text),
+            (rejected.http_status, rejected.status.code, &*rejected.status.text),
             (*http_status, *code, *text)
         );
     }

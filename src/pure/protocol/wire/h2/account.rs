@@ -7,7 +7,7 @@
 //! Not here: what happens when there is no room (see `limits::account`).
 
 use super::error::Bound;
-use etchd_stdx::limits::account::{ANSWERS_BYTES_MAX, REQUESTS_BYTES_MAX, UNFINISHED_BYTES_FREE};
+use etchd_stdx::limits::account::{RESPONSES_BYTES_MAX, REQUESTS_BYTES_MAX, UNFINISHED_BYTES_FREE};
 
 /// How short memory is beyond one connection.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -26,7 +26,7 @@ impl Pressure {
     /// The bound that refuses an unfinished request which has just grown to `own` bytes, while all unfinished
     /// requests of its connection hold `unfinished`. The client's limit is none for a single request, so the
     /// others have to exceed it.
-    pub fn refuses(self, own: usize, unfinished: usize) -> Option<Bound> {
+    pub fn rejects(self, own: usize, unfinished: usize) -> Option<Bound> {
         if self.is_shard_full {
             return Some(Bound::Memory);
         }
@@ -47,12 +47,12 @@ pub enum MemoryPurpose {
     /// Requests that wait to be handled, and input that arrived in the meantime.
     Events,
     /// Answers that wait to be sent, without the parts that others hold anyway.
-    Answers,
+    Responses,
     /// What lasts as long as a stream: watch events, whose producers have bounds of their own, and long
     /// metadata that the application has taken.
     Watches,
     /// What long answers hold until they are made.
-    LongAnswers,
+    LongResponses,
     /// Requests that wait until long answers have released some memory.
     LongRequests,
 }
@@ -63,19 +63,19 @@ const PURPOSES: usize = MemoryPurpose::LongRequests as usize + 1;
 #[derive(Debug)]
 pub struct Account {
     bytes: [usize; PURPOSES],
-    answers_bytes_max: usize,
+    responses_bytes_max: usize,
 }
 
 impl Default for Account {
     fn default() -> Account {
-        Account::new(ANSWERS_BYTES_MAX)
+        Account::new(RESPONSES_BYTES_MAX)
     }
 }
 
 impl Account {
-    /// An empty account, with a bound for answers that replaces `ANSWERS_BYTES_MAX`.
-    pub fn new(answers_bytes_max: usize) -> Account {
-        Account { bytes: [0; PURPOSES], answers_bytes_max }
+    /// An empty account, with a bound for answers that replaces `RESPONSES_BYTES_MAX`.
+    pub fn new(responses_bytes_max: usize) -> Account {
+        Account { bytes: [0; PURPOSES], responses_bytes_max }
     }
 
     /// Adds bytes that are now held.
@@ -114,7 +114,7 @@ impl Account {
     }
 
     /// True while more may be held for a purpose.
-    pub fn has_room(&self, purpose: MemoryPurpose) -> bool {
+    pub fn has_space(&self, purpose: MemoryPurpose) -> bool {
         self.held(purpose) <= self.bytes_max(purpose)
     }
 
@@ -126,8 +126,8 @@ impl Account {
             // Only the pressure of the shard and of the client limits these.
             MemoryPurpose::Messages => usize::MAX,
             MemoryPurpose::Requests => REQUESTS_BYTES_MAX,
-            MemoryPurpose::Answers => self.answers_bytes_max,
-            MemoryPurpose::LongAnswers | MemoryPurpose::LongRequests => self.answers_bytes_max / 2,
+            MemoryPurpose::Responses => self.responses_bytes_max,
+            MemoryPurpose::LongResponses | MemoryPurpose::LongRequests => self.responses_bytes_max / 2,
         }
     }
 }

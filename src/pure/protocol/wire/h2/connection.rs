@@ -10,7 +10,7 @@ use super::guard::{Bucket, LateFrames, PingGuard, PingPolicy, Returns, Waits};
 use super::settings::PeerSettings;
 use super::streams::{Finish, State, Stream, StreamId, Streams};
 use crate::wire::hpack::{Decoder, FieldSink};
-use etchd_stdx::limits::account::ANSWERS_BYTES_MAX;
+use etchd_stdx::limits::account::RESPONSES_BYTES_MAX;
 use etchd_stdx::limits::http2::{
     CONNECTION_SEND_BYTES_MAX, CONNECTION_WINDOW_BYTES, FRAME_BYTES_MAX, FRAMES_WITHOUT_EFFECT_BURST,
     FRAMES_WITHOUT_EFFECT_PER_SECOND, HEADER_LIST_BYTES_MAX, OUTPUT_BYTES_MAX, RESETS_BURST,
@@ -64,7 +64,7 @@ pub struct SendLimits {
     pub stalled: usize,
     /// The limit for the memory that is held only for the connection's answers, without those that wait for
     /// the windows of their own streams.
-    pub answers: usize,
+    pub responses: usize,
 }
 
 impl Default for SendLimits {
@@ -74,7 +74,7 @@ impl Default for SendLimits {
             stream_min: STREAM_SEND_BYTES_MIN,
             connection: CONNECTION_SEND_BYTES_MAX,
             stalled: STALLED_SEND_BYTES_MAX,
-            answers: ANSWERS_BYTES_MAX,
+            responses: RESPONSES_BYTES_MAX,
         }
     }
 }
@@ -200,7 +200,7 @@ pub struct Connection<T> {
     pub(super) output: Vec<u8>,
     /// The capacity with which `output` begins again after it was taken. A client usually asks for as much as
     /// before, and growing would copy it several times.
-    pub(super) output_room: usize,
+    pub(super) output_space: usize,
     /// The number of acknowledgements and resets in `output`.
     pub(super) control_replies: usize,
     /// Streams that have something to send and a window for it, in the order of their turns.
@@ -212,7 +212,7 @@ pub struct Connection<T> {
     /// The memory that is held for the client, here and in the layers above.
     pub account: Account,
     /// Streams whose producers asked for room and now have it.
-    pub(super) rooms: VecDeque<StreamId>,
+    pub(super) spaces: VecDeque<StreamId>,
     pub(super) ping_guard: PingGuard,
     pub(super) cheap_frames: Bucket,
     late_frames: LateFrames,
@@ -271,13 +271,13 @@ impl<T: Default> Connection<T> {
             credit: 0,
             send_window: i64::from(INITIAL_WINDOW),
             output,
-            output_room: 0,
+            output_space: 0,
             control_replies: 0,
             ready: VecDeque::new(),
             queued_bytes: 0,
             endless_queued_bytes: 0,
-            account: Account::new(config.send.answers),
-            rooms: VecDeque::new(),
+            account: Account::new(config.send.responses),
+            spaces: VecDeque::new(),
             ping_guard: PingGuard::default(),
             cheap_frames: Bucket::new(FRAMES_WITHOUT_EFFECT_BURST, FRAMES_WITHOUT_EFFECT_PER_SECOND, now),
             late_frames: LateFrames::default(),
@@ -597,7 +597,7 @@ impl<T: Default> Connection<T> {
         self.endless_streams -= u32::from(stream.is_endless);
         self.note_unqueued(stream.is_endless, stream.queue_bytes());
         self.account.release(MemoryPurpose::Streams, Streams::<T>::BYTES_EACH);
-        self.account.release(stream.answers_use(), stream.queue_memory());
+        self.account.release(stream.responses_use(), stream.queue_memory());
         if self.streams.len() == 0 {
             // A connection that was busy earlier does not keep the memory for it.
             self.streams.trim();

@@ -163,7 +163,7 @@ const STRIKES_MAX: u32 = 2;
 pub struct PingGuard {
     strikes: u32,
     last: Option<Monotonic>,
-    answered_since: bool,
+    responded_since: bool,
 }
 
 impl PingGuard {
@@ -175,14 +175,14 @@ impl PingGuard {
 
     /// Notes that HEADERS or DATA were sent.
     pub fn forgive(&mut self) {
-        self.answered_since = true;
+        self.responded_since = true;
     }
 
     /// Notes a PING that is no acknowledgement. False if too many came too early.
     #[must_use]
     pub fn admit(&mut self, now: Monotonic, policy: &PingPolicy) -> bool {
         let previous = self.last.replace(now);
-        if std::mem::take(&mut self.answered_since) {
+        if std::mem::take(&mut self.responded_since) {
             self.strikes = 0;
             return true;
         }

@@ -17,7 +17,7 @@ use etchd_stdx::slab::Key;
 const FRAMES_WITHOUT_EFFECT_EARNED: u32 = 2;
 /// The least capacity of the output in bytes. It has room for several short answers, so that the output
 /// does not grow with each of them.
-const OUTPUT_ROOM_MIN: usize = 2_048;
+const OUTPUT_SPACE_MIN: usize = 2_048;
 /// The number of ready streams up to which their queues are added up to see how much could be sent.
 const READY_STREAMS_COUNTED_MAX: usize = 1_024;
 
@@ -83,7 +83,7 @@ impl<T: Default> Connection<T> {
     fn with_outbound<R>(&mut self, key: Key, queue: impl FnOnce(&mut Outbound) -> R) -> Option<R> {
         let stream = self.streams.get_mut(key)?;
         if stream.out.is_none() {
-            self.account.charge(stream.answers_use(), OUTBOUND_BYTES);
+            self.account.charge(stream.responses_use(), OUTBOUND_BYTES);
         }
         let out = stream.out.get_or_insert_with(Outbound::new);
         assert!(matches!(out.end, End::Unknown), "nothing follows the end");
@@ -95,7 +95,7 @@ impl<T: Default> Connection<T> {
         stream.out.as_mut().expect("it was queued just now").bytes += length;
         self.queued_bytes += length;
         self.endless_queued_bytes += if stream.is_endless { length } else { 0 };
-        self.account.charge(stream.answers_use(), memory);
+        self.account.charge(stream.responses_use(), memory);
         self.make_ready(key);
     }
 
@@ -141,7 +141,7 @@ impl<T: Default> Connection<T> {
         if self.peer.table_update_owed {
             return false;
         }
-        let Some(id) = self.make_direct_room(key, length) else { return false };
+        let Some(id) = self.make_direct_space(key, length) else { return false };
         frame::write_short_headers(&mut self.output, id, head, false);
         frame::write_data_head(&mut self.output, id, length, false);
         self.output.extend_from_slice(prefix);
@@ -161,7 +161,7 @@ impl<T: Default> Connection<T> {
         if !self.ready.is_empty() {
             return false;
         }
-        let Some(id) = self.make_direct_room(key, length) else { return false };
+        let Some(id) = self.make_direct_space(key, length) else { return false };
         frame::write_data_head(&mut self.output, id, length, false);
         self.output.extend_from_slice(prefix);
         self.output.extend_from_slice(body);
@@ -170,7 +170,7 @@ impl<T: Default> Connection<T> {
 
     /// Counts a DATA frame as sent if it may be appended to the output now, and returns the id of its stream.
     #[inline]
-    fn make_direct_room(&mut self, key: Key, length: usize) -> Option<u32> {
+    fn make_direct_space(&mut self, key: Key, length: usize) -> Option<u32> {
         let stream = self.streams.get_mut(key)?;
         let window = i64::from(stream.send_window).min(self.send_window);
         let fits = length as i64 <= window && length <= self.peer.frame_bytes_max;
@@ -180,8 +180,8 @@ impl<T: Default> Connection<T> {
         stream.note_sent(length);
         let id = stream.id;
         self.note_data(length, 1);
-        if self.output.capacity() < OUTPUT_ROOM_MIN {
-            self.output.reserve(self.output_room.max(OUTPUT_ROOM_MIN));
+        if self.output.capacity() < OUTPUT_SPACE_MIN {
+            self.output.reserve(self.output_space.max(OUTPUT_SPACE_MIN));
         }
         Some(id)
     }
@@ -190,7 +190,7 @@ impl<T: Default> Connection<T> {
     pub fn drop_queue(&mut self, key: Key) {
         if let Some(stream) = self.streams.get_mut(key) {
             let (is_endless, bytes) = (stream.is_endless, stream.queue_bytes());
-            self.account.release(stream.answers_use(), stream.queue_memory());
+            self.account.release(stream.responses_use(), stream.queue_memory());
             stream.out = None;
             self.note_unqueued(is_endless, bytes);
         }
@@ -205,11 +205,11 @@ impl<T: Default> Connection<T> {
     }
 
     /// Bytes that the producer of a stream may queue; 0 if the stream is not live.
-    pub fn stream_room(&self, key: Key) -> usize {
+    pub fn stream_space(&self, key: Key) -> usize {
         let Some(stream) = self.streams.get(key) else { return 0 };
         let limits = self.config.send;
-        let stream_room = limits.stream.saturating_sub(stream.queue_bytes());
-        let shared = stream_room.min(limits.connection.saturating_sub(self.queued_bytes));
+        let stream_space = limits.stream.saturating_sub(stream.queue_bytes());
+        let shared = stream_space.min(limits.connection.saturating_sub(self.queued_bytes));
         // With this minimum, a stream without room always has queued bytes of its own. When they are sent,
         // its producer learns that there is room.
         shared.max(limits.stream_min.saturating_sub(stream.queue_bytes()))
@@ -239,16 +239,16 @@ impl<T: Default> Connection<T> {
         out.map(|out| out.queue.make_contiguous()).unwrap_or_default()
     }
 
-    /// Asks for a report by [`Connection::poll_room`] when half of the stream's queue is free.
-    pub fn want_room(&mut self, key: Key) {
+    /// Asks for a report by [`Connection::poll_space`] when half of the stream's queue is free.
+    pub fn want_space(&mut self, key: Key) {
         if let Some(stream) = self.streams.get_mut(key) {
-            stream.room_wanted = true;
+            stream.space_wanted = true;
         }
     }
 
     /// The next stream that has room again after its producer asked for it.
-    pub fn poll_room(&mut self) -> Option<StreamId> {
-        self.rooms.pop_front()
+    pub fn poll_space(&mut self) -> Option<StreamId> {
+        self.spaces.pop_front()
     }
 
     /// Bytes that wait in the queues of the streams and in the output.
@@ -271,13 +271,13 @@ impl<T: Default> Connection<T> {
     /// and make calls meanwhile.
     pub fn is_backlogged(&self) -> bool {
         let (unsent, limits) = (self.unsent_bytes(), self.config.send);
-        let ready_bytes_max = if self.account.has_room(MemoryPurpose::Answers) {
+        let ready_bytes_max = if self.account.has_space(MemoryPurpose::Responses) {
             if unsent <= limits.connection {
                 return false;
             }
             limits.connection
         } else if self.has_memory_for_paused_streams() {
-            limits.answers
+            limits.responses
         } else {
             return true;
         };
@@ -296,7 +296,7 @@ impl<T: Default> Connection<T> {
     fn has_memory_for_paused_streams(&self) -> bool {
         self.pressure == Pressure::default()
             && self.peer.initial_window as usize >= FRAME_BYTES_MAX
-            && self.account.held(MemoryPurpose::Answers) <= self.config.send.stalled
+            && self.account.held(MemoryPurpose::Responses) <= self.config.send.stalled
     }
 
     /// True if `poll_transmit` would give something.
@@ -308,7 +308,7 @@ impl<T: Default> Connection<T> {
     /// stream in turn as one frame may have.
     pub fn poll_transmit(&mut self, transmit: &mut Transmit) {
         self.flush_output(transmit);
-        while transmit.has_room() && self.send_window > 0 {
+        while transmit.has_space() && self.send_window > 0 {
             let Some(key) = self.ready.pop_front() else { break };
             let Some(stream) = self.streams.get_mut(key) else { continue };
             stream.in_ready = false;
@@ -337,7 +337,7 @@ impl<T: Default> Connection<T> {
 
     fn flush_output(&mut self, transmit: &mut Transmit) {
         if !self.output.is_empty() {
-            self.output_room = self.output.len().min(DIRECT_OUTPUT_BYTES_MAX).next_power_of_two();
+            self.output_space = self.output.len().min(DIRECT_OUTPUT_BYTES_MAX).next_power_of_two();
             transmit.take_copied(&mut self.output);
             self.control_replies = 0;
         }
@@ -355,7 +355,7 @@ impl<T: Default> Connection<T> {
         for bytes in out.queue.iter().map(Piece::len).chain([out.tail.len()]) {
             let bytes = (bytes - front).min(wanted - length);
             long_pieces += usize::from(bytes > COPIED_PIECE_BYTES_MAX);
-            if length == wanted || !transmit.has_parts_room(long_pieces) {
+            if length == wanted || !transmit.has_parts_space(long_pieces) {
                 break;
             }
             length += bytes;
@@ -376,9 +376,9 @@ impl<T: Default> Connection<T> {
         let (length, finished) = (length - left, out.bytes == 0);
         let end = finished && ends_with_data;
         let unsent = out.bytes;
-        if stream.room_wanted && unsent <= self.config.send.stream / 2 {
-            stream.room_wanted = false;
-            self.rooms.push_back(StreamId(stream.id));
+        if stream.space_wanted && unsent <= self.config.send.stream / 2 {
+            stream.space_wanted = false;
+            self.spaces.push_back(StreamId(stream.id));
         }
         let mut trailers = End::Unknown;
         if finished {
@@ -386,11 +386,11 @@ impl<T: Default> Connection<T> {
             trailers = std::mem::replace(&mut out.end, End::Unknown);
         }
         stream.note_sent(length);
-        let (answers_use, is_endless) = (stream.answers_use(), stream.is_endless);
+        let (responses_use, is_endless) = (stream.responses_use(), stream.is_endless);
         if finished {
             stream.out = None;
         }
-        self.account.release(answers_use, freed);
+        self.account.release(responses_use, freed);
         self.note_unqueued(is_endless, length);
         self.note_data(length, frames);
         if end {

@@ -160,7 +160,7 @@ pub(super) struct Stream<T> {
     /// True if the stream is in the ready list of the connection.
     pub(super) in_ready: bool,
     /// True if the producer waits for room in the queue.
-    pub(super) room_wanted: bool,
+    pub(super) space_wanted: bool,
     /// True if the answers of this stream do not follow requests. Other requests do not wait for them.
     pub(super) is_endless: bool,
     /// Bytes of the answer's body that were sent; `u32::MAX` if there were more.
@@ -186,7 +186,7 @@ impl<T: Default> Stream<T> {
             id,
             state: State::Open,
             in_ready: false,
-            room_wanted: false,
+            space_wanted: false,
             is_endless: false,
             sent_bytes: 0,
             receive_window: i32::try_from(receive_window).expect("windows stay below 2^31"),
@@ -222,8 +222,8 @@ impl<T> Stream<T> {
     }
 
     /// The purpose for which the memory of its answers is counted.
-    pub(super) fn answers_use(&self) -> MemoryPurpose {
-        if self.is_endless { MemoryPurpose::Watches } else { MemoryPurpose::Answers }
+    pub(super) fn responses_use(&self) -> MemoryPurpose {
+        if self.is_endless { MemoryPurpose::Watches } else { MemoryPurpose::Responses }
     }
 
     /// Bytes of memory that its queue takes.
@@ -233,7 +233,7 @@ impl<T> Stream<T> {
 
     /// True if the client has taken its share of the answer: at least as much was sent as still waits, or as
     /// fits into one frame. A client that opens its window by a single byte has taken nothing.
-    pub(super) fn is_answer_taken(&self) -> bool {
+    pub(super) fn is_response_taken(&self) -> bool {
         self.sent_bytes > 0 && self.sent_bytes as usize >= self.queue_bytes().min(FRAME_BYTES_MAX)
     }
 }

@@ -30,7 +30,7 @@ impl FieldSink for IgnoreFields {
 /// A connection with a log of what it reported.
 struct Server {
     connection: Connection<()>,
-    told: Vec<String>,
+    reported: Vec<String>,
     keys: Vec<Key>,
     now: Monotonic,
 }
@@ -38,7 +38,7 @@ struct Server {
 impl Server {
     fn new(config: Config) -> Server {
         let connection = Connection::new(config, Monotonic(0));
-        Server { connection, told: Vec::new(), keys: Vec::new(), now: Monotonic(0) }
+        Server { connection, reported: Vec::new(), keys: Vec::new(), now: Monotonic(0) }
     }
 
     /// A connection after the handshake, whose first frames were taken.
@@ -66,7 +66,7 @@ impl Server {
                 Received::End { .. } => "end".to_owned(),
                 Received::Gone { stream, .. } => format!("gone {}", stream.0),
             };
-            self.told.push(line);
+            self.reported.push(line);
         }
     }
 
@@ -108,7 +108,7 @@ fn without(name: &str) -> Vec<u8> {
 }
 
 #[test]
-fn faults_are_answered_with_the_codes_of_the_rfc() {
+fn faults_get_responses_with_the_codes_of_the_rfc() {
     let get = headers(1, true, &GET);
     let open = headers(1, false, &GET);
     let cases: Vec<(&str, Vec<u8>, &str)> = vec![
@@ -234,7 +234,7 @@ fn padded_and_prioritized_frames_are_understood() {
     payload.extend([0; 3]);
     server.feed(&raw(kind::HEADERS, flag::END_HEADERS | flag::PADDED | flag::PRIORITY, 1, &payload));
     server.feed(&raw(kind::DATA, flag::PADDED | flag::END_STREAM, 1, &[2, b'a', b'b', b'c', 0, 0]));
-    assert_eq!(server.told, ["head 1 false", "data 3 true"]);
+    assert_eq!(server.reported, ["head 1 false", "data 3 true"]);
     assert_eq!(server.verdict(), "");
 }
 
@@ -245,7 +245,7 @@ fn a_block_may_go_on_in_continuations_but_not_for_ever() {
     server.feed(&raw(kind::HEADERS, flag::END_STREAM, 1, &block[..3]));
     server.feed(&raw(kind::CONTINUATION, 0, 1, &block[3..4]));
     server.feed(&raw(kind::CONTINUATION, flag::END_HEADERS, 1, &block[4..]));
-    assert_eq!(server.told, ["head 1 true"]);
+    assert_eq!(server.reported, ["head 1 true"]);
     server.feed(&raw(kind::HEADERS, 0, 3, &[]));
     (0..=CONTINUATION_FRAMES_MAX).for_each(|_| server.feed(&raw(kind::CONTINUATION, 0, 3, &[])));
     assert_eq!(server.verdict(), "goaway 11");
@@ -262,7 +262,7 @@ fn too_many_headers_end_only_their_request() {
     rest.chunks(FRAME_BYTES_MAX).for_each(|part| server.feed(&raw(kind::CONTINUATION, 0, 1, part)));
     server.feed(&raw(kind::CONTINUATION, flag::END_HEADERS, 1, &[]));
     server.feed(&headers(3, true, &GET));
-    assert_eq!(server.told, ["head 3 true"]);
+    assert_eq!(server.reported, ["head 3 true"]);
     assert_eq!(server.verdict(), "reset 1 6");
 }
 
@@ -302,7 +302,7 @@ fn data_beyond_a_window_is_a_flow_control_error() {
 
 /// Sends one answer of each of these lengths on the streams 1, 3, 5 and so on. Gives the bytes of DATA with
 /// their streams, in the order of the frames.
-fn answer(server: &mut Server, lengths: &[usize]) {
+fn respond(server: &mut Server, lengths: &[usize]) {
     for (i, length) in lengths.iter().enumerate() {
         server.feed(&headers(2 * i as u32 + 1, true, &GET));
         let key = *server.keys.last().unwrap();
@@ -315,7 +315,7 @@ fn answer(server: &mut Server, lengths: &[usize]) {
 #[test]
 fn sending_keeps_to_one_byte_windows() {
     let mut server = Server::greeted(&[(setting::INITIAL_WINDOW_SIZE, 1)]);
-    answer(&mut server, &[10]);
+    respond(&mut server, &[10]);
     let mut seen = Vec::new();
     for round in 0..10 {
         let frames: Vec<Frame> = server.sent().into_iter().filter(|f| f.kind == kind::DATA).collect();
@@ -333,7 +333,7 @@ fn sending_keeps_to_one_byte_windows() {
 #[test]
 fn sending_is_fair_and_bounded_by_the_connections_window() {
     let mut server = Server::greeted(&[(setting::INITIAL_WINDOW_SIZE, 1 << 20)]);
-    answer(&mut server, &[200_000, 200_000, 200_000]);
+    respond(&mut server, &[200_000, 200_000, 200_000]);
     let count = |frames: &[Frame]| -> Vec<usize> {
         let of = |stream| frames.iter().filter(move |f| f.kind == kind::DATA && f.stream == stream);
         [1, 3, 5].map(|stream| of(stream).map(|f| f.payload.len()).sum()).to_vec()
@@ -349,7 +349,7 @@ fn sending_is_fair_and_bounded_by_the_connections_window() {
 #[test]
 fn a_lowered_initial_window_may_turn_windows_negative() {
     let mut server = Server::greeted(&[]);
-    answer(&mut server, &[70_000]);
+    respond(&mut server, &[70_000]);
     let data_bytes = |frames: &[Frame]| -> usize {
         frames.iter().filter(|f| f.kind == kind::DATA).map(|f| f.payload.len()).sum()
     };
@@ -390,7 +390,7 @@ fn long_pieces_are_referenced_and_short_ones_copied() {
 fn transmits_keep_their_bounds() {
     let mut server = Server::greeted(&[(setting::INITIAL_WINDOW_SIZE, 1 << 24)]);
     server.feed(&window_update(0, 1 << 24));
-    answer(&mut server, &[300_000, 5_000, 5_000, 5_000, 5_000]);
+    respond(&mut server, &[300_000, 5_000, 5_000, 5_000, 5_000]);
     let mut rounds = 0;
     loop {
         let mut transmit = Transmit::new(30_000, 4);
@@ -406,7 +406,7 @@ fn transmits_keep_their_bounds() {
 }
 
 #[test]
-fn an_answer_before_the_requests_end_stops_the_client_without_a_fault() {
+fn a_response_before_the_requests_end_stops_the_client_without_a_fault() {
     let mut server = Server::greeted(&[]);
     server.feed(&headers(1, false, &GET));
     server.connection.send_head(server.keys[0], &[0x88], true);
@@ -415,13 +415,13 @@ fn an_answer_before_the_requests_end_stops_the_client_without_a_fault() {
     server.feed(&data(1, false, &[0; 1000]));
     server.feed(&headers(1, true, &[("trailer", "x")]));
     assert_eq!(server.verdict(), "");
-    assert_eq!(server.told, ["head 1 false"]);
+    assert_eq!(server.reported, ["head 1 false"]);
 }
 
 #[test]
 fn a_lowered_header_table_is_acknowledged_in_the_next_block() {
     let mut server = Server::greeted(&[(setting::HEADER_TABLE_SIZE, 0)]);
-    answer(&mut server, &[1, 1]);
+    respond(&mut server, &[1, 1]);
     let sent = server.sent();
     let blocks: Vec<&[u8]> =
         sent.iter().filter(|f| f.kind == kind::HEADERS).map(|f| &f.payload[..]).collect();
@@ -440,7 +440,7 @@ fn pings_that_come_too_early_are_struck() {
         (5_001, false, false, None),
         (1, true, true, None),
     ];
-    for (millis, open, answered, expected) in cases {
+    for (millis, open, responded, expected) in cases {
         let mut server = Server::greeted(&[]);
         server.feed(&headers(1, false, &GET));
         let key = server.keys[0];
@@ -460,17 +460,17 @@ fn pings_that_come_too_early_are_struck() {
                 ended_at = Some(count);
                 break;
             }
-            if answered {
+            if responded {
                 server.connection.send_head(key, &[0x88], false);
                 server.sent();
             }
         }
-        assert_eq!(ended_at, expected, "every {millis} ms, open {open}, answered {answered}");
+        assert_eq!(ended_at, expected, "every {millis} ms, open {open}, answered {responded}");
     }
 }
 
 #[test]
-fn an_answer_forgives_all_strikes() {
+fn a_response_forgives_all_strikes() {
     let mut server = Server::greeted(&[]);
     server.feed(&headers(1, false, &GET));
     let key = server.keys[0];
@@ -504,7 +504,7 @@ fn silence_is_probed_and_ends_the_connection() {
 }
 
 #[test]
-fn a_graceful_end_serves_what_was_under_way() {
+fn a_graceful_end_serves_what_was_in_flight() {
     for acked in [true, false] {
         let mut server = Server::greeted(&[]);
         server.feed(&headers(1, true, &GET));
@@ -526,7 +526,7 @@ fn a_graceful_end_serves_what_was_under_way() {
         server.feed(&headers(5, true, &GET));
         server.feed(&headers(7, false, &GET));
         server.feed(&data(7, true, b"late"));
-        assert_eq!(server.told, ["head 1 true", "head 3 true"]);
+        assert_eq!(server.reported, ["head 1 true", "head 3 true"]);
         assert!(!server.connection.is_closed());
         for key in server.keys.clone() {
             server.connection.send_head(key, &[0x88], true);
@@ -573,7 +573,7 @@ fn reset(stream: u32) -> Vec<u8> {
 }
 
 /// A server that refuses all streams, and has already refused this many.
-fn refusing(streams: u32) -> Server {
+fn rejecting(streams: u32) -> Server {
     let mut server = Server::greeted(&[]);
     server.connection.pressure.is_shard_full = true;
     for i in 0..streams {
@@ -603,9 +603,9 @@ fn taken(server: &mut Server, frame: &[u8]) -> u32 {
 }
 
 #[test]
-fn frames_under_way_to_refused_streams_are_no_offence() {
+fn frames_in_flight_to_rejected_streams_are_no_offence() {
     const STREAMS: u32 = 30_000;
-    let mut server = refusing(STREAMS);
+    let mut server = rejecting(STREAMS);
     let ids = (0..STREAMS).map(|i| 2 * i + 1);
     // The frames exceed the window of the connection in total, so the window must have been returned.
     for id in ids.clone() {
@@ -661,13 +661,13 @@ fn each_end_of_ours_stands_for_a_few_late_frames() {
 }
 
 #[test]
-fn late_frames_are_bounded_whatever_was_refused() {
+fn late_frames_are_bounded_whatever_was_rejected() {
     // Late frames of many streams are bounded together.
-    let mut server = refusing(LATE_FRAMES_MAX);
+    let mut server = rejecting(LATE_FRAMES_MAX);
     assert_eq!(taken(&mut server, &data(1, false, b"x")), LATE_FRAMES_MAX + FRAMES_WITHOUT_EFFECT_BURST);
     // The limits also stop a client that has one stream after the other refused and sends more late frames
     // for each than are excused.
-    let mut server = refusing(0);
+    let mut server = rejecting(0);
     let frames_each = LATE_FRAMES_PER_STREAM + 10;
     let ended = (0..).find(|i| {
         let id = 2 * i + 1;
@@ -685,7 +685,7 @@ fn late_frames_are_bounded_whatever_was_refused() {
 }
 
 #[test]
-fn a_reset_costs_nothing_once_the_answer_is_taken() {
+fn a_reset_costs_nothing_once_the_response_is_taken() {
     // The columns are: window of the stream, bytes that were sent, bytes that follow and are not taken, and
     // the cost of the reset.
     let cases = [
@@ -709,7 +709,7 @@ fn a_reset_costs_nothing_once_the_answer_is_taken() {
             server.connection.send_piece(key, Piece::from(vec![0; more]));
         }
         server.feed(&reset(1));
-        assert_eq!(server.told.last().expect("it is told"), "gone 1");
+        assert_eq!(server.reported.last().expect("it is told"), "gone 1");
         assert_eq!(used(&mut server, "resets"), cost, "{what} was taken");
     }
 }
@@ -759,20 +759,20 @@ fn returning_messages_one_by_one_is_legal() {
 }
 
 #[test]
-fn streams_above_the_bound_are_refused_and_can_be_tried_again() {
+fn streams_above_the_bound_are_rejected_and_can_be_tried_again() {
     let mut server = Server::new(Config { concurrent_streams_max: 2, ..Config::default() });
     server.feed(&hello(&[]));
     (0..3).for_each(|i| server.feed(&headers(2 * i + 1, true, &GET)));
     assert_eq!(server.verdict(), format!("reset 5 {}", Code::RefusedStream as u32));
     server.connection.send_head(server.keys[0], &[0x88], true);
     server.feed(&headers(7, true, &GET));
-    assert_eq!(server.told.last().unwrap(), "head 7 true");
+    assert_eq!(server.reported.last().unwrap(), "head 7 true");
     const { assert!(STREAMS_LIVE_MAX >= 1_000) };
 }
 
 /// Some clients open a stream for each watch. Their other calls would wait for ever for one of those to end.
 #[test]
-fn endless_streams_leave_room_for_calls() {
+fn endless_streams_leave_space_for_calls() {
     // The columns are: the operator's limit, the endless streams, whether they end, and the last limit that
     // is advertised.
     for (limit, streams, end, expected) in
@@ -821,12 +821,12 @@ fn chunking_of_the_input_changes_nothing() {
             rest = tail;
         }
         let counted: usize = server
-            .told
+            .reported
             .iter()
             .filter_map(|l| l.strip_prefix("data "))
             .map(|l| l.split(' ').next().unwrap().parse::<usize>().unwrap())
             .sum();
-        let lines: Vec<String> = server.told.iter().filter(|l| !l.starts_with("data")).cloned().collect();
+        let lines: Vec<String> = server.reported.iter().filter(|l| !l.starts_with("data")).cloned().collect();
         (counted, lines, server.sent())
     };
     let whole = run(Box::new(|| usize::MAX));
@@ -848,7 +848,7 @@ fn random_frames_never_panic_and_memory_stays_bounded() {
             let cut = prng.below(bytes.len() as u64 + 1) as usize;
             server.feed(&bytes[..cut]);
             if let Some(key) = server.keys.get(prng.below(8) as usize).copied() {
-                random_answer(&mut prng, &mut server.connection, key);
+                random_response(&mut prng, &mut server.connection, key);
             }
             server.feed(&bytes[cut..]);
             if prng.chance(1, 3) {
@@ -874,10 +874,10 @@ fn random_frame(prng: &mut Prng) -> Vec<u8> {
     }
 }
 
-fn random_answer(prng: &mut Prng, connection: &mut Connection<()>, key: Key) {
+fn random_response(prng: &mut Prng, connection: &mut Connection<()>, key: Key) {
     match prng.below(4) {
         0 => connection.send_head(key, &[0x88], prng.chance(1, 4)),
-        1 => assert!(connection.stream_room(key) <= 1 << 20),
+        1 => assert!(connection.stream_space(key) <= 1 << 20),
         2 => drop(connection.send_whole(key, &[0x88], b"12345", &[0; 50], &[0x88])),
         _ => drop(connection.reset(key, Code::Cancel)),
     }

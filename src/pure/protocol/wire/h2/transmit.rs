@@ -148,13 +148,13 @@ impl Transmit {
     }
 
     /// True while another frame may be added.
-    pub(crate) fn has_room(&self) -> bool {
+    pub(crate) fn has_space(&self) -> bool {
         self.bytes < self.bytes_max && self.parts.len() < self.parts_max
     }
 
     /// True if this many referenced pieces can be added, each after some copied bytes, and further copied
     /// bytes at the end. The first piece can always be added, so that there is progress with any `parts_max`.
-    pub(super) fn has_parts_room(&self, pieces: usize) -> bool {
+    pub(super) fn has_parts_space(&self, pieces: usize) -> bool {
         let parts = self.parts.len() + 2 * pieces + 1;
         parts <= self.parts_max || self.parts.len() <= 1 && pieces <= 1
     }

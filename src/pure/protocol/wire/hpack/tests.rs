@@ -102,7 +102,7 @@ fn appendix_c6_responses_evict_in_a_table_of_256_bytes() {
 }
 
 #[test]
-fn what_is_not_hpack_is_refused() {
+fn what_is_not_hpack_is_rejected() {
     let cases: &[(&str, &[u8])] = &[
         ("index 0", &[0x80]),
         ("index beyond both tables", &[0xbe]),
@@ -195,9 +195,9 @@ fn random_blocks_never_panic_and_keep_the_table_bounded() {
         let mut decoder = Decoder::default();
         for _ in 0..20 {
             let block: Vec<u8> = (0..prng.below(200)).map(|_| prng.next_u64() as u8).collect();
-            let refused = decoder.decode(&block, &mut Listed::default()).is_err();
+            let rejected = decoder.decode(&block, &mut Listed::default()).is_err();
             assert!(decoder.table_bytes() <= HPACK_TABLE_BYTES_MAX);
-            if refused {
+            if rejected {
                 break;
             }
         }

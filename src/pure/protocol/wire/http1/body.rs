@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use super::{Fields, Refused, Version};
+use super::{Fields, Rejected, Version};
 
 /// Bytes of the longest line in the framing of a chunked body.
 const CHUNK_LINE_BYTES_MAX: usize = 256;
@@ -43,7 +43,7 @@ impl Body {
 
     /// Finds the framing of a body from the head of its message; `None` if the head mentions no body. A
     /// message is refused if it has both kinds of framing, or an ambiguous one (RFC 9112, section 6.1).
-    pub(super) fn of(fields: &Fields, version: Version) -> Result<Option<Body>, Refused> {
+    pub(super) fn of(fields: &Fields, version: Version) -> Result<Option<Body>, Rejected> {
         let values =
             |name: &'static str| fields.iter().filter(move |(n, _)| n == name).map(|(_, value)| value);
         let codings: Vec<&Bytes> = values("transfer-encoding").collect();
@@ -53,14 +53,14 @@ impl Body {
             ([coding], []) if coding.eq_ignore_ascii_case(b"chunked") && version == Version::Http11 => {
                 Ok(Some(Body::Chunked(Chunks::Size)))
             }
-            ([_, ..], []) => Err(Refused(501)),
+            ([_, ..], []) => Err(Rejected(501)),
             ([], [first, rest @ ..]) if rest.iter().all(|other| other == first) => {
                 let digits =
                     std::str::from_utf8(first).ok().filter(|t| t.bytes().all(|b| b.is_ascii_digit()));
-                let left = digits.and_then(|text| text.parse().ok()).ok_or(Refused(400))?;
+                let left = digits.and_then(|text| text.parse().ok()).ok_or(Rejected(400))?;
                 Ok(Some(Body::Sized { left }))
             }
-            _ => Err(Refused(400)),
+            _ => Err(Rejected(400)),
         }
     }
 
@@ -76,11 +76,11 @@ impl Body {
         input: &mut Vec<u8>,
         bytes_max: usize,
         mut each: impl FnMut(&[u8]),
-    ) -> Result<bool, Refused> {
+    ) -> Result<bool, Rejected> {
         match self {
             Body::Sized { left } => {
                 if *left > bytes_max {
-                    return Err(Refused(413));
+                    return Err(Rejected(413));
                 }
                 let count = (*left).min(input.len());
                 each(&input[..count]);
@@ -91,7 +91,7 @@ impl Body {
             Body::Chunked(chunks) => chunks.take(input, bytes_max, each),
             Body::ToTheEnd => {
                 if input.len() > bytes_max {
-                    return Err(Refused(413));
+                    return Err(Rejected(413));
                 }
                 each(input);
                 input.clear();
@@ -107,7 +107,7 @@ impl Chunks {
         input: &mut Vec<u8>,
         mut bytes_max: usize,
         mut each: impl FnMut(&[u8]),
-    ) -> Result<bool, Refused> {
+    ) -> Result<bool, Rejected> {
         let mut used = 0;
         let complete = loop {
             let rest = &input[used..];
@@ -125,22 +125,22 @@ impl Chunks {
             }
             let Some(end) = rest.iter().take(CHUNK_LINE_BYTES_MAX).position(|b| *b == b'\n') else {
                 if rest.len() >= CHUNK_LINE_BYTES_MAX {
-                    return Err(Refused(400));
+                    return Err(Rejected(400));
                 }
                 break Ok(false);
             };
-            let line = rest[..end].strip_suffix(b"\r").ok_or(Refused(400))?;
+            let line = rest[..end].strip_suffix(b"\r").ok_or(Rejected(400))?;
             used += end + 1;
             match *self {
                 Chunks::Size => {
                     let left = chunk_size(line)?;
                     *self = if left == 0 { Chunks::Trailers } else { Chunks::Data { left } };
                     if left > bytes_max {
-                        break Err(Refused(413));
+                        break Err(Rejected(413));
                     }
                 }
                 Chunks::DataEnd if line.is_empty() => *self = Chunks::Size,
-                Chunks::DataEnd => return Err(Refused(400)),
+                Chunks::DataEnd => return Err(Rejected(400)),
                 // Trailers are ignored.
                 Chunks::Trailers if line.is_empty() => break Ok(true),
                 Chunks::Trailers => {}
@@ -153,11 +153,11 @@ impl Chunks {
 }
 
 /// Parses the size of a chunk: hexadecimal digits, after which there may be an extension that is ignored.
-fn chunk_size(line: &[u8]) -> Result<usize, Refused> {
+fn chunk_size(line: &[u8]) -> Result<usize, Rejected> {
     let digits = line.split(|b| *b == b';').next().unwrap_or_default().trim_ascii_end();
     if digits.is_empty() || digits.len() > 8 || !digits.iter().all(u8::is_ascii_hexdigit) {
-        return Err(Refused(400));
+        return Err(Rejected(400));
     }
-    let text = std::str::from_utf8(digits).map_err(|_| Refused(400))?;
-    usize::from_str_radix(text, 16).map_err(|_| Refused(400))
+    let text = std::str::from_utf8(digits).map_err(|_| Rejected(400))?;
+    usize::from_str_radix(text, 16).map_err(|_| Rejected(400))
 }

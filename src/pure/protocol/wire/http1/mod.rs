@@ -19,7 +19,7 @@ const FIELDS_USUAL: usize = 64;
 
 /// The status for a request that cannot be served.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Refused(pub u16);
+pub struct Rejected(pub u16);
 
 /// The head of a response.
 #[derive(Clone, Debug)]
@@ -57,7 +57,7 @@ impl HeadReader {
     ///
     /// # Errors
     /// The status for a request that cannot be served.
-    pub fn take(&mut self, input: &mut Vec<u8>) -> Result<Option<(Request, Body)>, Refused> {
+    pub fn take(&mut self, input: &mut Vec<u8>) -> Result<Option<(Request, Body)>, Rejected> {
         // RFC 9112, section 2.2: empty lines before a request are ignored. Any later one ends the head.
         input.drain(..input.iter().take_while(|byte| matches!(byte, b'\r' | b'\n')).count());
         // To parse a long head again for each of its parts would take quadratic time.
@@ -77,11 +77,11 @@ impl HeadReader {
 ///
 /// # Errors
 /// The status for a request that cannot be served.
-pub fn take_request(input: &mut Vec<u8>) -> Result<Option<(Request, Body)>, Refused> {
+pub fn take_request(input: &mut Vec<u8>) -> Result<Option<(Request, Body)>, Rejected> {
     take_request_within(input, HTTP1_SHORT_HEAD_BYTES_MAX)
 }
 
-fn take_request_within(input: &mut Vec<u8>, bytes_max: usize) -> Result<Option<(Request, Body)>, Refused> {
+fn take_request_within(input: &mut Vec<u8>, bytes_max: usize) -> Result<Option<(Request, Body)>, Rejected> {
     let (mut usual, mut many) = ([httparse::EMPTY_HEADER; FIELDS_USUAL], Vec::new());
     let mut head = httparse::Request::new(&mut usual);
     let mut parsed = head.parse(input);
@@ -92,10 +92,10 @@ fn take_request_within(input: &mut Vec<u8>, bytes_max: usize) -> Result<Option<(
         parsed = head.parse(input);
     }
     let Some(head_bytes) = complete(parsed, input.len(), bytes_max)? else { return Ok(None) };
-    let target = head.path.ok_or(Refused(400))?;
+    let target = head.path.ok_or(Rejected(400))?;
     let (path, query) = target.split_once('?').unwrap_or((target, ""));
     let request = Request {
-        method: head.method.ok_or(Refused(400))?.to_owned(),
+        method: head.method.ok_or(Rejected(400))?.to_owned(),
         path: path.to_owned(),
         query: query.to_owned(),
         fields: owned(head.headers),
@@ -105,7 +105,7 @@ fn take_request_within(input: &mut Vec<u8>, bytes_max: usize) -> Result<Option<(
     // RFC 9112, section 3.2: there may be only one Host field, and HTTP/1.1 requires it.
     let hosts = request.fields.iter().filter(|(name, _)| name == "host").count();
     if hosts > 1 || hosts == 0 && request.version == Version::Http11 {
-        return Err(Refused(400));
+        return Err(Rejected(400));
     }
     let body = Body::of(&request.fields, request.version)?.unwrap_or(Body::NONE);
     input.drain(..head_bytes);
@@ -116,17 +116,17 @@ fn take_request_within(input: &mut Vec<u8>, bytes_max: usize) -> Result<Option<(
 ///
 /// # Errors
 /// The bytes are not the head of such a response.
-pub fn take_response(input: &mut Vec<u8>) -> Result<Option<(Response, Body)>, Refused> {
+pub fn take_response(input: &mut Vec<u8>) -> Result<Option<(Response, Body)>, Rejected> {
     let mut fields = [httparse::EMPTY_HEADER; FIELDS_USUAL];
     let mut head = httparse::Response::new(&mut fields);
     let Some(head_bytes) = complete(head.parse(input), input.len(), HTTP1_SHORT_HEAD_BYTES_MAX)? else {
         return Ok(None);
     };
-    let status = head.code.ok_or(Refused(400))?;
+    let status = head.code.ok_or(Rejected(400))?;
     let response = Response { status, fields: owned(head.headers), version: version(head.version) };
     let body = match status {
         // Our requests never ask for an informational response.
-        100..200 => return Err(Refused(400)),
+        100..200 => return Err(Rejected(400)),
         204 | 304 => Body::NONE,
         _ => Body::of(&response.fields, response.version)?.unwrap_or(Body::ToTheEnd),
     };
@@ -139,12 +139,12 @@ fn complete(
     parsed: httparse::Result<usize>,
     input_bytes: usize,
     bytes_max: usize,
-) -> Result<Option<usize>, Refused> {
+) -> Result<Option<usize>, Rejected> {
     match parsed {
         Ok(httparse::Status::Complete(bytes)) if bytes <= bytes_max => Ok(Some(bytes)),
         Ok(httparse::Status::Partial) if input_bytes <= bytes_max => Ok(None),
-        Ok(_) | Err(httparse::Error::TooManyHeaders) => Err(Refused(431)),
-        Err(_) => Err(Refused(400)),
+        Ok(_) | Err(httparse::Error::TooManyHeaders) => Err(Rejected(431)),
+        Err(_) => Err(Rejected(400)),
     }
 }
 

@@ -1,13 +1,13 @@
 use super::*;
 
-fn payload(wire: &str, body: Body, bytes_max: usize, step: usize) -> Result<(Vec<u8>, bool), Refused> {
+fn payload(wire: &str, body: Body, bytes_max: usize, step: usize) -> Result<(Vec<u8>, bool), Rejected> {
     let (mut input, mut body, mut out) = (Vec::new(), body, Vec::new());
     let mut is_complete = false;
     for part in wire.as_bytes().chunks(step) {
         assert!(!is_complete, "it ended before its last byte");
         input.extend_from_slice(part);
-        let room = bytes_max - out.len();
-        is_complete = body.take(&mut input, room, |part| out.extend_from_slice(part))?;
+        let space = bytes_max - out.len();
+        is_complete = body.take(&mut input, space, |part| out.extend_from_slice(part))?;
     }
     Ok((out, is_complete))
 }
@@ -34,16 +34,16 @@ fn a_response_ends_as_its_head_says() {
 }
 
 #[test]
-fn too_much_is_refused_when_it_is_announced() {
+fn too_much_is_rejected_when_it_is_announced() {
     let chunked = Body::Chunked(body::Chunks::Size);
-    assert_eq!(payload("2\r\nab\r\n2\r\n", chunked, 3, 100), Err(Refused(413)));
-    assert_eq!(payload("2\r\nab\r\n2\r\n", chunked, 3, 1), Err(Refused(413)));
-    assert_eq!(payload("a", Body::Sized { left: 4 }, 3, 1), Err(Refused(413)));
-    assert_eq!(payload("abcd", Body::ToTheEnd, 3, 4), Err(Refused(413)));
+    assert_eq!(payload("2\r\nab\r\n2\r\n", chunked, 3, 100), Err(Rejected(413)));
+    assert_eq!(payload("2\r\nab\r\n2\r\n", chunked, 3, 1), Err(Rejected(413)));
+    assert_eq!(payload("a", Body::Sized { left: 4 }, 3, 1), Err(Rejected(413)));
+    assert_eq!(payload("abcd", Body::ToTheEnd, 3, 4), Err(Rejected(413)));
 }
 
 #[test]
-fn what_is_no_response_is_refused() {
+fn what_is_no_response_is_rejected() {
     for head in ["HTTP/1.1 100 Continue\r\n\r\n", "HTTP/2 200\r\n\r\n", "GET / HTTP/1.1\r\n\r\n"] {
         assert!(take_response(&mut head.as_bytes().to_vec()).is_err(), "{head}");
     }

@@ -111,9 +111,9 @@ impl<K: Key> Packer<K> {
         let mut complete = Vec::new();
         let bytes = ELEMENT_BYTES + key_bytes + value_bytes;
         // A leaf continues on a further page if its last page would otherwise stay largely empty.
-        let room = self.leaf_bytes.next_multiple_of(PAGE_BYTES) - self.leaf_bytes;
-        if bytes > room
-            && room <= self.leaf_bytes / UNUSED_PARTS
+        let space = self.leaf_bytes.next_multiple_of(PAGE_BYTES) - self.leaf_bytes;
+        if bytes > space
+            && space <= self.leaf_bytes / UNUSED_PARTS
             && let Some(first) = self.first.take()
         {
             let id = self.end_leaf(&mut complete);

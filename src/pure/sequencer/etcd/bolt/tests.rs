@@ -163,9 +163,9 @@ fn etcds_own_meta_page_is_understood() {
 fn the_newer_whole_meta_page_counts() {
     let buckets = [(b"b".to_vec(), pairs(200, |_| 100))];
     let mut file = write(&buckets, &mut Prng::new(1));
-    for damaged in [0, 4096] {
+    for corrupt in [0, 4096] {
         let mut file = file.clone();
-        file[damaged + 40] ^= 1;
+        file[corrupt + 40] ^= 1;
         assert_eq!(read(&file).unwrap(), buckets);
     }
     // The second meta page has the higher transaction, so a root in it is used.
@@ -176,7 +176,7 @@ fn the_newer_whole_meta_page_counts() {
 }
 
 #[test]
-fn damage_is_found_where_it_is() {
+fn corruption_is_found_where_it_is() {
     let buckets = [(b"b".to_vec(), pairs(300, |_| 100))];
     let file = write(&buckets, &mut Prng::new(1));
     // Page 2 is the first leaf. The last two pages are the branch above the leaves and the bucket of buckets.
@@ -210,11 +210,11 @@ fn a_branch_that_leads_to_itself_ends() {
 }
 
 #[test]
-fn no_damage_makes_it_panic() {
+fn no_corruption_makes_it_panic() {
     let buckets = [(b"a".to_vec(), pairs(9, |_| 9)), (b"b".to_vec(), pairs(900, |n| n as usize % 300))];
     let file = write(&buckets, &mut Prng::new(1));
     let mut random = Prng::new(2);
-    let mut damaged = 0;
+    let mut corrupt = 0;
     for _ in 0..3_000 {
         let mut file = file.clone();
         for _ in 0..=random.below(3) {
@@ -224,7 +224,7 @@ fn no_damage_makes_it_panic() {
             let at = page + random.below(within) as usize;
             file[at] = random.next_u64() as u8;
         }
-        damaged += usize::from(read(&file).is_err());
+        corrupt += usize::from(read(&file).is_err());
     }
-    assert!(damaged > 300, "{damaged}");
+    assert!(corrupt > 300, "{corrupt}");
 }

@@ -73,8 +73,8 @@ fn only_committed_entries_are_applied_and_the_rest_is_copied() {
 }
 
 #[test]
-fn a_version_that_could_not_start_is_refused() {
-    use Refusal::{ClusterNewer, ClusterOlder, OtherDowngrade, Removed, SecondLearner, Unsettled};
+fn a_version_that_could_not_start_is_rejected() {
+    use Rejection::{ClusterNewer, ClusterOlder, OtherDowngrade, Removed, SecondLearner, Unsettled};
     for (words, minor, expected) in [
         ("version=3.5 |", 5, Ok(())),
         ("version=3.5 |", 6, Ok(())),

@@ -135,7 +135,7 @@ fn records_that_etcd_wrote_are_read() {
 }
 
 #[test]
-fn pairs_that_say_nothing_are_refused() {
+fn pairs_that_say_nothing_are_rejected() {
     for (bucket, key, value) in [
         ("meta", &b"term"[..], &b"1234567"[..]),
         ("meta", b"confState", br#"{"voters":[1],"voters_outgoing":[2]}"#),

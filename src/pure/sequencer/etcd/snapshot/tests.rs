@@ -40,7 +40,7 @@ fn view(store: &mut Store, leases: &LeaseTable) -> View {
         memory: None,
         spare_memory: u64::MAX,
         full_memory: None,
-        room_for_requests: usize::MAX,
+        request_budget: usize::MAX,
         local_read_ok: true,
         alarms: Default::default(),
         hashes: Default::default(),

@@ -45,8 +45,8 @@ pub(super) fn bytes_of(message: &Message) -> u64 {
 
 /// True while a new leader can't judge requests, because nothing is reserved for the entries of former
 /// leaders.
-fn awaits_former_entries(core: &Core, room: &RemainingBudget) -> bool {
-    room.needs_exact_admission() && core.leads() && core.applied_term != core.raft.term()
+fn awaits_former_entries(core: &Core, space: &RemainingBudget) -> bool {
+    space.needs_exact_admission() && core.leads() && core.applied_term != core.raft.term()
 }
 
 /// The decision about a request.
@@ -79,39 +79,39 @@ pub(crate) struct Admission {
     waiting: VecDeque<(Monotonic, Request)>,
     pub waiting_bytes: u64,
     /// The last entry that was applied when the first of them was judged.
-    judged_at: LogIndex,
+    checked_at: LogIndex,
 }
 
 impl Admission {
     /// Judges the request of a client.
     #[inline]
-    pub(super) fn judge_own(
+    pub(super) fn check_own(
         &self,
         core: &Core,
         memory: &Memory,
         proposal: &Proposal,
         prospects: ReclaimStatus,
     ) -> Verdict {
-        let Some(room) = memory.room() else { return Verdict::Fits(0) };
-        match room.estimate(proposal.payload.len() as u64, self.reserved(core)) {
+        let Some(space) = memory.budget() else { return Verdict::Fits(0) };
+        match space.estimate(proposal.payload.len() as u64, self.reserved(core)) {
             Some(bytes) if proposal.is_plain => Verdict::Fits(bytes),
-            _ => self.judge(core, memory, &proposal.payload, true, prospects),
+            _ => self.classify(core, memory, &proposal.payload, true, prospects),
         }
     }
 
     /// Judges the proposals of another member, and reserves their bytes if they fit. Those that need a closer
     /// look are judged one by one after they have waited, because each can change what the next one needs.
-    pub(super) fn judge_forwarded(
+    pub(super) fn check_forwarded(
         &mut self,
         core: &Core,
         memory: &Memory,
         message: &Message,
         prospects: ReclaimStatus,
     ) -> Verdict {
-        let Some(room) = memory.room() else { return Verdict::Fits(0) };
-        let verdict = match (room.estimate(bytes_of(message), self.reserved(core)), &message.entries[..]) {
+        let Some(space) = memory.budget() else { return Verdict::Fits(0) };
+        let verdict = match (space.estimate(bytes_of(message), self.reserved(core)), &message.entries[..]) {
             (Some(bytes), _) => Verdict::Fits(bytes),
-            (None, [entry]) => self.judge(core, memory, &entry.payload, false, prospects),
+            (None, [entry]) => self.classify(core, memory, &entry.payload, false, prospects),
             (None, _) => Verdict::Waits,
         };
         if let Verdict::Fits(bytes) = verdict {
@@ -133,7 +133,7 @@ impl Admission {
     }
 
     #[cold]
-    fn judge(
+    fn classify(
         &self,
         core: &Core,
         memory: &Memory,
@@ -141,21 +141,21 @@ impl Admission {
         is_own: bool,
         prospects: ReclaimStatus,
     ) -> Verdict {
-        let (room, reserved) = (memory.room().expect("the caller has looked"), self.reserved(core));
+        let (space, reserved) = (memory.budget().expect("the caller has looked"), self.reserved(core));
         let request = log_payload::decode(payload).ok();
         let need_after = |ahead| {
-            let outlook = EstimateContext { ahead, room: room.for_writes(core, true, is_own) };
+            let outlook = EstimateContext { ahead, space: space.for_writes(core, true, is_own) };
             let need = request
                 .as_ref()
                 .map_or_else(MemoryEstimate::default, |of| core.applier.need(&of.operation, outlook));
-            MemoryEstimate { answer: if is_own { need.answer } else { 0 }, ..need }
+            MemoryEstimate { response: if is_own { need.response } else { 0 }, ..need }
         };
         let now = need_after(0);
         let rule = if is_own { memory.rules().put } else { memory.rules().entry };
         if now.adds && rule == Write::Delayed && prospects.has_checkpoints {
             return Verdict::Waits;
         }
-        let left = room.for_writes(core, now.adds, is_own);
+        let left = space.for_writes(core, now.adds, is_own);
         if now.data > left {
             return if prospects.is_cleaning {
                 Verdict::Waits
@@ -163,21 +163,21 @@ impl Admission {
                 Verdict::TooLarge { needed: now.data, left }
             };
         }
-        if now.answer > room.budget.response_max {
-            return Verdict::TooLarge { needed: now.answer, left: room.budget.response_max };
+        if now.response > space.budget.response_max {
+            return Verdict::TooLarge { needed: now.response, left: space.budget.response_max };
         }
-        if awaits_former_entries(core, room) {
+        if awaits_former_entries(core, space) {
             return Verdict::Waits;
         }
         let unapplied = core.raft.last_index().0.saturating_sub(core.applied.0) as usize;
-        let MemoryEstimate { data, answer, adds } =
+        let MemoryEstimate { data, response, adds } =
             if reserved == 0 { now } else { need_after(1 + unapplied + core.requests.waiters()) };
-        let fits = |bytes, room| bytes == 0 || reserved + bytes <= room;
-        let fits_beside_others = reserved < room.budget.in_flight_max
-            && fits(data, room.for_writes(core, adds, is_own))
-            && fits(answer, room.budget.response_max);
+        let fits = |bytes, space| bytes == 0 || reserved + bytes <= space;
+        let fits_beside_others = reserved < space.budget.in_flight_max
+            && fits(data, space.for_writes(core, adds, is_own))
+            && fits(response, space.budget.response_max);
         if reserved == 0 || fits_beside_others {
-            Verdict::Fits(payload.len() as u64 + data + answer)
+            Verdict::Fits(payload.len() as u64 + data + response)
         } else {
             Verdict::Waits
         }
@@ -203,7 +203,7 @@ impl Admission {
     /// not forward.
     #[inline]
     pub(super) fn recall_unproposed(&mut self, core: &mut Core, memory: &Memory) {
-        if memory.room().is_some_and(|room| awaits_former_entries(core, room)) {
+        if memory.budget().is_some_and(|space| awaits_former_entries(core, space)) {
             for (ticket, proposal) in core.requests.withdraw(|_| true).into_iter().rev() {
                 self.put_back(core.now, Request::Own(ticket, proposal));
             }
@@ -215,7 +215,7 @@ impl Admission {
     pub(super) fn take_first(&mut self, core: &Core) -> Option<(Monotonic, Request)> {
         let first = self.waiting.pop_front()?;
         self.waiting_bytes -= first.1.bytes();
-        self.judged_at = core.applied;
+        self.checked_at = core.applied;
         Some(first)
     }
 
@@ -227,8 +227,8 @@ impl Admission {
 
     /// True if reservations may have ended since the first request was judged.
     #[inline]
-    pub(super) fn has_news(&self, core: &Core) -> bool {
-        self.has_waiting() && self.judged_at != core.applied
+    pub(super) fn has_updates(&self, core: &Core) -> bool {
+        self.has_waiting() && self.checked_at != core.applied
     }
 
     /// The time at which the first request has to be judged again, at the latest.

@@ -44,13 +44,13 @@ impl Appends {
         let extends_log = message.term >= core.raft.term()
             && message.index <= last
             && message.entries.last().is_some_and(|entry| entry.index > last);
-        let Some(room) = memory.room().filter(|_| extends_log && !core.bugs().applies_anything) else {
+        let Some(space) = memory.budget().filter(|_| extends_log && !core.bugs().applies_anything) else {
             return Some(message);
         };
         self.release(core.applied, last);
-        let (bytes, unmet) = match room.estimate(bytes_of(&message), self.reserved_bytes) {
+        let (bytes, unmet) = match space.estimate(bytes_of(&message), self.reserved_bytes) {
             Some(bytes) => (bytes, None),
-            None => self.truncate(core, room, &mut message),
+            None => self.truncate(core, space, &mut message),
         };
         let kept = message.entries.last().map_or(message.index, |entry| entry.index);
         if kept > last {
@@ -68,8 +68,8 @@ impl Appends {
     /// Cuts the message at the first entry that does not fit. Returns the bytes that the new entries before
     /// it need, and the bytes that this entry needs.
     #[cold]
-    fn truncate(&self, core: &Core, room: &RemainingBudget, message: &mut Message) -> (u64, Option<u64>) {
-        let (room, last, mut bytes) = (room.for_appends(core), core.raft.last_index(), 0);
+    fn truncate(&self, core: &Core, space: &RemainingBudget, message: &mut Message) -> (u64, Option<u64>) {
+        let (space, last, mut bytes) = (space.for_appends(core), core.raft.last_index(), 0);
         for (position, entry) in message.entries.iter().enumerate().filter(|(_, entry)| entry.index > last) {
             // Uncommitted entries of earlier terms commit only together, so none can wait for another.
             let (ahead, reserved) = if entry.term < message.term && entry.index > message.commit {
@@ -77,8 +77,8 @@ impl Appends {
             } else {
                 (entry.index.0.saturating_sub(core.applied.next().0) as usize, self.reserved_bytes + bytes)
             };
-            let need = need_of(core, entry, EstimateContext { ahead, room });
-            if need.adds && reserved + need.data > room {
+            let need = need_of(core, entry, EstimateContext { ahead, space });
+            if need.adds && reserved + need.data > space {
                 message.entries.truncate(position);
                 return (bytes, Some(need.data));
             }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use super::log::Log;
 use crate::node::core::Core;
-use crate::node::messages::{Refusal, Reply, Ticket};
+use crate::node::messages::{Rejection, Reply, Ticket};
 use crate::node::reports::Report;
 use etchd_consensus::raft::Entry;
 use etchd_consensus::wal::Lsn;
@@ -44,7 +44,7 @@ pub(crate) struct Checkpoints {
     pause_at: Option<Monotonic>,
     /// True if there was no room for the last checkpoint that has ended, or for all that it could have
     /// written.
-    lacks_room: bool,
+    lacks_space: bool,
     /// True if a checkpoint has to be made even if the log has not grown.
     is_wanted: bool,
     /// The last entry that a restart should not replay.
@@ -75,7 +75,7 @@ impl Checkpoints {
             records_bytes,
             retry_at: None,
             pause_at: None,
-            lacks_room: false,
+            lacks_space: false,
             is_wanted: false,
             required: LogIndex(0),
             waiting: Vec::new(),
@@ -114,7 +114,7 @@ impl Checkpoints {
 
     /// True until the required checkpoint is durable, unless the disk is full.
     pub(crate) fn delays_stop(&self) -> bool {
-        self.durable.1 < self.required && !self.lacks_room
+        self.durable.1 < self.required && !self.lacks_space
     }
 
     /// The files of the last valid checkpoint.
@@ -123,15 +123,15 @@ impl Checkpoints {
     }
 
     /// True if there was no room for the last checkpoint that has ended.
-    pub(super) fn lacks_room(&self) -> bool {
-        self.lacks_room
+    pub(super) fn lacks_space(&self) -> bool {
+        self.lacks_space
     }
 
     /// The bytes that a new segment of the log has to leave free. A log that took the room for the records
     /// which only it holds could never shrink. If the checkpoint does not fit anyway, the log comes first,
     /// because deletes need it.
     pub(super) fn owed_bytes(&self, core: &Core, log: &Log) -> u64 {
-        if self.lacks_room || !log.writer.would_release(log.writer.start_after(core.applied)) {
+        if self.lacks_space || !log.writer.would_release(log.writer.start_after(core.applied)) {
             return 0;
         }
         self.unwritten_bytes(core)
@@ -198,7 +198,7 @@ impl Checkpoints {
             // Cleaning has made this much of the files useless.
             || bytes + core.config.checkpoint_log_bytes <= self.records_bytes
             || pause_at.is_some_and(|at| at <= core.now)
-            || is_disk_full && self.would_make_room(core, log);
+            || is_disk_full && self.would_make_space(core, log);
         // The files that the last checkpoint has made useless are removed first. Under steady load the next
         // checkpoint is due at once, and these files would pile up.
         let may_begin = self.retry_at.is_none_or(|at| at <= core.now) && self.is_tidy();
@@ -238,7 +238,7 @@ impl Checkpoints {
 
     /// True if a checkpoint that begins now would make files useless, because records were cleaned or because
     /// segments of the log are no longer needed.
-    fn would_make_room(&self, core: &Core, log: &Log) -> bool {
+    fn would_make_space(&self, core: &Core, log: &Log) -> bool {
         core.applier.store().bytes().total < self.records_bytes
             || log.writer.would_release(log.writer.start_after(core.applied))
     }
@@ -282,27 +282,27 @@ impl Checkpoints {
             Done::Durable(start) => {
                 self.durable = (self.begun_at, self.applied);
                 core.applier.store_mut().keep_originals(|file| self.writer.has_file(file));
-                self.lacks_room = self.writer.is_stepping();
+                self.lacks_space = self.writer.is_stepping();
                 log.writer.release(start);
                 // The next segment may be one of those that were released.
                 log.retry_segment_now(core.now);
-                if !self.served.is_empty() || self.lacks_room {
+                if !self.served.is_empty() || self.lacks_space {
                     log.writer.give_back_spares();
                 }
-                if self.lacks_room {
+                if self.lacks_space {
                     self.resume();
                 }
                 core.report(Report::Checkpointed { applied: self.applied });
                 Ok(())
             }
             Done::TooLarge => {
-                self.lacks_room = true;
+                self.lacks_space = true;
                 self.resume();
                 Err(NoSpace)
             }
             Done::NoSpace => {
-                self.lacks_room = true;
-                self.served.drain(..).for_each(|ticket| core.refuse(ticket, Refusal::NoSpace));
+                self.lacks_space = true;
+                self.served.drain(..).for_each(|ticket| core.reject(ticket, Rejection::NoSpace));
                 self.want();
                 self.retry_at = Some(core.now + RETRY);
                 Err(NoSpace)

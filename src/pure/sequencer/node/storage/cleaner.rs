@@ -18,9 +18,9 @@ pub(crate) struct Cleaner {
     compactions: Vec<(Revision, Ticket, Outcome)>,
     defragments: Vec<Ticket>,
     /// True while the quota waits for room.
-    room_demanded: bool,
+    space_demanded: bool,
     /// True when a pass has made the room for which the quota has waited.
-    room_made: bool,
+    space_made: bool,
     /// The compact revision up to which all dead records were removed because the memory is short.
     cleans_all_to: Option<Revision>,
 }
@@ -47,8 +47,8 @@ impl Cleaner {
             }),
             compactions: Vec::new(),
             defragments: Vec::new(),
-            room_demanded: false,
-            room_made: false,
+            space_demanded: false,
+            space_made: false,
             cleans_all_to: None,
         }
     }
@@ -56,7 +56,7 @@ impl Cleaner {
     /// Takes over the waiting clients from the cleaner of a store that was replaced.
     pub(super) fn inherit(&mut self, former: Cleaner) {
         (self.compactions, self.defragments) = (former.compactions, former.defragments);
-        self.room_demanded = former.room_demanded;
+        self.space_demanded = former.space_demanded;
     }
 
     /// Lets the client of a physical compaction wait until everything below `revision` is removed that no
@@ -75,14 +75,14 @@ impl Cleaner {
         self.cleaned_to
     }
 
-    /// Requests that everything dead is removed. [`Cleaner::take_room_made`] reports when this was done.
-    pub(super) fn demand_room(&mut self) {
-        self.room_demanded = true;
+    /// Requests that everything dead is removed. [`Cleaner::take_space_made`] reports when this was done.
+    pub(super) fn demand_space(&mut self) {
+        self.space_demanded = true;
     }
 
     /// Requests the same once for each compact revision. `None` means that the memory is not short.
     pub(super) fn clean_all(&mut self, to: Option<Revision>) {
-        self.room_demanded |= std::mem::replace(&mut self.cleans_all_to, to) != to && to.is_some();
+        self.space_demanded |= std::mem::replace(&mut self.cleans_all_to, to) != to && to.is_some();
     }
 
     /// True if memory is being given back.
@@ -91,13 +91,13 @@ impl Cleaner {
     }
 
     /// Returns true once after a requested pass has ended.
-    pub(super) fn take_room_made(&mut self) -> bool {
-        std::mem::take(&mut self.room_made)
+    pub(super) fn take_space_made(&mut self) -> bool {
+        std::mem::take(&mut self.space_made)
     }
 
     /// True if everything dead has to be removed because a client or the quota waits for it.
     pub(crate) fn is_forced(&self) -> bool {
-        self.room_demanded || !self.defragments.is_empty()
+        self.space_demanded || !self.defragments.is_empty()
     }
 
     /// True if a client or the quota waits for the end of cleaning.
@@ -143,7 +143,7 @@ impl Cleaner {
         let ready: Vec<(Revision, Ticket, Outcome)> = ready;
         done.extend(ready.into_iter().map(|(_, ticket, outcome)| (ticket, Reply::Applied(outcome))));
         if pass.forced {
-            self.room_made = std::mem::take(&mut self.room_demanded);
+            self.space_made = std::mem::take(&mut self.space_demanded);
             done.extend(self.defragments.drain(..).map(|ticket| (ticket, Reply::Done)));
         }
         done

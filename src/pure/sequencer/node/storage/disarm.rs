@@ -54,7 +54,7 @@ impl Disarm {
         if bytes.total >= limit {
             // Dead bytes count for the quota, and the cleaner leaves some unless it is asked.
             if bytes.retained < limit {
-                cleaner.demand_room();
+                cleaner.demand_space();
             }
         } else if core.now.since(*self.below_since.get_or_insert(core.now)) >= CALM
             || core.bugs().disarms_at_once

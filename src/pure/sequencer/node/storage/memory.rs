@@ -111,7 +111,7 @@ struct AuthSize {
 pub(crate) enum MayApply {
     Yes,
     /// Its effect fits, and the lists of its answer do not.
-    WithoutAnswer,
+    WithoutResponse,
     /// Not before the next measurement.
     No,
 }
@@ -145,7 +145,7 @@ struct Marks {
 #[derive(Default)]
 pub(crate) struct Memory {
     state: State,
-    room: Option<RemainingBudget>,
+    space: Option<RemainingBudget>,
     auth_size: Option<AuthSize>,
     blocked: Option<Blocked>,
     marks: Marks,
@@ -180,14 +180,14 @@ impl Memory {
     }
 
     /// What the last measurement has left, if there was one.
-    pub(super) fn room(&self) -> Option<&RemainingBudget> {
-        self.room.as_ref()
+    pub(super) fn budget(&self) -> Option<&RemainingBudget> {
+        self.space.as_ref()
     }
 
     /// The last measurement, if clients may add nothing.
     pub(super) fn shortage(&self) -> Option<MemoryUse> {
-        let room = self.room.as_ref()?;
-        if self.rules().put == Write::Refused { Some(room.budget.permanent) } else { None }
+        let space = self.space.as_ref()?;
+        if self.rules().put == Write::Rejected { Some(space.budget.permanent) } else { None }
     }
 
     /// True if this member has stopped applying entries.
@@ -203,7 +203,7 @@ impl Memory {
     /// Lets the next measurement count as if all that it finds had been there for long.
     #[cfg(test)]
     pub(crate) fn forget_measurement(&mut self) {
-        self.room = None;
+        self.space = None;
     }
 
     /// Forgets the entry that waits for room, because a snapshot of this size replaces it.
@@ -217,15 +217,15 @@ impl Memory {
 
     /// Bases the budget on another store until the next measurement, which is due at once.
     pub(crate) fn store_replaced(&mut self, core: &Core) {
-        self.room.iter_mut().for_each(|room| room.grown_bytes_before = core.applier.store().grown_bytes());
+        self.space.iter_mut().for_each(|space| space.grown_bytes_before = core.applier.store().grown_bytes());
         (self.auth_size, self.is_store_replaced, self.is_outdated) = (None, true, true);
     }
 
     /// True if a measurement is due.
     pub(super) fn is_due(&self, core: &Core, written: u64, now: Monotonic) -> bool {
-        self.room.as_ref().is_none_or(|room| {
-            written.abs_diff(self.marks.written).max(room.received_bytes)
-                > room.budget.of_margin(REMEASURE_AFTER)
+        self.space.as_ref().is_none_or(|space| {
+            written.abs_diff(self.marks.written).max(space.received_bytes)
+                > space.budget.of_margin(REMEASURE_AFTER)
                 || self.marks.next_file != core.applier.store().next_file()
                 || self.marks.is_ready != core.is_ready()
                 || self.blocked.is_some_and(|blocked| blocked.is_obsolete(core))
@@ -236,8 +236,8 @@ impl Memory {
     /// The time of the next measurement if nothing is written. Limits change, and so does what other
     /// processes take.
     pub(super) fn next_timeout(&self) -> Option<Monotonic> {
-        let room = self.room.as_ref()?;
-        let is_small = room.budget.permanent.used < LIMIT_BYTES_MIN && !room.needs_exact_admission();
+        let space = self.space.as_ref()?;
+        let is_small = space.budget.permanent.used < LIMIT_BYTES_MIN && !space.needs_exact_admission();
         let interval = if is_small { INTERVAL_WHILE_SMALL } else { INTERVAL };
         Some(if self.is_outdated { self.marks.at } else { self.marks.at + interval })
     }
@@ -248,7 +248,7 @@ impl Memory {
         let revision = auth.revision();
         self.auth_size.take_if(|size| size.revision != revision);
         let auth = self.auth_size.get_or_insert_with(|| AuthSize { revision, bytes: need::auth_bytes(auth) });
-        let can_replay_wait = !core.is_ready() && memory.budget.is_some() && !around.checkpoints.lacks_room();
+        let can_replay_wait = !core.is_ready() && memory.budget.is_some() && !around.checkpoints.lacks_space();
         Usage {
             keys: store.key_bytes(),
             leases_and_auth: leases.len() as u64 * LEASE_BYTES + auth.bytes,
@@ -262,7 +262,7 @@ impl Memory {
             replay_backlog: if can_replay_wait { around.checkpoints.undurable_bytes(core) } else { 0 },
             is_starting: !core.is_ready(),
             is_single_member: core.raft.is_alone(),
-            previous: self.room.as_ref().filter(|_| !self.is_store_replaced).map(
+            previous: self.space.as_ref().filter(|_| !self.is_store_replaced).map(
                 |RemainingBudget { budget, .. }| Previous {
                     data: budget.data,
                     overhead: budget.overhead,
@@ -276,9 +276,9 @@ impl Memory {
     pub(super) fn measured(&mut self, core: &mut Core, memory: MemoryUse, around: Circumstances<'_>) -> bool {
         let usage = self.usage(core, memory, &around);
         let (budget, store) = (Budget::new(memory, usage), core.applier.store());
-        let mut room = RemainingBudget { budget, grown_bytes_before: store.grown_bytes(), received_bytes: 0 };
+        let mut space = RemainingBudget { budget, grown_bytes_before: store.grown_bytes(), received_bytes: 0 };
         self.blocked
-            .take_if(|blocked| blocked.is_obsolete(core) || blocked.bytes <= room.for_entry(blocked.step));
+            .take_if(|blocked| blocked.is_obsolete(core) || blocked.bytes <= space.for_entry(blocked.step));
         let Circumstances { log, checkpoints, is_cleaning, written, .. } = around;
         self.marks = Marks { at: core.now, written, next_file: store.next_file(), is_ready: core.is_ready() };
         (self.is_outdated, self.is_store_replaced) = (false, false);
@@ -303,7 +303,7 @@ impl Memory {
         // On a full disk, only further cleaning can make room for a checkpoint.
         self.is_cleaner_ahead = is_cleaning
             && may_move
-            && !checkpoints.lacks_room()
+            && !checkpoints.lacks_space()
             && checkpoints.rewritten_bytes(core) > CLEANER_BACKLOG_SHARE.of(backlog_max).min(checkpoint_max);
         if self.is_cleaner_ahead && !checkpoints.is_writing() {
             checkpoints.want();
@@ -322,9 +322,9 @@ impl Memory {
             (false, _) => State::Roomy,
         };
         if state != State::Roomy {
-            room.budget.admission = AdmissionMode::Exact;
+            space.budget.admission = AdmissionMode::Exact;
         }
-        self.enter(core, state, room);
+        self.enter(core, state, space);
         self.set_limits(core, &budget);
         core.counters.memory_budget = memory.budget;
         core.counters.bytes_in_files = usage.records - in_memory;
@@ -339,22 +339,22 @@ impl Memory {
             false => log_max,
         };
         core.applier.store_mut().set_copy_bytes_max(budget.transient_max);
-        core.raft.set_log_room(usize::try_from(log_max).unwrap_or(usize::MAX));
-        core.raft.set_catch_up_room(usize::try_from(budget.catch_up_max(log_max)).unwrap_or(usize::MAX));
+        core.raft.set_log_budget(usize::try_from(log_max).unwrap_or(usize::MAX));
+        core.raft.set_catch_up_budget(usize::try_from(budget.catch_up_max(log_max)).unwrap_or(usize::MAX));
     }
 
     /// Changes the state, and tells the operator what has changed for clients.
-    fn enter(&mut self, core: &mut Core, state: State, room: RemainingBudget) {
+    fn enter(&mut self, core: &mut Core, state: State, space: RemainingBudget) {
         let before = std::mem::replace(&mut self.state, state);
-        let was_short = before.rules().put == Write::Refused;
-        self.room = Some(room);
+        let was_short = before.rules().put == Write::Rejected;
+        self.space = Some(space);
         let newly_blocked = if self.is_exhausted() && before != state { self.blocked } else { None };
         match (newly_blocked, was_short, self.shortage()) {
             (Some(Blocked { bytes, step, .. }), ..) => {
-                core.report(Report::EntryWaits { needed: bytes, left: room.for_entry(step) });
+                core.report(Report::EntryWaits { needed: bytes, left: space.for_entry(step) });
             }
             (None, false, Some(memory)) => core.report(Report::MemoryFull(memory)),
-            (None, true, None) => core.report(Report::MemoryHasRoom),
+            (None, true, None) => core.report(Report::MemoryHasSpace),
             (None, ..) => {}
         }
         core.is_view_outdated |=
@@ -365,9 +365,9 @@ impl Memory {
     /// entries are applied.
     #[inline]
     pub(super) fn may_receive(&mut self, core: &Core, bytes: u64) -> bool {
-        let Some(room) = &mut self.room else { return true };
-        let fits = bytes == 0 || room.spent(core) + bytes <= room.budget.receive_max;
-        room.received_bytes += if fits { bytes } else { 0 };
+        let Some(space) = &mut self.space else { return true };
+        let fits = bytes == 0 || space.spent(core) + bytes <= space.budget.receive_max;
+        space.received_bytes += if fits { bytes } else { 0 };
         fits
     }
 
@@ -390,17 +390,17 @@ impl Memory {
         self.fits(core, bytes, Step::Apply)
     }
 
-    /// Decides about any other entry, which has this operation. `is_answered` tells whether a client of this
+    /// Decides about any other entry, which has this operation. `has_response` tells whether a client of this
     /// member waits for it.
     pub(crate) fn may_apply(
         &mut self,
         core: &Core,
         entry: &Entry,
         operation: &Operation,
-        is_answered: impl FnOnce() -> bool,
+        has_response: impl FnOnce() -> bool,
     ) -> MayApply {
-        let Some(room) = &self.room else { return MayApply::Yes };
-        let left = room.for_entry(Step::Apply).saturating_sub(room.spent(core));
+        let Some(budget) = &self.space else { return MayApply::Yes };
+        let left = budget.for_entry(Step::Apply).saturating_sub(budget.spent(core));
         let most = entry.payload.len() as u64 * PLAIN_GROWTH_MAX
             + NEW_VERSIONS_FACTOR * core.applier.store().key_bytes();
         let (need, step) = match operation {
@@ -410,27 +410,27 @@ impl Memory {
             }
             Operation::Txn(txn) if most <= left && need::is_plain(txn) => return MayApply::Yes,
             Operation::DeleteRange(_) if most <= left => return MayApply::Yes,
-            _ => (core.applier.need(operation, EstimateContext { ahead: 0, room: left }), Step::Apply),
+            _ => (core.applier.need(operation, EstimateContext { ahead: 0, space: left }), Step::Apply),
         };
-        let small = room.budget.of_margin(RESPONSE_MIN);
-        let for_answer = room.budget.response_max.saturating_sub(room.spent(core));
+        let small = budget.budget.of_margin(RESPONSE_MIN);
+        let for_response = budget.budget.response_max.saturating_sub(budget.spent(core));
         if need.data > 0 && !self.fits(core, need.data, step) {
             return MayApply::No;
         }
-        if need.answer <= small || !is_answered() || core.bugs().applies_anything {
+        if need.response <= small || !has_response() || core.bugs().applies_anything {
             return MayApply::Yes;
         }
-        if let Some(RemainingBudget { budget, .. }) = &mut self.room {
-            budget.response_max = budget.response_max.saturating_sub(need.answer);
+        if let Some(RemainingBudget { budget, .. }) = &mut self.space {
+            budget.response_max = budget.response_max.saturating_sub(need.response);
         }
         self.is_outdated = true;
-        if need.answer <= for_answer { MayApply::Yes } else { MayApply::WithoutAnswer }
+        if need.response <= for_response { MayApply::Yes } else { MayApply::WithoutResponse }
     }
 
     /// True if an entry may take so many bytes. Otherwise it waits for the next measurement.
     #[inline]
     fn fits(&mut self, core: &Core, bytes: u64, step: Step) -> bool {
-        let fits = self.room.as_ref().is_none_or(|room| room.spent(core) + bytes <= room.for_entry(step));
+        let fits = self.space.as_ref().is_none_or(|space| space.spent(core) + bytes <= space.for_entry(step));
         if !fits && !core.bugs().applies_anything {
             self.blocked = Some(Blocked { bytes, step, since: core.now });
             self.is_outdated = true;

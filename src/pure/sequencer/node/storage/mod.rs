@@ -42,10 +42,10 @@ use scrubber::Scrubber;
 
 use super::core::{Core, Stop};
 use super::fatal_error::FatalError;
-use super::leader_transfer::HandOver;
+use super::leader_transfer::LeaderTransfer;
 use super::memory_use::MemoryUse;
-use super::messages::{Proposal, Refusal, Reply, Ticket};
-use super::reports::HandOverReason;
+use super::messages::{Proposal, Rejection, Reply, Ticket};
+use super::reports::TransferReason;
 use super::reports::{Disk, Report};
 use super::requests::Waiter;
 use etchd_consensus::raft::{Message, MessageKind};
@@ -74,7 +74,7 @@ pub(super) struct Storage {
     appends: Appends,
     eviction: Eviction,
     /// The last entry in the last snapshot that could not be stored, or 0.
-    pub(super) refused_snapshot: LogIndex,
+    pub(super) rejected_snapshot: LogIndex,
     /// The full disk of which the operator was last told. The next field is what the last view showed.
     reported_full: Option<Disk>,
     shown_left_behind: bool,
@@ -93,9 +93,9 @@ enum MayWrite {
     /// No, because it needs more bytes of memory than are left.
     TooLarge { needed: u64, left: u64 },
     /// No, because of an alarm or a full disk.
-    Refused(Refusal),
+    Rejected(Rejection),
     /// No, and the request counts as a proposal that has failed.
-    Failed(Refusal),
+    Failed(Rejection),
 }
 
 impl Storage {
@@ -125,7 +125,7 @@ impl Storage {
             admission: Admission::default(),
             appends: Appends::default(),
             eviction: Eviction::default(),
-            refused_snapshot: LogIndex(0),
+            rejected_snapshot: LogIndex(0),
             reported_full: None,
             shown_left_behind: false,
         }
@@ -136,7 +136,7 @@ impl Storage {
         self.log.close();
         self.memory.begin_install(snapshot_bytes);
         self.appends = Appends::default();
-        self.refused_snapshot = LogIndex(0);
+        self.rejected_snapshot = LogIndex(0);
     }
 
     /// Continues in the WAL that follows the snapshot.
@@ -160,7 +160,7 @@ impl Storage {
             admission: _,
             appends: _,
             eviction,
-            refused_snapshot: _,
+            rejected_snapshot: _,
             reported_full: _,
             shown_left_behind: _,
         } = self;
@@ -184,29 +184,29 @@ impl Storage {
             return if core.stop == Stop::No {
                 MayWrite::AfterOthers
             } else {
-                MayWrite::Failed(Refusal::Stopped)
+                MayWrite::Failed(Rejection::Stopped)
             };
         }
         // The clients of a member that is alone can't go to another one.
-        let no_room = if core.is_alone { Refusal::NoSpace } else { Refusal::NotHere };
+        let no_space = if core.is_alone { Rejection::NoSpace } else { Rejection::NotHere };
         if proposal.cost > 0 {
-            let is_full = self.is_disk_full() || self.memory.rules().put == Write::Refused;
+            let is_full = self.is_disk_full() || self.memory.rules().put == Write::Rejected;
             // Another member may already have acknowledged a disarm. So in a cluster, as in etcd, a write
             // that fits is checked against the alarms only when it is applied.
-            if let Some(error) = core.applier.alarms().refuse_more()
-                && (core.is_alone || is_full || !Quota::has_room(core, proposal.cost))
+            if let Some(error) = core.applier.alarms().reject_more()
+                && (core.is_alone || is_full || !Quota::has_space(core, proposal.cost))
             {
-                return MayWrite::Refused(refusal_of(error));
+                return MayWrite::Rejected(rejection_of(error));
             }
             if is_full {
-                return MayWrite::Refused(no_room);
+                return MayWrite::Rejected(no_space);
             }
             if self.quota.is_raising {
                 return MayWrite::OverQuota;
             }
             // Earlier requests are still waiting, and may need the room that there is.
             let is_behind_others = !self.quota.waiting.is_empty();
-            if is_behind_others || !Quota::has_room(core, proposal.cost) {
+            if is_behind_others || !Quota::has_space(core, proposal.cost) {
                 let may_gain = is_behind_others || Quota::has_dead_bytes(core, &self.cleaner);
                 return if may_gain { MayWrite::AfterCleaning } else { MayWrite::OverQuota };
             }
@@ -216,19 +216,19 @@ impl Storage {
             Priority::High => 2 * limits::request::APPLY_BACKLOG_ENTRIES_MAX,
         };
         if core.stop == Stop::Done {
-            MayWrite::Failed(Refusal::Stopped)
+            MayWrite::Failed(Rejection::Stopped)
         } else if self.is_left_behind(core) {
-            MayWrite::Failed(Refusal::NotHere)
+            MayWrite::Failed(Rejection::NotHere)
         } else if self.memory.is_exhausted() {
-            MayWrite::Failed(no_room)
-        } else if Writer::cost_of(proposal.payload.len()) > self.log.writer.room() {
-            MayWrite::Failed(Refusal::NoSpace)
+            MayWrite::Failed(no_space)
+        } else if Writer::cost_of(proposal.payload.len()) > self.log.writer.spare_capacity() {
+            MayWrite::Failed(Rejection::NoSpace)
         } else if core.committed.len() as u64 > backlog_max {
-            MayWrite::Failed(Refusal::TooManyRequests)
+            MayWrite::Failed(Rejection::TooManyRequests)
         } else if is_behind_held {
             MayWrite::AfterOthers
         } else {
-            match self.admission.judge_own(core, &self.memory, proposal, self.prospects()) {
+            match self.admission.check_own(core, &self.memory, proposal, self.prospects()) {
                 Verdict::Fits(bytes) => MayWrite::Yes(bytes),
                 Verdict::Waits => MayWrite::AfterOthers,
                 Verdict::TooLarge { needed, left } => MayWrite::TooLarge { needed, left },
@@ -245,7 +245,7 @@ impl Storage {
     /// without this one, and should serve its clients.
     pub(super) fn is_left_behind(&self, core: &Core) -> bool {
         let wal = &self.log.writer;
-        let is_wal_full = if core.bugs().forgets_full_wal { wal.room() == 0 } else { wal.is_full() };
+        let is_wal_full = if core.bugs().forgets_full_wal { wal.spare_capacity() == 0 } else { wal.is_full() };
         !core.is_alone
             && !core.leads()
             && !core.is_installing()
@@ -254,7 +254,7 @@ impl Storage {
 
     /// True if there is no room for the next entry, or for the snapshot that replaces it.
     pub(super) fn has_stopped_applying(&self, core: &Core) -> bool {
-        self.memory.is_exhausted() || core.applied < self.refused_snapshot && !core.leads()
+        self.memory.is_exhausted() || core.applied < self.rejected_snapshot && !core.leads()
     }
 
     /// Returns a message of another member if Raft may get it now. Entries are dropped while the member stops
@@ -262,7 +262,7 @@ impl Storage {
     pub(super) fn take(
         &mut self,
         core: &mut Core,
-        hand_over: &mut HandOver,
+        transfer: &mut LeaderTransfer,
         message: Message,
     ) -> Option<Message> {
         let message = match message.kind {
@@ -279,7 +279,7 @@ impl Storage {
         match message.kind {
             MessageKind::Propose if core.leads() || self.holds_for_next_leader(core) => {
                 let is_behind_held = self.admission.has_waiting();
-                match self.judge_forwarded(core, hand_over, &message, is_behind_held) {
+                match self.check_forwarded(core, transfer, &message, is_behind_held) {
                     Verdict::Fits(_) => return Some(message),
                     Verdict::Waits => self.admission.hold(Request::Forwarded(message), core.now),
                     Verdict::TooLarge { .. } => {}
@@ -295,7 +295,7 @@ impl Storage {
             Write::Taken => true,
             // On a full disk no checkpoint would end the delay, and deletes have to come through.
             Write::Delayed => self.is_disk_full(),
-            Write::Refused => false,
+            Write::Rejected => false,
         }
     }
 
@@ -303,25 +303,25 @@ impl Storage {
     /// judged if that is this member.
     fn holds_for_next_leader(&self, core: &Core) -> bool {
         core.raft.is_between_leaders()
-            && self.memory.room().is_some_and(RemainingBudget::needs_exact_admission)
+            && self.memory.budget().is_some_and(RemainingBudget::needs_exact_admission)
     }
 
     /// Judges the proposals of another member. If they do not fit, that member has more room than this one,
     /// and should lead. They wait until it does.
-    fn judge_forwarded(
+    fn check_forwarded(
         &mut self,
         core: &mut Core,
-        hand_over: &mut HandOver,
+        transfer: &mut LeaderTransfer,
         message: &Message,
         is_behind_held: bool,
     ) -> Verdict {
         let verdict = match self.memory.rules().entry {
-            Write::Refused => Verdict::TooLarge { needed: admission::bytes_of(message), left: 0 },
+            Write::Rejected => Verdict::TooLarge { needed: admission::bytes_of(message), left: 0 },
             _ if is_behind_held || self.holds_for_next_leader(core) => Verdict::Waits,
-            _ => self.admission.judge_forwarded(core, &self.memory, message, self.prospects()),
+            _ => self.admission.check_forwarded(core, &self.memory, message, self.prospects()),
         };
         if let Verdict::TooLarge { .. } = verdict {
-            hand_over.begin(core, HandOverReason::Memory { has_room: Some(message.from) });
+            transfer.begin(core, TransferReason::Memory { has_space: Some(message.from) });
             if core.raft.is_between_leaders() {
                 return Verdict::Waits;
             }
@@ -331,18 +331,18 @@ impl Storage {
 
     /// True if a learner should not ask for its vote, with which it would refuse writes or stop those of the
     /// whole cluster.
-    pub(super) fn is_unfit_to_vote(&self, core: &Core) -> bool {
-        !Quota::has_room(core, 0) || self.memory.shortage().is_some()
+    pub(super) fn is_ineligible_to_vote(&self, core: &Core) -> bool {
+        !Quota::has_space(core, 0) || self.memory.shortage().is_some()
     }
 
     /// The last measurement of the memory, without what can be evicted.
     pub(super) fn permanent_memory(&self) -> Option<MemoryUse> {
-        self.memory.room().map(|room| room.budget.permanent)
+        self.memory.budget().map(|space| space.budget.permanent)
     }
 
     /// The bytes of memory that are free or could be evicted, beyond the margin.
     pub(super) fn spare_memory(&self) -> u64 {
-        self.memory.room().map_or(u64::MAX, |room| room.budget.spare)
+        self.memory.budget().map_or(u64::MAX, |space| space.budget.spare)
     }
 
     /// The last measurement of the memory, if it is so short that nothing may be added.
@@ -352,10 +352,10 @@ impl Storage {
 
     /// The bytes that the requests of all shards may hold until they are answered, as far as the memory is
     /// concerned.
-    pub(super) fn room_for_requests(&self) -> usize {
+    pub(super) fn request_budget(&self) -> usize {
         self.memory
-            .room()
-            .and_then(|room| usize::try_from(room.budget.in_flight_max).ok())
+            .budget()
+            .and_then(|space| usize::try_from(space.budget.in_flight_max).ok())
             .unwrap_or(usize::MAX)
     }
 
@@ -394,7 +394,7 @@ impl Storage {
 
     /// True if nothing may be added because the disk has no room.
     pub(super) fn is_disk_full(&self) -> bool {
-        self.lacks_room() || self.reserve.is_spent()
+        self.lacks_space() || self.reserve.is_spent()
     }
 
     /// The disk that has no room, if there is one. While both have none, this is the one that was full first.
@@ -403,8 +403,8 @@ impl Storage {
     }
 
     /// True if the log or a checkpoint waits for room.
-    fn lacks_room(&self) -> bool {
-        self.log.writer.lacks_room() || self.checkpoints.lacks_room()
+    fn lacks_space(&self) -> bool {
+        self.log.writer.lacks_space() || self.checkpoints.lacks_space()
     }
 
     /// Proposes a client's request if it may be written.
@@ -416,7 +416,7 @@ impl Storage {
             MayWrite::Yes(_) | MayWrite::AfterOthers
                 if proposal.cost > 0 && !self.memory.may_receive(core, proposal.payload.len() as u64) =>
             {
-                MayWrite::Failed(Refusal::TooManyRequests)
+                MayWrite::Failed(Rejection::TooManyRequests)
             }
             decision => decision,
         };
@@ -435,20 +435,20 @@ impl Storage {
             }
             MayWrite::AfterCleaning => {
                 self.quota.waiting.push((ticket, proposal));
-                self.cleaner.demand_room();
+                self.cleaner.demand_space();
             }
             MayWrite::AfterOthers => self.admission.hold(Request::Own(ticket, proposal), core.now),
-            MayWrite::OverQuota => self.quota.refuse(core, ticket),
+            MayWrite::OverQuota => self.quota.reject(core, ticket),
             MayWrite::TooLarge { needed, left } => {
                 core.report(Report::RequestTooLarge { needed, left });
-                core.refuse(ticket, Refusal::NoMemory);
+                core.reject(ticket, Rejection::NoMemory);
             }
-            MayWrite::Refused(refusal) => core.refuse(ticket, refusal),
-            MayWrite::Failed(refusal) => {
+            MayWrite::Rejected(rejection) => core.reject(ticket, rejection),
+            MayWrite::Failed(rejection) => {
                 // As in etcd, these two do not count.
-                let is_failure = !matches!(refusal, Refusal::TooManyRequests | Refusal::Stopped);
+                let is_failure = !matches!(rejection, Rejection::TooManyRequests | Rejection::Stopped);
                 core.counters.proposals_failed += u64::from(is_failure);
-                core.refuse(ticket, refusal);
+                core.reject(ticket, rejection);
             }
         }
     }
@@ -456,13 +456,13 @@ impl Storage {
     /// Decides again about the requests that have waited for room in memory, and gives up those that have
     /// waited too long.
     #[inline]
-    pub(super) fn release_held(&mut self, core: &mut Core, hand_over: &mut HandOver) {
+    pub(super) fn release_held(&mut self, core: &mut Core, transfer: &mut LeaderTransfer) {
         self.admission.release_applied(core);
         self.admission.recall_unproposed(core, &self.memory);
         while let Some((since, request)) = self.admission.take_first(core) {
             let is_late = core.now.since(since) >= core.request_timeout();
             match request {
-                Request::Own(ticket, _) if is_late => core.refuse(ticket, Refusal::NotProposed),
+                Request::Own(ticket, _) if is_late => core.reject(ticket, Rejection::NotProposed),
                 Request::Own(ticket, proposal) => match self.may_write(core, &proposal, false) {
                     MayWrite::AfterOthers => {
                         return self.admission.put_back(since, Request::Own(ticket, proposal));
@@ -474,7 +474,7 @@ impl Storage {
                 Request::Forwarded(message) if core.has_leader() && !core.leads() => {
                     _ = core.raft.handle_message(message.from, message)
                 }
-                Request::Forwarded(message) => match self.judge_forwarded(core, hand_over, &message, false) {
+                Request::Forwarded(message) => match self.check_forwarded(core, transfer, &message, false) {
                     Verdict::Fits(_) => _ = core.raft.handle_message(message.from, message),
                     Verdict::Waits => return self.admission.put_back(since, Request::Forwarded(message)),
                     Verdict::TooLarge { .. } => {}
@@ -485,8 +485,8 @@ impl Storage {
 
     /// True if requests that wait for memory have to be judged again at once.
     #[inline]
-    pub(super) fn has_news_for_held(&self, core: &Core) -> bool {
-        self.admission.has_news(core)
+    pub(super) fn has_updates_for_held(&self, core: &Core) -> bool {
+        self.admission.has_updates(core)
     }
 
     /// Continues the checkpoint. This is done before the replies of a turn are sent, because some of them
@@ -499,9 +499,9 @@ impl Storage {
 
     /// Does what is due at the end of a turn.
     pub(super) fn end_turn(&mut self, core: &mut Core) {
-        let lacks_room = self.lacks_room();
-        self.reserve.turn(core, lacks_room);
-        self.report_room(core);
+        let lacks_space = self.lacks_space();
+        self.reserve.turn(core, lacks_space);
+        self.report_space(core);
         self.quota.turn(core, &mut self.cleaner);
         self.disarm.turn(core, &mut self.cleaner);
         let is_thorough = self.memory.rules().cleaning == Cleaning::Thorough;
@@ -523,14 +523,14 @@ impl Storage {
             admission,
             appends: _,
             eviction: _,
-            refused_snapshot: _,
+            rejected_snapshot: _,
             reported_full: _,
             shown_left_behind: _,
         } = self;
         let always = [log.next_timeout(), memory.next_timeout(), admission.next_timeout(core)];
         let of_state = [
             checkpoints.next_timeout(),
-            reserve.next_timeout(self.lacks_room()),
+            reserve.next_timeout(self.lacks_space()),
             scrubber.next_timeout(),
             disarm.check_at,
         ];
@@ -538,14 +538,14 @@ impl Storage {
     }
 
     /// Tells the operator once when the disk has become full, not each time that something has no room.
-    fn report_room(&mut self, core: &mut Core) {
+    fn report_space(&mut self, core: &mut Core) {
         if self.is_disk_full() != self.reported_full.is_some() {
-            let disk = if self.log.writer.lacks_room() { Disk::Log } else { Disk::Data };
+            let disk = if self.log.writer.lacks_space() { Disk::Log } else { Disk::Data };
             self.reported_full = self.reported_full.is_none().then_some(disk);
             let is_alone = core.is_alone;
             core.report(match self.reported_full {
                 Some(disk) => Report::DiskFull { disk, is_alone },
-                None => Report::DiskHasRoom,
+                None => Report::DiskHasSpace,
             });
             core.is_view_outdated = true;
         }
@@ -557,7 +557,7 @@ impl Storage {
     /// Handles the result of a file job. Errors other than a full disk end the process.
     pub(super) fn file_done(&mut self, core: &mut Core, token: JobToken, result: Result<(), NoSpace>) {
         let now = core.now;
-        let has_room = match token {
+        let has_space = match token {
             JobToken::LogSegment(number) => {
                 self.log.segment_done(number, result, now);
                 result
@@ -597,7 +597,7 @@ impl Storage {
                 unreachable!("another part has asked for it")
             }
         };
-        if has_room == Err(NoSpace) && !core.is_installing() {
+        if has_space == Err(NoSpace) && !core.is_installing() {
             self.reserve.spend(core);
         }
     }
@@ -614,7 +614,7 @@ impl Storage {
             StoredFile::Checkpoint(name @ FileName::Records(number))
                 if self.eviction.depends_on(core, number) && !core.is_installing() =>
             {
-                core.found_corruption = Some(FatalError::Damaged { name, damage: reason });
+                core.found_corruption = Some(FatalError::Corrupt { name, corruption: reason });
             }
             _ if self.report_corrupt(core, file, &reason) => {
                 core.start_job(JobToken::Evidence(file), FileJob::KeepEvidence { file, reason });
@@ -683,15 +683,15 @@ impl Storage {
         }
         self.memory.is_outdated |= !self.cleaner.is_in_pass();
         // A whole pass can take longer than a request's timeout.
-        let has_freed_all = self.cleaner.take_room_made();
-        if has_freed_all || self.quota.has_room_for_waiting(core) {
+        let has_freed_all = self.cleaner.take_space_made();
+        if has_freed_all || self.quota.has_space_for_waiting(core) {
             for (ticket, proposal) in self.quota.take_fitting(core) {
                 // The bytes of these requests were already counted.
                 self.propose(core, ticket, Proposal { cost: 0, ..proposal });
             }
         }
         if has_freed_all {
-            self.quota.judge_cleaning(core);
+            self.quota.check_cleaning(core);
         }
         for (ticket, reply) in done {
             core.is_view_outdated = true;
@@ -714,9 +714,9 @@ impl Storage {
 }
 
 /// The refusal that corresponds to an alarm.
-pub(super) fn refusal_of(error: ApplyError) -> Refusal {
+pub(super) fn rejection_of(error: ApplyError) -> Rejection {
     match error {
-        ApplyError::Corrupt => Refusal::Corrupt,
-        _ => Refusal::NoSpace,
+        ApplyError::Corrupt => Rejection::Corrupt,
+        _ => Rejection::NoSpace,
     }
 }

@@ -8,7 +8,7 @@
 
 use super::cleaner::Cleaner;
 use crate::node::core::Core;
-use crate::node::messages::{Proposal, Refusal, Ticket};
+use crate::node::messages::{Proposal, Rejection, Ticket};
 use crate::node::reports::Report;
 use crate::node::requests::Waiter;
 use etchd_state::api::requests::{AlarmRequest, Operation};
@@ -20,7 +20,7 @@ pub(crate) struct Quota {
     /// Requests that wait for the cleaner.
     pub(super) waiting: Vec<(Ticket, Proposal)>,
     /// Clients that are refused when the alarm was raised.
-    refused: Vec<Ticket>,
+    rejected: Vec<Ticket>,
     /// True while the alarm is being raised.
     pub(super) is_raising: bool,
     /// True if other members have written more than the quota allows. The cleaner has to find out whether
@@ -34,7 +34,7 @@ pub(crate) struct Quota {
 
 impl Quota {
     /// True if this many bytes may be added to the data.
-    pub(super) fn has_room(core: &Core, bytes: u64) -> bool {
+    pub(super) fn has_space(core: &Core, bytes: u64) -> bool {
         let total = core.applier.store().bytes().total;
         core.config.settings.quota_bytes.is_none_or(|quota| total + bytes < quota)
     }
@@ -46,8 +46,8 @@ impl Quota {
     }
 
     /// Refuses the client when the alarm was raised.
-    pub(super) fn refuse(&mut self, core: &mut Core, ticket: Ticket) {
-        self.refused.push(ticket);
+    pub(super) fn reject(&mut self, core: &mut Core, ticket: Ticket) {
+        self.rejected.push(ticket);
         if !self.is_raising {
             self.raise_alarm(core);
         }
@@ -62,7 +62,7 @@ impl Quota {
         if puts == core.counters.puts || core.is_alone || is_known {
             return;
         }
-        if Quota::has_room(core, 0) {
+        if Quota::has_space(core, 0) {
             self.has_warned = false;
             return;
         }
@@ -77,41 +77,41 @@ impl Quota {
             return;
         }
         // Replayed writes are not new. An alarm for them would outlast a quota that was lowered by mistake.
-        if !core.is_ready() || core.applier.alarms().refuse_more().is_some() {
+        if !core.is_ready() || core.applier.alarms().reject_more().is_some() {
             return;
         }
         if Quota::has_dead_bytes(core, cleaner) {
             self.is_exceeded = true;
-            cleaner.demand_room();
+            cleaner.demand_space();
         } else {
             self.raise_alarm(core);
         }
     }
 
     /// True if requests wait, and all of them fit now.
-    pub(super) fn has_room_for_waiting(&self, core: &Core) -> bool {
+    pub(super) fn has_space_for_waiting(&self, core: &Core) -> bool {
         !self.waiting.is_empty()
-            && Quota::has_room(core, self.waiting.iter().map(|(_, proposal)| proposal.cost).sum())
+            && Quota::has_space(core, self.waiting.iter().map(|(_, proposal)| proposal.cost).sum())
     }
 
     /// Returns the requests that fit now. The others have to be refused.
     pub(super) fn take_fitting(&mut self, core: &Core) -> Vec<(Ticket, Proposal)> {
         let (mut added, mut fitting) = (0, Vec::new());
         for (ticket, proposal) in std::mem::take(&mut self.waiting) {
-            if Quota::has_room(core, added + proposal.cost) {
+            if Quota::has_space(core, added + proposal.cost) {
                 added += proposal.cost;
                 fitting.push((ticket, proposal));
             } else {
-                self.refused.push(ticket);
+                self.rejected.push(ticket);
             }
         }
         fitting
     }
 
     /// Raises the alarm if the cleaner has not freed enough.
-    pub(super) fn judge_cleaning(&mut self, core: &mut Core) {
-        let is_exceeded = std::mem::take(&mut self.is_exceeded) && !Quota::has_room(core, 0);
-        if is_exceeded || !self.refused.is_empty() {
+    pub(super) fn check_cleaning(&mut self, core: &mut Core) {
+        let is_exceeded = std::mem::take(&mut self.is_exceeded) && !Quota::has_space(core, 0);
+        if is_exceeded || !self.rejected.is_empty() {
             self.raise_alarm(core);
         }
     }
@@ -126,6 +126,6 @@ impl Quota {
     /// Refuses the clients that wait for the alarm. It was raised, or no leader has accepted it in time.
     pub(crate) fn alarm_raised(&mut self, core: &mut Core) {
         self.is_raising = false;
-        self.refused.drain(..).for_each(|ticket| core.refuse(ticket, Refusal::NoSpace));
+        self.rejected.drain(..).for_each(|ticket| core.reject(ticket, Rejection::NoSpace));
     }
 }

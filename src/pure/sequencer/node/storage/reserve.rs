@@ -40,11 +40,11 @@ impl Reserve {
         matches!(self, Reserve::Freeing | Reserve::Spent(_) | Reserve::Making(true))
     }
 
-    /// The next time at which [`Reserve::turn`] has something to do. `lacks_room` is true if the log or a
+    /// The next time at which [`Reserve::turn`] has something to do. `lacks_space` is true if the log or a
     /// checkpoint waits for room, which they get before the reserve.
-    pub(super) fn next_timeout(self, lacks_room: bool) -> Option<Monotonic> {
+    pub(super) fn next_timeout(self, lacks_space: bool) -> Option<Monotonic> {
         match self {
-            Reserve::Spent(at) if !lacks_room => Some(at),
+            Reserve::Spent(at) if !lacks_space => Some(at),
             Reserve::Spent(_) | Reserve::Wanted | Reserve::Making(_) | Reserve::Held | Reserve::Freeing => {
                 None
             }
@@ -52,10 +52,10 @@ impl Reserve {
     }
 
     /// Makes the reserve if it is not on the disk.
-    pub(super) fn turn(&mut self, core: &mut Core, lacks_room: bool) {
+    pub(super) fn turn(&mut self, core: &mut Core, lacks_space: bool) {
         let was_spent = match *self {
             Reserve::Wanted if core.is_ready() => false,
-            Reserve::Spent(at) if at <= core.now && !lacks_room => true,
+            Reserve::Spent(at) if at <= core.now && !lacks_space => true,
             Reserve::Wanted | Reserve::Spent(_) | Reserve::Making(_) | Reserve::Held | Reserve::Freeing => {
                 return;
             }

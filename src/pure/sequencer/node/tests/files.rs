@@ -27,7 +27,7 @@ impl NodeFixture {
             ..PutRequest::default()
         };
         let proposal = Proposal { cost: VALUE_BYTES as u64, ..self.proposal(Operation::Put(put)) };
-        self.ask(request, SequencerRequest::Propose(proposal));
+        self.send_request(request, SequencerRequest::Propose(proposal));
     }
 
     /// Lets all records move to their files.
@@ -93,7 +93,7 @@ fn segments_move_oldest_first_and_only_beyond_half_of_the_budget() {
 }
 
 #[test]
-fn writes_wait_for_a_checkpoint_instead_of_being_refused() {
+fn writes_wait_for_a_checkpoint_instead_of_being_rejected() {
     let mut desk = crowded_desk();
     desk.put_large(7);
     desk.settle();
@@ -156,13 +156,13 @@ impl NodeFixture {
 #[test]
 fn the_cleaner_waits_for_a_checkpoint_before_puts_do() {
     let mut desk = fragmented_desk();
-    desk.ask(201, SequencerRequest::Defragment);
+    desk.send_request(201, SequencerRequest::Defragment);
     for request in 300..340 {
         desk.clean_ahead_of_disk();
         assert!(request > 300 || desk.node.storage.cleaner.is_in_pass(), "the cleaner has paused");
         let put = Operation::Put(PutRequest { key: format!("{request}").into(), ..PutRequest::default() });
         let proposal = Proposal { cost: 100, ..desk.proposal(put) };
-        desk.ask(request, SequencerRequest::Propose(proposal));
+        desk.send_request(request, SequencerRequest::Propose(proposal));
         desk.turn();
         assert!(desk.in_flight.is_some(), "put {request} does not wait for the checkpoint");
         for _ in 0..4 {
@@ -174,9 +174,9 @@ fn the_cleaner_waits_for_a_checkpoint_before_puts_do() {
 }
 
 #[test]
-fn the_cleaner_does_not_wait_for_a_checkpoint_that_has_no_room() {
+fn the_cleaner_does_not_wait_for_a_checkpoint_that_has_no_space() {
     let mut desk = fragmented_desk();
-    desk.ask(201, SequencerRequest::Defragment);
+    desk.send_request(201, SequencerRequest::Defragment);
     desk.clean_ahead_of_disk();
     desk.node.handle_file_done(JobToken::Checkpoint, Err(NoSpace), desk.now);
     desk.measure(0);
@@ -202,7 +202,7 @@ fn a_write_that_waits_for_a_disk_that_stands_still_times_out() {
     assert!(desk.node.next_timeout().is_some_and(|at| at <= desk.now + Duration::from_secs(1)));
     desk.now = desk.now + Duration::from_secs(7);
     desk.turn();
-    assert!(matches!(desk.reply(7), Reply::Refused(Refusal::NotProposed)));
+    assert!(matches!(desk.reply(7), Reply::Rejected(Rejection::NotProposed)));
 }
 
 #[test]
@@ -244,11 +244,11 @@ fn a_compaction_reads_all_records_only_if_members_compare_its_hash() {
 }
 
 #[test]
-fn a_damaged_file_ends_the_member_if_it_is_the_only_copy() {
+fn a_corrupt_file_ends_the_member_if_it_is_the_only_copy() {
     let mut desk = desk_with_files();
-    let (name, damage) = (FileName::Records(1), "a bit".to_owned());
-    find_damage(&mut desk, name, damage.clone());
-    assert_eq!(desk.node.status().fatal_error(), Some(&FatalError::Damaged { name, damage }));
+    let (name, corruption) = (FileName::Records(1), "a bit".to_owned());
+    find_corruption(&mut desk, name, corruption.clone());
+    assert_eq!(desk.node.status().fatal_error(), Some(&FatalError::Corrupt { name, corruption }));
 }
 
 #[test]

@@ -140,7 +140,7 @@ fn tokens_outlive_a_snapshot_unless_their_user_is_gone_or_has_another_password()
         replicated.auth = auth(true, vec![user("a", "x"), user("b", "x"), user("c", "x")]);
         core.applier.replace(core.applier.store().placeholder(), replicated);
         for name in ["a", "b", "c"] {
-            let mut login = AuthAnswer::Authenticated { user: name.into(), token: Secret(name.to_owned()) };
+            let mut login = AuthOutcome::Authenticated { user: name.into(), token: Secret(name.to_owned()) };
             tokens.auth_applied(core, LogIndex(6), &mut login);
         }
         accept(&mut desk);

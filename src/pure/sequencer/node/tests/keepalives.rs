@@ -12,10 +12,10 @@ fn a_member_that_installs_a_snapshot_forwards_keepalives_to_the_current_leader()
     let mut desk = majority::leader();
     install::accept(&mut desk);
     desk.settle();
-    desk.ask(1, SequencerRequest::KeepAlive(5));
+    desk.send_request(1, SequencerRequest::KeepAlive(5));
     desk.settle();
     desk.node.handle_message(message(MessageKind::Heartbeat, 9, Term(6))).unwrap();
-    desk.ask(2, SequencerRequest::KeepAlive(5));
+    desk.send_request(2, SequencerRequest::KeepAlive(5));
     desk.settle();
     assert_eq!(desk.renewed_at, [8, 9]);
 }
@@ -27,10 +27,10 @@ fn a_keepalive_is_repeated_if_the_next_leader_has_begun_with_the_old_checkpoint(
     desk.propose(2, Operation::LeaseCheckpoint(vec![LeaseCheckpoint { id: 5, remaining_ttl: 20 }]));
     desk.settle();
     desk.hear(MessageKind::AppendResponse);
-    desk.ask(3, SequencerRequest::MoveLeader(MemberId(8)));
-    desk.ask(4, SequencerRequest::KeepAlive(5));
+    desk.send_request(3, SequencerRequest::MoveLeader(MemberId(8)));
+    desk.send_request(4, SequencerRequest::KeepAlive(5));
     desk.settle();
-    desk.is_answered_by(9, MessageKind::HeartbeatResponse, desk.heartbeat_context.clone());
+    desk.gets_response_from(9, MessageKind::HeartbeatResponse, desk.heartbeat_context.clone());
     desk.is_led_by(8);
     let (term, index) = (desk.node.core.raft.term(), desk.node.core.raft.last_index());
     let cleared =
@@ -56,11 +56,11 @@ fn only_overlapping_keepalives_wait_to_share_a_round() {
     };
     let renew = |desk: &mut NodeFixture, request| {
         pass(desk, 10);
-        desk.ask(request, SequencerRequest::KeepAlive(5));
+        desk.send_request(request, SequencerRequest::KeepAlive(5));
         desk.settle();
     };
     let confirm = |desk: &mut NodeFixture| {
-        desk.is_answered_by(9, MessageKind::HeartbeatResponse, desk.heartbeat_context.clone());
+        desk.gets_response_from(9, MessageKind::HeartbeatResponse, desk.heartbeat_context.clone());
         desk.replies().last().copied().expect("the grant was answered")
     };
     for request in 2..5 {

@@ -8,8 +8,8 @@ impl NodeFixture {
     /// Lets these members answer a heartbeat, and confirm the whole log.
     fn is_followed_by(&mut self, members: &[u64]) {
         for member in members {
-            self.is_answered_by(*member, MessageKind::HeartbeatResponse, Bytes::new());
-            self.is_answered_by(*member, MessageKind::AppendResponse, Bytes::new());
+            self.gets_response_from(*member, MessageKind::HeartbeatResponse, Bytes::new());
+            self.gets_response_from(*member, MessageKind::AppendResponse, Bytes::new());
         }
         let connected = members.iter().map(|member| (MemberId(*member), self.now)).collect();
         self.node.handle_event(Event::Connected(connected), self.now);
@@ -23,10 +23,10 @@ impl NodeFixture {
         self.node.handle_event(Event::Voters([8, 9].map(|id| (MemberId(id), traits(id))).into()), self.now);
     }
 
-    fn hand_overs(&mut self) -> Vec<(u64, HandOverReason)> {
+    fn leader_transfers(&mut self) -> Vec<(u64, TransferReason)> {
         self.settle();
         let begun = self.reports.iter().filter_map(|report| match report {
-            Report::HandOver { to, reason } => Some((to.0, *reason)),
+            Report::LeaderTransfer { to, reason } => Some((to.0, *reason)),
             _ => None,
         });
         begun.collect()
@@ -49,43 +49,43 @@ fn a_leader_that_stops_chooses_a_member_that_runs_and_wants_to_lead() {
         desk.is_followed_by(&[8, 9]);
         prepare(&mut desk);
         desk.node.handle_event(Event::Stopping, desk.now);
-        desk.hand_overs()
+        desk.leader_transfers()
     };
-    assert_eq!(stopped(|_| {}), [(9, HandOverReason::Stop)]);
-    assert_eq!(stopped(|desk| desk.hears_of_avoiders(&[9])), [(8, HandOverReason::Stop)]);
-    assert_eq!(stopped(|desk| desk.hears_of_avoiders(&[8, 9])), [(9, HandOverReason::Stop)]);
+    assert_eq!(stopped(|_| {}), [(9, TransferReason::Stop)]);
+    assert_eq!(stopped(|desk| desk.hears_of_avoiders(&[9])), [(8, TransferReason::Stop)]);
+    assert_eq!(stopped(|desk| desk.hears_of_avoiders(&[8, 9])), [(9, TransferReason::Stop)]);
     let has_just_stopped = |desk: &mut NodeFixture| {
         desk.is_followed_by(&[8]);
         desk.node.handle_event(Event::Unreachable(MemberId(9)), desk.now);
     };
-    assert_eq!(stopped(has_just_stopped), [(8, HandOverReason::Stop)]);
+    assert_eq!(stopped(has_just_stopped), [(8, TransferReason::Stop)]);
 }
 
 #[test]
-fn a_leader_that_avoids_leading_hands_over_only_to_a_member_that_does_not() {
+fn a_leader_that_avoids_leading_transfers_only_to_a_member_that_does_not() {
     let mut desk = desk_with_raft(&[MEMBER, 8, 9], wal::Config::standard(), true, |_| {});
     desk.settle();
     desk.is_elected();
     desk.hears_of_avoiders(&[8, 9]);
     desk.leads_for(100);
-    assert_eq!(desk.hand_overs(), []);
+    assert_eq!(desk.leader_transfers(), []);
     desk.hears_of_avoiders(&[9]);
     desk.leads_for(1);
-    assert_eq!(desk.hand_overs(), [(8, HandOverReason::Reluctance)]);
+    assert_eq!(desk.leader_transfers(), [(8, TransferReason::Reluctance)]);
     // The successor never stands for election. Further attempts follow after 2, 4 and 8 s.
     desk.leads_for(150);
-    assert_eq!(desk.hand_overs().len(), 4);
+    assert_eq!(desk.leader_transfers().len(), 4);
 }
 
 #[test]
-fn all_calls_that_move_the_leader_are_answered() {
+fn all_calls_that_move_the_leader_get_responses() {
     for stops in [false, true] {
         let mut desk = leader();
         desk.is_followed_by(&[8, 9]);
         for (request, to) in [(1, 9), (2, 8), (3, 8)] {
-            desk.ask(request, SequencerRequest::MoveLeader(MemberId(to)));
+            desk.send_request(request, SequencerRequest::MoveLeader(MemberId(to)));
         }
-        assert_eq!(desk.hand_overs(), [(9, HandOverReason::Operator), (8, HandOverReason::Operator)]);
+        assert_eq!(desk.leader_transfers(), [(9, TransferReason::Operator), (8, TransferReason::Operator)]);
         desk.is_led_by(8);
         assert!(matches!([desk.reply(2), desk.reply(3)], [Reply::Done, Reply::Done]));
         match stops {
@@ -93,8 +93,8 @@ fn all_calls_that_move_the_leader_are_answered() {
             false => desk.now = desk.now + desk.node.core.request_timeout(),
         }
         desk.settle();
-        let refusal = if stops { Refusal::Stopped } else { Refusal::TimedOut };
-        assert!(matches!(desk.reply(1), Reply::Refused(told) if *told == refusal));
+        let rejection = if stops { Rejection::Stopped } else { Rejection::TimedOut };
+        assert!(matches!(desk.reply(1), Reply::Rejected(reported) if *reported == rejection));
     }
 }
 
@@ -104,7 +104,7 @@ fn a_member_that_stops_waits_for_its_requests_only_if_a_majority_is_there() {
         let mut desk = leader();
         desk.is_followed_by(&[8]);
         desk.put(1, "a");
-        desk.ask(2, SequencerRequest::ReadIndex);
+        desk.send_request(2, SequencerRequest::ReadIndex);
         desk.settle();
         if !has_majority {
             desk.is_followed_by(&[]);
@@ -115,7 +115,7 @@ fn a_member_that_stops_waits_for_its_requests_only_if_a_majority_is_there() {
         assert_eq!(desk.node.is_idle(desk.now), !has_majority);
         if !has_majority {
             let replies = [desk.reply(1), desk.reply(2)];
-            assert!(matches!(replies, [Reply::Refused(Refusal::Stopped), Reply::Refused(Refusal::Stopped)]));
+            assert!(matches!(replies, [Reply::Rejected(Rejection::Stopped), Reply::Rejected(Rejection::Stopped)]));
         }
     }
 }
@@ -127,7 +127,7 @@ fn a_successor_with_a_write_in_flight_campaigns_when_that_has_ended() {
     let message = |kind| Message { kind, from, to, term, ..Message::default() };
     desk.node.handle_message(message(MessageKind::Heartbeat)).expect("any member may lead");
     desk.turn();
-    assert_eq!(desk.node.handle_message(message(MessageKind::TimeoutNow)), Err(MessageRefused::NotReady));
+    assert_eq!(desk.node.handle_message(message(MessageKind::TimeoutNow)), Err(MessageRejected::NotReady));
     desk.settle();
     assert!(desk.sent.contains(&MessageKind::Vote));
 }

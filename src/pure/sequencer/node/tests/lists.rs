@@ -43,20 +43,20 @@ impl NodeFixture {
     fn is_listed(&mut self, member: u64, change: fn(&mut [Member])) {
         let mut members = self.node.status().members().to_vec();
         change(&mut members);
-        self.is_told_members(member, QueryOrigin::ListCheck, 9, &members);
+        self.is_reported_members(member, QueryOrigin::ListCheck, 9, &members);
     }
 
-    pub(super) fn is_told_members(
+    pub(super) fn is_reported_members(
         &mut self,
         member: u64,
-        asker: QueryOrigin,
+        requester: QueryOrigin,
         cluster: u64,
         members: &[Member],
     ) {
         let members: Vec<Vec<u8>> = members.iter().map(context::encode).collect();
         let body = [b"[", &members.join(&b',')[..], b"]"].concat().into();
-        let answer = Ok(peers::Reply { status: 200, cluster: Some(cluster), body });
-        self.node.handle_event(Event::Answered { member: MemberId(member), asker, answer }, self.now);
+        let response = Ok(peers::Reply { status: 200, cluster: Some(cluster), body });
+        self.node.handle_event(Event::Responded { member: MemberId(member), requester, response }, self.now);
         self.settle();
     }
 
@@ -69,7 +69,7 @@ fn promoted(members: &mut [Member]) {
     members[1].is_learner = false;
 }
 
-const ABOUT_8: FatalError = FatalError::OtherList { teller: MemberId(8), member: MemberId(8) };
+const ABOUT_8: FatalError = FatalError::OtherList { reporter: MemberId(8), member: MemberId(8) };
 
 #[test]
 fn a_member_leads_only_when_all_learners_but_one_have_agreed() {
@@ -77,7 +77,7 @@ fn a_member_leads_only_when_all_learners_but_one_have_agreed() {
     desk.waits(10 * ELECTION);
     desk.is_listed(10, |_| {});
     let members = Arc::clone(desk.node.status().members());
-    desk.is_told_members(9, QueryOrigin::ListCheck, 1234, &members);
+    desk.is_reported_members(9, QueryOrigin::ListCheck, 1234, &members);
     assert!(desk.is_held_back(), "9 is of another cluster, and it would be a majority of three with 8");
     desk.is_listed(9, |_| {});
     assert!(desk.node.status().is_ready() && !desk.node.status().has_confirmed_members());
@@ -139,7 +139,7 @@ fn a_member_that_was_only_behind_goes_on_when_it_has_the_promotion() {
 fn a_new_learner_without_a_list_contradicts_nothing() {
     let mut desk = doubting(&[8]);
     desk.waits(ELECTION / 10);
-    desk.is_told_members(8, QueryOrigin::ListCheck, 9, &[]);
+    desk.is_reported_members(8, QueryOrigin::ListCheck, 9, &[]);
     desk.waits(3 * ELECTION);
     assert!(desk.node.status().leads());
 }

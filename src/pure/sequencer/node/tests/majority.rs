@@ -13,12 +13,12 @@ pub(super) fn leader() -> NodeFixture {
 impl NodeFixture {
     /// Delivers the answer of a member that has the whole log, and runs turns without completing the current
     /// write.
-    pub(super) fn is_answered_by(&mut self, member: u64, kind: MessageKind, context: Bytes) {
-        self.receive_answer(member, kind, context);
+    pub(super) fn gets_response_from(&mut self, member: u64, kind: MessageKind, context: Bytes) {
+        self.receive_response(member, kind, context);
         (0..5).for_each(|_| self.turn());
     }
 
-    fn receive_answer(&mut self, member: u64, kind: MessageKind, context: Bytes) {
+    fn receive_response(&mut self, member: u64, kind: MessageKind, context: Bytes) {
         let (term, index) = (self.node.core.raft.term(), self.node.core.raft.last_index());
         let (from, to) = (MemberId(member), MemberId(MEMBER));
         let message = Message { kind, from, to, term, index, context, ..Message::default() };
@@ -28,7 +28,7 @@ impl NodeFixture {
     /// Asks for a linearizable read a millisecond from now, and returns the context of the newest heartbeat.
     fn read(&mut self, request: u64) -> Bytes {
         self.now = self.now + Duration::from_millis(1);
-        self.ask(request, SequencerRequest::ReadIndex);
+        self.send_request(request, SequencerRequest::ReadIndex);
         self.settle();
         self.heartbeat_context.clone()
     }
@@ -39,10 +39,10 @@ fn rounds_of_reads_overlap_and_none_serves_a_later_read() {
     let mut desk = leader();
     let [first, second, third] = [1, 2, 3].map(|request| desk.read(request));
     assert!(first != second && second != third, "each read has begun a round");
-    desk.is_answered_by(8, MessageKind::HeartbeatResponse, first);
+    desk.gets_response_from(8, MessageKind::HeartbeatResponse, first);
     assert_eq!(desk.replies(), [1]);
     // The answer to the second round is lost.
-    desk.is_answered_by(8, MessageKind::HeartbeatResponse, third);
+    desk.gets_response_from(8, MessageKind::HeartbeatResponse, third);
     assert_eq!(desk.replies(), [1, 2, 3]);
 }
 
@@ -50,10 +50,10 @@ fn rounds_of_reads_overlap_and_none_serves_a_later_read() {
 fn a_read_that_has_just_missed_a_round_waits_only_for_its_end() {
     let mut desk = leader();
     let first = desk.read(1);
-    desk.ask(2, SequencerRequest::ReadIndex);
+    desk.send_request(2, SequencerRequest::ReadIndex);
     desk.settle();
     assert_eq!(desk.heartbeat_context, first, "it is too early for a second round");
-    desk.receive_answer(8, MessageKind::HeartbeatResponse, first.clone());
+    desk.receive_response(8, MessageKind::HeartbeatResponse, first.clone());
     desk.settle();
     assert_ne!(desk.heartbeat_context, first, "the next round needs no further event");
 }
@@ -81,7 +81,7 @@ fn a_follower_hurries_to_an_election_only_while_it_hears_a_majority() {
 }
 
 #[test]
-fn a_late_answer_to_a_round_still_counts() {
+fn a_late_response_to_a_round_still_counts() {
     let mut desk = leader();
     let first = desk.read(1);
     for _ in 0..8 {
@@ -89,7 +89,7 @@ fn a_late_answer_to_a_round_still_counts() {
         desk.settle();
     }
     assert!(desk.heartbeat_context != first, "another round has begun");
-    desk.is_answered_by(8, MessageKind::HeartbeatResponse, first);
+    desk.gets_response_from(8, MessageKind::HeartbeatResponse, first);
     assert!(matches!(desk.reply(1), Reply::ReadIndex));
 }
 
@@ -101,14 +101,14 @@ fn a_keepalive_that_waits_for_a_revoke_is_passed_to_the_next_leader() {
     desk.settle();
     desk.hear(MessageKind::AppendResponse);
     desk.now = desk.now + Duration::from_millis(2_100);
-    desk.ask(2, SequencerRequest::KeepAlive(5));
+    desk.send_request(2, SequencerRequest::KeepAlive(5));
     desk.settle();
-    desk.is_answered_by(8, MessageKind::HeartbeatResponse, desk.heartbeat_context.clone());
+    desk.gets_response_from(8, MessageKind::HeartbeatResponse, desk.heartbeat_context.clone());
     assert_eq!(desk.node.testing().queues().expiring, 1);
     desk.is_led_by(8);
     desk.now = desk.now + desk.node.core.request_timeout();
     desk.settle();
-    assert!(matches!(desk.reply(2), Reply::Refused(_)), "the next leader has not answered in time");
+    assert!(matches!(desk.reply(2), Reply::Rejected(_)), "the next leader has not answered in time");
 }
 
 #[test]
@@ -116,9 +116,9 @@ fn a_put_does_not_wait_for_the_own_disk_but_a_checkpoint_does() {
     let mut desk = leader();
     desk.put(1, "a");
     desk.turn();
-    desk.is_answered_by(8, MessageKind::AppendResponse, Bytes::new());
+    desk.gets_response_from(8, MessageKind::AppendResponse, Bytes::new());
     assert!(desk.replies().is_empty(), "only one member has the entry on disk");
-    desk.is_answered_by(9, MessageKind::AppendResponse, Bytes::new());
+    desk.gets_response_from(9, MessageKind::AppendResponse, Bytes::new());
     assert!(matches!(desk.reply(1), Reply::Applied(_)) && desk.in_flight.is_some());
 
     desk.node.core.config.checkpoint_entries = 1;
@@ -134,19 +134,19 @@ fn a_read_is_given_up_if_it_waits_for_a_disk_that_stands_still() {
     // These are more entries than may be applied ahead of the disk.
     (1..3_000).for_each(|request| desk.put(request, "a"));
     desk.turn();
-    desk.is_answered_by(8, MessageKind::AppendResponse, Bytes::new());
-    desk.is_answered_by(9, MessageKind::AppendResponse, Bytes::new());
+    desk.gets_response_from(8, MessageKind::AppendResponse, Bytes::new());
+    desk.gets_response_from(9, MessageKind::AppendResponse, Bytes::new());
     desk.now = desk.now + Duration::from_millis(100);
-    desk.ask(0, SequencerRequest::ReadIndex);
+    desk.send_request(0, SequencerRequest::ReadIndex);
     desk.turn();
-    desk.is_answered_by(8, MessageKind::HeartbeatResponse, desk.heartbeat_context.clone());
+    desk.gets_response_from(8, MessageKind::HeartbeatResponse, desk.heartbeat_context.clone());
     let until = desk.now + desk.node.core.request_timeout();
     desk.now = Monotonic(until.0 - 1);
     desk.turn();
     assert!(!desk.replies().contains(&0));
     desk.now = until;
     desk.turn();
-    assert!(matches!(desk.reply(0), Reply::Refused(Refusal::TimedOut)));
+    assert!(matches!(desk.reply(0), Reply::Rejected(Rejection::TimedOut)));
 }
 
 #[test]
@@ -174,7 +174,7 @@ fn a_read_waits_for_a_lagging_follower_only_while_it_has_a_leader() {
         desk.now = desk.now + Duration::from_millis(100);
         desk.settle();
     }
-    assert!(matches!(desk.reply(1), Reply::Refused(Refusal::TimedOut)));
+    assert!(matches!(desk.reply(1), Reply::Rejected(Rejection::TimedOut)));
 }
 
 #[test]
@@ -188,11 +188,11 @@ fn a_member_that_stops_takes_no_more_entries() {
 }
 
 #[test]
-fn a_follower_answers_entries_and_probes_but_not_the_news_of_a_commit() {
+fn a_follower_acknowledges_entries_and_probes_but_not_a_commit_update() {
     let mut desk = leader();
     desk.is_led_by(8);
     let (term, first) = (desk.node.core.raft.term(), desk.node.core.raft.last_index());
-    let mut is_answered = |kind, entries: u64, commit: u64| {
+    let mut has_response = |kind, entries: u64, commit: u64| {
         let (from, to, index) = (MemberId(8), MemberId(MEMBER), desk.node.core.raft.last_index());
         let entries =
             (1..=entries).map(|nth| Entry { index: LogIndex(index.0 + nth), term, ..Entry::default() });
@@ -204,10 +204,10 @@ fn a_follower_answers_entries_and_probes_but_not_the_news_of_a_commit() {
         desk.settle();
         desk.sent.contains(&MessageKind::AppendResponse)
     };
-    assert!(is_answered(MessageKind::Append, 2, 0));
-    assert!(!is_answered(MessageKind::Append, 0, 1));
-    assert!(is_answered(MessageKind::Append, 0, 1), "the leader asks again");
-    assert!(is_answered(MessageKind::Append, 1, 2), "a commit comes with an entry");
-    is_answered(MessageKind::Heartbeat, 0, 3);
-    assert!(is_answered(MessageKind::Append, 0, 3), "a probe follows a heartbeat");
+    assert!(has_response(MessageKind::Append, 2, 0));
+    assert!(!has_response(MessageKind::Append, 0, 1));
+    assert!(has_response(MessageKind::Append, 0, 1), "the leader asks again");
+    assert!(has_response(MessageKind::Append, 1, 2), "a commit comes with an entry");
+    has_response(MessageKind::Heartbeat, 0, 3);
+    assert!(has_response(MessageKind::Append, 0, 3), "a probe follows a heartbeat");
 }

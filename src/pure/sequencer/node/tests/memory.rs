@@ -1,6 +1,6 @@
 //! Tests of a member whose memory is short. All its records have to stay in memory.
 
-use super::room::{follower, large_put};
+use super::space::{follower, large_put};
 use super::*;
 use crate::node::memory_use::start_bytes;
 use etchd_state::api::cost;
@@ -69,24 +69,24 @@ impl NodeFixture {
         }
     }
 
-    fn asks(&mut self, request: u64, operation: Operation) {
+    fn submits(&mut self, request: u64, operation: Operation) {
         let cost = match &operation {
             Operation::Put(put) => cost::of_put(&put.into()),
             Operation::Txn(txn) => cost::of_txn(txn),
             _ => 0,
         };
         let proposal = Proposal { cost, ..self.proposal(operation) };
-        self.ask(request, SequencerRequest::Propose(proposal));
+        self.send_request(request, SequencerRequest::Propose(proposal));
     }
 
-    fn refused(&mut self, request: u64) -> Option<Refusal> {
-        if let Reply::Refused(refusal) = self.reply(request) { Some(*refusal) } else { None }
+    fn rejected(&mut self, request: u64) -> Option<Rejection> {
+        if let Reply::Rejected(rejection) = self.reply(request) { Some(*rejection) } else { None }
     }
 
-    fn refusal_of(&mut self, request: u64, operation: Operation) -> Option<Refusal> {
-        self.asks(request, operation);
+    fn rejection_of(&mut self, request: u64, operation: Operation) -> Option<Rejection> {
+        self.submits(request, operation);
         self.settle();
-        self.refused(request)
+        self.rejected(request)
     }
 
     fn gets_proposals<const N: usize>(&mut self, operations: [Operation; N]) {
@@ -101,7 +101,7 @@ impl NodeFixture {
 
 fn desk_with_keys() -> NodeFixture {
     let mut desk = desk();
-    assert_eq!(desk.refusal_of(0, thousand_keys()), None);
+    assert_eq!(desk.rejection_of(0, thousand_keys()), None);
     desk
 }
 
@@ -112,16 +112,16 @@ fn follower_with_keys() -> NodeFixture {
 }
 
 #[test]
-fn short_memory_refuses_puts_until_deletes_have_made_room() {
+fn short_memory_rejects_puts_until_deletes_have_made_space() {
     let mut desk = desk();
     for request in 0..2 {
         desk.has_memory(SHORT);
-        assert_eq!(desk.refusal_of(request, put_of(30_000)), None, "the data is not what fills the memory");
+        assert_eq!(desk.rejection_of(request, put_of(30_000)), None, "the data is not what fills the memory");
     }
     desk.has_memory(LIMIT * 3 / 4);
-    assert_eq!(desk.refusal_of(2, put_of(0)), None, "the margin is left");
+    assert_eq!(desk.rejection_of(2, put_of(0)), None, "the margin is left");
     desk.has_memory(SHORT);
-    assert_eq!(desk.refusal_of(3, put_of(0)), Some(Refusal::NoSpace));
+    assert_eq!(desk.rejection_of(3, put_of(0)), Some(Rejection::NoSpace));
     let view = desk.view();
     assert_eq!(
         (view.shown_alarms(MEMBER, kind::NO_SPACE).len(), view.alarms.has(kind::NO_SPACE)),
@@ -140,14 +140,14 @@ fn short_memory_refuses_puts_until_deletes_have_made_room() {
     desk.settle();
     assert!(desk.view().db_bytes < 100, "no defragmentation is needed");
     desk.has_memory(LIMIT / 2);
-    assert!(desk.refusal_of(6, put_of(0)).is_none() && !desk.view().is_full());
-    let told =
-        desk.reports.iter().filter(|report| matches!(report, Report::MemoryFull(_) | Report::MemoryHasRoom));
-    assert!(told.eq(&[Report::MemoryFull(MemoryUse::within(LIMIT, SHORT, None)), Report::MemoryHasRoom]));
+    assert!(desk.rejection_of(6, put_of(0)).is_none() && !desk.view().is_full());
+    let reported =
+        desk.reports.iter().filter(|report| matches!(report, Report::MemoryFull(_) | Report::MemoryHasSpace));
+    assert!(reported.eq(&[Report::MemoryFull(MemoryUse::within(LIMIT, SHORT, None)), Report::MemoryHasSpace]));
 }
 
 #[test]
-fn what_clients_hold_for_a_moment_refuses_no_put() {
+fn what_clients_hold_for_a_moment_rejects_no_put() {
     let mut desk = desk_with_keys();
     desk.has_memory(LIMIT / 2);
     let mut is_short_after = |seconds| {
@@ -159,7 +159,7 @@ fn what_clients_hold_for_a_moment_refuses_no_put() {
 }
 
 #[test]
-fn a_request_is_judged_by_what_it_needs_now() {
+fn a_request_is_checked_by_what_it_needs_now() {
     let deletes = |deletes: &[(u64, u64)]| {
         deletes.iter().map(|(from, to)| RequestOp::DeleteRange(delete(*from, *to))).collect()
     };
@@ -191,9 +191,9 @@ fn a_request_is_judged_by_what_it_needs_now() {
     for (nth, (operation, fits)) in cases.into_iter().enumerate() {
         let mut desk = desk_with_keys();
         desk.has_memory(290_000);
-        assert_eq!(desk.refusal_of(1, operation), (!fits).then_some(Refusal::NoMemory), "{nth}");
-        let is_told = desk.reports.iter().any(|report| matches!(report, Report::RequestTooLarge { .. }));
-        assert_eq!(is_told, !fits, "{nth}");
+        assert_eq!(desk.rejection_of(1, operation), (!fits).then_some(Rejection::NoMemory), "{nth}");
+        let is_reported = desk.reports.iter().any(|report| matches!(report, Report::RequestTooLarge { .. }));
+        assert_eq!(is_reported, !fits, "{nth}");
     }
 }
 
@@ -201,12 +201,12 @@ fn a_request_is_judged_by_what_it_needs_now() {
 fn requests_that_each_fit_alone_are_not_all_admitted() {
     let mut desk = desk_with_keys();
     desk.has_memory(290_000);
-    (1..=3).for_each(|nth| desk.asks(nth, Operation::DeleteRange(delete(nth * 200 - 200, nth * 200))));
-    desk.asks(4, Operation::DeleteRange(delete(999, 1_000)));
+    (1..=3).for_each(|nth| desk.submits(nth, Operation::DeleteRange(delete(nth * 200 - 200, nth * 200))));
+    desk.submits(4, Operation::DeleteRange(delete(999, 1_000)));
     desk.settle();
     assert_eq!(
-        [1, 2, 3, 4].map(|request| desk.refused(request)),
-        [None, None, Some(Refusal::NoMemory), None]
+        [1, 2, 3, 4].map(|request| desk.rejected(request)),
+        [None, None, Some(Rejection::NoMemory), None]
     );
     assert_eq!(desk.node.core.requests.reserved_bytes(), 0);
 }
@@ -215,8 +215,8 @@ fn requests_that_each_fit_alone_are_not_all_admitted() {
 fn a_request_that_would_take_the_last_memory_is_not_kept() {
     let mut desk = desk();
     desk.has_memory(LIMIT - 15_000);
-    assert_eq!(desk.refusal_of(1, put_of(10_000)), Some(Refusal::TooManyRequests));
-    assert_eq!(desk.refusal_of(2, put_of(1)), None);
+    assert_eq!(desk.rejection_of(1, put_of(10_000)), Some(Rejection::TooManyRequests));
+    assert_eq!(desk.rejection_of(2, put_of(1)), None);
 }
 
 #[test]
@@ -228,7 +228,7 @@ fn permissions_count_as_data() {
         let perm = Some(Permission { key: vec![*nth; 10_000].into(), ..Permission::default() });
         let grant =
             AuthOperation::RoleGrantPermission(AuthRoleGrantPermissionRequest { name: "r".into(), perm });
-        desk.refusal_of((*nth).into(), Operation::Auth(grant)).is_none()
+        desk.rejection_of((*nth).into(), Operation::Auth(grant)).is_none()
     });
     assert_eq!(granted.count(), 8);
 }
@@ -241,7 +241,7 @@ fn a_follower_makes_no_lists_for_the_clients_of_others() {
     let index = desk.gets_entries(1, EntryKind::Normal, payload);
     while desk.node.core.applied < index {
         desk.turn();
-        assert_eq!(desk.node.core.applier.answer_bytes(), 0);
+        assert_eq!(desk.node.core.applier.response_bytes(), 0);
     }
 }
 
@@ -250,7 +250,7 @@ fn a_follower_that_can_not_apply_an_entry_waits_for_more_memory() {
     let mut desk = follower_with_keys();
     desk.has_memory(SHORT);
     assert!(desk.follows(put_of(20_000)), "a leader of the same size stops by itself");
-    assert_eq!(desk.refusal_of(1, large_put()), Some(Refusal::NotHere));
+    assert_eq!(desk.rejection_of(1, large_put()), Some(Rejection::NotHere));
     desk.has_memory(SHORT);
     assert!(!desk.follows(Operation::DeleteRange(delete(0, 1_000))));
     desk.has_memory(SHORT);
@@ -305,16 +305,16 @@ fn a_follower_stops_waiting_for_the_put_of_a_former_leader() {
 #[test]
 fn a_follower_that_can_not_store_a_snapshot_sends_its_readers_away_until_it_has_caught_up() {
     let mut desk = follower_with_keys();
-    desk.ask(1, SequencerRequest::ReadIndex);
-    desk.node.handle_event(Event::SnapshotRefused(desk.node.core.applied.next()), desk.now);
+    desk.send_request(1, SequencerRequest::ReadIndex);
+    desk.node.handle_event(Event::SnapshotRejected(desk.node.core.applied.next()), desk.now);
     desk.settle();
-    assert_eq!((desk.refused(1), desk.view().is_left_behind), (Some(Refusal::NotHere), true));
+    assert_eq!((desk.rejected(1), desk.view().is_left_behind), (Some(Rejection::NotHere), true));
     assert!(desk.follows(put_of(1)));
     assert!(!desk.view().is_left_behind);
 }
 
 #[test]
-fn a_leader_without_memory_hands_over_to_a_member_with_room() {
+fn a_leader_without_memory_transfers_to_a_member_with_space() {
     let mut desk = follower_with_keys();
     desk.is_elected();
     desk.has_memory(SHORT);
@@ -335,7 +335,7 @@ fn a_leader_reserves_memory_for_the_requests_of_other_members() {
 }
 
 #[test]
-fn a_leader_judges_the_proposals_of_one_message_one_by_one() {
+fn a_leader_checks_the_proposals_of_one_message_one_by_one() {
     let mut desk = follower_with_keys();
     desk.is_elected();
     desk.has_memory(290_000);
@@ -345,20 +345,20 @@ fn a_leader_judges_the_proposals_of_one_message_one_by_one() {
 }
 
 #[test]
-fn a_new_leader_judges_again_what_it_could_not_forward() {
+fn a_new_leader_checks_again_what_it_could_not_forward() {
     let mut desk = follower_with_keys();
     desk.sent.clear();
     while !desk.sent.contains(&MessageKind::PreVote) {
         desk.now = desk.now + Duration::from_millis(100);
         desk.settle();
     }
-    desk.asks(1, Operation::DeleteRange(delete(0, 1_000)));
+    desk.submits(1, Operation::DeleteRange(delete(0, 1_000)));
     desk.turn();
     assert_eq!(desk.node.core.requests.queued(), 1);
     desk.has_memory(290_000);
     desk.is_elected();
     desk.settle();
-    assert_eq!(desk.refused(1), Some(Refusal::NoMemory));
+    assert_eq!(desk.rejected(1), Some(Rejection::NoMemory));
 }
 
 #[test]

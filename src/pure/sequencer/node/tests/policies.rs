@@ -61,7 +61,7 @@ fn shutdown_waits_for_the_checkpoint_after_a_learner_is_added_or_rejected() {
             Member { id, is_learner: true, peer_urls: vec![format!("http://m:{id}")], ..Member::default() };
         let context = context::encode(&learner).into();
         let change = ConfChange { id, kind: ConfChangeKind::AddLearnerNode, member: MemberId(id), context };
-        desk.ask(id, SequencerRequest::ChangeMembers(change));
+        desk.send_request(id, SequencerRequest::ChangeMembers(change));
         for _ in 0..10 {
             desk.turn();
             desk.complete_write();
@@ -77,17 +77,17 @@ fn shutdown_waits_for_the_checkpoint_after_a_learner_is_added_or_rejected() {
 
 /// With data on the disk, the next request for a hash can always be there before the last one is answered.
 #[test]
-fn cleaning_has_its_turn_between_the_hashes_that_other_members_ask_for() {
+fn cleaning_has_its_turn_between_the_hashes_that_other_members_request() {
     let mut desk = desk();
     (0..200).for_each(|n| desk.put(n, "a"));
     let compaction = Operation::Compaction(CompactionRequest { revision: 150, physical: true });
     let proposal = Proposal { until_clean: true, ..desk.proposal(compaction) };
-    desk.ask(200, SequencerRequest::Propose(proposal));
+    desk.send_request(200, SequencerRequest::Propose(proposal));
     desk.settle();
     for _ in 0..3 {
         assert!(
             desk.node
-                .answer_member(PEER_REQUEST, &PeerQuery::HashKv { revision: 0 }, None, desk.now)
+                .respond_to_member(PEER_REQUEST, &PeerQuery::HashKv { revision: 0 }, None, desk.now)
                 .is_none()
         );
     }
@@ -95,9 +95,9 @@ fn cleaning_has_its_turn_between_the_hashes_that_other_members_ask_for() {
         desk.node.clean(None);
         desk.settle();
     }
-    assert_eq!(desk.answers.len(), 1);
+    assert_eq!(desk.responses.len(), 1);
     desk.clean();
-    assert_eq!(desk.answers.len(), 3);
+    assert_eq!(desk.responses.len(), 3);
 }
 
 /// A node with a quota of this many bytes.
@@ -110,11 +110,11 @@ fn desk_of(quota: u64) -> NodeFixture {
 
 impl NodeFixture {
     /// Requests a put of this many bytes, which needs room.
-    fn put_if_room(&mut self, request: u64, key: &str, bytes: usize) {
+    fn put_if_space(&mut self, request: u64, key: &str, bytes: usize) {
         let value = vec![b'v'; bytes];
         let put = PutRequest { key: key.to_owned().into(), value: value.into(), ..PutRequest::default() };
         let proposal = Proposal { cost: 256 + bytes as u64, ..self.proposal(Operation::Put(put)) };
-        self.ask(request, SequencerRequest::Propose(proposal));
+        self.send_request(request, SequencerRequest::Propose(proposal));
         self.settle();
     }
 
@@ -130,51 +130,51 @@ impl NodeFixture {
 fn a_full_quota_raises_the_alarm_and_an_operator_ends_it() {
     let mut desk = desk_of(10_500);
     for request in 0..9 {
-        desk.put_if_room(request, "a", 1_000);
+        desk.put_if_space(request, "a", 1_000);
         assert!(matches!(desk.reply(request), Reply::Applied(Outcome::Put { .. })), "{request}");
     }
     assert!(!desk.view().alarms.has(kind::NO_SPACE));
-    desk.put_if_room(100, "a", 1_000);
-    desk.put_if_room(101, "a", 1);
-    assert!(matches!(desk.reply(100), Reply::Refused(Refusal::NoSpace)));
-    assert!(matches!(desk.reply(101), Reply::Refused(Refusal::NoSpace)), "whatever its size");
+    desk.put_if_space(100, "a", 1_000);
+    desk.put_if_space(101, "a", 1);
+    assert!(matches!(desk.reply(100), Reply::Rejected(Rejection::NoSpace)));
+    assert!(matches!(desk.reply(101), Reply::Rejected(Rejection::NoSpace)), "whatever its size");
     let raised = desk.view().alarms.list(kind::NONE);
     assert_eq!(raised.iter().map(|alarm| (alarm.member_id, alarm.alarm)).collect::<Vec<_>>(), [(MEMBER, 1)]);
-    let told = desk.seen.iter().position(|seen| matches!(seen, Seen::Reply(100, _))).expect("was told");
-    let shown = desk.seen[..told].iter().any(|seen| matches!(seen, Seen::View(view) if view.alarms.has(1)));
+    let reported = desk.seen.iter().position(|seen| matches!(seen, Seen::Reply(100, _))).expect("was told");
+    let shown = desk.seen[..reported].iter().any(|seen| matches!(seen, Seen::View(view) if view.alarms.has(1)));
     assert!(shown, "who is refused finds the alarm");
 
     // This is etcd's procedure: compact, defragment, disarm.
     let compaction = Operation::Compaction(CompactionRequest { revision: 10, physical: false });
     desk.propose(102, compaction);
     desk.settle();
-    desk.ask(103, SequencerRequest::Defragment);
+    desk.send_request(103, SequencerRequest::Defragment);
     desk.clean();
     assert!(desk.view().db_bytes < 1_200);
     let disarm = AlarmRequest { action: action::DEACTIVATE, member_id: MEMBER, alarm: kind::NO_SPACE };
     desk.propose(104, Operation::Alarm(disarm));
     desk.settle();
-    desk.put_if_room(105, "b", 1_000);
+    desk.put_if_space(105, "b", 1_000);
     assert!(matches!(desk.reply(105), Reply::Applied(Outcome::Put { .. })));
-    let told = desk
+    let reported = desk
         .reports
         .iter()
         .filter(|report| matches!(report, Report::AlarmRaised(_) | Report::AlarmDisarmed(_)));
     let expected = [Report::AlarmRaised(raised[0]), Report::AlarmDisarmed(raised[0])];
-    assert!(told.eq(&expected), "{:?}", desk.reports);
+    assert!(reported.eq(&expected), "{:?}", desk.reports);
 }
 
 #[test]
-fn dead_bytes_are_given_back_before_anybody_is_refused() {
+fn dead_bytes_are_given_back_before_anybody_is_rejected() {
     let mut desk = desk_of(10_500);
     for request in 0..9 {
-        desk.put_if_room(request, "a", 1_000);
+        desk.put_if_space(request, "a", 1_000);
     }
     // There are so few dead bytes that the cleaner would not remove them without a request.
     desk.propose(99, Operation::Compaction(CompactionRequest { revision: 4, physical: false }));
     desk.settle();
     for request in 100..104 {
-        desk.put_if_room(request, "a", 1_000);
+        desk.put_if_space(request, "a", 1_000);
     }
     assert!(desk.replies().iter().all(|request| *request < 100), "they wait");
     desk.clean();
@@ -182,7 +182,7 @@ fn dead_bytes_are_given_back_before_anybody_is_refused() {
         assert!(matches!(desk.reply(request), Reply::Applied(Outcome::Put { .. })), "there is room for two");
     }
     for request in 102..104 {
-        assert!(matches!(desk.reply(request), Reply::Refused(Refusal::NoSpace)));
+        assert!(matches!(desk.reply(request), Reply::Rejected(Rejection::NoSpace)));
     }
     assert!(desk.view().alarms.has(kind::NO_SPACE));
 }
@@ -276,36 +276,36 @@ fn a_downgrade_is_over_when_the_last_member_has_come_down() {
 }
 
 #[test]
-fn other_members_are_told_hashes_as_etcd_tells_them() {
+fn other_members_get_hashes_as_from_etcd() {
     let mut desk = desk();
     for n in 0..9 {
         desk.put(n, &format!("k{}", n % 3));
     }
     desk.settle();
-    let mut ask = |revision| {
-        let waits = desk.node.answer_member(PEER_REQUEST, &PeerQuery::HashKv { revision }, None, desk.now);
+    let mut request = |revision| {
+        let waits = desk.node.respond_to_member(PEER_REQUEST, &PeerQuery::HashKv { revision }, None, desk.now);
         assert_eq!(waits, None);
         desk.clean();
-        desk.answers.pop().expect("it is told")
+        desk.responses.pop().expect("it is told")
     };
-    let hash = |answer| match answer {
-        Answer::HashKv { present: 10, hash } => hash,
+    let hash = |response| match response {
+        PeerResponse::HashKv { present: 10, hash } => hash,
         other => panic!("{other:?}"),
     };
-    let (past, present) = (hash(ask(5)), hash(ask(0)));
+    let (past, present) = (hash(request(5)), hash(request(0)));
     assert_eq!((past.revision, past.compact_revision, present.revision), (5, -1, 10));
     assert_ne!(past.hash, present.hash);
-    let refused = |text: &str| Answer::Failed { status: 400, text: text.to_owned() };
-    assert_eq!(ask(11), refused("mvcc: required revision is a future revision"));
+    let rejected = |text: &str| PeerResponse::Failed { status: 400, text: text.to_owned() };
+    assert_eq!(request(11), rejected("mvcc: required revision is a future revision"));
     desk.propose(100, Operation::Compaction(CompactionRequest { revision: 5, physical: false }));
     desk.settle();
-    let mut ask = |revision| {
-        desk.node.answer_member(PEER_REQUEST, &PeerQuery::HashKv { revision }, None, desk.now);
+    let mut request = |revision| {
+        desk.node.respond_to_member(PEER_REQUEST, &PeerQuery::HashKv { revision }, None, desk.now);
         desk.clean();
-        desk.answers.pop().expect("it is told")
+        desk.responses.pop().expect("it is told")
     };
-    assert_eq!(hash(ask(5)), past, "the same after a compaction as before");
-    assert_eq!(ask(4), refused("mvcc: required revision has been compacted"));
+    assert_eq!(hash(request(5)), past, "the same after a compaction as before");
+    assert_eq!(request(4), rejected("mvcc: required revision has been compacted"));
 }
 
 #[test]
@@ -351,7 +351,7 @@ fn hashes_of_compactions_are_taken_before_anything_goes_and_ten_are_remembered()
 }
 
 #[test]
-fn a_slow_apply_is_told() {
+fn a_slow_apply_is_notified() {
     let mut desk =
         desk_as(wal::Config::standard(), |config| config.settings.slow_apply = Duration::from_millis(100));
     desk.settle();
@@ -370,11 +370,11 @@ fn a_slow_apply_is_told() {
         desk.turn();
         desk.now = desk.now + Duration::from_millis(10);
     }
-    let told = desk
+    let reported = desk
         .reports
         .iter()
         .filter(|report| matches!(report, Report::SlowApply { operation: "DeleteRange", .. }));
-    assert_eq!((told.count(), desk.node.status().counters().slow_applies), (1, 1));
+    assert_eq!((reported.count(), desk.node.status().counters().slow_applies), (1, 1));
     desk.propose(9_002, delete());
     desk.settle();
     assert_eq!(desk.node.status().counters().slow_applies, 1, "nothing was there to delete");

@@ -39,14 +39,14 @@ impl NodeFixture {
     }
 
     /// Lets time pass, and returns whom the shadow has asked meanwhile, and for which revision.
-    fn asks_within(&mut self, time: Duration) -> Vec<(u64, Revision)> {
+    fn requests_within(&mut self, time: Duration) -> Vec<(u64, Revision)> {
         for step in [time, Duration::from_secs(1)] {
             self.now = self.now + step;
             self.settle();
             self.hear(MessageKind::Heartbeat);
             self.clean();
         }
-        std::mem::take(&mut self.asked)
+        std::mem::take(&mut self.requested)
     }
 
     /// Compacts to the present revision, and returns the hash of that.
@@ -58,20 +58,20 @@ impl NodeFixture {
     }
 
     /// Answers both questions to a voter, which has the members of the shadow.
-    fn is_told(&mut self, member: u64, hash: Option<HistoryHash>) {
+    fn is_reported(&mut self, member: u64, hash: Option<HistoryHash>) {
         let members = Arc::clone(self.node.status().members());
-        self.is_told_members(member, QueryOrigin::ShadowList, 9, &members);
-        self.is_told_hash(member, hash.map(|hash| (hash.revision, hash)));
+        self.is_reported_members(member, QueryOrigin::ShadowList, 9, &members);
+        self.is_reported_hash(member, hash.map(|hash| (hash.revision, hash)));
     }
 
     /// Answers with the present revision of a voter, and with its hash.
-    fn is_told_hash(&mut self, member: u64, told: Option<(Revision, HistoryHash)>) {
-        let answer = told.ok_or(peers::CallFailed::Lost).map(|(revision, HistoryHash { compact_revision, hash, .. })| {
+    fn is_reported_hash(&mut self, member: u64, reported: Option<(Revision, HistoryHash)>) {
+        let response = reported.ok_or(peers::CallFailed::Lost).map(|(revision, HistoryHash { compact_revision, hash, .. })| {
             let body = serde_json::json!({"header": {"revision": revision}, "hash": hash, "compact_revision": compact_revision});
             peers::Reply { status: 200, cluster: None, body: body.to_string().into() }
         });
         self.node.handle_event(
-            Event::Answered { member: MemberId(member), asker: QueryOrigin::Shadow, answer },
+            Event::Responded { member: MemberId(member), requester: QueryOrigin::Shadow, response },
             self.now,
         );
         self.settle();
@@ -79,8 +79,8 @@ impl NodeFixture {
 
     /// Fails the question for the present data that follows the start, and returns the shadow's hash.
     fn fails_first_comparison(&mut self) -> HistoryHash {
-        assert_eq!(self.asks_within(DELAY), [(9, 2)], "one follower is asked");
-        self.is_told(9, None);
+        assert_eq!(self.requests_within(DELAY), [(9, 2)], "one follower is asked");
+        self.is_reported(9, None);
         let own = self.reports.iter().find_map(|report| match report {
             Report::ShadowCompared { own, finding: Finding::Unknown } => Some(*own),
             _ => None,
@@ -91,15 +91,15 @@ impl NodeFixture {
     /// Makes the present data equal, so that only compactions are compared for an hour.
     fn passes_comparison(&mut self) {
         let own = self.fails_first_comparison();
-        assert_eq!(self.asks_within(2 * DELAY), [(10, 2)], "the other follower is asked");
-        self.is_told(10, Some(own));
+        assert_eq!(self.requests_within(2 * DELAY), [(10, 2)], "the other follower is asked");
+        self.is_reported(10, Some(own));
     }
 
     /// Compacts, and answers the comparison with what `told` makes of the shadow's hash for each voter.
-    fn compares_compaction(&mut self, told: [fn(HistoryHash) -> Option<HistoryHash>; 3]) -> Verdict {
+    fn compares_compaction(&mut self, reported: [fn(HistoryHash) -> Option<HistoryHash>; 3]) -> Verdict {
         let own = self.compacts();
-        assert_eq!(self.asks_within(DELAY), VOTERS.map(|id| (id, own.revision)));
-        VOTERS.into_iter().zip(told).for_each(|(id, told)| self.is_told(id, told(own)));
+        assert_eq!(self.requests_within(DELAY), VOTERS.map(|id| (id, own.revision)));
+        VOTERS.into_iter().zip(reported).for_each(|(id, reported)| self.is_reported(id, reported(own)));
         self.verdict()
     }
 
@@ -127,15 +127,15 @@ fn a_shadow_proposes_nothing_and_shows_no_hash_until_it_has_a_vote() {
         desk.node.core.propose(Operation::Alarm(alarm), None);
         desk.put(1, "a");
         desk.settle();
-        let refusal =
-            desk.node.answer_member(PEER_REQUEST, &PeerQuery::HashKv { revision: 0 }, None, desk.now);
+        let rejection =
+            desk.node.respond_to_member(PEER_REQUEST, &PeerQuery::HashKv { revision: 0 }, None, desk.now);
         desk.clean();
-        (desk.sent.contains(&MessageKind::Propose), refusal.is_none() && !desk.answers.is_empty())
+        (desk.sent.contains(&MessageKind::Propose), rejection.is_none() && !desk.responses.is_empty())
     };
     assert_eq!(disturbs(&mut desk), (false, false));
     desk.changes(ConfChangeKind::AddNode, context::encode_promotion(MEMBER));
     assert_eq!(disturbs(&mut desk), (true, true));
-    assert_eq!(desk.asks_within(HOUR), []);
+    assert_eq!(desk.requests_within(HOUR), []);
     assert_eq!(desk.reports.iter().filter(|report| **report == Report::ShadowHasVote).count(), 1);
 }
 
@@ -153,7 +153,7 @@ fn a_difference_stays_and_a_failed_comparison_is_not_equal() {
     assert!(desk.follows(put("d")));
     let verdict = desk.compares_compaction([Some; 3]);
     assert_eq!((results(verdict), verdict.different_revision), ([3, 1, 1], 4));
-    assert_eq!(desk.asks_within(HOUR / 2), [], "the compactions have made the present needless");
+    assert_eq!(desk.requests_within(HOUR / 2), [], "the compactions have made the present needless");
 }
 
 #[test]
@@ -163,17 +163,17 @@ fn equal_hashes_count_only_if_the_shadow_catches_up_and_has_the_same_members() {
     let compares = |desk: &mut NodeFixture, ahead: Revision, change: fn(&mut Vec<Member>)| {
         assert!(desk.follows(put("b")));
         let (own, mut members) = (desk.compacts(), desk.node.status().members().to_vec());
-        assert_eq!(desk.asks_within(DELAY).len(), 3);
+        assert_eq!(desk.requests_within(DELAY).len(), 3);
         change(&mut members);
         for voter in VOTERS {
-            desk.is_told_members(voter, QueryOrigin::ShadowList, 9, &members);
-            desk.is_told_hash(voter, Some((own.revision + ahead, own)));
+            desk.is_reported_members(voter, QueryOrigin::ShadowList, 9, &members);
+            desk.is_reported_hash(voter, Some((own.revision + ahead, own)));
         }
     };
     compares(&mut desk, 1, |_| {});
     assert_eq!(results(desk.verdict()), [1, 0, 1], "it may still catch up");
     assert!(desk.follows(put("c")));
-    desk.asks_within(Duration::ZERO);
+    desk.requests_within(Duration::ZERO);
     let counted = desk.verdict();
     assert_eq!(results(counted), [2, 0, 1]);
 
@@ -187,7 +187,7 @@ fn equal_hashes_count_only_if_the_shadow_catches_up_and_has_the_same_members() {
         desk.passes_comparison();
         let before = desk.verdict();
         compares(&mut desk, ahead, change);
-        desk.asks_within(Duration::from_secs(7));
+        desk.requests_within(Duration::from_secs(7));
         assert_eq!(desk.verdict(), Verdict { unknown: 2, ..before });
         assert!(
             desk.reports
@@ -201,10 +201,10 @@ fn equal_hashes_count_only_if_the_shadow_catches_up_and_has_the_same_members() {
 fn voters_that_differ_among_themselves_are_no_difference_of_the_shadow() {
     let mut desk = shadow();
     let own = desk.fails_first_comparison();
-    assert_eq!(desk.asks_within(2 * DELAY), [(10, 2)]);
-    desk.is_told(10, other(own));
-    assert_eq!(std::mem::take(&mut desk.asked), [(8, 2), (9, 2)], "the others are asked, too");
-    [8, 9].into_iter().for_each(|id| desk.is_told(id, Some(own)));
+    assert_eq!(desk.requests_within(2 * DELAY), [(10, 2)]);
+    desk.is_reported(10, other(own));
+    assert_eq!(std::mem::take(&mut desk.requested), [(8, 2), (9, 2)], "the others are asked, too");
+    [8, 9].into_iter().for_each(|id| desk.is_reported(id, Some(own)));
     assert_eq!((results(desk.verdict()), desk.verdict().disputed_revision), ([0, 0, 2], 2));
     assert_eq!(desk.compares_compaction([Some, Some, |_| None]).disputed_revision, 2);
     assert!(desk.follows(put("b")));
@@ -218,8 +218,8 @@ fn the_present_stands_in_for_a_compaction_that_proves_nothing() {
     let delete = DeleteRangeRequest { key: "a".into(), ..DeleteRangeRequest::default() };
     assert!(desk.follows(Operation::DeleteRange(delete)));
     assert_eq!(results(desk.compares_compaction([other; 3])), [1, 0, 2], "no key is left");
-    let [(asked, 0)] = desk.asks_within(Duration::ZERO)[..] else { panic!("the present is compacted") };
-    desk.is_told(asked, Some(HistoryHash { revision: 4, compact_revision: 3, hash: crc32c::crc32c(b"key") }));
+    let [(requested, 0)] = desk.requests_within(Duration::ZERO)[..] else { panic!("the present is compacted") };
+    desk.is_reported(requested, Some(HistoryHash { revision: 4, compact_revision: 3, hash: crc32c::crc32c(b"key") }));
     assert_eq!(results(desk.verdict()), [1, 0, 3], "the voter has another revision");
     assert!(desk.follows(put("b")));
     let compacted_further = |own| Some(HistoryHash { compact_revision: 99, ..own });
@@ -227,18 +227,18 @@ fn the_present_stands_in_for_a_compaction_that_proves_nothing() {
 }
 
 #[test]
-fn a_verdict_is_written_again_when_the_disk_has_room() {
+fn a_verdict_is_written_again_when_the_disk_has_space() {
     let mut desk = shadow();
-    assert_eq!(desk.asks_within(DELAY).len(), 1);
-    desk.is_told_members(9, QueryOrigin::ShadowList, 9, &[]);
-    let answer = Err(peers::CallFailed::Lost);
+    assert_eq!(desk.requests_within(DELAY).len(), 1);
+    desk.is_reported_members(9, QueryOrigin::ShadowList, 9, &[]);
+    let response = Err(peers::CallFailed::Lost);
     desk.node
-        .handle_event(Event::Answered { member: MemberId(9), asker: QueryOrigin::Shadow, answer }, desk.now);
+        .handle_event(Event::Responded { member: MemberId(9), requester: QueryOrigin::Shadow, response }, desk.now);
     desk.turn();
     assert!(
         desk.jobs.pop().is_some_and(|(token, _)| token == JobToken::Verdict) && !desk.node.is_idle(desk.now)
     );
     desk.node.handle_file_done(JobToken::Verdict, Err(NoSpace), desk.now);
-    desk.asks_within(DELAY);
+    desk.requests_within(DELAY);
     assert_eq!(results(desk.verdict()), [0, 0, 1]);
 }

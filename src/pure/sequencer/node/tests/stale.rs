@@ -20,11 +20,11 @@ fn a_leader_confirms_its_leadership_before_it_reports_a_ttl() {
     desk.propose(1, Operation::LeaseGrant(LeaseGrantRequest::new(600, 5)));
     desk.settle();
     desk.hear(MessageKind::AppendResponse);
-    desk.ask(2, SequencerRequest::TimeToLive { lease: 5, with_keys: false });
-    desk.ask(3, SequencerRequest::TimeToLive { lease: 6, with_keys: true });
+    desk.send_request(2, SequencerRequest::TimeToLive { lease: 5, with_keys: false });
+    desk.send_request(3, SequencerRequest::TimeToLive { lease: 6, with_keys: true });
     desk.settle();
     assert_eq!(desk.replies(), [1]);
-    desk.is_answered_by(8, MessageKind::HeartbeatResponse, desk.heartbeat_context.clone());
+    desk.gets_response_from(8, MessageKind::HeartbeatResponse, desk.heartbeat_context.clone());
     assert!(matches!((desk.reply(2), desk.reply(3)), (Reply::Remaining(Some(_)), Reply::Remaining(None))));
 }
 
@@ -33,7 +33,7 @@ impl NodeFixture {
     fn hears_stranger(&mut self, kind: MessageKind) -> bool {
         let message =
             Message { kind, from: MemberId(20), to: MemberId(MEMBER), term: Term(9), ..Message::default() };
-        assert_eq!(self.node.handle_message(message), Err(MessageRefused::SoleVoter));
+        assert_eq!(self.node.handle_message(message), Err(MessageRejected::SoleVoter));
         self.settle();
         self.node.view().is_superseded
     }
@@ -77,7 +77,7 @@ fn data_counts_as_restored_until_there_is_a_second_voter() {
         let peer_urls = vec!["http://localhost:8".into()];
         let member = Member { id: 8, peer_urls, is_learner: stays_restored, ..Member::default() };
         let context = context::encode(&member).into();
-        desk.ask(
+        desk.send_request(
             1,
             SequencerRequest::ChangeMembers(ConfChange { id: 77, kind, member: MemberId(8), context }),
         );

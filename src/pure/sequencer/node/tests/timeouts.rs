@@ -20,7 +20,7 @@ fn requests_in_flight_get_a_timeout_when_a_single_member_gains_a_voter() {
     let member = Member { id: 8, peer_urls: vec!["http://localhost:8".into()], ..Member::default() };
     let context = context::encode(&member).into();
     let change = ConfChange { id: 77, kind: ConfChangeKind::AddNode, member: MemberId(8), context };
-    desk.ask(1, SequencerRequest::ChangeMembers(change));
+    desk.send_request(1, SequencerRequest::ChangeMembers(change));
     let mut last = 1;
     while desk.node.core.raft.is_alone() {
         assert!(last < 10, "the change is not applied");

@@ -364,25 +364,25 @@ fn deep_transactions_have_too_many_operations() {
     use etchd_stdx::limits::request::TXN_LEVELS_MAX;
     let (put, empty, broken) = (&b"\x12\x03\x0a\x01k"[..], &b"\x12\x00"[..], &b"\x12\x03\x0a\x09k"[..]);
     let run = move || {
-        let answer = |message: &Bytes, ops_max: usize| {
+        let response = |message: &Bytes, ops_max: usize| {
             decode_txn(message, ops_max).and_then(|txn| validate_txn(&txn, ops_max))
         };
         for levels in [129, TXN_LEVELS_MAX, TXN_LEVELS_MAX + 1, 151, 4_999] {
-            assert_eq!(answer(&nested_op(levels, put), 128), Err(TOO_MANY_OPS), "{levels}");
-            assert_eq!(answer(&nested_op(levels, empty), 128), Err(TOO_MANY_OPS), "{levels}");
-            let error = answer(&nested_op(levels, broken), 128).expect_err("it can't be decoded");
+            assert_eq!(response(&nested_op(levels, put), 128), Err(TOO_MANY_OPS), "{levels}");
+            assert_eq!(response(&nested_op(levels, empty), 128), Err(TOO_MANY_OPS), "{levels}");
+            let error = response(&nested_op(levels, broken), 128).expect_err("it can't be decoded");
             assert!(error.message.ends_with("invalid wire-format data"), "{levels}: {error:?}");
             let first = [&pb_field(0x12, empty), &nested_op(levels, put)[..]].concat();
-            assert_eq!(answer(&first.into(), 128), Err(EMPTY_KEY), "{levels}");
+            assert_eq!(response(&first.into(), 128), Err(EMPTY_KEY), "{levels}");
         }
-        assert_eq!(answer(&nested(128), 128), Ok(()));
+        assert_eq!(response(&nested(128), 128), Ok(()));
         // The stack sets a limit even where an operator allows more operations.
-        assert_eq!(answer(&nested(TXN_LEVELS_MAX), 10_000), Ok(()));
-        assert_eq!(answer(&nested(TXN_LEVELS_MAX + 1), 10_000), Err(TOO_MANY_OPS));
+        assert_eq!(response(&nested(TXN_LEVELS_MAX), 10_000), Ok(()));
+        assert_eq!(response(&nested(TXN_LEVELS_MAX + 1), 10_000), Err(TOO_MANY_OPS));
         // The put is the 10,001st message.
-        assert_eq!(answer(&nested_op(5_000, b""), 128), Err(TOO_MANY_OPS));
+        assert_eq!(response(&nested_op(5_000, b""), 128), Err(TOO_MANY_OPS));
         for levels in [5_000, 20_000] {
-            let error = answer(&nested(levels), 128).expect_err("it is too deep");
+            let error = response(&nested(levels), 128).expect_err("it is too deep");
             assert!(error.message.ends_with("exceeded maximum recursion depth"), "{levels}: {error:?}");
         }
     };
@@ -597,7 +597,7 @@ fn what_is_written_is_read_back() {
 /// Decodes damaged messages, which gives an error or a request but never a panic. A message that is found to
 /// be canonical has exactly the bytes that the decoded request is encoded as.
 #[test]
-fn damaged_messages_never_panic() {
+fn corrupt_messages_never_panic() {
     let mut generator = Generator(Prng::new(22));
     let mut canonical_ones = 0;
     for round in 0..6_000 {

@@ -9,7 +9,7 @@ use etchd_protocol::wire::protobuf as pb;
 
 /// The result of an operation on users and roles.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum AuthAnswer {
+pub enum AuthOutcome {
     /// The operation is done, and there is nothing more to say.
     Done,
     /// The operation is done, and all tokens of this user are invalid from now on.
@@ -44,38 +44,38 @@ pub enum AuthAnswer {
 pub struct AuthResponse<'a> {
     pub header: ResponseHeader,
     /// The contents that follow the header; the RPC decides which message they belong to.
-    pub answer: &'a AuthAnswer,
+    pub response: &'a AuthOutcome,
 }
 
 impl Encode for AuthResponse<'_> {
     fn encoded_len(&self) -> usize {
         let names = |names: &[Arc<str>]| names.iter().map(|name| pb::message_field_len(2, name.len())).sum();
         self.header.field_len(1)
-            + match self.answer {
-                AuthAnswer::Done | AuthAnswer::TokensVoid(_) | AuthAnswer::Disabled => 0,
-                AuthAnswer::Status { enabled, revision } => enabled.field_len(2) + revision.field_len(3),
-                AuthAnswer::Authenticated { token, .. } => token.field_len(2),
-                AuthAnswer::Users(all) | AuthAnswer::Roles(all) => names(all),
-                AuthAnswer::Permissions(permissions) => permissions.field_len(2),
+            + match self.response {
+                AuthOutcome::Done | AuthOutcome::TokensVoid(_) | AuthOutcome::Disabled => 0,
+                AuthOutcome::Status { enabled, revision } => enabled.field_len(2) + revision.field_len(3),
+                AuthOutcome::Authenticated { token, .. } => token.field_len(2),
+                AuthOutcome::Users(all) | AuthOutcome::Roles(all) => names(all),
+                AuthOutcome::Permissions(permissions) => permissions.field_len(2),
             }
     }
 
     fn encode(&self, out: &mut Vec<u8>) {
         self.header.write(1, out);
-        match self.answer {
-            AuthAnswer::Done | AuthAnswer::TokensVoid(_) | AuthAnswer::Disabled => {}
-            AuthAnswer::Status { enabled, revision } => {
+        match self.response {
+            AuthOutcome::Done | AuthOutcome::TokensVoid(_) | AuthOutcome::Disabled => {}
+            AuthOutcome::Status { enabled, revision } => {
                 enabled.write(2, out);
                 revision.write(3, out);
             }
-            AuthAnswer::Authenticated { token, .. } => token.write(2, out),
-            AuthAnswer::Users(all) | AuthAnswer::Roles(all) => {
+            AuthOutcome::Authenticated { token, .. } => token.write(2, out),
+            AuthOutcome::Users(all) | AuthOutcome::Roles(all) => {
                 for name in all {
                     pb::put_message_head(out, 2, name.len());
                     out.extend_from_slice(name.as_bytes());
                 }
             }
-            AuthAnswer::Permissions(permissions) => permissions.write(2, out),
+            AuthOutcome::Permissions(permissions) => permissions.write(2, out),
         }
     }
 }

@@ -233,27 +233,27 @@ fn leases_and_members_and_maintenance() {
 fn users_and_roles() {
     let names = || vec![Arc::from("a"), Arc::from("b")];
     let permission = Permission { perm_type: 1, key: "k".into(), range_end: "l".into() };
-    for (message, answer, expected) in [
-        ("AuthUserAddResponse", AuthAnswer::Done, ""),
-        ("AuthUserDeleteResponse", AuthAnswer::TokensVoid("a".into()), ""),
-        ("AuthDisableResponse", AuthAnswer::Disabled, ""),
-        ("AuthStatusResponse", AuthAnswer::Status { enabled: true, revision: 7 }, " enabled authRevision:7"),
-        ("AuthStatusResponse", AuthAnswer::Status { enabled: false, revision: 1 }, " authRevision:1"),
+    for (message, reply, expected) in [
+        ("AuthUserAddResponse", AuthOutcome::Done, ""),
+        ("AuthUserDeleteResponse", AuthOutcome::TokensVoid("a".into()), ""),
+        ("AuthDisableResponse", AuthOutcome::Disabled, ""),
+        ("AuthStatusResponse", AuthOutcome::Status { enabled: true, revision: 7 }, " enabled authRevision:7"),
+        ("AuthStatusResponse", AuthOutcome::Status { enabled: false, revision: 1 }, " authRevision:1"),
         (
             "AuthenticateResponse",
-            AuthAnswer::Authenticated { user: "a".into(), token: Secret("t".to_owned()) },
+            AuthOutcome::Authenticated { user: "a".into(), token: Secret("t".to_owned()) },
             " token:\"t\"",
         ),
-        ("AuthUserListResponse", AuthAnswer::Users(names()), " users:\"a\" users:\"b\""),
-        ("AuthRoleListResponse", AuthAnswer::Roles(names()), " roles:\"a\" roles:\"b\""),
-        ("AuthUserGetResponse", AuthAnswer::Roles(names()), " roles:\"a\" roles:\"b\""),
+        ("AuthUserListResponse", AuthOutcome::Users(names()), " users:\"a\" users:\"b\""),
+        ("AuthRoleListResponse", AuthOutcome::Roles(names()), " roles:\"a\" roles:\"b\""),
+        ("AuthUserGetResponse", AuthOutcome::Roles(names()), " roles:\"a\" roles:\"b\""),
         (
             "AuthRoleGetResponse",
-            AuthAnswer::Permissions(vec![permission, Permission::default()]),
+            AuthOutcome::Permissions(vec![permission, Permission::default()]),
             " perm{permType:1 key:\"k\" range_end:\"l\"} perm{}",
         ),
     ] {
-        let response = AuthResponse { header: HEADER, answer: &answer };
+        let response = AuthResponse { header: HEADER, response: &reply };
         check(&format!("etcdserverpb.{message}"), &response, &format!("{SHOWN}{expected}"));
     }
 }

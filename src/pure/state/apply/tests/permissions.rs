@@ -8,7 +8,7 @@ use crate::api::requests::{
     AuthUserChangePasswordRequest, AuthUserDeleteRequest, AuthUserGetRequest, AuthUserGrantRoleRequest,
     AuthUserRevokeRoleRequest, Permission, Secret, UserAddOptions,
 };
-use crate::api::responses::AuthAnswer;
+use crate::api::responses::AuthOutcome;
 
 type Words<'a> = std::str::SplitWhitespace<'a>;
 
@@ -112,7 +112,7 @@ fn auth(what: &str, words: &mut Words<'_>) -> AuthOperation {
 const KINDS: [&str; 3] = ["READ", "WRITE", "READWRITE"];
 
 /// The answer to a request in the notation of the table.
-fn answer(applier: &mut Applier, caller: Caller<'_>, line: &str) -> String {
+fn response_of(applier: &mut Applier, caller: Caller<'_>, line: &str) -> String {
     let mut words = line.split_whitespace();
     let what = word(&mut words);
     let operation = match what {
@@ -145,10 +145,10 @@ fn answer(applier: &mut Applier, caller: Caller<'_>, line: &str) -> String {
     };
     let more: Vec<String> = match apply_as(applier, caller, operation, u32::MAX).0 {
         Outcome::Failed(error) => return crate::apply::status_of(error).message.into_owned(),
-        Outcome::Auth { answer: AuthAnswer::Users(names) | AuthAnswer::Roles(names), .. } => {
+        Outcome::Auth { response: AuthOutcome::Users(names) | AuthOutcome::Roles(names), .. } => {
             names.iter().map(|name| name.to_string()).collect()
         }
-        Outcome::Auth { answer: AuthAnswer::Permissions(all), .. } => all
+        Outcome::Auth { response: AuthOutcome::Permissions(all), .. } => all
             .iter()
             .map(|one| {
                 let kind = KINDS[one.perm_type as usize];
@@ -162,8 +162,8 @@ fn answer(applier: &mut Applier, caller: Caller<'_>, line: &str) -> String {
 
 /// Sorts long answers. Go sorts more than twelve permissions without keeping the order of those with the same
 /// key.
-fn without_chance(answer: &str) -> String {
-    let mut words: Vec<&str> = answer.split(' ').collect();
+fn without_chance(response: &str) -> String {
+    let mut words: Vec<&str> = response.split(' ').collect();
     if words.len() > 13 {
         words.sort_unstable();
     }
@@ -182,7 +182,7 @@ fn permissions_are_those_of_etcd() {
             "-" => Caller::default(),
             name => Caller { name, revision: applier.auth.revision() },
         };
-        let found = without_chance(&answer(&mut applier, caller, request));
+        let found = without_chance(&response_of(&mut applier, caller, request));
         let found = format!("{name} | {request} | {found} | {}", applier.auth.revision());
         let expected = without_chance(expected);
         assert_eq!(found, format!("{name} | {request} | {expected} | {revision}"), "line {}", number + 1);

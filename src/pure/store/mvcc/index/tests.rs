@@ -25,14 +25,14 @@ fn is_live(changes: &[Revision], revision: Revision) -> bool {
 /// A random key from one of several folders. There are short and long keys, keys that are prefixes of others,
 /// and keys with zeros.
 fn key(prng: &mut Prng) -> Vec<u8> {
-    const FOLDERS: [&str; 5] = [
+    const DIRS: [&str; 5] = [
         "",
         "/",
         "/registry/pods/default/",
         "/registry/pods/default-",
         "/registry/a folder of a long name of keys/",
     ];
-    let mut key = FOLDERS[prng.below(5) as usize].as_bytes().to_vec();
+    let mut key = DIRS[prng.below(5) as usize].as_bytes().to_vec();
     let number = prng.below(400);
     match prng.below(4) {
         0 => key.extend(number.to_be_bytes()),

@@ -10,7 +10,7 @@ use etchd_stdx::types::Revision;
 
 /// Why a segment cannot be used.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum SegmentDamage {
+pub enum SegmentCorruption {
     /// The first page, which holds the header, is damaged.
     Header(HeaderError),
     /// A record is incomplete, or its checksum is wrong.
@@ -38,7 +38,7 @@ impl CheckedImage {
     ///
     /// # Errors
     /// Returns what is damaged.
-    pub fn new(file: u64, image: Arc<AppendBuf>) -> Result<CheckedImage, SegmentDamage> {
+    pub fn new(file: u64, image: Arc<AppendBuf>) -> Result<CheckedImage, SegmentCorruption> {
         Checker::new(file).finish(image, |_, _| ())
     }
 
@@ -86,16 +86,16 @@ impl Checker {
         &mut self,
         front: &[u8],
         mut each: impl FnMut(usize, &Checked<'_>),
-    ) -> Option<SegmentDamage> {
+    ) -> Option<SegmentCorruption> {
         while self.offset < front.len() {
             let offset = self.offset;
             // An address has 32 bits for the offset.
             let record = match records::check(&front[offset..]) {
                 Some(record) if u32::try_from(offset).is_ok() => record,
-                _ => return Some(SegmentDamage::Record { offset }),
+                _ => return Some(SegmentCorruption::Record { offset }),
             };
             if record.position <= self.end {
-                return Some(SegmentDamage::Order { offset });
+                return Some(SegmentCorruption::Order { offset });
             }
             each(offset, &record);
             self.offset = offset + record.length;
@@ -110,13 +110,13 @@ impl Checker {
         mut self,
         image: Arc<AppendBuf>,
         each: impl FnMut(usize, &Checked<'_>),
-    ) -> Result<CheckedImage, SegmentDamage> {
-        revfile::check_header(image.bytes(), self.file).map_err(SegmentDamage::Header)?;
-        if let Some(damage) = self.advance(image.bytes(), each) {
-            return Err(damage);
+    ) -> Result<CheckedImage, SegmentCorruption> {
+        revfile::check_header(image.bytes(), self.file).map_err(SegmentCorruption::Header)?;
+        if let Some(corruption) = self.advance(image.bytes(), each) {
+            return Err(corruption);
         }
         assert_eq!(self.offset, image.len(), "what was checked before is the front of the image");
-        let last = self.last.ok_or(SegmentDamage::Record { offset: self.offset })?;
+        let last = self.last.ok_or(SegmentCorruption::Record { offset: self.offset })?;
         Ok(CheckedImage { file: self.file, image, last })
     }
 }

@@ -38,7 +38,7 @@ impl ForeignRecord<'_> {
 
 /// The record does not follow the one before it, or its message is not what etcd would make of its fields.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Unfit;
+pub struct InvalidRecord;
 
 /// Puts records from another program into segments, in revision order.
 pub struct ForeignLog {
@@ -67,19 +67,19 @@ impl ForeignLog {
     ///
     /// # Errors
     /// Returns an error if the record is [`Unfit`]. The log cannot be used any more then.
-    pub fn add(&mut self, record: &ForeignRecord<'_>) -> Result<(), Unfit> {
+    pub fn add(&mut self, record: &ForeignRecord<'_>) -> Result<(), InvalidRecord> {
         let position = Position { main: record.main, sub: record.sub };
         if position <= self.log.end || i32::try_from(record.sub).is_err() {
-            return Err(Unfit);
+            return Err(InvalidRecord);
         }
         let addr = self.log.append(record.change());
         // Hashes of the history are computed from the messages, so these have to be the same bytes.
-        if self.log.record(addr).stored_value() == record.message { Ok(()) } else { Err(Unfit) }
+        if self.log.record(addr).stored_value() == record.message { Ok(()) } else { Err(InvalidRecord) }
     }
 
     /// Ends the growing segment, if there is one.
     pub fn end_segment(&mut self) -> Option<SealedSegment> {
-        let mut segments = self.log.hand_over();
+        let mut segments = self.log.transfer();
         assert!(segments.len() <= 1, "a full segment is ended before another begins");
         segments.pop()
     }

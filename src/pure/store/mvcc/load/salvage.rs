@@ -18,7 +18,7 @@ pub struct SalvagedSegment {
     /// What is lost, in the order of the file.
     pub lost: Vec<LostRecords>,
     /// The number of records in which a single flipped bit was put right.
-    pub mended: usize,
+    pub repaired: usize,
 }
 
 /// One or more records that can't be read.
@@ -58,7 +58,7 @@ pub fn salvage_segment(
         dead: DeadRecords::default(),
     };
     salvage.image.append(&[&revfile::header(file)]);
-    let (mut lost, mut mended, mut offset) = (Vec::new(), 0, HEADER_BYTES);
+    let (mut lost, mut repaired, mut offset) = (Vec::new(), 0, HEADER_BYTES);
     while offset < expected {
         let is_dead = dead.is_some_and(|dead| dead.is_marked(offset));
         if let Some(length) = salvage.fits(offset) {
@@ -68,18 +68,18 @@ pub fn salvage_segment(
         }
         // If the length is right, the record ends there. Otherwise it ends where the next one begins.
         let length = salvage.length_at(offset);
-        let record = length.and_then(|length| mend(&content[offset..offset + length]));
+        let record = length.and_then(|length| repair(&content[offset..offset + length]));
         let (end, record) = match (record, length) {
             (Some(record), Some(length)) => (offset + length, Some(record)),
             _ => {
                 let end = salvage.next_after(offset, length).unwrap_or(expected);
-                (end, content.get(offset..end).and_then(mend))
+                (end, content.get(offset..end).and_then(repair))
             }
         };
         match record.filter(|record| salvage.is_next(record)) {
             Some(record) => {
                 salvage.keep(&record, is_dead);
-                mended += 1;
+                repaired += 1;
             }
             // A single dead record is no loss.
             None if is_dead && length == Some(end - offset) => {}
@@ -96,7 +96,7 @@ pub fn salvage_segment(
     let Salvage { image, dead, .. } = salvage;
     // An image without records is none of a segment.
     let segment = CheckedImage::new(file, Arc::clone(image.buffer())).ok().map(|image| (image, dead));
-    SalvagedSegment { segment, lost, mended }
+    SalvagedSegment { segment, lost, repaired }
 }
 
 /// A segment that is being read.
@@ -160,12 +160,12 @@ impl Salvage<'_> {
 }
 
 /// Returns the record that these bytes were before a single bit was flipped.
-fn mend(bytes: &[u8]) -> Option<Vec<u8>> {
+fn repair(bytes: &[u8]) -> Option<Vec<u8>> {
     let mut record = bytes.to_vec();
     // The checksum does not cover the length, which is known here.
     record.get_mut(..4)?.copy_from_slice(&u32::try_from(bytes.len()).ok()?.to_le_bytes());
     let stored = u32::from_le_bytes(*record.get(records::CRC_AT..)?.first_chunk()?);
-    let is_whole = flipped::mend(record.get_mut(records::SUB_AT..)?, stored, crc32c::crc32c)
+    let is_whole = flipped::repair(record.get_mut(records::SUB_AT..)?, stored, crc32c::crc32c)
         || records::check(&record).is_some();
     if is_whole {
         // The flipped bit may have been in the checksum.
@@ -202,9 +202,9 @@ mod tests {
     fn kept(salvaged: &SalvagedSegment) -> Vec<Revision> {
         let Some((image, _)) = &salvaged.segment else { return Vec::new() };
         let mut kept = Vec::new();
-        let damage =
+        let corruption =
             Checker::new(1).advance(image.image.bytes(), |_, record| kept.push(record.position.main));
-        assert_eq!(damage, None);
+        assert_eq!(corruption, None);
         kept
     }
 
@@ -215,9 +215,9 @@ mod tests {
             let mut content = image.bytes().to_vec();
             content[bit / 8] ^= 1 << (bit % 8);
             let salvaged = salvage(&content, content.len(), None);
-            assert_eq!((kept(&salvaged), salvaged.mended), ((2..=10).collect(), 1), "bit {bit}");
-            let (mended, _) = salvaged.segment.expect("all records are there");
-            assert!(mended.image.bytes() == image.bytes(), "bit {bit}");
+            assert_eq!((kept(&salvaged), salvaged.repaired), ((2..=10).collect(), 1), "bit {bit}");
+            let (repaired, _) = salvaged.segment.expect("all records are there");
+            assert!(repaired.image.bytes() == image.bytes(), "bit {bit}");
         }
         // The first page only says whose file it is.
         let mut content = image.bytes().to_vec();
@@ -226,7 +226,7 @@ mod tests {
     }
 
     #[test]
-    fn greater_damage_is_named() {
+    fn greater_corruption_is_named() {
         let (image, offsets) = segment();
         let lost = |change: &dyn Fn(&mut Vec<u8>), dead: Option<&DeadRecords>| {
             let mut content = image.bytes().to_vec();

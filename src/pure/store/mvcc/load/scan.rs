@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use super::check::{CheckedImage, Checker, SegmentDamage};
+use super::check::{CheckedImage, Checker, SegmentCorruption};
 use crate::mvcc::Addr;
 use crate::mvcc::keys::{Keys, TABLES};
 use crate::mvcc::records::Checked;
@@ -159,7 +159,7 @@ impl<'a> SegmentScan<'a> {
     ///
     /// # Errors
     /// Returns what is damaged.
-    pub fn finish(self, image: Arc<AppendBuf>) -> Result<ScannedSegment, SegmentDamage> {
+    pub fn finish(self, image: Arc<AppendBuf>) -> Result<ScannedSegment, SegmentCorruption> {
         let SegmentScan { checker, mut noter } = self;
         let checked = checker.finish(image, |offset, record| noter.note(offset, record))?;
         let Noter { number, dead, dead_bytes, notes, .. } = noter;

@@ -176,12 +176,12 @@ fn no_entry_is_left_when_a_load_fails_or_its_store_goes() {
     let scanned = [(0, second), (1, first)].map(|(nth, segment)| {
         loader.scan(nth, segment.file, None).finish(Arc::clone(&segment.image)).expect("it is whole")
     });
-    let out_of_order = Err(SegmentDamage::Order { offset: HEADER_BYTES });
+    let out_of_order = Err(SegmentCorruption::Order { offset: HEADER_BYTES });
     assert_eq!(scanned.map(|segment| loader.add(segment)), [Ok(()), out_of_order]);
     let mut short = Appender::new(third.image.len(), PageSource::HEAP);
     short.append(&[&third.image.bytes()[..third.image.len() - 1]]);
     let failed = loader.scan(2, third.file, None).finish(Arc::clone(short.buffer())).map(drop);
-    assert!(matches!(failed, Err(SegmentDamage::Record { offset }) if offset > HEADER_BYTES), "{failed:?}");
+    assert!(matches!(failed, Err(SegmentCorruption::Record { offset }) if offset > HEADER_BYTES), "{failed:?}");
     drop(loader);
     assert_eq!(counted::mapped(), 0);
 }

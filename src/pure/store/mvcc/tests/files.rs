@@ -164,11 +164,11 @@ fn a_whole_record_of_another_file_is_not_served() {
 
 #[test]
 fn a_segment_whose_copy_does_not_fit_stays_as_it_is() {
-    for (room, is_rewritten) in [(10, false), (1_000, true)] {
+    for (space, is_rewritten) in [(10, false), (1_000, true)] {
         let mut store = Store::new(1);
         (0..5).for_each(|_| put(&mut store, "key", "value"));
         store.compact(store.revision());
-        store.set_copy_bytes_max(room);
+        store.set_copy_bytes_max(space);
         assert_eq!(store.clean(store.revision(), true, &mut Work::new(1_000)), Step::Done(()));
         assert_eq!(store.bytes().total == store.bytes().retained, is_rewritten);
     }

@@ -419,7 +419,7 @@ impl<T: Default> Connection<T> {
         // A block can't be skipped, because later ones depend on it. So a long one that has no memory ends
         // the connection.
         let kept = block.bytes.capacity();
-        if let Some(bound) = self.pressure.refuses(kept, kept)
+        if let Some(bound) = self.pressure.rejects(kept, kept)
             && kept > UNFINISHED_BYTES_FREE
         {
             return Err(Fault::Bound(bound, "no memory for the header block"));
@@ -554,7 +554,7 @@ impl<T: Default> Connection<T> {
         };
         self.counters.resets_received += 1;
         // A client that took what was made of the answer has paid for the stream like for a complete answer.
-        let is_paid = self.streams.get(key).is_some_and(Stream::is_answer_taken);
+        let is_paid = self.streams.get(key).is_some_and(Stream::is_response_taken);
         if !is_paid && !self.waits.has_waited(head.stream) && !self.resets.take(now) {
             return Err(Fault::Bound(Bound::Resets, "too many resets"));
         }

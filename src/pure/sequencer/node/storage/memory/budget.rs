@@ -110,7 +110,7 @@ impl Budget {
             let drift = OVERHEAD_GROWTH_PER_SECOND.of((margin as f64 * previous.age.as_secs_f64()) as u64);
             previous.overhead + data.saturating_sub(previous.data) + drift
         });
-        let overhead_max = overhead_max.min(memory.limit - margin - memory.room_for_data_min());
+        let overhead_max = overhead_max.min(memory.limit - margin - memory.data_budget_min());
         let overhead = memory.used.saturating_sub(reclaimable + data).min(overhead_max);
         let at_startup = data + overhead + usage.startup_extra;
         let permanent = MemoryUse { used: at_startup + usage.lease_expiry, ..memory };
@@ -155,7 +155,7 @@ impl Budget {
             log_spare: LOG_SHARE.of(spare.saturating_sub(evictable)),
             catch_up_useful: CATCH_UP_DATA_SHARE.of(usage.records).max(LOG_BYTES_KEPT as u64),
             in_flight_max: IN_FLIGHT_SHARE.of(obtainable.max(IN_FLIGHT_BASE_MIN.of(margin))),
-            response_max: memory.room_for_answers().max(RESPONSE_MIN.of(margin)),
+            response_max: memory.response_budget().max(RESPONSE_MIN.of(margin)),
             admission: if is_ample {
                 AdmissionMode::Estimated { reserved_max }
             } else {

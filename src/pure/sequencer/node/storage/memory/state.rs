@@ -25,7 +25,7 @@ pub(crate) enum Write {
     Taken,
     /// It waits for a checkpoint. An entry is dropped, and its leader sends it again.
     Delayed,
-    Refused,
+    Rejected,
 }
 
 /// What the cleaner does.
@@ -55,9 +55,9 @@ impl State {
             State::Roomy => (Taken, Taken, Usual),
             State::Holding => (Delayed, Delayed, Usual),
             State::Crowded => (Delayed, Delayed, Paused),
-            State::Short => (Refused, Taken, Thorough),
-            State::Jammed => (Refused, Delayed, Paused),
-            State::Exhausted => (Refused, Refused, Thorough),
+            State::Short => (Rejected, Taken, Thorough),
+            State::Jammed => (Rejected, Delayed, Paused),
+            State::Exhausted => (Rejected, Rejected, Thorough),
         };
         Rules { put, entry, cleaning }
     }

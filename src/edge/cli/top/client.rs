@@ -81,14 +81,14 @@ impl<'a> UsageClient<'a> {
     fn call<A: Message + Default>(&mut self, rpc: Rpc, request: &impl Message) -> Result<A, Failure> {
         let connection = self.connection.take().map_or_else(|| self.servers.connect(self.endpoint), Ok);
         let mut connection = connection.map_err(Failure::Other)?;
-        let answer = match call(&mut connection, rpc, &request.encode_to_vec()) {
-            Ok(answer) => Ok(answer),
+        let response = match call(&mut connection, rpc, &request.encode_to_vec()) {
+            Ok(response) => Ok(response),
             Err(CallError::Unimplemented) => Err(Failure::IsEtcd),
-            Err(CallError::Refused(refusal)) if refusal.text == NOT_LOCAL.message => Err(Failure::NotLocal),
+            Err(CallError::Rejected(rejection)) if rejection.text == NOT_LOCAL.message => Err(Failure::NotLocal),
             // The token may have expired, so the next call logs in again.
             Err(error) => return Err(Failure::Other(error.to_string())),
         };
         self.connection = Some(connection);
-        answer
+        response
     }
 }

@@ -73,24 +73,24 @@ impl Kind {
 
 /// The kind of a question whose body has not arrived yet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Asks {
+pub(super) enum QueryKind {
     HashKv,
     RenewLease,
     LeaseTimeToLive,
 }
 
-impl Asks {
+impl QueryKind {
     /// Reads the question from its body.
     ///
     /// # Errors
     /// The response with which etcd refuses a body that can't be read.
     pub(super) fn read(self, body: &[u8]) -> Result<PeerQuery, Response> {
-        let question = match self {
-            Asks::HashKv => hash_kv(body),
-            Asks::RenewLease => lease(body).map(|asked| PeerQuery::RenewLease(asked.id)).ok(),
-            Asks::LeaseTimeToLive => lease_time_to_live(body).ok(),
+        let query = match self {
+            QueryKind::HashKv => hash_kv(body),
+            QueryKind::RenewLease => lease(body).map(|requested| PeerQuery::RenewLease(requested.id)).ok(),
+            QueryKind::LeaseTimeToLive => lease_time_to_live(body).ok(),
         };
-        question.ok_or_else(|| Response::error(400, "error unmarshalling request"))
+        query.ok_or_else(|| Response::error(400, "error unmarshalling request"))
     }
 }
 
@@ -108,27 +108,27 @@ struct LeaseRequest {
 }
 
 fn lease(message: &[u8]) -> Result<LeaseRequest, DecodeError> {
-    let mut asked = LeaseRequest::default();
+    let mut requested = LeaseRequest::default();
     let mut reader = Reader::new(message);
     while let Some(field) = reader.next()? {
         match (field.number, field.value) {
-            (1, Value::Varint(id)) => asked.id = id.cast_signed(),
-            (2, Value::Varint(keys)) => asked.with_keys = keys != 0,
+            (1, Value::Varint(id)) => requested.id = id.cast_signed(),
+            (2, Value::Varint(keys)) => requested.with_keys = keys != 0,
             _ => {}
         }
     }
-    Ok(asked)
+    Ok(requested)
 }
 
 fn lease_time_to_live(message: &[u8]) -> Result<PeerQuery, DecodeError> {
     let mut reader = Reader::new(message);
-    let mut asked = LeaseRequest::default();
+    let mut requested = LeaseRequest::default();
     while let Some(field) = reader.next()? {
         if let (1, Value::Bytes(request)) = (field.number, field.value) {
-            asked = lease(request)?;
+            requested = lease(request)?;
         }
     }
-    Ok(PeerQuery::LeaseTimeToLive { lease: asked.id, with_keys: asked.with_keys })
+    Ok(PeerQuery::LeaseTimeToLive { lease: requested.id, with_keys: requested.with_keys })
 }
 
 impl PeerQuery {

@@ -8,7 +8,7 @@ use etchd_store::mvcc::RecordRef;
 
 /// A long answer. It is measured first, because a message begins with its length. Then it is made part by
 /// part, as the client takes it, and holds the records that are still to be sent.
-pub(crate) struct LongAnswer {
+pub(crate) struct LongResponse {
     message: Message,
     /// The bytes of the whole message, or `None` until it was measured.
     length: Option<usize>,
@@ -27,27 +27,27 @@ enum Message {
     Encoded(Unsent),
 }
 
-impl LongAnswer {
-    pub(crate) fn of_range(response: RangeResponse) -> LongAnswer {
+impl LongResponse {
+    pub(crate) fn of_range(response: RangeResponse) -> LongResponse {
         let kept_bytes = response.records.capacity() * size_of::<RecordRef>();
-        LongAnswer::new(Message::Range(LongRange::new(response)), kept_bytes)
+        LongResponse::new(Message::Range(LongRange::new(response)), kept_bytes)
     }
 
-    pub(crate) fn of_txn(response: TxnResponse) -> LongAnswer {
+    pub(crate) fn of_txn(response: TxnResponse) -> LongResponse {
         let txn = LongTxn::new(response);
         let kept_bytes = txn.kept_bytes();
-        LongAnswer::new(Message::Txn(txn), kept_bytes)
+        LongResponse::new(Message::Txn(txn), kept_bytes)
     }
 
     /// An answer that is encoded, but for the records that it refers to.
-    pub(crate) fn of_body(body: Body) -> LongAnswer {
+    pub(crate) fn of_body(body: Body) -> LongResponse {
         let (length, unsent) = (Some(body.message_len()), Unsent::new(body));
         let kept_bytes = unsent.kept_bytes();
-        LongAnswer { length, ..LongAnswer::new(Message::Encoded(unsent), kept_bytes) }
+        LongResponse { length, ..LongResponse::new(Message::Encoded(unsent), kept_bytes) }
     }
 
-    fn new(message: Message, kept_bytes: usize) -> LongAnswer {
-        LongAnswer {
+    fn new(message: Message, kept_bytes: usize) -> LongResponse {
+        LongResponse {
             message,
             length: None,
             kept_bytes,
@@ -103,7 +103,7 @@ impl LongAnswer {
         }
     }
 
-    /// True once [`LongAnswer::gather`] was called.
+    /// True once [`LongResponse::gather`] was called.
     pub(crate) fn is_gathering(&self) -> bool {
         self.gathered.is_some()
     }

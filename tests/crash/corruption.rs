@@ -5,7 +5,7 @@ use std::ops::{Range, RangeInclusive};
 use std::path::{Path, PathBuf};
 
 use super::client::{get, keys, path, put};
-use super::server::{Server, bare_program, on, refused};
+use super::server::{Server, bare_program, on, rejected};
 use super::system::{Scratch, copy, free_port};
 
 const PUTS: usize = 12;
@@ -81,8 +81,8 @@ fn flip(path: &Path, offset: u64) {
 fn check(server: &Server) {
     let mut client = server.connect();
     for count in 0..PUTS {
-        let answer = client.unary(path::RANGE, &get(&key(count))).expect("the server reads");
-        let found = keys(&answer);
+        let response = client.unary(path::RANGE, &get(&key(count))).expect("the server reads");
+        let found = keys(&response);
         assert_eq!((found.len(), found[0].mod_revision), (1, count as i64 + 2), "key {count}");
     }
 }
@@ -111,18 +111,18 @@ fn a_flipped_bit_is_found_before_it_is_served() {
     let below: Vec<&Batch> = places.iter().filter(|batch| batch.proven && !batch.overridden).collect();
     assert!(below.len() > PUTS, "each put has its batch, and it is proven");
 
-    let damaged = scratch.0.join("damaged");
+    let corrupt = scratch.0.join("damaged");
     let with_copy = |change: &dyn Fn(&[PathBuf]), then: &dyn Fn(&[PathBuf])| {
-        copy(&whole, &damaged);
-        let logs = segments(&damaged);
+        copy(&whole, &corrupt);
+        let logs = segments(&corrupt);
         change(&logs);
         then(&logs);
-        fs::remove_dir_all(&damaged).expect("removes the copy");
+        fs::remove_dir_all(&corrupt).expect("removes the copy");
     };
-    let is_refused = |logs: &[PathBuf], place: Option<(usize, RangeInclusive<u64>)>| {
+    let is_rejected = |logs: &[PathBuf], place: Option<(usize, RangeInclusive<u64>)>| {
         let images = || logs.iter().map(|path| fs::read(path).ok()).collect::<Vec<_>>();
         let before = images();
-        let (code, log) = refused(&mut on(&damaged, port));
+        let (code, log) = rejected(&mut on(&corrupt, port));
         assert_eq!(code, Some(1), "{log}");
         assert!(log.contains("the WAL is corrupt at"), "{log}");
         if let Some((segment, offset)) = place {
@@ -130,9 +130,9 @@ fn a_flipped_bit_is_found_before_it_is_served() {
             let named = named.and_then(|rest| rest.split(' ').next()).and_then(|text| text.parse().ok());
             assert!(named.is_some_and(|named| offset.contains(&named)), "{offset:?}: {log}");
         }
-        let (code, verdict) = inspected(&damaged);
+        let (code, verdict) = inspected(&corrupt);
         assert!(code == Some(1) && verdict.contains("the WAL is corrupt at"), "{verdict}");
-        assert!(images() == before && segments(&damaged).len() == logs.len(), "nothing was changed");
+        assert!(images() == before && segments(&corrupt).len() == logs.len(), "nothing was changed");
     };
     let (code, verdict) = inspected(&whole);
     assert!(code == Some(0) && verdict.contains("verdict      good"), "{verdict}");
@@ -144,12 +144,12 @@ fn a_flipped_bit_is_found_before_it_is_served() {
         let padding = place.end.next_multiple_of(4_096) - 1;
         for offset in [place.start, place.start + 40, place.end - 1, padding] {
             with_copy(&|logs| flip(&logs[segment], offset), &|logs| {
-                is_refused(logs, Some((segment, place.start..=offset)));
+                is_rejected(logs, Some((segment, place.start..=offset)));
             });
         }
     }
     let last = logs.len() - 1;
-    with_copy(&|logs| flip(&logs[last], 20), &|logs| is_refused(logs, None));
+    with_copy(&|logs| flip(&logs[last], 20), &|logs| is_rejected(logs, None));
     // Cutting a segment removes batches together with what they prove, but not what the header of the segment
     // proves.
     let at = below[below.len() / 2].place.start;
@@ -157,7 +157,7 @@ fn a_flipped_bit_is_found_before_it_is_served() {
         let file = fs::OpenOptions::new().write(true).open(&logs[last]).expect("opens a segment");
         file.set_len(at).expect("cuts a segment");
     };
-    with_copy(&cut, &|logs| is_refused(logs, Some((last, at..=at))));
+    with_copy(&cut, &|logs| is_rejected(logs, Some((last, at..=at))));
 
     let end = places.last().expect("there are batches").place.end;
     let overridden = places.iter().filter(|batch| batch.overridden);
@@ -165,7 +165,7 @@ fn a_flipped_bit_is_found_before_it_is_served() {
     let harmless = overridden.chain([(last, end + 8_192), (last, (4 << 20) - 1)]);
     for (segment, offset) in harmless {
         let is_fine = |_: &[PathBuf]| {
-            let server = Server::start(&damaged, port);
+            let server = Server::start(&corrupt, port);
             check(&server);
             server.stop();
         };

@@ -10,7 +10,7 @@
 use std::collections::VecDeque;
 
 use etchd_protocol::session::{Account, MemoryPurpose};
-use etchd_stdx::limits::account::LONG_ANSWERS_MAX;
+use etchd_stdx::limits::account::LONG_RESPONSES_MAX;
 use etchd_stdx::slab::Key;
 use etchd_stdx::time::Monotonic;
 
@@ -27,7 +27,7 @@ const SOCKET_BYTES: u64 = 8 << 20;
 
 /// The long answers of one connection.
 #[derive(Default)]
-pub(crate) struct LongAnswers {
+pub(crate) struct LongResponses {
     /// The sum of the weights of the answers that are being made.
     pub weight: u32,
     /// The last call whose answer the sequencer makes in one piece. The other requests wait for it until this
@@ -37,7 +37,7 @@ pub(crate) struct LongAnswers {
     pub waiting: VecDeque<Key>,
 }
 
-impl LongAnswers {
+impl LongResponses {
     /// True while answers are being made. If nothing is sent then, this is not the client's fault.
     pub(crate) fn is_making(&self) -> bool {
         self.weight > 0
@@ -50,17 +50,17 @@ impl LongAnswers {
 
     /// True if another answer of this weight may be made for a client that was recently sent this many bytes.
     /// A client that reads may have more answers at once.
-    pub(crate) fn has_room(&self, weight: u32, account: &Account, sent: u64) -> bool {
-        self.weight + weight <= LONG_ANSWERS_MAX && has_room(account, sent)
+    pub(crate) fn has_space(&self, weight: u32, account: &Account, sent: u64) -> bool {
+        self.weight + weight <= LONG_RESPONSES_MAX && has_space(account, sent)
     }
 }
 
-fn has_room(account: &Account, sent: u64) -> bool {
+fn has_space(account: &Account, sent: u64) -> bool {
     let earned = sent.saturating_sub(SOCKET_BYTES) / READER_BONUS_DIVISOR;
     let bytes_max = account
-        .bytes_max(MemoryPurpose::LongAnswers)
+        .bytes_max(MemoryPurpose::LongResponses)
         .saturating_add(earned.min(READER_BONUS_BYTES_MAX) as usize);
-    account.held(MemoryPurpose::LongAnswers) <= bytes_max
+    account.held(MemoryPurpose::LongResponses) <= bytes_max
 }
 
 #[cfg(test)]
@@ -68,8 +68,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn clients_that_read_may_have_more_answers_made() {
-        let own = Account::default().bytes_max(MemoryPurpose::LongAnswers);
+    fn clients_that_read_may_have_more_responses_made() {
+        let own = Account::default().bytes_max(MemoryPurpose::LongResponses);
         let most = own + READER_BONUS_BYTES_MAX as usize;
         for (kept, sent, expected) in [
             (own, 0, true),
@@ -81,8 +81,8 @@ mod tests {
             (most + 1, u64::MAX, false),
         ] {
             let mut account = Account::default();
-            account.charge(MemoryPurpose::LongAnswers, kept);
-            assert_eq!(has_room(&account, sent), expected, "{kept} {sent}");
+            account.charge(MemoryPurpose::LongResponses, kept);
+            assert_eq!(has_space(&account, sent), expected, "{kept} {sent}");
         }
     }
 }

@@ -60,10 +60,10 @@ fn a_learner_over_its_quota_warns_and_raises_no_alarm() {
     };
     becomes(&mut desk, ConfChangeKind::AddLearnerNode);
     desk.sent.clear();
-    assert!(desk.follows(large_put()) && !desk.node.storage.is_unfit_to_vote(&desk.node.core));
+    assert!(desk.follows(large_put()) && !desk.node.storage.is_ineligible_to_vote(&desk.node.core));
     assert!((0..3).all(|_| desk.follows(large_put())));
     assert!(
-        !desk.sent.contains(&MessageKind::Propose) && desk.node.storage.is_unfit_to_vote(&desk.node.core)
+        !desk.sent.contains(&MessageKind::Propose) && desk.node.storage.is_ineligible_to_vote(&desk.node.core)
     );
     let warnings = desk
         .reports
@@ -80,7 +80,7 @@ fn a_learner_over_its_quota_warns_and_raises_no_alarm() {
 }
 
 #[test]
-fn a_new_segment_of_the_log_leaves_room_for_the_checkpoint() {
+fn a_new_segment_of_the_log_leaves_space_for_the_checkpoint() {
     let bytes = 128 * 1024;
     let mut desk = desk_with(wal::Config {
         segment_bytes_first: bytes,

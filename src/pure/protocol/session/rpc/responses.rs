@@ -19,7 +19,7 @@ impl Rpc {
         let call = self.connection.app(key).expect("found alive");
         let plain = call.encoding == Encoding::Identity && !call.head_sent && call.is_plain();
         // A unary request that the application knows has no incomplete message, so nothing is lost with it.
-        if plain && call.phase == Phase::Told {
+        if plain && call.phase == Phase::Reported {
             let head = prefix(false, message.len());
             if self.connection.send_whole(key, status::HEAD, &head, message, TRAILERS_OK) {
                 return;
@@ -30,23 +30,23 @@ impl Rpc {
     }
 
     pub(crate) fn send_message(&mut self, stream: StreamId, message: &[u8]) {
-        let Some(key) = self.find_unanswered(stream) else { return };
-        if self.answer_json(key, |json| json.append(vec![Piece::from(message.to_vec())])) {
+        let Some(key) = self.find_outstanding(stream) else { return };
+        if self.respond_json(key, |json| json.append(vec![Piece::from(message.to_vec())])) {
             return;
         }
-        let gzip = self.begin_answer(key);
+        let gzip = self.begin_response(key);
         if gzip || !self.connection.send_frame(key, &prefix(false, message.len()), message) {
             self.connection.begin_message(key, |copied| write_framed(copied, gzip, message));
         }
     }
 
     pub(crate) fn send_pieces(&mut self, stream: StreamId, pieces: Vec<Piece>) {
-        let Some(key) = self.find_unanswered(stream) else { return };
+        let Some(key) = self.find_outstanding(stream) else { return };
         if self.has_json(key) {
-            self.answer_json(key, |json| json.append(pieces));
+            self.respond_json(key, |json| json.append(pieces));
             return;
         }
-        let gzip = self.begin_answer(key);
+        let gzip = self.begin_response(key);
         let length = pieces.iter().map(Piece::len).sum();
         if gzip {
             let mut message = Vec::with_capacity(length);
@@ -60,23 +60,23 @@ impl Rpc {
 
     /// Returns false, and does nothing, if the answer has to be compressed.
     pub(crate) fn begin_message(&mut self, stream: StreamId, length: usize) -> bool {
-        let Some(key) = self.find_unanswered(stream) else { return true };
-        if self.answer_json(key, |json| json.begin_message(length)) {
+        let Some(key) = self.find_outstanding(stream) else { return true };
+        if self.respond_json(key, |json| json.begin_message(length)) {
             return true;
         }
         if self.connection.app(key).expect("found alive").encoding == Encoding::Gzip {
             return false;
         }
-        self.begin_answer(key);
+        self.begin_response(key);
         self.connection.app_mut(key).expect("found alive").in_parts = true;
         self.connection.begin_message(key, |copied| copied.extend_from_slice(&prefix(false, length)));
         true
     }
 
     pub(crate) fn append_pieces(&mut self, stream: StreamId, pieces: Vec<Piece>) {
-        let Some(key) = self.find_unanswered(stream) else { return };
+        let Some(key) = self.find_outstanding(stream) else { return };
         if self.has_json(key) {
-            self.answer_json(key, |json| json.append_pieces(pieces));
+            self.respond_json(key, |json| json.append_pieces(pieces));
         } else {
             self.queue_pieces(key, pieces);
         }
@@ -98,8 +98,8 @@ impl Rpc {
     }
 
     pub(crate) fn send_status(&mut self, stream: StreamId, code: Code, text: &str) {
-        if let Some(key) = self.find_unanswered(stream) {
-            self.end_answer(key, code, text);
+        if let Some(key) = self.find_outstanding(stream) {
+            self.end_response(key, code, text);
         }
     }
 
@@ -120,14 +120,14 @@ impl Rpc {
     }
 
     /// Finds a live stream whose last answer was not given yet.
-    pub(in super::super) fn find_unanswered(&mut self, stream: StreamId) -> Option<Key> {
+    pub(in super::super) fn find_outstanding(&mut self, stream: StreamId) -> Option<Key> {
         let key = self.connection.find(stream)?;
-        self.connection.app(key).filter(|call| call.phase != Phase::Answered).map(|_| key)
+        self.connection.app(key).filter(|call| call.phase != Phase::Responded).map(|_| key)
     }
 
     /// Sends the head of an answer if that was not done yet. Returns true if its messages have to be
     /// compressed.
-    fn begin_answer(&mut self, key: Key) -> bool {
+    fn begin_response(&mut self, key: Key) -> bool {
         let call = self.connection.app_mut(key).expect("found alive");
         let gzip = call.encoding == Encoding::Gzip;
         if !mem::replace(&mut call.head_sent, true) {
@@ -137,14 +137,14 @@ impl Rpc {
         gzip
     }
 
-    pub(super) fn end_answer(&mut self, key: Key, code: Code, text: &str) {
+    pub(super) fn end_response(&mut self, key: Key, code: Code, text: &str) {
         if self.has_json(key) {
             return self.end_json(key, code, text);
         }
         let call = self.connection.app_mut(key).expect("called for a live stream");
         // What the request has kept is not needed any more.
         let ended = Call {
-            phase: Phase::Answered,
+            phase: Phase::Responded,
             route: call.route,
             kind: call.kind,
             encoding: call.encoding,
@@ -167,12 +167,12 @@ impl Rpc {
     /// Ends an answer, and drops what is queued of it. If a part of a message was already sent, the stream is
     /// reset, as in grpc-go, because trailers in the middle of a message would look like a fault of the
     /// server. Otherwise the status is sent.
-    pub(super) fn cut_answer(&mut self, key: Key, reset: ResetCode, code: Code, text: &str) {
+    pub(super) fn cut_response(&mut self, key: Key, reset: ResetCode, code: Code, text: &str) {
         let call = self.connection.app(key).expect("called for a live stream");
         if call.http().is_some() {
             return self.cut_http(key, reset, code, text);
         }
-        let is_unfinished = call.in_parts && call.phase != Phase::Answered;
+        let is_unfinished = call.in_parts && call.phase != Phase::Responded;
         let is_in_message = is_unfinished || self.connection.stream_unsent(key) > 0;
         self.ended_streams += 1;
         if is_in_message && self.connection.has_sent_data(key) {
@@ -181,20 +181,20 @@ impl Rpc {
             return;
         }
         self.connection.drop_queue(key);
-        self.end_answer(key, code, text);
+        self.end_response(key, code, text);
     }
 
     /// Ends a request that violated a rule of gRPC. The application gets an event if it knows the request.
     pub(super) fn fail(&mut self, key: Key, status: &Status) {
         let Some(stream) = self.connection.stream_of(key) else { return };
         let call = self.connection.app(key).expect("alive");
-        let (told, delivered) = (call.phase == Phase::Told, call.delivered);
-        self.cut_answer(key, ResetCode::Internal, status.code, &status.text);
-        if told {
+        let (reported, delivered) = (call.phase == Phase::Reported, call.delivered);
+        self.cut_response(key, ResetCode::Internal, status.code, &status.text);
+        if reported {
             // This counts like a reset by the client, because work was begun in vain.
             self.connection.charge_reset();
         }
-        if delivered && told {
+        if delivered && reported {
             self.push(stream, What::Cancelled);
         }
     }

@@ -3,7 +3,7 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use super::server::{Server, on, refused};
+use super::server::{Server, on, rejected};
 use super::system::{Scratch, free_port};
 
 /// All paths below a directory.
@@ -22,15 +22,15 @@ fn tree(directory: &Path) -> Vec<PathBuf> {
 
 /// Data of etcd that can't be imported stays unchanged.
 #[test]
-fn damaged_data_of_etcd_is_refused_unchanged() {
+fn corrupt_data_of_etcd_is_rejected_unchanged() {
     let scratch = Scratch::new("etcd");
     let data = scratch.0.join("data");
-    for folder in ["member/snap", "member/wal"] {
-        fs::create_dir_all(data.join(folder)).expect("makes a directory");
+    for directory in ["member/snap", "member/wal"] {
+        fs::create_dir_all(data.join(directory)).expect("makes a directory");
     }
     fs::write(data.join("member/snap/db"), b"bolt").expect("writes a file");
     let before = tree(&data);
-    let (code, log) = refused(&mut on(&data, free_port()));
+    let (code, log) = rejected(&mut on(&data, free_port()));
     assert_eq!(code, Some(1), "{log}");
     assert!(log.contains("there are no WAL files") && log.contains("Nothing was changed"), "{log}");
     assert_eq!(tree(&data), before, "nothing was made");
@@ -39,7 +39,7 @@ fn damaged_data_of_etcd_is_refused_unchanged() {
 
 /// A log in an unknown format is refused, and the message has the number of the format.
 #[test]
-fn a_newer_format_is_refused() {
+fn a_newer_format_is_rejected() {
     let (scratch, port) = (Scratch::new("newer"), free_port());
     let data = scratch.0.join("data");
     Server::start(&data, port).stop();
@@ -49,7 +49,7 @@ fn a_newer_format_is_refused() {
     let sum = crc32c::crc32c_append(crc32c::crc32c(&image[..12]), &image[16..4_096]);
     image[12..16].copy_from_slice(&sum.to_le_bytes());
     fs::write(&segment, &image).expect("writes the segment");
-    let (code, log) = refused(&mut on(&data, port));
+    let (code, log) = rejected(&mut on(&data, port));
     assert_eq!(code, Some(1), "{log}");
     assert!(log.contains("was written in format 2 by a newer etchd"), "{log}");
     assert!(log.contains(&segment.display().to_string()), "{log}");
@@ -59,16 +59,16 @@ fn a_newer_format_is_refused() {
 /// Two servers never share a directory or an address. The second one says which process uses it, and what to
 /// do.
 #[test]
-fn what_is_in_use_is_refused() {
+fn what_is_in_use_is_rejected() {
     let (scratch, port) = (Scratch::new("busy"), free_port());
     let data = scratch.0.join("data");
     let server = Server::start(&data, port);
-    let (code, log) = refused(&mut on(&data, free_port()));
+    let (code, log) = rejected(&mut on(&data, free_port()));
     assert_eq!(code, Some(1), "{log}");
     assert!(log.contains("data directory is in use: process "), "{log}");
     assert!(log.contains("etchd/LOCK") && log.contains("choose another --data-dir"), "{log}");
 
-    let (code, log) = refused(&mut on(&scratch.0.join("other"), port));
+    let (code, log) = rejected(&mut on(&scratch.0.join("other"), port));
     assert_eq!(code, Some(1), "{log}");
     assert!(log.contains(&format!("listen tcp 127.0.0.1:{port}: bind: address already in use")), "{log}");
     assert!(
@@ -79,7 +79,7 @@ fn what_is_in_use_is_refused() {
 
     let peer_url = format!("http://127.0.0.1:{port}");
     let (code, log) =
-        refused(on(&scratch.0.join("other"), free_port()).args(["--listen-peer-urls", &peer_url]));
+        rejected(on(&scratch.0.join("other"), free_port()).args(["--listen-peer-urls", &peer_url]));
     assert_eq!(code, Some(1), "{log}");
     assert!(log.contains("address already in use") && log.contains("with --listen-peer-urls"), "{log}");
     // This start has created its WAL. Bitnami's scripts delete the data after a fatal line.

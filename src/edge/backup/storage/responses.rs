@@ -11,25 +11,25 @@ use object_store::path::Path;
 ///
 /// # Errors
 /// The bucket is in another region, a listing can't be continued, or the body does not arrive.
-pub(super) async fn clean(mut answer: HttpResponse, is_listing: bool) -> Result<HttpResponse, HttpError> {
-    let refuse = |why: &str| HttpError::new_boxed(HttpErrorKind::Decode, why.into());
-    let (status, region) = (answer.status(), answer.headers().get("x-amz-bucket-region"));
+pub(super) async fn clean(mut response: HttpResponse, is_listing: bool) -> Result<HttpResponse, HttpError> {
+    let reject = |why: &str| HttpError::new_boxed(HttpErrorKind::Decode, why.into());
+    let (status, region) = (response.status(), response.headers().get("x-amz-bucket-region"));
     if let (StatusCode::MOVED_PERMANENTLY, Some(Ok(region))) = (status, region.map(|region| region.to_str()))
     {
-        return Err(refuse(&format!("the bucket is in another region; set AWS_REGION={region}")));
+        return Err(reject(&format!("the bucket is in another region; set AWS_REGION={region}")));
     }
     if status.is_success() && !is_listing {
         // rclone sends a range with the status of a whole object, and the library would not resume a download
         // with that.
-        if answer.headers().contains_key(http::header::CONTENT_RANGE) {
-            *answer.status_mut() = StatusCode::PARTIAL_CONTENT;
+        if response.headers().contains_key(http::header::CONTENT_RANGE) {
+            *response.status_mut() = StatusCode::PARTIAL_CONTENT;
         }
-        return Ok(answer);
+        return Ok(response);
     }
-    let (head, body) = answer.into_parts();
+    let (head, body) = response.into_parts();
     let bytes = body.bytes().await?;
     let text = String::from_utf8_lossy(&bytes);
-    let cleaned = if status.is_success() { listing(&text).map_err(refuse)? } else { refusal(&text) };
+    let cleaned = if status.is_success() { listing(&text).map_err(reject)? } else { rejection(&text) };
     Ok(HttpResponse::from_parts(head, cleaned.into()))
 }
 
@@ -54,7 +54,7 @@ fn listing(page: &str) -> Result<String, &'static str> {
 }
 
 /// Keeps the code and the message. Other elements repeat the request, with its session token.
-fn refusal(text: &str) -> String {
+fn rejection(text: &str) -> String {
     let Some(code) = element(text, "Code") else { return text.to_owned() };
     let advice =
         if code == "AuthorizationHeaderMalformed" { " (set the region with AWS_REGION)" } else { "" };
@@ -91,7 +91,7 @@ mod tests {
             let [before, after]: [String; 2] =
                 [(); 2].map(|()| (0..round % 9).map(|_| pieces[prng.below(11) as usize]).collect());
             assert!(listing(&format!("{before}{OWN}{after}")).unwrap().contains(OWN), "{before} {after}");
-            assert!(refusal(&before).len() <= before.len(), "{before}");
+            assert!(rejection(&before).len() <= before.len(), "{before}");
         }
     }
 }

@@ -65,8 +65,8 @@ impl AdaptiveTimeout {
     /// Notes the longest silence of a request, whether an answer or a timeout has ended it.
     pub(crate) fn note(&self, sort: &Sort, silence: Duration) {
         let mut learnt = self.learnt();
-        let patience = learnt.entry(sort.clone()).or_default();
-        *patience = silence.saturating_mul(GROWTH).max(*patience / 2).clamp(SHORTEST, LONGEST);
+        let timeout = learnt.entry(sort.clone()).or_default();
+        *timeout = silence.saturating_mul(GROWTH).max(*timeout / 2).clamp(SHORTEST, LONGEST);
     }
 
     fn learnt(&self) -> MutexGuard<'_, HashMap<Sort, Duration>> {
@@ -81,11 +81,11 @@ mod tests {
     #[test]
     fn it_follows_the_silences_of_each_sort() {
         let [short, long] = [1, 1 << 20].map(|bytes| Sort::of(&HttpRequest::new(vec![0; bytes].into())));
-        let patience = AdaptiveTimeout::new(None);
+        let timeout = AdaptiveTimeout::new(None);
         let after = [10, 30, 90, 25, 25, 0, 0, 0].map(|silence| {
-            patience.note(&long, Duration::from_secs(silence));
-            assert_eq!(patience.with(&short), SHORTEST);
-            patience.with(&long).as_secs()
+            timeout.note(&long, Duration::from_secs(silence));
+            assert_eq!(timeout.with(&short), SHORTEST);
+            timeout.with(&long).as_secs()
         });
         assert_eq!(after, [30, 90, 120, 75, 75, 37, 18, 10]);
     }

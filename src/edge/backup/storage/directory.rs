@@ -17,7 +17,7 @@ use etchd_platform::os::system::{try_lock, try_lock_shared};
 /// Follows the name of an object in that of its unfinished file.
 const UNFINISHED: char = '#';
 
-pub(super) struct Folder {
+pub(super) struct Directory {
     /// The absolute path.
     pub root: PathBuf,
     pub store: LocalFileSystem,
@@ -42,23 +42,23 @@ pub(super) fn meant(given: &Path) -> Result<&Path, &'static str> {
     }
 }
 
-impl Folder {
-    pub(crate) fn open(path: &Path) -> io::Result<Folder> {
+impl Directory {
+    pub(crate) fn open(path: &Path) -> io::Result<Directory> {
         path.read_dir()?;
         let root = path.canonicalize()?;
-        Ok(Folder { store: LocalFileSystem::new_with_prefix(&root)?, root })
+        Ok(Directory { store: LocalFileSystem::new_with_prefix(&root)?, root })
     }
 
     /// Makes the folder if it is missing, and removes the unfinished files that nobody writes. Each can be as
     /// long as a base.
-    pub(crate) fn open_for_run(path: &Path) -> io::Result<Folder> {
+    pub(crate) fn open_for_run(path: &Path) -> io::Result<Directory> {
         make(path, DirBuilder::new().recursive(true).mode(0o700))?;
-        let folder = Folder::open(path)?;
+        let directory = Directory::open(path)?;
         // A run needs no right to read or to remove, so failures are passed over.
-        for cluster in folder.clusters().unwrap_or_default() {
-            drop(folder.files(&cluster, |name| {
+        for cluster in directory.clusters().unwrap_or_default() {
+            drop(directory.files(&cluster, |name| {
                 if name.split_once(UNFINISHED).is_some_and(|(name, _)| Object::parse(name).is_some()) {
-                    let path = folder.root.join(name);
+                    let path = directory.root.join(name);
                     if File::open(&path).and_then(|file| try_lock_shared(file.as_fd())).unwrap_or(false) {
                         drop(fs::remove_file(path));
                     }
@@ -66,7 +66,7 @@ impl Folder {
                 Ok(())
             }));
         }
-        Ok(folder)
+        Ok(directory)
     }
 
     pub(crate) fn each(&self, cluster: Option<u64>, mut take: impl FnMut(Object, u64)) -> Result<(), String> {
@@ -146,8 +146,8 @@ impl Folder {
 
     /// Gives the names in a folder. One that a run has just removed has none, but a link to nothing may hide
     /// a part of the backup.
-    fn names(&self, folder: &str, mut take: impl FnMut(&str) -> Result<(), String>) -> Result<(), String> {
-        let path = self.root.join(folder);
+    fn names(&self, directory: &str, mut take: impl FnMut(&str) -> Result<(), String>) -> Result<(), String> {
+        let path = self.root.join(directory);
         let entries =
             if path.is_symlink() { path.read_dir().map(Some) } else { unless_gone(path.read_dir()) };
         for entry in entries.map_err(at(&path))?.into_iter().flatten() {
@@ -159,11 +159,11 @@ impl Folder {
 
 /// Writes a file durably, and as a whole or not at all.
 fn write(path: &Path, mut contents: impl Read) -> io::Result<()> {
-    let (folder, name) = path.parent().zip(path.file_name()).expect("it is in the folder of a chain");
+    let (directory, name) = path.parent().zip(path.file_name()).expect("it is in the folder of a chain");
     let (mut file, unfinished) = tempfile::Builder::new()
         .prefix(&format!("{}{UNFINISHED}", name.display()))
         .permissions(Permissions::from_mode(0o666))
-        .tempfile_in(folder)?
+        .tempfile_in(directory)?
         .into_parts();
     // This keeps another run from removing it. Where there are no locks, nothing is removed.
     drop(try_lock(file.as_fd()));
@@ -175,14 +175,14 @@ fn write(path: &Path, mut contents: impl Read) -> io::Result<()> {
     sync_parent(path)
 }
 
-fn make(folder: &Path, builder: &DirBuilder) -> io::Result<()> {
-    if folder.is_dir() {
+fn make(directory: &Path, builder: &DirBuilder) -> io::Result<()> {
+    if directory.is_dir() {
         return Ok(());
     }
-    match builder.create(folder) {
+    match builder.create(directory) {
         // Another thread may have been quicker.
-        Err(error) if !folder.is_dir() => Err(error),
-        _ => sync_parent(folder),
+        Err(error) if !directory.is_dir() => Err(error),
+        _ => sync_parent(directory),
     }
 }
 
@@ -210,15 +210,15 @@ mod tests {
     #[test]
     fn a_failed_write_leaves_nothing_and_a_missing_place_is_no_loss() {
         let (root, object) = (tempfile::tempdir().unwrap(), Object::parse(NAME).unwrap());
-        let (folder, other) = (Folder::open(root.path()).unwrap(), Object { time: 1, ..object });
-        folder.put(&object, &b"whole"[..]).unwrap();
+        let (directory, other) = (Directory::open(root.path()).unwrap(), Object { time: 1, ..object });
+        directory.put(&object, &b"whole"[..]).unwrap();
         // A folder can't be read like a file.
-        folder.put(&other, b"part".chain(File::open(&root).unwrap())).unwrap_err();
-        assert_eq!(folder.sizes(&[object, other]), Ok(vec![Some(5), None]));
-        folder.remove(&[other, object]).unwrap();
+        directory.put(&other, b"part".chain(File::open(&root).unwrap())).unwrap_err();
+        assert_eq!(directory.sizes(&[object, other]), Ok(vec![Some(5), None]));
+        directory.remove(&[other, object]).unwrap();
         fs::remove_dir(&root).expect("it is empty");
-        folder.sizes(&[object]).unwrap_err();
-        folder.each(Some(0xab), |_, _| ()).unwrap_err();
-        folder.put(&object, io::empty()).unwrap_err();
+        directory.sizes(&[object]).unwrap_err();
+        directory.each(Some(0xab), |_, _| ()).unwrap_err();
+        directory.put(&object, io::empty()).unwrap_err();
     }
 }

@@ -16,7 +16,7 @@ use etchd_store::mvcc::HistoryHash;
 
 /// The node's answer to a [`super::PeerQuery`].
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Answer {
+pub enum PeerResponse {
     /// The time since 1970.
     Clock(Duration),
     /// The members. This is also the answer to a promotion.
@@ -61,22 +61,22 @@ pub enum Answer {
     InternalError,
 }
 
-impl Answer {
+impl PeerResponse {
     /// Makes the HTTP response. `version` is this member's.
     pub(super) fn to_response(&self, version: &str) -> Response {
         match self {
-            Answer::Clock(time) => {
+            PeerResponse::Clock(time) => {
                 let body = format!("{{\"OK\":true,\"Now\":\"{}\"}}\n", rfc3339(*time));
                 Response::ok("text/plain; charset=utf-8", body.into_bytes())
             }
-            Answer::Members(members) => Response::ok("application/json", listed(members)),
-            Answer::ClusterVersion(cluster) => {
+            PeerResponse::Members(members) => Response::ok("application/json", listed(members)),
+            PeerResponse::ClusterVersion(cluster) => {
                 Response::ok("application/json", versions(version, cluster.as_deref()).into_bytes())
             }
-            Answer::IsDowngradeEnabled(is_enabled) => {
+            PeerResponse::IsDowngradeEnabled(is_enabled) => {
                 Response::ok("text/plain", is_enabled.to_string().into_bytes())
             }
-            Answer::HashKv { present, hash } => {
+            PeerResponse::HashKv { present, hash } => {
                 let mut body = format!("{{\"header\":{{{}}}", number("revision", *present));
                 for (name, value) in [
                     ("hash", i64::from(hash.hash)),
@@ -88,18 +88,18 @@ impl Answer {
                 }
                 Response::ok("application/json", (body + "}").into_bytes())
             }
-            Answer::LeaseRenewed { lease, ttl_seconds } => {
+            PeerResponse::LeaseRenewed { lease, ttl_seconds } => {
                 let mut body = Vec::new();
                 put_int_field(&mut body, 2, *lease);
                 put_int_field(&mut body, 3, *ttl_seconds);
                 Response::ok("application/protobuf", body)
             }
-            Answer::LeaseTimeToLive { lease, ttl_seconds, granted_ttl_seconds, keys } => {
+            PeerResponse::LeaseTimeToLive { lease, ttl_seconds, granted_ttl_seconds, keys } => {
                 let numbers = [(2, *lease), (3, *ttl_seconds), (4, *granted_ttl_seconds)];
                 Response::ok("application/protobuf", time_to_live(numbers, keys))
             }
-            Answer::Failed { status, text } => Response::error(*status, text),
-            Answer::InternalError => Response {
+            PeerResponse::Failed { status, text } => Response::error(*status, text),
+            PeerResponse::InternalError => Response {
                 status: 500,
                 fields: vec![("Content-Type", "application/json".into())],
                 body: br#"{"message":"Internal Server Error"}"#.to_vec(),
@@ -139,12 +139,12 @@ impl Reply {
         if self.status != 200 {
             return None;
         }
-        let answer: serde_json::Value = serde_json::from_slice(&self.body).ok()?;
+        let response: serde_json::Value = serde_json::from_slice(&self.body).ok()?;
         let number =
             |object: &serde_json::Value, name| object.get(name).map_or(Some(0), serde_json::Value::as_i64);
-        let compact_revision = number(&answer, "compact_revision")?;
-        let hash = u32::try_from(number(&answer, "hash")?).ok()?;
-        let present = number(answer.get("header")?, "revision")?;
+        let compact_revision = number(&response, "compact_revision")?;
+        let hash = u32::try_from(number(&response, "hash")?).ok()?;
+        let present = number(response.get("header")?, "revision")?;
         Some((present, HistoryHash { revision, compact_revision, hash }))
     }
 
@@ -223,8 +223,8 @@ fn time_to_live(numbers: [(u32, i64); 3], keys: &[Bytes]) -> Vec<u8> {
 
 /// Reads the time since 1970 from the answer to a probe. etcd writes it in its local time zone.
 pub(super) fn read_clock(body: &[u8]) -> Option<Duration> {
-    let answer: serde_json::Value = serde_json::from_slice(body).ok()?;
-    let time: Timestamp = answer.get("Now")?.as_str()?.parse().ok()?;
+    let response: serde_json::Value = serde_json::from_slice(body).ok()?;
+    let time: Timestamp = response.get("Now")?.as_str()?.parse().ok()?;
     Some(time.as_duration().try_into().unwrap_or_default())
 }
 

@@ -6,18 +6,18 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU32, Ordering};
 
 /// A new folder, which is removed with all that it holds.
-pub struct Folder(PathBuf);
+pub struct Directory(PathBuf);
 
-impl Folder {
+impl Directory {
     /// Makes one in `parent`, for this user alone.
     ///
     /// # Errors
     /// Says why it can't be made.
-    pub fn new(parent: &Path) -> Result<Folder, String> {
+    pub fn new(parent: &Path) -> Result<Directory, String> {
         static MADE: AtomicU32 = AtomicU32::new(0);
         let name = format!("etchd-bench-{}-{}", std::process::id(), MADE.fetch_add(1, Ordering::Relaxed));
         let made = std::path::absolute(parent.join(name))
-            .and_then(|path| DirBuilder::new().mode(0o700).create(&path).map(|()| Folder(path)));
+            .and_then(|path| DirBuilder::new().mode(0o700).create(&path).map(|()| Directory(path)));
         made.map_err(|error| format!("cannot create a directory in {}: {error}", parent.display()))
     }
 
@@ -28,11 +28,11 @@ impl Folder {
 
     /// All files below it. Those that vanish meanwhile are left out.
     pub fn files(&self) -> Vec<(PathBuf, Metadata)> {
-        let (mut files, mut folders) = (Vec::new(), vec![self.0.clone()]);
-        while let Some(folder) = folders.pop() {
-            for entry in std::fs::read_dir(folder).into_iter().flatten().flatten() {
+        let (mut files, mut directories) = (Vec::new(), vec![self.0.clone()]);
+        while let Some(directory) = directories.pop() {
+            for entry in std::fs::read_dir(directory).into_iter().flatten().flatten() {
                 match entry.metadata() {
-                    Ok(about) if about.is_dir() => folders.push(entry.path()),
+                    Ok(about) if about.is_dir() => directories.push(entry.path()),
                     Ok(about) => files.push((entry.path(), about)),
                     Err(_) => {}
                 }
@@ -42,7 +42,7 @@ impl Folder {
     }
 }
 
-impl Drop for Folder {
+impl Drop for Directory {
     fn drop(&mut self) {
         if let Err(error) = std::fs::remove_dir_all(&self.0) {
             eprintln!("etchd-bench: cannot remove {}: {error}", self.0.display());

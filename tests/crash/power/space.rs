@@ -20,7 +20,7 @@ const PLACE: &CStr = c"/dev/shm";
 ///
 /// # Errors
 /// The reason why this machine or user can't do it.
-pub(crate) fn in_own_room<T: Send>(
+pub(crate) fn in_own_space<T: Send>(
     work: impl FnOnce(&Path) -> Result<T, String> + Send,
 ) -> Result<T, String> {
     if !is_root() {
@@ -95,7 +95,7 @@ fn check(result: i32) -> io::Result<()> {
 /// keep the namespace and its mounts.
 pub(crate) fn ends_with_us(command: &mut Command) -> &mut Command {
     // SAFETY: the call takes only numbers and allocates nothing.
-    let ask = || check(unsafe { libc::prctl(libc::PR_SET_PDEATHSIG, libc::SIGKILL, 0, 0, 0) });
+    let request = || check(unsafe { libc::prctl(libc::PR_SET_PDEATHSIG, libc::SIGKILL, 0, 0, 0) });
     // SAFETY: the closure makes one system call and allocates nothing.
-    unsafe { command.pre_exec(ask) }
+    unsafe { command.pre_exec(request) }
 }

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use crate::history::{Answer, Event, Found, KeyValue, LockRpc, Request};
+use crate::history::{ResponseBody, Event, Found, KeyValue, LockRpc, Request};
 use etchd_protocol::wire::protobuf::{Reader, Value};
 use etchd_stdx::types::{LeaseId, Revision};
 
@@ -43,30 +43,30 @@ fn header_revision(message: &[u8]) -> Revision {
 }
 
 /// The revision in the header of a response, and the answer to `request`.
-pub fn answer(request: &Request, message: &[u8]) -> (Revision, Answer) {
+pub fn decode_response(request: &Request, message: &[u8]) -> (Revision, ResponseBody) {
     let mut revision = 0;
     fields(message, |number, value| {
         if let (1, Value::Bytes(header)) = (number, value) {
             revision = header_revision(header);
         }
     });
-    let answer = match request {
-        Request::Range(_) => Answer::Range(found(message)),
-        Request::Put(_) => Answer::Put(previous(message)),
+    let response = match request {
+        Request::Range(_) => ResponseBody::Range(found(message)),
+        Request::Put(_) => ResponseBody::Put(previous(message)),
         Request::Delete(_) => deleted(message),
         Request::Txn(_) => txn(message),
-        Request::Compact(_) => Answer::Compact,
-        Request::Revoke(_) => Answer::Revoke,
+        Request::Compact(_) => ResponseBody::Compact,
+        Request::Revoke(_) => ResponseBody::Revoke,
         Request::Grant(_) => {
             let (id, ttl) = lease(message);
-            Answer::Grant { id, ttl }
+            ResponseBody::Grant { id, ttl }
         }
     };
-    (revision, answer)
+    (revision, response)
 }
 
 /// The revision in an answer of the services Lock and Election (see `LockCall::told`).
-pub(super) fn told(rpc: LockRpc, message: &[u8]) -> Revision {
+pub(super) fn reported(rpc: LockRpc, message: &[u8]) -> Revision {
     // The revision is the third field of both the header and the leader's key.
     let (wanted, mut revision) = (if rpc == LockRpc::Campaign { 2 } else { 1 }, 0);
     fields(message, |number, value| match value {
@@ -119,38 +119,38 @@ fn previous(message: &[u8]) -> Option<KeyValue> {
     previous
 }
 
-fn deleted(message: &[u8]) -> Answer {
+fn deleted(message: &[u8]) -> ResponseBody {
     let (mut deleted, mut previous) = (0, Vec::new());
     fields(message, |number, value| match (number, value) {
         (2, Value::Varint(count)) => deleted = signed(count),
         (3, Value::Bytes(kv)) => previous.push(key_value(kv)),
         _ => {}
     });
-    Answer::Delete { deleted, previous }
+    ResponseBody::Delete { deleted, previous }
 }
 
-fn txn(message: &[u8]) -> Answer {
-    let (mut succeeded, mut answers) = (false, Vec::new());
+fn txn(message: &[u8]) -> ResponseBody {
+    let (mut succeeded, mut responses) = (false, Vec::new());
     fields(message, |number, value| match (number, value) {
         (2, Value::Varint(flag)) => succeeded = flag != 0,
         (3, Value::Bytes(response)) => fields(response, |number, value| {
             let Value::Bytes(inner) = value else { return };
-            answers.push(match number {
-                1 => Answer::Range(found(inner)),
-                2 => Answer::Put(previous(inner)),
+            responses.push(match number {
+                1 => ResponseBody::Range(found(inner)),
+                2 => ResponseBody::Put(previous(inner)),
                 3 => deleted(inner),
                 _ => txn(inner),
             });
         }),
         _ => {}
     });
-    Answer::Txn { succeeded, answers }
+    ResponseBody::Txn { succeeded, responses }
 }
 
 /// The fields of a WatchResponse.
 #[derive(Debug, Default)]
 #[allow(missing_docs, reason = "fields are those of etcd's message")]
-pub struct WatchAnswer {
+pub struct WatchResponse {
     pub revision: Revision,
     pub watch_id: i64,
     pub created: bool,
@@ -162,20 +162,20 @@ pub struct WatchAnswer {
 }
 
 /// Decodes a WatchResponse.
-pub fn watch(message: &[u8]) -> WatchAnswer {
-    let mut answer = WatchAnswer::default();
+pub fn watch(message: &[u8]) -> WatchResponse {
+    let mut response = WatchResponse::default();
     fields(message, |number, value| match (number, value) {
-        (1, Value::Bytes(header)) => answer.revision = header_revision(header),
-        (2, Value::Varint(id)) => answer.watch_id = signed(id),
-        (3, Value::Varint(flag)) => answer.created = flag != 0,
-        (4, Value::Varint(flag)) => answer.canceled = flag != 0,
-        (5, Value::Varint(revision)) => answer.compact_revision = signed(revision),
-        (6, Value::Bytes(_)) => answer.has_cancel_reason = true,
-        (7, Value::Varint(flag)) => answer.fragment = flag != 0,
-        (11, Value::Bytes(event)) => answer.events.push(watch_event(event)),
+        (1, Value::Bytes(header)) => response.revision = header_revision(header),
+        (2, Value::Varint(id)) => response.watch_id = signed(id),
+        (3, Value::Varint(flag)) => response.created = flag != 0,
+        (4, Value::Varint(flag)) => response.canceled = flag != 0,
+        (5, Value::Varint(revision)) => response.compact_revision = signed(revision),
+        (6, Value::Bytes(_)) => response.has_cancel_reason = true,
+        (7, Value::Varint(flag)) => response.fragment = flag != 0,
+        (11, Value::Bytes(event)) => response.events.push(watch_event(event)),
         _ => {}
     });
-    answer
+    response
 }
 
 fn watch_event(message: &[u8]) -> Event {

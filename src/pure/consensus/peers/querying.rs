@@ -9,11 +9,11 @@ use std::time::Duration;
 use super::calls::{Completed, Purpose};
 use super::connections::Next;
 use super::core::Core;
-use super::effects::{CallFailed, ConnectionId, DialFailed, Effect, QuestionId};
-use super::questions::{Kind, PeerQuery};
+use super::effects::{CallFailed, ConnectionId, DialFailed, Effect, QueryId};
+use super::queries::{Kind, PeerQuery};
 use crate::raft::MemberId;
 use etchd_stdx::limits::peers::{
-    CALL_IDLE_SECONDS, PIPELINED_MAX, QUESTION_CONNECTIONS_MAX, REDIAL_MILLISECONDS,
+    CALL_IDLE_SECONDS, PIPELINED_MAX, QUERY_CONNECTIONS_MAX, REDIAL_MILLISECONDS,
 };
 use etchd_stdx::time::Monotonic;
 
@@ -38,7 +38,7 @@ pub(super) struct PoolId {
 #[derive(Debug, Default)]
 pub(super) struct Pool {
     /// The open connections, each with its unanswered questions in their order.
-    open: BTreeMap<ConnectionId, VecDeque<QuestionId>>,
+    open: BTreeMap<ConnectionId, VecDeque<QueryId>>,
     opening: Option<ConnectionId>,
     /// No further connection is opened before this time.
     dial_at: Monotonic,
@@ -48,25 +48,25 @@ pub(super) struct Pool {
 /// A question for which no connection has room.
 #[derive(Debug)]
 struct Waiting {
-    id: QuestionId,
-    question: PeerQuery,
+    id: QueryId,
+    query: PeerQuery,
     given_up_at: Monotonic,
 }
 
 impl PeerQueryClient {
-    pub(super) fn ask(
+    pub(super) fn send_request(
         &mut self,
         core: &mut Core,
         now: Monotonic,
         to: MemberId,
-        question: PeerQuery,
-    ) -> QuestionId {
+        query: PeerQuery,
+    ) -> QueryId {
         self.last_id += 1;
-        let id = QuestionId(self.last_id);
+        let id = QueryId(self.last_id);
         if core.members.known.contains_key(&to) {
-            let key = PoolId { to, kind: question.kind() };
+            let key = PoolId { to, kind: query.kind() };
             let pool = self.pools.entry(key).or_default();
-            pool.waiting.push_back(Waiting { id, question, given_up_at: now + core.config.call_timeout() });
+            pool.waiting.push_back(Waiting { id, query, given_up_at: now + core.config.call_timeout() });
             pool.send(core, now, key);
         } else {
             fail(core, [id], CallFailed::Lost);
@@ -85,7 +85,7 @@ impl PeerQueryClient {
         let pool = self.pools.get_mut(&key).expect("it has a connection");
         pool.opening = None;
         pool.open.insert(connection, VecDeque::new());
-        expect_answer(core, now, connection, None);
+        expect_response(core, now, connection, None);
         pool.send(core, now, key);
     }
 
@@ -98,13 +98,13 @@ impl PeerQueryClient {
     ) -> Next {
         let key = PoolId { to: done.to, kind };
         let pool = self.pools.get_mut(&key).expect("it has a connection");
-        let Some(asked) = pool.open.get_mut(&done.connection) else { return Next::Close };
-        let Some(question) = asked.pop_front() else { return Next::Close };
-        core.effects.push_back(Effect::Answered { question, reply: Ok(done.reply) });
+        let Some(requested) = pool.open.get_mut(&done.connection) else { return Next::Close };
+        let Some(query) = requested.pop_front() else { return Next::Close };
+        core.effects.push_back(Effect::Responded { query, reply: Ok(done.reply) });
         if !done.keeps_connection {
             return Next::Close;
         }
-        expect_answer(core, now, done.connection, (!asked.is_empty()).then_some(kind));
+        expect_response(core, now, done.connection, (!requested.is_empty()).then_some(kind));
         pool.send(core, now, key);
         Next::Keep
     }
@@ -118,7 +118,7 @@ impl PeerQueryClient {
             lost.extend(pool.waiting.iter().map(|waiting| waiting.id));
             self.pools.remove(&key);
         }
-        fail(core, lost, if why == DialFailed::Refused { CallFailed::Refused } else { CallFailed::Lost });
+        fail(core, lost, if why == DialFailed::Rejected { CallFailed::Rejected } else { CallFailed::Lost });
     }
 }
 
@@ -133,17 +133,17 @@ impl Pool {
                 self.waiting.pop_front();
                 continue;
             }
-            let may_grow = self.opening.is_none() && self.open.len() < QUESTION_CONNECTIONS_MAX;
-            if may_grow && self.dial_at <= now && self.open.values().all(|asked| asked.len() >= busy) {
-                self.opening = Some(core.dial_call(now, to, Purpose::Ask(kind)));
+            let may_grow = self.opening.is_none() && self.open.len() < QUERY_CONNECTIONS_MAX;
+            if may_grow && self.dial_at <= now && self.open.values().all(|requested| requested.len() >= busy) {
+                self.opening = Some(core.dial_call(now, to, Purpose::Query(kind)));
                 self.dial_at = now + Duration::from_millis(REDIAL_MILLISECONDS);
             }
-            let free = self.open.iter_mut().filter(|(_, asked)| asked.len() < most);
-            let Some((&connection, asked)) = free.min_by_key(|(_, asked)| asked.len()) else { return };
-            asked.push_back(first.id);
-            core.request(connection, &first.question.http_request());
-            if asked.len() == 1 {
-                expect_answer(core, now, connection, Some(kind));
+            let free = self.open.iter_mut().filter(|(_, requested)| requested.len() < most);
+            let Some((&connection, requested)) = free.min_by_key(|(_, requested)| requested.len()) else { return };
+            requested.push_back(first.id);
+            core.request(connection, &first.query.http_request());
+            if requested.len() == 1 {
+                expect_response(core, now, connection, Some(kind));
             }
             self.waiting.pop_front();
         }
@@ -151,16 +151,16 @@ impl Pool {
 }
 
 /// Sets when a connection is given up. `awaited` is the kind of its unanswered questions, if it has any.
-fn expect_answer(core: &mut Core, now: Monotonic, connection: ConnectionId, awaited: Option<Kind>) {
-    let patience = match awaited {
+fn expect_response(core: &mut Core, now: Monotonic, connection: ConnectionId, awaited: Option<Kind>) {
+    let timeout = match awaited {
         None => Duration::from_secs(CALL_IDLE_SECONDS),
         // A keepalive then has time left for another connection.
         Some(kind) if kind.is_pipelined() => core.config.timeouts.read.max(core.config.election_timeout),
         Some(_) => core.config.call_timeout(),
     };
-    core.connections.touch(connection).call().until = now + patience;
+    core.connections.touch(connection).call().until = now + timeout;
 }
 
-fn fail(core: &mut Core, questions: impl IntoIterator<Item = QuestionId>, why: CallFailed) {
-    core.effects.extend(questions.into_iter().map(|question| Effect::Answered { question, reply: Err(why) }));
+fn fail(core: &mut Core, queries: impl IntoIterator<Item = QueryId>, why: CallFailed) {
+    core.effects.extend(queries.into_iter().map(|query| Effect::Responded { query, reply: Err(why) }));
 }

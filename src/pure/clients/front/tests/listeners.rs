@@ -70,7 +70,7 @@ fn silent_connections_stay_until_descriptors_run_low() {
     let (grpc, idle) = (world.connect(), world.accept(0, Peer::default()));
     world.send(idle, b"GET /version HTTP/1.1\r\nHost: a\r\n\r\n");
     let (origin, _) = world.front.poll_http().expect("a request has come");
-    world.front.answer_http(origin, world.now, 200, &[], Bytes::new());
+    world.front.respond_http(origin, world.now, 200, &[], Bytes::new());
     world.wait(1);
     let mut silent = vec![idle];
     let mut accept = |world: &mut World, count: usize| {
@@ -127,7 +127,7 @@ fn settings_are_not_changed_through_a_proxy_and_a_change_names_its_client() {
     assert_eq!((world.ended(client), world.front.poll_request().is_none()), (vec![1], true));
     world.send(client, &call(3, path, b""));
     let Some(SequencerRequest::ChangeSettings(change)) =
-        world.front.poll_request().map(|request| request.ask)
+        world.front.poll_request().map(|request| request.request)
     else {
         panic!("the sequencer is asked")
     };
@@ -135,7 +135,7 @@ fn settings_are_not_changed_through_a_proxy_and_a_change_names_its_client() {
 }
 
 #[test]
-fn unfinished_requests_count_for_their_client_on_every_entrance() {
+fn unfinished_requests_count_for_their_client_on_every_listener() {
     const LIMIT: u64 = 2 << 20;
     let text = vec![b' '; 900_000];
     let in_frames = |kind| text.chunks(16_000).flat_map(move |part| raw(kind, 0, 1, part));
@@ -149,7 +149,7 @@ fn unfinished_requests_count_for_their_client_on_every_entrance() {
                     Sec-WebSocket-Version: 13\r\nSec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\n\r\n";
         [head.as_bytes(), &rest.concat()].concat()
     };
-    for (entrance, bytes) in [
+    for (listeners, bytes) in [
         ("head", [b"GET / HTTP/1.1\r\nCookie: a", &text[..]].concat()),
         (
             "body",
@@ -178,16 +178,16 @@ fn unfinished_requests_count_for_their_client_on_every_entrance() {
         keys.iter().for_each(|key| world.upload(*key, begin));
         let first = keys[0];
         world.upload(first, rest);
-        assert!(world.held_by_client_of(first) >= text.len() as u64, "{entrance}");
+        assert!(world.held_by_client_of(first) >= text.len() as u64, "{listeners}");
         keys[1..].iter().for_each(|key| world.upload(*key, rest));
-        let (held, refused) = (world.held_by_client_of(first), world.reached(Bound::ClientBytes));
+        let (held, rejected) = (world.held_by_client_of(first), world.reached(Bound::ClientBytes));
         assert!(
-            held < 2 * LIMIT && (6..=8).contains(&refused),
-            "{entrance}: {held} bytes, {refused} refused"
+            held < 2 * LIMIT && (6..=8).contains(&rejected),
+            "{listeners}: {held} bytes, {rejected} refused"
         );
         let other = world.accept(0, Peer { address: Some("192.0.2.1".into()), ..Peer::default() });
         world.upload(other, &bytes);
-        assert_eq!(world.reached(Bound::ClientBytes), refused, "{entrance}: other clients go on");
+        assert_eq!(world.reached(Bound::ClientBytes), rejected, "{listeners}: other clients go on");
     }
 }
 
@@ -207,10 +207,10 @@ fn the_limit_of_bytes_is_none_for_one_request_or_for_keepalives() {
     world.send(client, &data(3, false, &renewal[6..]));
     assert!(world.ended(client).is_empty() && world.front.poll_request().is_some());
     world.upload(client, &long(5));
-    let refusal =
+    let rejection =
         frames(&world.sent[&client].0).into_iter().find(|frame| frame.ends()).expect("one is refused");
     assert_eq!(
-        (refusal.stream, fields(&refusal).pop()),
+        (rejection.stream, fields(&rejection).pop()),
         (5, Some(format!("grpc-message: {}", Pressure::CLIENT_TEXT)))
     );
 }

@@ -26,7 +26,7 @@ fn changes_of_a_member_and_of_the_version_are_reported() {
     let moved = Member { id: MEMBER, peer_urls: vec!["http://localhost:8".into()], ..Member::default() };
     let context = context::encode(&moved).into();
     let update = ConfChange { id: 71, kind: ConfChangeKind::UpdateNode, member: MemberId(MEMBER), context };
-    desk.ask(1, SequencerRequest::ChangeMembers(update));
+    desk.send_request(1, SequencerRequest::ChangeMembers(update));
     desk.settle();
     desk.propose(2, Operation::ClusterVersionSet("3.6.0".to_owned()));
     desk.settle();
@@ -90,19 +90,19 @@ fn linearizable_reads_without_a_confirmation_count() {
     };
     desk.settle();
     desk.is_led_by(8);
-    desk.ask(1, SequencerRequest::ReadIndex);
+    desk.send_request(1, SequencerRequest::ReadIndex);
     desk.settle();
     assert_eq!(counts(&desk), (0, 0));
     desk.is_led_by(9);
     assert_eq!(counts(&desk), (1, 0), "etcd would have refused it");
     // The next one is given up a little later, and both count as one.
     desk.now = desk.now + Duration::from_secs(1);
-    desk.ask(2, SequencerRequest::ReadIndex);
+    desk.send_request(2, SequencerRequest::ReadIndex);
     desk.settle();
     for _ in 0..10 {
         desk.now = desk.now + Duration::from_secs(1);
         desk.settle();
     }
-    assert!(matches!((desk.reply(1), desk.reply(2)), (Reply::Refused(_), Reply::Refused(_))));
+    assert!(matches!((desk.reply(1), desk.reply(2)), (Reply::Rejected(_), Reply::Rejected(_))));
     assert_eq!(counts(&desk), (1, 1));
 }

@@ -23,7 +23,7 @@ use etchd_backup_core::replay::{Source, State, replay};
 use etchd_stdx::types::Revision;
 
 /// The random revisions, and the random times, that are asked for at once.
-const QUESTIONS: usize = 6;
+const QUERIES: usize = 6;
 
 /// A revision with its keys.
 type Keys = (Revision, Vec<KeyValue>);
@@ -69,7 +69,7 @@ impl World {
     }
 
     /// Restores every revision of every chain.
-    pub(super) fn judge_revisions(&mut self) {
+    pub(super) fn check_revisions(&mut self) {
         let catalogue = self.place.catalogue();
         for span in catalogue.spans() {
             for revision in span.oldest..=span.last.revision {
@@ -83,7 +83,7 @@ impl World {
 
     /// Renames the keys in each chain's changes but not in its base, as a namespace proxy does. The replay
     /// has to fail if the changes update a key of the base.
-    pub(super) fn judge_namespaced(&mut self) {
+    pub(super) fn check_namespaced(&mut self) {
         let (catalogue, mut place) = (self.place.catalogue(), self.place.clone());
         for plan in catalogue.chains().filter_map(|chain| chain.plan(Point::Newest)) {
             let mut updates_base = false;
@@ -109,9 +109,9 @@ impl World {
     }
 
     /// Asks for random points as a user does.
-    pub(super) fn judge_choices(&mut self) {
+    pub(super) fn check_choices(&mut self) {
         let mut points = vec![Point::Newest];
-        for _ in 0..QUESTIONS {
+        for _ in 0..QUERIES {
             points
                 .push(Point::Revision(1 + self.prng.below(self.clusters[0].revision() as u64).cast_signed()));
             points.push(Point::Time(BEGIN + self.prng.below(self.now - BEGIN)));
@@ -137,9 +137,9 @@ impl World {
             }
             let (what, verdict) = match found {
                 Ok(state) if state.next.is_some() => {
-                    ("unsure restores", self.judge_state(&whole, &state, point, is_warned))
+                    ("unsure restores", self.check_state(&whole, &state, point, is_warned))
                 }
-                Ok(state) => ("sure restores", self.judge_state(&whole, &state, point, is_warned)),
+                Ok(state) => ("sure restores", self.check_state(&whole, &state, point, is_warned)),
                 Err(why) => ("refused restores", (is_offered && self.is_plain()).then(|| format!("{why:?}"))),
             };
             self.count(what);
@@ -150,7 +150,7 @@ impl World {
     }
 
     /// Says what is wrong with the state that was chosen.
-    fn judge_state(
+    fn check_state(
         &self,
         catalogue: &Catalogue,
         state: &State,
@@ -213,12 +213,12 @@ impl World {
     fn are_twins(&self, one: ChainId, other: ChainId) -> bool {
         let [first, second] = [one, other].map(|chain| &self.chains[&chain]);
         let overlap = first.began.1 < second.reached && second.began.1 < first.reached;
-        let is_visible = first.wrong_at + second.wrong_at + self.damaged_at == 0 && second.had_span;
+        let is_visible = first.wrong_at + second.wrong_at + self.corrupt_at == 0 && second.had_span;
         one.cluster == other.cluster && first.cluster != second.cluster && overlap && is_visible
     }
 
     /// Judges the metric of a run.
-    pub(super) fn judge_alert(&mut self, nth: usize) {
+    pub(super) fn check_alert(&mut self, nth: usize) {
         let machine = &mut self.machines[nth];
         let status = machine.process.run.status();
         let age = machine.clocks(self.now).unix.cast_signed() - status.safe_until.cast_signed();
@@ -226,11 +226,11 @@ impl World {
             return;
         }
         machine.process.current_at = self.now;
-        let (nth, is_checked) = (machine.cluster, machine.process.checked_at[2] > self.damaged_at);
+        let (nth, is_checked) = (machine.cluster, machine.process.checked_at[2] > self.corrupt_at);
         if age < -1 {
             return self.violation(format!("{status:?} is in the future"));
         }
-        if !self.now.is_multiple_of(2_000) || self.damaged_at > 0 && !is_checked {
+        if !self.now.is_multiple_of(2_000) || self.corrupt_at > 0 && !is_checked {
             return;
         }
         let (_, acknowledged) = self.clusters[nth].at(self.now - STEP - age.unsigned_abs());
@@ -246,7 +246,7 @@ impl World {
     }
 
     /// Judges what a pass of retention is going to remove.
-    pub(super) fn judge_removal(&mut self, expired: &[Object]) {
+    pub(super) fn check_removal(&mut self, expired: &[Object]) {
         let before = self.place.catalogue();
         let mut after = before.clone();
         after.retain(|object| !expired.contains(object));
@@ -288,20 +288,20 @@ impl World {
         // A chain begins at the revision that its first probe read, up to `SLOW` earlier.
         let goes_back = next.is_some_and(|it| it.0 < last.0 && it.1 > truth.reached + SLOW)
             && !self.plan.sets_clocks
-            && self.damaged_at == 0;
+            && self.corrupt_at == 0;
         let is_only_history = self.clusters.len() == 1 && histories.len() == 1;
         !is_continued && (is_only_history || goes_back || stored().any(|(id, _)| self.are_twins(chain, *id)))
     }
 
     /// Checks the TTLs at the last revisions of each running backup. A run that lags can only learn the TTL
     /// of a later grant, which is longer in this model.
-    pub(super) fn judge_ttls(&mut self) {
+    pub(super) fn check_ttls(&mut self) {
         let catalogue = self.place.catalogue();
         for span in catalogue.spans() {
             let cluster = &self.clusters[self.chains[&span.chain].cluster];
             let is_running = self.machines.iter().any(|it| it.process.chain == Some(span.chain));
             if !is_running
-                || self.damaged_at > 0
+                || self.corrupt_at > 0
                 || cluster.histories.len() > 1
                 || cluster.away_until >= self.now
             {
@@ -309,7 +309,7 @@ impl World {
             }
             let history = cluster.revisions().to_vec();
             let ttl_at = |revision: Revision, id| history[revision as usize - 1].ttls.get(&id).copied();
-            for revision in (span.first.revision..=span.last.revision).rev().take(QUESTIONS) {
+            for revision in (span.first.revision..=span.last.revision).rev().take(QUERIES) {
                 let point = Point::Revision(revision);
                 let plan = catalogue.chain(span.chain).plan(point).expect("the span has it");
                 let mut state = replay(&self.place, plan, point).expect("no object is damaged");
@@ -329,7 +329,7 @@ impl World {
     }
 
     /// After the calm time, each run is current, and what has expired is gone.
-    pub(super) fn judge_end(&mut self) {
+    pub(super) fn check_end(&mut self) {
         let (catalogue, mut wrong) = (self.place.catalogue(), Vec::new());
         for machine in self.machines.iter().filter(|it| self.clusters[it.cluster].away_until < self.now) {
             let (process, cluster) = (&machine.process, &self.clusters[machine.cluster]);
