@@ -630,7 +630,8 @@ mod tests {
             heard.iter().find(|events| matches!(events, RunEvent::Tick(_)));
             drop(server);
         });
-        let report = run(&Scenario::parse(text).expect("it is right"), text, &target, &events).expect("it ran");
+        let report =
+            run(&Scenario::parse(text).expect("it is right"), text, &target, &events).expect("it ran");
         assert!(report.requests[0].latency.count() > 0);
         assert!(report.warnings.iter().any(|warning| warning.contains("were not checked")), "{report:?}");
         assert!(report.is_correct(), "a server that can't be asked is not blamed");

@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
-use super::history::{ResponseBody, Change, Found, KeyValue, Request};
+use super::history::{Change, Found, KeyValue, Request, ResponseBody};
 use etchd_state::api::requests::{
     Compare, CompareOperand, DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest,
 };

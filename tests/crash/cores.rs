@@ -13,7 +13,7 @@ use etchd_state::api::requests::{
 use etchd_stdx::prng::Prng;
 use etchd_testing::checkers::replay;
 use etchd_testing::history::{
-    ResponseBody, Call, Change, GroundTruth, History, Life, Outcome, Published, Request, Time,
+    Call, Change, GroundTruth, History, Life, Outcome, Published, Request, ResponseBody, Time,
 };
 use etchd_testing::world::responses;
 
@@ -99,7 +99,10 @@ fn requested(history: &History) -> BTreeMap<i64, Time> {
             _ => false,
         };
         if has_written {
-            assert!(requested.insert(*revision, call.invoked).is_none(), "two calls wrote revision {revision}");
+            assert!(
+                requested.insert(*revision, call.invoked).is_none(),
+                "two calls wrote revision {revision}"
+            );
         }
     }
     requested
@@ -149,7 +152,9 @@ fn with_a_stale_read(history: &History, truth: &GroundTruth) -> Option<History> 
         history.calls.iter().any(has_written)
     };
     let (number, stale) = history.calls.iter().enumerate().find_map(|(number, call)| {
-        let Outcome::Responded { revision, response: ResponseBody::Range(_) } = &call.outcome else { return None };
+        let Outcome::Responded { revision, response: ResponseBody::Range(_) } = &call.outcome else {
+            return None;
+        };
         if *revision < 3 || !is_late(call, *revision) {
             return None;
         }

@@ -13,8 +13,8 @@ use etchd_state::api::requests::{
 use etchd_stdx::skip::skip;
 
 use super::client::{
-    Client, Failure, WAIT_MAX, RESOURCE_EXHAUSTED, send_request, compaction, get, grant, integer, keys, nested, path,
-    put, puts, revision,
+    Client, Failure, RESOURCE_EXHAUSTED, WAIT_MAX, compaction, get, grant, integer, keys, nested, path, put,
+    puts, revision, send_request,
 };
 use super::load::{Expected, Load};
 use super::server::{Server, on, rejected};
@@ -138,7 +138,8 @@ fn reported_of(client: &mut Client, port: u16) -> [bool; 4] {
     // As with an alarm of the quota, so that etcd's runbooks and alerts work.
     let alarm = nested(&alarms, 2).iter().any(|alarm| integer(alarm, 2) == 1);
     let is_listed = errors.iter().any(|error| error.ends_with(b"alarm:NOSPACE")) && alarm;
-    let is_unhealthy = send_request(port, "/health").contains(r#"{"health":"false","reason":"ALARM NOSPACE"}"#);
+    let is_unhealthy =
+        send_request(port, "/health").contains(r#"{"health":"false","reason":"ALARM NOSPACE"}"#);
     let is_reported = errors.iter().any(|error| {
         error.starts_with(b"no space on the disk that holds the ")
             && error.ends_with(b": at least 40 MiB must be free")

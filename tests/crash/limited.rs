@@ -9,7 +9,7 @@ use etchd_state::api::requests::{DeleteRangeRequest, EmptyRequest, HashKvRequest
 use etchd_stdx::skip::skip;
 
 use super::client::{
-    Client, Endpoint, Failure, WAIT_MAX, RESOURCE_EXHAUSTED, compaction, everything, get, integer, keys,
+    Client, Endpoint, Failure, RESOURCE_EXHAUSTED, WAIT_MAX, compaction, everything, get, integer, keys,
     nested, path, put, puts, revision,
 };
 use super::server::{Server, directed, is_contained, on, program_path};
@@ -133,7 +133,9 @@ fn writes_are_rejected_before_the_keys_fill_the_memory() {
     let key = |nth: usize| [format!("{nth:05}").as_bytes(), &[b'k'; BYTES]].concat();
     let rejection = (0..200 * VALUES_PER_MIB)
         .find_map(|count| Some((count, client.unary(path::PUT, &put(&key(count), b"")).err()?)));
-    let Some((taken, Failure::Status(status))) = rejection else { panic!("{rejection:?}:\n{}", server.log()) };
+    let Some((taken, Failure::Status(status))) = rejection else {
+        panic!("{rejection:?}:\n{}", server.log())
+    };
     assert!(
         status.code == RESOURCE_EXHAUSTED && taken > 64 * VALUES_PER_MIB,
         "cached files must not count: {taken}, {status:?}"

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use etchd_state::api::requests::EmptyRequest;
 
-use super::client::{Client, WAIT_MAX, send_request, get, keys, path, put};
+use super::client::{Client, WAIT_MAX, get, keys, path, put, send_request};
 use super::server::{Server, on};
 use super::system::{Scratch, free_port, kill_at_calls};
 

@@ -11,8 +11,8 @@ use etchd_state::api::requests::{AlarmRequest, EmptyRequest};
 use etchd_state::apply::alarms::{action, kind};
 
 use super::client::{
-    Client, Endpoint, Failure, WAIT_MAX, UNIMPLEMENTED, send_request, compaction, get, integer, nested, path, put,
-    revision, watch_everything,
+    Client, Endpoint, Failure, UNIMPLEMENTED, WAIT_MAX, compaction, get, integer, nested, path, put,
+    revision, send_request, watch_everything,
 };
 use super::server::{Init, Server, on, program, rejected};
 use super::system::{Scratch, free_port, signal};
@@ -283,7 +283,9 @@ fn requests_are_timed_and_their_ends_are_counted() {
         assert!(Instant::now() < deadline, "it is never counted");
     }
     let labels = "{grpc_method=\"Put\",grpc_service=\"etcdserverpb.KV\",grpc_type=\"unary\"}";
-    assert!(send_request(port, "/metrics").contains(&format!("\ngrpc_server_handling_seconds_count{labels} 1\n")));
+    assert!(
+        send_request(port, "/metrics").contains(&format!("\ngrpc_server_handling_seconds_count{labels} 1\n"))
+    );
     server.stop();
 }
 

@@ -69,7 +69,8 @@ fn opens(name: &str) {
         let port = free_port();
         let server = Server::start_with(on(&data, port).args(["--name", "released"]), port);
         let token = reported["password"].as_str().map(|password| {
-            let response = send_request(port, "auth/authenticate", &json!({"name": "root", "password": password}), None);
+            let response =
+                send_request(port, "auth/authenticate", &json!({"name": "root", "password": password}), None);
             response["token"].as_str().unwrap_or_else(|| panic!("{name}: {response}")).to_owned()
         });
         for query in responses {
@@ -85,7 +86,8 @@ fn opens(name: &str) {
 
 #[test]
 fn the_data_of_each_release_opens_whole() {
-    let files = fs::read_dir(directory()).expect("is there").map(|entry| entry.expect("is there").file_name());
+    let files =
+        fs::read_dir(directory()).expect("is there").map(|entry| entry.expect("is there").file_name());
     let names = files.filter_map(|file| Some(file.to_str()?.strip_suffix(".tar.gz")?.to_owned()));
     let names: BTreeSet<String> = names.collect();
     let released = [

@@ -80,7 +80,8 @@ fn a_start_without_flags() {
 fn short_hash(revision: &str) -> Option<String> {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
     let requested = Command::new("git").args(["rev-parse", "--verify", revision]).current_dir(root).output();
-    let requested = requested.ok().filter(|requested| requested.status.success() && root.join(".git").exists())?;
+    let requested =
+        requested.ok().filter(|requested| requested.status.success() && root.join(".git").exists())?;
     Some(String::from_utf8_lossy(&requested.stdout[..9]).into_owned())
 }
 

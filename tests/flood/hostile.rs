@@ -14,7 +14,7 @@ use etchd_protocol::wire::h2::frame::{self, FrameHead, HEAD_BYTES, PREFACE, flag
 use etchd_state::api::requests::RangeRequest;
 use etchd_stdx::limits;
 
-use crate::crash::client::{WAIT_MAX, send_request, path, put, puts};
+use crate::crash::client::{WAIT_MAX, path, put, puts, send_request};
 use crate::crash::server::{Server, on};
 use crate::crash::system::{Scratch, free_port};
 

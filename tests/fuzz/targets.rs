@@ -14,7 +14,7 @@ use etchd_clients::front::resolve;
 use etchd_clients::gateway;
 use etchd_clients::gateway::socket::SocketText;
 use etchd_consensus::cluster::registry::{self, Registry};
-use etchd_consensus::peers::{self, PeerResponse, ConnectionId, Contact, Effect, Peers, SnapshotEvent};
+use etchd_consensus::peers::{self, ConnectionId, Contact, Effect, PeerResponse, Peers, SnapshotEvent};
 use etchd_consensus::raft::MemberId;
 use etchd_consensus::repair::RepairMarker;
 use etchd_consensus::wal::{

@@ -192,8 +192,10 @@ pub fn main(arguments: &ArgMatches) -> Result<(), String> {
     let shown = if arguments.get_flag("quiet") { Shown::Nothing } else { Shown::All };
     let mut report = with_progress(shown, |events| run(&scenario, &text, &target, events))?;
     measure_disk()?;
-    report.disk = file("disk")
-        .map(|directory| Disk { directory: directory.display().to_string(), syncs: Distribution::from(&syncs) });
+    report.disk = file("disk").map(|directory| Disk {
+        directory: directory.display().to_string(),
+        syncs: Distribution::from(&syncs),
+    });
     print!("{}", table::table(&report));
     let save = |name: &str, write: fn(&Report) -> String| match file(name) {
         Some(file) => {

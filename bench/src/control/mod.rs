@@ -383,7 +383,11 @@ impl Control {
         self.receive_into(ResponseCollector::default(), messages)
     }
 
-    fn receive_into<'a>(&mut self, mut response: ResponseCollector<'a>, messages: usize) -> Result<ResponseCollector<'a>, String> {
+    fn receive_into<'a>(
+        &mut self,
+        mut response: ResponseCollector<'a>,
+        messages: usize,
+    ) -> Result<ResponseCollector<'a>, String> {
         while response.end.is_none() && response.messages < messages && !response.is_enough {
             if !self.exchange(&mut response)? {
                 return Err(self.failure(&ErrorKind::WouldBlock.into()));
@@ -457,8 +461,10 @@ impl Control {
     /// # Errors
     /// The server sends none, or ends the stream before that.
     pub fn receive_until(&mut self, mut is_last: impl FnMut(&[u8]) -> bool) -> Result<(), String> {
-        let response =
-            self.receive_into(ResponseCollector { look: Some(&mut is_last), ..ResponseCollector::default() }, usize::MAX)?;
+        let response = self.receive_into(
+            ResponseCollector { look: Some(&mut is_last), ..ResponseCollector::default() },
+            usize::MAX,
+        )?;
         response
             .is_enough
             .then_some(())
@@ -480,8 +486,14 @@ impl Control {
             look(message);
             false
         };
-        let end = self.receive_into(ResponseCollector { look: Some(&mut look), ..ResponseCollector::default() }, usize::MAX)?.end;
-        end.expect("only the end stops it").map_err(|rejection| format!("{}: {}", self.authority, rejection.text))
+        let end = self
+            .receive_into(
+                ResponseCollector { look: Some(&mut look), ..ResponseCollector::default() },
+                usize::MAX,
+            )?
+            .end;
+        end.expect("only the end stops it")
+            .map_err(|rejection| format!("{}: {}", self.authority, rejection.text))
     }
 
     /// Waits for a message of a watch, and gives the newest. It is empty if the watch has ended.
@@ -568,11 +580,12 @@ impl Control {
         // No key is empty, and a server refuses to read from there.
         let mut from = if prefix.is_empty() { vec![0] } else { prefix.as_bytes().to_vec() };
         loop {
-            let response = match self.try_call(path::RANGE, &request_page(prefix, &from, PAGE_KEYS, 0, true))? {
-                Ok(response) => response,
-                Err(rejection) if rejection.text == PERMISSION_DENIED.message => return Ok(None),
-                Err(rejection) => return Err(format!("{}: {}", self.authority, rejection.text)),
-            };
+            let response =
+                match self.try_call(path::RANGE, &request_page(prefix, &from, PAGE_KEYS, 0, true))? {
+                    Ok(response) => response,
+                    Err(rejection) if rejection.text == PERMISSION_DENIED.message => return Ok(None),
+                    Err(rejection) => return Err(format!("{}: {}", self.authority, rejection.text)),
+                };
             let mut found = None;
             let next = read_page(&response, |kv| {
                 let key = bytes_field(kv, 1);

@@ -131,8 +131,9 @@ impl Watchers {
 
     /// Handles the end of a watcher's stream.
     pub fn ended(&mut self, watcher: usize, result: Result<(), Rejection>, window: &Window, now: Nanos) {
-        let rejection =
-            result.err().unwrap_or(Rejection { code: UNAVAILABLE, text: "the server ended the watch".into() });
+        let rejection = result
+            .err()
+            .unwrap_or(Rejection { code: UNAVAILABLE, text: "the server ended the watch".into() });
         if rejection.code == UNAVAILABLE {
             self.retries.push((now + RETRY, watcher));
         }

@@ -567,7 +567,9 @@ mod tests {
         assert!(rejection(&format!("{lease}[[put]]\nkeys = 'a'\nrate = 1\n")).contains("by another load"));
         assert!(rejection(&format!("{lease}ttl = '10ms'\n")).contains("at least 1 second"));
         assert!(rejection(&format!("{lease}[[fault]]\nat = 2\nrun = 'x'\n")).contains("before the end"));
-        assert!(rejection(&format!("{lease}[[watch]]\nkeys = 'a'\nwatchers = 0\n")).contains("`watchers` of"));
+        assert!(
+            rejection(&format!("{lease}[[watch]]\nkeys = 'a'\nwatchers = 0\n")).contains("`watchers` of")
+        );
         assert!(rejection(&format!("{lease}{lease}")).contains("are called `lease`"));
         assert!(rejection(&format!("{lease}name = ''\n")).contains("an empty name"));
         let watch = "[[watch]]\nkeys = 'a'\nwatchers = 1\n";

@@ -53,7 +53,8 @@ pub fn with_floor<T>(
             // It ends with its connection, and the leader reports its failure.
             scope.spawn(move || follow(own, file));
         }
-        let (file, clients, calls) = (DirectFile::new(directory).map_err(failed)?, Vec::new(), VecDeque::new());
+        let (file, clients, calls) =
+            (DirectFile::new(directory).map_err(failed)?, Vec::new(), VecDeque::new());
         let leader = Leader { file, followers, clients, calls, batches: 0, confirmed: 0 };
         let served = scope.spawn(|| leader.serve(&listener, &is_over));
         let measured = measure(&target);
@@ -185,8 +186,8 @@ impl Leader {
 mod tests {
     use super::*;
     use crate::cost::Sample;
-    use crate::suite::drive;
     use crate::suite::directory::Directory;
+    use crate::suite::drive;
     use crate::suite::requests::{Which, puts};
 
     #[test]

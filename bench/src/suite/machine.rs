@@ -32,7 +32,8 @@ impl Machine {
     /// The folder can't be written to.
     pub fn look(directory: &Path) -> Result<Machine, String> {
         let mut syncs = Histogram::new_with_max(60_000_000_000, 3).expect("the bounds are valid");
-        crate::disk::measure(directory, &mut syncs).map_err(|error| format!("{}: {error}", directory.display()))?;
+        crate::disk::measure(directory, &mut syncs)
+            .map_err(|error| format!("{}: {error}", directory.display()))?;
         let before = ticks();
         std::thread::sleep(std::time::Duration::from_millis(500));
         let after = ticks();

@@ -9,9 +9,9 @@
 pub mod catalog;
 pub mod certificates;
 mod control_group;
+pub mod directory;
 mod drive;
 mod floor;
-pub mod directory;
 pub mod machine;
 mod measure;
 pub mod page;
@@ -28,8 +28,8 @@ use std::time::Duration;
 use crate::report::table::number;
 use crate::system;
 use catalog::{GROUPS, Group, Measurement, Selection};
-use floor::with_floor;
 use directory::Directory;
+use floor::with_floor;
 use measure::Subject;
 use result::Figure;
 use servers::{Cluster, Program};
@@ -143,9 +143,9 @@ fn in_turns(
         }
         if let Some(load) = measurement.floor {
             let (members, directory) = (group.layout.members, Directory::new(&settings.directory)?);
-            taken
-                .floor
-                .push(with_floor(members, directory.path(), settings.threads, |floor| load(floor, settings))?);
+            taken.floor.push(with_floor(members, directory.path(), settings.threads, |floor| {
+                load(floor, settings)
+            })?);
         }
     }
     Ok(taken)

@@ -24,7 +24,7 @@ use monoio::{FusionRuntime, IoUringDriver, LegacyDriver, RuntimeBuilder};
 use crate::control::{Access, Endpoint};
 use crate::load::{Nanos, Role, Tick, Window, Worker};
 use crate::system::own_cpu;
-use socket::{Connected, Reader, ConnectOptions, Writer};
+use socket::{ConnectOptions, Connected, Reader, Writer};
 use system::Alarm;
 
 /// The time for a connection, with the handshake of TLS.

@@ -250,16 +250,20 @@ mod tests {
         gateway.call(path::PUT, &[], 2);
         let chunk = |text: &str| format!("{:x}\r\n{text}\r\n", text.len());
         let head = "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n".to_owned();
-        let heard =
-            decode_response(&mut gateway, &(head + &chunk("{\"result\":{\"created\":true}}\n{\"result\":{\"ev")));
+        let heard = decode_response(
+            &mut gateway,
+            &(head + &chunk("{\"result\":{\"created\":true}}\n{\"result\":{\"ev")),
+        );
         assert_eq!((heard.messages.len(), int_field(&heard.messages[0].1, 3)), (1, 1));
         let heard = decode_response(
             &mut gateway,
             &chunk("ents\":[{\"type\":\"DELETE\",\"kv\":{\"mod_revision\":\"9\"}}]}}\n"),
         );
         assert_eq!(int_field(bytes_field(bytes_field(&heard.messages[0].1, 11), 2), 3), 9);
-        let heard =
-            decode_response(&mut gateway, &(chunk("{\"error\":{\"code\":14,\"message\":\"gone\"}}\n") + &chunk("")));
+        let heard = decode_response(
+            &mut gateway,
+            &(chunk("{\"error\":{\"code\":14,\"message\":\"gone\"}}\n") + &chunk("")),
+        );
         assert_eq!(heard.ends, [(1, Err((UNAVAILABLE, "gone".to_owned())))]);
         let mut heard = Heard::default();
         gateway.restart("lost", &mut heard);

@@ -35,7 +35,9 @@ pub(crate) fn scratch_file() -> Result<File, String> {
 }
 
 fn scratch_dir() -> PathBuf {
-    std::env::var_os("TMPDIR").filter(|directory| !directory.is_empty()).map_or("/var/tmp".into(), PathBuf::from)
+    std::env::var_os("TMPDIR")
+        .filter(|directory| !directory.is_empty())
+        .map_or("/var/tmp".into(), PathBuf::from)
 }
 
 /// Explains the error of a [`scratch_file`].

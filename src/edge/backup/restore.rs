@@ -111,7 +111,8 @@ fn stale_users_error(chain: ChainId, StaleUsers { before, next_base }: StaleUser
 
 /// Writes the snapshot at `revision`, and returns its length. The file gets its name only when it is whole.
 fn write(table: &Table, revision: Revision, path: &Path) -> io::Result<u64> {
-    let directory = path.parent().filter(|directory| !directory.as_os_str().is_empty()).unwrap_or(".".as_ref());
+    let directory =
+        path.parent().filter(|directory| !directory.as_os_str().is_empty()).unwrap_or(".".as_ref());
     let mut file = tempfile::Builder::new().prefix("restore-").suffix(".part").tempfile_in(directory)?;
     let (mut sum, mut done, mut progress) = (Context::new(&SHA256), 0, Progress::on_terminal(Unit::Bytes));
     let written = table.write(revision, |part, total| {

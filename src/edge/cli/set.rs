@@ -36,7 +36,8 @@ pub fn run(line: &CommandLine) -> Result<i32, String> {
 }
 
 fn send(servers: &Servers, endpoint: &str, change: &SettingsMessage) -> Result<SettingsMessage, String> {
-    let response = servers.connect(endpoint)?.call(CHANGE, &encode(change))?.map_err(|rejection| rejection.text)?;
+    let response =
+        servers.connect(endpoint)?.call(CHANGE, &encode(change))?.map_err(|rejection| rejection.text)?;
     decode(&response.into()).map_err(|error| format!("failed to decode the response: {error}"))
 }
 

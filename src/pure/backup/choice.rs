@@ -237,7 +237,8 @@ impl<S: Source> Choice<'_, S> {
         let mut gaps = self.catalogue.gaps();
         gaps.retain(|gap| gap.has(time));
         require_one_id(gaps.iter().map(|gap| &gap.before))?;
-        let gap = gaps.pop().filter(|gap| gap.is_filled()).ok_or(Rejection::Absent(Point::Time(time), None))?;
+        let gap =
+            gaps.pop().filter(|gap| gap.is_filled()).ok_or(Rejection::Absent(Point::Time(time), None))?;
         if self.lacks_notes(gap.before.chain) {
             return Err(Rejection::ClockSet(gap.before.chain, vec![gap.before.last.revision]));
         }

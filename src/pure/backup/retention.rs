@@ -104,8 +104,11 @@ impl Retention {
             (self.entries(catalogue, own, now), Expired::default(), BTreeMap::new());
         for entry in &entries {
             let Entry { chain, .. } = entry;
-            let outcome =
-                if chain.id == own { Disposition::Trimmed } else { self.outcome(entry, &entries, catalogue, source) };
+            let outcome = if chain.id == own {
+                Disposition::Trimmed
+            } else {
+                self.outcome(entry, &entries, catalogue, source)
+            };
             match outcome {
                 Disposition::Stays => {}
                 Disposition::Goes => drop(cuts.insert(chain.id, None)),
@@ -168,7 +171,9 @@ impl Retention {
         let later = || others().filter(|it| it.extent.first.time > extent.last.time);
         let next = later().filter(|it| it.span.is_some()).min_by_key(|it| it.extent.first.time);
         let is_replaced = age >= self.keep && next.is_some_and(|next| next.age_of_start() >= self.keep);
-        let Some(span) = entry.span else { return if is_replaced { Disposition::Goes } else { Disposition::Stays } };
+        let Some(span) = entry.span else {
+            return if is_replaced { Disposition::Goes } else { Disposition::Stays };
+        };
         #[cfg(feature = "testing")]
         if self.trusts_ids && age >= self.keep {
             return Disposition::Goes;

@@ -10,8 +10,8 @@
 //! compacted, restored and lost.
 //! The place loses objects and answers, fills up, and fails in the middle of a pass of retention.
 
-mod cluster;
 mod checks;
+mod cluster;
 mod place;
 mod users;
 
@@ -514,7 +514,8 @@ impl World {
             })),
             Work::Requested(Effect::Prune(_)) | Work::Removal(_) if place.is_err() => Outcome::Pruned(place),
             Work::Requested(Effect::Prune(own)) => {
-                let mut directory = Place { is_large: self.config.seed.is_multiple_of(2), ..self.place.clone() };
+                let mut directory =
+                    Place { is_large: self.config.seed.is_multiple_of(2), ..self.place.clone() };
                 directory.objects.retain(|object, _| object.chain.cluster == own.cluster);
                 let empty: Vec<Object> =
                     directory.objects.keys().copied().filter(|it| directory.length(it) == Some(0)).collect();

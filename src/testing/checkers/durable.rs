@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 
 use super::locks::is_of_lock;
-use crate::history::{ResponseBody, Call, Change, GroundTruth, History, Outcome, Request, Violation};
+use crate::history::{Call, Change, GroundTruth, History, Outcome, Request, ResponseBody, Violation};
 use etchd_state::api::requests::{PutRequest, RequestOp, TxnRequest};
 use etchd_stdx::types::Revision;
 

@@ -1,7 +1,9 @@
 //! C7: a lease never expires early, expires soon after it is due, and can't be renewed after its end.
 //! LeaseTimeToLive reports it from its grant to its end, and at no other time.
 
-use crate::history::{ResponseBody, GroundTruth, History, LeaseLife, Outcome, Renewal, Request, Time, Violation};
+use crate::history::{
+    GroundTruth, History, LeaseLife, Outcome, Renewal, Request, ResponseBody, Time, Violation,
+};
 use crate::model::Model;
 use etchd_stdx::types::LeaseId;
 

@@ -29,7 +29,8 @@ pub fn check(history: &History, truth: &GroundTruth) -> Vec<Violation> {
 fn is_stuck(history: &History, truth: &GroundTruth) -> Option<Violation> {
     let is_checked = |invoked: Time| invoked >= truth.settled && invoked + CHANCE + truth.slack < truth.rest;
     let of_core = |call: &&Call| !truth.faulty_lives.contains(&call.life);
-    let calls: Vec<_> = history.calls.iter().filter(of_core).filter(|call| is_checked(call.invoked)).collect();
+    let calls: Vec<_> =
+        history.calls.iter().filter(of_core).filter(|call| is_checked(call.invoked)).collect();
     let is_stuck = calls.len() >= CALLS_MIN && calls.iter().all(|call| call.outcome == Outcome::Unknown);
     is_stuck.then(|| {
         let text = format!(

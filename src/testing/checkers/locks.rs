@@ -116,7 +116,12 @@ fn tenures<'a>(history: &History, truth: &'a GroundTruth, wrong: &mut Vec<String
 }
 
 /// A key has to be the oldest one of its lock at some moment of the call that is told yes.
-fn check_lock_grant(call: &LockCall, own: &Tenure<'_>, all: &[Tenure<'_>], truth: &GroundTruth) -> Option<String> {
+fn check_lock_grant(
+    call: &LockCall,
+    own: &Tenure<'_>,
+    all: &[Tenure<'_>],
+    truth: &GroundTruth,
+) -> Option<String> {
     if own.deleted.is_some_and(|(_, at)| at < call.invoked) {
         return Some(format!("{call:?} was told yes for a key that was gone before it began"));
     }
@@ -164,7 +169,8 @@ fn check_deletion(
 /// Each revision that a holder is told has to be above all that the holders before it were told.
 fn check_revisions(tenure: &Tenure<'_>, all: &[Tenure<'_>]) -> Option<String> {
     let least = tenure.reported.iter().min()?;
-    let before = all.iter().filter(|other| tenure.is_behind(other)).flat_map(|other| &other.reported).max()?;
+    let before =
+        all.iter().filter(|other| tenure.is_behind(other)).flat_map(|other| &other.reported).max()?;
     (before >= least)
         .then(|| format!("{:?} was told revision {least}, and a holder before it {before}", tenure.key))
 }

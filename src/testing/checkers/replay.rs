@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::locks::is_of_lock;
 use crate::history::{
-    ResponseBody, Call, GroundTruth, History, Outcome, Published, Rejection, Request, Time, Violation,
+    Call, GroundTruth, History, Outcome, Published, Rejection, Request, ResponseBody, Time, Violation,
 };
 use crate::model::Model;
 use etchd_state::api::requests::{RangeRequest, RequestOp, TxnRequest};
@@ -131,7 +131,9 @@ fn agrees(call: &Call, right: &ResponseBody) -> bool {
     let Outcome::Responded { response, .. } = &call.outcome else { return false };
     match (response, right) {
         // The server raises a short TTL to its minimum.
-        (ResponseBody::Grant { id, ttl }, ResponseBody::Grant { id: wanted, ttl: least }) => id == wanted && ttl >= least,
+        (ResponseBody::Grant { id, ttl }, ResponseBody::Grant { id: wanted, ttl: least }) => {
+            id == wanted && ttl >= least
+        }
         (response, right) => response == right,
     }
 }

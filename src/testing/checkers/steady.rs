@@ -77,7 +77,8 @@ fn unreported_holder(
     steady: &Steady,
     lines: &Lines<'_>,
 ) -> Option<String> {
-    let calls = history.lock_calls.iter().filter(|call| call.rpc != LockRpc::Release && call.reported.is_none());
+    let calls =
+        history.lock_calls.iter().filter(|call| call.rpc != LockRpc::Release && call.reported.is_none());
     calls.filter(|call| steady.has(call.invoked)).find_map(|call| {
         let ended = call.returned.min(truth.ended);
         let since = ended.checked_sub(PROMPT + truth.slack).filter(|since| *since >= call.invoked)?;

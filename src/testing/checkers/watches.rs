@@ -219,8 +219,8 @@ impl WatchChecker<'_> {
         }
         if let Some((at, compact_revision)) = canceled {
             let next = start.max(last + 1);
-            let compacted =
-                compact_revision > next && self.compactions(at).any(|requested| requested >= compact_revision);
+            let compacted = compact_revision > next
+                && self.compactions(at).any(|requested| requested >= compact_revision);
             let guest = self.truth.guest.as_ref().filter(|guest| guest.watches.contains(&self.number));
             let denied = self.watch.is_denied
                 && compact_revision >= next

@@ -2,8 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use super::responses;
 use super::contests::OpenCall;
+use super::responses;
 use super::streams::{Cause, PAUSE_MIN};
 use super::watch_style::WatchStyle;
 use super::wire::{ServerEvent, Wire};

@@ -329,7 +329,8 @@ impl Machine {
             StoredFile::Checkpoint(name) => {
                 let mut image = Appender::new(content.len(), PageSource::HEAP);
                 image.append(&[content]);
-                check_file(name, bytes, Arc::clone(image.buffer())).map_err(|corruption| corruption.to_string())
+                check_file(name, bytes, Arc::clone(image.buffer()))
+                    .map_err(|corruption| corruption.to_string())
             }
         };
         checked.map_err(FileError::Corrupt)

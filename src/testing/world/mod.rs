@@ -9,7 +9,6 @@
 //! Not here: the judgement of what is right (`checkers`), and the meaning of requests (`model`).
 
 mod admin_calls;
-pub mod responses;
 mod client;
 mod conditions;
 mod contests;
@@ -34,6 +33,7 @@ mod operator;
 mod outages;
 mod plan;
 mod received;
+pub mod responses;
 mod returns;
 mod rollback;
 mod shadow;

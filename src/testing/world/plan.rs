@@ -481,7 +481,8 @@ impl Plan {
 
     /// Takes some kinds of trouble out of the plan. Bit `n` stands for `REMOVABLE_FAULTS[n]`.
     pub(super) fn leave_out(&mut self, conditions: u64) {
-        let left_out = REMOVABLE_FAULTS.iter().enumerate().filter(|(number, _)| conditions >> number & 1 == 1);
+        let left_out =
+            REMOVABLE_FAULTS.iter().enumerate().filter(|(number, _)| conditions >> number & 1 == 1);
         left_out.for_each(|(_, (_, take_out))| take_out(self));
         self.lasting_faults.retain(|(member, _)| *member < self.members);
         self.forgetful = self.forgetful.filter(|(member, _)| *member < self.members);

@@ -141,7 +141,8 @@ impl Machine {
     }
 
     fn remove_dir(&mut self, directory: &str) -> Result<(), DiskError> {
-        let names: Vec<String> = self.disk.names_in(directory).map(|name| format!("{directory}{name}")).collect();
+        let names: Vec<String> =
+            self.disk.names_in(directory).map(|name| format!("{directory}{name}")).collect();
         names.iter().try_for_each(|name| self.disk.remove(name))
     }
 
@@ -156,7 +157,8 @@ fn import(
     mut mark: InstallMark,
     bug: Option<InjectedBug>,
 ) -> Result<Import<'_>, NotStarted> {
-    let mut source = Source::of_database(database).map_err(|error| NotStarted::Rejected(error.to_string()))?;
+    let mut source =
+        Source::of_database(database).map_err(|error| NotStarted::Rejected(error.to_string()))?;
     // The database of etcd 3.5 has a member as it was added, perhaps as a learner.
     if let Some(member) = source.tables.membership.members.last_mut() {
         *member = Member {
@@ -395,7 +397,9 @@ impl Replace for Files<'_> {
 
     fn clear(&self) -> Result<(), NotStarted> {
         let directories = [CONVERTED, RECEIVED];
-        Ok(self.own.step(|machine| directories.iter().try_for_each(|directory| machine.remove_dir(directory)))?)
+        Ok(self
+            .own
+            .step(|machine| directories.iter().try_for_each(|directory| machine.remove_dir(directory)))?)
     }
 }
 

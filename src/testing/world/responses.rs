@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use crate::history::{ResponseBody, Event, Found, KeyValue, LockRpc, Request};
+use crate::history::{Event, Found, KeyValue, LockRpc, Request, ResponseBody};
 use etchd_protocol::wire::protobuf::{Reader, Value};
 use etchd_stdx::types::{LeaseId, Revision};
 

@@ -446,7 +446,13 @@ pub(super) fn start(
 }
 
 /// To the other members.
-fn links(identity: Identity, number: usize, reported: &[Member], plan: &Plan, outputs: SharedOutputs) -> Links {
+fn links(
+    identity: Identity,
+    number: usize,
+    reported: &[Member],
+    plan: &Plan,
+    outputs: SharedOutputs,
+) -> Links {
     let timeout = Duration::from_nanos(plan.flags_of(number).link_timeout);
     let config = peers::Config {
         member: MemberId(identity.member_id),

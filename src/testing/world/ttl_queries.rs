@@ -39,7 +39,8 @@ impl World {
         if !self.is_ready(client) || self.plan.guest() == Some(client) {
             return;
         }
-        let stream = self.send_request(client, PATH, &encode(&LeaseTimeToLiveRequest { id: lease, keys: false }));
+        let stream =
+            self.send_request(client, PATH, &encode(&LeaseTimeToLiveRequest { id: lease, keys: false }));
         self.clients[client].errands.insert(stream, PATH);
         self.clients[client].ttl_queries.insert((link, stream), (lease, self.now));
         self.flush(client);

@@ -15,8 +15,8 @@ mod disk;
 mod fuse;
 mod history;
 mod rollback;
-mod space;
 mod snapshot;
+mod space;
 mod traffic;
 
 use std::fs::{self, File};
@@ -289,7 +289,8 @@ fn a_recorded_disk_keeps_what_was_acknowledged_at_any_moment() {
         for number in cuts(40) {
             let mut random = Prng::new(number);
             let moment = run.record.moment(&mut random);
-            made += cut_and_start(space, &run, moment, &mut random).unwrap_or_else(|failure| failure.notify());
+            made +=
+                cut_and_start(space, &run, moment, &mut random).unwrap_or_else(|failure| failure.notify());
         }
         println!("{made} cuts of {} changes", run.history.changes.len());
         Ok(())

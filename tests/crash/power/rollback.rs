@@ -6,8 +6,8 @@ use etchd_stdx::prng::Prng;
 use super::super::client::{Endpoint, everything, keys, path, put};
 use super::super::server::{Server, bare_program, on};
 use super::super::system::free_port;
-use super::space::ends_with_us;
 use super::snapshot::mount;
+use super::space::ends_with_us;
 use super::{cuts, format, run};
 
 #[test]

@@ -82,7 +82,8 @@ fn install_and_cut(space: &Path, flags: &[&str], free_bytes: u64) -> Result<(Str
     let others = [start(0, &[]), start(1, &[])];
     others.iter().for_each(Server::wait_ready);
     // The space that the old WAL would free depends on when its segments were last recycled.
-    for segment in std::fs::read_dir(directories[2].join("member/etchd/log")).expect("the WAL is there").flatten()
+    for segment in
+        std::fs::read_dir(directories[2].join("member/etchd/log")).expect("the WAL is there").flatten()
     {
         std::fs::hard_link(segment.path(), files.path.join(segment.file_name())).expect("links");
     }
@@ -135,7 +136,8 @@ fn a_snapshot_that_fits_in_memory_is_written_once() {
 #[test]
 fn a_larger_snapshot_is_converted_next_to_the_old_state() {
     run("power cuts during a snapshot", |space| {
-        let (log, written) = install_and_cut(space, &["--memory-bytes=1"], 2 * (FREE_SPACE_BYTES + DATA_BYTES))?;
+        let (log, written) =
+            install_and_cut(space, &["--memory-bytes=1"], 2 * (FREE_SPACE_BYTES + DATA_BYTES))?;
         assert!(written > 2 * DATA_BYTES && !log.contains(DELETES), "{written} bytes\n{log}");
         Ok(())
     });

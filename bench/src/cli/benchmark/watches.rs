@@ -258,7 +258,9 @@ pub fn watch_latency(arguments: &ArgMatches) -> Result<(), String> {
         let number: &mut usize = next.entry(event.watcher).or_default();
         if let Some(end) = ends.get(*number) {
             // An event may be faster than the answer to its put.
-            samples.responded.push(Sample { began: *end.min(&event.at), took: event.at.saturating_sub(*end) });
+            samples
+                .responded
+                .push(Sample { began: *end.min(&event.at), took: event.at.saturating_sub(*end) });
         }
         *number += 1;
     }

@@ -20,7 +20,7 @@ use etchd_state::api::codec::encode;
 use etchd_state::api::requests::{RangeRequest, RequestOp, TxnRequest, WatchCreateRequest, WatchRequest};
 use etchd_state::api::rpcs::Rpc;
 use etchd_state::api::status::{COMPACTED, Code};
-use etchd_stdx::limits::keys::{RESPONSE_BYTES_MAX, QUIET_SECONDS_MAX};
+use etchd_stdx::limits::keys::{QUIET_SECONDS_MAX, RESPONSE_BYTES_MAX};
 use etchd_stdx::text::visible;
 use etchd_stdx::types::{LeaseId, Revision};
 use etchd_tool::messages::{RangeResponse, ResponseHeader, SnapshotResponse};

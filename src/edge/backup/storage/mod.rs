@@ -15,11 +15,11 @@
 //! | `trust.rs` | verifies the certificate of the storage |
 //! | `responses.rs` | takes foreign keys and secrets out of answers |
 
-mod responses;
 mod bucket;
 mod directory;
-mod timeouts;
+mod responses;
 mod settings;
+mod timeouts;
 mod transport;
 mod trust;
 

@@ -116,7 +116,9 @@ impl Exchange {
         let request = http::Request::from_parts(head, body).try_into().map_err(|error| self.broken(error))?;
         let mut response = pin!(client.execute(request));
         loop {
-            if let Either::Left((response, _)) = self.wait(select(&mut response, pin!(moved.notified()))).await? {
+            if let Either::Left((response, _)) =
+                self.wait(select(&mut response, pin!(moved.notified()))).await?
+            {
                 return response.map_err(|error| self.broken(error));
             }
         }

@@ -27,7 +27,8 @@ pub(super) fn lines(live: &mut Live<'_>, past: &Past, selection: &Selection) -> 
         .filter_map(|(pair, object)| Some((pair, tie(&object, &pair.value, &selection.namespaces, &kinds)?)))
         .unzip();
     let mut text = String::new();
-    for ((pair, tie), outcome) in pairs.iter().zip(ties).zip(live.outcomes(&pairs, NOW).map_err(unreadable)?) {
+    for ((pair, tie), outcome) in pairs.iter().zip(ties).zip(live.outcomes(&pairs, NOW).map_err(unreadable)?)
+    {
         let outcome = match outcome {
             // All objects of a cluster may be encrypted.
             Disposition::Same if tie == ENCRYPTED => continue,

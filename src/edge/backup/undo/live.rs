@@ -105,7 +105,11 @@ impl<'a> Live<'a> {
 
     /// The fate of each of these sorted keys at a revision. With [`NOW`] they need not all be read at the
     /// same one.
-    pub(crate) fn outcomes(&mut self, former: &[&KeyValue], revision: Revision) -> Result<Vec<Disposition>, CallError> {
+    pub(crate) fn outcomes(
+        &mut self,
+        former: &[&KeyValue],
+        revision: Revision,
+    ) -> Result<Vec<Disposition>, CallError> {
         let mut outcomes = Vec::with_capacity(former.len());
         while let rest @ [first, ..] = &former[outcomes.len()..] {
             // A request stays within a prefix, because the user may have no right to what lies between two.
@@ -121,12 +125,12 @@ impl<'a> Live<'a> {
             let end = [&requested[requested.len() - 1].key[..], &[0]].concat();
             let page = self.page((first.key.to_vec(), end), revision)?;
             let cut = if page.more { page.kvs.last() } else { None };
-            outcomes.extend(requested.iter().take_while(|pair| cut.is_none_or(|cut| pair.key <= cut.key)).map(
-                |pair| {
+            outcomes.extend(
+                requested.iter().take_while(|pair| cut.is_none_or(|cut| pair.key <= cut.key)).map(|pair| {
                     let found = page.kvs.binary_search_by(|it| it.key.cmp(&pair.key));
                     Disposition::of(pair, found.ok().map(|at| &page.kvs[at]))
-                },
-            ));
+                }),
+            );
         }
         Ok(outcomes)
     }

@@ -17,20 +17,20 @@
 
 mod beside;
 mod live;
+mod options;
 mod past;
 mod plan;
 mod preview;
-mod options;
 mod write;
 
 use std::io::{IsTerminal, Write, stderr, stdin};
 use std::time::Duration;
 
 use self::live::Live;
+use self::options::UndoOptions;
 use self::past::Past;
 use self::plan::Plan;
 use self::preview::Memory;
-use self::options::UndoOptions;
 use crate::commands::Failure;
 use etchd_platform::grpc_client::Connection;
 use etchd_state::api::rpcs::Rpc;
@@ -151,5 +151,6 @@ fn confirm() -> bool {
     }
     eprint!("Apply this plan? [y/N] ");
     let mut response = String::new();
-    stdin().read_line(&mut response).is_ok() && ["y", "yes"].contains(&response.trim().to_lowercase().as_str())
+    stdin().read_line(&mut response).is_ok()
+        && ["y", "yes"].contains(&response.trim().to_lowercase().as_str())
 }

@@ -3,9 +3,9 @@
 use std::collections::btree_map::{BTreeMap, Entry};
 
 use super::live::{Disposition, Live, NOW, has_code, unreadable};
+use super::options::UndoOptions;
 use super::past::Past;
 use super::preview::outdated;
-use super::options::UndoOptions;
 use crate::commands::Failure;
 use etchd_backup_core::changes::KeyValue;
 use etchd_state::api::status::Code;
@@ -60,7 +60,11 @@ impl<'a> Plan<'a> {
                 unknown.insert(live.takes_lease(pair.lease)?);
             }
             let name = options.selection.shown(&pair.key);
-            let why = if past.end.as_ref().is_some_and(|end| Disposition::of(pair, end.get(&pair.key)) != outcome) {
+            let why = if past
+                .end
+                .as_ref()
+                .is_some_and(|end| Disposition::of(pair, end.get(&pair.key)) != outcome)
+            {
                 "it was changed or deleted after the range to undo"
             } else if !leases[&pair.lease] {
                 "its lease has expired or was revoked"
@@ -68,7 +72,9 @@ impl<'a> Plan<'a> {
                 "it is a lock or election key"
             } else if pair.lease != 0 && !options.includes_leased {
                 "it has a lease and may be a lock; --include-leased restores it"
-            } else if outcome != shown && (options.overwrites || [outcome, shown].contains(&Disposition::Missing)) {
+            } else if outcome != shown
+                && (options.overwrites || [outcome, shown].contains(&Disposition::Missing))
+            {
                 plan.unseen += 1;
                 "it was changed or deleted since the preview"
             } else if outcome != Disposition::Missing && !options.overwrites {

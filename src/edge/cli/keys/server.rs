@@ -9,7 +9,7 @@ use etchd_platform::grpc_client::{Connection, REFUSED};
 use etchd_state::api::codec::{Encode, encode};
 use etchd_state::api::rpcs::Rpc;
 use etchd_state::api::status::{Code, USER_EMPTY};
-use etchd_stdx::limits::keys::{RESPONSE_BYTES_MAX, CONNECT_PAUSE_MILLISECONDS};
+use etchd_stdx::limits::keys::{CONNECT_PAUSE_MILLISECONDS, RESPONSE_BYTES_MAX};
 use etchd_stdx::text::visible;
 use etchd_tool::command_line::{CommandLine, is_true};
 use etchd_tool::output::complain;
@@ -96,7 +96,12 @@ impl Client {
     }
 
     /// Makes one call, and shows its answer. Returns the exit code.
-    pub(super) fn send_request<A: Message + Default>(&self, rpc: Rpc, request: &[u8], show: impl Fn(A) -> i32) -> i32 {
+    pub(super) fn send_request<A: Message + Default>(
+        &self,
+        rpc: Rpc,
+        request: &[u8],
+        show: impl Fn(A) -> i32,
+    ) -> i32 {
         let outstanding = |why: String| match rpc {
             Rpc::Range | Rpc::MemberList => Failure::OfServer(why),
             _ => Failure::Final(format!("{why}; the change may or may not have been made")),

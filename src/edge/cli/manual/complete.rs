@@ -69,7 +69,8 @@ pub(super) fn complete(typed: &[&str]) -> Completions {
     }
     if let Some((name, value)) = begun.split_once('=') {
         if name.starts_with('-') {
-            return flag(name).map_or(Completions(Vec::new(), More::Nothing), |flag| flag.value.complete(value));
+            return flag(name)
+                .map_or(Completions(Vec::new(), More::Nothing), |flag| flag.value.complete(value));
         }
         let setting = words.iter().find(|word| word.name == name && word.value != Value::Switch);
         let Completions(values, _) =

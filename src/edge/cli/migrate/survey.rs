@@ -3,7 +3,7 @@
 use std::thread;
 use std::time::Duration;
 
-use super::facts::{Agreement, MemberReport, Facts, Member};
+use super::facts::{Agreement, Facts, Member, MemberReport};
 use etchd_platform::grpc_client::Connection;
 use etchd_platform::os::clock::Clock;
 use etchd_state::api::codec::encode;
@@ -59,7 +59,8 @@ pub(crate) fn survey(servers: &Servers) -> Result<Facts, Vec<String>> {
         Member { response: requester.query_member(&listed, &endpoints), listed }
     };
     let mut members: Vec<Member> = thread::scope(|scope| {
-        let threads: Vec<_> = list.members.into_iter().map(|listed| scope.spawn(|| request(listed))).collect();
+        let threads: Vec<_> =
+            list.members.into_iter().map(|listed| scope.spawn(|| request(listed))).collect();
         threads.into_iter().map(|thread| thread.join().expect("asking does not panic")).collect()
     });
     members.sort_by_key(|member| (!member.has_run(), member.listed.name.clone(), member.listed.id));

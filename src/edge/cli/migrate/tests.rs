@@ -2,7 +2,7 @@
 //! real ones.
 
 use super::advice::Stage;
-use super::facts::{Agreement, MemberReport, Facts, Member};
+use super::facts::{Agreement, Facts, Member, MemberReport};
 use super::*;
 use etchd_member::config::commands::line_of;
 use etchd_state::shadow::{ShadowReport, Verdict};
@@ -181,7 +181,12 @@ fn no_member_is_named_while_something_is_wrong_or_missing() {
         ("ehen", |_| {}, 1, "The learner 4 is not responding"),
         ("eees", |facts| facts.leader = 0, 1, "no leader"),
         ("eee", |facts| facts.managers.push("k3s"), 1, "k3s manages this cluster"),
-        ("eees", |facts| response_of(facts, 1).status.version = "3.4.37".into(), 1, "Upgrade the cluster to 3.5"),
+        (
+            "eees",
+            |facts| response_of(facts, 1).status.version = "3.4.37".into(),
+            1,
+            "Upgrade the cluster to 3.5",
+        ),
         ("eees", |facts| response_of(facts, 1).status.version = "3.8.0".into(), 1, "m2 is etcd 3.8.0"),
         (
             "eees",

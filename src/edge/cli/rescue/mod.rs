@@ -6,9 +6,9 @@
 //! Not here: the formats, and what can be read of damaged files (`state::checkpoint`, `store::mvcc`,
 //! `consensus::wal`).
 
-mod prompt;
 mod database;
 mod export;
+mod prompt;
 mod recover;
 pub mod rollback;
 mod safeguards;

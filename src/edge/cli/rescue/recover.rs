@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use super::prompt::confirm;
 use super::safeguards::Plan;
 use super::{Contents, OfflineDataDir, Safeguards, lease_ttl_min, read, with_progress};
-use etchd_consensus::cluster::survivors::{Survivor, InvalidSurvivors, Verdict, evaluate};
+use etchd_consensus::cluster::survivors::{InvalidSurvivors, Survivor, Verdict, evaluate};
 use etchd_consensus::cluster::{Member, context};
 use etchd_consensus::raft::{ConfChange, ConfChangeKind, MemberId};
 use etchd_consensus::wal;

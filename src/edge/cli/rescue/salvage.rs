@@ -18,7 +18,7 @@ use etchd_state::apply::Applier;
 use etchd_state::apply::align::last_applied;
 use etchd_state::apply::replay::replay;
 use etchd_state::checkpoint::{
-    FormatError, LEASE_TTL_UNKNOWN, Manifest, Replicated, Restore, SegmentEntry, in_order, repair, rebuild,
+    FormatError, LEASE_TTL_UNKNOWN, Manifest, Replicated, Restore, SegmentEntry, in_order, rebuild, repair,
 };
 use etchd_stdx::limits::log::BLOCK_BYTES;
 use etchd_stdx::types::{LogIndex, Revision, Term};

@@ -84,7 +84,9 @@ impl<'a> UsageClient<'a> {
         let response = match call(&mut connection, rpc, &request.encode_to_vec()) {
             Ok(response) => Ok(response),
             Err(CallError::Unimplemented) => Err(Failure::IsEtcd),
-            Err(CallError::Rejected(rejection)) if rejection.text == NOT_LOCAL.message => Err(Failure::NotLocal),
+            Err(CallError::Rejected(rejection)) if rejection.text == NOT_LOCAL.message => {
+                Err(Failure::NotLocal)
+            }
             // The token may have expired, so the next call logs in again.
             Err(error) => return Err(Failure::Other(error.to_string())),
         };

@@ -43,7 +43,9 @@ pub(super) fn run(servers: Servers, targets: Vec<Target>, choice: Choice) -> i32
     let (servers, (sender, events)) = (Arc::new(servers), channel());
     let begin = |(member, target): (usize, Target)| {
         let (servers, sender, (request, requested)) = (Arc::clone(&servers), sender.clone(), channel());
-        thread::spawn(move || poll(Probe::new(&servers, &target), member, choice.window, &requested, &sender));
+        thread::spawn(move || {
+            poll(Probe::new(&servers, &target), member, choice.window, &requested, &sender)
+        });
         request
     };
     let windows: Vec<Sender<Window>> = targets.iter().cloned().enumerate().map(begin).collect();

@@ -164,7 +164,10 @@ impl<'a> Probe<'a> {
             failed.get_or_insert(response);
             self.requesters.rotate_left(1);
         }
-        failed.map_or_else(|| self.target.outstanding(Failure::NotStarted), |response| self.target.name(response))
+        failed.map_or_else(
+            || self.target.outstanding(Failure::NotStarted),
+            |response| self.target.name(response),
+        )
     }
 }
 

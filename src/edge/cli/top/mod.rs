@@ -61,7 +61,8 @@ fn once(servers: &Servers, targets: &[Target], choice: Choice, is_json: bool) ->
     let sizes = responding.and_then(|response| {
         UsageClient::new(servers, &response.endpoint).size(&SizeRequest::for_largest()).ok()
     });
-    let has_failed = responses.iter().any(|response| response.figures.as_ref().is_err_and(client::Failure::is_error));
+    let has_failed =
+        responses.iter().any(|response| response.figures.as_ref().is_err_and(client::Failure::is_error));
     let summary = Summary::new(&responses, sizes.as_ref(), choice);
     let (mut width, height) = PRINTED_SIZE;
     if std::io::stdout().is_terminal() {

@@ -98,7 +98,8 @@ fn label(response: &MemberSample) -> (String, String) {
     };
     let is_learner = response.state.is_some_and(|state| state.is_learner);
     let roles = [response.is_leader().then_some("leader"), is_learner.then_some("learner")];
-    let words: Vec<&str> = roles.into_iter().flatten().chain(response.conditions().map(Condition::name)).collect();
+    let words: Vec<&str> =
+        roles.into_iter().flatten().chain(response.conditions().map(Condition::name)).collect();
     (name, if words.is_empty() { String::new() } else { format!(" ({})", words.join(", ")) })
 }
 

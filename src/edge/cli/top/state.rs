@@ -15,8 +15,13 @@ pub(super) enum Condition {
 }
 
 impl Condition {
-    pub(super) const ALL: [Condition; 5] =
-        [Condition::NoLeader, Condition::Corrupt, Condition::DiskFull, Condition::MemoryFull, Condition::NoSpace];
+    pub(super) const ALL: [Condition; 5] = [
+        Condition::NoLeader,
+        Condition::Corrupt,
+        Condition::DiskFull,
+        Condition::MemoryFull,
+        Condition::NoSpace,
+    ];
 
     pub(super) fn is_in(self, state: &MemberState) -> bool {
         match self {

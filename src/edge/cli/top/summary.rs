@@ -56,7 +56,11 @@ pub(super) struct Summary<'a> {
 }
 
 impl<'a> Summary<'a> {
-    pub(super) fn new(responses: &'a [MemberSample], sizes: Option<&'a SizeResponse>, choice: Choice) -> Summary<'a> {
+    pub(super) fn new(
+        responses: &'a [MemberSample],
+        sizes: Option<&'a SizeResponse>,
+        choice: Choice,
+    ) -> Summary<'a> {
         // A member may have several of the addresses.
         let mut seen = BTreeSet::new();
         let reports: Vec<&TopResponse> = responses

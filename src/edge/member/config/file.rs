@@ -480,7 +480,10 @@ mod tests {
             assert_eq!(found, expected.map(|(name, text)| (name, text.to_owned())), "{text}");
         }
         for rejected in ["ClientTLSInfo: {CRLFile: x, AllowedCN: y}", "HostWhitelist: {a: {}}"] {
-            assert!(read(rejected).is_err_and(|error| error.contains("etchd does not support")), "{rejected}");
+            assert!(
+                read(rejected).is_err_and(|error| error.contains("etchd does not support")),
+                "{rejected}"
+            );
         }
     }
 

@@ -32,10 +32,13 @@ pub(super) fn join(service: &Service, own: &Bootstrap) -> Result<String, StartEr
     let mut client = DiscoveryClient::new(service)?;
     let (mut has_come, mut known) = (false, None);
     loop {
-        let size = client.send_request(RANGE, &registry.request_size(), |response| registry::read_entries(response).ok())?;
+        let size = client.send_request(RANGE, &registry.request_size(), |response| {
+            registry::read_entries(response).ok()
+        })?;
         let size = registry::size(&size).map_err(|error| no_size(&registry, error))?;
-        let entries =
-            client.send_request(RANGE, &registry.query_members(), |response| registry::read_entries(response).ok())?;
+        let entries = client.send_request(RANGE, &registry.query_members(), |response| {
+            registry::read_entries(response).ok()
+        })?;
         let found = match registry.registration_state(entries, size) {
             RegistrationState::Complete(members) => return Ok(members),
             RegistrationState::Full => return Err(full()),
@@ -120,7 +123,8 @@ impl DiscoveryClient<'_> {
     ) -> Result<T, StartError> {
         loop {
             let response = self.request_once(path, request).and_then(|response| {
-                read(&response).ok_or_else(|| RequestError::Transient("cannot decode the response".to_owned()))
+                read(&response)
+                    .ok_or_else(|| RequestError::Transient("cannot decode the response".to_owned()))
             });
             let why = match response {
                 Ok(response) => {

@@ -67,7 +67,9 @@ impl Installer {
             while_loading(bytes, || copy(import, directory, &writer, segments, release, load))?;
         drop(database);
         steps::write_checkpoint(&writer, &imported).map_err(disk_failed)?;
-        loaded.transpose().map_err(|corruption| Failure::new(format!("{}: {}", corruption.file, corruption.kind), ""))
+        loaded
+            .transpose()
+            .map_err(|corruption| Failure::new(format!("{}: {}", corruption.file, corruption.kind), ""))
     }
 
     /// True if the conversion needs memory or disk space that the old state holds.

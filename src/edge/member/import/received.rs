@@ -150,7 +150,8 @@ impl Files<'_> {
 
     /// Deletes the records of the old state if the conversion needs their disk space.
     fn make_space(&self) -> Result<(), Failure> {
-        let missing = || self.received().missing_bytes().map_err(failed("measure", self.received().directory()));
+        let missing =
+            || self.received().missing_bytes().map_err(failed("measure", self.received().directory()));
         if missing()? == 0 || self.received().reclaimable_bytes(&self.data.evidence()) == 0 {
             return Ok(());
         }

@@ -193,7 +193,8 @@ pub(super) fn rejection(layout: &Layout, flags: StartFlags) -> Option<Failure> {
 /// The files are missing, corrupt or in use.
 pub fn etcd_cluster_version(data_dir: &Path, wal_dir: Option<&Path>) -> Result<Option<String>, StartError> {
     let Opened::Member(member) = source::open(data_dir, wal_dir)? else { return Ok(None) };
-    let source = Source::of_member(&member.files()).map_err(|error| Failure::new(error, CORRUPTION_ADVICE))?;
+    let source =
+        Source::of_member(&member.files()).map_err(|error| Failure::new(error, CORRUPTION_ADVICE))?;
     Ok(source.tables.membership.cluster_version)
 }
 

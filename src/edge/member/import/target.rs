@@ -182,7 +182,8 @@ impl Target {
 
     /// Checks whether there is space for this many more bytes.
     fn check_space(&self, needed: u64) -> Result<(), Failure> {
-        let available = File::open(&self.path).and_then(|directory| system::available_bytes(directory.as_fd()));
+        let available =
+            File::open(&self.path).and_then(|directory| system::available_bytes(directory.as_fd()));
         let available = available.map_err(failed("measure", &self.path))?;
         if available >= needed {
             return Ok(());

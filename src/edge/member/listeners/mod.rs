@@ -255,7 +255,8 @@ pub(crate) fn check_files(config: &Config, report: &mut dyn FnMut(Result<String,
 /// Looks whether a start could listen on its addresses, and tells the result for each.
 pub(crate) fn check_addresses(config: &Config, report: &mut dyn FnMut(Result<String, String>)) {
     let clients = config.addresses.listen_client.iter().map(|listen| listen.target.clone());
-    let peers = config.addresses.listen_peers(&config.security).map_err(|error| report(Err(error.to_string())));
+    let peers =
+        config.addresses.listen_peers(&config.security).map_err(|error| report(Err(error.to_string())));
     let peers = peers.into_iter().flatten().map(|(target, _)| target);
     for address in clients.chain(peers).map(|target| address_of(&target)) {
         let result = net::try_address(&address, config.addresses.shares_ports);

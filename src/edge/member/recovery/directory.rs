@@ -375,7 +375,9 @@ pub fn check_own_membership(
 /// The error for the operator if Raft can't resume with the data.
 pub fn raft_error(rejected: StartRejected) -> StartError {
     let (what, advice) = match rejected {
-        StartRejected::Log => ("cannot resume from the WAL: it does not match the checkpoint", CORRUPTION_ADVICE),
+        StartRejected::Log => {
+            ("cannot resume from the WAL: it does not match the checkpoint", CORRUPTION_ADVICE)
+        }
         StartRejected::NoVoter => ("the stored member list is wrong: it has no voter", WRONG_LIST_ADVICE),
     };
     StartError::Other { what: what.to_owned(), advice: advice.to_owned() }

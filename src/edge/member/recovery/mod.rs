@@ -338,8 +338,9 @@ fn read_log<S: DataStore>(
             payloads.place(recovery.payloads_mut(), |bytes| store.copy_to_file(bytes));
         }
     }
-    let rejection =
-        |rejected| if segments.is_empty() { RecoverError::LogMissing } else { RecoverError::Rejected(rejected) };
+    let rejection = |rejected| {
+        if segments.is_empty() { RecoverError::LogMissing } else { RecoverError::Rejected(rejected) }
+    };
     let mut outcome = recovery.finish(mark).map_err(rejection)?;
     if let (Outcome::Log(log), Some(payloads)) = (&mut outcome, payloads) {
         log.entries.retain(|entry| payloads.is_wanted(entry.index));

@@ -155,7 +155,8 @@ pub(super) fn diagnose<S: RepairStore>(
     let trusts_wal = match error {
         RecoverError::Store(error) if !S::is_unreadable(error) => return Ok(None),
         RecoverError::Rejected(Rejected::Corrupt(wal::Corrupt {
-            corruption: wal::WalCorruption::ForeignSegment, ..
+            corruption: wal::WalCorruption::ForeignSegment,
+            ..
         }))
         | RecoverError::UnderRepair => return Ok(None),
         _ if error.is_other_version() => return Ok(None),

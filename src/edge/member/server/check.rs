@@ -374,7 +374,8 @@ mod tests {
         let files = format!("--cert-file={directory}/none.crt --key-file={directory}/none.key");
         assert!(problems("https://127.0.0.1:0", &files).contains("none.crt"));
         assert!(
-            problems("http://127.0.0.1:0", &format!("--log-outputs={directory}/none/log")).contains("the log")
+            problems("http://127.0.0.1:0", &format!("--log-outputs={directory}/none/log"))
+                .contains("the log")
         );
         assert_eq!(fs::read_dir(&scratch.0).expect("it is there").count(), 0);
     }

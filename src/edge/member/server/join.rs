@@ -53,7 +53,10 @@ pub(super) fn check_etcd_members(config: &Config, secure: Option<&Members>) -> R
 ///
 /// # Errors
 /// Returns an error if they cannot be found, or do not accept this member.
-pub(super) fn discover_members(config: &mut Config, listeners: &mut ClientListeners) -> Result<(), StartError> {
+pub(super) fn discover_members(
+    config: &mut Config,
+    listeners: &mut ClientListeners,
+) -> Result<(), StartError> {
     let _waiting = Waiting::begin("discovering the other members");
     if let Some(discovery) = &config.cluster.discovery {
         let found = discovery::find(discovery)?;
@@ -209,7 +212,8 @@ fn check_compatible(member_id: u64, members: &[Member], secure: Option<&Members>
         Ok(()) if is_downgraded() == Some(true) => Err(Incompatible::Downgrading),
         checked => checked,
     };
-    checked.map_err(|why| rejected(&format!("incompatible with current running cluster: {why}"), why.advice()))
+    checked
+        .map_err(|why| rejected(&format!("incompatible with current running cluster: {why}"), why.advice()))
 }
 
 /// The id that the cluster's members have for this one, if they are those that `--initial-cluster` names.

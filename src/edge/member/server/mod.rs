@@ -139,7 +139,10 @@ fn await_predecessor(config: &Config) {
 }
 
 /// Serves from what is in the data directory.
-fn choose_io_and_serve(process: &Process, mut listeners: Option<ClientListeners>) -> Result<Stop, StartError> {
+fn choose_io_and_serve(
+    process: &Process,
+    mut listeners: Option<ClientListeners>,
+) -> Result<Stop, StartError> {
     let preference = process.config.threads.io;
     let choice =
         pick::choose(preference, Features::probe).map_err(|error| StartError::SetUp(Kind::Uring, error))?;
@@ -393,7 +396,8 @@ fn run_member<I: HostIo>(
 ) -> Result<Stop, StartError> {
     let cpu = process.cpus.first().copied();
     let secure = listener_set.handshakes(&config)?;
-    let ClientListeners { mut listeners, members, jwt, connections_max, monitoring, rejecting, .. } = listener_set;
+    let ClientListeners { mut listeners, members, jwt, connections_max, monitoring, rejecting, .. } =
+        listener_set;
     let (peer_listeners, listened) = match early.and_then(EarlyListener::finish) {
         Some(silent) => silent,
         None => (bind_peers(&config)?, Duration::ZERO),
@@ -719,7 +723,11 @@ fn front_config(
             ..standard.session
         },
         listeners: config.addresses.listen_client.iter().map(|listen| listen.serves).collect(),
-        requests_certificates: config.security.clients.as_ref().is_some_and(|tls| tls.settings.requests_clients()),
+        requests_certificates: config
+            .security
+            .clients
+            .as_ref()
+            .is_some_and(|tls| tls.settings.requests_clients()),
         traced_per_million: config.traces.as_ref().map(|traces| traces.per_million),
         leaderless_max: limits::raft::LEADERLESS_ELECTIONS_MAX * config.sequencer.election,
         lease_ttl_seconds_min: config.sequencer.lease_ttl_seconds_min,

@@ -100,7 +100,9 @@ impl Http {
         }
         if let Some(responses) = self.scrape.as_ref().and_then(Scrape::poll) {
             self.scrape = None;
-            self.requested.drain(..).for_each(|(requester, form)| send(front, &requester, now, &responses[&form]));
+            self.requested
+                .drain(..)
+                .for_each(|(requester, form)| send(front, &requester, now, &responses[&form]));
         }
         while let Some(result) = front.poll_read_index() {
             let (requester, waiting) = self.reading.pop_front().expect("each has asked once");

@@ -17,7 +17,7 @@ use super::snapshots::Snapshots;
 use crate::status::metrics::Peer;
 use etchd_consensus::cluster::{Member, urls};
 use etchd_consensus::peers::{
-    self, PeerResponse, ConnectionId, Contact, DialFailed, Effect, PeerQuery, PeerRequest, Peers, QueryId,
+    self, ConnectionId, Contact, DialFailed, Effect, PeerQuery, PeerRequest, PeerResponse, Peers, QueryId,
 };
 use etchd_consensus::raft::{MemberId, Message, MessageKind};
 use etchd_consensus::wal::Identity;
@@ -273,7 +273,13 @@ impl Links {
     }
 
     /// Queues a question of the node to another member.
-    pub(super) fn send_request(&mut self, member: MemberId, requester: QueryOrigin, query: PeerQuery, now: Monotonic) {
+    pub(super) fn send_request(
+        &mut self,
+        member: MemberId,
+        requester: QueryOrigin,
+        query: PeerQuery,
+        now: Monotonic,
+    ) {
         self.requested.insert(self.peers.send_request(now, member, query), (member, requester));
     }
 

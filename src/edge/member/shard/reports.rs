@@ -13,7 +13,7 @@ use etchd_consensus::wal::Identity;
 use etchd_platform::disk::DataDirectory;
 use etchd_platform::log::ROUTINE;
 use etchd_platform::log::repeats::Repeats;
-use etchd_sequencer::node::{AutoCompaction, Compared, Disk, Finding, TransferReason, Report};
+use etchd_sequencer::node::{AutoCompaction, Compared, Disk, Finding, Report, TransferReason};
 use etchd_state::apply::status_of;
 use etchd_state::usage::printable;
 use etchd_stdx::limits::files::RESUME_SPACE_BYTES;

@@ -522,12 +522,20 @@ mod tests {
         let status = Status { is_superseded: true, ..good() };
         let targets =
             ["/livez", "/health?serializable=true", "/health", "/readyz", "/readyz/serializable_read"];
-        assert_eq!(targets.map(|target| send_request("GET", target, &status, Ok(())).0), [200, 200, 503, 503, 503]);
+        assert_eq!(
+            targets.map(|target| send_request("GET", target, &status, Ok(())).0),
+            [200, 200, 503, 503, 503]
+        );
     }
 
     /// Returns the code, content type and body of the answer. `read` is the result of a linearizable read if
     /// one is needed.
-    fn send_request(method: &str, target: &str, status: &Status, read: Result<(), &str>) -> (u16, String, String) {
+    fn send_request(
+        method: &str,
+        target: &str,
+        status: &Status,
+        read: Result<(), &str>,
+    ) -> (u16, String, String) {
         let response = match handle(method, target, status) {
             Step::Response(response) => response,
             Step::NeedsMetrics => metrics("m 1\n".to_owned()),
@@ -587,7 +595,8 @@ mod tests {
         assert_eq!(body("/readyz?verbose=", &good()), (200, verbose.to_owned()));
         assert_eq!(body("/readyz/non_learner?verbose", &good()), (200, "[+]non_learner ok\nok\n".to_owned()));
         let learner = Status { is_learner: true, alarms: vec![Alarm::Corrupt, Alarm::NoSpace], ..good() };
-        let (code, content_type, text) = send_request("GET", "/readyz", &learner, Err("etcdserver: no leader"));
+        let (code, content_type, text) =
+            send_request("GET", "/readyz", &learner, Err("etcdserver: no leader"));
         assert_eq!((code, content_type.as_str()), (503, "text/plain; charset=utf-8"));
         assert_eq!(
             text,
@@ -612,7 +621,9 @@ mod tests {
         }
         for path in ["/version", "/health", "/livez", "/readyz", "/readyz/non_learner"] {
             for method in ["POST", "HEAD", "PUT"] {
-                let Step::Response(response) = handle(method, path, &good()) else { panic!("{method} {path}") };
+                let Step::Response(response) = handle(method, path, &good()) else {
+                    panic!("{method} {path}")
+                };
                 assert_eq!(response.code, 405, "{method} {path}");
                 assert_eq!(response.headers, [("Allow", "GET"), TEXT, NO_SNIFF]);
                 assert_eq!(response.body, "Method Not Allowed\n");

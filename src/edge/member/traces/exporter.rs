@@ -117,7 +117,8 @@ impl Exporter {
             Err(Failure::Passing(_, note_request)) => {
                 let tried = now.since(self.retry.get_or_insert(Retry { spans: count, since: now }).since);
                 // A pause as long as all before it doubles each time.
-                let pause = tried.clamp(Duration::from_secs(1), RETRY_MAX / 4).max(RETRY_MAX.min(*note_request));
+                let pause =
+                    tried.clamp(Duration::from_secs(1), RETRY_MAX / 4).max(RETRY_MAX.min(*note_request));
                 if tried + pause < RETRY_MAX {
                     return Some(pause);
                 }

@@ -107,7 +107,8 @@ impl ReceivedFiles {
         if available >= bytes {
             return Ok(());
         }
-        let (directory, needed, available) = (self.directory.display(), bytes.div_ceil(1 << 20), available >> 20);
+        let (directory, needed, available) =
+            (self.directory.display(), bytes.div_ceil(1 << 20), available >> 20);
         let text =
             format!("No space left on device: {directory} needs {needed} MiB, but {available} MiB is free");
         Err(io::Error::new(io::ErrorKind::StorageFull, text))

@@ -159,7 +159,10 @@ impl Relocation {
         // An operator who put the data on a separate disk may have left `member` on a small or temporary one.
         for directory in [self.from.clone(), self.from.join("log"), self.from.join("data")] {
             if directory.is_symlink() || is_apart(&directory, &self.data_dir) {
-                return Err(io::Error::other(format!("{} is a symlink or a mount point", directory.display())));
+                return Err(io::Error::other(format!(
+                    "{} is a symlink or a mount point",
+                    directory.display()
+                )));
             }
         }
         write_placeholder(&self.data_dir, PlaceholderKind::Directory)?;

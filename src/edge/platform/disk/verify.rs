@@ -68,7 +68,8 @@ impl UncachedReader {
     }
 
     fn fill(&mut self) -> io::Result<()> {
-        let bytes = self.throttle.scrub_step(|| self.file.read(&mut self.chunk.spare_capacity()[..WRITE_BYTES]))?;
+        let bytes =
+            self.throttle.scrub_step(|| self.file.read(&mut self.chunk.spare_capacity()[..WRITE_BYTES]))?;
         (self.unread, self.is_at_end) = (0..bytes, bytes < WRITE_BYTES);
         Ok(())
     }

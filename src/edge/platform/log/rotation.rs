@@ -133,7 +133,8 @@ fn stamp(unix_milliseconds: u64) -> String {
 fn tidy(path: &Path, rotation: Rotation, now: u64) -> io::Result<()> {
     const COMPRESSED: &str = ".gz";
     let (before, behind) = around_time(path);
-    let directory = path.parent().filter(|directory| !directory.as_os_str().is_empty()).unwrap_or(Path::new("."));
+    let directory =
+        path.parent().filter(|directory| !directory.as_os_str().is_empty()).unwrap_or(Path::new("."));
     let mut old = Vec::new();
     for entry in fs::read_dir(directory)? {
         let name = entry?.file_name().to_string_lossy().into_owned();

@@ -89,7 +89,10 @@ pub const NO_RESPONSE: &str = "timed out waiting for a response";
 
 /// Sends a call that `client` has begun, and waits for its answer. An error means that the connection cannot
 /// be used any more.
-pub fn finish_call(client: &mut Client, stream: &mut (impl Read + Write + ?Sized)) -> Result<CallResult, String> {
+pub fn finish_call(
+    client: &mut Client,
+    stream: &mut (impl Read + Write + ?Sized),
+) -> Result<CallResult, String> {
     let failed = |error: io::Error| if is_over(&error) { NO_RESPONSE.to_owned() } else { reason(&error) };
     loop {
         stream.write_all(&client.take_output()).and_then(|()| stream.flush()).map_err(failed)?;

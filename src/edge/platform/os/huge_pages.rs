@@ -104,7 +104,12 @@ impl Region {
         let start = system::map_pages(REGION_BYTES)?;
         // SAFETY: the memory was just mapped with this size, holds zeros, and is used by nobody else.
         system::prefer_huge_pages(unsafe { std::slice::from_raw_parts_mut(start.as_ptr(), REGION_BYTES) });
-        Some(Region { start, bytes: REGION_BYTES, requested_to: start.addr().get(), prepared_to: Arc::default() })
+        Some(Region {
+            start,
+            bytes: REGION_BYTES,
+            requested_to: start.addr().get(),
+            prepared_to: Arc::default(),
+        })
     }
 
     /// Has the huge pages prepared in which the next [`HUGE_PAGE_BYTES`] lie.

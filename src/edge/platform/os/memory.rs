@@ -212,7 +212,8 @@ fn available_in(root: &Path) -> u64 {
             Group::V1(directory) => (directory, "memory.limit_in_bytes", "total_rss "),
             Group::V2(directory) => (directory, "memory.max", "anon "),
         };
-        limit(&directory, most).saturating_sub(field(&read(&directory.join("memory.stat")), used).unwrap_or(0))
+        limit(&directory, most)
+            .saturating_sub(field(&read(&directory.join("memory.stat")), used).unwrap_or(0))
     });
     of_groups.fold(of_machine, u64::min)
 }

@@ -73,7 +73,8 @@ impl CredentialJobs {
 
     /// Queues a job.
     pub(crate) fn submit(&self, token: u64, job: CredentialJob) {
-        let requester = CredentialRequester { token, response: self.response.clone(), nudger: self.nudger.clone() };
+        let requester =
+            CredentialRequester { token, response: self.response.clone(), nudger: self.nudger.clone() };
         let requested = Requested { job, requester };
         match queue(&self.processors) {
             Ok(queue) => queue.push(requested),

@@ -238,7 +238,8 @@ impl Chain {
                 self.recent.push(digest);
                 // After a pause of the watch, the first probe that has shown a revision is far closer to its
                 // time than its arrival.
-                self.time = self.time.max(self.probes.front().map_or(now, |(.., note_response)| *note_response));
+                self.time =
+                    self.time.max(self.probes.front().map_or(now, |(.., note_response)| *note_response));
                 self.received = commit.revision;
                 commit.earliest = self.complete_until;
                 commit.latest = self.time;

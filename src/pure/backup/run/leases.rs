@@ -131,7 +131,11 @@ mod tests {
             events.iter().for_each(|&(key, lease)| leases.see(&pair(key, lease)));
             assert_eq!(leases.note_response(vec![Lease::default()])[0].read_after, Some(2));
             assert_eq!(leases.next_request(4, Monotonic(0)), None);
-            assert_eq!(leases.next_request(4, Monotonic(0) + BATCH_PAUSE).unwrap_or_default(), expected, "{events:?}");
+            assert_eq!(
+                leases.next_request(4, Monotonic(0) + BATCH_PAUSE).unwrap_or_default(),
+                expected,
+                "{events:?}"
+            );
         }
     }
 }

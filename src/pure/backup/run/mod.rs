@@ -443,7 +443,9 @@ impl Run {
             Some(Verdict::CaughtUp) | None => {}
         }
         let probing = &mut self.probing;
-        if probing.requested.is_none() && probing.next_at.min(probing.users_at) <= at && probing.retry.is_due(at)
+        if probing.requested.is_none()
+            && probing.next_at.min(probing.users_at) <= at
+            && probing.retry.is_due(at)
         {
             let with_users = probing.users_at <= at || self.chain.is_none();
             if with_users {

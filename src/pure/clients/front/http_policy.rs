@@ -194,7 +194,12 @@ mod tests {
         }
     }
 
-    fn send_request(access: &Access, method: &str, target: &str, fields: &[(&str, &str)]) -> (AllowedOrigin, String) {
+    fn send_request(
+        access: &Access,
+        method: &str,
+        target: &str,
+        fields: &[(&str, &str)],
+    ) -> (AllowedOrigin, String) {
         query_by(access, false, method, target, fields)
     }
 
@@ -268,7 +273,11 @@ mod tests {
             hosts: these(&["ok.example", "::1", "127.0.0.1"]),
         };
         for host in ["ok.example", "ok.example:99", "[::1]:2379", "127.0.0.1:1"] {
-            assert_eq!(send_request(&access, "GET", "/", &[("host", host)]), (None, "served".to_owned()), "{host}");
+            assert_eq!(
+                send_request(&access, "GET", "/", &[("host", host)]),
+                (None, "served".to_owned()),
+                "{host}"
+            );
         }
         for (host, name) in [
             ("evil:1", "evil"),
@@ -278,10 +287,15 @@ mod tests {
             ("OK.example", "OK.example"),
         ] {
             let fields = [("host", host), ("origin", "http://a.example:80")];
-            assert_eq!(send_request(&access, "OPTIONS", "//", &fields), (None, format!("Host({name:?})")), "{host}");
+            assert_eq!(
+                send_request(&access, "OPTIONS", "//", &fields),
+                (None, format!("Host({name:?})")),
+                "{host}"
+            );
             assert_eq!(query_by(&access, true, "GET", "/", &fields).1, "served", "by TLS");
         }
-        let origin = |origin| send_request(&access, "OPTIONS", "//", &[("host", "ok.example"), ("origin", origin)]);
+        let origin =
+            |origin| send_request(&access, "OPTIONS", "//", &[("host", "ok.example"), ("origin", origin)]);
         assert_eq!(
             origin("http://a.example:80"),
             (Some("http://a.example:80".to_owned()), "Preflight".to_owned())

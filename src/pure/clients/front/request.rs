@@ -289,7 +289,11 @@ impl Admitted<'_, '_> {
 
     /// Passes a question to the sequencer. Its reply goes to a new call, whose state gets the admission so
     /// that the request can go on with it.
-    pub(super) fn request_for(self, request: SequencerRequest, state: impl FnOnce(Admission) -> State) -> Handled {
+    pub(super) fn request_for(
+        self,
+        request: SequencerRequest,
+        state: impl FnOnce(Admission) -> State,
+    ) -> Handled {
         let call = self.responder.call(state(self.admission));
         self.responder.context.send_request(call, request);
         Handled(Next::Nothing)
@@ -313,8 +317,9 @@ impl Admitted<'_, '_> {
     /// of their responses.
     pub(super) fn propose_reserving(self, proposal: Proposal, response_bytes: usize) -> Handled {
         let Responder { context, origin, .. } = self.responder;
-        let call =
-            context.calls.insert(Call { reserved_bytes: response_bytes, ..Call::new(*origin, State::Requested) });
+        let call = context
+            .calls
+            .insert(Call { reserved_bytes: response_bytes, ..Call::new(*origin, State::Requested) });
         context.send_request(call, SequencerRequest::Propose(proposal));
         Handled(Next::Nothing)
     }
@@ -329,7 +334,11 @@ impl Admitted<'_, '_> {
     /// Like [`Admitted::request_for`], for an answer that may be long and is made in one piece. The request waits
     /// until its connection has no other long answer. The next ones wait for it, but only for a limited time,
     /// because a request that is lost with its leader is answered late.
-    pub(super) fn query_alone(self, request: SequencerRequest, state: impl FnOnce(Admission) -> State) -> Handled {
+    pub(super) fn query_alone(
+        self,
+        request: SequencerRequest,
+        state: impl FnOnce(Admission) -> State,
+    ) -> Handled {
         let Responder { context, connection, origin, .. } = self.responder;
         debug_assert!(origin.rpc.row().class.is_made_in_one_piece());
         if !connection.may_make(LONG_RESPONSES_MAX) {

@@ -323,7 +323,9 @@ fn handle_reply(scope: &mut ConnectionScope<'_>, call: &mut Call, reply: Reply) 
         scope.connection.calls.remove(&call.origin.stream);
     }
     if matches!(call.state, State::Contender(_)) {
-        let State::Contender(contender) = std::mem::replace(&mut call.state, State::Requested) else { return };
+        let State::Contender(contender) = std::mem::replace(&mut call.state, State::Requested) else {
+            return;
+        };
         if let Some(call) = steps::handle_reply(scope, call.origin, contender, reply) {
             reads::resume(scope, call, &mut Work::fetching(limits::slice::READ_BEGIN_UNITS));
         }

@@ -70,7 +70,13 @@ impl EagerProgress {
         let has_repeated = self.streams.contains_key(&key);
         self.set(
             key,
-            ProgressRequester { requested_at: now, has_repeated, reported: revision, reported_at: now, read: revision },
+            ProgressRequester {
+                requested_at: now,
+                has_repeated,
+                reported: revision,
+                reported_at: now,
+                read: revision,
+            },
         );
     }
 
@@ -109,7 +115,14 @@ impl EagerProgress {
             if delivered > requester.reported && now < requester.requested_at + PERIOD {
                 notify(registry, key, delivered);
             }
-            self.set(key, ProgressRequester { reported: delivered.max(requester.reported), reported_at: now, ..requester });
+            self.set(
+                key,
+                ProgressRequester {
+                    reported: delivered.max(requester.reported),
+                    reported_at: now,
+                    ..requester
+                },
+            );
         }
     }
 

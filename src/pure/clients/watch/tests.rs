@@ -1074,8 +1074,10 @@ fn fragments_come_only_if_requested() {
         keys.iter().zip(&values).map(|(key, value)| Change::Put(key.as_bytes(), value)).collect();
     scene.log.txn(&changes);
     let responses = scene.all();
-    let shapes: Vec<_> =
-        responses.iter().map(|response| (response.watch_id, response.events.len(), response.fragment)).collect();
+    let shapes: Vec<_> = responses
+        .iter()
+        .map(|response| (response.watch_id, response.events.len(), response.fragment))
+        .collect();
     assert_eq!(shapes, [(0, 6, false), (1, 2, true), (1, 1, true), (1, 3, false)]);
     assert!(responses.iter().all(|response| revision_of(response) == 2));
 }

@@ -61,7 +61,8 @@ pub fn evaluate(survivors: &[Survivor]) -> Result<Verdict, InvalidSurvivors> {
             return Err(InvalidSurvivors::Twice(earlier, at));
         }
     }
-    let newest = (0..survivors.len()).rev().max_by_key(|at| survivors[*at].last).ok_or(InvalidSurvivors::Nobody)?;
+    let newest =
+        (0..survivors.len()).rev().max_by_key(|at| survivors[*at].last).ok_or(InvalidSurvivors::Nobody)?;
     if let Some(other) = survivors.iter().position(|other| !may_precede(other, &survivors[newest])) {
         return Err(InvalidSurvivors::Histories(newest.min(other), newest.max(other)));
     }
@@ -120,10 +121,16 @@ mod tests {
         let before = || at(1, 6, (60, 31), (60, 31));
         // The revision was raised by the restore, or only by a write, or the restored cluster has the later
         // term.
-        assert_eq!(newest(at(2, 2, (8, 1_000_032), (7, 1_000_031)), before()), Err(InvalidSurvivors::Histories(0, 1)));
+        assert_eq!(
+            newest(at(2, 2, (8, 1_000_032), (7, 1_000_031)), before()),
+            Err(InvalidSurvivors::Histories(0, 1))
+        );
         assert_eq!(newest(at(2, 2, (8, 32), (8, 32)), before()), Err(InvalidSurvivors::Histories(0, 1)));
         assert_eq!(newest(before(), at(2, 7, (20, 32), (20, 32))), Err(InvalidSurvivors::Histories(0, 1)));
-        assert_eq!(newest(before(), at(2, 7, (90, 1_000_040), (90, 1_000_040))), Err(InvalidSurvivors::Histories(0, 1)));
+        assert_eq!(
+            newest(before(), at(2, 7, (90, 1_000_040), (90, 1_000_040))),
+            Err(InvalidSurvivors::Histories(0, 1))
+        );
         // A former leader has writes that were never committed, and the newest member has not heard of the
         // last commit.
         assert_eq!(newest(at(2, 5, (70, 45), (50, 25)), before()), Ok(1));
@@ -142,7 +149,10 @@ mod tests {
         assert_eq!(newest(&[]), Err(InvalidSurvivors::Nobody));
         let other = Survivor { cluster: 8, ..survivor(2, (1, 1), 3) };
         assert_eq!(evaluate(&[survivor(1, (1, 1), 3), other]), Err(InvalidSurvivors::Apart(0, 1)));
-        assert_eq!(evaluate(&[1, 2, 1].map(|id| survivor(id, (1, 1), 3))), Err(InvalidSurvivors::Twice(0, 2)));
+        assert_eq!(
+            evaluate(&[1, 2, 1].map(|id| survivor(id, (1, 1), 3))),
+            Err(InvalidSurvivors::Twice(0, 2))
+        );
     }
 
     /// With these numbers of survivors among so many voters, a majority can't have been among the others.

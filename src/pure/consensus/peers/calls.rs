@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
-use super::responses::Reply;
 use super::config::Config;
 use super::effects::ConnectionId;
 use super::http::cluster_of;
 use super::queries::Kind;
+use super::responses::Reply;
 use crate::raft::MemberId;
 use etchd_protocol::wire::http1::{self, Body, Rejected, take_response};
 use etchd_stdx::limits::peers::FRAME_BYTES_MAX;

@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::responses::Reply;
 use super::events::Probe;
 use super::queries::PeerQuery;
+use super::responses::Reply;
 use crate::raft::{MemberId, Message};
 
 /// Identifies a connection. An id is never used for another one.

@@ -5,7 +5,7 @@ use super::core::Core;
 use super::effects::Effect;
 use super::http::{MIN_CLUSTER_VERSION, Response, cluster_of, hex};
 use super::members::Contact;
-use super::queries::{QueryKind, PeerQuery};
+use super::queries::{PeerQuery, QueryKind};
 use crate::cluster::major_minor;
 use crate::peer_wire::Channel;
 use crate::raft::MemberId;

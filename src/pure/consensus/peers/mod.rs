@@ -43,23 +43,23 @@
 //! all of them share, and calls no other part. Only [`Peers`] ends connections: a part returns `Next::Close`,
 //! and is then told of the end like of any other. No file uses one that uses it back.
 
-mod responses;
-mod querying;
 mod calls;
 mod config;
 mod connections;
 mod core;
 mod counts;
 mod effects;
+mod events;
 mod gate;
 mod http;
 mod members;
-mod events;
 mod output;
 mod pauses;
 mod probes;
 mod queries;
+mod querying;
 mod receiving;
+mod responses;
 mod sending;
 mod serving;
 mod snapshots;
@@ -73,25 +73,25 @@ use crate::raft::{MemberId, Message};
 use etchd_stdx::limits::peers::{ACCEPTED_MAX, STREAM_BYTES_MAX};
 use etchd_stdx::time::Monotonic;
 
-use querying::{PeerQueryClient, PoolId};
 use calls::{Call, Purpose};
 use connections::{Connection, Connections, Next, Role};
 use core::Core;
 use members::Members;
 use pauses::PauseDetector;
 use probes::Prober;
+use querying::{PeerQueryClient, PoolId};
 use receiving::Receiver;
 use sending::{Sender, keep_last_responses};
 use serving::{Phase, Serving};
 use snapshots::SnapshotSender;
 
-pub use responses::{PeerResponse, LeaseLeft, Reply};
 pub use config::{Config, Timeouts};
 pub use counts::{Counts, Transfers};
 pub use effects::{CallFailed, ConnectionId, DialFailed, Effect, PeerRequest, QueryId, SnapshotEvent};
-pub use members::{Contact, LockRules, PeerCapabilities};
 pub use events::{PeerEvent, Probe};
+pub use members::{Contact, LockRules, PeerCapabilities};
 pub use queries::PeerQuery;
+pub use responses::{LeaseLeft, PeerResponse, Reply};
 
 /// All links of a member to the others.
 #[derive(Debug)]
@@ -291,7 +291,12 @@ impl Peers {
 
     /// Confirms a snapshot, or refuses it with a text. It may be refused before all of it has arrived. Does
     /// nothing if the transfer has already ended.
-    pub fn respond_to_snapshot(&mut self, now: Monotonic, connection: ConnectionId, result: Result<(), &str>) {
+    pub fn respond_to_snapshot(
+        &mut self,
+        now: Monotonic,
+        connection: ConnectionId,
+        result: Result<(), &str>,
+    ) {
         let Some(serving) = self.served.get_mut(&connection) else { return };
         serving.respond_to_snapshot(&mut self.core, now, result);
     }

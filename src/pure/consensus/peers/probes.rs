@@ -3,13 +3,13 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use super::responses::read_clock;
 use super::calls::{Completed, Purpose};
 use super::connections::Next;
 use super::core::Core;
 use super::effects::Effect;
 use super::events::{PeerEvent, Probe};
 use super::queries::PeerQuery;
+use super::responses::read_clock;
 use crate::raft::MemberId;
 use etchd_stdx::limits::peers::PROBE_SECONDS;
 use etchd_stdx::time::Monotonic;

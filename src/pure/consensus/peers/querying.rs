@@ -134,12 +134,15 @@ impl Pool {
                 continue;
             }
             let may_grow = self.opening.is_none() && self.open.len() < QUERY_CONNECTIONS_MAX;
-            if may_grow && self.dial_at <= now && self.open.values().all(|requested| requested.len() >= busy) {
+            if may_grow && self.dial_at <= now && self.open.values().all(|requested| requested.len() >= busy)
+            {
                 self.opening = Some(core.dial_call(now, to, Purpose::Query(kind)));
                 self.dial_at = now + Duration::from_millis(REDIAL_MILLISECONDS);
             }
             let free = self.open.iter_mut().filter(|(_, requested)| requested.len() < most);
-            let Some((&connection, requested)) = free.min_by_key(|(_, requested)| requested.len()) else { return };
+            let Some((&connection, requested)) = free.min_by_key(|(_, requested)| requested.len()) else {
+                return;
+            };
             requested.push_back(first.id);
             core.request(connection, &first.query.http_request());
             if requested.len() == 1 {

@@ -5,14 +5,14 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::responses::PeerResponse;
 use super::connections::Next;
 use super::core::Core;
 use super::effects::{ConnectionId, Effect, PeerRequest};
+use super::events::PeerEvent;
 use super::gate::{Route, admit};
 use super::http::{Response, rejection};
-use super::events::PeerEvent;
 use super::queries::PeerQuery;
+use super::responses::PeerResponse;
 use super::snapshots::Incoming;
 use crate::peer_wire::{Sink, decode_message};
 use etchd_protocol::wire::http1::{Body, Rejected, take_request};
@@ -158,7 +158,9 @@ impl Serving {
             // There is no need to wait for the body of a refused request.
             Err(response) => self.send_response(core, now, response, keeps_connection && body == Body::NONE),
             // They take the whole connection.
-            Ok(Route::Stream(_) | Route::Snapshot) if !self.is_idle() => return Err(rejection(Rejected(400))),
+            Ok(Route::Stream(_) | Route::Snapshot) if !self.is_idle() => {
+                return Err(rejection(Rejected(400)));
+            }
             Ok(Route::Stream(stream)) => return Ok(Some(Next::Send(stream))),
             Ok(Route::Snapshot) => self.phase = Phase::Snapshot(Incoming::new(self.connection, body).into()),
             Ok(route) => self.phase = Phase::Body(Begun { route, keeps_connection, body, bytes: vec![] }),
@@ -200,7 +202,13 @@ impl Serving {
         core.effects.push_back(Effect::Requested { request, query });
     }
 
-    pub(super) fn respond(&mut self, core: &mut Core, now: Monotonic, number: u64, reply: &PeerResponse) -> Next {
+    pub(super) fn respond(
+        &mut self,
+        core: &mut Core,
+        now: Monotonic,
+        number: u64,
+        reply: &PeerResponse,
+    ) -> Next {
         let pending = &mut self.pending[(number - self.written) as usize];
         let response = reply.to_response(&core.config.version);
         pending.response = Some(if pending.is_named { response.named(&core.config) } else { response });

@@ -1,6 +1,6 @@
-mod querying;
 mod gate;
 mod network;
+mod querying;
 
 use network::{LATENCY, Network, config, contact, id, url};
 
@@ -100,7 +100,11 @@ fn a_peer_without_streams_gets_posts() {
     assert_eq!(posts.count(), 0, "etcd would close them");
     let is_unknown =
         |(_, effect): &(_, Effect)| matches!(effect, Effect::UnknownPeer(peer) if *peer == id(1));
-    assert!(!network.reported[0].is_empty() && network.reported[0].iter().all(is_unknown), "{:?}", network.reported[0]);
+    assert!(
+        !network.reported[0].is_empty() && network.reported[0].iter().all(is_unknown),
+        "{:?}",
+        network.reported[0]
+    );
 }
 
 /// The log that names the other members arrives on streams that only those members provide.
@@ -223,7 +227,10 @@ fn a_member_behind_a_firewall_is_gone_only_when_its_own_connections_end() {
     assert!(!network.was_reported(0, &Effect::Gone(id(1))));
     network.stop(1);
     network.run(Duration::from_secs(3));
-    assert_eq!(network.reported[0].iter().filter(|(_, reported)| *reported == Effect::Gone(id(1))).count(), 1);
+    assert_eq!(
+        network.reported[0].iter().filter(|(_, reported)| *reported == Effect::Gone(id(1))).count(),
+        1
+    );
 }
 
 #[test]
@@ -408,7 +415,9 @@ fn both_sides_know_of_a_snapshot_that_breaks() {
     network.run(MOMENT);
     assert!(network.was_reported(0, &Effect::Snapshot(SnapshotEvent::Sent { to: id(1), is_done: false })));
     assert!(
-        network.reported[1].iter().any(|(_, effect)| matches!(effect, Effect::Snapshot(SnapshotEvent::Lost(_))))
+        network.reported[1]
+            .iter()
+            .any(|(_, effect)| matches!(effect, Effect::Snapshot(SnapshotEvent::Lost(_))))
     );
     for transfers in [counts(&network, 0, 1).snapshots_sent, counts(&network, 1, 0).snapshots_received] {
         assert_eq!((transfers.in_flight, transfers.done, transfers.failed), (0, 0, 1));
@@ -456,7 +465,8 @@ fn a_clock_that_is_more_than_a_second_behind_is_reported_twice_a_minute() {
         let mut warnings = |member| {
             let is_right = |drift: &Duration| drift.abs_diff(Duration::from_millis(milliseconds)) < LATENCY;
             let reported = take_events(&mut network, member);
-            reported.iter()
+            reported
+                .iter()
                 .filter(|events| matches!(events, PeerEvent::ClockBehind { drift, .. } if is_right(drift)))
                 .count()
         };

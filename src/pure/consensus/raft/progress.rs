@@ -183,7 +183,8 @@ impl Raft {
         if !is_late {
             return false;
         }
-        let progress = self.engine.mut_prs().get_mut(response.from.0).expect("its progress was just looked at");
+        let progress =
+            self.engine.mut_prs().get_mut(response.from.0).expect("its progress was just looked at");
         progress.recent_active = true;
         if response.reject {
             // Continue with the entry after the last one that the member has acknowledged.

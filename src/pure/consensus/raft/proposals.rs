@@ -159,7 +159,8 @@ impl Raft {
             }
         }
         if !some.is_empty() {
-            self.events.push_back(Effect::Send { message: Message { entries: some, ..message }, after: None });
+            self.events
+                .push_back(Effect::Send { message: Message { entries: some, ..message }, after: None });
         }
         Ok(())
     }

@@ -30,7 +30,7 @@ pub use format::{
 pub use fresh::FreshSegment;
 pub use injected_bugs::WalBugs;
 pub use recovery::{
-    Corrupt, WalCorruption, End, NoLog, Outcome, Recovered, Recovery, RecoveryStart, Rejected, SegmentBlock,
+    Corrupt, End, NoLog, Outcome, Recovered, Recovery, RecoveryStart, Rejected, SegmentBlock, WalCorruption,
 };
 pub use salvage::{SalvagedLog, salvage};
 pub use verify::{Remains, verify};

@@ -535,7 +535,8 @@ impl Recovery {
         let unreached =
             mark.filter(|mark| self.ends_before(*mark) && !self.config.injected_bugs.ignores_end_mark());
         if unreached.is_some_and(|mark| !mark.is_copy || self.salt.is_none()) {
-            let corruption = if blamed.clean || self.salt.is_none() { WalCorruption::LostEnd } else { blamed.corruption };
+            let corruption =
+                if blamed.clean || self.salt.is_none() { WalCorruption::LostEnd } else { blamed.corruption };
             return Err(self.corrupt(blamed.segment, blamed.offset, corruption));
         }
         let (Some(salt), Some(identity)) = (self.salt, self.state.identity) else {
@@ -845,8 +846,8 @@ impl Recovery {
     fn stop_at_gap(&self, segment: u64) -> Stop {
         let read = &self.segments[..self.at];
         let headless = read.iter().rev().take_while(|s| s.used.is_none()).find(|s| s.headless);
-        let (segment, corruption) =
-            headless.map_or((segment, WalCorruption::MissingSegment), |s| (s.number, WalCorruption::SegmentHeader));
+        let (segment, corruption) = headless
+            .map_or((segment, WalCorruption::MissingSegment), |s| (s.number, WalCorruption::SegmentHeader));
         Stop { segment, offset: 0, corruption, clean: self.segments.is_empty(), was_whole: false }
     }
 

@@ -585,8 +585,10 @@ fn every_flipped_bit_below_the_mark_is_found() {
         assert!(segments.iter().any(|segment| *segment != segments[0]), "more than one segment");
         places
             .extend(clean.iter().filter(|s| segments.contains(&s.0)).map(|s| (s.0, 0, SEGMENT_HEADER_BYTES)));
-        let m16 =
-            Config { injected_bugs: WalBugs { cut_at_corruption: true, ..WalBugs::default() }, ..world.config };
+        let m16 = Config {
+            injected_bugs: WalBugs { cut_at_corruption: true, ..WalBugs::default() },
+            ..world.config
+        };
         let truth = known(&recover(world.config, &clean, false).unwrap().0, vec![]);
         let (mut cut_silently, mut healed, mut elsewhere) = (0, 0, 0);
         for _ in 0..1_500 {
@@ -1112,7 +1114,10 @@ fn strange_directories() {
         let rest: Images = clean.iter().filter(|s| s.0 != *gone).cloned().collect();
         match recovered(&rest) {
             Err(Rejected::Corrupt(c)) => {
-                assert!(matches!(c.corruption, WalCorruption::MissingSegment | WalCorruption::BatchHeader), "{c:?}");
+                assert!(
+                    matches!(c.corruption, WalCorruption::MissingSegment | WalCorruption::BatchHeader),
+                    "{c:?}"
+                );
                 rejected += 1;
             }
             // The segment was made by recovery, and the one that it was made from is still there.

@@ -45,7 +45,8 @@ pub fn verify(number: u64, bytes: u64, mut file: impl Read) -> io::Result<()> {
             .ok_or_else(|| corrupt(WalCorruption::BatchHeader, offset))?;
         buffer.resize(batch.bytes as usize, 0);
         file.read_exact(&mut buffer[BLOCK_BYTES..])?;
-        decode_frames(&batch, &buffer, |_, _| ()).map_err(|at| corrupt(WalCorruption::Frame, offset + at.0))?;
+        decode_frames(&batch, &buffer, |_, _| ())
+            .map_err(|at| corrupt(WalCorruption::Frame, offset + at.0))?;
         offset += u64::from(batch.bytes);
     }
     Ok(())

@@ -360,7 +360,9 @@ impl Writer {
             Some(plan) => Some(self.form_batch(&plan, out)),
             None => match self.next {
                 Next::Ready(next) if self.fits(next) => Some(self.form_header(next, out)),
-                Next::Ready(_) | Next::NotNeeded | Next::Wanted(_) | Next::Requested(_) | Next::Failed(_) => None,
+                Next::Ready(_) | Next::NotNeeded | Next::Wanted(_) | Next::Requested(_) | Next::Failed(_) => {
+                    None
+                }
             },
         };
         // The next segment's header proves the end of a full segment.
@@ -491,7 +493,9 @@ impl Writer {
     /// Reports that the segment exists: its file holds zeros and is synced, and so is its directory.
     pub fn handle_segment_ready(&mut self, number: u64) {
         match self.next {
-            Next::Requested(need) | Next::Failed(need) if need.number == number => self.next = Next::Ready(need),
+            Next::Requested(need) | Next::Failed(need) if need.number == number => {
+                self.next = Next::Ready(need)
+            }
             Next::NotNeeded | Next::Wanted(_) | Next::Requested(_) | Next::Failed(_) | Next::Ready(_) => {
                 panic!("segment {number} was not asked for")
             }

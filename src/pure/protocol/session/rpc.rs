@@ -26,11 +26,11 @@ use etchd_stdx::limits::shard::RECEIVE_BUFFER_BYTES;
 use etchd_stdx::slab::Key;
 use etchd_stdx::time::Monotonic;
 
-mod responses;
 mod backlog;
 mod http;
 mod long;
 mod overtaking;
+mod responses;
 
 /// The requests of one connection.
 #[derive(Debug)]
@@ -387,8 +387,8 @@ impl Rpc {
 
     /// True if the client reads its answers fast enough for new ones to be made.
     fn takes_calls(&self) -> bool {
-        let has_space =
-            self.connection.account.has_space(MemoryPurpose::LongRequests) && !self.connection.is_backlogged();
+        let has_space = self.connection.account.has_space(MemoryPurpose::LongRequests)
+            && !self.connection.is_backlogged();
         has_space || self.connection.is_closed()
     }
 
@@ -694,7 +694,8 @@ impl Rpc {
         while !input.is_empty() {
             let Some(call) = self.connection.app_mut(key) else { break };
             // Like in grpc-go, a unary request is not read after its only message.
-            if call.phase == Phase::Responded || call.kind == RpcKind::Unary && call.phase == Phase::Reported {
+            if call.phase == Phase::Responded || call.kind == RpcKind::Unary && call.phase == Phase::Reported
+            {
                 owed_stream += input.len();
                 break;
             }

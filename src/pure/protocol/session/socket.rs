@@ -10,7 +10,7 @@ use super::http1::Http1;
 use super::json::{Exchange, JsonCall};
 use super::{Code, Meta, Pressure, RpcKind, SessionEvent, StreamId};
 use crate::wire::h2::error::Bound;
-use crate::wire::websocket::{self, Fault, Frame, respond_to_close, kind, read_frame, write_frame};
+use crate::wire::websocket::{self, Fault, Frame, kind, read_frame, respond_to_close, write_frame};
 use etchd_stdx::limits::http2::FRAME_BYTES_MAX;
 
 /// Converts the messages of a client to requests in protobuf. A message may have several requests, or a part

@@ -770,7 +770,10 @@ fn a_rejected_body_is_read_to_its_end() {
         let mut client = Client::new();
         client.send(head.as_bytes());
         let response = String::from_utf8(client.bytes()).unwrap();
-        assert!(response.starts_with("HTTP/1.1 413 ") && response.contains("Content-Length: 28\r\n"), "{response}");
+        assert!(
+            response.starts_with("HTTP/1.1 413 ") && response.contains("Content-Length: 28\r\n"),
+            "{response}"
+        );
         let mut left = BODY_BYTES;
         while left > 0 {
             assert!(client.session.wants_read() && !client.session.wants_close(), "{left} bytes are to come");

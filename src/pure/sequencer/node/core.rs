@@ -314,7 +314,11 @@ impl Core {
         let (own, before) = (self.own_id(), self.effects.len());
         let others = self.applier.members().iter().map(|member| MemberId(member.id));
         let requested = others.filter(|member| *member != own);
-        self.effects.extend(requested.map(|member| Effect::Query { member, requester, query: query.clone() }));
+        self.effects.extend(requested.map(|member| Effect::Query {
+            member,
+            requester,
+            query: query.clone(),
+        }));
         self.effects.len() - before
     }
 

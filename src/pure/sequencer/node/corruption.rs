@@ -175,7 +175,8 @@ impl CorruptionChecker {
 
     /// Asks the other members for their hash of the revision for which this member has the hash `own`.
     pub(super) fn compare(&mut self, core: &mut Core, own: HistoryHash) {
-        let awaited = core.query_others(QueryOrigin::Comparison, &PeerQuery::HashKv { revision: own.revision });
+        let awaited =
+            core.query_others(QueryOrigin::Comparison, &PeerQuery::HashKv { revision: own.revision });
         let running = self.running();
         running.own = Some(own);
         running.awaited = awaited;

@@ -62,7 +62,8 @@ impl DataAge {
     /// Handles the end of a question. `asked` is its time, if its index is applied now.
     pub(crate) fn note_response(&mut self, core: &mut Core, requested: Option<Monotonic>) {
         self.open -= 1;
-        let requested = requested.map(|requested| if core.bugs().ages_from_response { core.now } else { requested });
+        let requested =
+            requested.map(|requested| if core.bugs().ages_from_response { core.now } else { requested });
         self.fresh_at = self.fresh_at.map(|at| requested.map_or(at, |requested| requested.max(at)));
         core.is_view_outdated = true;
         self.turn(core, None);

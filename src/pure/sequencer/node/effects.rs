@@ -7,7 +7,7 @@ use std::time::Duration;
 use super::messages::{FromSequencer, QueryOrigin};
 use super::reports::Report;
 use super::view::View;
-use etchd_consensus::peers::{self, PeerResponse, CallFailed, PeerQuery, PeerRequest};
+use etchd_consensus::peers::{self, CallFailed, PeerQuery, PeerRequest, PeerResponse};
 use etchd_consensus::raft::{HardState, MemberId, Message};
 use etchd_consensus::wal::Writer;
 use etchd_state::apply::Applier;

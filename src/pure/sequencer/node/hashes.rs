@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 use super::core::Core;
 use super::effects::Effect;
-use etchd_consensus::peers::{PeerResponse, PeerRequest};
+use etchd_consensus::peers::{PeerRequest, PeerResponse};
 use etchd_stdx::types::Revision;
 use etchd_stdx::work::{Step, Work};
 use etchd_store::mvcc::{CompactionHashWalk, HashKv, HashWalk, HistoryHash, OutOfReach, Store};
@@ -89,7 +89,9 @@ impl Hashes {
 
     /// True if a cleaner that has work has to wait.
     pub(super) fn holds_cleaner_up(&self) -> bool {
-        self.taking.is_some() || self.walk.is_some() || !self.requested.is_empty() && !self.lets_cleaner_go_first
+        self.taking.is_some()
+            || self.walk.is_some()
+            || !self.requested.is_empty() && !self.lets_cleaner_go_first
     }
 
     /// Continues for a slice. Returns a requested hash when it is complete.

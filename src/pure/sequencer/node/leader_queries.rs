@@ -17,7 +17,7 @@ use super::messages::{QueryOrigin, Recipient, Rejection, Reply, Ticket};
 use super::pending_revokes::PendingRevokes;
 use super::read_index::{ReadIndex, Reader};
 use super::requests::Waiter;
-use etchd_consensus::peers::{self, PeerResponse, CallFailed, LeaseLeft, PeerQuery};
+use etchd_consensus::peers::{self, CallFailed, LeaseLeft, PeerQuery, PeerResponse};
 use etchd_state::api::requests::{LeaseCheckpoint, Operation};
 use etchd_state::api::status;
 use etchd_state::lease::Renewal;
@@ -178,7 +178,9 @@ impl LeaderQueries {
     ) {
         // The question may have timed out.
         let Some(requested) = self.requested.remove(&number) else { return };
-        let Recipient::Client(ticket) = requested.recipient else { unreachable!("other members are sent away") };
+        let Recipient::Client(ticket) = requested.recipient else {
+            unreachable!("other members are sent away")
+        };
         let Some(reply) = response.ok().and_then(|response| reply_of(&requested.query, &response)) else {
             if requested.is_abandoned {
                 return give_up(core, &requested);
@@ -327,7 +329,9 @@ fn reply_of(query: &PeerQuery, response: &peers::Reply) -> Option<Reply> {
     Some(match (query, response.status) {
         (PeerQuery::Promote { .. }, 200) => Reply::Done,
         (PeerQuery::Promote { .. }, 404) => Reply::Rejected(Rejection::MemberNotFound),
-        (PeerQuery::Promote { .. }, 412) if is_about(b"in sync") => Reply::Rejected(Rejection::LearnerNotReady),
+        (PeerQuery::Promote { .. }, 412) if is_about(b"in sync") => {
+            Reply::Rejected(Rejection::LearnerNotReady)
+        }
         (PeerQuery::Promote { .. }, 412) if is_about(b"not enough") => {
             Reply::Rejected(Rejection::NotEnoughStarted)
         }

@@ -8,7 +8,7 @@ use std::collections::VecDeque;
 
 use super::core::{Core, Stop};
 use super::messages::{Rejection, Reply, Ticket};
-use super::reports::{TransferReason, Report};
+use super::reports::{Report, TransferReason};
 use etchd_consensus::raft::{Follower, MemberId, Message, MessageRejected, TransferRejected};
 use etchd_stdx::time::Monotonic;
 use etchd_stdx::types::LogIndex;

@@ -11,11 +11,11 @@ use super::effects::Effect;
 use super::leader_transfer::LeaderTransfer;
 use super::messages::{Rejection, Ticket};
 use super::read_index::{ReadIndex, Reader};
-use super::reports::{TransferReason, Report};
+use super::reports::{Report, TransferReason};
 use super::requests::Waiter;
 use etchd_consensus::cluster::change::MembershipError;
 use etchd_consensus::cluster::{Member, context, urls};
-use etchd_consensus::peers::{PeerResponse, PeerRequest};
+use etchd_consensus::peers::{PeerRequest, PeerResponse};
 use etchd_consensus::raft::{
     ConfChange, ConfChangeKind, Entry, EntryKind, MemberId, Message, MessageKind, ProposeRejected,
 };
@@ -131,7 +131,12 @@ impl Membership {
     /// a member is not a user.
     pub(super) fn request_promotion(&mut self, core: &Core, reads: &mut ReadIndex, lacks_space: bool) {
         let is_learner = core.raft.conf_state().learners.contains(&core.own_id());
-        if !core.policy.requests_promotion || !is_learner || !core.is_ready() || !core.has_leader() || lacks_space {
+        if !core.policy.requests_promotion
+            || !is_learner
+            || !core.is_ready()
+            || !core.has_leader()
+            || lacks_space
+        {
             self.vote_at = None;
         } else if self.vote_at.is_none_or(|at| at <= core.now) {
             // The read and the change that follow always end, and then set the time for the next attempt.

@@ -74,7 +74,7 @@ pub use memory_use::{MemoryUse, START_BYTES_PER_KEY, memory_to_hold};
 pub use messages::{
     FromSequencer, Proposal, QueryOrigin, Rejection, Reply, SequencerRequest, Ticket, ToSequencer,
 };
-pub use reports::{Compared, Disk, Finding, TransferReason, Report};
+pub use reports::{Compared, Disk, Finding, Report, TransferReason};
 pub use settings::{
     AccessLogSettings, AutoCompaction, LogLevel, Operator, Settings, SettingsChange, SettingsChanged,
 };
@@ -110,7 +110,7 @@ use storage::Storage;
 use tokens::Tokens;
 use versions::Versions;
 
-use etchd_consensus::peers::{PeerResponse, LockRules, PeerQuery, PeerRequest};
+use etchd_consensus::peers::{LockRules, PeerQuery, PeerRequest, PeerResponse};
 use etchd_consensus::raft::{
     Effect as RaftEffect, HardState, MemberId, Message, MessageKind, MessageRejected, Raft, SnapshotMeta,
 };
@@ -468,11 +468,16 @@ impl Node {
             Event::Responded { requester: QueryOrigin::ShadowList, member, response } => {
                 let cluster = self.storage.identity().cluster_id;
                 let shadow = self.shadow.as_mut().expect("it has asked");
-                shadow.handle_list(core, member, response.ok().and_then(|response| response.members(cluster)));
+                shadow.handle_list(
+                    core,
+                    member,
+                    response.ok().and_then(|response| response.members(cluster)),
+                );
             }
             Event::Responded { requester: QueryOrigin::ListCheck, member, response } => {
                 let cluster = self.storage.identity().cluster_id;
-                self.list_check.handle_list(member, response.ok().and_then(|response| response.members(cluster)));
+                self.list_check
+                    .handle_list(member, response.ok().and_then(|response| response.members(cluster)));
             }
             Event::Connected(connected) => {
                 core.connected = connected;
@@ -916,7 +921,11 @@ impl Node {
         }
         let core = &mut self.core;
         self.membership.turn(core, &mut self.transfer);
-        self.membership.request_promotion(core, &mut self.read_index, self.storage.is_ineligible_to_vote(core));
+        self.membership.request_promotion(
+            core,
+            &mut self.read_index,
+            self.storage.is_ineligible_to_vote(core),
+        );
         self.versions.turn(core);
         self.corruption.turn(core, &mut self.hashes);
         if let Some(shadow) = &mut self.shadow {
@@ -1203,7 +1212,8 @@ impl Node {
             match waiter {
                 Waiter::Client(ticket) if is_withdrawn => reject(core, ticket, Rejection::NotProposed),
                 Waiter::Client(ticket) | Waiter::ClientAfterCleaning(ticket) => {
-                    let rejection = if is_withdrawn { Rejection::NotProposed } else { core.timeout_rejection() };
+                    let rejection =
+                        if is_withdrawn { Rejection::NotProposed } else { core.timeout_rejection() };
                     core.reject(ticket, rejection);
                 }
                 Waiter::KeepAlive(recipient, lease, _) => {

@@ -7,7 +7,7 @@
 use super::core::Core;
 use super::fatal_error::FatalError;
 use super::leader_transfer::LeaderTransfer;
-use super::reports::{TransferReason, Report};
+use super::reports::{Report, TransferReason};
 use etchd_consensus::repair::{RepairMarker, RepairStage};
 use etchd_consensus::wal::Identity;
 use etchd_state::apply::alarms::kind;

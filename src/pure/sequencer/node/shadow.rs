@@ -285,10 +285,11 @@ impl Shadow {
     pub(super) fn handle_hash(&mut self, core: &mut Core, member: MemberId, response: Option<&Reply>) {
         let running = self.running.as_mut().expect("a comparison has asked");
         let own = running.own.hash;
-        let theirs = response.and_then(|response| response.hash_kv(own.revision)).filter(|(present, theirs)| {
-            theirs.compact_revision == own.compact_revision
-                && (requested_revision(own) > 0 || *present == own.revision)
-        });
+        let theirs =
+            response.and_then(|response| response.hash_kv(own.revision)).filter(|(present, theirs)| {
+                theirs.compact_revision == own.compact_revision
+                    && (requested_revision(own) > 0 || *present == own.revision)
+            });
         running.responses.extend(theirs.map(|(_, theirs)| (member, theirs.hash)));
         running.present = running.present.max(theirs.map_or(0, |(present, _)| present));
         running.awaited -= 1;

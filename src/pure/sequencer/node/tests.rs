@@ -31,11 +31,11 @@ mod majority;
 mod memory;
 mod policies;
 mod rejections;
-mod space;
+mod reports;
 mod shadow;
+mod space;
 mod stale;
 mod timeouts;
-mod reports;
 
 const PEER_REQUEST: PeerRequest = PeerRequest { connection: peers::ConnectionId(1), number: 0 };
 const MEMBER: u64 = 7;
@@ -267,7 +267,10 @@ impl NodeFixture {
     }
 
     fn send_request(&mut self, request: u64, query: SequencerRequest) {
-        self.node.handle_sequencer_request(ToSequencer { ticket: Ticket { shard: 0, request }, request: query }, self.now);
+        self.node.handle_sequencer_request(
+            ToSequencer { ticket: Ticket { shard: 0, request }, request: query },
+            self.now,
+        );
     }
 
     fn proposal(&mut self, operation: Operation) -> Proposal {
@@ -657,7 +660,9 @@ fn who_leads_no_more_sends_other_members_away() {
     desk.node.handle_message(heartbeat).expect("any sender may lead");
     desk.node.turn(desk.now);
     let mut effects = std::iter::from_fn(|| desk.node.poll_effect());
-    assert!(effects.any(|effect| matches!(effect, Effect::Response(_, PeerResponse::Failed { status: 400, .. }))));
+    assert!(
+        effects.any(|effect| matches!(effect, Effect::Response(_, PeerResponse::Failed { status: 400, .. })))
+    );
 }
 
 /// A follower may not have applied the grant yet, or know other keys than the leader.
@@ -705,7 +710,10 @@ fn queries_to_a_former_leader_are_withdrawn_and_put_to_the_next_one() {
     let (kind, from, to) = (MessageKind::Heartbeat, MemberId(9), MemberId(MEMBER));
     desk.node.handle_message(Message { kind, from, to, term, ..Message::default() }).expect("it may lead");
     assert!(turn(&mut desk).iter().any(|effect| matches!(effect, Effect::WithdrawQueries)));
-    desk.node.handle_event(Event::Responded { requester, member, response: Err(peers::CallFailed::Lost) }, desk.now);
+    desk.node.handle_event(
+        Event::Responded { requester, member, response: Err(peers::CallFailed::Lost) },
+        desk.now,
+    );
     desk.now = desk.now + Duration::from_millis(50);
     assert_eq!(requested(turn(&mut desk)), Some((MemberId(9), requester)));
 

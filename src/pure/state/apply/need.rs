@@ -133,7 +133,11 @@ impl Applier {
             if is_ruled_out { MemoryEstimate::default() } else { self.need_of_branch(branch, outlook) }
         };
         let (a, b) = (of(&txn.success, foreseen(false)), of(&txn.failure, foreseen(true)));
-        MemoryEstimate { data: a.data.max(b.data), response: a.response.max(b.response), adds: a.adds || b.adds }
+        MemoryEstimate {
+            data: a.data.max(b.data),
+            response: a.response.max(b.response),
+            adds: a.adds || b.adds,
+        }
     }
 
     fn need_of_branch(&self, branch: &[RequestOp], outlook: EstimateContext) -> MemoryEstimate {

@@ -60,13 +60,17 @@ impl fmt::Display for CorruptionKind {
             | CorruptionKind::Records(Header(HeaderError::OtherVersion(version))) => {
                 write!(f, "it has format {version}, which this version does not read")
             }
-            CorruptionKind::Size { expected, found } => write!(f, "it has {found} bytes instead of {expected}"),
+            CorruptionKind::Size { expected, found } => {
+                write!(f, "it has {found} bytes instead of {expected}")
+            }
             CorruptionKind::Records(Header(HeaderError::Corrupt)) => write!(f, "its first page is corrupt"),
             CorruptionKind::Records(Header(HeaderError::OtherFile(number))) => {
                 write!(f, "it has the contents of {}", FileName::Records(*number))
             }
             CorruptionKind::Records(Record { offset }) => write!(f, "the record at byte {offset} is corrupt"),
-            CorruptionKind::Records(Order { offset }) => write!(f, "the record at byte {offset} is out of order"),
+            CorruptionKind::Records(Order { offset }) => {
+                write!(f, "the record at byte {offset} is out of order")
+            }
         }
     }
 }
@@ -108,7 +112,11 @@ impl Restored {
 ///
 /// # Errors
 /// The damage that was found.
-pub fn check_segment(name: FileName, bytes: u64, image: Arc<AppendBuf>) -> Result<CheckedImage, CorruptionKind> {
+pub fn check_segment(
+    name: FileName,
+    bytes: u64,
+    image: Arc<AppendBuf>,
+) -> Result<CheckedImage, CorruptionKind> {
     check_size(bytes, &image)?;
     CheckedImage::new(name.number(), image).map_err(CorruptionKind::Records)
 }
@@ -202,7 +210,12 @@ impl Restore {
     ///
     /// # Errors
     /// The damage of the manifest.
-    pub fn new(name: FileName, bytes: &[u8], hash_seed: u64, pages: PageSource) -> Result<Restore, CorruptFile> {
+    pub fn new(
+        name: FileName,
+        bytes: &[u8],
+        hash_seed: u64,
+        pages: PageSource,
+    ) -> Result<Restore, CorruptFile> {
         let FileName::Manifest(number) = name else { panic!("{name} is no manifest") };
         let manifest = Manifest::decode(bytes)
             .map_err(|error| CorruptFile { file: name, kind: CorruptionKind::Format(error) })?;
@@ -227,7 +240,8 @@ impl Restore {
     /// # Errors
     /// The damage of the state file.
     pub fn add_state(&mut self, bytes: &[u8]) -> Result<(), CorruptFile> {
-        let corruption = |error| CorruptFile { file: FileName::State(self.number), kind: CorruptionKind::Format(error) };
+        let corruption =
+            |error| CorruptFile { file: FileName::State(self.number), kind: CorruptionKind::Format(error) };
         self.replicated = Replicated::decode(bytes).map_err(corruption)?;
         Ok(())
     }
@@ -291,7 +305,10 @@ impl Restore {
     ///
     /// # Errors
     /// The damage of the segment.
-    pub fn add_segment(&mut self, segment: Result<ScannedSegment, CorruptionKind>) -> Result<(), CorruptFile> {
+    pub fn add_segment(
+        &mut self,
+        segment: Result<ScannedSegment, CorruptionKind>,
+    ) -> Result<(), CorruptFile> {
         let SegmentEntry { file, .. } = &self.manifest.segments[self.added];
         let added = segment.and_then(|segment| self.loader.add(segment).map_err(CorruptionKind::Records));
         added.map_err(|kind| CorruptFile { file: FileName::Records(*file), kind })?;

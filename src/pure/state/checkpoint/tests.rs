@@ -14,7 +14,9 @@ use etchd_stdx::types::{LogIndex, Revision, Term};
 use etchd_stdx::work::{Step, Work};
 use etchd_stdx::workers::Workers;
 use etchd_store::files::{FileJob, FileName, NoSpace};
-use etchd_store::mvcc::{HashWalk, KeyRange, KvView, LogCursor, RangeQuery, RangeWalk, SegmentCorruption, Store};
+use etchd_store::mvcc::{
+    HashWalk, KeyRange, KvView, LogCursor, RangeQuery, RangeWalk, SegmentCorruption, Store,
+};
 
 const IDENTITY: Identity = Identity { cluster_id: 3, member_id: 4 };
 

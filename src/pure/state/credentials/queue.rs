@@ -89,7 +89,9 @@ impl JobQueue {
     /// Handles the result of a job. Other logins as the same user with the same password need no comparison
     /// of their own then.
     pub fn done(&mut self, token: u64, result: &CredentialResult) {
-        let Some(place) = self.in_flight.iter().position(|requested| requested.token == token) else { return };
+        let Some(place) = self.in_flight.iter().position(|requested| requested.token == token) else {
+            return;
+        };
         let ended = self.in_flight.swap_remove(place);
         let (CredentialJob::CheckPassword { password, hash }, CredentialResult::Checked { fits, .. }) =
             (ended.job, result)

@@ -37,8 +37,8 @@ pub use cursor::LogCursor;
 pub use footprint::tombstone_bytes;
 pub use hash::{CompactionHashWalk, HashKv, HashWalk, HistoryHash};
 pub use load::{
-    CheckedImage, Cut, ForeignLog, ForeignRecord, Loader, LostRecords, Marks, SalvagedSegment,
-    ScannedSegment, SegmentCorruption, SegmentScan, InvalidRecord, salvage_segment,
+    CheckedImage, Cut, ForeignLog, ForeignRecord, InvalidRecord, Loader, LostRecords, Marks, SalvagedSegment,
+    ScannedSegment, SegmentCorruption, SegmentScan, salvage_segment,
 };
 pub use origin::Original;
 pub use range::RangeWalk;

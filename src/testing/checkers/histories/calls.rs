@@ -143,7 +143,11 @@ pub(super) const PAIRS: &[Pair] = &[
         "a lease not found that is there",
         "refused as LeaseNotFound",
         |h, _| {
-            rejected(h, Request::Put(PutRequest { lease: 8, ..put_request("c", "4") }), Rejection::LeaseNotFound)
+            rejected(
+                h,
+                Request::Put(PutRequest { lease: 8, ..put_request("c", "4") }),
+                Rejection::LeaseNotFound,
+            )
         },
         |h, _| last(h).request = Request::Put(PutRequest { lease: 9, ..put_request("c", "4") }),
     ),

@@ -2,7 +2,9 @@
 
 use super::{PairResult, SECOND, check_pair};
 use crate::checkers::liveness::check;
-use crate::history::{ResponseBody, Call, Departure, GroundTruth, History, LateLead, Outcome, Rejection, Request};
+use crate::history::{
+    Call, Departure, GroundTruth, History, LateLead, Outcome, Rejection, Request, ResponseBody,
+};
 use etchd_state::api::requests::{CompactionRequest, RangeRequest};
 
 type Edit = fn(&mut Vec<Call>, &mut GroundTruth);
@@ -145,7 +147,9 @@ pub(super) fn check_histories() -> Vec<PairResult> {
     calls.chain(waits).chain(shares).chain(OTHERS.iter().map(check_other)).collect()
 }
 
-fn check_other((name, says, legal, illegal): &(&'static str, &'static str, TruthEdit, TruthEdit)) -> PairResult {
+fn check_other(
+    (name, says, legal, illegal): &(&'static str, &'static str, TruthEdit, TruthEdit),
+) -> PairResult {
     let check = |truth: &GroundTruth| check(&History::default(), truth);
     check_pair(["C12", name, says], GroundTruth::default(), legal, illegal, check)
 }

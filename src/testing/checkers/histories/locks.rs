@@ -109,7 +109,8 @@ pub(super) const PAIRS: &[Pair] = &[
         |h, t| {
             two_holders(h, t);
             h.lock_calls.pop();
-            let revoke = call(500, 505, Request::Revoke(LeaseRevokeRequest { id: 9 }), 0, ResponseBody::Revoke);
+            let revoke =
+                call(500, 505, Request::Revoke(LeaseRevokeRequest { id: 9 }), 0, ResponseBody::Revoke);
             h.calls.push(Call { outcome: Outcome::Unknown, ..revoke });
         },
         |h, _| last(h).request = Request::Revoke(LeaseRevokeRequest { id: 8 }),

@@ -3,7 +3,7 @@
 use super::{Edit, PairResult, SECOND, check_pair, put};
 use crate::checkers::majority::check;
 use crate::history::{
-    ResponseBody, Call, GroundTruth, History, LeaseLife, Majority, Outcome, Rejection, Renewal, Request,
+    Call, GroundTruth, History, LeaseLife, Majority, Outcome, Rejection, Renewal, Request, ResponseBody,
 };
 use etchd_state::api::requests::LeaseRevokeRequest;
 
@@ -73,7 +73,8 @@ const PAIRS: &[(&str, &str, Edit, Edit)] = &[
 /// A majority is healthy from second 10 on, while life 9 is silent. A put at second 30 is answered. A
 /// keepalive at second 12 gets no answer, and its lease of 5 s ends at second 17.
 fn base() -> (History, GroundTruth) {
-    let (invoked, outcome) = (30 * SECOND, Outcome::Responded { revision: 2, response: ResponseBody::Put(None) });
+    let (invoked, outcome) =
+        (30 * SECOND, Outcome::Responded { revision: 2, response: ResponseBody::Put(None) });
     let call =
         Call { client: 0, life: 1, invoked, returned: invoked + SECOND, request: put("a", "1"), outcome };
     let renewal = Renewal { lease: 7, life: 1, sent: 12 * SECOND, returned: 19 * SECOND, ttl: None };

@@ -24,8 +24,9 @@ use bytes::Bytes;
 
 use super::all;
 use crate::history::{
-    ResponseBody, Call, Change, Event, Found, GroundTruth, History, KeyValue, LeaseLife, Life, Majority, Outcome,
-    Published, Rejection, Renewal, Request, ResponseKind, Resumption, Seen, Violation, Watch, WatchResponse,
+    Call, Change, Event, Found, GroundTruth, History, KeyValue, LeaseLife, Life, Majority, Outcome,
+    Published, Rejection, Renewal, Request, ResponseBody, ResponseKind, Resumption, Seen, Violation, Watch,
+    WatchResponse,
 };
 use etchd_state::api::requests::{
     CompactionRequest, DeleteRangeRequest, LeaseGrantRequest, PutRequest, RangeRequest, RequestOp,
@@ -153,7 +154,14 @@ fn kv(key: &'static str, create: Revision, main: Revision, version: i64, value: 
 }
 
 fn call(invoked: u64, returned: u64, request: Request, revision: Revision, response: ResponseBody) -> Call {
-    Call { client: 0, life: 0, invoked, returned, request, outcome: Outcome::Responded { revision, response } }
+    Call {
+        client: 0,
+        life: 0,
+        invoked,
+        returned,
+        request,
+        outcome: Outcome::Responded { revision, response },
+    }
 }
 
 fn put_request(key: &'static str, value: &'static str) -> PutRequest {

@@ -3,7 +3,9 @@
 
 use super::{PairResult, SECOND, problem};
 use crate::checkers::permissions::{check, check_text};
-use crate::history::{ResponseBody, Call, GroundTruth, Guest, History, Outcome, Rejection, Request, Violation};
+use crate::history::{
+    Call, GroundTruth, Guest, History, Outcome, Rejection, Request, ResponseBody, Violation,
+};
 use etchd_state::api::requests::{
     Compare, CompareOperand, DeleteRangeRequest, Permission, PutRequest, RangeRequest, RequestOp, TxnRequest,
 };
@@ -107,7 +109,8 @@ pub(super) fn check_histories() -> Vec<PairResult> {
         .collect();
     let (_, _, forbidden) = &pairs()[0];
     let illegal = || verify(forbidden, responded(), 1, 0);
-    let (before, another) = (verify(forbidden, responded(), 1, 2 * SECOND), verify(forbidden, responded(), 0, 0));
+    let (before, another) =
+        (verify(forbidden, responded(), 1, 2 * SECOND), verify(forbidden, responded(), 0, 0));
     all.push(checked(
         "the role was in force, and it was the client that has it",
         [before, another],

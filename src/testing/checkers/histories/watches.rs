@@ -12,7 +12,8 @@ fn together(history: &mut History, _: &mut GroundTruth) {
 /// Adds a second watch, which starts at revision 3 and gets both later events.
 fn second(history: &mut History, _: &mut GroundTruth) {
     let [_, a3, b4] = values();
-    let updates = [a3, b4].map(|kv| response(90 + kv.version as u64, kv.mod_revision, events(vec![event(kv)])));
+    let updates =
+        [a3, b4].map(|kv| response(90 + kv.version as u64, kv.mod_revision, events(vec![event(kv)])));
     history.watches.push(watch(3, updates.to_vec()));
 }
 
@@ -114,14 +115,21 @@ pub(super) const PAIRS: &[Pair] = &[
         "an event without its lease",
         "instead of",
         |h, t| {
-            later(h, Request::Put(PutRequest { lease: 9, ..put_request("c", "4") }), 5, ResponseBody::Put(None));
+            later(
+                h,
+                Request::Put(PutRequest { lease: 9, ..put_request("c", "4") }),
+                5,
+                ResponseBody::Put(None),
+            );
             publish(h, t, vec![wrote(KeyValue { lease: 9, ..kv("c", 5, 5, 1, "4") })]);
             t.leases[0].gone = None;
             t.ended = 4 * SECOND;
         },
         |h, _| reported_event(h, 4).kv.lease = 0,
     ),
-    pair("C3", "a delete told as a put", "instead of", deletion, |h, _| reported_event(h, 4).is_delete = false),
+    pair("C3", "a delete told as a put", "instead of", deletion, |h, _| {
+        reported_event(h, 4).is_delete = false
+    }),
     pair(
         "C3",
         "an event before the start",

@@ -96,7 +96,8 @@ fn a_rename_survives_a_kill_at_each_step() {
 #[test]
 fn a_copy_survives_a_kill_at_each_step() {
     let (memory, temporary) = (Path::new("/dev/shm"), std::env::temp_dir());
-    let free = File::open(memory).and_then(|directory| system::available_bytes(directory.as_fd())).unwrap_or(0);
+    let free =
+        File::open(memory).and_then(|directory| system::available_bytes(directory.as_fd())).unwrap_or(0);
     if free < 2 * RESUME_SPACE_BYTES || device(memory).ok() == device(&temporary).ok() {
         return skip(&format!("{memory:?} is no second file system with room"));
     }

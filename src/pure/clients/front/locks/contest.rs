@@ -93,7 +93,9 @@ fn entry(rpc: Rpc, contender: &Contender, reported: Option<Revision>) -> TxnRequ
     txn.failure.push(RequestOp::Range(RangeRequest { key: key.clone(), ..RangeRequest::default() }));
 
     let mut needs_mark = vec![equals(&key, target::VERSION, CompareOperand::Version(1))];
-    needs_mark.extend(reported.map(|reported| differs(&key, target::CREATE, CompareOperand::CreateRevision(reported))));
+    needs_mark.extend(
+        reported.map(|reported| differs(&key, target::CREATE, CompareOperand::CreateRevision(reported))),
+    );
     if rpc == Rpc::Campaign {
         // A client that campaigns again may proclaim another value. That is as good as a mark.
         let value = CompareOperand::Value(contender.value.clone());

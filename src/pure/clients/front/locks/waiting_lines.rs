@@ -137,7 +137,8 @@ impl WaitingLines {
 
 impl Line {
     fn clear(&mut self, space: &mut usize) {
-        *space += std::mem::take(&mut self.keys).bytes + self.listing.take().map_or(0, |list| list.keys.bytes);
+        *space +=
+            std::mem::take(&mut self.keys).bytes + self.listing.take().map_or(0, |list| list.keys.bytes);
     }
 
     fn key_ahead(

@@ -156,15 +156,21 @@ fn notify_members(to: &mut Responder<'_>, login: Login, token: Secret) -> Result
     let mut admitted = to.readmit(admission);
     let entry = admitted.entry_of(Operation::Auth(AuthOperation::Authenticate(request)));
     admitted.check_size(&entry)?;
-    let state =
-        |admission| State::Login(Box::new(Login { admission, request: kept, revision, phase: Phase::Requested }));
+    let state = |admission| {
+        State::Login(Box::new(Login { admission, request: kept, revision, phase: Phase::Requested }))
+    };
     admitted.request_for(SequencerRequest::Propose(entry), state);
     Ok(())
 }
 
 /// Answers a login that all members know of. If users or roles have changed since the password was looked up,
 /// the password is compared again, as in etcd.
-pub(crate) fn respond_to_login(to: &mut Responder<'_>, state: State, revision: Revision, response: &AuthOutcome) {
+pub(crate) fn respond_to_login(
+    to: &mut Responder<'_>,
+    state: State,
+    revision: Revision,
+    response: &AuthOutcome,
+) {
     let State::Login(login) = state else { unreachable!("only logins give tokens") };
     if login.revision != to.view.auth.revision() {
         let Login { admission, request, .. } = *login;

@@ -151,7 +151,8 @@ fn response_records(to: &mut Responder<'_>, body: Body) {
 
 #[cold]
 fn respond_from_files(to: &mut Responder<'_>, body: Body) {
-    let (mut response, mut work) = (LongResponse::of_body(body), Work::fetching(limits::slice::READ_BEGIN_UNITS));
+    let (mut response, mut work) =
+        (LongResponse::of_body(body), Work::fetching(limits::slice::READ_BEGIN_UNITS));
     let slice = send_response(to, &mut response, &mut work).or_fetch(&mut work);
     to.context.scheduler.work.charge(work.used());
     if !matches!(slice, Slice::Done) {
@@ -170,7 +171,9 @@ fn send_response(to: &mut Responder<'_>, response: &mut LongResponse, work: &mut
         return Slice::Deferred;
     }
     if !response.announced {
-        if response.is_short() || response.is_gathering() || !to.connection.session.begin_message(stream, length)
+        if response.is_short()
+            || response.is_gathering()
+            || !to.connection.session.begin_message(stream, length)
         {
             let Some(body) = response.gather(work) else { return Slice::More };
             to.response_body(body);

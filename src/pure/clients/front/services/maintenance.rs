@@ -213,5 +213,7 @@ pub(crate) fn defragment(request: &mut Request<'_>) -> HandlerResult {
 
 pub(crate) fn move_leader(request: &mut Request<'_>) -> HandlerResult {
     let MoveLeaderRequest { target_id } = decode_request(request.message)?;
-    Ok(request.admit(Wanted::Entry)?.send_request(SequencerRequest::MoveLeader(MemberId(target_id)), State::Requested))
+    Ok(request
+        .admit(Wanted::Entry)?
+        .send_request(SequencerRequest::MoveLeader(MemberId(target_id)), State::Requested))
 }

@@ -186,9 +186,10 @@ fn a_watch_is_not_rejected_for_a_token_that_could_not_be_checked() {
     let create = framed(&[0x0a, 6, 0x0a, 4, b'a', b'n', b'n', b'a']);
     world.send(client, &[headers(1, false, &fields), data(1, false, &create)].concat());
     let requested = world.front.poll_request().expect("the member may be behind");
-    world
-        .front
-        .handle_reply(FromSequencer::new(requested.ticket, Reply::Rejected(Rejection::TimedOut)), &world.view);
+    world.front.handle_reply(
+        FromSequencer::new(requested.ticket, Reply::Rejected(Rejection::TimedOut)),
+        &world.view,
+    );
     world.settle();
     assert_eq!(world.front.counters().rpcs()[Rpc::Watch as usize].handled[Code::Unavailable as usize], 1);
 }

@@ -67,7 +67,9 @@ fn assert_bounded_and_complete(world: &mut World, client: Key, unsent_bytes_max:
     for frame in frames(&world.sent[&client].0).into_iter().filter(|frame| frame.kind == kind::DATA) {
         responses.entry(frame.stream).or_default().extend(frame.payload);
     }
-    assert!(responses[&1].len() > RESPONSE_BYTES && responses.values().all(|response| *response == responses[&1]));
+    assert!(
+        responses[&1].len() > RESPONSE_BYTES && responses.values().all(|response| *response == responses[&1])
+    );
     assert_eq!(
         (responses.len(), world.ended(client).len(), world.front.context.calls.len()),
         (CALLS, CALLS, 0)
@@ -200,7 +202,10 @@ fn transactions_reserve_memory_for_their_responses() {
         ((0..OPS).map(delete).collect(), VALUE_BYTES),
     ] {
         let in_flight = txns_in_flight(ops);
-        assert!(in_flight > 1 && in_flight < CALLS && in_flight * OPS * op_bytes < FREE_SPACE_BYTES, "{in_flight}");
+        assert!(
+            in_flight > 1 && in_flight < CALLS && in_flight * OPS * op_bytes < FREE_SPACE_BYTES,
+            "{in_flight}"
+        );
     }
 }
 

@@ -20,7 +20,8 @@ fn world(held_bytes_max: usize) -> World {
 /// Connects a client that asks for all keys on so many streams, and takes only the first window of each.
 fn pause_streams(world: &mut World, streams: u32) -> Key {
     let client = world.connect();
-    let requests = (0..streams).map(|at| request(1 + 2 * at, "/etcdserverpb.KV/RangeStream", [b"k", b"l"], 0));
+    let requests =
+        (0..streams).map(|at| request(1 + 2 * at, "/etcdserverpb.KV/RangeStream", [b"k", b"l"], 0));
     let bytes = [window_update(0, 1 << 30), requests.collect::<Vec<_>>().concat()].concat();
     world.front.handle_bytes(client, &bytes, &world.view, world.now);
     client
@@ -83,9 +84,10 @@ fn without_a_leader_serializable_reads_pass_the_calls_that_wait() {
         world.hear_of(2);
         while !requested.is_empty() {
             for ToSequencer { ticket, .. } in requested {
-                world
-                    .front
-                    .handle_reply(FromSequencer::new(ticket, Reply::Rejected(Rejection::TimedOut)), &world.view);
+                world.front.handle_reply(
+                    FromSequencer::new(ticket, Reply::Rejected(Rejection::TimedOut)),
+                    &world.view,
+                );
             }
             requested = world.requested();
         }

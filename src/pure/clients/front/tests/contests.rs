@@ -240,7 +240,10 @@ fn a_waiter_that_has_lost_its_lease_is_notified_at_once() {
         contest.apply(Caller::default(), Operation::LeaseRevoke(LeaseRevokeRequest { id: 2 }));
         contest.settle();
         assert_eq!(contest.world.front.gauges().watch.streams, 0);
-        assert_eq!(contest.response_of(waiting), format!(r#"{{"error":"{error}","code":2,"message":"{error}"}}"#));
+        assert_eq!(
+            contest.response_of(waiting),
+            format!(r#"{{"error":"{error}","code":2,"message":"{error}"}}"#)
+        );
     }
 }
 
@@ -436,7 +439,11 @@ fn a_repeated_call_keeps_its_key_in_every_order() {
                 }
                 contest.call("lock/unlock", r#"{"key":"bC8x"}"#);
                 let rival = contest.call(path, &lock(3));
-                assert!(contest.response_of(new).contains(KEY_2), "{path}, {order}: {}", contest.response_of(new));
+                assert!(
+                    contest.response_of(new).contains(KEY_2),
+                    "{path}, {order}: {}",
+                    contest.response_of(new)
+                );
                 assert_eq!(contest.response_of(rival), "", "{path}, {order}");
                 assert_eq!(contest.keys(), ["l/2", "l/3"]);
             }

@@ -98,7 +98,8 @@ fn lists_in_json_are_made_as_they_are_taken() {
             }
             response.extend(sent);
         }
-        let json: serde_json::Value = serde_json::from_slice(&chunks(&response).concat()).expect("it is JSON");
+        let json: serde_json::Value =
+            serde_json::from_slice(&chunks(&response).concat()).expect("it is JSON");
         assert_eq!(json["count"], listed.keys.to_string());
         assert_eq!(json["kvs"].as_array().map(Vec::len), Some(listed.keys));
     }

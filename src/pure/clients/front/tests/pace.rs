@@ -132,7 +132,10 @@ fn modest_requests_and_the_greedy_clients_keepalives_pass_a_pause() {
     assert_eq!(scene.completed(), before + 1);
     let second = scene.world.connect_from("greedy");
     scene.world.send(second, &open_stream(1, "/etcdserverpb.Lease/LeaseKeepAlive", &[b"\x08\x07"]));
-    assert!(matches!(scene.world.requested()[..], [ToSequencer { request: SequencerRequest::KeepAlive(7), .. }]));
+    assert!(matches!(
+        scene.world.requested()[..],
+        [ToSequencer { request: SequencerRequest::KeepAlive(7), .. }]
+    ));
     scene.call(second, RANGE, 1);
     assert_eq!(scene.completed(), before + 1);
 }

@@ -125,8 +125,10 @@ fn a_client_whose_writes_are_expensive_to_apply_has_few_in_flight_and_is_charged
         world.introduce(&[greedy, other]);
         world.send(greedy, &calls(PUT, b"k", 3, 1));
         let reply = Reply::Applied(Outcome::Put { revision: 9, previous: None });
-        let reply =
-            FromSequencer { units: 2 * AVERAGE as u32, ..FromSequencer::new(world.requested()[0].ticket, reply) };
+        let reply = FromSequencer {
+            units: 2 * AVERAGE as u32,
+            ..FromSequencer::new(world.requested()[0].ticket, reply)
+        };
         world.front.handle_reply(reply, &world.view);
         world.report();
         let report = world.front.context.config.board.report(Window::Now, 9, world.now);
@@ -174,7 +176,9 @@ fn a_connection_requests_one_list_about_leases_at_a_time_and_its_client_is_charg
         for stream in [1, 3, 5] {
             world.send(lister, &call(stream, &format!("/etcdserverpb.Lease/{method}"), message));
         }
-        let [ToSequencer { ticket, .. }] = world.requested()[..] else { panic!("{method}: only one is asked") };
+        let [ToSequencer { ticket, .. }] = world.requested()[..] else {
+            panic!("{method}: only one is asked")
+        };
         world.front.handle_reply(FromSequencer::new(ticket, reply), &world.view);
         assert_eq!(world.requested().len(), 1, "{method}");
         world.report();

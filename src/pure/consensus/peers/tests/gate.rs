@@ -182,7 +182,9 @@ fn a_query_to_nobody_fails() {
     network.stop(0);
     let rejected = network.members[1].send_request(network.now, id(0), PeerQuery::Members);
     network.run(SECOND);
-    assert!(network.was_reported(1, &Effect::Responded { query: rejected, reply: Err(CallFailed::Rejected) }));
+    assert!(
+        network.was_reported(1, &Effect::Responded { query: rejected, reply: Err(CallFailed::Rejected) })
+    );
     network.start(0, &[]);
     network.cut = [(0, 1)].into();
     let lost = network.members[1].send_request(network.now, id(0), PeerQuery::Members);

@@ -98,10 +98,7 @@ fn queries_to_a_silent_leader_are_withdrawn_at_once() {
     let version = send_request(&mut network, PeerQuery::Versions);
     network.members[1].withdraw_queries(network.now);
     network.run(MOMENT);
-    assert_eq!(
-        results(&mut network),
-        [sent, unsent].map(|query| (query, Err(CallFailed::Lost))).into()
-    );
+    assert_eq!(results(&mut network), [sent, unsent].map(|query| (query, Err(CallFailed::Lost))).into());
     network.run(Duration::from_secs(3));
     assert_eq!(results(&mut network), [(version, Err(CallFailed::Lost))].into());
 }

@@ -84,7 +84,9 @@ fn a_full_window_opens_again_after_a_loss_that_nobody_has_reported() {
     let mut raft = leader_with(40);
     poll(&mut raft);
     raft.handle_tick();
-    let [requested] = &sent(&mut raft, OTHER, MessageKind::Append)[..] else { panic!("it asks once in a tick") };
+    let [requested] = &sent(&mut raft, OTHER, MessageKind::Append)[..] else {
+        panic!("it asks once in a tick")
+    };
     assert_eq!((requested.index.0, requested.entries.len()), (3 + WINDOW, 0));
     let rejection = Message {
         reject: true,
@@ -233,7 +235,12 @@ fn a_leader_keeps_leading_if_the_disks_of_the_others_are_as_slow() {
             for member in [OTHER, THIRD] {
                 respond(&mut raft, member, MessageKind::HeartbeatResponse, 0);
             }
-            respond(&mut raft, OTHER, MessageKind::AppendResponse, if tick >= ticks_of_other { 4 } else { 3 });
+            respond(
+                &mut raft,
+                OTHER,
+                MessageKind::AppendResponse,
+                if tick >= ticks_of_other { 4 } else { 3 },
+            );
             poll(&mut raft);
             was_stuck |= raft.is_disk_stuck();
         }

@@ -361,7 +361,11 @@ impl Client {
         self.is_waiting && head.stream == self.stream
     }
 
-    fn handle_block(&mut self, head: FrameHead, payload: &[u8]) -> Result<Option<CallResult>, ConnectionError> {
+    fn handle_block(
+        &mut self,
+        head: FrameHead,
+        payload: &[u8],
+    ) -> Result<Option<CallResult>, ConnectionError> {
         const MALFORMED: ConnectionError = "the server sent malformed headers";
         const TOO_LONG: ConnectionError = "the server sent headers that are too large";
         let (block, ends) = match self.reading.block.take() {

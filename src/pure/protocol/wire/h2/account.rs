@@ -7,7 +7,7 @@
 //! Not here: what happens when there is no room (see `limits::account`).
 
 use super::error::Bound;
-use etchd_stdx::limits::account::{RESPONSES_BYTES_MAX, REQUESTS_BYTES_MAX, UNFINISHED_BYTES_FREE};
+use etchd_stdx::limits::account::{REQUESTS_BYTES_MAX, RESPONSES_BYTES_MAX, UNFINISHED_BYTES_FREE};
 
 /// How short memory is beyond one connection.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

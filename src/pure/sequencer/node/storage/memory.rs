@@ -248,7 +248,8 @@ impl Memory {
         let revision = auth.revision();
         self.auth_size.take_if(|size| size.revision != revision);
         let auth = self.auth_size.get_or_insert_with(|| AuthSize { revision, bytes: need::auth_bytes(auth) });
-        let can_replay_wait = !core.is_ready() && memory.budget.is_some() && !around.checkpoints.lacks_space();
+        let can_replay_wait =
+            !core.is_ready() && memory.budget.is_some() && !around.checkpoints.lacks_space();
         Usage {
             keys: store.key_bytes(),
             leases_and_auth: leases.len() as u64 * LEASE_BYTES + auth.bytes,
@@ -276,7 +277,8 @@ impl Memory {
     pub(super) fn measured(&mut self, core: &mut Core, memory: MemoryUse, around: Circumstances<'_>) -> bool {
         let usage = self.usage(core, memory, &around);
         let (budget, store) = (Budget::new(memory, usage), core.applier.store());
-        let mut space = RemainingBudget { budget, grown_bytes_before: store.grown_bytes(), received_bytes: 0 };
+        let mut space =
+            RemainingBudget { budget, grown_bytes_before: store.grown_bytes(), received_bytes: 0 };
         self.blocked
             .take_if(|blocked| blocked.is_obsolete(core) || blocked.bytes <= space.for_entry(blocked.step));
         let Circumstances { log, checkpoints, is_cleaning, written, .. } = around;

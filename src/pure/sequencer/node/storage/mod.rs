@@ -245,7 +245,8 @@ impl Storage {
     /// without this one, and should serve its clients.
     pub(super) fn is_left_behind(&self, core: &Core) -> bool {
         let wal = &self.log.writer;
-        let is_wal_full = if core.bugs().forgets_full_wal { wal.spare_capacity() == 0 } else { wal.is_full() };
+        let is_wal_full =
+            if core.bugs().forgets_full_wal { wal.spare_capacity() == 0 } else { wal.is_full() };
         !core.is_alone
             && !core.leads()
             && !core.is_installing()

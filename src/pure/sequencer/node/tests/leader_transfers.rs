@@ -115,7 +115,10 @@ fn a_member_that_stops_waits_for_its_requests_only_if_a_majority_is_there() {
         assert_eq!(desk.node.is_idle(desk.now), !has_majority);
         if !has_majority {
             let replies = [desk.reply(1), desk.reply(2)];
-            assert!(matches!(replies, [Reply::Rejected(Rejection::Stopped), Reply::Rejected(Rejection::Stopped)]));
+            assert!(matches!(
+                replies,
+                [Reply::Rejected(Rejection::Stopped), Reply::Rejected(Rejection::Stopped)]
+            ));
         }
     }
 }

@@ -143,7 +143,9 @@ fn short_memory_rejects_puts_until_deletes_have_made_space() {
     assert!(desk.rejection_of(6, put_of(0)).is_none() && !desk.view().is_full());
     let reported =
         desk.reports.iter().filter(|report| matches!(report, Report::MemoryFull(_) | Report::MemoryHasSpace));
-    assert!(reported.eq(&[Report::MemoryFull(MemoryUse::within(LIMIT, SHORT, None)), Report::MemoryHasSpace]));
+    assert!(
+        reported.eq(&[Report::MemoryFull(MemoryUse::within(LIMIT, SHORT, None)), Report::MemoryHasSpace])
+    );
 }
 
 #[test]

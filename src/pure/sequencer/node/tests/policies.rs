@@ -141,7 +141,8 @@ fn a_full_quota_raises_the_alarm_and_an_operator_ends_it() {
     let raised = desk.view().alarms.list(kind::NONE);
     assert_eq!(raised.iter().map(|alarm| (alarm.member_id, alarm.alarm)).collect::<Vec<_>>(), [(MEMBER, 1)]);
     let reported = desk.seen.iter().position(|seen| matches!(seen, Seen::Reply(100, _))).expect("was told");
-    let shown = desk.seen[..reported].iter().any(|seen| matches!(seen, Seen::View(view) if view.alarms.has(1)));
+    let shown =
+        desk.seen[..reported].iter().any(|seen| matches!(seen, Seen::View(view) if view.alarms.has(1)));
     assert!(shown, "who is refused finds the alarm");
 
     // This is etcd's procedure: compact, defragment, disarm.
@@ -283,7 +284,8 @@ fn other_members_get_hashes_as_from_etcd() {
     }
     desk.settle();
     let mut request = |revision| {
-        let waits = desk.node.respond_to_member(PEER_REQUEST, &PeerQuery::HashKv { revision }, None, desk.now);
+        let waits =
+            desk.node.respond_to_member(PEER_REQUEST, &PeerQuery::HashKv { revision }, None, desk.now);
         assert_eq!(waits, None);
         desk.clean();
         desk.responses.pop().expect("it is told")

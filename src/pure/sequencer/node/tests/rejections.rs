@@ -29,7 +29,8 @@ fn writes_are_rejected_behind_a_long_backlog_and_after_the_stop() {
 #[test]
 fn a_new_member_needs_a_url_of_its_own_and_a_cluster_that_it_can_reach() {
     let mut desk = desk();
-    let cases = [(1, "http://LOCALHOST:7", Rejection::UrlTaken), (2, "http://localhost:8", Rejection::Unhealthy)];
+    let cases =
+        [(1, "http://LOCALHOST:7", Rejection::UrlTaken), (2, "http://localhost:8", Rejection::Unhealthy)];
     for (id, url, rejection) in cases {
         let context =
             context::encode(&Member { id, peer_urls: vec![url.into()], ..Member::default() }).into();

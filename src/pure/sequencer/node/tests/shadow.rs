@@ -218,8 +218,13 @@ fn the_present_stands_in_for_a_compaction_that_proves_nothing() {
     let delete = DeleteRangeRequest { key: "a".into(), ..DeleteRangeRequest::default() };
     assert!(desk.follows(Operation::DeleteRange(delete)));
     assert_eq!(results(desk.compares_compaction([other; 3])), [1, 0, 2], "no key is left");
-    let [(requested, 0)] = desk.requests_within(Duration::ZERO)[..] else { panic!("the present is compacted") };
-    desk.is_reported(requested, Some(HistoryHash { revision: 4, compact_revision: 3, hash: crc32c::crc32c(b"key") }));
+    let [(requested, 0)] = desk.requests_within(Duration::ZERO)[..] else {
+        panic!("the present is compacted")
+    };
+    desk.is_reported(
+        requested,
+        Some(HistoryHash { revision: 4, compact_revision: 3, hash: crc32c::crc32c(b"key") }),
+    );
     assert_eq!(results(desk.verdict()), [1, 0, 3], "the voter has another revision");
     assert!(desk.follows(put("b")));
     let compacted_further = |own| Some(HistoryHash { compact_revision: 99, ..own });
@@ -232,8 +237,10 @@ fn a_verdict_is_written_again_when_the_disk_has_space() {
     assert_eq!(desk.requests_within(DELAY).len(), 1);
     desk.is_reported_members(9, QueryOrigin::ShadowList, 9, &[]);
     let response = Err(peers::CallFailed::Lost);
-    desk.node
-        .handle_event(Event::Responded { member: MemberId(9), requester: QueryOrigin::Shadow, response }, desk.now);
+    desk.node.handle_event(
+        Event::Responded { member: MemberId(9), requester: QueryOrigin::Shadow, response },
+        desk.now,
+    );
     desk.turn();
     assert!(
         desk.jobs.pop().is_some_and(|(token, _)| token == JobToken::Verdict) && !desk.node.is_idle(desk.now)

@@ -63,7 +63,8 @@ fn a_learner_over_its_quota_warns_and_raises_no_alarm() {
     assert!(desk.follows(large_put()) && !desk.node.storage.is_ineligible_to_vote(&desk.node.core));
     assert!((0..3).all(|_| desk.follows(large_put())));
     assert!(
-        !desk.sent.contains(&MessageKind::Propose) && desk.node.storage.is_ineligible_to_vote(&desk.node.core)
+        !desk.sent.contains(&MessageKind::Propose)
+            && desk.node.storage.is_ineligible_to_vote(&desk.node.core)
     );
     let warnings = desk
         .reports

@@ -181,7 +181,10 @@ fn no_entry_is_left_when_a_load_fails_or_its_store_goes() {
     let mut short = Appender::new(third.image.len(), PageSource::HEAP);
     short.append(&[&third.image.bytes()[..third.image.len() - 1]]);
     let failed = loader.scan(2, third.file, None).finish(Arc::clone(short.buffer())).map(drop);
-    assert!(matches!(failed, Err(SegmentCorruption::Record { offset }) if offset > HEADER_BYTES), "{failed:?}");
+    assert!(
+        matches!(failed, Err(SegmentCorruption::Record { offset }) if offset > HEADER_BYTES),
+        "{failed:?}"
+    );
     drop(loader);
     assert_eq!(counted::mapped(), 0);
 }
