@@ -1,5 +1,5 @@
-//! Measures how log entries are written to frames with checksums and to whole blocks. Together with the step
-//! of Raft, the budget is 0.3 us for an entry of 256 bytes.
+//! Measures encoding log entries into checksummed frames and whole WAL blocks. The budget, including the Raft
+//! step, is 0.3 us for a 256-byte entry.
 
 use std::hint::black_box;
 use std::time::{Duration, Instant};

@@ -12,8 +12,8 @@ use etchd_state::api::requests::PutView;
 use etchd_state::api::validate::validate_put;
 use etchd_stdx::time::Monotonic;
 
-/// Measures the decoding of a put request with HTTP/2 frames, HPACK, gRPC, protobuf and the checks (0.6 us),
-/// and the encoding of its answer (0.2 us). One receive contains 16 requests.
+/// Measures decoding a put request (HTTP/2 frames, HPACK, gRPC, protobuf and validation: 0.6 us) and encoding its
+/// response (0.2 us). Each receive contains 16 requests.
 fn codec(criterion: &mut Criterion) {
     let mut group = criterion.benchmark_group("codec");
     group.throughput(Throughput::Elements(TOGETHER as u64));
@@ -59,9 +59,9 @@ fn codec(criterion: &mut Criterion) {
     group.finish();
 }
 
-/// Measures the whole path, with 16 requests from each of 64 connections in a turn. Without the kernel, the
-/// budget for a put is 1.7 us (0.6 for the codec, 0.2 for mailboxes, 0.3 for the log, 0.4 for applying it,
-/// and 0.2 for the answer). A get has no budget of its own.
+/// Measures the whole path, with 16 requests from each of 64 connections per turn. Excluding the kernel, the
+/// budget for a put is 1.7 us (0.6 for the codec, 0.2 for mailboxes, 0.3 for the WAL, 0.4 to apply it, and 0.2 for
+/// the response). A get has no budget of its own.
 fn whole(criterion: &mut Criterion) {
     const CONNECTIONS: usize = 64;
     let mut group = criterion.benchmark_group("whole");

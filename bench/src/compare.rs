@@ -1,8 +1,8 @@
-//! Servers side by side.
+//! Compares servers.
 //!
-//! Always true: servers take turns (A B A B), so that what the machine does meanwhile meets all of them. A
-//! difference counts only if it is larger than what the rounds differ by. A server that fails requests does less
-//! work, so it is not compared.
+//! Always true: servers alternate (A B A B), so that background noise affects all of them. A difference counts
+//! only if it exceeds the variation between rounds. A server that fails requests does less work, so it is not
+//! compared.
 
 use std::sync::mpsc::Sender;
 
@@ -14,14 +14,14 @@ use crate::run::{RunEvent, Target, run};
 use crate::scenario::Scenario;
 use crate::system;
 
-/// Fewer rounds say nothing about their spread.
+/// Fewer rounds give no useful estimate of the variance.
 pub const ROUNDS_MIN: u32 = 3;
 
 /// Servers are not compared if more than this percentage of a load's requests failed.
 const FAILED_PERCENT_MAX: f64 = 1.0;
 
-/// The 97.5 % quantiles of Student's distribution with 1, 2, 3 and so on degrees of freedom. The last one
-/// stands for more, for which it is a little too careful.
+/// The 97.5 % quantiles of Student's t-distribution for 1, 2, 3, ... degrees of freedom. The last one also serves
+/// for more, where it is slightly conservative.
 const STUDENT: [f64; 20] = [
     12.706, 4.303, 3.182, 2.776, 2.571, 2.447, 2.365, 2.306, 2.262, 2.228, 2.201, 2.179, 2.160, 2.145, 2.131,
     2.120, 2.110, 2.101, 2.093, 2.086,
@@ -29,13 +29,13 @@ const STUDENT: [f64; 20] = [
 
 /// A server that is compared.
 pub struct Contender {
-    /// What the result calls it.
+    /// Its name in the results.
     pub name: String,
-    /// Where it is.
+    /// How to reach it.
     pub target: Target,
 }
 
-/// One measured quantity of a server beside the first one.
+/// One quantity of a server, compared with the first server.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub struct Line {
     /// What was measured, with its unit, such as `put p99 (us)`.
@@ -46,13 +46,13 @@ pub struct Line {
     pub first: f64,
     /// The median of this one.
     pub own: f64,
-    /// The mean ratio of this one to the first, round by round. `None` if failures rule out a comparison.
+    /// The geometric mean of the per-round ratios to the first server. `None` if failures rule out a comparison.
     pub ratio: Option<f64>,
-    /// The bounds between which the true ratio is with a probability of 95 %.
+    /// The 95 % confidence interval of the ratio.
     pub between: Option<[f64; 2]>,
-    /// True if 1 is outside of the bounds.
+    /// True if the confidence interval excludes 1.
     pub is_different: bool,
-    /// True if the user has ended the comparison early, so that it has fewer rounds than were asked for.
+    /// True if the user interrupted the comparison, so that it has fewer rounds than requested.
     pub interrupted: bool,
     /// What the quantity measures.
     #[serde(skip)]
@@ -64,7 +64,7 @@ pub struct Line {
 pub enum Measure {
     /// Elapsed time or CPU time.
     Time,
-    /// Throughput, the only measure of which more is better.
+    /// Throughput, the only measure where higher is better.
     Rate,
     /// Bytes or a count.
     Size,
@@ -83,7 +83,7 @@ impl Line {
         self.between.map_or("-".to_owned(), |[low, high]| format!("{low:.2} to {high:.2}"))
     }
 
-    /// Says how this server differs from the first, such as `3 times slower`.
+    /// Describes how this server differs from the first, such as `3 times slower`.
     pub fn verdict(&self) -> String {
         let Some(ratio) = self.ratio else { return "not compared".to_owned() };
         let is_worse = (ratio > 1.0) != (self.measure == Measure::Rate);
@@ -100,9 +100,9 @@ impl Line {
 
 /// The reports of one server, in the order of the rounds.
 pub struct Runs {
-    /// What the result calls the server.
+    /// The server's name in the results.
     pub name: String,
-    /// One for each whole round.
+    /// One report per completed round.
     pub reports: Vec<Report>,
 }
 
@@ -130,7 +130,7 @@ impl Runs {
         self.incorrect_rounds() == 0 && loads.all(|load| self.failed_percent(load) <= FAILED_PERCENT_MAX)
     }
 
-    /// Describes what has failed, one sentence each.
+    /// Describes each failure in one sentence.
     pub fn failures(&self) -> Vec<String> {
         let loads = self.reports[0].requests.iter().enumerate();
         let failed = loads.map(|(at, load)| (self.failed_percent(at), load)).filter(|(part, _)| *part > 0.0);
@@ -144,17 +144,17 @@ impl Runs {
         failures.iter().map(|failure| format!("{}: {failure}", self.name)).collect()
     }
 
-    /// A quantity in each round, unless a round lacks it.
+    /// A quantity's value in each round; `None` if any round lacks it.
     fn values(&self, name: &str) -> Option<Vec<f64>> {
         let value = |report| quantities(report).into_iter().find(|(own, ..)| own == name);
         self.reports.iter().map(|report| Some(value(report)?.2).filter(|value| *value > 0.0)).collect()
     }
 }
 
-/// Runs a scenario against each server in turn, in so many rounds. After an interrupt the whole rounds count.
+/// Runs a scenario against each server in turn, `rounds` times. After an interrupt, only completed rounds count.
 ///
 /// # Errors
-/// Says which run was not possible, and why, or that an interrupt has left too few rounds.
+/// Fails if a run fails, or if an interrupt leaves too few rounds.
 pub fn compare(
     scenario: &Scenario,
     text: &str,
@@ -177,7 +177,7 @@ pub fn compare(
             look(round, &contender.name, &report);
             runs.reports.push(report);
         }
-        // They are there from now on.
+        // The keys exist now, so later rounds skip the fill.
         scenario.keys.values_mut().for_each(|keys| keys.fill = false);
         whole += 1;
     }
@@ -221,14 +221,14 @@ pub fn lines(first: &Runs, own: &Runs, interrupted: bool) -> Vec<Line> {
     failures.chain(compared).collect()
 }
 
-/// What is compared of a run, by name.
+/// The quantities of a run that are compared, by name.
 fn quantities(report: &Report) -> Vec<(String, Measure, f64)> {
     let mut all = Vec::new();
     for load in &report.requests {
         for (name, quantile) in [("p50", 0.5), ("p99", 0.99), ("p99.9", 0.999)] {
             all.push((format!("{} {name} (us)", load.name), Measure::Time, load.latency.at(quantile)));
         }
-        // In an open loop, the rate is what the scenario says.
+        // In an open loop, the scenario fixes the rate.
         if matches!(load.r#loop, Loop::Closed(_)) {
             all.push((format!("{} a second", load.name), Measure::Rate, load.per_second));
         }
@@ -248,11 +248,9 @@ fn quantities(report: &Report) -> Vec<(String, Measure, f64)> {
 /// The ratio of two servers' values over all rounds.
 #[derive(Clone, Copy, Debug)]
 pub struct Ratio {
-    /// The mean of the rounds' ratios. It is that of their logarithms, so that it does not matter which
-    /// server is the first.
+    /// The geometric mean of the per-round ratios, so that the order of the servers does not matter.
     pub mean: f64,
-    /// The bounds between which the true ratio is with a probability of 95 %; `None` if the rounds are too
-    /// few.
+    /// The 95 % confidence interval; `None` if there are too few rounds.
     pub between: Option<[f64; 2]>,
 }
 
@@ -273,8 +271,8 @@ impl Ratio {
         Some(Ratio { mean: mean.exp(), between })
     }
 
-    /// Returns a gain as a factor of at least 1, with the words that follow it. A loss is then `3 times slower`,
-    /// which nobody mistakes for a small gain.
+    /// Returns the gain as a factor of at least 1, and the words that follow it. A loss then reads `3 times
+    /// slower`, which can't be mistaken for a small gain.
     pub fn worded(self, measure: Measure) -> (Ratio, String) {
         if self.mean >= 1.0 {
             return (self, String::new());
@@ -283,7 +281,7 @@ impl Ratio {
         (Ratio { mean: 1.0 / self.mean, between }, format!(" times {}", measure.words()[1]))
     }
 
-    /// A gain in words, with its bounds.
+    /// Formats a gain with its confidence interval.
     pub fn text(self, measure: Measure) -> String {
         let (shown, words) = self.worded(measure);
         let factor = |ratio: f64| if ratio < 10.0 { format!("{ratio:.2}") } else { number(ratio) };
@@ -293,13 +291,13 @@ impl Ratio {
         factor(shown.mean) + &words + &bounds.unwrap_or_default()
     }
 
-    /// True if 1 is outside of the bounds.
+    /// True if the confidence interval excludes 1.
     pub fn is_different(&self) -> bool {
         self.between.is_some_and(|[low, high]| low > 1.0 || high < 1.0)
     }
 }
 
-/// The value that this part of all values is not above, from 0 to 1. It is NaN if there are none.
+/// The nearest-rank quantile, for `part` from 0 to 1. NaN if there are no values.
 pub fn quantile(values: &[f64], part: f64) -> f64 {
     let mut values = values.to_vec();
     values.sort_by(f64::total_cmp);
@@ -307,7 +305,7 @@ pub fn quantile(values: &[f64], part: f64) -> f64 {
     values.get(rank.saturating_sub(1)).copied().unwrap_or(f64::NAN)
 }
 
-/// The value in the middle, or the mean of the two that are there.
+/// The middle value, or the mean of the two middle values.
 pub fn median(values: &[f64]) -> f64 {
     (quantile(values, 0.5) + quantile(values, (0.5 + 0.25 / values.len() as f64).min(1.0))) / 2.0
 }
@@ -317,7 +315,7 @@ pub(crate) mod tests {
     use super::*;
     use crate::report::sample;
 
-    /// Rounds with 100 responses and so many errors each, at these rates.
+    /// One round per rate, each with 100 responses and `errors` errors.
     pub fn runs(name: &str, rates: &[f64], errors: u64) -> Runs {
         let report = |rate: &f64| {
             let mut report = sample::report();

@@ -1,8 +1,8 @@
-//! What the servers' processes need, if they run on this machine.
+//! The resource usage of server processes that run on this machine.
 //!
-//! Always true: all members of the cluster count, also those to which no request goes. Nothing is asked of
-//! other machines.
-//! Not here: the tool's own needs (`threads`).
+//! Always true: all members of the cluster count, including those that receive no requests. Other machines are
+//! never queried.
+//! Not here: the tool's own usage (`threads`).
 
 use std::collections::{BTreeMap, HashMap};
 use std::net::{IpAddr, UdpSocket};
@@ -10,27 +10,27 @@ use std::net::{IpAddr, UdpSocket};
 use crate::control::{Access, Endpoint};
 use crate::metrics;
 
-/// The state of a socket that listens, in `/proc/net/tcp`.
+/// The `LISTEN` state in `/proc/net/tcp`.
 const LISTENS: &str = "0A";
-/// The metric that counts the syncs of the log.
+/// The metric that counts WAL fsyncs.
 const SYNCS: &str = "etcd_disk_wal_fsync_duration_seconds_count ";
 
-/// What one process has used since it began.
+/// One process's usage since it started.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 struct Used {
     cpu_seconds: f64,
     memory_bytes: u64,
-    /// `None` if this user may not know it.
+    /// `None` if this user may not read it.
     written_bytes: Option<u64>,
-    /// `None` if the server does not tell it.
+    /// `None` if the server does not report it.
     syncs: Option<u64>,
 }
 
-/// What all processes have used at one moment, by their ids.
+/// The usage of all processes at one moment, by PID.
 #[derive(Clone, Debug, Default)]
 pub struct Sample(BTreeMap<u32, Used>);
 
-/// What the processes have used between two samples.
+/// The processes' usage between two samples.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub struct Difference {
     /// The number of processes.
@@ -41,12 +41,12 @@ pub struct Difference {
     pub memory_bytes: u64,
     /// Bytes that were written to disks.
     pub written_bytes: Option<u64>,
-    /// Syncs of the log.
+    /// WAL fsyncs.
     pub syncs: Option<u64>,
 }
 
 impl Sample {
-    /// Looks at processes.
+    /// Samples the members' processes and metrics.
     pub fn take(members: &Members, access: &Access) -> Sample {
         let sample = members.0.iter().filter_map(|(pid, endpoint)| {
             let used = used(*pid)?;
@@ -55,7 +55,7 @@ impl Sample {
         Sample(sample.collect())
     }
 
-    /// Looks at processes, but does not ask them for their metrics.
+    /// Samples processes without fetching their metrics.
     pub fn of(pids: &[u32]) -> Sample {
         Sample(pids.iter().filter_map(|pid| Some((*pid, used(*pid)?))).collect())
     }
@@ -65,8 +65,8 @@ impl Sample {
         self.0.values().map(|used| used.memory_bytes).sum()
     }
 
-    /// What was used since an earlier sample; `None` if there is no process. One that has started meanwhile
-    /// counts from its beginning on, and of one that is gone nothing is known.
+    /// The usage since an earlier sample; `None` if there is no process. A process that started in between counts
+    /// in full, and one that exited is omitted.
     pub fn since(&self, earlier: &Sample) -> Option<Difference> {
         let mut all = Difference { written_bytes: Some(0), syncs: Some(0), ..Difference::default() };
         for (pid, now) in &self.0 {
@@ -88,12 +88,12 @@ fn is_local(address: IpAddr) -> bool {
     UdpSocket::bind((address, 0)).is_ok()
 }
 
-/// The processes that listen at endpoints of this machine, by their ids.
+/// The local processes that listen on the endpoints, by PID.
 #[derive(Clone, Debug, Default)]
 pub struct Members(BTreeMap<u32, Endpoint>);
 
 impl Members {
-    /// Looks for them among all processes that this user may know. That can take a second on a busy machine.
+    /// Searches all processes visible to this user. This can take a second on a busy machine.
     pub fn find(endpoints: &[Endpoint]) -> Members {
         let mut sockets = HashMap::new();
         for file in ["/proc/net/tcp", "/proc/net/tcp6"] {
@@ -119,7 +119,7 @@ impl Members {
         Members(members)
     }
 
-    /// Their resident bytes; `None` if one of them has ended.
+    /// Their total resident memory; `None` if one of them has exited.
     pub fn memory_bytes(&self) -> Option<u64> {
         self.0.keys().map(|pid| Some(used(*pid)?.memory_bytes).filter(|bytes| *bytes > 0)).sum()
     }
@@ -134,15 +134,14 @@ impl Members {
         self.0.len()
     }
 
-    /// The command line of each, as far as this user may know it.
+    /// Their command lines, where this user may read them.
     pub fn commands(&self) -> Vec<String> {
         let lines = self.0.keys().filter_map(|pid| std::fs::read(format!("/proc/{pid}/cmdline")).ok());
         lines.map(|line| without_passwords(String::from_utf8_lossy(&line).split_terminator('\0'))).collect()
     }
 }
 
-/// Joins the words of a command. Results are sent to others, so the values of flags for passwords are left
-/// out.
+/// Joins the words of a command, and redacts password flags because results get shared.
 fn without_passwords<'a>(words: impl Iterator<Item = &'a str>) -> String {
     let mut is_secret = false;
     let shown = words.map(|word| {
@@ -172,7 +171,7 @@ pub fn number_after(text: &str, name: &str) -> Option<u64> {
     text.split_once(name)?.1.split_whitespace().next()?.parse().ok()
 }
 
-/// The syncs that a server's metrics count.
+/// The WAL fsync count from a server's metrics.
 fn syncs(endpoint: &Endpoint, access: &Access) -> Option<u64> {
     number_after(&metrics::read(endpoint, access).ok()?, &format!("\n{SYNCS}"))
 }

@@ -1,9 +1,9 @@
-//! Compares our two edges with three runtimes. On each, a thread sends every message back, at once or when it
-//! is durable.
+//! Compares our two I/O backends with three async runtimes. On each, one thread echoes every message, either
+//! immediately or once it is durable.
 //!
-//! All of them write a log in the same way. One block with all messages that have come is written with
-//! `O_DIRECT` and a sync, and the next write begins when that one is done. CPU is that of all threads but the
-//! clients', so it includes the helpers of a runtime, and the kernel's workers for io_uring.
+//! All of them write the log the same way: pending messages go into one block, written with `O_DIRECT` and a sync,
+//! and only one write is in flight. CPU time covers all threads except the clients', so it includes a runtime's
+//! helper threads and the kernel's io_uring workers.
 
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
@@ -28,23 +28,23 @@ use etchd_platform::reactor::host::{HostIo, HostOptions};
 
 use super::{CONNECTIONS, Cost, SEGMENT_BYTES, compare, epoll, ring_all};
 
-/// One message of each connection fits into a block.
+/// Small enough that one message from every connection fits in a block.
 const MESSAGE_BYTES: usize = 64;
 const BLOCK: usize = super::BLOCK as usize;
-/// Messages of each connection in a round.
+/// Messages per connection in a round.
 const TIMES: usize = 600;
 const ANY: &str = "127.0.0.1:0";
 
-/// What a server is told.
+/// The parameters of a server under test.
 struct Job<'a> {
-    /// Gets the address at which it listens.
+    /// Receives the server's listen address.
     report: mpsc::Sender<SocketAddr>,
-    /// The folder of the log, if messages have to be durable.
+    /// The log directory, if messages must be durable.
     directory: Option<&'a Path>,
 }
 
 impl Job<'_> {
-    /// The log of the runtimes, whose blocks are written already, as those of our segments are.
+    /// The runtimes' log file. It is prewritten with zeros, like our WAL segments.
     fn file(&self) -> Option<File> {
         let path = self.directory?.join("log");
         if !path.exists() {
@@ -59,14 +59,14 @@ fn place(block: u64) -> u64 {
     block * BLOCK as u64 % SEGMENT_BYTES
 }
 
-/// Memory, and the place in it at which a block begins that is aligned for direct writes.
+/// A buffer, and the offset in it of a block aligned for `O_DIRECT`.
 fn aligned_block() -> (Vec<u8>, usize) {
     let space = vec![0; 2 * BLOCK];
     let first = space.as_ptr().align_offset(BLOCK);
     (space, first)
 }
 
-/// Runs a server, and clients that each have one message under way.
+/// Runs a server against clients that each keep one message in flight.
 fn cost(serve: fn(Job<'_>), directory: Option<&Path>) -> Cost {
     std::thread::scope(|scope| {
         let (report, address) = mpsc::channel();
@@ -82,7 +82,7 @@ fn cost(serve: fn(Job<'_>), directory: Option<&Path>) -> Cost {
                 assert_eq!(response, message);
             }
         };
-        // Connections and helper threads are made meanwhile.
+        // Warm up, so that connection setup and helper thread startup are not measured.
         (0..10).for_each(&mut exchange);
         let others = || cpu_of(std::process::id()).expect("this process is there") - own_cpu();
         let (cpu, start) = (others(), Instant::now());
@@ -144,12 +144,12 @@ fn on_our_edge<I: HostIo>(make: fn(HostOptions) -> I, job: &Job<'_>) {
     }
 }
 
-/// The messages between the tasks of connections and the task that writes, on any runtime.
+/// A runtime-independent queue between the connection tasks and the writer task.
 #[derive(Default)]
 struct Log {
     is_used: bool,
     bytes: RefCell<Vec<u8>>,
-    /// Blocks whose writes have begun, and those that are durable.
+    /// The number of block writes started, and the number that are durable.
     begun: Cell<u64>,
     durable: Cell<u64>,
     /// The tasks whose messages are in `bytes`.
@@ -182,7 +182,7 @@ impl Log {
         .await;
     }
 
-    /// Writes for ever. `write` gets the messages of a block and its place.
+    /// The writer loop. `write` receives a block's messages and its file offset.
     async fn write_all(&self, mut write: impl AsyncFnMut(&[u8], u64)) {
         loop {
             poll_fn(|context| {

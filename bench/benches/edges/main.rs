@@ -1,6 +1,6 @@
-//! Measures the benefit of each fast path of the kernel: the CPU time for a message, a wake and a log write,
-//! with the fast path and without it. The variants run in turn for several rounds, and the results are
-//! medians and their ratios. A difference below 5 % is noise.
+//! Measures the benefit of each kernel fast path: the CPU time of a message, a wakeup and a WAL write, with and
+//! without it. The variants alternate for several rounds, and the results are medians and their ratios. A
+//! difference below 5 % is noise.
 //!
 //!     cargo bench -p etchd-bench --bench edges [-- echo | wake | log]
 //!     cargo bench -p etchd-bench --bench edges --features foundations -- foundations
@@ -36,7 +36,7 @@ const WRITES: u64 = 400;
 const BLOCK: u64 = 4_096;
 const SEGMENT_BYTES: u64 = 16 << 20;
 
-/// The nanoseconds that this thread has spent on a processor.
+/// This thread's CPU time in nanoseconds.
 fn thread_cpu() -> u64 {
     on_cpu("/proc/thread-self/schedstat")
 }
@@ -52,7 +52,7 @@ fn on_cpu(path: &str) -> u64 {
     text.split_whitespace().next().map_or(0, |number| number.parse().expect("a number"))
 }
 
-/// The result of a variant: nanoseconds of CPU time, and of elapsed time, for each unit of work.
+/// The result of a variant: CPU time and elapsed time per unit of work, in nanoseconds.
 type Cost = (f64, f64);
 
 /// Runs all variants in turn for some rounds. Prints the medians, and their ratios to the first variant.
@@ -92,7 +92,7 @@ fn epoll(options: HostOptions) -> Epoll {
 
 // The cost of a message.
 
-/// Sends back everything that is received, until all clients have gone.
+/// Echoes everything it receives until all clients have disconnected.
 fn echo<I: HostIo>(io: &mut I) {
     let mut queued: BTreeMap<ConnId, (Vec<Bytes>, bool)> = BTreeMap::new();
     let (mut out, mut pieces, mut gone) = (Vec::new(), SendPieces::default(), 0);
@@ -218,9 +218,9 @@ fn wakes() {
     );
 }
 
-// The cost of a log write.
+// The cost of a WAL write.
 
-/// The way in which the log is written.
+/// How the WAL is written.
 #[derive(Clone, Copy)]
 struct Disk<'a> {
     directory: &'a Path,
@@ -257,7 +257,7 @@ fn log_cost<I: HostIo + Faults>(make: impl Fn(HostOptions) -> I, disk: Disk<'_>)
         }
         assert!(matches!(out.pop(), Some(Completion::LogWritten { .. })));
     };
-    // The first write finds out if the flag is supported.
+    // The first write probes whether the flag is supported.
     write(&mut io, 0);
     let (cpu, start) = (process_cpu(), Instant::now());
     (1..=WRITES).for_each(|number| write(&mut io, number));

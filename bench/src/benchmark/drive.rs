@@ -16,23 +16,23 @@ use crate::wire::Headers;
 
 /// Longer than any run.
 const FOREVER: Duration = Duration::from_secs(10 * 365 * 86_400);
-/// The time between two lines of progress.
+/// The interval between progress updates.
 const PROGRESS: Duration = Duration::from_secs(1);
 
-/// When the requests begin.
+/// The concurrency, rate and size of a run.
 #[derive(Clone, Copy, Debug)]
 pub struct Load {
-    /// Connections of all clients.
+    /// The total number of connections.
     pub connections: u32,
-    /// Clients, each of which has one request under way.
+    /// The number of clients. Each keeps one request in flight.
     pub clients: u32,
-    /// The highest number of requests that begin in a second; 0 for no limit.
+    /// The maximum number of requests started per second; 0 for no limit.
     pub rate: u32,
     /// The number of requests.
     pub total: u64,
 }
 
-/// Sends requests to servers that can be reached.
+/// Sends requests to a target that is known to be reachable.
 #[derive(Clone)]
 pub struct Driver {
     target: Target,
@@ -42,20 +42,20 @@ pub struct Driver {
 }
 
 impl Driver {
-    /// Tries the servers.
+    /// Checks that at least one server is usable.
     ///
     /// # Errors
-    /// Says why none of them can be used.
+    /// Fails if no server is usable.
     pub fn new(target: Target) -> Result<Driver, String> {
         let mut driver = Driver { target, token: None, clock: Clock::new() };
         driver.token = driver.control()?.token().map(str::to_owned);
         Ok(driver)
     }
 
-    /// Connects to the first server that can be used.
+    /// Connects to the first usable server.
     ///
     /// # Errors
-    /// Says why none of them can be used.
+    /// Fails if no server is usable.
     pub fn control(&self) -> Result<Control, String> {
         let mut last = "no endpoint was specified".to_owned();
         let mut endpoints = self.target.endpoints.iter();
@@ -64,23 +64,23 @@ impl Driver {
             .ok_or(last)
     }
 
-    /// The first server as the user has named it.
+    /// The first endpoint, as the user wrote it.
     pub fn first_endpoint(&self) -> &str {
         &self.target.endpoints[0].authority
     }
 
-    /// The time since 1970, in nanoseconds, at which the clock was at 0.
+    /// The Unix time of the clock's zero, in nanoseconds.
     pub fn epoch(&self) -> u64 {
         let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
         (now.as_nanos() as u64).saturating_sub(self.clock.now())
     }
 
-    /// Sends the requests that `make` gives to each thread, and gives the time that they took together.
+    /// Sends the requests that `make` builds for each thread, and returns the total elapsed time.
     ///
     /// # Errors
-    /// Says which server can't be reached.
+    /// Fails if a server is unreachable.
     pub fn send(&self, load: Load, make: impl Fn(Share) -> Box<dyn Kind>) -> Result<Nanos, String> {
-        // A client has one request under way, so it can't use more than one connection.
+        // A client has one request in flight, so it can't use more than one connection.
         let connections = load.connections.min(load.clients).max(1);
         let threads = self.target.threads.min(connections);
         let run = Prng::new(self.epoch()).next_u64();
@@ -121,7 +121,7 @@ impl Driver {
                     count += tick.latencies.iter().map(hdrhistogram::Histogram::len).sum::<u64>();
                     if is_shown {
                         eprint!("\r{count} / {}", load.total);
-                        // A failed write of the progress does no harm.
+                        // Failing to print progress is harmless.
                         drop(std::io::stderr().flush());
                     }
                 }

@@ -1,6 +1,6 @@
-//! Numbers as Go writes them, in the places where the original's output has them.
+//! Go's number formats, where etcd's `benchmark` uses them.
 
-/// A number with the fewest digits that tell it from others, as by `%g`.
+/// Formats a number with the fewest digits that round-trip, like Go's `%g`.
 pub fn shortest(value: f64) -> String {
     let scientific = format!("{value:e}");
     let (digits, exponent) = scientific.split_once('e').expect("it has an exponent");
@@ -12,7 +12,7 @@ pub fn shortest(value: f64) -> String {
     format!("{digits}e{sign}{:02}", exponent.abs())
 }
 
-/// A number of bytes with a decimal unit, as go-humanize writes it.
+/// Formats a byte count with a decimal unit, like go-humanize.
 pub fn bytes(count: u64) -> String {
     if count < 10 {
         return format!("{count} B");
@@ -29,8 +29,7 @@ pub fn bytes(count: u64) -> String {
     if value < 10.0 { format!("{value:.1} {unit}") } else { format!("{value:.0} {unit}") }
 }
 
-/// A number as an integer that is written in front of a key, in Go's variable length with the sign in the
-/// lowest bit.
+/// Writes `number` at the start of `key` as a zigzag varint, like Go's `binary.PutVarint`.
 pub fn put_varint(key: &mut [u8], number: i64) {
     let mut rest = ((number << 1) ^ (number >> 63)).cast_unsigned();
     for place in key {

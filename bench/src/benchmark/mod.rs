@@ -1,11 +1,11 @@
 //! The subcommands of etcd's own `benchmark`, with its flags and the same report.
 //!
-//! Latencies mean what they mean there: a request begins when a client is free and the rate allows it. The
-//! scenarios of `etchd-bench run` count from the time at which a request was due instead, and show what a
-//! stalled server costs.
+//! Latencies have the same meaning as in the original: a request starts when a client is free and the rate allows
+//! it. The scenarios of `etchd-bench run` instead measure from the time a request was due, and so show the cost of
+//! a stalled server.
 //!
-//! Owns: what each subcommand sends ([`requests`], [`stm`], [`watch`]), and the form of the result
-//! ([`report`], [`go`]).
+//! Owns: the requests of each subcommand ([`requests`], [`stm`], [`watch`]), and the output format ([`report`],
+//! [`go`]).
 //! Always true: scripts that read the original's output can read this one, too.
 //! Not here: flags (`cli`), sockets and threads.
 

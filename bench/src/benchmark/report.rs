@@ -1,4 +1,4 @@
-//! The report of etcd's `benchmark`, which scripts read.
+//! The report format of etcd's `benchmark`, which scripts parse.
 
 use std::collections::BTreeMap;
 use std::fmt::Write;
@@ -15,19 +15,18 @@ const PERCENTILES: [f64; 8] = [10.0, 25.0, 50.0, 75.0, 90.0, 95.0, 99.0, 99.9];
 const BUCKETS: usize = 10;
 const BAR_MAX: usize = 40;
 
-/// How a report is written.
+/// Formatting options for a report.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Form {
-    /// True for all digits of each number.
+    /// Whether to print numbers at full precision.
     pub is_precise: bool,
-    /// The time since 1970, in nanoseconds, at which the run's clock was at 0, if there is a line for each
-    /// second.
+    /// If set, adds a line per second. The value is the Unix time of the run clock's zero, in nanoseconds.
     pub by_second: Option<u64>,
 }
 
 /// The requests of a run, from which the report is calculated.
 pub struct Result {
-    /// Seconds from the first request to the last answer.
+    /// Seconds from the first request to the last response.
     total: f64,
     samples: Vec<Sample>,
     errors: BTreeMap<String, u64>,
@@ -36,14 +35,14 @@ pub struct Result {
 }
 
 impl Result {
-    /// The result of requests that took so many nanoseconds together.
+    /// Summarizes a run that lasted `total` nanoseconds.
     pub fn new(samples: Samples, total: u64) -> Result {
         let mut latencies: Vec<f64> = samples.responded.iter().map(|one| one.took as f64 / 1e9).collect();
         latencies.sort_unstable_by(f64::total_cmp);
         Result { total: total as f64 / 1e9, samples: samples.responded, errors: samples.errors, latencies }
     }
 
-    /// Each percentile of the report with its latency, or 0 if there are too few requests to tell.
+    /// Each percentile with its latency, which is 0 if there are too few requests to compute it.
     fn percentiles(&self) -> [(f64, f64); PERCENTILES.len()] {
         let mut found = PERCENTILES.map(|percentile| (percentile, 0.0));
         let (count, mut next) = (self.latencies.len() as f64, 0);
@@ -56,7 +55,7 @@ impl Result {
         found
     }
 
-    /// Writes the report.
+    /// Formats the report.
     pub fn text(&self, form: Form) -> String {
         let number = |value: f64| if form.is_precise { go::shortest(value) } else { format!("{value:.4}") };
         let mut text = String::new();
@@ -116,7 +115,7 @@ impl Result {
         bounds.into_iter().zip(counts).map(|(bound, count)| (bound, count, count * BAR_MAX / most)).collect()
     }
 
-    /// The requests that began in each second, as comma-separated values.
+    /// Statistics of the requests started in each second, as CSV.
     fn seconds(&self, epoch: u64) -> String {
         let mut all: BTreeMap<u64, Vec<u64>> = BTreeMap::new();
         for sample in &self.samples {
@@ -136,7 +135,7 @@ impl Result {
         text
     }
 
-    /// The result as Kubernetes' perfdash reads it.
+    /// The result in the format of Kubernetes' perfdash.
     pub fn perfdash(&self, operation: &str) -> String {
         let [_, _, p50, _, p90, _, p99, _] =
             self.percentiles().map(|(_, seconds)| (seconds * 1e7).round() / 1e4);
@@ -159,7 +158,7 @@ mod tests {
         Result::new(Samples { responded, errors: [("oops".to_owned(), 2)].into() }, 4_000_000_000)
     }
 
-    /// The original writes this for the same requests.
+    /// The expected text is the original's output for the same requests.
     #[test]
     fn the_form_is_the_originals() {
         let text = result().text(Form { is_precise: false, by_second: Some(1_700_000_000_000_000_000) });

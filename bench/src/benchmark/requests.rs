@@ -1,4 +1,4 @@
-//! The requests of the simple subcommands: those that are one call each, and reads page by page.
+//! The requests of the simple subcommands: single calls and paginated reads.
 
 use etchd_protocol::wire::protobuf::{Value, put_bytes_field, put_int_field, put_uint_field};
 use etchd_stdx::prng::Prng;
@@ -11,9 +11,9 @@ use crate::load::kinds::{Call, Kind, Times, bytes_field, for_each_field, int_fie
 use crate::load::plan::Share;
 use crate::wire::Rejection;
 
-/// Keys of a page, as Kubernetes' watch cache reads them.
+/// The page size that Kubernetes' watch cache uses.
 const PAGE_KEYS: u64 = 10_000;
-/// The names of gRPC's codes, in Go's writing.
+/// The gRPC status codes, as Go spells them.
 const CODES: [&str; 17] = [
     "OK",
     "Canceled",
@@ -34,7 +34,7 @@ const CODES: [&str; 17] = [
     "Unauthenticated",
 ];
 
-/// The text that etcd's client gives an error.
+/// Formats an error as etcd's Go client does.
 pub fn error_text(rejection: &Rejection) -> String {
     if rejection.text.starts_with("etcdserver: ") {
         return rejection.text.clone();
@@ -43,7 +43,7 @@ pub fn error_text(rejection: &Rejection) -> String {
     format!("rpc error: code = {code} desc = {}", rejection.text)
 }
 
-/// Requests of one call each. `write` appends the message, and gives the path and the number of the report.
+/// Operations of one call each. `write` appends the message, and returns the path and the report's index.
 pub struct Simple<W> {
     write: W,
     reports: Vec<Own>,
@@ -51,7 +51,7 @@ pub struct Simple<W> {
 }
 
 impl<W> Simple<W> {
-    /// Requests for these reports.
+    /// Creates a workload that records into `reports`.
     pub fn new(write: W, reports: Vec<Own>) -> Simple<W> {
         Simple { write, reports, calls: Slots::default() }
     }
@@ -64,7 +64,7 @@ impl<W: FnMut(&mut Vec<u8>) -> (&'static str, usize) + Send> Kind for Simple<W> 
     }
 
     fn on_response(&mut self, times: Times, note: u64, _message: &[u8]) {
-        // A stream's last message ends the time.
+        // A stream's latency ends at its last message.
         self.calls.get(note).1 = Some(times);
     }
 
@@ -85,20 +85,20 @@ impl<W: FnMut(&mut Vec<u8>) -> (&'static str, usize) + Send> Kind for Simple<W> 
     }
 }
 
-/// Which keys are written, and with what.
+/// The keys and values that puts write.
 #[derive(Clone, Copy, Debug)]
 pub struct Writes {
-    /// Bytes of each key.
+    /// The key size in bytes.
     pub key_bytes: usize,
-    /// Bytes of each value.
+    /// The value size in bytes.
     pub value_bytes: usize,
     /// The number of different keys.
     pub keys: u64,
-    /// True if the keys are written one after the other, and not in random order.
+    /// Whether keys are written sequentially instead of in random order.
     pub is_sequential: bool,
 }
 
-/// Makes puts. The numbers of all threads together are those of one sequence.
+/// Generates puts. The threads interleave their indexes to form one sequence.
 pub struct Puts {
     writes: Writes,
     value: Vec<u8>,
@@ -108,14 +108,14 @@ pub struct Puts {
 }
 
 impl Puts {
-    /// The puts of one thread.
+    /// Creates the generator for one thread.
     pub fn new(writes: Writes, share: Share) -> Puts {
         let mut random = Prng::new(share.run ^ u64::from(share.thread) << 32);
         let value = (0..writes.value_bytes).map(|_| random.next_u64() as u8).collect();
         Puts { writes, value, next: share.thread.into(), step: share.threads.into(), random }
     }
 
-    /// The place of this thread's next request among all requests.
+    /// Returns the global index of this thread's next request, and advances it.
     pub fn place(&mut self) -> u64 {
         let place = self.next;
         self.next += self.step;
@@ -137,15 +137,15 @@ impl Puts {
     }
 }
 
-/// The key with this number: the number, and then zeros.
+/// The key for `number`: its varint, padded with zeros.
 pub fn key(number: u64, bytes: usize) -> Vec<u8> {
     let mut key = vec![0; bytes];
     put_varint(&mut key, number.cast_signed());
     key
 }
 
-/// Appends an operation of a transaction: `branch` is 2 for what is done if the comparisons hold, and 3
-/// otherwise. `kind` is 1 for a read, 2 for a put and 3 for a delete.
+/// Appends an operation to a transaction. `branch` is 2 for success and 3 for failure. `kind` is 1 for a range, 2
+/// for a put and 3 for a delete.
 pub fn add_operation(branch: u32, kind: u32, request: &[u8], transaction: &mut Vec<u8>) {
     let mut operation = Vec::new();
     put_bytes_field(&mut operation, kind, request);
@@ -157,20 +157,20 @@ pub fn add_operation(branch: u32, kind: u32, request: &[u8], transaction: &mut V
 pub struct Read {
     /// The first key.
     pub key: Vec<u8>,
-    /// The key after the last one; empty for a single key.
+    /// The exclusive end of the range; empty for a single key.
     pub end: Vec<u8>,
-    /// The highest number of keys; 0 for all.
+    /// The maximum number of keys; 0 for no limit.
     pub limit: u64,
-    /// True if a member may answer from its own state.
+    /// Whether a member may respond from its local state.
     pub is_serializable: bool,
-    /// True for keys without values.
+    /// Whether to omit values.
     pub keys_only: bool,
-    /// True for nothing but the number of keys.
+    /// Whether to return only the number of keys.
     pub count_only: bool,
 }
 
 impl Read {
-    /// Appends the message, at a revision if it is not 0.
+    /// Appends the request. A `revision` of 0 reads the latest.
     pub fn write(&self, revision: i64, message: &mut Vec<u8>) {
         put_bytes_field(message, 1, &self.key);
         if !self.end.is_empty() {
@@ -198,7 +198,7 @@ struct List {
 }
 
 impl Pages {
-    /// Reads for this report.
+    /// Creates a workload that records into `report`.
     pub fn new(read: Read, report: Own) -> Pages {
         Pages { read: Read { limit: PAGE_KEYS, ..read }, report, lists: Slots::default() }
     }

@@ -1,44 +1,44 @@
-//! The times of single requests, of which the original's report is made.
+//! Per-request timings, from which the original's report is computed.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use crate::load::Nanos;
 
-/// One answered request.
+/// One successful request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Sample {
     /// When it began.
     pub began: Nanos,
-    /// The time up to the answer.
+    /// Its latency.
     pub took: Nanos,
 }
 
 /// All requests of one report.
 #[derive(Clone, Debug, Default)]
 pub struct Samples {
-    /// The answered ones, in no order.
+    /// The successful requests, unordered.
     pub responded: Vec<Sample>,
-    /// How many of the others had each error.
+    /// The number of failed requests, by error text.
     pub errors: BTreeMap<String, u64>,
 }
 
-/// Where the threads leave their samples.
+/// The merged samples of all threads.
 pub type Shared = Arc<Mutex<Samples>>;
 
-/// The samples of one thread, which the others get when it is done.
+/// One thread's samples, merged into the shared ones on drop.
 pub struct Own {
     samples: Samples,
     all: Shared,
 }
 
 impl Own {
-    /// Collects for `all`.
+    /// Creates a collector that merges into `all`.
     pub fn new(all: &Shared) -> Own {
         Own { samples: Samples::default(), all: all.clone() }
     }
 
-    /// Adds an answered request.
+    /// Adds a successful request.
     pub fn add(&mut self, began: Nanos, ended: Nanos) {
         self.samples.responded.push(Sample { began, took: ended.saturating_sub(began) });
     }
@@ -59,7 +59,7 @@ impl Drop for Own {
     }
 }
 
-/// Takes what the threads have left.
+/// Takes the merged samples.
 pub fn take(shared: &Shared) -> Samples {
     std::mem::take(&mut *shared.lock().unwrap_or_else(PoisonError::into_inner))
 }

@@ -1,4 +1,4 @@
-//! Software transactional memory as etcd's client library does it, and the locks that can be taken around it.
+//! Software transactional memory as in etcd's client library, and the optional locks around it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,25 +13,24 @@ use crate::load::kinds::slots::Slots;
 use crate::load::kinds::{Call, Kind, Times, bytes_field, for_each_field, int_field, path, revision};
 use crate::wire::{Follow, Rejection};
 
-/// The path of deletes, which nothing else here makes.
+/// The gRPC path for deletes, which no other workload sends.
 const DELETE: &str = "/etcdserverpb.KV/DeleteRange";
-/// Bytes of each key.
 const KEY_BYTES: usize = 16;
 /// The name of the lock.
 const LOCK: &[u8] = b"stmlock";
-/// What the keys of those who wait for the lock begin with.
+/// The key prefix of the lock's waiters.
 const WAITING: &[u8] = b"stmlock/";
 
-/// What a transaction is protected from.
+/// The isolation level of a transaction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Isolation {
-    /// It sees what is committed, at any revision.
+    /// Reads see committed data, at any revision.
     ReadCommitted,
-    /// What it has read must not have changed when it commits.
+    /// The keys read must be unchanged at commit.
     RepeatableReads,
-    /// It also reads everything at the revision of its first read.
+    /// In addition, all reads use the revision of the first read.
     Serializable,
-    /// The keys that it writes must not have changed, either.
+    /// In addition, the keys written must be unchanged.
     SerializableSnapshot,
 }
 
@@ -46,53 +45,53 @@ impl Isolation {
 pub enum Locker {
     /// There is no lock.
     Stm,
-    /// The client takes it with transactions and watches, as the Go library does.
+    /// The client locks with transactions and watches, as the Go library does.
     Client,
-    /// The server's lock service takes it.
+    /// The client uses the server's lock service.
     Service,
 }
 
-/// What the flags say.
+/// The settings from the command line.
 #[derive(Clone, Copy, Debug)]
 pub struct Settings {
-    /// The isolation.
+    /// The isolation level.
     pub isolation: Isolation,
-    /// The lock.
+    /// The kind of lock.
     pub locker: Locker,
-    /// Different keys.
+    /// The number of distinct keys.
     pub keys: u64,
-    /// Keys of a transaction.
+    /// The number of keys per transaction.
     pub keys_per_txn: u64,
-    /// Percentage of these that are overwritten.
+    /// The percentage of a transaction's keys that it overwrites.
     pub write_percent: u64,
-    /// Bytes of each value.
+    /// The value size in bytes.
     pub value_bytes: usize,
 }
 
-/// Runs transactions until each has succeeded.
+/// Runs transactions, retrying each until it commits.
 pub struct Stm {
     settings: Settings,
     report: Own,
     random: Prng,
-    /// Leases of clients that have no request under way.
+    /// The leases of idle clients.
     leases: Vec<i64>,
     running: Slots<Running>,
 }
 
 struct Running {
     keys: Vec<Vec<u8>>,
-    /// The revision of each key that was read, at which it was last changed, and that of the answer.
+    /// For each key read, its mod revision and the revision of the response.
     reads: BTreeMap<Vec<u8>, (i64, i64)>,
     /// The revision of the first read.
     base: i64,
     has_succeeded: bool,
     step: Step,
     lease: i64,
-    /// The key that stands for the lock.
+    /// This client's lock key.
     owner: Vec<u8>,
-    /// The revision at which it was made.
+    /// The create revision of `owner`.
     created: i64,
-    /// The key of somebody who has waited for longer, and the revision at which it was seen.
+    /// The key of an earlier waiter, and the revision at which it was seen.
     before: Option<(Vec<u8>, i64)>,
     times: Option<Times>,
     has_failed: bool,
@@ -100,13 +99,13 @@ struct Running {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Step {
-    /// Asks the lock service.
+    /// Calls the lock service.
     Lock,
-    /// Puts the own key among those who wait.
+    /// Creates this client's key in the wait queue.
     Enter,
-    /// Looks for somebody who has waited for longer.
+    /// Searches for an earlier waiter.
     Look,
-    /// Waits until that one is gone.
+    /// Waits until that waiter's key is deleted.
     Wait,
     Read,
     Commit,
@@ -114,12 +113,12 @@ enum Step {
 }
 
 impl Stm {
-    /// Transactions for this report. With a lock, each client needs a lease.
+    /// Creates a workload that records into `report`. With a lock, each client needs a lease.
     pub fn new(settings: Settings, report: Own, leases: Vec<i64>, seed: u64) -> Stm {
         Stm { settings, report, random: Prng::new(seed), leases, running: Slots::default() }
     }
 
-    /// Makes the message of an operation's present step.
+    /// Builds the request for an operation's current step.
     fn call(&mut self, note: u64, message: &mut Vec<u8>) -> Call {
         let running = self.running.get(note);
         let path = match running.step {
@@ -135,7 +134,7 @@ impl Stm {
                 put_bytes_field(&mut put, 1, &running.owner);
                 put_int_field(&mut put, 3, running.lease);
                 put_bytes_field(&mut get, 1, &running.owner);
-                // The oldest key, whose client has the lock.
+                // The oldest key belongs to the lock holder.
                 read_created(1, 0, &mut first);
                 add_operation(2, 2, &put, message);
                 add_operation(2, 1, &first, message);
@@ -159,7 +158,7 @@ impl Stm {
                 let next = running.keys.iter().find(|key| !running.reads.contains_key(*key));
                 let mut read = Vec::new();
                 put_bytes_field(&mut read, 1, next.expect("one is left"));
-                // The first read of a serializable transaction finds the revision for the others.
+                // The first read of a serializable transaction fixes the revision for the others.
                 let is_first = self.settings.isolation.is_serializable() && running.base == 0;
                 put_int_field(&mut read, 4, running.base);
                 put_uint_field(&mut read, 7, u64::from(!is_first));
@@ -184,19 +183,19 @@ impl Stm {
 }
 
 impl Running {
-    /// The step with which the transaction begins, or begins again.
+    /// The step at which the transaction starts, resumes or retries.
     fn first(&self) -> Step {
         if self.keys.iter().all(|key| self.reads.contains_key(key)) { Step::Commit } else { Step::Read }
     }
 
-    /// Notes a key as a RangeResponse in a transaction has it.
+    /// Records the read of `key` from a `RangeResponse` within a transaction.
     fn note_read(&mut self, key: Vec<u8>, response: &[u8]) {
         self.reads.insert(key, (int_field(bytes_field(response, 2), 3), revision(response)));
     }
 }
 
-/// Appends a comparison of a key: `target` 1 is its creation and 2 its last change, `result` 0 is equal and 2
-/// less.
+/// Appends a comparison. `target` is 1 for the create revision and 2 for the mod revision. `result` is 0 for equal
+/// and 2 for less.
 fn compare(target: u64, result: u64, key: &[u8], revision: i64, transaction: &mut Vec<u8>) {
     let mut compare = Vec::new();
     put_uint_field(&mut compare, 1, result);
@@ -206,19 +205,19 @@ fn compare(target: u64, result: u64, key: &[u8], revision: i64, transaction: &mu
     put_bytes_field(transaction, 1, &compare);
 }
 
-/// Appends a read of one of those who wait: `order` 1 is the oldest and 2 the newest, up to a revision if it
-/// is not 0.
+/// Appends a read of one waiter: the oldest if `order` is 1, the newest if it is 2. A nonzero `latest` is the
+/// maximum create revision.
 fn read_created(order: u64, latest: i64, message: &mut Vec<u8>) {
     put_bytes_field(message, 1, WAITING);
     put_bytes_field(message, 2, &range_end(WAITING));
     put_uint_field(message, 3, 1);
     put_uint_field(message, 5, order);
-    // By the revision of the creation.
+    // Sort by create revision.
     put_uint_field(message, 6, 2);
     put_int_field(message, 13, latest);
 }
 
-/// Appends the transaction that writes, if nothing has changed that it depends on.
+/// Appends the commit transaction, which writes only if the keys it depends on are unchanged.
 fn commit(settings: Settings, running: &Running, random: &mut Prng, message: &mut Vec<u8>) {
     let writes = running.keys.len() as u64 * settings.write_percent / 100;
     if settings.isolation != Isolation::ReadCommitted {
@@ -239,7 +238,7 @@ fn commit(settings: Settings, running: &Running, random: &mut Prng, message: &mu
         add_operation(2, 2, &put, message);
     }
     if settings.isolation.is_serializable() {
-        // What the next attempt needs.
+        // On conflict, fetch the keys for the retry.
         for key in running.reads.keys() {
             let mut read = Vec::new();
             put_bytes_field(&mut read, 1, key);
@@ -248,7 +247,7 @@ fn commit(settings: Settings, running: &Running, random: &mut Prng, message: &mu
     }
 }
 
-/// The answers to the operations of a transaction, without their kinds.
+/// The responses to a transaction's operations, unwrapped from their `ResponseOp`s.
 fn operations(response: &[u8]) -> Vec<&[u8]> {
     let mut found = Vec::new();
     for_each_field(response, |number, value| {
@@ -355,7 +354,7 @@ impl Kind for Stm {
         let running = self.running.get(note);
         let has_lock = !matches!(running.step, Step::Lock | Step::Unlock) && locker != Locker::Stm;
         let next = match running.step {
-            // An error ends the transaction, but the lock has to be given back.
+            // An error ends the transaction, but the lock must still be released.
             _ if !is_ok => has_lock.then_some(Step::Unlock),
             Step::Enter | Step::Wait if running.before.is_some() || running.step == Step::Wait => {
                 Some(Step::Look)

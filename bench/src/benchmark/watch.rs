@@ -18,31 +18,31 @@ use crate::wire::{Follow, Rejection};
 pub struct Stream {
     /// The key of each watcher.
     pub keys: VecDeque<Vec<u8>>,
-    /// The revision from which on they want events; 0 for new ones only.
+    /// The start revision; 0 for new events only.
     pub revision: i64,
-    /// True if they want to know what a key was before.
+    /// Whether to request `prev_kv`.
     pub with_previous: bool,
-    /// Events of all of them, after which the stream ends.
+    /// The total number of events after which the stream ends.
     pub events: u64,
 }
 
 /// An event that a watcher has received.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Seen {
-    /// The stream and the watcher's number there.
+    /// The stream number and the watch ID.
     pub watcher: (u64, i64),
     /// When it was read.
     pub at: Nanos,
 }
 
-/// What the streams tell those who wait for them.
+/// Progress that the streams share with the thread waiting for them.
 #[derive(Debug, Default)]
 pub struct Progress {
-    /// Watchers that the server has created.
+    /// The number of watchers that the server has created.
     pub created: AtomicU64,
-    /// Events of streams that have ended, in the order of each watcher.
+    /// The events of finished streams, in order for each watcher.
     pub seen: Mutex<Vec<Seen>>,
-    /// Why a watcher has none.
+    /// The first error of any watcher.
     pub failure: Mutex<Option<String>>,
 }
 
@@ -62,7 +62,7 @@ impl Progress {
 pub struct Watching {
     streams: VecDeque<Stream>,
     progress: Arc<Progress>,
-    /// Gets the time of each creation.
+    /// Records the latency of each watch creation.
     report: Own,
     running: Slots<Running>,
     number: u64,
@@ -71,15 +71,15 @@ pub struct Watching {
 struct Running {
     number: u64,
     stream: Stream,
-    /// When the watcher was asked for that is not created yet.
+    /// When the pending watcher was requested.
     requested: Option<Nanos>,
-    /// True if the next watcher can be asked for.
+    /// Whether the next watcher can be requested.
     is_next: bool,
     seen: Vec<Seen>,
 }
 
 impl Watching {
-    /// The streams of one thread, whose numbers begin with `first`.
+    /// The streams of one thread, numbered from `first`.
     pub fn new(streams: VecDeque<Stream>, first: u64, progress: &Arc<Progress>, report: Own) -> Watching {
         Watching { streams, progress: progress.clone(), report, running: Slots::default(), number: first }
     }

@@ -1,7 +1,7 @@
-//! Whether the reads and writes of one key could have happened one after the other.
+//! Checks that the reads and writes of each key are linearizable.
 //!
-//! The server's revisions already say in which order writes took effect. So no search is needed: reads and
-//! writes are linearizable if none contradicts another one that was over before it began.
+//! Revisions already give the order in which writes took effect, so no search is needed: the history is
+//! linearizable if no operation contradicts one that finished before it started.
 
 use std::collections::HashMap;
 
@@ -17,7 +17,7 @@ pub struct Seen {
     key: u64,
     began: Nanos,
     ended: Nanos,
-    /// The revision of the put that was made or seen.
+    /// The revision of the put that was written or observed.
     revision: i64,
     /// When that put was due.
     stamp: Nanos,
@@ -31,7 +31,7 @@ impl Seen {
     }
 }
 
-/// Judges the operations of keys with one prefix.
+/// Checks the operations on the keys under one prefix.
 pub fn evaluate(prefix: &str, seen: &mut [Seen], verdict: &mut Verdict) {
     seen.sort_by_key(|one| (one.key, one.began));
     verdict.operations += seen.len() as u64;
@@ -40,14 +40,14 @@ pub fn evaluate(prefix: &str, seen: &mut [Seen], verdict: &mut Verdict) {
     }
 }
 
-/// Judges the operations of one key, which are in the order of their beginnings.
+/// Checks the operations on one key, which must be sorted by start time.
 fn check_key(prefix: &str, seen: &[Seen], verdict: &mut Verdict) {
     let mut by_end: Vec<&Seen> = seen.iter().collect();
     by_end.sort_by_key(|one| one.ended);
     let (mut over, mut newest) = (by_end.into_iter().peekable(), i64::MIN);
     let mut stamps: HashMap<i64, Nanos, RandomState> = HashMap::default();
     for one in seen {
-        // What was known before this operation began.
+        // The newest revision observed before this operation started.
         while let Some(earlier) = over.next_if(|earlier| earlier.ended < one.began) {
             newest = newest.max(earlier.revision);
         }
@@ -71,8 +71,7 @@ fn check_key(prefix: &str, seen: &[Seen], verdict: &mut Verdict) {
 mod tests {
     use super::*;
 
-    /// The contradictions among operations with these beginnings, ends, revisions, stamps, and whether they
-    /// write.
+    /// Counts the contradictions among operations given as `(began, ended, revision, stamp, is_write)`.
     fn contradictions(operations: &[(Nanos, Nanos, i64, Nanos, bool)]) -> u64 {
         let mut seen: Vec<Seen> = operations
             .iter()
@@ -92,7 +91,7 @@ mod tests {
         assert_eq!(contradictions(&[put, (15, 30, 4, 0, false)]), 0, "the read may have been first");
         assert_eq!(contradictions(&[put, (21, 30, 4, 0, false)]), 1, "a stale read");
         assert_eq!(contradictions(&[put, (21, 30, 5, 9, false)]), 1, "another value at the same revision");
-        // Two reads, of which the second one goes back, while the put is still under way.
+        // The second read goes back in time while the put is still in flight.
         assert_eq!(
             contradictions(&[(10, 90, 5, 10, true), (20, 30, 5, 10, false), (40, 50, 4, 0, false)]),
             1

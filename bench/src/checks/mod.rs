@@ -1,9 +1,9 @@
-//! Whether the server has kept its promises during the run.
+//! Checks that the server kept the API's guarantees during the run.
 //!
-//! Owns: what loads have written and seen ([`Log`]), and the judgement at the end.
-//! Always true: a server that is right is never blamed. Times are those of the client, between which the
-//! server has acted, and an answer that never came proves nothing.
-//! Not here: events of watchers (`load::order`).
+//! Owns: the record of what loads wrote and observed ([`Log`]), and the final verdict.
+//! Always true: a correct server is never blamed. Timestamps are the client's, and the server acted somewhere
+//! between them. A missing response proves nothing.
+//! Not here: watch events (`load::order`).
 
 mod history;
 mod written;
@@ -20,37 +20,38 @@ use crate::scenario::Keys;
 pub use history::Seen;
 pub use written::{Found, Written};
 
-/// Keys of which each read and write is remembered, for each group of keys.
+/// How many keys of each key group have all their reads and writes recorded.
 const SAMPLED_KEYS: u64 = 16;
-/// Reads and writes that one load remembers on one thread. Later ones are not checked.
+/// The maximum number of reads and writes recorded per load and thread. Later ones are not checked.
 const SEEN_MAX: usize = 1 << 18;
-/// Puts that one load remembers on one thread for slow watchers. Later ones count only if they are read.
+/// The maximum number of puts recorded for slow watchers, per load and thread. Later ones count only if a watcher
+/// reads them.
 const EVENTS_MAX: usize = 1 << 22;
-/// Violations that are told in words.
+/// The maximum number of violations described in text.
 const EXAMPLES_MAX: usize = 10;
 
-/// What was wrong with reads and writes.
+/// The consistency violations found in reads and writes.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Verdict {
-    /// Acknowledged writes that were looked for at the end.
+    /// Acknowledged writes that were verified at the end.
     pub writes: u64,
-    /// Those of them that the server has not kept.
+    /// Acknowledged writes that the server lost.
     pub lost: u64,
     /// Keys whose value is not the one that was written.
     pub altered: u64,
     /// Reads and writes of single keys that were checked for linearizability.
     pub operations: u64,
-    /// Those of them that contradict an earlier one.
+    /// Operations that contradict an earlier one.
     pub contradictions: u64,
-    /// Times at which two clients held the same lock.
+    /// How often two clients held the same lock.
     pub shared_locks: u64,
-    /// Some of what was wrong, in words.
+    /// Descriptions of the first few violations.
     pub examples: Vec<String>,
 }
 
 impl Verdict {
-    /// True if nothing was wrong.
+    /// True if there was no violation.
     pub fn is_clean(&self) -> bool {
         self.lost + self.altered + self.contradictions + self.shared_locks == 0
     }
@@ -62,18 +63,18 @@ impl Verdict {
     }
 }
 
-/// The time for which a client certainly held a lock.
+/// An interval during which a client certainly held a lock.
 #[derive(Clone, Copy, Debug)]
 pub struct Hold {
     /// The number of the lock's key.
     pub lock: u64,
-    /// When the client knew that it had the lock.
+    /// When the client learned that it held the lock.
     pub from: Nanos,
-    /// When it began to give the lock back.
+    /// When it started to release the lock.
     pub to: Nanos,
 }
 
-/// An acknowledged put, of which watchers have to hear.
+/// An acknowledged put that watchers must receive.
 #[derive(Clone, Copy, Debug)]
 pub struct Event {
     /// The number of the key.
@@ -84,16 +85,16 @@ pub struct Event {
     pub due: Nanos,
 }
 
-/// What loads have written and seen of the keys with one prefix.
+/// What loads wrote and observed under one key prefix.
 #[derive(Default)]
 pub struct Log {
-    /// What the keys begin with.
+    /// The key prefix.
     pub prefix: String,
-    /// One of so many keys is sampled.
+    /// Every `stride`-th key is sampled.
     stride: u64,
-    /// True if values are long enough to tell when their put was due.
+    /// True if values are long enough to carry their put's due time.
     is_stamped: bool,
-    /// Bytes of each value.
+    /// The value size in bytes.
     value_bytes: usize,
     written: HashMap<u64, Written, RandomState>,
     seen: Vec<Seen>,
@@ -112,29 +113,29 @@ impl Log {
         Log { prefix: keys.prefix.clone(), stride, is_stamped, value_bytes, ..Log::default() }
     }
 
-    /// Lets the log remember each put, or not.
+    /// Sets whether the log records every put.
     pub fn keeping_events(self, keeps_events: bool) -> Log {
         Log { keeps_events, ..self }
     }
 
-    /// The puts that it remembers, in no order.
+    /// The recorded puts, unordered.
     pub fn events(&self) -> &[Event] {
         &self.events
     }
 
-    /// Notes a put for watchers alone. Nobody looks for it at the end.
+    /// Records a put for the watch checks only. It is not read back at the end.
     pub fn event(&mut self, event: Event) {
         if self.keeps_events && self.events.len() < EVENTS_MAX {
             self.events.push(event);
         }
     }
 
-    /// True if each read and write of a key is remembered.
+    /// True if every read and write of `key` is recorded.
     pub fn is_sampled(&self, key: u64) -> bool {
         key.is_multiple_of(self.stride) && self.seen.len() < SEEN_MAX
     }
 
-    /// Notes a put that was acknowledged at this revision.
+    /// Records a put that was acknowledged at `revision`.
     pub fn put(&mut self, key: u64, times: Times, revision: i64) {
         self.written.entry(key).or_default().add(Written { count: 1, revision, stamp: times.due });
         self.event(Event { key, revision, due: times.due });
@@ -144,21 +145,21 @@ impl Log {
         }
     }
 
-    /// Notes a read that has seen the put of this revision, which was due at `stamp`.
+    /// Records a read that observed the put at `revision`, which was due at `stamp`.
     pub fn got(&mut self, key: u64, times: Times, revision: i64, stamp: Nanos) {
         if self.is_sampled(key) {
             self.seen.push(Seen::new(key, times, revision, stamp, false));
         }
     }
 
-    /// Notes that a lock was held.
+    /// Records that a lock was held.
     pub fn held(&mut self, hold: Hold) {
         if self.holds.len() < SEEN_MAX {
             self.holds.push(hold);
         }
     }
 
-    /// True if there are writes that have to be found at the end.
+    /// True if there are writes to verify at the end.
     pub fn has_writes(&self) -> bool {
         !self.written.is_empty()
     }
@@ -173,7 +174,7 @@ impl Log {
     }
 }
 
-/// Adds the logs of all loads and threads, by prefix.
+/// Merges the logs of all loads and threads, by prefix.
 pub fn merge(logs: impl IntoIterator<Item = Log>) -> BTreeMap<String, Log> {
     let mut all: BTreeMap<String, Log> = BTreeMap::new();
     for log in logs {
@@ -186,7 +187,7 @@ pub fn merge(logs: impl IntoIterator<Item = Log>) -> BTreeMap<String, Log> {
 }
 
 impl Log {
-    /// Judges everything but the writes that have to be found at the end.
+    /// Runs all checks except the read-back of writes.
     pub fn evaluate(&mut self, verdict: &mut Verdict) {
         history::evaluate(&self.prefix, &mut self.seen, verdict);
         self.holds.sort_by_key(|hold| (hold.lock, hold.from));

@@ -1,4 +1,4 @@
-//! Whether acknowledged writes are there at the end.
+//! Checks that acknowledged writes are still present at the end.
 
 use super::{Log, Verdict};
 use crate::load::stamp::Values;
@@ -7,11 +7,11 @@ use crate::load::{Nanos, order::Versions};
 /// The acknowledged puts of a key.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Written {
-    /// Their number.
+    /// The number of puts.
     pub count: u64,
     /// The revision of the last one.
     pub revision: i64,
-    /// When the last one was due, from which its value follows.
+    /// When the last one was due, which determines its value.
     pub stamp: Nanos,
 }
 
@@ -26,7 +26,7 @@ impl Written {
     }
 }
 
-/// A key as it is at the end.
+/// A key as read back at the end.
 #[derive(Clone, Copy, Debug)]
 pub struct Found<'a> {
     /// The number of the key.
@@ -40,13 +40,13 @@ pub struct Found<'a> {
 }
 
 impl Log {
-    /// Compares a key with what was acknowledged. `before` has the versions from before the run. The key is
-    /// then done.
+    /// Compares a key with its acknowledged puts, and removes it from the log. `before` holds the versions from
+    /// before the run.
     pub fn find(&mut self, found: Found<'_>, before: &Versions, values: &Values, verdict: &mut Verdict) {
         let Some(written) = self.written.remove(&found.key) else { return };
         verdict.writes += written.count;
         let name = || format!("{}{:08}", self.prefix, found.key);
-        // Each put counts in the version, so a lost one shows even under later ones.
+        // Every put increments the version, so a lost put is detected even after later ones.
         let expected = before.get(&found.key).copied().unwrap_or(0) + written.count as i64;
         let missing = (expected - found.version).max(0) as u64;
         if missing > 0 || found.revision < written.revision {
@@ -70,7 +70,7 @@ impl Log {
         }
     }
 
-    /// Counts the keys that were not found at all.
+    /// Counts the writes to keys that were never found as lost.
     pub fn finish(&mut self, verdict: &mut Verdict) {
         for (key, written) in self.written.drain() {
             verdict.writes += written.count;

@@ -50,11 +50,10 @@ pub fn command() -> Command {
         .args(target_options().into_iter().filter(|option| option.get_id() != "endpoints"))
 }
 
-/// Compares, and prints the table.
+/// Runs the comparison and prints the table.
 ///
 /// # Errors
-/// Says what is wrong with the scenario or a server, that a round has failed, or that the comparison was
-/// interrupted.
+/// Fails on an invalid scenario, an unusable server, a failed round, or an interrupt.
 pub fn main(arguments: &ArgMatches) -> Result<(), String> {
     let (mut scenario, text) = read_scenario(arguments)?;
     let mut contenders = Vec::new();

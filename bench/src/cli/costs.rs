@@ -77,8 +77,7 @@ fn print(programs: &[Program; 2], rows: &[Row]) {
 /// Measures, and prints the sorted rows.
 ///
 /// # Errors
-/// Says what is wrong with an option, a server or a file, that rows have failed, or that the run was
-/// interrupted.
+/// Fails on an invalid option, an unusable server or file, a failed row, or an interrupt.
 pub fn main(arguments: &ArgMatches) -> Result<(), String> {
     let words = |name| arguments.get_many::<String>(name).into_iter().flatten().map(String::as_str);
     let operations = costs::select(&words("rows").collect::<Vec<_>>())?;

@@ -7,10 +7,10 @@ use std::path::{Path, PathBuf};
 
 use clap::ArgMatches;
 
-/// Tries the files of these options, so that no measurement is lost to a typing error. Nothing is changed.
+/// Checks that the files these options name are writable, so that a typo loses no measurement. Modifies nothing.
 ///
 /// # Errors
-/// Says which file can't be written, and why, or that it is the scenario.
+/// Fails if a file is not writable, or is the scenario file.
 pub fn check(arguments: &ArgMatches, options: &[&str]) -> Result<(), String> {
     let identity = |file: &PathBuf| fs::metadata(file).ok().map(|about| (about.dev(), about.ino()));
     let scenario = arguments.try_get_one::<PathBuf>("scenario").ok().flatten().filter(|file| file.is_file());
@@ -24,16 +24,16 @@ pub fn check(arguments: &ArgMatches, options: &[&str]) -> Result<(), String> {
     })
 }
 
-/// Finds out whether a file can be written, and leaves it as it is.
+/// Checks that a file is writable, without modifying it.
 ///
 /// # Errors
-/// Writing it would fail for this reason.
+/// Returns the error that writing it would cause.
 pub fn try_file(file: &Path) -> io::Result<()> {
     match File::create_new(file) {
         Ok(_) => fs::remove_file(file),
         Err(error) if error.kind() != ErrorKind::AlreadyExists => Err(error),
         Err(_) if file.is_file() || file.is_dir() => File::options().append(true).open(file).map(drop),
-        // The reader of a pipe would take a try for the end of the result.
+        // Don't probe a pipe: its reader would see EOF.
         Err(_) => Ok(()),
     }
 }

@@ -1,8 +1,7 @@
 //! The command line of `etchd-bench`.
 //!
 //! Owns: one file for each subcommand, with its options and what it prints.
-//! Always true: what went wrong is said in one message on stderr, and the exit code is then 1, or 2 for wrong
-//! usage.
+//! Always true: a failure is reported in one message on stderr, with exit code 1, or 2 for a usage error.
 //! Not here: the work itself.
 
 mod benchmark;
@@ -19,14 +18,13 @@ use std::process::ExitCode;
 
 use clap::{ArgMatches, Command};
 
-/// The last words of a subcommand that has given only a part of its result. Scripts must not take that for a
-/// success.
+/// The error of a subcommand that produced only partial results. Scripts must not mistake those for success.
 const INTERRUPTED: &str = "interrupted; the results are incomplete";
 
-/// A subcommand: its options, and what it does with their values.
+/// A subcommand's options and its entry point.
 type Subcommand = (Command, fn(&ArgMatches) -> Result<(), String>);
 
-/// Does what the arguments of the program ask for.
+/// Runs the subcommand that the arguments select.
 pub fn main() -> ExitCode {
     crate::system::allow_many_files();
     if benchmark::is_meant(&std::env::args().collect::<Vec<_>>()) {

@@ -1,4 +1,4 @@
-//! What the terminal shows while a run goes on.
+//! Progress output during a run.
 
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
 use std::time::{Duration, Instant};
@@ -8,9 +8,9 @@ use crate::report::escape::printable;
 use crate::report::table::{number, time};
 use crate::run::RunEvent;
 
-/// A step that brings no news for this time says that it still waits.
+/// A reminder is printed each time a step has run this much longer.
 const WAIT_MAX: Duration = Duration::from_secs(3);
-/// How often that is looked at.
+/// The interval between checks for a due reminder.
 const LOOK: Duration = Duration::from_millis(100);
 /// The step that follows the load.
 const LAST_RESPONSES: &str = "waiting for outstanding responses and commands";
@@ -20,13 +20,13 @@ const LAST_RESPONSES: &str = "waiting for outstanding responses and commands";
 pub enum Shown {
     /// Each step and each interval.
     All,
-    /// Only that a step takes long.
+    /// Only reminders about slow steps.
     Waits,
     /// Nothing at all.
     Nothing,
 }
 
-/// Does some work while its progress is printed to stderr.
+/// Runs `work` and prints its progress to stderr.
 pub fn with_progress<R>(shown: Shown, work: impl FnOnce(&Sender<RunEvent>) -> R) -> R {
     let (events, heard) = channel();
     std::thread::scope(|scope| {
@@ -62,12 +62,12 @@ fn show(heard: &Receiver<RunEvent>, shown: Shown) {
     }
 }
 
-/// Makes the lines. Times count from any one moment.
+/// Formats progress lines. Times are relative to an arbitrary origin.
 #[derive(Default)]
 struct Progress {
     /// The names of the loads.
     names: Vec<String>,
-    /// What the run does if nothing else is heard.
+    /// The step that the run is assumed to be in until the next event.
     step: String,
     /// When that step begins.
     since: Duration,
@@ -108,7 +108,8 @@ impl Progress {
         )
     }
 
-    /// Says now and then that a step goes on, so that a frozen server does not look like a frozen tool.
+    /// Periodically reports that a step is still running, so that a frozen server does not look like a frozen
+    /// tool.
     fn remind(&mut self, now: Duration) -> Option<String> {
         let waited = now.saturating_sub(self.since);
         (waited >= WAIT_MAX * (self.reminders + 1)).then(|| {

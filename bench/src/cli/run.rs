@@ -24,7 +24,7 @@ pub fn command() -> Command {
         .arg(Arg::new("quiet").long("quiet").action(ArgAction::SetTrue).help("Do not print progress"))
 }
 
-/// The options that say what is written beside the table.
+/// The options for output other than the table.
 fn output_options() -> [Arg; 4] {
     let path = |name: &'static str, kind: &'static str, help: &'static str| {
         Arg::new(name).long(name).value_name(kind).value_parser(value_parser!(PathBuf)).help(help)
@@ -57,8 +57,8 @@ pub fn scenario_options() -> [Arg; 3] {
     ]
 }
 
-/// Makes sure that the scenario may write at these targets, and says how its keys are removed. It says so
-/// before the run, because one that fails or is interrupted leaves keys, too.
+/// Checks that the scenario may write to these targets, and prints how to remove its keys. It prints that before
+/// the run, because a failed or interrupted run also leaves keys behind.
 ///
 /// # Errors
 /// As [`footprint::check`].
@@ -81,10 +81,10 @@ pub fn admit<'a>(
     Ok(())
 }
 
-/// Reads the scenario, and gives its text, too.
+/// Returns the parsed scenario and its source text.
 ///
 /// # Errors
-/// Says what is wrong with the file, and where.
+/// Fails if the file is unreadable or invalid. The error gives the location.
 pub fn read_scenario(arguments: &ArgMatches) -> Result<(Scenario, String), String> {
     let file = arguments.get_one::<PathBuf>("scenario").expect("it is required");
     let text = std::fs::read_to_string(file).map_err(|error| format!("{}: {error}", file.display()))?;
@@ -95,7 +95,7 @@ pub fn read_scenario(arguments: &ArgMatches) -> Result<(Scenario, String), Strin
     Ok((scenario, format!("# It was run with --size {size}.\n{text}")))
 }
 
-/// The options that say what is measured and by how many threads. Those for TLS and users are etcdctl's.
+/// The options for the target and the thread count. The TLS and user options match etcdctl's.
 pub fn target_options() -> [Arg; 8] {
     let file = |name: &'static str, help: &'static str| {
         Arg::new(name).long(name).value_name("FILE").value_parser(value_parser!(PathBuf)).help(help)
@@ -129,12 +129,12 @@ pub fn target_options() -> [Arg; 8] {
 /// Reads the values of [`target_options`].
 ///
 /// # Errors
-/// Says which endpoint has no address, or which file can't be used.
+/// Fails if an endpoint does not resolve, or a file is unusable.
 pub fn target(arguments: &ArgMatches) -> Result<Target, String> {
     target_of(arguments.get_one::<String>("endpoints").expect("it has a default").split(','), arguments)
 }
 
-/// Does the same for other endpoints.
+/// Like [`target`], but with the given endpoints.
 ///
 /// # Errors
 /// As [`target`].
@@ -163,17 +163,17 @@ pub fn target_of<'a>(
     Ok(Target { endpoints, access, threads: threads(arguments) })
 }
 
-/// The threads of the load generator.
+/// The number of load generator threads.
 pub fn threads(arguments: &ArgMatches) -> u32 {
     let processors = std::thread::available_parallelism().map_or(1, usize::from) as u32;
     arguments.get_one::<u32>("threads").copied().unwrap_or((processors / 2).max(1))
 }
 
-/// Runs the scenario, prints the table and writes the file.
+/// Runs the scenario, prints the table and writes the output files.
 ///
 /// # Errors
-/// Says what is wrong with the scenario, an endpoint or a file, that the server was wrong or refused
-/// everything, or that the run was interrupted.
+/// Fails on an invalid scenario, endpoint or file, if the server violated a guarantee or every request failed, or
+/// on an interrupt.
 pub fn main(arguments: &ArgMatches) -> Result<(), String> {
     let (mut scenario, text) = read_scenario(arguments)?;
     let target = target(arguments)?;

@@ -28,8 +28,7 @@ pub fn command() -> Command {
 /// Searches, and prints each run and the result.
 ///
 /// # Errors
-/// Says what is wrong with the scenario or an endpoint, that the tool was the limit, or that the search was
-/// interrupted.
+/// Fails on an invalid scenario or endpoint, if the tool itself was the bottleneck, or on an interrupt.
 pub fn main(arguments: &ArgMatches) -> Result<(), String> {
     let (mut scenario, text) = read_scenario(arguments)?;
     let promise = arguments.get_one::<Promise>("promise").expect("it is required");
@@ -40,7 +39,7 @@ pub fn main(arguments: &ArgMatches) -> Result<(), String> {
     let found = with_progress(Shown::Waits, |events| {
         search(&scenario, &text, &target, promise, events, |step| {
             if step.is_kept {
-                // After a rate that was kept, the search tries only higher ones.
+                // Once a rate meets the target, the search tries only higher ones.
                 kept = Some(step.rate);
             }
             let verdict = if step.is_kept { "kept" } else { "broken" };

@@ -8,7 +8,7 @@ use crate::load::Nanos;
 use crate::scenario::Span;
 use crate::stub::{Stub, listen};
 
-/// Clients give up long before.
+/// Clients time out long before this.
 const DELAY_MAX: Duration = Duration::from_secs(3_600);
 
 /// The options.

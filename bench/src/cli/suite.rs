@@ -18,7 +18,7 @@ use crate::suite::servers::Program;
 use crate::suite::{self, Settings, page, picture};
 use crate::system;
 
-/// Other programs that use more than this part of the processors are worth a warning.
+/// Warn if other processes use more than this fraction of the CPUs.
 const BUSY_MAX: f64 = 0.1;
 
 fn option(name: &'static str, value: &'static str, help: &'static str) -> Arg {
@@ -103,7 +103,7 @@ pub fn programs(arguments: &ArgMatches) -> Result<Vec<Program>, String> {
     Ok(programs)
 }
 
-/// The conditions of a run. It warns if the machine is busy.
+/// Describes the servers and the machine, and warns if the machine is busy.
 pub fn describe(programs: &[Program], directory: &Path) -> Result<(Vec<Server>, Machine), String> {
     let mut servers = Vec::new();
     for one in programs {
@@ -117,7 +117,7 @@ pub fn describe(programs: &[Program], directory: &Path) -> Result<(Vec<Server>, 
     Ok((servers, machine))
 }
 
-/// A command without the folder of its program, which means nothing to readers of the result.
+/// Strips the program's directory from a command, since it means nothing to readers of the results.
 fn without_dir(command: &str) -> &str {
     let end = command.find(' ').unwrap_or(command.len());
     command[..end].rfind('/').map_or(command, |at| &command[at + 1..])
@@ -138,7 +138,7 @@ fn list(keys: u64) {
     }
 }
 
-/// The pairs of servers that the terminal compares: each with each one before it.
+/// The pairs of servers compared in the terminal output: each server against every earlier one.
 fn pairs(count: usize) -> impl Iterator<Item = (usize, usize)> {
     (0..count).flat_map(move |other| (other + 1..count).map(move |server| (server, other)))
 }
@@ -170,8 +170,7 @@ fn read(file: &Path) -> Result<String, String> {
 /// Measures, prints each row as soon as it is known, and writes the files.
 ///
 /// # Errors
-/// Says what is wrong with an option, a server or a file, that rows have failed, or that the run was
-/// interrupted.
+/// Fails on an invalid option, an unusable server or file, a failed row, or an interrupt.
 pub fn main(arguments: &ArgMatches) -> Result<(), String> {
     let settings = Settings {
         rounds: *arguments.get_one("rounds").expect("it has a default"),
@@ -187,7 +186,7 @@ pub fn main(arguments: &ArgMatches) -> Result<(), String> {
     }
     let selection = Selection::new(arguments.get_many("rows").into_iter().flatten().cloned().collect())?;
     let programs = programs(arguments)?;
-    // What would fail at the end fails now.
+    // Fail now rather than after the run.
     let file = |name: &str| arguments.get_one::<PathBuf>(name);
     if let Some(file) = file("headlines") {
         page::around_marks(&read(file)?).map_err(|why| format!("{}: {why}", file.display()))?;
@@ -237,12 +236,12 @@ fn save(results: &Results, arguments: &ArgMatches) -> Result<(), String> {
     };
     write("json", &|_| Ok(serde_json::to_string_pretty(results).expect("only texts are keys") + "\n"))?;
     if results.interrupted {
-        // These are published, and a part of the rows must not replace all of them.
+        // The remaining files are published, so partial results must not overwrite them.
         return Ok(());
     }
     write("svg", &|_| Ok(picture::picture(results)))?;
     write("markdown", &|own| {
-        // The page shows the picture if that lies in its folder, or below it.
+        // The page embeds the chart if the chart is in the page's directory or below it.
         let picture = file("svg").and_then(|svg| svg.strip_prefix(own.parent()?).ok()?.to_str());
         Ok(page::page(results, picture))
     })?;

@@ -1,8 +1,8 @@
-//! What a user can do when a server and the tool do not agree about TLS.
+//! Hints for the user when the tool's TLS settings do not match the server's.
 
 use rustls::{AlertDescription, CertificateError, Error};
 
-/// The hint for a connection that has ended before the server said anything that could be understood.
+/// The hint for a connection that closed before the server sent anything intelligible.
 pub fn for_early_end(is_secure: bool) -> &'static str {
     match is_secure {
         true => "If this port does not use TLS, replace https:// with http://",
@@ -10,7 +10,7 @@ pub fn for_early_end(is_secure: bool) -> &'static str {
     }
 }
 
-/// The hint for an error of TLS, if there is one.
+/// The hint for a TLS error, if there is one.
 pub fn for_error(error: &Error) -> Option<&'static str> {
     use AlertDescription::{BadCertificate, CertificateRequired, DecryptError, UnknownCA};
     use CertificateError::{BadSignature, NotValidForName, NotValidForNameContext, UnknownIssuer};

@@ -1,8 +1,7 @@
-//! What one careful client does before and after a run: it logs in, asks for versions and members, and reads
-//! keys.
+//! The blocking control client used before and after a run. It authenticates, queries versions and members, and
+//! reads keys.
 //!
-//! Owns: how servers are reached ([`Endpoint`], [`Access`]), and a connection that makes one call after the
-//! other.
+//! Owns: how servers are reached ([`Endpoint`], [`Access`]), and a connection that makes one call at a time.
 //! Always true: an endpoint that can't be used is named in the error, with the reason.
 //! Not here: loads with many requests in flight.
 
@@ -38,36 +37,36 @@ const STATUS: &str = "/etcdserverpb.Maintenance/Status";
 const AUTHENTICATE: &str = "/etcdserverpb.Auth/Authenticate";
 const MEMBER_LIST: &str = "/etcdserverpb.Cluster/MemberList";
 const CLOSED: &str = "the server closed the connection";
-/// The time for a connection, and for answers that are short.
+/// The timeout for connecting and for quick calls.
 const TIMEOUT: Duration = Duration::from_secs(5);
-/// The time for the next bytes of an answer that is much work, such as a page of keys.
+/// The read timeout for expensive calls, such as a page of keys.
 const LONG_TIMEOUT: Duration = Duration::from_secs(60);
-/// Keys of a page.
+/// The maximum number of keys per page.
 const PAGE_KEYS: usize = 2_000;
-/// Bytes of a page with values.
+/// The target size of a page with values.
 const PAGE_BYTES: usize = 2 << 20;
-/// What a key takes in an answer beside its name and its value.
+/// The size of a key-value pair in a response, excluding the key and the value.
 const KEY_OVERHEAD_BYTES: usize = 64;
 const READ_BYTES: usize = 64 << 10;
 
-/// A server as the user has named it.
+/// A server endpoint given by the user.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Endpoint {
-    /// The name and the port, such as `example.com:2379`.
+    /// The host and port, such as `example.com:2379`.
     pub authority: String,
-    /// The address that the name has.
+    /// The resolved address.
     pub address: SocketAddr,
     /// True if the connection is encrypted.
     pub is_secure: bool,
-    /// The address that connections come from, if the kernel is not to choose it.
+    /// The source address to bind; `None` lets the kernel choose.
     pub source: Option<IpAddr>,
 }
 
 impl Endpoint {
-    /// Makes a socket that can be connected to the address.
+    /// Creates a socket for connecting to this endpoint.
     ///
     /// # Errors
-    /// The process has no descriptor left, or the machine does not have the source address.
+    /// Fails if the process is out of file descriptors, or the source address is not local.
     pub fn socket(&self) -> std::io::Result<Socket> {
         let socket = Socket::new(Domain::for_address(self.address), Type::STREAM, None)?;
         if let Some(source) = self.source {
@@ -76,7 +75,7 @@ impl Endpoint {
         Ok(socket)
     }
 
-    /// The name that the server's certificate has to have.
+    /// The name that the server's certificate must match.
     pub fn host(&self) -> &str {
         let host = self.authority.rsplit_once(':').map_or(self.authority.as_str(), |(host, _)| host);
         host.trim_start_matches('[').trim_end_matches(']')
@@ -103,7 +102,7 @@ impl std::str::FromStr for Endpoint {
     }
 }
 
-/// What servers want to see, and what they have to show.
+/// The client's credentials, and how it verifies servers.
 #[derive(Clone, Default)]
 pub struct Access {
     login: Option<Login>,
@@ -111,15 +110,15 @@ pub struct Access {
     secure: Option<Secure>,
 }
 
-/// Makes encrypted connections.
+/// The TLS configuration for new connections.
 #[derive(Clone)]
 enum Secure {
-    /// The server's own client, which always asks for HTTP/2.
+    /// etchd's own TLS client, which always negotiates HTTP/2.
     Grpc(Arc<tls::Client>),
     Gateway(Arc<ClientConfig>),
 }
 
-/// What a client of the gateway trusts and shows.
+/// The TLS configuration of a gateway client: trusted CAs and the client certificate.
 fn gateway_config(settings: &ClientSettings) -> Result<ClientConfig, Box<dyn std::error::Error>> {
     let authorities = match &settings.authorities {
         Some(authorities) if !settings.trusts_all => authorities,
@@ -145,7 +144,7 @@ impl Access {
     /// Reads the certificates, if one of the endpoints needs them.
     ///
     /// # Errors
-    /// Says which file can't be used.
+    /// Fails if a file is unusable.
     pub fn new(
         endpoints: &[Endpoint],
         security: &ClientSettings,
@@ -156,10 +155,10 @@ impl Access {
         Ok(Access { login, settings: security.clone(), secure: secure.map(Secure::Grpc) })
     }
 
-    /// Returns this access for connections to the gateway.
+    /// Adapts these settings for connections to the gateway.
     ///
     /// # Errors
-    /// Says which option is missing, or why a file can't be used.
+    /// Fails if a required option is missing, or a file is unusable.
     pub fn for_gateway(mut self) -> Result<Access, String> {
         if self.secure.is_some() {
             let config =
@@ -169,10 +168,10 @@ impl Access {
         Ok(self)
     }
 
-    /// Begins an encrypted connection to an endpoint; `None` if it is not encrypted.
+    /// Starts a TLS session with an endpoint; `None` if it is plaintext.
     ///
     /// # Errors
-    /// The name of the host can't be in a certificate.
+    /// Fails if the host is not a valid TLS server name.
     pub fn session(&self, endpoint: &Endpoint) -> Result<Option<rustls::ClientConnection>, String> {
         if !endpoint.is_secure {
             return Ok(None);
@@ -193,11 +192,11 @@ trait Stream: Read + Write + Send {}
 
 impl<S: Read + Write + Send> Stream for S {}
 
-/// The connection of the careful client.
+/// The control client's connection.
 pub struct Control {
     connection: Either<()>,
     stream: Box<dyn Stream>,
-    /// The socket below the stream.
+    /// The socket underlying `stream`.
     socket: TcpStream,
     authority: String,
     is_secure: bool,
@@ -213,18 +212,18 @@ impl AsRawFd for Control {
     }
 }
 
-/// Gets each message, and returns true if that is the last one to wait for.
+/// A callback for each message. It returns true to stop waiting for more.
 type Look<'a> = dyn FnMut(&[u8]) -> bool + 'a;
 
-/// Collects the answer of one call.
+/// Collects the response of one call.
 #[derive(Default)]
 struct ResponseCollector<'a> {
     look: Option<&'a mut Look<'a>>,
     is_enough: bool,
-    /// The last message, unless `look` gets them.
+    /// The last message, unless `look` consumes them.
     message: Vec<u8>,
     messages: usize,
-    /// How the call has ended. Of several calls it is the best end.
+    /// The call's final status. With several calls, a success takes precedence.
     end: Option<Result<(), Rejection>>,
 }
 
@@ -248,7 +247,7 @@ impl Control {
     /// Connects to a server, and logs in if there is a user.
     ///
     /// # Errors
-    /// Says which endpoint can't be used, and why.
+    /// Fails if the endpoint is unusable. The error names it.
     pub fn open(endpoint: &Endpoint, access: &Access) -> Result<Control, String> {
         let mut control = Control::dial(endpoint, access, None)?;
         let Some(user) = &access.login else { return Ok(control) };
@@ -258,7 +257,7 @@ impl Control {
                     .map_err(|_| format!("{}: malformed authentication response", endpoint.authority))?;
                 Control::dial(endpoint, access, Some(token))
             }
-            // The server accepts everybody.
+            // Auth is disabled, so no token is needed.
             Err(rejection) if rejection.text == AUTH_NOT_ENABLED.message => Ok(control),
             Err(rejection) => Err(format!("{}: {}", endpoint.authority, rejection.text)),
         }
@@ -277,7 +276,7 @@ impl Control {
         let kept = set.and_then(|()| socket.try_clone()).map_err(|error| format!("{authority}: {error}"))?;
         let stream: Box<dyn Stream> = match access.session(endpoint)? {
             Some(mut session) => {
-                // The handshake begins now, and ends with the first call.
+                // Start the handshake now. The first call completes it.
                 session.write_tls(&mut &socket).map_err(|error| format!("{authority}: {error}"))?;
                 Box::new(rustls::StreamOwned::new(session, socket))
             }
@@ -302,7 +301,7 @@ impl Control {
         self.socket.set_read_timeout(Some(time)).map_err(|error| format!("{}: {error}", self.authority))
     }
 
-    /// Lets the server take long for its answers.
+    /// Switches to the long read timeout, for slow responses.
     ///
     /// # Errors
     /// The connection is lost.
@@ -310,12 +309,12 @@ impl Control {
         self.set_timeout(LONG_TIMEOUT).map(|()| self)
     }
 
-    /// Lets the server send only 64 KiB of each answer and each watch.
+    /// Limits each stream's flow-control window to 64 KiB.
     pub fn narrow_streams(&mut self) {
         self.grpc().narrow_streams();
     }
 
-    /// Makes a connection without TLS, on which nothing was sent yet, speak JSON over HTTP/1.1.
+    /// Switches an unused plaintext connection to JSON over HTTP/1.1.
     pub fn into_gateway(self) -> Control {
         let head = Head::new(&self.authority, self.token.as_deref());
         Control { connection: Either::new(Protocol::Gateway(head)), ..self }
@@ -326,12 +325,12 @@ impl Control {
         connection
     }
 
-    /// The token that the server has given to the user.
+    /// The user's auth token.
     pub fn token(&self) -> Option<&str> {
         self.token.as_deref()
     }
 
-    /// Sends what waits. On a new connection that ends the handshake, and is the greeting.
+    /// Flushes pending output. On a new connection, this completes the TLS handshake and sends the preface.
     ///
     /// # Errors
     /// The connection is lost.
@@ -352,7 +351,7 @@ impl Control {
         }
     }
 
-    /// Says why the connection is over.
+    /// Formats the error for a lost connection, with a TLS hint if the server never responded.
     fn loss(&self, why: &str) -> String {
         if self.has_responded {
             format!("{}: {why}", self.authority)
@@ -361,7 +360,7 @@ impl Control {
         }
     }
 
-    /// Sends what waits, and receives once. Gives false if nothing has come in time.
+    /// Flushes pending output and reads once. Returns false on a timeout.
     fn exchange(&mut self, response: &mut ResponseCollector<'_>) -> Result<bool, String> {
         self.send()?;
         let count = match self.stream.read(&mut self.buffer) {
@@ -378,7 +377,7 @@ impl Control {
         }
     }
 
-    /// Receives until a call has ended, or so many messages are there.
+    /// Receives until a call ends, or `messages` messages have arrived.
     fn receive(&mut self, messages: usize) -> Result<ResponseCollector<'static>, String> {
         self.receive_into(ResponseCollector::default(), messages)
     }
@@ -403,10 +402,10 @@ impl Control {
         Ok(end.expect("only the end stops it").map(|()| message))
     }
 
-    /// Makes a call again and again, without waiting for the earlier ones, until one of them succeeds.
+    /// Repeats a call at the interval `every`, without waiting for earlier attempts, until one succeeds.
     ///
     /// # Errors
-    /// None succeeds for a long time, or the connection is lost.
+    /// Fails if no attempt succeeds within `LONG_TIMEOUT`, or the connection is lost.
     pub fn insist(mut self, path: &'static str, message: &[u8], every: Duration) -> Result<(), String> {
         self.set_timeout(every)?;
         let (began, mut due, mut response) = (Instant::now(), Instant::now(), ResponseCollector::default());
@@ -423,11 +422,11 @@ impl Control {
         Ok(())
     }
 
-    /// Sends requests that create watchers, on a new stream or on the last one, and waits for their answers.
-    /// Events are read only during calls, so their keys must not change meanwhile.
+    /// Sends watch create requests, on a new stream or on the last one, and waits for their responses. Events are
+    /// read only during calls, so the watched keys must not change meanwhile.
     ///
     /// # Errors
-    /// The server gives no answer, or ends the stream.
+    /// The server does not respond, or closes the stream.
     pub fn watch(&mut self, creates: &[Vec<u8>], is_new: bool) -> Result<(), String> {
         let mut rest = creates.iter().map(Vec::as_slice);
         if is_new && let Some(first) = rest.next() {
@@ -456,10 +455,10 @@ impl Control {
         self.send()
     }
 
-    /// Gives the messages of a stream to `is_last` until it returns true.
+    /// Passes a stream's messages to `is_last` until it returns true.
     ///
     /// # Errors
-    /// The server sends none, or ends the stream before that.
+    /// The server does not respond, or closes the stream too early.
     pub fn receive_until(&mut self, mut is_last: impl FnMut(&[u8]) -> bool) -> Result<(), String> {
         let response = self.receive_into(
             ResponseCollector { look: Some(&mut is_last), ..ResponseCollector::default() },
@@ -471,10 +470,10 @@ impl Control {
             .ok_or_else(|| format!("{}: the server closed a stream", self.authority))
     }
 
-    /// Makes a call, and gives each message of its response to `look`.
+    /// Makes a call, and passes each response message to `look`.
     ///
     /// # Errors
-    /// The server gives no answer, or refuses the call.
+    /// The server does not respond, or rejects the call.
     pub fn download(
         &mut self,
         path: &'static str,
@@ -496,27 +495,27 @@ impl Control {
             .map_err(|rejection| format!("{}: {}", self.authority, rejection.text))
     }
 
-    /// Waits for a message of a watch, and gives the newest. It is empty if the watch has ended.
+    /// Waits for watch messages, and returns the newest. It is empty if the watch has ended.
     ///
     /// # Errors
-    /// The server sends none.
+    /// The server does not respond.
     pub fn watched(&mut self) -> Result<Vec<u8>, String> {
         Ok(self.receive(1)?.message)
     }
 
-    /// Makes a call and gives its answer.
+    /// Makes a call and returns its response.
     ///
     /// # Errors
-    /// The server gives no answer, or refuses the call.
+    /// The server does not respond, or rejects the call.
     pub fn call(&mut self, path: &'static str, message: &[u8]) -> Result<Vec<u8>, String> {
         let response = self.try_call(path, message)?;
         response.map_err(|rejection| format!("{}: {}", self.authority, rejection.text))
     }
 
-    /// The version that the server says it has. It is empty if the server refuses to tell it.
+    /// The version that the server reports. It is empty if the server rejects the status call.
     ///
     /// # Errors
-    /// The server gives no answer.
+    /// The server does not respond.
     pub fn version(&mut self) -> Result<String, String> {
         let status = self.try_call(STATUS, &[])?.unwrap_or_default();
         Ok(String::from_utf8_lossy(bytes_field(&status, 2)).into_owned())
@@ -525,16 +524,16 @@ impl Control {
     /// True if the server leads its cluster.
     ///
     /// # Errors
-    /// The server gives no answer, or refuses the call.
+    /// The server does not respond, or rejects the call.
     pub fn is_leader(&mut self) -> Result<bool, String> {
         let status = self.call(STATUS, &[])?;
         Ok(int_field(&status, 4) == int_field(bytes_field(&status, 1), 2))
     }
 
-    /// The ID of the server in its cluster.
+    /// The server's member ID.
     ///
     /// # Errors
-    /// The server gives no answer, or refuses the call.
+    /// The server does not respond, or rejects the call.
     pub fn member_id(&mut self) -> Result<u64, String> {
         Ok(int_field(bytes_field(&self.call(STATUS, &[])?, 1), 2).cast_unsigned())
     }
@@ -542,17 +541,17 @@ impl Control {
     /// The newest revision.
     ///
     /// # Errors
-    /// The server gives no answer, or refuses the call.
+    /// The server does not respond, or rejects the call.
     pub fn revision(&mut self) -> Result<i64, String> {
         let mut get = Vec::new();
         put_bytes_field(&mut get, 1, b"/any");
         Ok(revision(&self.call(path::RANGE, &get)?))
     }
 
-    /// The addresses at which all members serve clients.
+    /// The client URLs of all members.
     ///
     /// # Errors
-    /// The server gives no answer, or refuses the call.
+    /// The server does not respond, or rejects the call.
     pub fn client_urls(&mut self) -> Result<Vec<String>, String> {
         let (members, mut urls) = (self.call(MEMBER_LIST, &[])?, Vec::new());
         for_each_field(&members, |number, value| {
@@ -566,18 +565,18 @@ impl Control {
         Ok(urls)
     }
 
-    /// The first key with this prefix that fits. It finds none if the user may not read all keys with the
+    /// The first key under `prefix` that satisfies `fits`. Finds nothing if the user may not read the whole
     /// prefix.
     ///
     /// # Errors
-    /// The server gives no answer, or refuses the call for another reason.
+    /// The server does not respond, or rejects the call for another reason.
     pub fn find_key(
         &mut self,
         prefix: &str,
         fits: impl Fn(&[u8]) -> bool,
     ) -> Result<Option<Vec<u8>>, String> {
         self.set_timeout(LONG_TIMEOUT)?;
-        // No key is empty, and a server refuses to read from there.
+        // Servers reject an empty start key, and no key is empty.
         let mut from = if prefix.is_empty() { vec![0] } else { prefix.as_bytes().to_vec() };
         loop {
             let response =
@@ -600,11 +599,11 @@ impl Control {
         }
     }
 
-    /// Reads the versions of all keys with this prefix and a number. With `value_bytes`, the size of their
-    /// values, it reads these, too, and shows each key to `look`.
+    /// Reads the versions of all numbered keys under `prefix`, and passes each key to `look`. Values are read only
+    /// if `value_bytes`, their size, is given.
     ///
     /// # Errors
-    /// The server gives no answer, or refuses the call.
+    /// The server does not respond, or rejects the call.
     pub fn read_keys(
         &mut self,
         prefix: &str,
@@ -648,7 +647,7 @@ fn request_page(prefix: &str, from: &[u8], count: usize, revision: i64, is_keys_
     request
 }
 
-/// Shows each pair of a page to `look`, and gives the key at which the next page begins, if there is one.
+/// Passes each key-value pair of a page to `look`, and returns the start key of the next page, if any.
 fn read_page(response: &[u8], mut look: impl FnMut(&[u8])) -> Option<Vec<u8>> {
     let (mut has_more, mut next) = (false, None);
     for_each_field(response, |number, value| match (number, value) {
@@ -679,7 +678,7 @@ mod tests {
         }
     }
 
-    /// The kernel accepts the connection, but nobody speaks.
+    /// The kernel accepts the connection, but no server responds.
     #[test]
     fn a_server_that_is_silent() {
         let listener = std::net::TcpListener::bind("127.0.0.1:0").expect("a free port");

@@ -112,7 +112,7 @@ fn with_users(
     })
 }
 
-/// Sends one request for each of `rpcs`, so many times.
+/// Sends one request for each of `rpcs`, `count` times.
 fn auth_calls<const N: usize>(
     name: &'static str,
     rpcs: &'static str,
@@ -214,7 +214,7 @@ pub fn members() -> Vec<Operation> {
             session.time(20, |session, _| session.call("MemberUpdate", &request))
         }),
         Operation::new("member-add-remove", "MemberAdd MemberRemove", |session| {
-            // The ID follows from the URL and the second, and cannot be used again.
+            // The member ID derives from the URL and the current second, and cannot be reused.
             let ports = (0..10).map(|_| reserve_port()).collect::<Result<Vec<_>, _>>()?;
             session.cluster.wait_until_stable();
             session.time(10, |session, number| {

@@ -1,4 +1,5 @@
-//! etchd's subcommands, and their equivalents in `etcdctl` and `etcdutl`, which lie beside `etcd`.
+//! etchd's subcommands, and their equivalents in `etcdctl` and `etcdutl`, which must be in the same directory as
+//! `etcd`.
 
 use std::ffi::OsStr;
 use std::io::{BufRead, BufReader};
@@ -17,7 +18,7 @@ fn command(session: &Session, tool: &str) -> Result<Command, String> {
     let link = format!("/proc/{}/exe", session.cluster.pids()[0]);
     let server = std::fs::read_link(&link).map_err(|error| format!("{link}: {error}"))?;
     let mut command = Command::new(if session.is_etchd { server } else { server.with_file_name(tool) });
-    // The tools take flags from variables, too.
+    // The tools also read flags from environment variables.
     command.env_clear().stdin(Stdio::null()).stdout(Stdio::null());
     Ok(command)
 }
@@ -64,7 +65,7 @@ fn save_snapshot(session: &mut Session, directory: &Path) -> Result<PathBuf, Str
     Ok(file)
 }
 
-/// Times a command that reads a snapshot. `words` are those of etchd and of `etcdutl`.
+/// Times a command that reads a snapshot. `words` holds the arguments for etchd and for `etcdutl`.
 fn with_snapshot(name: &'static str, words: [&'static str; 2], has_target: bool) -> Operation {
     Operation::new(name, "", move |session| {
         let directory = Directory::new(session.cluster.directory.path())?;
@@ -77,7 +78,7 @@ fn with_snapshot(name: &'static str, words: [&'static str; 2], has_target: bool)
     .only(&[Setup::Single])
 }
 
-/// Prints the history of the small values, and ends the command after the last event.
+/// Watches the history of the small values, and kills the command after the last event.
 fn watch(session: &mut Session, _: u64) -> Result<(), String> {
     let mut command = client(session, &format!("watch --prefix {PODS} --rev 1"))?;
     let mut child = command.stdout(Stdio::piped()).spawn().map_err(|error| not_run(&command, &error))?;

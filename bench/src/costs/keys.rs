@@ -77,7 +77,7 @@ pub fn reads() -> Vec<Operation> {
     ]
 }
 
-/// Deletes so many keys, one at a time or all at once.
+/// Deletes `keys` keys, one at a time or as one range.
 fn delete(name: &'static str, keys: fn(&Session) -> u64, is_range: bool, options: Vec<u8>) -> Operation {
     Operation::new(name, "DeleteRange", move |session| {
         session.fill(DELETED, keys(session), SMALL_BYTES, 0)?;

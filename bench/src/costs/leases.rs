@@ -6,14 +6,14 @@ use super::{Operation, Setup};
 use crate::load::kinds::{bytes_field, int_field};
 
 const LEASED: &str = "/leased/";
-/// No lease expires during a run.
+/// Long enough that no lease expires during a run.
 const TTL: i64 = 36_000;
 
 fn grant(session: &mut Session) -> Result<i64, String> {
     Ok(int_field(&session.prepare("LeaseGrant", &message! { 1: TTL })?, 2))
 }
 
-/// Times an operation with a lease that has so many keys, and revokes the lease afterwards.
+/// Times an operation on a lease with `keys` attached keys, and then revokes the lease.
 fn with_lease(
     name: &'static str,
     rpcs: &'static str,
@@ -28,7 +28,7 @@ fn with_lease(
     })
 }
 
-/// Sends keepalives on one stream, so many at a time.
+/// Sends keepalives on one stream, `in_flight` at a time.
 fn keepalives(name: &'static str, count: u64, in_flight: usize) -> Operation {
     let turn = move |session: &mut Session| {
         let (mut control, request) = (session.connect()?, message! { 1: grant(session)? });

@@ -35,7 +35,7 @@ fn subcommands() -> [(Command, Main); 10] {
     ]
 }
 
-/// Takes any words and flags, so that each use of it learns why it is missing.
+/// Accepts any arguments, so that every invocation gets the explanation of why `mvcc` is unsupported.
 fn mvcc_command() -> Command {
     let words = Arg::new("words").num_args(0..).trailing_var_arg(true).allow_hyphen_values(true);
     Command::new("mvcc").hide(true).disable_help_flag(true).arg(words)
@@ -47,7 +47,7 @@ fn mvcc(_: &ArgMatches) -> Result<(), String> {
         .to_owned())
 }
 
-/// What the program's help says of these subcommands.
+/// The section of the program's help that lists these subcommands.
 pub const HELP: &str = "\
 Commands with the same flags and output as etcd's benchmark tool:
   put, range, txn-put, txn-mixed, stm, lease-keepalive, watch, watch-get, watch-latency
@@ -55,7 +55,7 @@ Commands with the same flags and output as etcd's benchmark tool:
 Example:
   etchd-bench run mixed.toml --endpoints 127.0.0.1:2379";
 
-/// Flags of all subcommands, which may stand before their names, too.
+/// Flags common to all subcommands. They may also precede the subcommand's name.
 fn common() -> [Arg; 15] {
     let file =
         |name, help| text(name, "", help).value_parser(value_parser!(PathBuf)).hide_default_value(true);
@@ -91,12 +91,12 @@ fn text(name: &'static str, default: &'static str, help: &'static str) -> Arg {
     if default.is_empty() { argument } else { argument.default_value(default) }
 }
 
-/// A flag with a number from 0 on.
+/// A flag that takes a non-negative integer.
 fn count(name: &'static str, default: &'static str, help: &'static str) -> Arg {
     text(name, default, help).value_name("N").value_parser(value_parser!(u32))
 }
 
-/// A flag that is on as `--name` and as `--name=true`.
+/// A boolean flag, set by `--name` or `--name=true`.
 fn switch(name: &'static str, help: &'static str) -> Arg {
     let argument =
         Arg::new(name).long(name).help(help).value_parser(value_parser!(bool)).hide_possible_values(true);
@@ -116,7 +116,7 @@ fn is_on(arguments: &ArgMatches, name: &str) -> bool {
     arguments.get_flag(name)
 }
 
-/// True if the program was asked for one of these subcommands.
+/// True if the arguments invoke one of these subcommands.
 pub fn is_meant(arguments: &[String]) -> bool {
     let switches = ["precise", "sample", "insecure-skip-tls-verify", "report-perfdash"];
     let mut arguments = arguments.iter().skip(1);
@@ -125,17 +125,17 @@ pub fn is_meant(arguments: &[String]) -> bool {
             return subcommands().iter().any(|(command, _)| command.get_name() == argument);
         };
         if !flag.contains('=') && !switches.contains(&flag) {
-            // The next one is its value.
+            // Skip the flag's value.
             arguments.next();
         }
     }
     false
 }
 
-/// Does what the arguments ask for.
+/// Runs the chosen subcommand.
 ///
 /// # Errors
-/// Says what is wrong with a flag or a server.
+/// Fails on an invalid flag or an unusable server.
 pub fn main() -> Result<(), String> {
     let subcommands = subcommands();
     let program = Command::new("etchd-bench")
@@ -149,13 +149,13 @@ pub fn main() -> Result<(), String> {
     chosen.expect("only these are known").1(arguments)
 }
 
-/// Connects to the servers of the flags.
+/// Connects to the servers that the flags name.
 fn driver(arguments: &ArgMatches) -> Result<Driver, String> {
-    // What would fail at the end fails now.
+    // Fail now rather than after the run.
     perfdash_dir(arguments)?;
     let has_tls = ["cert", "key", "cacert"].iter().any(|name| arguments.get_one::<PathBuf>(name).is_some());
     let endpoints = arguments.get_one::<String>("endpoints").expect("it has a default").split(',');
-    // Like etcd's client: an address without a scheme is encrypted if there are certificates.
+    // As in etcd's client, an address without a scheme uses TLS if certificates are given.
     let endpoints: Vec<String> =
         endpoints
             .map(|one| {
@@ -169,7 +169,7 @@ fn driver(arguments: &ArgMatches) -> Result<Driver, String> {
     Driver::new(target_of(endpoints.iter().map(String::as_str), arguments)?)
 }
 
-/// The load of the flags, with the name of the flag that limits the rate.
+/// Builds the load from the flags. `rate` names the flag that limits the rate.
 fn load(arguments: &ArgMatches, rate: Option<&str>, total: u32) -> Result<Load, String> {
     let [connections, clients] = ["conns", "clients"].map(|name| number(arguments, name));
     if connections == 0 || clients == 0 {
@@ -179,7 +179,7 @@ fn load(arguments: &ArgMatches, rate: Option<&str>, total: u32) -> Result<Load, 
     Ok(Load { connections, clients, rate, total: total.into() })
 }
 
-/// Makes the folder of the files for perfdash, if these are wanted.
+/// Creates the directory for perfdash reports, if they were requested.
 fn perfdash_dir(arguments: &ArgMatches) -> Result<Option<PathBuf>, String> {
     if !is_on(arguments, "report-perfdash") {
         return Ok(None);
@@ -191,7 +191,7 @@ fn perfdash_dir(arguments: &ArgMatches) -> Result<Option<PathBuf>, String> {
     Ok(Some(directory))
 }
 
-/// Writes the file for perfdash, if it is wanted, and gives the text of the report.
+/// Writes the perfdash file if it was requested, and returns the report's text.
 fn report(
     arguments: &ArgMatches,
     driver: &Driver,

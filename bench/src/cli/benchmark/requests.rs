@@ -22,9 +22,9 @@ const COMPACT: &str = "/etcdserverpb.KV/Compact";
 const HASH: &str = "/etcdserverpb.Maintenance/HashKV";
 const STATUS: &str = "/etcdserverpb.Maintenance/Status";
 const REVOKE: &str = "/etcdserverpb.Lease/LeaseRevoke";
-/// Seconds of the leases of `lease-keepalive`.
+/// The lease TTL for `lease-keepalive`.
 const KEPT_SECONDS: u64 = 100;
-/// Seconds of the leases of those who take locks. They are given back at the end.
+/// The lease TTL for clients that take locks. These leases are revoked at the end.
 const LOCK_SECONDS: u64 = 3_600;
 
 fn total(what: &'static str) -> Arg {
@@ -47,7 +47,7 @@ fn consistency() -> Arg {
     text("consistency", "l", "`l` for linearizable reads, `s` for serializable ones").value_parser(["l", "s"])
 }
 
-/// Prints the first line, and tells whether a member may answer from its own state.
+/// Prints the first line of output, and returns whether reads are serializable.
 fn is_serializable(arguments: &ArgMatches) -> Result<bool, String> {
     let is_serializable = arguments.get_one::<String>("consistency").is_some_and(|value| value == "s");
     print(&format!("bench with {} range\n", if is_serializable { "serializable" } else { "linearizable" }))?;

@@ -18,7 +18,7 @@ use crate::benchmark::watch::{Progress, Stream, Watching};
 use crate::load::Nanos;
 use crate::load::kinds::{path, revision};
 
-/// The time after which those who wait look again.
+/// The polling interval while waiting for watchers.
 const LOOK: Duration = Duration::from_millis(1);
 
 pub fn watch_command() -> Command {
@@ -37,12 +37,12 @@ pub fn watch_command() -> Command {
         ])
 }
 
-/// Watchers that run beside other work.
+/// Watchers that run in the background.
 struct Watchers {
     progress: Arc<Progress>,
-    /// The times of the creations.
+    /// The latencies of watch creation.
     creations: Shared,
-    /// All watchers.
+    /// The total number of watchers.
     count: u64,
     run: JoinHandle<Result<Nanos, String>>,
 }
@@ -137,8 +137,8 @@ pub fn watch(arguments: &ArgMatches) -> Result<(), String> {
     let (progress, creations) = watchers.finish()?;
     let text = report(arguments, &driver, "watch-make", creations, created - begin)?;
     print(&format!("Watch creation summary:\n{text}"))?;
-    // As in the original, an event takes next to no time: what counts is how many arrive in a second. With no
-    // time at all, the report would leave out the lines of its percentiles.
+    // As in the original, an event's latency is negligible, and only the throughput matters. It is 1 ns because
+    // the report omits percentiles of 0.
     let responded = progress.take_seen().iter().map(|event| Sample { began: event.at, took: 1 }).collect();
     let samples = Samples { responded, ..Samples::default() };
     let text = report(arguments, &driver, "watch-put", samples, driver.clock.now() - created)?;
@@ -237,7 +237,7 @@ pub fn watch_latency(arguments: &ArgMatches) -> Result<(), String> {
     let (mut control, begin, mut samples) = (driver.control()?, driver.clock.now(), Samples::default());
     let mut ends = Vec::with_capacity(puts);
     for number in 0..puts {
-        // As many puts as the rate allows in a second may go at once.
+        // The rate limit allows a burst of one second's puts.
         let due =
             if rate == 0 { 0 } else { (number.saturating_sub(rate - 1) as f64 * 1e9 / rate as f64) as Nanos };
         std::thread::sleep(Duration::from_nanos((begin + due).saturating_sub(driver.clock.now())));
@@ -257,7 +257,7 @@ pub fn watch_latency(arguments: &ArgMatches) -> Result<(), String> {
     for event in progress.take_seen() {
         let number: &mut usize = next.entry(event.watcher).or_default();
         if let Some(end) = ends.get(*number) {
-            // An event may be faster than the answer to its put.
+            // An event may arrive before the response to its put.
             samples
                 .responded
                 .push(Sample { began: *end.min(&event.at), took: event.at.saturating_sub(*end) });
