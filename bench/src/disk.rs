@@ -1,4 +1,4 @@
-//! A disk's own times, beside which the latencies of writes have to be seen.
+//! Raw disk latencies, the baseline for interpreting write latencies.
 
 use std::fs::{File, remove_file};
 use std::io;
@@ -8,18 +8,18 @@ use std::time::{Duration, Instant};
 
 use hdrhistogram::Histogram;
 
-/// Bytes of each write, about as many as a server writes for a put.
+/// The size of each write, about what a server writes for a put.
 const WRITE_BYTES: usize = 4_096;
-/// The file is this long, and then written again, as a log that is allocated before it is used.
+/// The file's size. It is written once and then overwritten, like a preallocated WAL.
 const FILE_BYTES: u64 = 4 << 20;
-/// The time of one measurement.
+/// The duration of one measurement.
 const TIME: Duration = Duration::from_millis(500);
 
-/// Writes to a new file in a folder, syncs after each write, and adds the times in nanoseconds. The file is
-/// deleted.
+/// Writes to a temporary file in `directory`, with an fdatasync after each write, and records the latencies in
+/// nanoseconds.
 ///
 /// # Errors
-/// The folder can't be written to.
+/// The directory is not writable.
 pub fn measure(directory: &Path, times: &mut Histogram<u64>) -> io::Result<()> {
     let path = directory.join(format!(".etchd-bench-{}", std::process::id()));
     let result = File::create_new(&path).and_then(|file| write(&file, times));
@@ -40,10 +40,10 @@ fn write(file: &File, times: &mut Histogram<u64>) -> io::Result<()> {
     Ok(())
 }
 
-/// Reads the block at an offset of a file past the page cache, and gives the time that it took.
+/// Reads the block at `offset` with `O_DIRECT`, and returns the latency.
 ///
 /// # Errors
-/// The file can't be read so.
+/// The file can't be read with `O_DIRECT`.
 pub fn direct_read(path: &Path, offset: u64) -> io::Result<Duration> {
     let (file, mut space) =
         (File::options().read(true).custom_flags(libc::O_DIRECT).open(path)?, [0; 2 * WRITE_BYTES]);
@@ -52,20 +52,19 @@ pub fn direct_read(path: &Path, offset: u64) -> io::Result<Duration> {
         .map(|_| began.elapsed())
 }
 
-/// A file whose writes go past the page cache and are durable at once. No server can write faster.
+/// A file opened with `O_DIRECT | O_DSYNC`. No server can make a write durable faster.
 pub struct DirectFile {
     file: File,
-    /// One block more than the file has, so that a part of that size begins with a block.
+    /// One block longer than the file, so that it contains an aligned slice of the file's size.
     zeros: Vec<u8>,
     at: u64,
 }
 
 impl DirectFile {
-    /// Makes one in a folder. It has no name, and its blocks are written, so that a write changes nothing but
-    /// its block.
+    /// Creates an unlinked file in `directory`. Its blocks are prewritten, so that writes change no metadata.
     ///
     /// # Errors
-    /// The folder can't be written to, or its file system has no direct writes.
+    /// The directory is not writable, or its file system does not support `O_DIRECT`.
     pub fn new(directory: &Path) -> io::Result<DirectFile> {
         let path = directory.join("direct");
         std::fs::write(&path, vec![1; FILE_BYTES as usize])?;
@@ -75,7 +74,7 @@ impl DirectFile {
         Ok(DirectFile { file, zeros: vec![0; FILE_BYTES as usize + WRITE_BYTES], at: 0 })
     }
 
-    /// Writes the next block, and gives the time that it took.
+    /// Writes the next block, and returns the latency.
     ///
     /// # Errors
     /// The write fails.
@@ -84,7 +83,7 @@ impl DirectFile {
         self.write_bytes(WRITE_BYTES).map(|()| began.elapsed())
     }
 
-    /// Writes as many blocks as these bytes need, and at most the whole file. No bytes need no write.
+    /// Writes `bytes`, rounded up to whole blocks and capped at the file's size. Writes nothing for 0.
     ///
     /// # Errors
     /// The write fails.

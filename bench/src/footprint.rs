@@ -6,12 +6,12 @@ use crate::report::escape::printable;
 use crate::run::Target;
 use crate::scenario::Scenario;
 
-/// The ready-made scenarios write only below this.
+/// The bundled scenarios write only under this prefix.
 pub const OWN_PREFIX: &str = "/etchd-bench/";
-/// Kubernetes keeps its objects below this. It can't list a kind of object if one value there is something
-/// else.
+/// Kubernetes stores its objects under this prefix. A single foreign value there breaks listing that kind of
+/// object.
 const KUBERNETES: &str = "/registry/";
-/// The option that lets a scenario write there all the same.
+/// The option that lets a scenario write there anyway.
 pub const ALLOWANCE: &str = "allow-foreign-keys";
 
 /// The prefixes under which a scenario puts keys.
@@ -27,8 +27,8 @@ fn written(scenario: &Scenario) -> impl Iterator<Item = &str> {
     keys.iter().filter(move |(name, keys)| keys.fill || names.contains(name)).map(|(_, keys)| &*keys.prefix)
 }
 
-/// True if any scenario could have written this key, so that what earlier runs have left does not count as
-/// foreign. Such a key ends with a number. In the key of a lock, a slash and a lease follow.
+/// True if a scenario could have written this key, so that leftovers of earlier runs do not count as foreign. Such
+/// a key ends in a number, which in a lock's key is followed by a slash and a lease ID.
 fn is_of_a_scenario(key: &[u8]) -> bool {
     let is_numbered =
         |key: &[u8]| key.last_chunk::<DIGITS_MIN>().is_some_and(|end| end.iter().all(u8::is_ascii_digit));
@@ -37,15 +37,15 @@ fn is_of_a_scenario(key: &[u8]) -> bool {
     is_numbered(key) || key.iter().rposition(|byte| *byte == b'/').is_some_and(is_of_a_lock)
 }
 
-/// Makes sure that a scenario would not write among the objects of a Kubernetes.
+/// Checks that a scenario would not write among a Kubernetes cluster's objects.
 ///
 /// # Errors
-/// Names a foreign key and the way out, or says why the server can't be asked.
+/// Fails if a foreign key exists, naming it and the remedy, or if the server can't be queried.
 pub fn check(scenario: &Scenario, target: &Target) -> Result<(), String> {
     let risky: Vec<&str> = written(scenario).filter(|prefix| prefix.starts_with(KUBERNETES)).collect();
     let (Some(first), Some(endpoint)) = (risky.first(), target.endpoints.first()) else { return Ok(()) };
     let mut control = Control::open(endpoint, &target.access)?;
-    // A user may be allowed to read nothing but the keys of the scenario.
+    // The user may be allowed to read only the scenario's keys.
     for prefix in [KUBERNETES].iter().chain(&risky) {
         if let Some(key) = control.find_key(prefix, |key| !is_of_a_scenario(key))? {
             return Err(format!(
@@ -61,11 +61,11 @@ pub fn check(scenario: &Scenario, target: &Target) -> Result<(), String> {
     Ok(())
 }
 
-/// Takes the compactions out of a scenario if the store has keys of others, whose history they would destroy.
-/// Says so in that case.
+/// Removes a scenario's compactions if the store holds foreign keys, whose history they would destroy. Returns a
+/// warning in that case.
 ///
 /// # Errors
-/// The server can't be asked.
+/// The server can't be queried.
 pub fn spare_history(scenario: &mut Scenario, target: &Target) -> Result<Option<String>, String> {
     if scenario.compact.is_empty() {
         return Ok(None);
@@ -89,7 +89,7 @@ pub fn spare_history(scenario: &mut Scenario, target: &Target) -> Result<Option<
     )))
 }
 
-/// Says how the keys below the tool's own prefix are removed, if the scenario writes any.
+/// Instructions for removing the keys under [`OWN_PREFIX`], if the scenario writes any.
 pub fn removal(scenario: &Scenario) -> Option<String> {
     let has_own = written(scenario).any(|prefix| prefix.starts_with(OWN_PREFIX));
     has_own.then(|| {
@@ -124,7 +124,7 @@ mod tests {
             put_bytes_field(&mut request, 1, key.as_bytes());
             control.call(path::PUT, &request).expect("the stub takes it");
         };
-        // Earlier runs have left more than a page of keys.
+        // Earlier runs left more than a page of keys.
         (0..2_100).for_each(|number| put(&format!("/registry/minions/node-{number:08}")));
         put("/registry/locks/00000001/694d7f");
         put("/elsewhere/foreign");

@@ -1,7 +1,8 @@
-//! What the benches share: requests as a client sends them, a server without sockets and disk, filled stores.
+//! Shared code of the microbenchmarks: encoded client requests, a server without sockets or disk, and filled
+//! stores.
 //!
 //! Owns: [`Client`] (the bytes of HTTP/2 requests), [`Server`] (a shard and the sequencer on one thread).
-//! Takes: bytes. Gives: bytes. Always true: a log write is durable at once, so that only our own work is
+//! Takes: bytes. Gives: bytes. Always true: a WAL write completes immediately, so that only our own work is
 //! measured.
 //! Not here: measuring.
 
@@ -26,15 +27,15 @@ use etchd_stdx::slab::{Key, Slab};
 use etchd_stdx::time::Monotonic;
 use etchd_store::mvcc::Store;
 
-/// Requests per connection that come in one receive, as with 16 streams.
+/// Requests per connection that arrive in one receive, as with 16 streams.
 pub const TOGETHER: usize = 16;
 
-/// A key as Kubernetes writes them.
+/// A Kubernetes-style key.
 pub fn key(number: u64) -> Vec<u8> {
     format!("/registry/pods/default/pod-{number:08}").into_bytes()
 }
 
-/// A protobuf field of bytes.
+/// A length-delimited protobuf field.
 pub fn field(number: u8, content: &[u8]) -> Vec<u8> {
     let mut bytes = vec![number << 3 | 2];
     let mut length = content.len();
@@ -69,9 +70,9 @@ impl Client {
     pub fn hello(&self) -> Vec<u8> {
         let mut bytes = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n".to_vec();
         bytes.extend_from_slice(&frame(4, 0, 0, &[]));
-        // The acknowledgement of the server's.
+        // Acknowledge the server's SETTINGS.
         bytes.extend_from_slice(&frame(4, 1, 0, &[]));
-        // A window for all answers to come.
+        // Open the connection window wide enough for all responses.
         bytes.extend_from_slice(&frame(8, 0, 0, &(1_u32 << 30).to_be_bytes()));
         bytes
     }
@@ -87,14 +88,14 @@ impl Client {
         put_frame(out, 0, 1, stream, &[&message_head(message), message]);
     }
 
-    /// Some requests that arrive together.
+    /// Encodes requests that arrive together.
     pub fn requests<'a>(&mut self, messages: impl Iterator<Item = &'a [u8]>) -> Vec<u8> {
         let mut out = Vec::new();
         messages.for_each(|message| self.request(message, &mut out));
         out
     }
 
-    /// Literals that go into the table: the newest has index 62.
+    /// The first header block. Its literals enter the HPACK dynamic table, the newest at index 62.
     fn first_block(&self) -> Vec<u8> {
         let literal = |head: &[u8], value: &str| [head, &[value.len() as u8], value.as_bytes()].concat();
         [
@@ -114,7 +115,7 @@ fn message_head(message: &[u8]) -> [u8; 5] {
     [0, a, b, c, d]
 }
 
-/// A frame of HTTP/2.
+/// An HTTP/2 frame.
 pub fn frame(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> Vec<u8> {
     let mut bytes = Vec::new();
     put_frame(&mut bytes, kind, flags, stream, &[payload]);
@@ -130,7 +131,7 @@ fn put_frame(out: &mut Vec<u8>, kind: u8, flags: u8, stream: u32, parts: &[&[u8]
     parts.iter().for_each(|part| out.extend_from_slice(part));
 }
 
-/// A log writer on an empty log of a new member.
+/// A writer for the empty WAL of a new member.
 pub fn writer() -> Writer {
     let config = Config::standard();
     let recovery = Recovery::new(config, RecoveryStart::WHOLE, Vec::new()).expect("an empty directory");
@@ -139,7 +140,7 @@ pub fn writer() -> Writer {
     Writer::resume(config, resume)
 }
 
-/// Memory that a log batch is formed in.
+/// A buffer in which WAL batches are built.
 #[derive(Default)]
 pub struct BatchMemory(Vec<u8>);
 
@@ -169,7 +170,7 @@ impl Default for Server {
 }
 
 impl Server {
-    /// A new member that leads and is ready.
+    /// A new single member that is the leader and is ready.
     pub fn new() -> Server {
         let urls = vec!["http://127.0.0.1:2379".to_owned()];
         let member = Member {
@@ -217,18 +218,18 @@ impl Server {
         key
     }
 
-    /// Bytes of a client.
+    /// Feeds a client's bytes to the server.
     pub fn receive(&mut self, connection: Key, bytes: &[u8]) {
         self.front.handle_bytes(connection, bytes, &self.view, self.now);
     }
 
-    /// One turn of the core: proposals, log, apply, publication, answers. Gives the bytes sent.
+    /// One turn of the core: propose, write the WAL, apply, publish and respond. Returns the number of sends.
     pub fn turn(&mut self) -> usize {
         self.now = self.now + Duration::from_micros(100);
         while let Some(request) = self.front.poll_request() {
             self.node.handle_sequencer_request(request, self.now);
         }
-        // Proposes and writes; then, as if the next turn, applies.
+        // Propose and write, then apply as the next turn would.
         let mut more = true;
         while more {
             more = self.node.turn(self.now);
@@ -253,7 +254,7 @@ impl Server {
         sent
     }
 
-    /// The next log write, at once if it waits for more entries.
+    /// The next WAL write, skipping any wait for more entries.
     fn log_write(&mut self) -> Option<WriteBatch> {
         let later = self.now + Duration::from_millis(2);
         let write = self.node.poll_log_write(&mut self.memory, self.now);
@@ -289,7 +290,7 @@ impl Server {
     }
 }
 
-/// A store of so many keys with values of 256 bytes, put in an order that is not theirs.
+/// A store of `keys` keys with 256-byte values, inserted in scattered order.
 pub fn filled(keys: u64) -> Store {
     let mut store = Store::new(1);
     for number in 0..keys {
@@ -299,13 +300,13 @@ pub fn filled(keys: u64) -> Store {
     store
 }
 
-/// A number below `count` for each number below it, each once, far from its neighbours.
+/// A permutation of `0..count` that maps consecutive numbers far apart.
 pub fn scattered(number: u64, count: u64) -> u64 {
-    // A prime that divides no round count.
+    // A prime, so it is coprime to any round count.
     number.wrapping_mul(7_368_787) % count
 }
 
-/// A value as the store's clients send it.
+/// A typical 256-byte value.
 pub fn value() -> Bytes {
     Bytes::from_static(&[b'v'; 256])
 }

@@ -1,4 +1,4 @@
-//! Asks a server for its metrics, on the port of its clients.
+//! Fetches a server's metrics from its client port.
 
 use std::io::{self, Read, Write};
 use std::net::TcpStream;
@@ -12,9 +12,9 @@ use crate::control::{Access, Endpoint};
 use crate::wire::get_block;
 
 const PATH: &str = "/metrics";
-/// The time for the connection, and for each part of the answer.
+/// The timeout for connecting and for each read.
 const TIMEOUT: Duration = Duration::from_secs(2);
-/// Bytes of the longest answer that is read.
+/// The maximum response size.
 const RESPONSE_BYTES_MAX: u32 = 64 << 20;
 /// The only stream of a connection.
 const STREAM: u32 = 1;
@@ -22,12 +22,11 @@ const STREAM: u32 = 1;
 /// The text of a server's metrics.
 ///
 /// # Errors
-/// The server can't be reached, or does not answer in time.
+/// The server is unreachable, or does not respond in time.
 pub fn read(endpoint: &Endpoint, access: &Access) -> io::Result<String> {
     let socket = TcpStream::connect_timeout(&endpoint.address, TIMEOUT)?;
     socket.set_read_timeout(Some(TIMEOUT))?;
-    // Without TLS etcd takes all HTTP/2 for gRPC, and with TLS the tool's sessions ask for nothing but
-    // HTTP/2.
+    // Without TLS, etcd treats all HTTP/2 as gRPC. With TLS, the tool's sessions negotiate only HTTP/2.
     let text = match access.session(endpoint).map_err(io::Error::other)? {
         Some(session) => by_http2(rustls::StreamOwned::new(session, socket), &endpoint.authority)?,
         None => by_http1(socket, &endpoint.authority)?,
@@ -35,8 +34,7 @@ pub fn read(endpoint: &Endpoint, access: &Access) -> io::Result<String> {
     Ok(String::from_utf8_lossy(&text).into_owned())
 }
 
-/// `etchd` or `etcd`, as the metrics of a server show. It is empty if they can't be read, or are those of
-/// another server.
+/// Detects `etchd` or `etcd` from a server's metrics. Empty if they are unreadable or from another server.
 pub fn product(endpoint: &Endpoint, access: &Access) -> &'static str {
     let text = read(endpoint, access).unwrap_or_default();
     let known = [("\netchd_", "etchd"), ("\netcd_server_go_version{server_go_version=\"go", "etcd")];
@@ -97,7 +95,7 @@ mod tests {
             let mut stream = StreamOwned::new(session, listener.accept().expect("a client comes").0);
             let (mut request, mut response) = (vec![0; 1_000], Vec::new());
             let count = stream.read(&mut request).expect("the request comes");
-            // This frame has the same flag as the end of a stream.
+            // The ACK flag has the same bit as END_STREAM.
             frame::write_settings_ack(&mut response);
             frame::write_headers(&mut response, STREAM, &[0x88], false);
             for (part, is_last) in [("syncs 1", false), ("2\n", true)] {

@@ -1,4 +1,4 @@
-//! The order of a run, and the report that is made of what the threads have recorded.
+//! Sequences a run, and builds the report from the threads' records.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -22,65 +22,65 @@ use crate::threads::{self, Clock, Done, Orders};
 use crate::timeline::{self, Ran};
 use crate::wire::{Headers, Protocol, gateway};
 
-/// Intervals of a run. Longer runs have longer intervals.
+/// The maximum number of intervals in a run. Longer runs get longer intervals.
 const INTERVALS_MAX: u32 = 600;
-/// The time for late answers.
+/// The grace period for late responses.
 const GRACE: Duration = Duration::from_secs(10);
-/// The longest time for filling keys.
+/// The timeout for filling keys.
 const FILL_TIME: Duration = Duration::from_secs(3_600);
 /// The time between two attempts to read the keys at the end.
 const RETRY: Duration = Duration::from_millis(100);
-/// A thread that is busy for more than this part of the run may hold requests up.
+/// A thread that is busy for more than this fraction of the run may delay requests.
 pub const BUSY_MAX: f64 = 0.9;
-/// Requests that are made later than this, in microseconds at p50, are the tool's fault.
+/// If the median delay in building requests exceeds this many microseconds, the tool is a bottleneck.
 const OWN_DELAY_MAX: f64 = 1_000.0;
-/// Why an interrupt has left no result.
+/// The error for an interrupt that leaves no result.
 const TOO_EARLY: &str = "interrupted before anything was measured";
 
-/// What is needed beside the scenario.
+/// The servers to run a scenario against, and the client's settings.
 #[derive(Clone)]
 pub struct Target {
     /// The servers.
     pub endpoints: Vec<Endpoint>,
-    /// What the servers want to see.
+    /// The credentials and TLS settings.
     pub access: Access,
     /// Threads of the load generator.
     pub threads: u32,
 }
 
-/// What an onlooker hears of a run.
+/// A progress event of a run.
 pub enum RunEvent {
-    /// The servers are asked for their versions, or for the keys that they have.
+    /// The servers are being queried for their versions or their existing keys.
     Connecting,
-    /// Keys with this prefix are put.
+    /// The keys with this prefix are being filled.
     Filling(String),
-    /// The loads begin. These are their names, and the time for which they last.
+    /// The loads start. Carries their names and their duration.
     Begins(Vec<String>, Duration),
     /// An interval is over.
     Tick(Tick),
-    /// Keys are read, to see whether all writes are there.
+    /// The keys are being read back to verify the writes.
     Checking,
 }
 
-/// The keys by their prefix, as they were when they were read.
+/// Snapshots of key versions, by prefix.
 type Keyspace = BTreeMap<Arc<str>, Arc<Baseline>>;
 
-/// What is the same for all parts of a run.
+/// The context shared by all phases of a run.
 struct Run<'a> {
     scenario: &'a Scenario,
     target: &'a Target,
     clock: Clock,
     shares: Vec<Share>,
-    /// The token of the user.
+    /// The user's auth token.
     token: Option<String>,
     is_interrupted: fn() -> bool,
 }
 
-/// Runs a scenario. `text` is what it was read from. An interrupt ends the loads, and the report covers the
-/// time up to it.
+/// Runs a scenario, whose source is `text`. An interrupt ends the loads, and the report covers the time until
+/// then.
 ///
 /// # Errors
-/// Says which endpoint can't be used, or why the run could not begin.
+/// Fails if an endpoint is unusable, or the run cannot start.
 pub fn run(
     scenario: &Scenario,
     text: &str,
@@ -99,7 +99,7 @@ fn run_until(
 ) -> Result<Report, String> {
     // The receiver may be gone.
     drop(events.send(RunEvent::Connecting));
-    // Each endpoint is tried, so that one which can't be reached is named.
+    // Try every endpoint, so that an unreachable one is named in the error.
     let (mut servers, mut token, mut members) = (Vec::new(), None, target.endpoints.clone());
     for endpoint in &target.endpoints {
         let mut control = Control::open(endpoint, &target.access)?;
@@ -107,7 +107,7 @@ fn run_until(
         let product = crate::metrics::product(endpoint, &target.access).to_owned();
         servers.push(Server { endpoint: endpoint.authority.clone(), version, product });
         token = control.token().map(str::to_owned);
-        // Addresses that this machine can't resolve belong to others.
+        // URLs that don't resolve here belong to other machines.
         let urls = control.client_urls().unwrap_or_default();
         members.extend(urls.iter().filter_map(|url| url.parse().ok()));
     }
@@ -133,7 +133,7 @@ fn run_until(
     );
     let (mut done, story) = run.measure(&before, &members, interval, events)?;
     let Window { begin, end, .. } = story.window;
-    // Threads that sleep notice an interrupt later, and send nothing meanwhile.
+    // A sleeping thread notices an interrupt later, and sends nothing meanwhile.
     let due_until = done.iter().map(|done| done.due_until).min().unwrap_or(end);
     if due_until <= begin {
         return Err(TOO_EARLY.to_owned());
@@ -155,7 +155,7 @@ fn run_until(
     let logs = checks::merge(done.iter_mut().flat_map(|done| done.worker.take_logs()));
     done.iter_mut().for_each(|done| done.worker.count_unread(done.end, &logs));
     let (mut after, mut verdict) = (Keyspace::new(), Verdict::default());
-    // What clients felt is worth knowing also if no server is left.
+    // The latencies are worth reporting even if no server is left to check.
     let checked = run.check(logs, &before, &mut after, &mut verdict);
     let are_ends_checked = scenario.watch.is_empty() || have_responses(&done);
     let (loads, watches) = collect(done, &after);
@@ -210,7 +210,7 @@ fn run_until(
     Ok(report)
 }
 
-/// What happened beside the requests.
+/// What was observed alongside the requests: resource usage and fault commands.
 struct Story {
     window: Window,
     used: Option<Difference>,
@@ -220,9 +220,9 @@ struct Story {
 }
 
 impl Run<'_> {
-    /// The connections of a thread, each with the header fields that `make` gives for its server.
+    /// A thread's connections, each with the headers that `make` builds for its endpoint.
     fn links<H>(&self, share: Share, roles: Vec<Role>, make: impl Fn(&Endpoint) -> H) -> Vec<(H, Role)> {
-        // The thread with this number begins with this endpoint, and goes round.
+        // Thread `n` starts at endpoint `n`, and continues round-robin.
         let endpoints = self.target.endpoints.iter().cycle().skip(share.thread as usize);
         endpoints.zip(roles).map(|(endpoint, role)| (make(endpoint), role)).collect()
     }
@@ -231,7 +231,7 @@ impl Run<'_> {
         Headers::new(&endpoint.authority, endpoint.is_secure, self.token.as_deref())
     }
 
-    /// What the loads speak. All other requests of a run use gRPC.
+    /// The protocol of the loads. All other requests of a run use gRPC.
     fn protocol(&self, endpoint: &Endpoint) -> Protocol {
         if self.scenario.gateway {
             Protocol::Gateway(gateway::Head::new(&endpoint.authority, self.token.as_deref()))
@@ -266,7 +266,7 @@ impl Run<'_> {
             plan::filler(keys, *share, self.links(*share, roles, |endpoint| self.headers(endpoint)))
         });
         let (orders, _) = self.orders(Duration::ZERO, FILL_TIME, FILL_TIME);
-        // Nobody needs the last answers of a fill that is interrupted.
+        // An interrupted fill need not wait for its last responses.
         let orders = Orders { grace: Duration::ZERO, ..orders };
         let done = threads::run(workers.collect(), self.clock, &orders, &channel().0)?;
         if (self.is_interrupted)() {
@@ -279,7 +279,7 @@ impl Run<'_> {
         })
     }
 
-    /// Sends the requests, runs the commands, and looks at the servers' processes.
+    /// Sends the requests, runs the commands, and samples the servers' processes.
     fn measure(
         &self,
         before: &Keyspace,
@@ -305,14 +305,14 @@ impl Run<'_> {
         std::thread::scope(|scope| {
             scope.spawn(|| add_ticks(heard.into_iter(), self.shares.len(), events));
             let beside = scope.spawn(move || {
-                // Without a beginning there was an error, which the threads tell.
+                // If the run never starts, the load threads report the error.
                 let begin = begun.recv().ok()?;
                 let window = Window {
                     begin: begin + nanos(warmup.0),
                     end: begin + nanos(duration.0),
                     interval: nanos(interval),
                 };
-                // The servers may take their time to tell their metrics, so no command waits for that.
+                // Fetching metrics can be slow, so the commands run on their own thread.
                 let ran = scope
                     .spawn(move || timeline::run(fault, begin, window.end, self.clock, self.is_interrupted));
                 timeline::wait_until(window.begin, self.clock, self.is_interrupted);
@@ -346,7 +346,7 @@ impl Run<'_> {
             if !timeline::wait_until(at, self.clock, self.is_interrupted) {
                 break;
             }
-            // A member that was restarted is another process.
+            // A restarted member has a new PID.
             if found.count() < count || found.memory_bytes().is_none() {
                 found = Members::find(members);
             }
@@ -355,13 +355,13 @@ impl Run<'_> {
         memory
     }
 
-    /// Connects to the first server that answers. After a fault some may be gone, or frozen.
+    /// Connects to the first server that responds. After a fault, some may be down or frozen.
     fn control(&self) -> Result<Control, String> {
         let mut last = "no endpoint was specified".to_owned();
         let open = |endpoint| {
             let mut control = Control::open(endpoint, &self.target.access)?;
-            // The kernel accepts connections for a frozen server, and a read of keys would wait a minute for
-            // it.
+            // The kernel accepts connections for a frozen server, and reading keys from it would block for a
+            // minute.
             control.version().map(|_| control)
         };
         self.target.endpoints.iter().find_map(|one| open(one).map_err(|why| last = why).ok()).ok_or(last)
@@ -384,10 +384,10 @@ impl Run<'_> {
         read.collect()
     }
 
-    /// Reads the keys of `before` again into `after`, and judges what was written and seen.
+    /// Reads the keys of `before` again into `after`, and checks the recorded writes and reads.
     ///
     /// # Errors
-    /// Says why keys can't be read. The verdict then covers those that were read before.
+    /// Fails if keys can't be read. The verdict then covers those read so far.
     fn check(
         &self,
         mut logs: BTreeMap<String, Log>,
@@ -401,8 +401,8 @@ impl Run<'_> {
             let value_bytes = keys.map(|keys| keys.value_size.0).max().unwrap_or(0);
             let mut log = logs.remove(&**prefix).filter(Log::has_writes);
             let values = Values::new(self.shares[0].run, value_bytes);
-            // A cluster that has just lost its leader needs some time. Keys that were looked at are not asked
-            // for again.
+            // Retry, because a cluster that has just lost its leader needs time. Keys that were already checked
+            // are not checked again.
             let latest = self.clock.now() + GRACE.as_nanos() as Nanos;
             let now = loop {
                 let result = self.control().and_then(|mut control| {
@@ -440,14 +440,14 @@ fn cost_of(used: Difference, requests: u64) -> Option<Cost> {
     })
 }
 
-/// True if no thread has given up waiting for answers.
+/// True if no thread timed out waiting for responses.
 fn have_responses(done: &[Done]) -> bool {
     done.iter().all(|done| done.worker.is_done(done.end, 0))
 }
 
-/// Adds what the threads have recorded. `after` has the keys at the end.
+/// Merges the threads' records. `after` holds the final key versions.
 fn collect(done: Vec<Done>, after: &Keyspace) -> (Vec<Record>, Vec<(Record, Faults)>) {
-    // A write without an answer may have been made after the watchers had ended, so its event is not missing.
+    // A write without a response may have been applied after the watchers stopped, so its event is not missing.
     let after = if have_responses(&done) { after } else { &Keyspace::new() };
     let mut outcomes = done.into_iter().map(|done| done.worker.finish(done.end, after));
     let first = outcomes.next().expect("there is a thread");
@@ -462,7 +462,7 @@ fn collect(done: Vec<Done>, after: &Keyspace) -> (Vec<Record>, Vec<(Record, Faul
     (loads, watches)
 }
 
-/// Adds the intervals of all threads, and passes each on when it is whole.
+/// Merges the threads' ticks, and forwards each interval once all threads have reported it.
 fn add_ticks(ticks: impl Iterator<Item = Tick>, threads: usize, events: &Sender<RunEvent>) {
     let mut open: BTreeMap<usize, (usize, Tick)> = BTreeMap::new();
     for tick in ticks {
@@ -506,8 +506,8 @@ fn requests(load: &plan::Load<'_>, record: &Record, seconds: f64) -> Requests {
     }
 }
 
-/// Says how much of an interrupted run has taken place. A command that is left out may be the one that ends a
-/// fault.
+/// Describes how much of an interrupted run took place. Skipped commands matter because one may have been meant to
+/// undo a fault.
 fn interruption(seconds: f64, planned: Duration, left_out: usize) -> String {
     let commands =
         if left_out > 0 { format!(", and {left_out} of its commands did not run") } else { String::new() };
@@ -518,8 +518,7 @@ fn interruption(seconds: f64, planned: Duration, left_out: usize) -> String {
     )
 }
 
-/// Says which requests and commands failed, what the server did wrong, and where the tool itself was the
-/// limit.
+/// Warnings about failed requests and commands, violated guarantees, and bottlenecks in the tool itself.
 fn warnings(report: &Report) -> Vec<String> {
     let mut warnings = report.failures();
     if !report.is_correct() {
@@ -572,7 +571,7 @@ mod tests {
         run(&Scenario::parse(text)?, text, &target, &channel().0)
     }
 
-    /// Over real sockets, where times are at least the known ones.
+    /// Uses real sockets, so the stub's delay is only a lower bound.
     #[test]
     fn from_a_scenario_to_a_report() {
         const DELAY_US: f64 = 20_000.0;
@@ -665,7 +664,7 @@ mod tests {
         assert_eq!(run().err().as_deref(), Some(TOO_EARLY));
     }
 
-    /// The key has a new version at the end, of which the watcher has not heard.
+    /// The key has a new version at the end, for which the watcher received no event.
     #[test]
     fn the_event_of_a_write_without_a_response_is_not_missing() {
         let scenario = Scenario::parse(TEXT).expect("it is right");
@@ -687,7 +686,7 @@ mod tests {
         assert_eq!(missing, [5, 0]);
     }
 
-    /// A user, encrypted connections, some of them new ones or slow, and a command.
+    /// Covers auth, TLS, single-request and slow connections, and a fault command.
     #[test]
     fn everything_over_tls() {
         let certificates =

@@ -1,7 +1,7 @@
-//! The highest rate at which a server keeps a promise.
+//! Searches for the highest rate at which a server meets a latency target.
 //!
-//! Always true: a rate counts as too high only after two runs in a row that broke the promise, because one
-//! stall may be the machine's. When the tool itself was too slow, the search says so and ends.
+//! Always true: a rate counts as too high only after two consecutive runs miss the target, because a single stall
+//! may be the machine's. If the tool itself was the bottleneck, the search stops with an error.
 
 use std::str::FromStr;
 use std::sync::mpsc::Sender;
@@ -10,19 +10,19 @@ use crate::report::{Report, Requests};
 use crate::run::{RunEvent, Target, run};
 use crate::scenario::{Scenario, Span};
 
-/// Runs until a search gives up.
+/// The maximum number of rates that a search tries.
 const STEPS_MAX: u32 = 40;
-/// The part of its requests that a load may lose without breaking its promise.
+/// The fraction of a load's requests that may fail without missing the target.
 const FAILED_MAX: f64 = 0.001;
 
-/// A bound for a percentile of a load, such as `put p99 < 10ms`.
+/// A latency target for a load, such as `put p99 < 10ms`.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Promise {
     /// The name of the load.
     pub load: String,
-    /// The part of its latencies for which the bound holds, from 0 to 1.
+    /// The quantile that the limit applies to, from 0 to 1.
     pub quantile: f64,
-    /// The bound in microseconds.
+    /// The limit in microseconds.
     pub below_us: f64,
 }
 
@@ -34,7 +34,7 @@ impl FromStr for Promise {
             let (left, time) = text.split_once('<')?;
             let (load, percentile) = left.trim().rsplit_once(char::is_whitespace)?;
             let percent: f64 = percentile.strip_prefix('p')?.parse().ok()?;
-            // A number alone would mean seconds, which nobody expects of a latency.
+            // Require a unit: a bare number would mean seconds, which is surprising for a latency.
             let time = Some(time.trim()).filter(|time| time.ends_with(char::is_alphabetic))?;
             let below = time.parse::<Span>().ok()?.0;
             let is_right = percent > 0.0 && percent <= 100.0 && !below.is_zero();
@@ -53,21 +53,21 @@ impl FromStr for Promise {
 /// One run of a search.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Step {
-    /// Requests that were due in a second.
+    /// The offered rate, in requests per second.
     pub rate: f64,
     /// The percentile in microseconds.
     pub time_us: f64,
-    /// The part of the requests that failed or had no answer.
+    /// The fraction of requests that failed or got no response.
     pub failed: f64,
-    /// True if the promise was kept.
+    /// True if the target was met.
     pub is_kept: bool,
 }
 
-/// Searches for the highest rate of the promise's load. The other loads stay as they are. `look` sees each
+/// Searches for the highest rate of the target's load, leaving the other loads unchanged. Calls `look` after each
 /// run.
 ///
 /// # Errors
-/// Says why a run was not possible, that it was interrupted, or that the tool was the limit.
+/// Fails if a run fails or is interrupted, or if the tool was the bottleneck.
 pub fn search(
     scenario: &Scenario,
     text: &str,
@@ -87,7 +87,7 @@ pub fn search(
         if report.interrupted {
             return Err("interrupted".to_owned());
         }
-        // They are there from now on.
+        // The keys exist now, so later runs skip the fill.
         scenario.keys.values_mut().for_each(|keys| keys.fill = false);
         let step = evaluate(&report, promise, rate)?;
         look(&step);
@@ -96,7 +96,7 @@ pub fn search(
     highest(begin, |rate| Ok(measure(rate)?.is_kept || measure(rate)?.is_kept))
 }
 
-/// Compares a run with the promise.
+/// Checks a run against the target.
 fn evaluate(report: &Report, promise: &Promise, rate: f64) -> Result<Step, String> {
     let load = report.requests.iter().find(|load| load.name == promise.load).expect("the scenario has it");
     let Requests { latency, errors, unanswered, .. } = load;
@@ -104,7 +104,7 @@ fn evaluate(report: &Report, promise: &Promise, rate: f64) -> Result<Step, Strin
     let failed = (failures + unanswered) as f64 / (latency.count() + failures).max(1) as f64;
     let time_us = latency.at(promise.quantile);
     let is_kept = time_us < promise.below_us && failed <= FAILED_MAX;
-    // Requests that wait for a stream leave late, too, but then the threads are not busy.
+    // Use thread load to detect a slow tool: requests that wait for a stream are also sent late.
     let busy = report.environment.threads_busy.iter().copied().fold(0.0, f64::max);
     if !is_kept && busy > crate::run::BUSY_MAX {
         return Err(format!(
@@ -116,7 +116,7 @@ fn evaluate(report: &Report, promise: &Promise, rate: f64) -> Result<Step, Strin
     Ok(Step { rate, time_us, failed, is_kept })
 }
 
-/// The highest rate that is kept, to about 5 %; `None` if even very low ones are not.
+/// The highest rate that meets the target, to within about 5 %; `None` if even very low rates miss it.
 fn highest(begin: f64, mut keeps: impl FnMut(f64) -> Result<bool, String>) -> Result<Option<f64>, String> {
     let (mut kept, mut broken, mut rate) = (None, None, begin);
     for _ in 0..STEPS_MAX {
@@ -136,8 +136,7 @@ fn highest(begin: f64, mut keeps: impl FnMut(f64) -> Result<bool, String>) -> Re
     Ok(kept)
 }
 
-/// A search ends when the lowest rate that was too high is less than so many times the highest one that was
-/// kept.
+/// A search ends when the ratio of the lowest failing rate to the highest passing rate is below this.
 const PRECISION: f64 = 1.05;
 /// Lower rates are not tried.
 const RATE_MIN: f64 = 1.0;

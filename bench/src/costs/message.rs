@@ -50,12 +50,12 @@ macro_rules! bytes_fields {
 }
 bytes_fields!(&[u8], Vec<u8>, &str, String);
 
-/// The key with this number. Neighbouring numbers lie far apart, in 100 namespaces.
+/// The key with this number. Consecutive numbers sort far apart, across 100 namespaces.
 pub fn key(prefix: &str, number: u64) -> String {
     format!("{prefix}ns{:02}/{:08}", number % 100, number * 38_261_803 % 100_000_000)
 }
 
-/// Incompressible bytes, which follow from the number.
+/// Incompressible bytes, derived from `number`.
 pub fn value(number: u64, bytes: usize) -> &'static [u8] {
     static NOISE: LazyLock<Vec<u8>> = LazyLock::new(|| {
         let mut prng = Prng::new(1);

@@ -66,10 +66,10 @@ impl From<Setup> for &'static str {
     }
 }
 
-/// Takes one turn of one server.
+/// Measures one round on one server.
 type Turn = dyn Fn(&mut Session) -> Result<Cost, String>;
 
-/// Something that is timed.
+/// A timed operation.
 pub struct Operation {
     /// The name by which it is selected.
     pub name: &'static str,
@@ -107,7 +107,7 @@ impl Operation {
         Operation { setups, ..self }
     }
 
-    /// True if the word is the name or its leading words.
+    /// True if `word` is the name or its leading words.
     pub fn is_named(&self, word: &str) -> bool {
         begins_with_words(self.name, word)
     }
@@ -132,7 +132,7 @@ pub fn operations() -> Vec<Operation> {
 /// Returns the operations that the words name, or all.
 ///
 /// # Errors
-/// Names a word that selects nothing.
+/// Fails if a word matches no operation.
 pub fn select(words: &[&str]) -> Result<Vec<Operation>, String> {
     let mut all = operations();
     if let Some(word) = words.iter().find(|word| !all.iter().any(|operation| operation.is_named(word))) {
@@ -147,13 +147,13 @@ pub fn select(words: &[&str]) -> Result<Vec<Operation>, String> {
 pub struct Row {
     /// The operation's name.
     pub name: &'static str,
-    /// Where it ran.
+    /// The setup that it ran in.
     pub setup: Setup,
-    /// Microseconds of CPU time per operation, by server and round. A server that lacks it has none.
+    /// Microseconds of CPU time per operation, by server and round. Empty for a server that lacks the operation.
     pub cpu_us: [Vec<f64>; 2],
     /// Microseconds of wall time, likewise.
     pub wall_us: [Vec<f64>; 2],
-    /// Why it has no values.
+    /// The error, if the operation failed.
     pub error: Option<String>,
 }
 
@@ -175,23 +175,23 @@ impl Row {
     }
 }
 
-/// Puts failures first, then the worst gains, and last what only one server has.
+/// Sorts failures first, then the worst gains, and last the operations that only one server has.
 pub fn sort(rows: &mut [Row]) {
     let rank = |row: &Row| if row.error.is_some() { 0.0 } else { row.margin().unwrap_or(f64::INFINITY) };
     rows.sort_by(|one, other| rank(one).total_cmp(&rank(other)));
 }
 
-/// What the user can set.
+/// The settings from the command line.
 pub struct Settings<'a> {
-    /// Turns of each server in a row.
+    /// The number of rounds per server and row.
     pub rounds: u32,
-    /// The keys in the store.
+    /// The number of keys in the store.
     pub keys: u64,
-    /// Where the servers' data are.
+    /// The directory for the servers' data.
     pub directory: &'a Path,
 }
 
-/// Measures operations in one setup, and gives each row to `look` as soon as it is known.
+/// Measures operations in one setup, and passes each row to `look` as soon as it is complete.
 ///
 /// # Errors
 /// A server can't be started or filled, or the user has interrupted the run.

@@ -1,7 +1,7 @@
 //! One server in one setup: its data, its clients, and the clock.
 //!
-//! CPU time is that of all members, and of any command, until the members are idle again. What they would have
-//! used without requests is subtracted.
+//! CPU time covers all members and any child command, until the members are idle again. Their idle usage is
+//! subtracted.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -16,15 +16,15 @@ use crate::suite::certificates::Keys;
 use crate::suite::servers::{Cluster, Layout, Program, Security};
 use crate::{metrics, system};
 
-/// The store has one large value for so many small ones.
+/// The number of small values in the store per large value.
 const PODS_PER_LARGE: u64 = 25;
 /// The number of keys below [`SETTINGS`].
 pub const SETTING_KEYS: u64 = 100;
 /// Longer than the 100 ms after which etcd commits its backend.
 const QUIET_TIME: Duration = Duration::from_millis(120);
-/// Members are idle if they use at most this much of a core more than without any requests.
+/// The margin, in cores, above their baseline usage within which members count as idle.
 const QUIET_CORES: f64 = 0.015;
-/// The longest wait for that.
+/// The longest wait for the members to become idle.
 const QUIET_WAIT_MAX: Duration = Duration::from_secs(20);
 
 /// The cost of one operation.
@@ -60,9 +60,9 @@ pub struct Session {
     pub has_users: bool,
     /// The number of earlier turns.
     pub turn: u64,
-    /// The part of a core that the members use without requests.
+    /// The members' idle CPU usage, in cores.
     idle_cores: f64,
-    /// False if anything but a timed operation may have made work for the members.
+    /// False if untimed work may still be running on the members.
     is_quiet: bool,
     timed_rpcs: BTreeSet<&'static str>,
     response_bytes: u64,
@@ -146,12 +146,12 @@ impl Session {
         Ok(())
     }
 
-    /// Notes that the members were given work in another way, which must end before the next measurement.
+    /// Records that the members got untimed work, which must finish before the next measurement.
     pub fn disturb(&mut self) {
         self.is_quiet = false;
     }
 
-    /// The path of an RPC that is timed.
+    /// Records that an RPC is timed, and returns its path.
     pub fn timed(&mut self, rpc: &'static str) -> &'static str {
         self.timed_rpcs.insert(rpc);
         path(rpc)
@@ -165,7 +165,7 @@ impl Session {
         Ok(response)
     }
 
-    /// Makes a call that is timed, and gives each message of its response to `look`.
+    /// Makes a timed call, and passes each response message to `look`.
     pub fn download(
         &mut self,
         rpc: &'static str,
@@ -180,7 +180,7 @@ impl Session {
         self.timed_rpcs.clear();
         let cost = (operation.turn)(self);
         self.turn += 1;
-        // A server's last words say more than the lost connection.
+        // A crashed server's last output is more useful than the connection error.
         let cost = self.cluster.check().and(cost)?;
         assert_eq!(self.timed_rpcs, operation.rpcs.split_whitespace().collect(), "{}", operation.name);
         Ok(cost)
@@ -219,7 +219,7 @@ impl Session {
         Ok(used.ok_or("the server is no longer running")?.cpu_seconds)
     }
 
-    /// The cores that the members use in the next moment.
+    /// The members' CPU usage in cores over the next `QUIET_TIME`.
     fn busy_cores(&self) -> Result<f64, String> {
         let (before, began) = (Sample::of(&self.cluster.pids()), Instant::now());
         std::thread::sleep(QUIET_TIME);

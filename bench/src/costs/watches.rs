@@ -20,7 +20,7 @@ fn receive_events(control: &mut Control, count: u64) -> Result<(), String> {
     })
 }
 
-/// Opens a stream with so many equal watchers.
+/// Opens a stream with `watchers` identical watchers.
 fn open(session: &mut Session, create: &[u8], watchers: usize) -> Result<Control, String> {
     let mut control = session.connect()?;
     session.timed("Watch");
@@ -29,7 +29,7 @@ fn open(session: &mut Session, create: &[u8], watchers: usize) -> Result<Control
     Ok(control)
 }
 
-/// A put, and its event at each watcher.
+/// Times a put and the delivery of its event to every watcher.
 fn live(name: &'static str, count: u64, watchers: usize, bytes: usize, options: Vec<u8>) -> Operation {
     Operation::new(name, "Put Watch", move |session| {
         let mut control = open(session, &[prefix(WATCHED), options.clone()].concat(), watchers)?;
@@ -40,7 +40,7 @@ fn live(name: &'static str, count: u64, watchers: usize, bytes: usize, options: 
     })
 }
 
-/// A new connection that watches from the first revision, until it has so many events.
+/// Times a new connection that watches from revision 1, until it has received `events` events.
 fn history(name: &'static str, create: Vec<u8>, events: fn(&Session) -> u64) -> Operation {
     Operation::new(name, "Watch", move |session| {
         session.time(2, |session, _| {
@@ -59,7 +59,7 @@ pub fn operations() -> Vec<Operation> {
         history("watch-history-prev-kv", [prefix(PODS), message! { 6: 1 }].concat(), |it| 2 * it.keys),
         history("watch-history-fragment", [prefix(LARGE), message! { 8: 1 }].concat(), Session::large_keys),
         Operation::new("watch-history-staggered", "Watch", |session| {
-            // Clients return one after another, as after a restart.
+            // Clients reconnect one after another, as after a restart.
             let mut control = open(session, &message! { 1: WATCHED }, 1)?;
             session.time(SETTING_KEYS / 2, |_, number| {
                 std::thread::sleep(Duration::from_millis(10));

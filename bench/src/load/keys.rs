@@ -1,4 +1,4 @@
-//! The keys that requests are about.
+//! Key encoding and key selection.
 
 use etchd_stdx::prng::Prng;
 
@@ -7,15 +7,16 @@ use crate::scenario::{Keys, Pick};
 /// The exponent of the zipfian distribution, as in YCSB: key `n`, counted from 1, is `n^0.99` times as rare
 /// as the first.
 const ZIPF_EXPONENT: f64 = 0.99;
-/// Weights that are added one by one. The later ones change so slowly that an integral gives their sum.
+/// The number of weights that are summed exactly. Later ones change so slowly that an integral approximates their
+/// sum.
 const ADDED_WEIGHTS: u64 = 10_000;
-/// A fraction with so many random bits has no rounding.
+/// An `f64` represents a fraction with this many random bits exactly.
 const FRACTION_BITS: u32 = 53;
 
-/// Digits that every key has at least.
+/// The minimum number of digits in a key.
 pub const DIGITS_MIN: usize = 8;
 
-/// Bytes of the key with this number.
+/// The length of the key with this number.
 pub fn key_bytes(prefix: &str, number: u64) -> usize {
     prefix.len() + number.checked_ilog10().map_or(1, |log| log as usize + 1).max(DIGITS_MIN)
 }
@@ -47,13 +48,13 @@ pub fn range_end(prefix: &[u8]) -> Vec<u8> {
             return end;
         }
     }
-    // All keys that follow.
+    // No upper bound.
     vec![0]
 }
 
 /// Chooses keys.
 pub struct Picker {
-    /// What the keys begin with.
+    /// The key prefix.
     pub prefix: String,
     count: u64,
     how: How,
@@ -119,7 +120,7 @@ impl Zipf {
         Zipf { count, sum, first_two, eta }
     }
 
-    /// A number from 0 on, below the count.
+    /// A random number in `0..count`.
     fn number(&self, random: &mut Prng) -> u64 {
         let fraction =
             (random.next_u64() >> (u64::BITS - FRACTION_BITS)) as f64 / (1_u64 << FRACTION_BITS) as f64;
@@ -160,7 +161,7 @@ mod tests {
         assert!(Zipf::new(u64::MAX).sum > exact);
     }
 
-    /// The first keys are as frequent as the law says, and no key is out of range.
+    /// The first keys have the frequencies that Zipf's law predicts, and no key is out of range.
     #[test]
     fn frequencies_of_zipf() {
         const DRAWS: u64 = 200_000;

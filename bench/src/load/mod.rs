@@ -1,12 +1,10 @@
-//! What one thread of the load generator does: it decides which request is sent when, and records the
-//! answers.
+//! The logic of one load generator thread: it schedules requests and records the responses.
 //!
 //! Owns: the connections' state, the loads with their due times, the watchers, and all records.
-//! Takes: the time and received bytes. Gives: bytes to send, and the time at which it has to be asked again.
-//! Always true: a latency counts from the time at which the request was due, whatever has held the request
-//! up. A request that is never answered counts, too, with the time up to the end.
-//! Not here: sockets, clocks and threads (`threads`), so that a test with a clock of its own sees exact
-//! times.
+//! Takes: the time and received bytes. Gives: bytes to send, and the time of its next turn.
+//! Always true: a latency is measured from the time the request was due, whatever delayed it. A request that never
+//! gets a response also counts, with its time until the end of the run.
+//! Not here: sockets, clocks and threads (`threads`), so that tests with a simulated clock see exact times.
 
 pub mod keys;
 pub mod kinds;
@@ -34,14 +32,14 @@ use crate::wire::{ConnectionError, Either, Follow, Protocol, Receiver, Rejection
 use kinds::{Call, Kind, Times, path};
 use order::{Baseline, Faults};
 
-/// Requests that begin in one turn. Answers are read between turns, also while the generator lags behind.
+/// The most requests started in one turn, so that responses are still read while the generator lags behind.
 const TURN_REQUESTS_MAX: usize = 256;
-/// Requests under way on a thread. Later ones begin late, which their latencies show.
+/// The most in-flight requests per thread. Further ones start late, which their latencies show.
 const IN_FLIGHT_MAX: usize = 1 << 18;
-/// The time after which a thread with too many requests under way looks again.
+/// How long a thread at `IN_FLIGHT_MAX` waits before it checks again.
 const FULL_PAUSE: Nanos = 1_000_000;
 
-/// Why a connection ends that was made for one request.
+/// The reason for closing a single-request connection.
 const REQUEST_OVER: ConnectionError = "the connection's only request is over";
 
 /// What a connection is for.
@@ -49,17 +47,17 @@ const REQUEST_OVER: ConnectionError = "the connection's only request is over";
 pub enum Role {
     /// For many requests and watchers.
     Shared,
-    /// For one watcher, whose stream takes a whole connection to the gateway.
+    /// For one watcher, because a gateway watch occupies a whole connection.
     Watcher,
-    /// For watchers that receive only so many bytes a second.
+    /// For watchers that read only this many bytes per second.
     Slow(u32),
-    /// For one request, for which it is made and closed again. Meanwhile the place is free for another one.
+    /// Opened for one request and then closed, which frees the slot for another.
     Fresh,
 }
 
 /// Requests of one load on one thread.
 pub struct Source {
-    /// Makes the requests.
+    /// Builds the requests.
     pub kind: Box<dyn Kind>,
     /// When they are due.
     pub pace: Pace,
@@ -69,11 +67,11 @@ pub struct Source {
 
 /// One thread of the load generator.
 pub struct Worker {
-    /// Those for many requests are the first ones.
+    /// The [`Role::Shared`] connections come first.
     links: Vec<Link>,
-    /// The number of connections for many requests.
+    /// The number of shared connections.
     shared: usize,
-    /// Places of connections for one request that have none.
+    /// The unused [`Role::Fresh`] slots.
     free: Vec<usize>,
     /// Links that may have bytes to send.
     ready: Vec<usize>,
@@ -81,7 +79,7 @@ pub struct Worker {
     message: Vec<u8>,
 }
 
-/// A connection, and the departures of its requests.
+/// A connection, and the calls whose send time is still to be recorded.
 struct Link {
     role: Role,
     connection: Either<Purpose>,
@@ -97,38 +95,38 @@ enum Purpose {
     Watch(usize),
 }
 
-/// What answers change.
+/// The state that responses update.
 struct State {
     now: Nanos,
     window: Window,
     loads: Vec<Running>,
     watchers: Watchers,
     in_flight: usize,
-    /// The last time at which a request could not be made, because too many waited for the server.
+    /// The last time that a request was held back because too many were waiting for the server.
     held_at: Nanos,
-    /// For how long the bytes that are handled lay in the socket, if that was measured.
+    /// How long the bytes being handled waited in the socket buffer, if measured.
     unread: Option<Nanos>,
-    /// Further calls of operations.
+    /// Follow-up calls of operations, not yet sent.
     again: Vec<(Purpose, Call, Vec<u8>)>,
-    /// True after the run, when nothing is waited for any more.
+    /// True once the run has ended and outstanding calls are abandoned.
     is_over: bool,
 }
 
 struct Running {
     source: Source,
     link: usize,
-    /// Requests that have just ended on the connection whose bytes are handled.
+    /// Requests that just completed on the connection being handled.
     ended: usize,
     record: Record,
 }
 
-/// What happened in one interval, for those who look on.
+/// The statistics of one interval, for progress output.
 pub struct Tick {
     /// The number of the interval.
     pub interval: usize,
-    /// The latencies of each load, as far as they are known.
+    /// The latencies of each load recorded so far.
     pub latencies: Vec<Histogram<u32>>,
-    /// Requests without an answer at the moment.
+    /// The number of requests currently in flight.
     pub in_flight: usize,
 }
 
@@ -141,8 +139,7 @@ pub struct Outcome {
 }
 
 impl Worker {
-    /// A thread with these connections, of which the first ones are for many requests. There has to be one of
-    /// these.
+    /// Creates a worker. The [`Role::Shared`] connections must come first, and there must be at least one.
     pub fn new(links: Vec<(impl Into<Protocol>, Role)>, loads: Vec<Source>, watchers: Watchers) -> Worker {
         let link = |(protocol, role)| Link {
             role,
@@ -190,19 +187,19 @@ impl Worker {
         self.state.watchers.are_ready()
     }
 
-    /// Starts the loads at `begin`. Only what is due in the window counts.
+    /// Starts the loads at `begin`. Only requests that are due within `window` count.
     pub fn start(&mut self, begin: Nanos, window: Window) {
         self.state.window = window;
         self.state.loads.iter_mut().for_each(|load| load.source.pace.start(begin, window.end));
     }
 
-    /// Ends the loads earlier than was planned. What was due before is still sent.
+    /// Ends the loads early. Requests due before `end` are still sent.
     pub fn end_at(&mut self, end: Nanos) {
         self.state.loads.iter_mut().for_each(|load| load.source.pace.end_at(end));
     }
 
-    /// Begins what is due. Gives the time at which the next request is due; `None` if it depends on an
-    /// answer, or if there is none.
+    /// Starts the requests that are due. Returns when the next one is due; `None` if that depends on a response,
+    /// or if there is none.
     pub fn turn(&mut self, now: Nanos) -> Option<Nanos> {
         self.state.now = now;
         while let Some(at) = self.state.watchers.retries.iter().position(|(due, _)| *due <= now) {
@@ -228,14 +225,14 @@ impl Worker {
         Some(now)
     }
 
-    /// When a load's next request is due; `None` if it depends on an answer or on a free connection.
+    /// When a load's next request is due; `None` if that depends on a response or a free connection.
     fn due(&self, load: usize) -> Option<Nanos> {
         let source = &self.state.loads[load].source;
         let due = source.pace.due()?;
         if source.is_fresh && self.free.is_empty() { None } else { Some(due) }
     }
 
-    /// Begins a request on this connection, or else on the next one.
+    /// Starts a request on `link`, or else on the next connection in round-robin order.
     fn begin(&mut self, load: usize, due: Nanos, link: Option<usize>) {
         let running = &mut self.state.loads[load];
         running.source.pace.begin();
@@ -267,7 +264,7 @@ impl Worker {
 
     fn note_output(&mut self, link: usize) {
         let one = &mut self.links[link];
-        // A greeting alone does not need a connection.
+        // Don't open a connection just to send the preface.
         let is_wanted = one.role != Role::Fresh || one.connection.calls() > 0;
         if !one.is_ready && is_wanted && one.connection.has_output() {
             one.is_ready = true;
@@ -275,34 +272,33 @@ impl Worker {
         }
     }
 
-    /// The next connection that has got something to send since it was last given here.
+    /// The next connection that has new output since it was last returned.
     pub fn poll_ready(&mut self) -> Option<usize> {
         let link = self.ready.pop()?;
         self.links[link].is_ready = false;
         Some(link)
     }
 
-    /// Takes the bytes that a connection has to send, and gives it an empty buffer. What was taken before has
-    /// to be sent.
+    /// Swaps a connection's pending output for an empty buffer. The output taken previously must already be sent.
     pub fn take_output(&mut self, link: usize, empty: Vec<u8>) -> Vec<u8> {
         let link = &mut self.links[link];
         link.connection.take_output(empty, &mut link.departing)
     }
 
-    /// Notes that the bytes that were taken have left.
+    /// Records that the output taken has been sent.
     pub fn handle_sent(&mut self, link: usize, now: Nanos) {
         for call in self.links[link].departing.drain(..) {
-            // Later calls of an operation wait for answers.
+            // Only the first call is timed, because later ones wait for responses.
             if let Purpose::Request { load, due, is_first: true, .. } = call {
                 self.state.loads[load].record.left(&self.state.window, due, now);
             }
         }
     }
 
-    /// Handles received bytes. `unread` is the time for which they lay in the socket, if it was measured.
+    /// Handles received bytes. `unread` is how long they waited in the socket buffer, if measured.
     ///
     /// # Errors
-    /// The connection can't be used any more, and [`Worker::handle_lost`] has to follow.
+    /// The connection is no longer usable, and the caller must call [`Worker::handle_lost`].
     pub fn handle_bytes(
         &mut self,
         link: usize,
@@ -321,8 +317,7 @@ impl Worker {
         result
     }
 
-    /// Handles the loss of a connection, for this reason. Its bytes are those of a new connection from now
-    /// on.
+    /// Handles a lost connection. From now on, the link's bytes belong to a new connection.
     pub fn handle_lost(&mut self, link: usize, why: &str, now: Nanos) {
         self.state.now = now;
         self.state.unread = None;
@@ -339,8 +334,8 @@ impl Worker {
         self.go_on(link);
     }
 
-    /// Sends what follows from answers: further calls of operations, and the next requests of closed loops
-    /// and of those that wait for a connection.
+    /// Sends what responses have unblocked: follow-up calls, and the next requests of closed loops and of loads
+    /// that wait for a connection.
     fn go_on(&mut self, link: usize) {
         for (purpose, call, message) in std::mem::take(&mut self.state.again) {
             self.links[link].connection.call(call.path, &message, call.is_whole(), purpose);
@@ -348,8 +343,8 @@ impl Worker {
         for load in 0..self.state.loads.len() {
             let source = &self.state.loads[load].source;
             let depends = source.pace.is_closed() || source.is_fresh;
-            // A client of a closed loop keeps its connection, as real ones do. If the clients are fewer than
-            // the connections, they go round, so that every endpoint gets requests.
+            // A closed-loop client keeps its connection, as real clients do. With fewer clients than connections
+            // they rotate, so that every endpoint gets requests.
             let stay = source.pace.concurrency() >= self.shared;
             let mut ended = std::mem::take(&mut self.state.loads[load].ended);
             while depends && let Some(due) = self.due(load).filter(|due| *due <= self.state.now) {
@@ -360,14 +355,14 @@ impl Worker {
         self.note_output(link);
     }
 
-    /// True if every request has its answer, no other is due, and no event has arrived for `quiet`.
+    /// True if no request is in flight or due, and no event has arrived for `quiet`.
     pub fn is_done(&self, now: Nanos, quiet: Nanos) -> bool {
         self.state.in_flight == 0
             && self.state.loads.iter().all(|load| load.source.pace.due().is_none())
             && (self.state.watchers.is_empty() || self.state.watchers.last_event + quiet <= now)
     }
 
-    /// What happened in an interval.
+    /// The statistics of an interval.
     pub fn tick(&self, interval: usize) -> Tick {
         let latencies = self.state.loads.iter().map(|load| {
             let times = load.record.series.get(interval).cloned();
@@ -376,7 +371,7 @@ impl Worker {
         Tick { interval, latencies: latencies.collect(), in_flight: self.state.in_flight }
     }
 
-    /// Takes what the loads have written and seen.
+    /// Takes the loads' records of writes and reads.
     pub fn take_logs(&mut self) -> Vec<Log> {
         self.state.loads.iter_mut().filter_map(|load| load.source.kind.log()).collect()
     }
@@ -387,7 +382,7 @@ impl Worker {
         self.state.watchers.count_unread(&self.state.window, now, logs);
     }
 
-    /// Ends the run and gives what was recorded. `ends` has the keys at the end, by their prefix.
+    /// Ends the run and returns the records. `ends` holds the final key versions, by prefix.
     pub fn finish(mut self, now: Nanos, ends: &BTreeMap<Arc<str>, Arc<Baseline>>) -> Outcome {
         let window = self.state.window;
         let watches = self.state.watchers.finish(ends);
@@ -437,7 +432,7 @@ impl Receiver<Purpose> for State {
             Purpose::Request { load, due, note, .. } => (load, due, note),
         };
         let running = &mut self.loads[load];
-        // A request of the warm-up that hangs keeps a closed loop from making any that count, so it counts
+        // A warm-up request that hangs stops a closed loop from sending measured requests, so it is counted
         // itself.
         let hangs = self.is_over || self.now >= self.window.begin + self.window.interval;
         let due = if hangs && running.source.pace.is_closed() { due.max(self.window.begin) } else { due };

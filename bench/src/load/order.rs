@@ -1,4 +1,4 @@
-//! Whether a watcher gets each event once and in order.
+//! Checks that a watcher receives each event exactly once and in order.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
@@ -9,7 +9,7 @@ use serde_derive::{Deserialize, Serialize};
 /// Versions of keys, by the keys' numbers.
 pub type Versions = HashMap<u64, i64, RandomState>;
 
-/// Missing events of one gap that are remembered, so that they are known when they come late.
+/// How many missing events per gap are remembered, in order to recognize late arrivals.
 const GAP_EVENTS_MAX: i64 = 1_000;
 
 /// The keys as they were before the watchers began.
@@ -21,20 +21,20 @@ pub struct Baseline {
     pub versions: Versions,
 }
 
-/// What was wrong with the events of some watchers.
+/// Counts of watch guarantee violations.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Faults {
-    /// Events that never came.
+    /// Events that never arrived.
     pub missing: u64,
-    /// Events that came again.
+    /// Duplicate events.
     pub repeated: u64,
-    /// Events that came after a later one.
+    /// Events that arrived after a later one.
     pub disordered: u64,
 }
 
 impl Faults {
-    /// Adds those of other watchers.
+    /// Adds the counts of other watchers.
     pub fn add(&mut self, other: Faults) {
         self.missing += other.missing;
         self.repeated += other.repeated;
@@ -42,15 +42,15 @@ impl Faults {
     }
 }
 
-/// Checks the events of one watcher. Each put of a key has the next version, so a gap shows without knowing
-/// the writers.
+/// Checks the events of one watcher. Each put increments its key's version, so gaps can be detected without
+/// knowing the writers.
 pub struct Order {
     baseline: Arc<Baseline>,
     revision: i64,
     versions: Versions,
-    /// Key and version of missing events, because they may come late.
+    /// The key and version of each missing event, which may still arrive late.
     gaps: HashSet<(u64, i64)>,
-    /// What was wrong so far.
+    /// The violations so far.
     pub faults: Faults,
 }
 
@@ -67,7 +67,7 @@ impl Order {
         }
     }
 
-    /// The revision from which the watcher has to go on after a lost connection.
+    /// The revision at which the watcher must resume after a lost connection.
     pub fn next_revision(&self) -> i64 {
         self.revision + 1
     }
@@ -95,7 +95,7 @@ impl Order {
             }
             return;
         }
-        // The key is there again, so it was deleted.
+        // The key was recreated, so its delete event is missing.
         let was_deleted = version == 1 && last > 0 && is_new;
         self.faults.missing += u64::from(was_deleted);
         let last = if was_deleted { 0 } else { last };
@@ -112,7 +112,7 @@ impl Order {
         self.versions.insert(key, version);
     }
 
-    /// Compares what was seen of a key with its version at the end.
+    /// Compares the last version seen of a key with its final version.
     pub fn finish(&mut self, key: u64, version: i64) {
         self.faults.missing += (version - self.version(key)).max(0) as u64;
     }
@@ -122,7 +122,7 @@ impl Order {
 mod tests {
     use super::*;
 
-    /// The faults of a watcher that gets these versions of one key, whose revisions are 10 more.
+    /// The faults of a watcher that receives these versions of one key, each at revision `version + 10`.
     fn faults(versions: &[i64]) -> Faults {
         let baseline = Baseline { revision: 12, versions: [(0, 2)].into_iter().collect() };
         let mut order = Order::new(Arc::new(baseline));

@@ -10,20 +10,20 @@ pub type Nanos = u64;
 /// The times at which the requests of one load are due on one thread.
 pub struct Pace {
     how: How,
-    /// Nothing is due from here on. It is 0 before the start.
+    /// Nothing is due at or after this time. It is 0 before the start.
     end: Nanos,
     /// Requests that may still begin.
     left: u64,
-    /// The highest rate of a closed loop.
+    /// The rate limit of a closed loop.
     limit: Option<Limit>,
 }
 
-/// Lets requests begin at most at a rate, but some of them at once after a pause.
+/// A rate limit that allows a burst after a pause.
 struct Limit {
     interval: Nanos,
-    /// How much earlier than at the rate a request may begin.
+    /// How far ahead of the steady rate a request may start.
     burst: Nanos,
-    /// When the next request would begin at exactly the rate.
+    /// When the next request would start at the steady rate.
     next: Nanos,
 }
 
@@ -38,7 +38,7 @@ enum How {
     Open { begin: Nanos, offset: f64, interval: f64, number: u64 },
     /// The next request is due at `due`. The gaps are exponential, with a mean of `interval` nanoseconds.
     Random { due: Nanos, interval: f64, prng: Prng },
-    /// The times since which a request could be under way.
+    /// `free` holds the time at which each idle client became idle.
     Closed { free: VecDeque<Nanos>, concurrency: usize },
 }
 
@@ -59,7 +59,7 @@ impl Pace {
         }
     }
 
-    /// A closed loop with so many requests under way at once.
+    /// A closed loop with `concurrency` requests in flight.
     pub fn closed(concurrency: u32) -> Pace {
         let free = (0..concurrency).map(|_| 0).collect();
         Pace {
@@ -70,24 +70,23 @@ impl Pace {
         }
     }
 
-    /// Lets only so many requests begin.
+    /// Limits the total number of requests.
     pub fn at_most(self, requests: u64) -> Pace {
         Pace { left: requests, ..self }
     }
 
-    /// Lets requests of a closed loop begin at most once in an interval of so many nanoseconds. After a
-    /// pause, `burst` of them may begin at once.
+    /// Limits a closed loop to one request per `interval` nanoseconds, with bursts of up to `burst` after a pause.
     pub fn limited(self, interval: f64, burst: u32) -> Pace {
         let burst = (interval * f64::from(burst.max(1) - 1)) as Nanos;
         Pace { limit: Some(Limit { interval: interval as Nanos, burst, next: 0 }), ..self }
     }
 
-    /// The time from which on the rate allows another request, if it has a limit.
+    /// The earliest time at which the rate limit, if any, allows another request.
     pub fn allowed(&self) -> Option<Nanos> {
         if self.left > 0 { self.limit.as_ref().map(Limit::allowed) } else { None }
     }
 
-    /// Sets the time of the beginning and of the end.
+    /// Sets the start and end times.
     pub fn start(&mut self, begin: Nanos, end: Nanos) {
         self.end = end;
         match &mut self.how {
@@ -96,12 +95,12 @@ impl Pace {
         }
     }
 
-    /// Lets nothing be due from an earlier time on than was planned.
+    /// Moves the end time earlier.
     pub fn end_at(&mut self, end: Nanos) {
         self.end = self.end.min(end);
     }
 
-    /// The time at which the next request is due; `None` if it depends on an answer, or if there is none.
+    /// When the next request is due; `None` if that depends on a response, or if there is none.
     pub fn due(&self) -> Option<Nanos> {
         let due = match &self.how {
             How::Open { begin, offset, interval, number } => {
@@ -113,7 +112,7 @@ impl Pace {
         (due < self.end && self.left > 0).then_some(due)
     }
 
-    /// Notes that the next request has begun.
+    /// Records that the next request has started.
     pub fn begin(&mut self) {
         let due = self.due();
         if let (Some(limit), Some(due)) = (&mut self.limit, due) {
@@ -132,14 +131,14 @@ impl Pace {
         }
     }
 
-    /// Notes that a request is over.
+    /// Records that a request has completed.
     pub fn finish(&mut self, now: Nanos) {
         if let How::Closed { free, .. } = &mut self.how {
             free.push_back(now);
         }
     }
 
-    /// Requests that are under way at once in a closed loop; 0 for an open one.
+    /// The concurrency of a closed loop; 0 for an open one.
     pub fn concurrency(&self) -> usize {
         if let How::Closed { concurrency, .. } = self.how { concurrency } else { 0 }
     }
@@ -167,7 +166,7 @@ mod tests {
         assert!((1_200..1_500).contains(&long), "{long} gaps exceed twice the mean");
     }
 
-    /// Two requests may begin at once, and then one every 10 ns, unless both places are taken.
+    /// Two requests may start at once, and then one every 10 ns unless both clients are busy.
     #[test]
     fn a_closed_loop_with_a_highest_rate() {
         let mut pace = Pace::closed(2).limited(10.0, 2).at_most(5);

@@ -1,4 +1,4 @@
-//! What the threads have to do for a scenario.
+//! Builds the threads' workers from a scenario.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -11,30 +11,30 @@ use crate::checks::Log;
 use crate::scenario::{self, Common, Keys, Pick, Scenario};
 use crate::wire::{Headers, Protocol};
 
-/// Operations of a transaction that fills keys. etcd allows 128.
+/// The most puts in a fill transaction. etcd allows 128.
 const FILL_PUTS_MAX: usize = 100;
-/// Bytes of a transaction that fills keys, unless one value is longer.
+/// The size limit of a fill transaction, unless a single value is larger.
 const FILL_BYTES_MAX: usize = 256 << 10;
-/// Transactions that fill keys at once, on each thread.
+/// Concurrent fill transactions per thread.
 const FILL_CONCURRENCY: u32 = 4;
 
-/// Requests of a thread that can have a new connection at the same time. Later ones wait, which their
+/// The most single-request connections that a thread has open at once. Further requests wait, which their
 /// latencies show.
 const FRESH_LINKS: usize = 64;
 
-/// The part of the work that is one thread's.
+/// One thread's share of the work.
 #[derive(Clone, Copy, Debug)]
 pub struct Share {
     /// The number of the thread, from 0.
     pub thread: u32,
-    /// All threads.
+    /// The number of threads.
     pub threads: u32,
     /// The number of the run. It seeds random choices and marks values.
     pub run: u64,
 }
 
 impl Share {
-    /// This thread's part of a number of equal things.
+    /// This thread's share of `count` items.
     pub fn of(self, count: u32) -> u32 {
         count / self.threads + u32::from(self.thread < count % self.threads)
     }
@@ -45,7 +45,7 @@ impl Share {
     }
 }
 
-/// Makes the requests of a load for one thread.
+/// Builds a load's request generator for one thread.
 type Make<'a> = Box<dyn Fn(Share, Picker, Log) -> Box<dyn Kind> + 'a>;
 
 /// One load of a scenario.
@@ -161,7 +161,7 @@ fn gets(picker: Picker, share: Share, log: Log, is_serializable: bool) -> Box<dy
     Box::new(Get { picker, run: share.run, is_serializable, log })
 }
 
-/// What the connections of a thread are for. Those for many requests are the first ones.
+/// The roles of a thread's connections, with the shared ones first.
 pub fn roles(scenario: &Scenario, share: Share) -> Vec<Role> {
     let mut roles = vec![Role::Shared; share.of(scenario.connections) as usize];
     for watch in &scenario.watch {
@@ -181,8 +181,8 @@ pub fn roles(scenario: &Scenario, share: Share) -> Vec<Role> {
     roles
 }
 
-/// Makes the worker of a thread, with the connections of [`roles`]. `baselines` has the keys that are
-/// watched, by their prefix, as they are now.
+/// Builds a thread's worker, with the connections of [`roles`]. `baselines` holds the current versions of the
+/// watched keys, by prefix.
 pub fn worker(
     scenario: &Scenario,
     share: Share,
@@ -195,7 +195,8 @@ pub fn worker(
         let pace = match load.pace {
             scenario::Pace::Closed(concurrency) => Pace::closed(share.of(concurrency)),
             scenario::Pace::Open(rate) => {
-                // The threads take turns, and loads with the same rate are not due at the same moment.
+                // Stagger the threads and the loads, so that loads with the same rate are not due at the same
+                // moment.
                 let interval = 1e9 / rate;
                 let turn = f64::from(share.thread) + at as f64 / count;
                 Pace::open(turn * interval, f64::from(share.threads) * interval)
@@ -228,13 +229,13 @@ pub fn worker(
     Worker::new(links, loads.collect(), watchers)
 }
 
-/// Makes the worker of a thread that puts each of the keys once.
+/// Builds a thread's worker for the fill, which puts each key once.
 pub fn filler(keys: &Keys, share: Share, links: Vec<(Headers, Role)>) -> Worker {
     let own = keys.count / u64::from(share.threads)
         + u64::from(u64::from(share.thread) < keys.count % u64::from(share.threads));
     let each = keys.value_size.0 + keys.prefix.len() + 32;
     let puts_max = (FILL_BYTES_MAX / each).clamp(1, FILL_PUTS_MAX) as u64;
-    // Equal transactions for most keys, and one put at a time for the rest.
+    // Full transactions for most keys, and one smaller transaction for the rest.
     let fill = |first: u64, puts: u64, transactions: u64| {
         let mut picker = share.picker(keys, Pick::Sequential, 0);
         for _ in 0..first {

@@ -1,4 +1,4 @@
-//! What is kept of each answer.
+//! The statistics recorded from responses.
 
 use std::collections::BTreeMap;
 
@@ -6,43 +6,43 @@ use hdrhistogram::Histogram;
 
 use super::Nanos;
 
-/// The longest time that is told from longer ones: an hour.
+/// The longest recordable time: an hour.
 const TIME_MAX: Nanos = 3_600_000_000_000;
-/// Different errors of one load that are counted by their texts.
+/// The most distinct error texts counted per load.
 const ERROR_TEXTS_MAX: usize = 50;
 
-/// The part of a run that counts.
+/// The measured part of a run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Window {
-    /// Requests that were due before do not count.
+    /// Requests that were due before this do not count.
     pub begin: Nanos,
-    /// No request is due from here on.
+    /// No request is due at or after this time.
     pub end: Nanos,
     /// The length of one interval in [`Record::series`].
     pub interval: Nanos,
 }
 
-/// The answers of one load, or the events of one group of watchers, on one thread or on all of them.
+/// The statistics of one load or one group of watchers, for one thread or merged across threads.
 #[derive(Clone, Debug)]
 pub struct Record {
-    /// From the time at which a request was due to the end of its answer.
+    /// The time from when a request was due to the end of its response.
     pub latency: Histogram<u64>,
-    /// From the time at which a request was due until it had left.
+    /// The time from when a request was due until it was sent.
     pub departure: Histogram<u64>,
-    /// The part of that time before the tool had made the request. The rest may be a wait for the server.
+    /// The part of `departure` before the tool built the request. The rest may be backpressure from the server.
     pub own_delay: Histogram<u64>,
-    /// How long answers lay in the socket before they were read, of a sample.
+    /// How long a sample of responses waited in the socket buffer before being read.
     pub unread: Histogram<u64>,
     /// The latencies by the interval in which the request was due.
     pub series: Vec<Histogram<u32>>,
-    /// The number of answers by the interval in which they came.
+    /// The number of responses, by the interval in which they arrived.
     pub arrivals: Vec<u64>,
     /// Requests that failed, by the interval in which they were due.
     pub failures: Vec<u64>,
     /// How many requests ended with each error.
     pub errors: BTreeMap<String, u64>,
-    /// Requests that had no answer at the end, or events that slow watchers had not read. Their times count
-    /// up to the end.
+    /// Requests without a response at the end, or events that slow watchers had not read. Their latencies run
+    /// until the end.
     pub unanswered: u64,
 }
 
@@ -64,7 +64,7 @@ impl Default for Record {
 }
 
 impl Record {
-    /// Notes an answer, if its request counts.
+    /// Records a response. Its latency counts only if the request was due within the window.
     pub fn note_response(&mut self, window: &Window, due: Nanos, now: Nanos) {
         self.add_times(window, due, now, 1);
         if let Some(since) = now.checked_sub(window.begin) {
@@ -87,21 +87,22 @@ impl Record {
             .expect("it grows up to the longest time");
     }
 
-    /// Notes that the tool has made a request, if it counts. It could have done so from `possible` on.
+    /// Records that the tool built a request, if it is within the window. `possible` is the earliest time it could
+    /// have.
     pub fn made(&mut self, window: &Window, possible: Nanos, now: Nanos) {
         if possible >= window.begin {
             self.own_delay.saturating_record(now.saturating_sub(possible));
         }
     }
 
-    /// Notes that a request has left, if it counts.
+    /// Records that a request was sent, if it was due within the window.
     pub fn left(&mut self, window: &Window, due: Nanos, now: Nanos) {
         if due >= window.begin {
             self.departure.saturating_record(now.saturating_sub(due));
         }
     }
 
-    /// Notes a request that has failed, if it counts.
+    /// Records a failed request, if it was due within the window.
     pub fn failed(&mut self, window: &Window, due: Nanos, text: String) {
         let Some(since) = due.checked_sub(window.begin) else { return };
         add_at(&mut self.failures, (since / window.interval) as usize, 1);
@@ -109,7 +110,7 @@ impl Record {
         *self.errors.entry(if is_known { text } else { "other errors".to_owned() }).or_default() += 1;
     }
 
-    /// Notes so many requests that have no answer at the end, or events that are unread, if they count.
+    /// Records `count` requests without a response, or unread events, if they were due within the window.
     pub fn never_responded(&mut self, window: &Window, due: Nanos, now: Nanos, count: u32) {
         if due >= window.begin && count > 0 {
             self.unanswered += u64::from(count);

@@ -1,23 +1,23 @@
-//! What values say about themselves, so that a watcher knows when a write was due.
+//! Stamps in values, from which a watcher learns when a write was due.
 
 use etchd_stdx::prng::Prng;
 
 use super::Nanos;
 
-/// Bytes at the beginning of a value: the run that has written it, and the time at which the write was due.
+/// The size of the stamp at the start of a value: the run's number, and the time at which the write was due.
 pub const STAMP_BYTES: usize = 16;
-/// Values begin at so many places of the random bytes.
+/// The number of offsets in the random bytes at which a value can start.
 const PLACES: usize = 4_096;
 const PLACE_SHIFT: u32 = u64::BITS - PLACES.ilog2();
 
-/// Makes values that can't be compressed.
+/// Generates incompressible values.
 pub struct Values {
     run: u64,
     random: Vec<u8>,
 }
 
 impl Values {
-    /// Makes values of up to `bytes_max` for the run with this number.
+    /// Creates a generator of values of up to `bytes_max` bytes for run number `run`.
     pub fn new(run: u64, bytes_max: usize) -> Values {
         let mut numbers = Prng::new(run);
         let words = (bytes_max + PLACES).div_ceil(8);
@@ -25,8 +25,7 @@ impl Values {
         Values { run, random }
     }
 
-    /// Appends a value of so many bytes, always the same one for the same time. One that is too short for the
-    /// stamp has none.
+    /// Appends a value of length `bytes`, determined by `due`. A value too short for the stamp has none.
     pub fn write(&self, due: Nanos, bytes: usize, out: &mut Vec<u8>) {
         let mut filler = bytes;
         if bytes >= STAMP_BYTES {

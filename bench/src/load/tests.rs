@@ -1,4 +1,4 @@
-//! Runs workers against the stub with a clock of the test, so that every latency is known.
+//! Runs workers against the stub with a simulated clock, so that every latency is known.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -18,17 +18,17 @@ const SLOW_READ: Nanos = 500 * MS;
 /// The keys of all scenarios here.
 const KEYS: &str = "[keys.a]\nprefix = '/a/'\ncount = 3\nvalue_size = 20\n";
 
-/// Runs a scenario for so long, and lets answers come for 10 seconds more.
+/// Runs a scenario for `duration`, and waits up to 10 more seconds for responses.
 fn simulate(text: &str, duration: Nanos, stub: Stub) -> Outcome {
     simulate_in_steps(text, duration, stub, 1).0
 }
 
-/// What the checks say after a second with these loads.
+/// The verdict after one second of these loads.
 fn verdict(text: &str, wrong: Option<Wrong>) -> Verdict {
     simulate_in_steps(text, SECOND, Stub::new(2 * MS, &[], wrong), 1).1
 }
 
-/// Does the same on a machine that looks at its clock only every `step`.
+/// Like `simulate`, on a machine whose timers have a granularity of `step`.
 fn simulate_in_steps(text: &str, duration: Nanos, mut stub: Stub, step: Nanos) -> (Outcome, Verdict) {
     let scenario =
         Scenario::parse(&format!("duration = '1h'\nconnections = 3\n{text}\n{KEYS}")).expect("it is right");
@@ -50,7 +50,7 @@ fn simulate_in_steps(text: &str, duration: Nanos, mut stub: Stub, step: Nanos) -
         }
         let due = worker.turn(now);
         stub.turn(now);
-        // Bytes take no time.
+        // The network has no latency.
         loop {
             let mut are_moved = false;
             while let Some(link) = worker.poll_ready() {
@@ -97,14 +97,14 @@ fn simulate_in_steps(text: &str, duration: Nanos, mut stub: Stub, step: Nanos) -
     }
 }
 
-/// The latency at a quantile, and whether it is the expected one as far as three digits tell.
+/// Asserts the latency at a quantile, to three significant digits.
 fn assert_latency(outcome: &Outcome, quantile: f64, expected: Nanos) {
     let times = &outcome.loads[0].latency;
     let found = times.value_at_quantile(quantile);
     assert!(times.equivalent(found, expected), "{quantile}: {found} instead of {expected}");
 }
 
-/// A pause of half a second is felt by the 500 requests that were due in it, each by another time.
+/// A pause of half a second delays each of the 500 requests due in it by a different amount.
 #[test]
 fn a_known_delay_and_a_known_pause() {
     let pause = (4 * SECOND, 4 * SECOND + 500 * MS);
@@ -135,7 +135,7 @@ fn a_closed_loop_hides_the_pause() {
     assert_latency(&outcome, 1.0, 505 * MS);
 }
 
-/// A request that the tool sends late has waited since it was due.
+/// The latency of a request that the tool sends late still counts from its due time.
 #[test]
 fn a_tool_that_is_late() {
     let text = "[[put]]\nkeys = 'a'\nrate = 1000\n";
@@ -189,8 +189,7 @@ fn requests_of_many_calls_and_watchers() {
     );
 }
 
-/// Of 100 puts, the last 50 are never read. The run ends with the last answer, 490 ms after the first of
-/// these.
+/// Of 100 puts, the last 50 are never read. The run ends with the last response, 490 ms after the first of these.
 #[test]
 fn events_that_slow_watchers_leave_unread_count_up_to_the_end() {
     for (load, calls) in [("put", 1), ("lease", 2)] {
@@ -211,7 +210,7 @@ fn a_server_that_sends_watchers_wrong_events() {
     let none = Faults::default();
     for (wrong, expected) in [
         (Wrong::Dropped(50), Faults { missing: 1, ..none }),
-        // The last event, after which none can show the gap.
+        // The last event, so no later one reveals the gap.
         (Wrong::Dropped(100), Faults { missing: 1, ..none }),
         (Wrong::Repeated(50), Faults { repeated: 1, ..none }),
         (Wrong::Late(50), Faults { disordered: 1, ..none }),
@@ -222,7 +221,7 @@ fn a_server_that_sends_watchers_wrong_events() {
     }
 }
 
-/// The server allows one stream at a time. A request that waits for it has not left.
+/// The server allows one stream at a time. A request that waits for a stream does not count as sent.
 #[test]
 fn waiting_for_a_stream_counts_as_leaving_late() {
     let text = "[[get]]\nkeys = 'a'\nrate = 1000\n";
@@ -271,7 +270,7 @@ fn leases_streams_and_locks() {
     let leases = &outcome.loads[1].latency;
     let found = [0.97, 0.98, 1.0].map(|quantile| leases.value_at_quantile(quantile) / MS);
     assert_eq!((leases.len(), found), (100, [2, 4, 4]));
-    // Each of the three locks is given back 4 ms after it was got, and the next client has it at once.
+    // Each of the three locks is held for 4 ms, and the next client acquires it immediately.
     let held = outcome.loads[2].latency.len();
     assert!(
         (500..=750).contains(&held) && verdict.is_clean() && verdict.writes == held,

@@ -1,4 +1,4 @@
-//! Watchers: when each event arrived after its write was due, and whether events are missing.
+//! Watchers: the delay from a write's due time to its event, and whether events are missing.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -13,16 +13,15 @@ use super::stamp::due_of;
 use super::{Nanos, Rejection, UNAVAILABLE};
 use crate::checks::Log;
 
-/// The time after which a watcher tries again.
+/// The delay before a watcher retries.
 const RETRY: Nanos = 50_000_000;
 
-/// One watcher.
 pub struct Watcher {
-    /// The place of its group among the records.
+    /// The index of its group in `records`.
     group: usize,
     /// The number of its connection.
     link: usize,
-    /// True if it is too slow to have all events at the end.
+    /// True if it reads too slowly to have received all events by the end.
     is_slow: bool,
     prefix: Arc<str>,
     /// The number of its only key; `None` if it watches all keys.
@@ -39,12 +38,12 @@ pub struct Watchers {
     pub records: Vec<Record>,
     /// Watchers that lost their stream, and when they try again.
     pub retries: Vec<(Nanos, usize)>,
-    /// The time of the last event. Those of slow watchers do not count, because nobody waits for them.
+    /// The time of the last event. Slow watchers are excluded, because the run does not wait for them.
     pub last_event: Nanos,
 }
 
 impl Watchers {
-    /// No watchers, in so many groups, for the events of the run with this number.
+    /// An empty set of watchers with `groups` groups, for run number `run`.
     pub fn new(run: u64, groups: usize) -> Watchers {
         let records = vec![Record::default(); groups];
         Watchers { run, watchers: Vec::new(), records, retries: Vec::new(), last_event: 0 }
@@ -83,7 +82,7 @@ impl Watchers {
         self.watchers.iter().all(|watcher| watcher.is_ready)
     }
 
-    /// Makes the message that creates a watcher, from the event on that it needs next.
+    /// Builds a watcher's create request, starting at the next revision that it needs.
     pub fn request(&self, watcher: usize) -> Vec<u8> {
         let Watcher { prefix, key, order, .. } = &self.watchers[watcher];
         let (mut first, mut create) = (Vec::new(), Vec::new());
@@ -140,13 +139,13 @@ impl Watchers {
         self.records[self.watchers[watcher].group].failed(window, now, rejection.text);
     }
 
-    /// Counts the events that slow watchers have not read, with the time up to `now`. Without them the result
-    /// would lack the longest delays.
+    /// Counts the events that slow watchers have not read, with their delay until `now`. Otherwise the result
+    /// would omit the longest delays.
     pub fn count_unread(&mut self, window: &Window, now: Nanos, logs: &BTreeMap<String, Log>) {
         for (group, record) in self.records.iter_mut().enumerate() {
             let slow = || self.watchers.iter().filter(|watcher| watcher.is_slow && watcher.group == group);
             let Some(log) = slow().next().and_then(|watcher| logs.get(&*watcher.prefix)) else { continue };
-            // The revisions that the watchers of each key need next, and those of the watchers of all keys.
+            // The next revision of each watcher, by watched key (`None` for the whole prefix).
             let mut next: BTreeMap<Option<u64>, Vec<i64>> = BTreeMap::new();
             slow()
                 .for_each(|watcher| next.entry(watcher.key).or_default().push(watcher.order.next_revision()));
@@ -160,8 +159,7 @@ impl Watchers {
         }
     }
 
-    /// Compares what the watchers have seen with the versions at the end, which are by prefix. Gives the
-    /// faults of each group.
+    /// Compares what the watchers saw with the final versions in `ends`, by prefix. Returns each group's faults.
     pub fn finish(&mut self, ends: &BTreeMap<Arc<str>, Arc<Baseline>>) -> Vec<Faults> {
         let mut faults = vec![Faults::default(); self.records.len()];
         for watcher in &mut self.watchers {

@@ -10,10 +10,10 @@ const LEFT: f64 = 50.0;
 const RIGHT: f64 = 10.0;
 const TOP: f64 = 8.0;
 const BOTTOM: f64 = 24.0;
-/// Colours that the page has. Later lines are dashed.
+/// The number of colours that the page defines. Further lines are dashed.
 pub const COLORS: usize = 6;
 
-/// One direction of a chart.
+/// One axis of a chart.
 pub struct Axis {
     from: f64,
     to: f64,
@@ -22,7 +22,7 @@ pub struct Axis {
 }
 
 impl Axis {
-    /// Times in microseconds on a logarithmic scale, which has room for all of `values`.
+    /// A logarithmic axis of times in microseconds that covers all `values`.
     pub fn times(values: impl Iterator<Item = f64>) -> Axis {
         let positive = values.filter(|value| *value > 0.0);
         let (mut from, mut to) =
@@ -47,7 +47,7 @@ impl Axis {
         }
     }
 
-    /// Numbers from 0 to `to`, or a little more.
+    /// A linear axis from 0 to slightly past `to`.
     pub fn numbers(to: f64, unit: &str) -> Axis {
         let rough = (to / 4.0).max(1e-3);
         let decade = 10_f64.powf(rough.log10().floor());
@@ -61,18 +61,18 @@ impl Axis {
         Axis { from: 0.0, to: to.max(1e-3) * 1.04, is_log: false, ticks: ticks.collect() }
     }
 
-    /// The parts of all requests, up to the slowest of `count`. A part's place is [`quantile_place`].
+    /// A quantile axis that extends to the slowest of `count` requests. Positions come from [`quantile_place`].
     pub fn quantiles(count: u64) -> Axis {
         let to = (count.max(10) as f64).log10();
         let names = ["50 %", "90 %", "99 %", "99.9 %", "99.99 %", "99.999 %", "99.9999 %"];
         let places = [quantile_place(0.5), 1.0, 2.0, 3.0, 4.0, 5.0, 6.0];
         let all = places.into_iter().zip(names.map(str::to_owned));
-        // The name of the last part needs room at its right.
+        // The last label needs space on its right.
         let ticks = all.filter(|(place, _)| *place <= to * 0.97).collect();
         Axis { from: 0.0, to, is_log: false, ticks }
     }
 
-    /// The place of a value, from 0 to 1.
+    /// The relative position of a value on the axis, from 0 to 1.
     fn place(&self, value: f64) -> f64 {
         let place = if self.is_log {
             (value.max(self.from) / self.from).ln() / (self.to / self.from).ln()
@@ -83,12 +83,12 @@ impl Axis {
     }
 }
 
-/// Where a part of all requests, from 0 to 1, stands on the axis of [`Axis::quantiles`].
+/// The position of a quantile (0 to 1) on an [`Axis::quantiles`] axis.
 pub fn quantile_place(quantile: f64) -> f64 {
     -(1.0 - quantile).log10()
 }
 
-/// A time of one digit.
+/// Formats a tick's time, which has one significant digit.
 fn round_time(microseconds: f64) -> String {
     match microseconds {
         ..0.999 => format!("{:.0} ns", microseconds * 1e3),
@@ -101,11 +101,10 @@ fn round_time(microseconds: f64) -> String {
 /// One line of a chart. Where a point is missing, the line has a gap.
 pub type Line = Vec<Option<(f64, f64)>>;
 
-/// A part of a chart, from one place of the x axis to another, that shows a text when it is pointed at.
+/// A range of the x axis, and the tooltip that it shows on hover.
 pub type Hint = (f64, f64, String);
 
-/// Draws a chart. `label` says what it shows, for those who can't see it. `marks` are places of the x axis
-/// that get a line.
+/// Draws a chart. `label` describes it for screen readers. `marks` are x positions that get a vertical line.
 pub fn draw(label: &str, x: &Axis, y: &Axis, lines: &[Line], hints: &[Hint], marks: &[f64]) -> String {
     let across = |value| LEFT + x.place(value) * (WIDTH - LEFT - RIGHT);
     let down = |value| HEIGHT - BOTTOM - y.place(value) * (HEIGHT - TOP - BOTTOM);
@@ -159,13 +158,13 @@ pub fn draw(label: &str, x: &Axis, y: &Axis, lines: &[Line], hints: &[Hint], mar
     svg + "</svg>"
 }
 
-/// The classes of a line and of its name.
+/// The CSS classes of a line and of its legend entry.
 pub fn color(number: usize) -> String {
     let dashes = if number / COLORS % 2 == 1 { " dashed" } else { "" };
     format!("c{}{dashes}", number % COLORS)
 }
 
-/// The names of the lines, with their colours.
+/// The legend: the names of the lines in their colours.
 pub fn key(names: &[&str]) -> String {
     let mut html = "<p class=\"key\">".to_owned();
     for (number, name) in names.iter().enumerate() {

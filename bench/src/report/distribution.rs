@@ -1,4 +1,4 @@
-//! Times, of which every percentile can be told.
+//! A latency distribution from which any percentile can be read.
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -6,10 +6,10 @@ use hdrhistogram::serialization::{Deserializer, Serializer, V2DeflateSerializer}
 use hdrhistogram::{Counter, Histogram};
 use serde_derive::{Deserialize, Serialize};
 
-/// Digits of sums.
+/// The significant digits of merged histograms.
 const DIGITS: u8 = 3;
 
-/// Times in nanoseconds. JSON has some percentiles for people, and all of them in `histogram`.
+/// Times in nanoseconds. The JSON form has a few percentiles for human readers, and the full `histogram`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(try_from = "Written", into = "Written")]
 pub struct Distribution(Histogram<u64>);
@@ -31,12 +31,12 @@ struct Written {
     p99_us: f64,
     p999_us: f64,
     max_us: f64,
-    /// Nanoseconds in HdrHistogram's compressed format, version 2, by base64, as histogram logs have them.
+    /// Nanoseconds in HdrHistogram's compressed V2 format, base64-encoded as in histogram logs.
     histogram: String,
 }
 
 impl Distribution {
-    /// Adds histograms.
+    /// Merges histograms.
     pub fn sum<C: Counter>(parts: &[Histogram<C>]) -> Distribution {
         let mut all = Histogram::new(DIGITS).expect("the digits are valid");
         for one in parts.iter().flat_map(|part| part.iter_recorded()) {
@@ -45,12 +45,12 @@ impl Distribution {
         Distribution(all)
     }
 
-    /// The number of times.
+    /// The number of samples.
     pub fn count(&self) -> u64 {
         self.0.len()
     }
 
-    /// The time that this part of all times is not above, in microseconds. `quantile` is from 0 to 1.
+    /// The time at `quantile` (0 to 1), in microseconds.
     pub fn at(&self, quantile: f64) -> f64 {
         self.0.value_at_quantile(quantile) as f64 / 1e3
     }
@@ -60,12 +60,12 @@ impl Distribution {
         self.0.mean() / 1e3
     }
 
-    /// The histogram, whose unit is a nanosecond.
+    /// The histogram, in nanoseconds.
     pub fn histogram(&self) -> &Histogram<u64> {
         &self.0
     }
 
-    /// The histogram as a word of a histogram log.
+    /// The histogram, encoded for a histogram log.
     pub fn encoded(&self) -> String {
         let mut bytes = Vec::new();
         V2DeflateSerializer::new().serialize(&self.0, &mut bytes).expect("memory takes all bytes");

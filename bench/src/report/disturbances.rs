@@ -1,4 +1,4 @@
-//! What clients felt before, during and after each command on the timeline.
+//! The impact on clients before, during and after each command on the timeline.
 
 use serde_derive::{Deserialize, Serialize};
 
@@ -11,22 +11,22 @@ use crate::timeline::Ran;
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Disturbance {
-    /// The command as it stands in the scenario.
+    /// The command as written in the scenario.
     pub command: String,
     /// How it ended, such as `exit status: 0`.
     pub result: String,
-    /// The time of its beginning, in seconds of the time that counts.
+    /// Its start time, in seconds into the measured window.
     pub began: f64,
-    /// Seconds until it was over.
+    /// Its duration in seconds.
     pub took: f64,
-    /// The times between which its effects are expected, in whole intervals. Earlier requests are `before`
-    /// it, up to the effects of the command before, and later ones `after` it.
+    /// The period in which its effects are expected, rounded to whole intervals. The `before` and `after` phases
+    /// extend from there to the effects of the neighbouring commands.
     pub during: [f64; 2],
-    /// What each load felt, in their order.
+    /// The impact on each load, in the order of the loads.
     pub felt: Vec<Felt>,
 }
 
-/// What one load felt.
+/// A command's impact on one load.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Felt {
@@ -59,7 +59,7 @@ impl Phase {
     }
 }
 
-/// Makes the disturbances of a run. `records` has the name and the record of each load.
+/// Builds a run's disturbances. `records` holds the name and the record of each load.
 pub fn disturbances(
     faults: &[Fault],
     ran: &[Ran],
@@ -115,7 +115,7 @@ mod tests {
         let fault =
             |lasts| Fault { at: Span::default(), run: "x".into(), lasts: Span(Duration::from_millis(lasts)) };
         let ran = |began, ended| Ran { began, ended, result: "exit status: 0".into() };
-        // The first one lasts for longer than its command, and the second one for as long as that.
+        // The first fault outlasts its command, and the second lasts only as long as its command.
         let all = disturbances(
             &[fault(2_000), fault(0)],
             &[ran(7 * SECOND, 7 * SECOND + 5), ran(11 * SECOND, 12 * SECOND + 5)],

@@ -1,9 +1,9 @@
-//! Text from users and servers, on a page or in a terminal.
+//! Escapes text from users and servers for HTML and for terminals.
 
 use std::fmt::Write;
 
-/// Makes a text that a page shows as it is, in an element and in a quoted attribute. Characters that can't be
-/// seen, or that turn the direction of what follows, become codes such as `\u{202e}`.
+/// Escapes text for an HTML element or a quoted attribute. Invisible and bidirectional control characters become
+/// escapes such as `\u{202e}`.
 pub fn escape(text: &str) -> String {
     let mut html = String::with_capacity(text.len());
     for one in text.chars() {
@@ -26,8 +26,8 @@ pub fn escape(text: &str) -> String {
     html
 }
 
-/// Makes a text that a terminal shows in one line and does not obey. Quotes and backslashes stay as they are,
-/// so that a command can be copied.
+/// Escapes newlines and control characters for a terminal. Quotes and backslashes are kept, so that a command can
+/// be copied.
 pub fn printable(text: &str) -> String {
     const KEPT: [char; 3] = ['\'', '"', '\\'];
     let parts = text.split_inclusive(KEPT).map(|part| {

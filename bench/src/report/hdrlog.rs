@@ -10,8 +10,7 @@ use super::{Distribution, Report};
 /// Values are nanoseconds, and the readers show milliseconds.
 const NANOS_PER_MILLI: f64 = 1e6;
 
-/// Makes a log with one histogram for each interval of each load and of each group of watchers, whose tag is
-/// its name.
+/// Renders a log with one histogram per interval for each load and each watcher group, tagged with its name.
 pub fn log(report: &Report) -> String {
     let mut text = Vec::new();
     let mut serializer = V2DeflateSerializer::new();
@@ -43,7 +42,7 @@ pub fn log(report: &Report) -> String {
     String::from_utf8(text).expect("a log is text")
 }
 
-/// A name without the characters that end a tag.
+/// Replaces the characters that would terminate a tag.
 fn tag(name: &str) -> String {
     name.chars()
         .map(|one| if one == ',' || one.is_whitespace() || one.is_control() { '_' } else { one })

@@ -13,10 +13,10 @@ use crate::compare::{self, Runs};
 const STYLE: &str = include_str!("page.css");
 const QUANTILES: [(&str, f64); 5] =
     [("p50", 0.5), ("p90", 0.9), ("p99", 0.99), ("p99.9", 0.999), ("max", 1.0)];
-/// Points of a line between two names of its axis, which are a factor of ten apart.
+/// Points per decade of the quantile axis.
 const POINTS_PER_DECADE: f64 = 40.0;
 
-/// What was measured at one place: a load of requests, or a group of watchers.
+/// The measurements of one load or one group of watchers.
 struct Part<'a> {
     name: &'a str,
     how: String,
@@ -49,7 +49,7 @@ fn parts(report: &Report) -> Vec<Part<'_>> {
     report.requests.iter().map(Part::from).chain(report.watches.iter().map(Part::from)).collect()
 }
 
-/// Makes the page.
+/// Renders the report as an HTML page.
 pub fn html(report: &Report) -> String {
     let title = if report.name.is_empty() { "Benchmark result" } else { &report.name };
     let parts = parts(report);
@@ -73,7 +73,7 @@ pub fn html(report: &Report) -> String {
     page(title, &format!("{seconds} s on {date} at {}", servers.collect::<Vec<_>>().join(", ")), &sections)
 }
 
-/// Makes the page of a comparison with the first of `measured`.
+/// Renders a comparison as an HTML page. The first of `measured` is the baseline.
 pub fn comparison(title: &str, measured: &[Runs], lines: &[compare::Line]) -> String {
     let mut notes: Vec<String> = measured.iter().flat_map(Runs::failures).collect();
     notes.extend(lines.iter().any(|line| line.interrupted).then(|| "The run was interrupted.".to_owned()));
@@ -121,9 +121,9 @@ pub fn comparison(title: &str, measured: &[Runs], lines: &[compare::Line]) -> St
     page(if title.is_empty() { "Comparison" } else { title }, &about, &sections)
 }
 
-/// Puts sections, which are HTML, below a title and a line of plain text.
+/// Wraps HTML `sections` in a page. `title` and `about` are plain text.
 fn page(title: &str, about: &str, sections: &[String]) -> String {
-    // The policy lets nothing run and nothing load, even if a text got past its escapes.
+    // The CSP blocks all scripts and external resources, in case some text was not escaped.
     format!(
         "<!doctype html>\n<html lang=\"en\">\n<head>\n<meta charset=\"utf-8\">\n\
          <meta http-equiv=\"Content-Security-Policy\" content=\"default-src 'none'; style-src 'unsafe-inline'\">\n\
@@ -136,7 +136,7 @@ fn page(title: &str, about: &str, sections: &[String]) -> String {
     )
 }
 
-/// The day and the time of so many seconds since 1970.
+/// Formats a Unix time in seconds as a UTC date and time.
 pub fn date(seconds: u64) -> String {
     timestamp(std::time::Duration::from_secs(seconds)).strftime("%F %H:%M UTC").to_string()
 }
@@ -186,7 +186,7 @@ fn summary(parts: &[Part<'_>]) -> String {
     )
 }
 
-/// A chart with a line for each named distribution, and its key.
+/// A chart with a line for each named distribution, and its legend.
 fn by_percentile<'a>(named: impl Iterator<Item = (&'a str, &'a Distribution)>) -> String {
     let (names, all): (Vec<&str>, Vec<&Distribution>) = named.filter(|(_, times)| times.count() > 0).unzip();
     let x = Axis::quantiles(all.iter().map(|times| times.count()).max().unwrap_or(0));
@@ -263,7 +263,7 @@ fn over_time(report: &Report, parts: &[Part<'_>]) -> String {
      interval's values.</p>"
 }
 
-/// What clients felt before, during and after each command on the timeline.
+/// The impact on clients before, during and after each command on the timeline.
 fn disturbances(report: &Report) -> String {
     let mut html = String::new();
     for one in &report.disturbances {
@@ -292,7 +292,7 @@ fn disturbances(report: &Report) -> String {
     if html.is_empty() { html } else { format!("<section><h2>Commands during the run</h2>{html}</section>") }
 }
 
-/// Whether the server kept what it had promised.
+/// The results of the correctness checks.
 fn checks(report: &Report) -> String {
     let verdict = &report.verdict;
     let locks = match verdict.shared_locks {
@@ -312,7 +312,7 @@ fn checks(report: &Report) -> String {
     )
 }
 
-/// Errors, missing answers and wrong events.
+/// Errors, missing responses and watch violations.
 fn faults(report: &Report) -> String {
     let mut rows = Vec::new();
     let mut add = |name: &str, count: u64, what: String| {
@@ -462,7 +462,7 @@ mod tests {
         ] {
             assert!(page.contains(text), "{text}: {page}");
         }
-        // The second interval has half a second, and nothing in it.
+        // The second interval is half a second long, and empty.
         assert!(page.contains("<title>1 to 1.5 s: 0 per second</title>"), "{page}");
         for element in ["section", "table", "figure", "svg", "div", "p", "pre", "dl"] {
             let (begins, ends) = (format!("<{element}"), format!("</{element}>"));

@@ -1,8 +1,8 @@
 //! The result of a run.
 //!
-//! Owns: [`Report`], from which everything that people see is made: the table, JSON, and what comes later.
-//! Always true: a report that was written as JSON can be read again without a loss.
-//! Not here: how it came about (`run`).
+//! Owns: [`Report`], from which every output format is rendered, such as the table and JSON.
+//! Always true: a report round-trips through JSON without loss.
+//! Not here: how it is measured (`run`).
 
 mod chart;
 mod distribution;
@@ -24,10 +24,10 @@ pub use crate::load::order::Faults;
 pub use distribution::Distribution;
 pub use disturbances::{Disturbance, Felt, Phase, disturbances};
 
-/// The version of the format. A reader refuses a later one.
+/// The format version. A reader rejects later ones.
 pub const FORMAT: u32 = 1;
 
-/// Everything that is known of a run.
+/// The full results of a run.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Report {
@@ -37,34 +37,34 @@ pub struct Report {
     pub name: String,
     /// The text of the scenario, with which the run can be repeated.
     pub scenario: String,
-    /// What was measured.
+    /// The servers that were measured.
     pub servers: Vec<Server>,
-    /// What it was measured with.
+    /// The load generator's machine and settings.
     pub environment: Environment,
     /// Seconds for which requests were due, without the warm-up.
     pub seconds: f64,
-    /// True if the user has ended the run early. `seconds` is then less than the scenario says.
+    /// True if the user interrupted the run. `seconds` is then less than the scenario specifies.
     #[serde(default)]
     pub interrupted: bool,
-    /// Seconds of one interval of each `series`.
+    /// The interval length of each `series`, in seconds.
     pub interval_seconds: f64,
     /// The loads of requests, in the order of the scenario's kinds.
     pub requests: Vec<Requests>,
     /// The groups of watchers.
     pub watches: Vec<Watches>,
-    /// Whether writes were kept and reads were right.
+    /// The results of the correctness checks.
     pub verdict: Verdict,
-    /// What the servers needed, if they run on the tool's machine.
+    /// The servers' resource usage, if they run on the tool's machine.
     pub cost: Option<Cost>,
     /// The resident bytes of these servers at the end of each interval.
     #[serde(default)]
     pub memory: Vec<u64>,
     /// The commands of the scenario.
     pub disturbances: Vec<Disturbance>,
-    /// What the disk needs by itself, if that was measured.
+    /// The raw disk latency, if it was measured.
     #[serde(default)]
     pub disk: Option<Disk>,
-    /// What the reader should know before believing the figures.
+    /// Caveats about the figures.
     pub warnings: Vec<String>,
 }
 
@@ -74,9 +74,9 @@ pub struct Report {
 pub struct Server {
     /// Host and port.
     pub endpoint: String,
-    /// The version that the server says it has. Empty if it does not answer that.
+    /// The version that the server reports. Empty if it rejects the status call.
     pub version: String,
-    /// `etchd` or `etcd`, as its metrics show, since both say the same version. Empty if they don't show it.
+    /// `etchd` or `etcd`, detected from the metrics because both report the same version. Empty if unknown.
     #[serde(default)]
     pub product: String,
 }
@@ -99,60 +99,59 @@ impl Server {
 pub struct Environment {
     /// The version of the tool.
     pub tool: String,
-    /// Seconds since 1970 at which the run began.
+    /// The run's start, as a Unix time in seconds.
     pub began: u64,
     /// The kernel of the tool's machine.
     pub kernel: String,
-    /// Processors that the tool may use.
+    /// The number of CPUs that the tool may use.
     pub processors: usize,
     /// `io_uring` or `epoll`.
     pub io: String,
-    /// The part of the run for which each thread of the tool was busy, from 0 to 1.
+    /// The fraction of the run for which each of the tool's threads was busy.
     pub threads_busy: Vec<f64>,
-    /// Connections of all threads.
+    /// The total number of connections.
     pub connections: u32,
     /// The command lines of the servers that run on the tool's machine.
     #[serde(default)]
     pub commands: Vec<String>,
 }
 
-/// What the processes of all members have used. Of one that ended meanwhile nothing is known.
+/// The resource usage of all members' processes. A process that exited during the run is omitted.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Cost {
     /// The number of processes.
     pub processes: usize,
-    /// Microseconds of CPU time for each answered request. What watchers, ticks and compactions need is a
-    /// part of it.
+    /// Microseconds of CPU time per successful request, including the work for watchers, ticks and compactions.
     pub cpu_us_per_request: f64,
     /// Seconds of CPU time.
     pub cpu_seconds: f64,
     /// Resident memory at the end.
     pub memory_bytes: u64,
-    /// Bytes written to disks for each answered request, if the user of the tool may know it.
+    /// Bytes written to disk per successful request, if the tool's user may read that counter.
     pub written_bytes_per_request: Option<f64>,
-    /// Syncs of the logs, if the servers' metrics count them.
+    /// WAL fsyncs, if the servers' metrics count them.
     pub syncs: Option<u64>,
 }
 
-/// A disk's own times, measured right before and right after the load.
+/// Raw disk latencies, measured right before and right after the load.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Disk {
-    /// Where the file was.
+    /// The directory of the test file.
     #[serde(rename = "folder")]
     pub directory: String,
-    /// The time of a write of 4 KiB with its sync.
+    /// The latency of a 4 KiB write and its sync.
     pub syncs: Distribution,
 }
 
-/// When the requests of a load were sent.
+/// How a load's requests were paced.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Loop {
-    /// So many were due in a second, whatever the server did.
+    /// An open loop with this many requests per second, regardless of responses.
     Open(f64),
-    /// So many were always under way.
+    /// A closed loop with this many requests in flight.
     Closed(u32),
 }
 
@@ -164,26 +163,26 @@ pub struct Requests {
     pub name: String,
     /// The kind of the request, such as `put`.
     pub request: String,
-    /// When the requests were sent.
+    /// How the requests were paced.
     pub r#loop: Loop,
-    /// Answers a second.
+    /// Responses per second.
     pub per_second: f64,
-    /// Requests without an answer at the end. They count in `latency` with the time up to the end.
+    /// Requests without a response at the end. They count in `latency`, with their time until the end.
     pub unanswered: u64,
     /// How many requests ended with each error. They do not count in `latency`.
     pub errors: BTreeMap<String, u64>,
-    /// From the time at which a request was due to the end of its answer.
+    /// The time from when a request was due to the end of its response.
     pub latency: Distribution,
-    /// From the time at which a request was due until it had left the tool.
+    /// The time from when a request was due until it was sent.
     pub departure: Distribution,
-    /// The part of that time before the tool had made the request. The rest may be a wait for the server.
+    /// The part of `departure` before the tool built the request. The rest may be backpressure from the server.
     #[serde(default)]
     pub own_delay: Distribution,
-    /// How long answers lay in the tool's sockets until they were read, of a sample.
+    /// How long a sample of responses waited in the tool's socket buffers before being read.
     pub unread: Distribution,
     /// The latencies by the interval in which the request was due.
     pub series: Vec<Distribution>,
-    /// The number of answers by the interval in which they came.
+    /// The number of responses, by the interval in which they arrived.
     #[serde(default)]
     pub arrivals: Vec<u64>,
 }
@@ -196,7 +195,7 @@ pub struct Watches {
     pub name: String,
     /// The number of watchers.
     pub watchers: u32,
-    /// Events that were read in a second, of all watchers together.
+    /// Events read per second, across all watchers.
     pub per_second: f64,
     /// Events that slow watchers had not read at the end. They count in `delay` with the time up to the end.
     #[serde(default)]
@@ -205,28 +204,27 @@ pub struct Watches {
     pub delay: Distribution,
     /// The delays by the interval in which the write was due.
     pub series: Vec<Distribution>,
-    /// The number of events by the interval in which they came.
+    /// The number of events, by the interval in which they arrived.
     #[serde(default)]
     pub arrivals: Vec<u64>,
-    /// Events that were missing, came again or came in the wrong order.
+    /// Missing, duplicate and out-of-order events.
     pub faults: Faults,
     /// How many watches ended with each error.
     pub errors: BTreeMap<String, u64>,
 }
 
-/// Leaves three digits after the point. So short a number is the same after it was written and read.
+/// Rounds to three decimals, so that the number round-trips through JSON.
 pub fn rounded(value: f64) -> f64 {
     (value * 1e3).round() / 1e3
 }
 
 impl Report {
-    /// False if a write, a read, a lock or an event was found to be wrong.
+    /// False if any check of writes, reads, locks or events failed.
     pub fn is_correct(&self) -> bool {
         self.verdict.is_clean() && self.watches.iter().all(|watch| watch.faults == Faults::default())
     }
 
-    /// Says for each load how many requests have failed or were never answered, if any. These are the first
-    /// of the warnings.
+    /// Describes, for each load, any requests that failed or got no response. These come first among the warnings.
     pub fn failures(&self) -> Vec<String> {
         let failures = |load: &Requests| {
             let failed: u64 = load.errors.values().sum();
@@ -241,7 +239,7 @@ impl Report {
         self.requests.iter().flat_map(failures).flatten().collect()
     }
 
-    /// True if there were requests, and each of them has failed or was never answered.
+    /// True if there were requests, and all of them failed or got no response.
     pub fn has_only_failures(&self) -> bool {
         !self.failures().is_empty()
             && self.requests.iter().all(|load| load.latency.count() == load.unanswered)
@@ -255,7 +253,7 @@ impl Report {
     /// Reads a report that was written as JSON.
     ///
     /// # Errors
-    /// The text is no report, or that of a later version.
+    /// The text is not a report, or has a later format version.
     pub fn from_json(text: &str) -> Result<Report, String> {
         let report: Report = serde_json::from_str(text).map_err(|error| error.to_string())?;
         if report.format > FORMAT {

@@ -1,13 +1,13 @@
-//! The names by which a result tells its loads and its servers apart.
+//! Validates the names that identify loads and servers in results.
 
 use std::collections::BTreeSet;
 
 use super::escape::printable;
 
-/// Checks the names of things of one kind, such as `servers`.
+/// Checks a list of names. `kind`, such as `servers`, is used in the error.
 ///
 /// # Errors
-/// A name is empty, has a character that a terminal obeys, or is there twice.
+/// A name is empty, contains a control character, or is a duplicate.
 pub fn check<'a>(kind: &str, names: impl IntoIterator<Item = &'a str>) -> Result<(), String> {
     let mut known = BTreeSet::new();
     for name in names {

@@ -1,4 +1,4 @@
-//! A report for tests, in which people and servers have written what a page or a log must not obey.
+//! A sample report for tests, with injection attempts in the strings that users and servers supply.
 
 use hdrhistogram::Histogram;
 
@@ -6,7 +6,7 @@ use super::{
     Disk, Distribution, Environment, FORMAT, Faults, Loop, Report, Requests, Server, Verdict, Watches,
 };
 
-/// A text that would run on a careless page.
+/// An XSS payload.
 pub const EVIL: &str = "</pre><script>alert(1)</script>\" onload=\"x";
 
 fn times(count: u64) -> Distribution {
@@ -15,7 +15,7 @@ fn times(count: u64) -> Distribution {
     Distribution::from(&times)
 }
 
-/// Two intervals, of which the second is half as long. In it, nothing was answered.
+/// A report with two intervals. The second is half as long, and has no responses.
 pub fn report() -> Report {
     let errors = || [(EVIL.to_owned(), 3)].into();
     Report {

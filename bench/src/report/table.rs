@@ -1,4 +1,4 @@
-//! The result as people read it in a terminal.
+//! The report as a table for the terminal.
 
 use std::collections::BTreeMap;
 use std::fmt::Write;
@@ -9,7 +9,7 @@ use super::{Cost, Distribution, Disturbance, Faults, Loop, Report};
 const QUANTILES: [(&str, f64); 5] =
     [("p50", 0.5), ("p90", 0.9), ("p99", 0.99), ("p99.9", 0.999), ("max", 1.0)];
 
-/// Makes the table.
+/// Renders the table.
 pub fn table(report: &Report) -> String {
     let failures = report.failures();
     let mut lines: Vec<String> = failures.iter().map(|failure| format!("warning: {failure}")).collect();
@@ -113,7 +113,7 @@ fn disturbance(one: &Disturbance, lines: &mut Vec<String>) {
 }
 
 fn errors(errors: &BTreeMap<String, u64>, lines: &mut Vec<String>) {
-    // Texts come from the server, and may have bytes that a terminal obeys.
+    // Error texts come from the server, and may contain terminal control sequences.
     lines.extend(errors.iter().map(|(text, count)| format!("  {count} x {}", printable(text))));
 }
 
@@ -132,7 +132,7 @@ fn times(times: &Distribution) -> [String; 5] {
     QUANTILES.map(|(_, quantile)| if times.count() == 0 { "-".to_owned() } else { time(times.at(quantile)) })
 }
 
-/// A time with three digits and its unit.
+/// Formats a time with three significant digits and a unit.
 pub fn time(microseconds: f64) -> String {
     let (value, unit) = match microseconds {
         ..1e3 => (microseconds, "us"),
@@ -143,8 +143,8 @@ pub fn time(microseconds: f64) -> String {
     format!("{value:.digits$} {unit}")
 }
 
-/// A rate with at least three digits that count, and thousands apart. Zeros at the end of a fraction are left
-/// out.
+/// Formats a number with at least three significant digits and thousands separators, without trailing fractional
+/// zeros.
 pub fn number(value: f64) -> String {
     if value < 100.0 {
         let places = (2.0 - value.abs().log10().floor()).clamp(1.0, 9.0) as usize;

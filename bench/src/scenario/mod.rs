@@ -1,8 +1,8 @@
-//! The text file that says what is measured.
+//! The scenario file, which defines a workload.
 //!
 //! Owns: the format, which is TOML, and its rules. Takes: a text. Gives: a [`Scenario`] that can be run.
-//! Always true: a key that has no meaning is refused by name, so that no typing error changes a measurement.
-//! Not here: how requests are made (`load`).
+//! Always true: an unknown TOML key is rejected by name, so that a typo never changes a measurement.
+//! Not here: how requests are built (`load`).
 
 mod values;
 
@@ -13,38 +13,37 @@ use serde_derive::Deserialize;
 
 pub use values::{Size, Span};
 
-/// Operations that etcd allows in a transaction, unless it was started with another limit.
+/// etcd's default limit of operations per transaction.
 const TXN_OPERATIONS_MAX: u32 = 128;
-/// Requests that may be due in a second.
+/// The allowed rates, in requests per second.
 const RATES: std::ops::RangeInclusive<f64> = 1e-6..=1e8;
 /// The longest run. Its nanoseconds have to fit into the clock.
 const DURATION_MAX: Duration = Duration::from_secs(366 * 24 * 3_600);
 
-/// What is measured.
+/// A workload definition.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Scenario {
-    /// What the result is called.
+    /// The name in the results.
     #[serde(default)]
     pub name: String,
-    /// The time for which requests are due, with the warm-up.
+    /// The duration of the load, including the warm-up.
     pub duration: Span,
-    /// The time at the beginning that does not count.
+    /// The initial period that is not measured.
     #[serde(default)]
     pub warmup: Span,
-    /// Connections of all threads together.
+    /// The total number of connections.
     #[serde(default = "connections")]
     pub connections: u32,
-    /// True if the loads and the watchers speak JSON over HTTP/1.1 to the gateway, and not gRPC.
+    /// Whether the loads and watchers use the JSON gateway over HTTP/1.1 instead of gRPC.
     #[serde(default)]
     pub gateway: bool,
-    /// How large the system is that the counts and rates stand for, if the scenario can be run for another
-    /// size.
+    /// The size of the system that the counts and rates model, if the scenario can be scaled.
     pub size: Option<u32>,
     /// What the size counts, such as `nodes`.
     #[serde(default)]
     pub unit: String,
-    /// Keys that the requests are about, by name.
+    /// The key sets, by name.
     pub keys: BTreeMap<String, Keys>,
     /// Loads of puts.
     #[serde(default)]
@@ -58,7 +57,7 @@ pub struct Scenario {
     /// Loads of transactions.
     #[serde(default)]
     pub txn: Vec<Txn>,
-    /// Loads of reads that are followed by a put, if nobody else has put the key meanwhile.
+    /// Loads of read-modify-write updates.
     #[serde(default)]
     pub update: Vec<Update>,
     /// Loads of keys with leases.
@@ -79,7 +78,7 @@ pub struct Scenario {
     /// Groups of watchers.
     #[serde(default)]
     pub watch: Vec<Watch>,
-    /// Commands that run meanwhile.
+    /// Fault injection commands.
     #[serde(default)]
     pub fault: Vec<Fault>,
 }
@@ -92,11 +91,11 @@ fn connections() -> u32 {
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Keys {
-    /// What the keys begin with. A number of eight digits or more follows.
+    /// The key prefix. A number of at least eight digits follows it.
     pub prefix: String,
     /// The number of keys.
     pub count: u64,
-    /// Bytes of each value.
+    /// The value size.
     #[serde(default = "value_size")]
     pub value_size: Size,
     /// True if each key is put once before the run.
@@ -112,7 +111,7 @@ fn yes() -> bool {
     true
 }
 
-/// The key of the next request.
+/// How the next request's key is chosen.
 #[derive(Clone, Copy, Debug, Default, Deserialize, PartialEq, Eq)]
 #[serde(rename_all = "lowercase")]
 pub enum Pick {
@@ -121,55 +120,55 @@ pub enum Pick {
     Uniform,
     /// A few keys get most of the requests. The first keys are the most frequent.
     Zipfian,
-    /// One key after the other, and then the first again.
+    /// Keys in order, wrapping around.
     Sequential,
 }
 
-/// When requests are sent.
+/// How requests are paced.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Pace {
-    /// So many requests are due in a second, whatever the server does.
+    /// An open loop with this many requests per second, regardless of responses.
     Open(f64),
-    /// So many requests are always under way.
+    /// A closed loop with this many requests in flight.
     Closed(u32),
 }
 
-/// What all loads of requests for keys have in common.
+/// The fields common to all loads.
 pub struct Common<'a> {
     /// The name in the result.
     pub name: Option<&'a str>,
-    /// The name of the keys.
+    /// The name of the key set.
     pub keys: &'a str,
-    /// When requests are sent.
+    /// How requests are paced; `None` if `rate` and `concurrency` are invalid.
     pub pace: Option<Pace>,
-    /// The key of the next request.
+    /// How keys are chosen.
     pub pick: Pick,
 }
 
-/// Declares loads with the fields that all of them have. serde refuses unknown fields only if a struct has
-/// them itself.
+/// Declares load structs with the common fields inlined, because serde rejects unknown fields only without
+/// `flatten`.
 macro_rules! loads {
     ($($(#[$about:meta])* $kind:ident { $($(#[$more:meta])* $field:ident: $type:ty,)* })*) => {$(
         $(#[$about])*
         #[derive(Clone, Debug, Deserialize)]
         #[serde(deny_unknown_fields)]
         pub struct $kind {
-            /// The name in the result. Without it, the kind of the request is the name.
+            /// The name in the result. Defaults to the request kind.
             pub name: Option<String>,
-            /// The name of the keys.
+            /// The name of the key set.
             pub keys: String,
-            /// Requests that are due in a second, whatever the server does. This is an open loop.
+            /// Requests per second, regardless of responses (an open loop).
             pub rate: Option<f64>,
-            /// Requests that are under way at once. This is a closed loop.
+            /// Requests in flight (a closed loop).
             pub concurrency: Option<u32>,
-            /// The key of the next request.
+            /// How keys are chosen.
             #[serde(default)]
             pub pick: Pick,
             $($(#[$more])* pub $field: $type,)*
         }
 
         impl $kind {
-            /// What all loads have in common.
+            /// The fields common to all loads.
             pub fn common(&self) -> Common<'_> {
                 let pace = match (self.rate, self.concurrency) {
                     (Some(rate), None) if RATES.contains(&rate) => Some(Pace::Open(rate)),
@@ -187,13 +186,13 @@ loads! {
     Put {}
     /// Reads of one key each.
     Get {
-        /// True if a member may answer from its own state.
+        /// Whether a member may respond from its local state.
         #[serde(default)]
         serializable: bool,
     }
     /// Reads of many keys.
     Range {
-        /// Keys in one answer; 0 for all.
+        /// Keys per response; 0 for no limit.
         #[serde(default)]
         limit: u32,
         /// True if a request reads all keys, page by page and at one revision, as Kubernetes lists them.
@@ -202,45 +201,44 @@ loads! {
         /// True if a request reads all keys with one RangeStream, which etcd has since 3.7.
         #[serde(default)]
         stream: bool,
-        /// True if a member may answer from its own state.
+        /// Whether a member may respond from its local state.
         #[serde(default)]
         serializable: bool,
     }
     /// Transactions that read and put keys.
     Txn {
-        /// Keys that each reads.
+        /// Reads per transaction.
         #[serde(default)]
         gets: u32,
-        /// Keys that each puts.
+        /// Puts per transaction.
         #[serde(default = "one")]
         puts: u32,
     }
-    /// Reads of a key, each followed by a put if the key has not changed meanwhile, and by another try
-    /// otherwise.
+    /// Read-modify-write updates of a key, retried if the key changed in between.
     Update {}
     /// Keys that are put with a lease of their own.
     Lease {
-        /// The time after which a lease ends.
+        /// The lease TTL.
         #[serde(default = "ttl")]
         ttl: Span,
-        /// True if later requests for the same key keep its lease alive. Otherwise each makes a new one.
+        /// Whether later requests for the same key renew its lease instead of granting a new one.
         #[serde(default)]
         keep_alive: bool,
         /// Keys that are put with the same lease before the next one is granted.
         #[serde(default = "one")]
         keys_per_lease: u32,
     }
-    /// Locks that are taken, protect a put, and are given back.
+    /// Operations that acquire a lock, put a key and release the lock.
     Lock {
-        /// The time after which the lock of a client ends that is gone.
+        /// The lease TTL, after which a dead client's lock is released.
         #[serde(default = "ttl")]
         ttl: Span,
     }
     /// New connections, each for a read of one key.
     Connect {}
-    /// Transactions that create a key if it is not there, and delete it otherwise.
+    /// Transactions that create a key if it is absent, and delete it otherwise.
     Churn {}
-    /// Compactions of the whole store, each up to the revision that a read of a key saw at the one before.
+    /// Compactions of the whole store, each at the revision that was current at the previous one.
     Compact {}
 }
 
@@ -258,9 +256,9 @@ fn ttl() -> Span {
 pub struct Fault {
     /// When it starts, counted from the same moment as `duration`.
     pub at: Span,
-    /// The command, which the shell gets exactly as it stands here.
+    /// The command, passed to the shell verbatim.
     pub run: String,
-    /// The time for which its effects are expected to last, if the command itself does not take longer.
+    /// How long its effects are expected to last, unless the command itself takes longer.
     #[serde(default = "lasts")]
     pub lasts: Span,
 }
@@ -273,26 +271,24 @@ fn lasts() -> Span {
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Watch {
-    /// The name in the result. Without it, the name is `watch`.
+    /// The name in the result. Defaults to `watch`.
     pub name: Option<String>,
-    /// The name of the keys.
+    /// The name of the key set.
     pub keys: String,
     /// The number of watchers.
     pub watchers: u32,
-    /// True if each watcher watches one key, the first watcher the first key. Otherwise each watches all of
-    /// them.
+    /// If true, watcher `n` watches only key `n`. Otherwise each watches all keys.
     #[serde(default)]
     pub one_key: bool,
-    /// Bytes that these watchers receive in a second, all of a thread together. Without it, they receive all
-    /// at once.
+    /// Limits how many bytes per second these watchers read, in total per thread. The default is no limit.
     pub slow: Option<Size>,
 }
 
 impl Scenario {
-    /// Reads a scenario and checks it.
+    /// Parses and validates a scenario.
     ///
     /// # Errors
-    /// Says what is wrong, and where.
+    /// Fails if the scenario is invalid. The error says where.
     pub fn parse(text: &str) -> Result<Scenario, String> {
         let scenario: Scenario =
             toml::from_str(text).map_err(|error| error.to_string().trim_end().to_owned())?;
@@ -307,9 +303,8 @@ impl Scenario {
         format!("{}{}", self.name, size.unwrap_or_default().trim_end())
     }
 
-    /// Makes the scenario stand for a system of another size. Keys, rates, and watchers of single keys grow
-    /// with it. Lists of all keys and watchers of all keys stay as many, because each of them grows by
-    /// itself.
+    /// Scales the scenario to another system size. Key counts, rates and single-key watchers scale with it. Full
+    /// lists and watchers of all keys do not, because the cost of each already grows with the size.
     ///
     /// # Errors
     /// The scenario has no size, or can't be run with this one.
@@ -462,7 +457,7 @@ impl Scenario {
         if self.gateway && !(self.churn.is_empty() && self.compact.is_empty()) {
             return Err("[[churn]] and [[compact]] can't use the gateway".into());
         }
-        // Keys that are deleted, or vanish with their leases, can't be told from lost ones.
+        // Keys that are deleted, or expire with their leases, are indistinguishable from lost writes.
         let leased = self.lease.iter().map(|load| ("lease", &load.keys));
         for (kind, own) in leased.chain(self.churn.iter().map(|load| ("churn", &load.keys))) {
             let written = (self.put.iter().map(|load| &load.keys))

@@ -1,4 +1,4 @@
-//! Times and sizes as people write them.
+//! Parses human-readable durations and sizes.
 
 use std::fmt;
 use std::time::Duration;
@@ -15,7 +15,7 @@ pub struct Size(pub usize);
 
 const TIMES: [(&str, f64); 6] =
     [("us", 1e-6), ("ms", 1e-3), ("s", 1.0), ("m", 60.0), ("h", 3_600.0), ("", 1.0)];
-/// gRPC carries no message of 2 GiB, and the tool holds several copies of a value.
+/// 1 GiB. gRPC can't carry a 2 GiB message, and the tool holds several copies of a value.
 const SIZE_MAX: f64 = 1_073_741_824.0;
 const SIZES: [(&str, f64); 12] = [
     ("KiB", 1_024.0),
@@ -40,12 +40,12 @@ fn read(text: &str, units: &[(&str, f64)]) -> Option<f64> {
     Some(number.parse::<f64>().ok()? * factor)
 }
 
-/// Reads the seconds of one time, or the sum of several that each have a unit.
+/// Parses one duration, or a sum such as `1m30s`, into seconds.
 fn read_seconds(text: &str) -> Option<f64> {
     let unit = text.find(|c: char| c.is_ascii_alphabetic()).unwrap_or(text.len());
     let Some(next) = text[unit..].find(|c: char| c.is_ascii_digit()) else { return read(text, &TIMES) };
     let (first, rest) = text.split_at(unit + next);
-    // The number in `1m30` could mean anything.
+    // The trailing number in `1m30` is ambiguous.
     let rest = Some(rest).filter(|rest| rest.ends_with(|c: char| c.is_ascii_alphabetic()))?;
     Some(read(first, &TIMES)? + read_seconds(rest)?)
 }
@@ -72,7 +72,7 @@ impl std::str::FromStr for Size {
     }
 }
 
-/// Reads a string or a number by the type's [`std::str::FromStr`].
+/// Deserializes a string or a number through the type's [`std::str::FromStr`].
 struct Text<T>(std::marker::PhantomData<T>);
 
 impl<T: std::str::FromStr<Err = String>> Visitor<'_> for Text<T> {

@@ -1,7 +1,7 @@
-//! A server whose answers take a known time, with which the tool checks itself. It keeps keys as etcd does,
-//! and can be wrong about one of them.
+//! A server with a known response time, which the tool uses to check itself. It stores keys as etcd does, and can
+//! inject a bug.
 //!
-//! Time is what the caller says, so that a test knows every latency exactly. [`listen`] serves the same over
+//! The caller supplies the time, so that a test knows every latency exactly. [`listen`] serves a stub over
 //! sockets.
 
 mod sockets;
@@ -21,22 +21,22 @@ use crate::load::order::Versions;
 
 pub use sockets::{Listening, listen, listen_secure};
 
-/// What the server does wrong. Numbers count from 1.
+/// An injected bug. Numbers count from 1.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Wrong {
-    /// The event of this number, over all watchers, is never sent.
+    /// The event with this number, counted across all watchers, is never sent.
     Dropped(u64),
     /// This event is sent twice.
     Repeated(u64),
     /// This event is sent after the next one.
     Late(u64),
-    /// The put of this number is acknowledged, but not made.
+    /// The put with this number is acknowledged, but not applied.
     Lost(u64),
-    /// This put stores another value.
+    /// This put stores a corrupt value.
     Altered(u64),
-    /// From the put of this number on, reads of single keys see the put before the last one.
+    /// From this put on, single-key reads return the previous version.
     Stale(u64),
-    /// Each client gets a lock at once.
+    /// Locks are not exclusive: every client acquires one immediately.
     Shared,
 }
 
@@ -45,11 +45,11 @@ struct Entry {
     modified: i64,
     version: i64,
     value: Vec<u8>,
-    /// Revision and value of the put before.
+    /// The revision and value of the previous put.
     before: (i64, Vec<u8>),
 }
 
-/// A request that is answered later.
+/// A request whose response is delayed until `at`.
 struct Waiting {
     at: Nanos,
     link: usize,
@@ -68,7 +68,7 @@ struct Watcher {
 /// The server.
 pub struct Stub {
     delay: Nanos,
-    /// Times in which it does nothing.
+    /// The periods in which it sends no responses.
     pauses: Vec<(Nanos, Nanos)>,
     wrong: Option<Wrong>,
     sessions: Vec<Session>,
@@ -105,7 +105,7 @@ fn resolve(path: &[u8]) -> Resolved {
         b"/etcdserverpb.KV/Txn" => rpc(TXN, RpcKind::Unary),
         b"/etcdserverpb.KV/RangeStream" => rpc(RANGE_STREAM, RpcKind::ServerStream),
         b"/etcdserverpb.Lease/LeaseGrant" => rpc(GRANT, RpcKind::Unary),
-        // It takes a stream from its clients, but the tool ends it after one message.
+        // The real RPC is bidirectional, but the tool half-closes it after one message.
         b"/etcdserverpb.Lease/LeaseKeepAlive" => rpc(KEEP_ALIVE, RpcKind::ServerStream),
         b"/v3lockpb.Lock/Lock" => rpc(LOCK, RpcKind::Unary),
         b"/v3lockpb.Lock/Unlock" => rpc(UNLOCK, RpcKind::Unary),
@@ -121,7 +121,7 @@ fn bytes_field(message: &[u8], wanted: u32) -> Vec<u8> {
 }
 
 impl Stub {
-    /// A server that answers each request after `delay`, but not during the pauses.
+    /// A server that responds to each request after `delay`, or at the end of a pause.
     pub fn new(delay: Nanos, pauses: &[(Nanos, Nanos)], wrong: Option<Wrong>) -> Stub {
         Stub {
             delay,
@@ -141,19 +141,19 @@ impl Stub {
         }
     }
 
-    /// Allows each connection so many calls at once.
+    /// Limits the concurrent streams per connection.
     pub fn with_streams(self, streams_max: u32) -> Stub {
         Stub { streams_max, ..self }
     }
 
-    /// Accepts another connection, whose number is the next one.
+    /// Accepts a connection. Connections are numbered consecutively.
     pub fn accept(&mut self) {
         let mut config = Config::new(resolve);
         config.h2.concurrent_streams_max = self.streams_max;
         self.sessions.push(Session::new(config, Monotonic(0)));
     }
 
-    /// The time at which the next answer is due.
+    /// When the next response is due.
     pub fn due(&self) -> Option<Nanos> {
         self.waiting.iter().map(|one| one.at).min()
     }
@@ -177,7 +177,7 @@ impl Stub {
         }
     }
 
-    /// Answers what is due.
+    /// Sends the responses that are due.
     pub fn turn(&mut self, now: Nanos) {
         for _ in 0..self.waiting.len() {
             let one = self.waiting.pop_front().expect("as many are there");
@@ -202,7 +202,7 @@ impl Stub {
         keys.filter_map(|(key, entry)| Some((key_number(prefix, key)?, entry.version))).collect()
     }
 
-    /// Shows all keys with a number.
+    /// Calls `look` for each numbered key under `prefix`.
     pub fn for_each_key(&self, prefix: &str, mut look: impl FnMut(Found<'_>)) {
         for (name, entry) in &self.keys {
             if let Some(key) = key_number(prefix, name) {
@@ -293,8 +293,7 @@ impl Stub {
         self.sessions[link].send_unary(stream, &response);
     }
 
-    /// Does the operations of a transaction if the last change of each compared key was at the expected
-    /// revision.
+    /// Applies a transaction's puts if every compared key has the expected mod revision.
     fn transact(&mut self, message: &[u8]) -> Vec<u8> {
         let (mut holds, mut operations) = (true, Vec::new());
         for_each_field(message, |number, value| match (number, value) {
@@ -331,7 +330,7 @@ impl Stub {
         kv
     }
 
-    /// Puts a key at the present revision.
+    /// Puts a key at the current revision.
     fn put(&mut self, message: &[u8]) {
         self.puts += 1;
         if self.wrong == Some(Wrong::Lost(self.puts)) {

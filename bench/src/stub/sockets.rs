@@ -13,7 +13,7 @@ use super::Stub;
 use crate::system;
 use crate::threads::Clock;
 
-/// The stub looks this often whether it has to end, and whether a slow client takes more bytes.
+/// How often the stub checks for shutdown and retries sends to slow clients.
 const LOOK: Duration = Duration::from_millis(5);
 
 /// A stub that listens on a port of this machine until it is dropped.
@@ -65,7 +65,7 @@ fn listen_with(mut stub: Stub, open: impl Fn(TcpStream) -> Box<dyn ReadWrite> + 
             for (client, is_ready) in clients.iter_mut().zip(&ready[1..]) {
                 if *is_ready {
                     client.receive(&mut stub, &mut buffer, clock);
-                    // Its answers don't wait for the requests of the others.
+                    // Respond now, without waiting to read the other clients' requests.
                     stub.turn(clock.now());
                     client.send(&mut stub);
                 }
@@ -108,7 +108,7 @@ impl Client {
 
     fn send(&mut self, stub: &mut Stub) {
         self.unsent.extend(stub.output(self.link));
-        // A slow client holds nobody else up, and one that is gone gets nothing.
+        // Never block on a slow client, and ignore errors from a disconnected one.
         while !self.unsent.is_empty()
             && let Ok(count @ 1..) = self.stream.write(&self.unsent)
         {

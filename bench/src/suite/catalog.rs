@@ -10,7 +10,7 @@ use crate::compare::Measure;
 use crate::report::escape::printable;
 use crate::run::Target;
 
-/// What the values of a row are.
+/// The unit of a row's values.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Unit {
@@ -18,9 +18,9 @@ pub enum Unit {
     Microseconds,
     /// A size.
     Bytes,
-    /// A rate, which is the only unit of which more is better.
+    /// A rate, the only unit where higher is better.
     PerSecond,
-    /// A multiple of the same figure without the other work, or of the one that the row names.
+    /// A ratio to the same figure without the background load, or to the baseline that the row names.
     Multiple,
     /// A time as a multiple of a round trip between members.
     RoundTrips,
@@ -39,33 +39,33 @@ impl Unit {
     }
 }
 
-/// One figure.
+/// One row of the results.
 #[derive(Debug, Serialize)]
 pub struct Row {
     /// The name by which it is selected.
     pub name: &'static str,
-    /// What its values are.
+    /// The unit of its values.
     pub unit: Unit,
-    /// What it means. `{keys}` stands for the keys that its servers begin with.
+    /// Its description. `{keys}` is replaced by the initial number of keys.
     #[serde(skip)]
     pub meaning: &'static str,
 }
 
-/// When a measurement is made.
+/// When a measurement runs.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum When {
     /// In each round.
     EachRound,
-    /// Once, because it would only repeat itself, or takes long.
+    /// Once, because it is slow or would give the same result.
     Once,
-    /// In each round, but only if one of its rows is asked for.
+    /// In each round, but only if one of its rows is selected.
     Requested,
-    /// Once, and only if one of its rows is asked for.
+    /// Once, and only if one of its rows is selected.
     RequestedOnce,
 }
 
 impl When {
-    /// True if it is made in one round only.
+    /// True if it runs in one round only.
     pub fn is_once(self) -> bool {
         matches!(self, When::Once | When::RequestedOnce)
     }
@@ -76,13 +76,13 @@ impl When {
     }
 }
 
-/// What gives the values of some rows.
+/// A benchmark that yields the values of one or more rows.
 pub struct Measurement {
-    /// Takes one turn of one server.
+    /// Measures one round on one server.
     pub take: fn(&mut Subject<'_>) -> Values,
-    /// Takes one turn of the floor, if the rows have one.
+    /// Measures one round on the floor, if the rows have one.
     pub floor: Option<fn(&Target, &Settings) -> Values>,
-    /// When it is made.
+    /// When it runs.
     pub when: When,
     /// The rows, in the order of the values.
     pub rows: &'static [Row],
@@ -92,17 +92,17 @@ pub struct Measurement {
 pub struct Group {
     /// The heading in the result.
     pub title: &'static str,
-    /// What the servers are like.
+    /// The cluster's layout.
     pub layout: Layout,
-    /// The keys that they begin with, of the number that the user has set.
+    /// The initial number of keys, as a function of `--keys`.
     pub keys: fn(u64) -> u64,
-    /// The limit of each server's memory in bytes, if there is one, for that number.
+    /// Each server's memory limit in bytes, if any, as a function of `--keys`.
     pub memory_bytes: Option<fn(u64) -> u64>,
     /// The measurements, in their order.
     pub measurements: &'static [Measurement],
 }
 
-/// Declares measurements. After an arrow stands the load that the floor gets for the same rows.
+/// Declares measurements. The path after `=>` is the load that the floor runs for the same rows.
 macro_rules! measurements {
     ($($take:expr, $when:ident { $($name:literal, $unit:ident, $meaning:literal;)+ } $(=> $floor:path;)?)+) => {
         &[$(Measurement {
@@ -116,7 +116,7 @@ macro_rules! measurements {
     (@floor $floor:path) => { Some($floor) };
 }
 
-/// Sends a load that the floor takes, too, to the leader.
+/// Runs a load against the leader. The floor can run the same load.
 macro_rules! at_leader {
     ($load:path) => {
         |subject| $load(&subject.leader()?, subject.settings)
@@ -131,7 +131,7 @@ const fn secure(security: Security) -> Layout {
     Layout { security, ..Layout::ALONE }
 }
 
-/// All that the suite can measure.
+/// All of the suite's measurements.
 pub const GROUPS: &[Group] = &[
     Group {
         title: "Fixed request rates",
@@ -506,15 +506,15 @@ pub const GROUPS: &[Group] = &[
     },
 ];
 
-/// The rows that the user has asked for.
+/// The rows that the user selected.
 pub struct Selection(Vec<String>);
 
 impl Selection {
-    /// A word selects the row with this name, and those whose names go on after it with a hyphen. `all`
-    /// selects all rows, and no word the usual ones.
+    /// A word selects the row of that name, and rows whose names continue with a hyphen after it. `all` selects
+    /// every row, and an empty list the default rows.
     ///
     /// # Errors
-    /// Names a word that selects nothing.
+    /// Fails if a word matches no row.
     pub fn new(words: Vec<String>) -> Result<Selection, String> {
         let rows = || GROUPS.iter().flat_map(|group| group.measurements).flat_map(|one| one.rows);
         match words.iter().find(|word| !rows().any(|row| selects(word, row))) {

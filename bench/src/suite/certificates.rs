@@ -1,4 +1,4 @@
-//! An authority of the tool's own, and the certificates that it has signed for a server and for a client.
+//! A throwaway CA, and the server and client certificates that it signs.
 
 use std::path::{Path, PathBuf};
 
@@ -9,23 +9,23 @@ use rcgen::{
 
 use super::directory::Directory;
 
-/// The kind of the keys of all certificates.
+/// The key type of all certificates.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Keys {
     /// ECDSA on P-256.
     P256,
-    /// RSA of 2,048 bits, as kubeadm makes them.
+    /// 2,048-bit RSA, as kubeadm generates.
     Rsa,
 }
 
-/// Certificates in a folder of their own, which is removed with them.
+/// Certificates in a temporary directory, which is removed on drop.
 pub struct Certificates(Directory);
 
 impl Certificates {
-    /// Makes an authority, and a certificate for a server at 127.0.0.1 and for the client `root`.
+    /// Creates a CA, and certificates for a server at 127.0.0.1 and for the client `root`.
     ///
     /// # Errors
-    /// Says which file can't be written.
+    /// Fails if a file can't be written.
     pub fn new(parent: &Path, keys: Keys) -> Result<Certificates, String> {
         let certificates = Certificates(Directory::new(parent)?);
         for (name, text) in files(keys).map_err(|error| format!("cannot create a certificate: {error}"))? {
@@ -41,7 +41,7 @@ impl Certificates {
     }
 }
 
-/// The names and the texts of all files.
+/// The name and contents of each file.
 fn files(keys: Keys) -> Result<Vec<(String, String)>, rcgen::Error> {
     let key =
         || KeyPair::generate_for(if keys == Keys::Rsa { &PKCS_RSA_SHA256 } else { &PKCS_ECDSA_P256_SHA256 });
@@ -52,7 +52,7 @@ fn files(keys: Keys) -> Result<Vec<(String, String)>, rcgen::Error> {
     for name in ["server", "root"] {
         let mut params = CertificateParams::new(["127.0.0.1".to_owned()])?;
         params.distinguished_name.push(DnType::CommonName, name);
-        // etcd's gateway is a client of its own server, and shows the server's certificate.
+        // etcd's gateway connects to its own server, and presents the server's certificate as a client.
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
         params.extended_key_usages.extend((name == "server").then_some(ExtendedKeyUsagePurpose::ServerAuth));
         let key = key()?;
@@ -64,7 +64,7 @@ fn files(keys: Keys) -> Result<Vec<(String, String)>, rcgen::Error> {
 
 #[cfg(test)]
 impl Certificates {
-    /// The settings of a server that shows its certificate, and asks for none.
+    /// A server configuration that presents the server certificate, and requests no client certificate.
     pub fn server_config(&self) -> std::sync::Arc<rustls::ServerConfig> {
         use rustls::pki_types::pem::PemObject;
         use rustls::pki_types::{CertificateDer, PrivateKeyDer};

@@ -1,10 +1,10 @@
-//! A control group that limits the memory of one server, including the page cache that it fills.
+//! A cgroup that limits the memory of one server, including its page cache.
 
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU32, Ordering};
 
-/// A group of version 1 or 2. It is removed when it is dropped, if no process is left in it.
+/// A v1 or v2 cgroup. It is removed on drop, if it has no processes left.
 pub struct ControlGroup {
     directory: PathBuf,
     /// Its limit in bytes.
@@ -12,10 +12,10 @@ pub struct ControlGroup {
 }
 
 impl ControlGroup {
-    /// Makes a group with this limit. In version 1 it lies in the tool's own group. Version 2 forbids that.
+    /// Creates a cgroup with this limit. In v1 it is nested in the tool's own cgroup, which v2 forbids.
     ///
     /// # Errors
-    /// The user may not make groups.
+    /// The user may not create cgroups.
     pub fn new(bytes: u64) -> Result<ControlGroup, String> {
         static MADE: AtomicU32 = AtomicU32::new(0);
         let (top, own) =
@@ -40,7 +40,7 @@ impl ControlGroup {
     /// Sets the limit.
     ///
     /// # Errors
-    /// The group has no controller for memory.
+    /// The cgroup has no memory controller.
     pub fn limit(&mut self, bytes: u64) -> Result<(), String> {
         let is_v2 = self.directory.join("memory.max").exists();
         let file = self.directory.join(if is_v2 { "memory.max" } else { "memory.limit_in_bytes" });
@@ -48,7 +48,7 @@ impl ControlGroup {
         fs::write(&file, bytes.to_string()).map_err(|error| format!("{}: {error}", file.display()))
     }
 
-    /// The file to which a process writes its id to join the group.
+    /// The file to which a process writes its PID to join the cgroup.
     pub fn procs_file(&self) -> PathBuf {
         self.directory.join("cgroup.procs")
     }

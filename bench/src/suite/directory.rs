@@ -1,18 +1,18 @@
-//! Folders that exist only while they are needed.
+//! Temporary directories.
 
 use std::fs::{DirBuilder, Metadata};
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU32, Ordering};
 
-/// A new folder, which is removed with all that it holds.
+/// A temporary directory, removed recursively on drop.
 pub struct Directory(PathBuf);
 
 impl Directory {
-    /// Makes one in `parent`, for this user alone.
+    /// Creates one in `parent`, accessible only to this user.
     ///
     /// # Errors
-    /// Says why it can't be made.
+    /// Fails if it can't be created.
     pub fn new(parent: &Path) -> Result<Directory, String> {
         static MADE: AtomicU32 = AtomicU32::new(0);
         let name = format!("etchd-bench-{}-{}", std::process::id(), MADE.fetch_add(1, Ordering::Relaxed));
@@ -21,12 +21,12 @@ impl Directory {
         made.map_err(|error| format!("cannot create a directory in {}: {error}", parent.display()))
     }
 
-    /// Where it is.
+    /// Its absolute path.
     pub fn path(&self) -> &Path {
         &self.0
     }
 
-    /// All files below it. Those that vanish meanwhile are left out.
+    /// All files in it, recursively. Files deleted during the walk are skipped.
     pub fn files(&self) -> Vec<(PathBuf, Metadata)> {
         let (mut files, mut directories) = (Vec::new(), vec![self.0.clone()]);
         while let Some(directory) = directories.pop() {

@@ -10,15 +10,15 @@ use super::{Call, Kind, Put, Times, int_field, path, revision};
 use crate::checks::{Event, Log};
 use crate::load::Nanos;
 
-/// Registers keys: grants a lease and puts a key with it. If leases are kept alive, the next request for the
-/// same key does that instead, and registers the key again if its lease is over.
+/// Registers keys: grants a lease and puts a key with it. With keepalives, the next operation on the same key
+/// renews its lease instead, and registers the key again if the lease has expired.
 pub struct Lease {
     put: Put,
     ttl_seconds: u64,
     /// The leases by key, if they are kept alive.
     kept: Option<HashMap<u64, i64, RandomState>>,
     keys_per_lease: u32,
-    /// The newest lease, and the number of further keys that are put with it.
+    /// The newest lease, and how many more keys will be attached to it.
     shared: (i64, u32),
     calls: Slots<Registering>,
 }
@@ -38,7 +38,7 @@ enum Step {
 }
 
 impl Lease {
-    /// Leases that last for so many seconds.
+    /// Creates a load whose leases have a TTL of `ttl_seconds`.
     pub fn new(put: Put, ttl_seconds: u64, is_kept: bool, keys_per_lease: u32) -> Lease {
         Lease {
             put,
@@ -85,7 +85,7 @@ impl Kind for Lease {
     fn on_response(&mut self, _times: Times, note: u64, message: &[u8]) {
         let call = self.calls.get(note);
         match call.step {
-            // A lease that is over has no time left.
+            // A TTL of 0 or less means that the lease has expired.
             Step::KeepAlive if int_field(message, 3) <= 0 => call.lease = 0,
             Step::Grant => call.lease = int_field(message, 2),
             Step::Put => {
@@ -112,7 +112,7 @@ impl Kind for Lease {
                     kept.insert(key, lease);
                 }
             }
-            // The lease may be over.
+            // The lease may have expired.
             Step::Put => self.shared.1 = 0,
             _ => {}
         }

@@ -8,12 +8,12 @@ use crate::checks::{Hold, Log};
 use crate::load::Nanos;
 use crate::load::keys::write_key;
 
-/// Takes a lock, puts the key with the same name, and gives the lock back. Each request that is under way has
-/// a lease of its own, which later requests use again.
+/// Acquires a lock, puts the key of the same name, and releases the lock. Each in-flight operation has its own
+/// lease, which later operations reuse.
 pub struct Lock {
     put: Put,
     ttl_seconds: u64,
-    /// Leases that no request has, and when each was granted.
+    /// Unused leases, and when each was granted.
     leases: Vec<(i64, Nanos)>,
     calls: Slots<Locking>,
 }
@@ -38,7 +38,7 @@ enum Step {
 }
 
 impl Lock {
-    /// Locks for the keys that `put` chooses. Their leases last for so many seconds.
+    /// Locks the keys that `put` chooses, with leases whose TTL is `ttl_seconds`.
     pub fn new(put: Put, ttl_seconds: u64) -> Lock {
         Lock { put, ttl_seconds, leases: Vec::new(), calls: Slots::default() }
     }
@@ -55,7 +55,7 @@ impl Lock {
 
 impl Kind for Lock {
     fn begin(&mut self, due: Nanos, message: &mut Vec<u8>) -> Call {
-        // At least half of a lease's time is left for the request.
+        // Reuse a lease only if at least half of its TTL remains.
         let oldest = due.saturating_sub(self.ttl_seconds * 500_000_000);
         let known = self.leases.pop().filter(|(_, granted)| *granted >= oldest);
         let (lease, granted) = known.unwrap_or((0, due));
@@ -79,7 +79,7 @@ impl Kind for Lock {
                 call.held_since = times.ended;
             }
             Step::Put => self.put.log.put(call.key, times, revision(message)),
-            // The server may have given the lock back as soon as the call was made.
+            // The server may have released the lock as soon as the call started.
             Step::Unlock => {
                 let hold = Hold { lock: call.key, from: call.held_since, to: times.began };
                 self.put.log.held(hold);

@@ -1,4 +1,4 @@
-//! The kinds of requests: how each is made, and what its answer means.
+//! The request kinds: how each builds its requests and interprets the responses.
 
 mod leases;
 mod locks;
@@ -21,7 +21,7 @@ pub use single::{Get, Put, write_operation};
 pub use transactions::{Fill, Txn, Update};
 pub use upkeep::{Churn, Compact};
 
-/// The paths of the calls.
+/// The gRPC method paths.
 pub mod path {
     #![allow(missing_docs, reason = "the names of etcd's API")]
     pub const PUT: &str = "/etcdserverpb.KV/Put";
@@ -41,7 +41,7 @@ pub mod path {
 pub struct Call {
     /// The path of the method.
     pub path: &'static str,
-    /// Comes back with the answer, and means what the kind likes.
+    /// An opaque tag that is passed back to the [`Kind`] with the response.
     pub note: u64,
 }
 
@@ -52,46 +52,46 @@ impl Call {
     }
 }
 
-/// The times of a call whose answer has arrived.
+/// The timestamps of a call whose response has arrived.
 #[derive(Clone, Copy, Debug)]
 pub struct Times {
     /// When its operation was due.
     pub due: Nanos,
-    /// When the call was made. The server has not seen it before.
+    /// When the call started. The server cannot have seen it earlier.
     pub began: Nanos,
-    /// When the answer was read.
+    /// When the response was read.
     pub ended: Nanos,
 }
 
-/// One kind of request. An operation is one call or several, one after the other. Its latency ends with the
-/// last answer.
+/// One kind of request. An operation is a sequence of one or more calls, and its latency ends at the last
+/// response.
 pub trait Kind: Send {
     /// Begins an operation that is due now, and appends the message of its first call.
     fn begin(&mut self, due: Nanos, message: &mut Vec<u8>) -> Call;
 
-    /// Reads a message of an answer.
+    /// Handles one response message.
     fn on_response(&mut self, _times: Times, _note: u64, _message: &[u8]) {}
 
-    /// What the call needs after the messages that have just been read.
+    /// Decides what a streaming call does after the messages just received.
     fn follow(&mut self, _note: u64) -> Follow {
         Follow::Wait
     }
 
-    /// Learns why a call has failed, before [`Kind::next`].
+    /// Handles a call's error. Called before [`Kind::next`].
     fn rejected(&mut self, _note: u64, _rejection: &Rejection) {}
 
-    /// Goes on after a call. If the operation needs another one, appends its message.
+    /// Called when a call ends. If the operation needs another call, appends its message and returns it.
     fn next(&mut self, _note: u64, _is_ok: bool, _message: &mut Vec<u8>) -> Option<Call> {
         None
     }
 
-    /// What was written and seen, for the checks at the end.
+    /// Takes the record of writes and reads, for the final checks.
     fn log(&mut self) -> Option<Log> {
         None
     }
 }
 
-/// Calls `handle` with the fields of a message, up to the first fault.
+/// Calls `handle` for each field of a message, up to the first decoding error.
 pub fn for_each_field<'a>(message: &'a [u8], mut handle: impl FnMut(u32, Value<'a>)) {
     let mut reader = Reader::new(message);
     while let Ok(Some(field)) = reader.next() {
@@ -117,7 +117,7 @@ pub fn int_field(message: &[u8], wanted: u32) -> i64 {
     found
 }
 
-/// The value of a field of bytes, or none.
+/// The value of a bytes field, or an empty slice.
 pub fn bytes_field(message: &[u8], wanted: u32) -> &[u8] {
     let mut found: &[u8] = &[];
     for_each_field(message, |number, value| {
@@ -128,7 +128,7 @@ pub fn bytes_field(message: &[u8], wanted: u32) -> &[u8] {
     found
 }
 
-/// The revision in the header of an answer.
+/// The revision in a response's header.
 pub fn revision(response: &[u8]) -> i64 {
     int_field(bytes_field(response, 1), 3)
 }

@@ -10,7 +10,7 @@ use crate::load::keys::{Picker, range_end, write_key};
 /// What one request reads.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Reads {
-    /// Keys from a random one on, in one answer.
+    /// One response's worth of keys, starting at a random key.
     Some,
     /// All keys, page by page and at one revision.
     Pages,
@@ -28,7 +28,7 @@ pub struct Range {
     lists: Slots<List>,
 }
 
-/// What the next page of a list needs.
+/// The pagination state of a list.
 #[derive(Default)]
 struct List {
     revision: i64,
@@ -37,7 +37,7 @@ struct List {
 }
 
 impl Range {
-    /// Reads `limit` keys in each answer, or all if it is 0.
+    /// Reads up to `limit` keys per response; 0 for no limit.
     pub fn new(picker: Picker, limit: u32, reads: Reads, is_serializable: bool) -> Range {
         Range { picker, limit, is_serializable, reads, lists: Slots::default() }
     }

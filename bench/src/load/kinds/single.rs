@@ -12,11 +12,11 @@ use crate::load::stamp::{Values, due_of};
 pub struct Put {
     /// Chooses the key.
     pub picker: Picker,
-    /// Makes the value.
+    /// Generates the value.
     pub values: Values,
-    /// Bytes of the value.
+    /// The value size in bytes.
     pub value_bytes: usize,
-    /// What was acknowledged.
+    /// The acknowledged puts.
     pub log: Log,
 }
 
@@ -52,9 +52,9 @@ pub struct Get {
     pub picker: Picker,
     /// The run that has stamped the values.
     pub run: u64,
-    /// True if a member may answer from its own state.
+    /// Whether a member may respond from its local state.
     pub is_serializable: bool,
-    /// What was seen.
+    /// The observed reads.
     pub log: Log,
 }
 
@@ -65,7 +65,7 @@ pub fn write_get(prefix: &str, number: u64, is_serializable: bool, message: &mut
     put_uint_field(message, 7, u64::from(is_serializable));
 }
 
-/// The revision and the stamp of the key in an answer. Both are 0 if it is not there.
+/// The mod revision and the stamp of the key in a response. Both are 0 if the key does not exist.
 pub fn read_get(run: u64, response: &[u8]) -> (i64, Nanos) {
     let kv = bytes_field(response, 2);
     (int_field(kv, 3), due_of(run, bytes_field(kv, 5)).unwrap_or(0))
@@ -90,11 +90,11 @@ impl Kind for Get {
     }
 }
 
-/// Appends an operation of a transaction: a read is field 1 of it, and a put field 2.
+/// Appends an operation to a transaction. `field` is 1 for a range and 2 for a put.
 pub fn write_operation(field: u32, request: &[u8], transaction: &mut Vec<u8>) {
     let mut operation = Vec::new();
     put_bytes_field(&mut operation, field, request);
-    // What is done if all comparisons hold.
+    // The success branch.
     put_bytes_field(transaction, 2, &operation);
 }
 

@@ -1,6 +1,6 @@
-//! What operations remember from one call to the next.
+//! State that operations keep between their calls.
 
-/// The states of operations that are under way. A state's number is the note of its operation's calls.
+/// A slab of the states of in-flight operations. A state's index is the `note` of its operation's calls.
 pub struct Slots<T> {
     all: Vec<T>,
     free: Vec<usize>,
@@ -13,7 +13,7 @@ impl<T> Default for Slots<T> {
 }
 
 impl<T> Slots<T> {
-    /// Keeps a state and gives its number.
+    /// Stores a state and returns its index.
     pub fn add(&mut self, state: T) -> u64 {
         if let Some(at) = self.free.pop() {
             self.all[at] = state;
@@ -23,12 +23,12 @@ impl<T> Slots<T> {
         self.all.len() as u64 - 1
     }
 
-    /// The state with this number.
+    /// The state at this index.
     pub fn get(&mut self, note: u64) -> &mut T {
         &mut self.all[note as usize]
     }
 
-    /// Lets another operation have the number.
+    /// Frees the index for reuse.
     pub fn remove(&mut self, note: u64) {
         self.free.push(note as usize);
     }

@@ -11,9 +11,9 @@ use crate::load::keys::write_key;
 
 /// Puts many keys with one transaction.
 pub struct Fill {
-    /// Makes the puts.
+    /// Builds the puts.
     pub put: Put,
-    /// Puts in a transaction.
+    /// Puts per transaction.
     pub puts: usize,
 }
 
@@ -40,7 +40,7 @@ pub struct Txn {
 }
 
 impl Txn {
-    /// Transactions with so many reads and so many puts of different keys.
+    /// Transactions with `gets` reads, and `puts` puts of distinct keys.
     pub fn new(put: Put, gets: u32, puts: u32) -> Txn {
         Txn { put, gets, puts, written: Slots::default() }
     }
@@ -57,8 +57,8 @@ impl Kind for Txn {
         }
         let mut keys = Vec::new();
         for _ in 0..self.puts {
-            // etcd refuses to put a key twice in one transaction. The next keys are free, because there are
-            // enough.
+            // etcd rejects a transaction that puts a key twice. There are enough keys, so probing finds a free
+            // one.
             let mut number = self.put.picker.pick();
             while keys.contains(&number) {
                 number = (number + 1) % self.put.picker.count();
@@ -88,8 +88,8 @@ impl Kind for Txn {
     }
 }
 
-/// Reads a key and puts it if it has not changed meanwhile, again until that succeeds. So Kubernetes updates
-/// its objects.
+/// Reads a key and puts it if it is unchanged, retrying until that succeeds. This is how Kubernetes updates
+/// objects.
 pub struct Update {
     put: Put,
     run: u64,
@@ -106,7 +106,7 @@ struct Updating {
 }
 
 impl Update {
-    /// Updates with the puts of `put`, in the run with this number.
+    /// Creates a load that writes with `put`. `run` identifies the run in value stamps.
     pub fn new(put: Put, run: u64) -> Update {
         Update { put, run, updates: Slots::default() }
     }
@@ -147,8 +147,7 @@ impl Kind for Update {
         }
         let (mut compare, mut name, mut put) = (Vec::new(), Vec::new(), Vec::new());
         write_key(&self.put.picker.prefix, key, &mut name);
-        // The revision of the last change (target 2) is equal (result 0, which is left out) to the one that
-        // was read.
+        // Compare that the mod revision (target 2) equals (result 0, so omitted) the one that was read.
         put_uint_field(&mut compare, 2, 2);
         put_bytes_field(&mut compare, 3, &name);
         put_int_field(&mut compare, 6, revision);

@@ -1,4 +1,4 @@
-//! Requests that keep the size of a store steady: keys that come and go, and compactions.
+//! Requests that keep a store's size steady: key churn and compactions.
 
 use etchd_protocol::wire::protobuf::{put_bytes_field, put_int_field, put_uint_field};
 
@@ -7,7 +7,7 @@ use super::{Call, Kind, Put, Times, path, revision};
 use crate::load::Nanos;
 use crate::load::keys::{Picker, write_key};
 
-/// Creates a key that is not there, and deletes one that is, with a transaction each.
+/// Creates a key if it is absent and deletes it otherwise, in one transaction.
 pub struct Churn(pub Put);
 
 impl Kind for Churn {
@@ -15,7 +15,7 @@ impl Kind for Churn {
         let key = self.0.picker.pick();
         let [mut name, mut compare, mut put, mut delete, mut operation] = [const { Vec::new() }; 5];
         write_key(&self.0.picker.prefix, key, &mut name);
-        // The revision of the last change (target 2) is 0, which a comparison without a value means.
+        // Compare the mod revision (target 2) with 0, the default of the omitted value.
         put_uint_field(&mut compare, 2, 2);
         put_bytes_field(&mut compare, 3, &name);
         put_bytes_field(message, 1, &compare);
@@ -29,11 +29,10 @@ impl Kind for Churn {
     }
 }
 
-/// Learns the newest revision by a read, and then compacts at the one that the read before has learned, as
-/// Kubernetes does.
+/// Reads the current revision, and then compacts at the revision of the previous read, as Kubernetes does.
 pub struct Compact {
     picker: Picker,
-    /// The revision of the last read, and that of the next compaction. They are 0 while there is none.
+    /// The revisions of the last read and of the next compaction; 0 if there is none.
     seen: i64,
     due: i64,
 }
@@ -57,7 +56,7 @@ impl Kind for Compact {
     }
 
     fn on_response(&mut self, _times: Times, note: u64, message: &[u8]) {
-        // A server refuses to compact at the same revision twice.
+        // Servers reject a second compaction at the same revision.
         if note == READS && revision(message) > self.seen {
             self.due = std::mem::replace(&mut self.seen, revision(message));
         }
