@@ -9,8 +9,8 @@ use std::process::{Child, Command};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-/// Signals within so many milliseconds are one interrupt. `timeout` sends its signal to the program and to
-/// its group.
+/// Signals within this many milliseconds count as one interrupt, because `timeout` signals both the program and
+/// its process group.
 const SAME_INTERRUPT_MS: u64 = 200;
 
 /// The millisecond of the first interrupt, or 0.
@@ -28,11 +28,11 @@ pub fn own_cpu() -> f64 {
     seconds(libc::CLOCK_THREAD_CPUTIME_ID).expect("every thread has this clock")
 }
 
-/// Seconds of CPU time of a process, with the threads that have ended; `None` if it is gone. `/proc` has the
-/// same only in steps of 10 ms.
+/// A process's CPU time in seconds, including exited threads; `None` if it is gone. `/proc` has only 10 ms
+/// resolution.
 pub fn cpu_of(pid: u32) -> Option<f64> {
     let mut clock = 0;
-    // SAFETY: the place for the clock is valid for the call.
+    // SAFETY: `clock` is valid for the call.
     let result = unsafe { libc::clock_getcpuclockid(pid.cast_signed(), &raw mut clock) };
     if result == 0 { seconds(clock) } else { None }
 }
@@ -46,7 +46,7 @@ pub fn children_cpu() -> f64 {
     [usage.ru_utime, usage.ru_stime].iter().map(|time| time.tv_sec as f64 + time.tv_usec as f64 / 1e6).sum()
 }
 
-/// Lets the kernel kill a program when the thread ends that starts it, so that no server outlives the tool.
+/// Has the kernel kill the child when the thread that spawns it exits, so that no server outlives the tool.
 pub fn end_with_this_thread(command: &mut Command) {
     let request = || {
         // SAFETY: the call takes no pointers.
@@ -59,31 +59,31 @@ pub fn end_with_this_thread(command: &mut Command) {
 
 /// Kills a child that leads a process group, and everything that it has started.
 pub fn kill_group(child: &Child) {
-    // SAFETY: the call takes no pointers. The id stays that of the group while it has a process.
+    // SAFETY: the call takes no pointers. The group's ID is not reused while it has a process.
     unsafe { libc::killpg(child.id().cast_signed(), libc::SIGKILL) };
 }
 
 /// Stops a program as SIGSTOP does.
 pub fn freeze(child: &Child) {
-    // SAFETY: the call takes no pointers. The id stays that of the child until somebody waits for it.
+    // SAFETY: the call takes no pointers. The PID is not reused until the child is reaped.
     unsafe { libc::kill(child.id().cast_signed(), libc::SIGSTOP) };
 }
 
-/// Lets the calling thread, and those that it starts, give way to all others.
+/// Sets the calling thread, and threads that it spawns later, to nice 19.
 ///
 /// # Errors
-/// The kernel refuses it.
+/// The system call fails.
 pub fn give_way() -> io::Result<()> {
     // SAFETY: the call takes no pointers. Linux keeps a priority for each thread.
     let result = unsafe { libc::setpriority(libc::PRIO_PROCESS, 0, 19) };
     if result == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
 }
 
-/// Asks for the shortest time slice for this thread. A thread that wakes is then less often left waiting
-/// behind one that computes. Kernels before Linux 6.12 ignore the request.
+/// Requests the shortest time slice for this thread, so that after a wakeup it waits less often behind a CPU-bound
+/// thread. Kernels before Linux 6.12 ignore the request.
 ///
 /// # Errors
-/// The kernel refuses it.
+/// The system call fails.
 pub fn wake_promptly() -> io::Result<()> {
     const KEEP_POLICY: u64 = 0x08;
     // SAFETY: the structure has only numbers, and the call takes no pointers.
@@ -98,7 +98,7 @@ pub fn wake_promptly() -> io::Result<()> {
     if result == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
 }
 
-/// Waits until one of the files can be read, but no longer than this time. Says for each whether it can.
+/// Waits up to `time` until one of the descriptors is readable, and returns each one's readiness.
 pub fn readable(fds: impl Iterator<Item = RawFd>, time: Duration) -> Vec<bool> {
     let mut all: Vec<_> = fds.map(|fd| libc::pollfd { fd, events: libc::POLLIN, revents: 0 }).collect();
     let time = libc::timespec { tv_sec: time.as_secs() as libc::time_t, tv_nsec: time.subsec_nanos().into() };
@@ -107,8 +107,8 @@ pub fn readable(fds: impl Iterator<Item = RawFd>, time: Duration) -> Vec<bool> {
     all.iter().map(|one| one.revents != 0).collect()
 }
 
-/// Makes glibc look up host names in `/etc/hosts` and at name servers alone. A statically linked program can
-/// crash in the modules that `nsswitch.conf` names. This has to be called before the first look-up.
+/// Restricts glibc's host lookups to `/etc/hosts` and DNS, because a statically linked program can crash in the
+/// NSS modules that `nsswitch.conf` names. Must be called before the first lookup.
 #[cfg(target_env = "gnu")]
 pub fn look_names_up_without_modules() {
     unsafe extern "C" {
@@ -117,11 +117,11 @@ pub fn look_names_up_without_modules() {
             services: *const libc::c_char,
         ) -> libc::c_int;
     }
-    // SAFETY: the call reads two strings that end with a zero.
+    // SAFETY: the call reads two NUL-terminated strings.
     unsafe { __nss_configure_lookup(c"hosts".as_ptr(), c"files dns".as_ptr()) };
 }
 
-/// Allows this process as many open files as it may ask for. If that fails, the first file too many tells it.
+/// Raises the open file limit to the hard limit. A failure is ignored, and surfaces when descriptors run out.
 pub fn allow_many_files() {
     let mut limit = libc::rlimit { rlim_cur: 0, rlim_max: 0 };
     // SAFETY: the limit is valid for both calls.
@@ -133,14 +133,14 @@ pub fn allow_many_files() {
     }
 }
 
-/// From now on the first SIGINT or SIGTERM only makes [`is_interrupted`] true, so that the result so far can
-/// be given and files can be removed. The second one ends the process.
+/// Installs handlers so that the first SIGINT or SIGTERM only sets [`is_interrupted`], which lets the tool report
+/// partial results and remove its files. A second signal terminates the process.
 pub fn note_interrupts() {
     extern "C" fn note(signal: libc::c_int) {
         let now = (seconds(libc::CLOCK_MONOTONIC).unwrap_or_default() * 1e3) as u64 + 1;
         let first = INTERRUPTED_AT.compare_exchange(0, now, Ordering::Relaxed, Ordering::Relaxed);
         if first.is_err_and(|first| now > first + SAME_INTERRUPT_MS) {
-            // SAFETY: both calls take no pointers, and a handler may make them.
+            // SAFETY: both calls take no pointers, and are async-signal-safe.
             unsafe {
                 libc::signal(signal, libc::SIG_DFL);
                 libc::raise(signal);

@@ -1,8 +1,8 @@
-//! Sends the requests of the suite, and looks at what the servers' processes need for them.
+//! Sends the suite's requests, and measures the resources that the servers use for them.
 //!
-//! Always true: a load in which a request fails, or an answer is wrong, gives no figure. A server that
-//! refuses quickly is not a fast one. Only a write that has timed out can count, and only if the revisions
-//! show that it was made.
+//! Always true: a load with a failed request or an incorrect response yields no figure, because a server that
+//! rejects requests quickly is not fast. The only exception is a write that timed out, and only if the revisions
+//! show that it was applied.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::channel;
@@ -23,45 +23,45 @@ use crate::wire::Headers;
 
 /// Longer than any load.
 const LONG: Duration = Duration::from_secs(3_600);
-/// The time for late answers.
+/// The grace period for late responses.
 const GRACE: Duration = Duration::from_secs(60);
-/// Servers are at rest if they use less than a twentieth of a processor for this time. etcd commits every 100
-/// ms.
+/// Servers count as idle if they use less than 5 % of a CPU for this long. It exceeds etcd's 100 ms commit
+/// interval.
 const REST: Duration = Duration::from_millis(120);
-/// The longest wait for that.
+/// The longest wait for the servers to become idle.
 const REST_WAIT_MAX: Duration = Duration::from_secs(30);
 
 /// Connections of an open loop.
 const OPEN_CONNECTIONS: u32 = 4;
 
-/// What etcd answers when a write takes more than seven seconds.
+/// etcd's error for a write that takes more than seven seconds.
 const TIMED_OUT: &str = "etcdserver: request timed out";
 
-/// How many requests are under way at once.
+/// The concurrency of a load.
 #[derive(Clone, Copy)]
 pub struct Shape {
     /// The number of connections.
     pub connections: u32,
-    /// Requests under way on each of them.
+    /// Requests in flight on each connection.
     pub streams: u32,
 }
 
 /// When a load ends.
 #[derive(Clone, Copy)]
 pub enum Until {
-    /// After so many requests.
+    /// After this many requests.
     Count(u64),
     /// After this time.
     Time(Duration),
 }
 
-/// What a load has taken.
+/// The time and resources that a load used.
 pub struct Spent {
     /// The number of requests.
     pub requests: f64,
-    /// Seconds from the first request to the last answer.
+    /// Seconds from the first request to the last response.
     pub seconds: f64,
-    /// What the servers have used from the first request until they were at rest again.
+    /// The servers' usage from the first request until they were idle again.
     pub used: Difference,
 }
 
@@ -71,7 +71,7 @@ impl Spent {
         self.used.cpu_seconds * 1e6 / self.requests
     }
 
-    /// Requests a second.
+    /// Requests per second.
     pub fn rate(&self) -> f64 {
         self.requests / self.seconds
     }
@@ -81,7 +81,7 @@ impl Spent {
 struct Common {
     requests: Requests,
     pids: Vec<u32>,
-    /// Is taken right before the first request, so that making the connections does not count.
+    /// Sampled right before the first request, so that connection setup does not count.
     before: OnceLock<Sample>,
     wrong: AtomicU64,
 }
@@ -110,8 +110,8 @@ impl Kind for Numbered {
     }
 }
 
-/// Waits until the processes have done what they put off, such as checkpoints and collections of garbage, and
-/// looks at them.
+/// Waits until the processes have finished deferred work, such as checkpoints and garbage collection, and samples
+/// them.
 pub fn at_rest(pids: &[u32]) -> Sample {
     let (began, mut last) = (Instant::now(), Sample::of(pids));
     loop {
@@ -128,7 +128,7 @@ pub fn at_rest(pids: &[u32]) -> Sample {
 /// Sends requests in a closed loop to the first endpoint. `pids` are the processes of the servers.
 ///
 /// # Errors
-/// Says which requests have failed, or that answers were wrong.
+/// Fails if a request fails, or a response is incorrect.
 pub fn send(
     target: &Target,
     pids: &[u32],
@@ -147,8 +147,8 @@ pub fn send(
     Ok(Spent { requests: responded as f64, seconds, used })
 }
 
-/// Does the same, but ends with the last answer. Gives the number of requests, their seconds, and what the
-/// processes had used before them.
+/// Like [`send`], but returns at the last response. Returns the number of requests, the elapsed seconds, and the
+/// processes' sample from before the load.
 ///
 /// # Errors
 /// As [`send`].
@@ -169,7 +169,7 @@ pub fn exchange(
     Ok((responded, seconds, before))
 }
 
-/// Sends so many requests in an open loop, `rate` of them in a second, and gives their latencies.
+/// Sends `count` requests in an open loop at `rate` per second, and returns their latencies.
 ///
 /// # Errors
 /// As [`send`].
@@ -182,8 +182,7 @@ pub fn at_rate(target: &Target, requests: &Requests, rate: f64, count: u64) -> R
     Ok(Distribution::from(&sent.record.latency))
 }
 
-/// Sends requests at random moments for a time, `rate` of them in a second on average, and gives their
-/// latencies.
+/// Sends requests with Poisson arrivals for `time`, at a mean of `rate` per second, and returns their latencies.
 ///
 /// # Errors
 /// As [`send`].
@@ -198,7 +197,7 @@ pub fn at_random(
     Ok(Distribution::from(&sent.record.latency))
 }
 
-/// What a load has left.
+/// The outcome of a load.
 struct Sent {
     responded: u64,
     seconds: f64,
@@ -268,10 +267,10 @@ fn run(
     Ok(Sent { responded, seconds, before: before.clone(), record: all })
 }
 
-/// Makes the request with this number and waits for its answer. Gives the microseconds that it took.
+/// Sends the request with this number, waits for its response, and returns the latency in microseconds.
 ///
 /// # Errors
-/// The request fails, unless it may time out and does, or its answer is wrong.
+/// The response is incorrect, or the request fails other than by a permitted timeout.
 pub fn call(control: &mut Control, requests: &Requests, number: u64) -> Result<f64, String> {
     let mut message = Vec::new();
     (requests.write)(number, &mut message);
@@ -317,7 +316,7 @@ mod tests {
         let target = Target { endpoints, access: Access::default(), threads: 2 };
         let send = |requests: &Requests, count| {
             let shape = Shape { connections: 3, streams: 2 };
-            // No process is ever at rest while tests run in it.
+            // Sample the parent process, because this one is never idle while tests run.
             let pid = std::os::unix::process::parent_id();
             send(&target, &[pid], requests, shape, Until::Count(count)).map(|spent| spent.requests)
         };

@@ -1,9 +1,9 @@
-//! The floor: a bare server that only receives, writes durably and answers. No store can be faster on the
-//! same machine.
+//! The floor: a minimal server that only receives, writes durably and responds. No store can be faster on the same
+//! machine.
 //!
-//! Owns: its threads, their sockets and their files. It keeps no keys, and gives every call the same answer.
-//! Always true: a put is answered when its bytes are on this member's disk and, with followers, on that of
-//! one of them. Any other call writes nothing, and waits only for the answer of one follower.
+//! Owns: its threads, their sockets and their files. It stores no keys, and sends the same response to every call.
+//! Always true: a put is acknowledged once its bytes are on the leader's disk and, with followers, on one
+//! follower's disk. Any other call writes nothing, and waits only for one follower's acknowledgement.
 
 use std::collections::VecDeque;
 use std::io::{self, Read, Write};
@@ -23,14 +23,14 @@ use crate::load::kinds::path;
 use crate::run::Target;
 use crate::system;
 
-/// The leader looks this often whether it has to end.
+/// How often the leader checks for shutdown.
 const LOOK: Duration = Duration::from_millis(50);
 /// A header with the revision 1.
 const RESPONSE: &[u8] = b"\x0a\x02\x18\x01";
 const READ: u16 = 0;
 const WRITE: u16 = 1;
 
-/// Runs a floor of so many members with files in `folder`, for as long as `measure` takes.
+/// Runs a floor of `members` members, with files in `directory`, until `measure` returns.
 ///
 /// # Errors
 /// A file or a socket fails, or `measure` does.
@@ -50,7 +50,7 @@ pub fn with_floor<T>(
             let (own, file) = (TcpStream::connect(address), DirectFile::new(directory));
             let (own, file) = (own.map_err(failed)?, file.map_err(failed)?);
             followers.push(accept(&listener).map_err(failed)?);
-            // It ends with its connection, and the leader reports its failure.
+            // The thread ends when its connection closes. The leader reports any failure.
             scope.spawn(move || follow(own, file));
         }
         let (file, clients, calls) =
@@ -68,7 +68,7 @@ fn accept(listener: &TcpListener) -> io::Result<TcpStream> {
     socket.set_nodelay(true).map(|()| socket)
 }
 
-/// Writes each batch, and then answers with its number.
+/// A follower: writes each batch, and then acknowledges it by number.
 fn follow(socket: TcpStream, mut file: DirectFile) -> io::Result<()> {
     socket.set_nodelay(true)?;
     let mut reader = io::BufReader::with_capacity(1 << 20, &socket);
@@ -88,11 +88,11 @@ fn follow(socket: TcpStream, mut file: DirectFile) -> io::Result<()> {
 struct Leader {
     file: DirectFile,
     followers: Vec<TcpStream>,
-    /// A client that is gone leaves its place empty.
+    /// A disconnected client's slot becomes `None`.
     clients: Vec<Option<(TcpStream, Session)>>,
-    /// The calls without an answer, each with the number of its batch and the place of its client.
+    /// The pending calls, each with its batch number and its client's slot.
     calls: VecDeque<(u64, usize, StreamId)>,
-    /// The number of the last batch, and of the last one that a follower has answered.
+    /// The number of the last batch, and of the last one that a follower has acknowledged.
     batches: u64,
     confirmed: u64,
 }
@@ -153,7 +153,7 @@ impl Leader {
         bytes
     }
 
-    /// Sends the next batch to the followers, and writes it meanwhile.
+    /// Sends the next batch to the followers, and writes it locally in parallel.
     fn replicate(&mut self, bytes: usize) -> io::Result<()> {
         self.batches += 1;
         if self.followers.is_empty() {
@@ -175,7 +175,7 @@ impl Leader {
         }
         for (socket, session) in self.clients.iter_mut().flatten() {
             session.poll_transmit(transmit);
-            // The next read notices a client that is gone.
+            // The next read detects a disconnected client.
             let _ = socket.write_all(&transmit.slices().collect::<Vec<_>>().concat());
             transmit.clear();
         }
@@ -192,7 +192,7 @@ mod tests {
 
     #[test]
     fn each_member_writes_what_is_put() {
-        // The folder for temporary files may be in memory, where nothing counts as written.
+        // The temp directory may be a tmpfs, where writes are not counted.
         let program = std::env::current_exe().expect("it is known");
         let directory = Directory::new(program.parent().expect("it has one")).expect("it can be made");
         let (count, bytes, own) = (20, 100_000, [std::process::id()]);

@@ -6,30 +6,30 @@ use std::time::SystemTime;
 use hdrhistogram::Histogram;
 use serde_derive::Serialize;
 
-/// What a reader has to know of the machine.
+/// A description of the machine, for readers of the results.
 #[derive(Default, Serialize)]
 pub struct Machine {
     /// The day of the run, such as `2026-12-25`.
     pub date: String,
-    /// The name of the processor.
+    /// The CPU model.
     pub processor: String,
-    /// Processors that the tool and the servers may use.
+    /// The number of CPUs that the tool and the servers may use.
     pub processors: usize,
     /// Gibibytes of memory.
     pub memory_gib: f64,
     /// The version of the kernel.
     pub kernel: String,
-    /// The part of the processors that other programs used right before the run, from 0 to 1.
+    /// The fraction of CPU time that other programs used right before the run.
     pub busy: f64,
     /// p50 and p99 of a write of 4 KiB with its sync, in microseconds.
     pub sync_us: [f64; 2],
 }
 
 impl Machine {
-    /// Looks at the machine, and measures the disk below a folder.
+    /// Inspects the machine, and measures the disk that holds `directory`.
     ///
     /// # Errors
-    /// The folder can't be written to.
+    /// The directory is not writable.
     pub fn look(directory: &Path) -> Result<Machine, String> {
         let mut syncs = Histogram::new_with_max(60_000_000_000, 3).expect("the bounds are valid");
         crate::disk::measure(directory, &mut syncs)
@@ -56,14 +56,14 @@ fn read(file: &str) -> String {
     std::fs::read_to_string(file).unwrap_or_default()
 }
 
-/// The value in the first line of a file that is `name: value`.
+/// The value of the first `name: value` line in a file.
 fn setting(file: &str, name: &str) -> String {
     let text = read(file);
     let mut lines = text.lines().filter_map(|line| line.split_once(':'));
     lines.find(|(own, _)| own.trim() == name).map_or("", |(_, value)| value.trim()).to_owned()
 }
 
-/// The ticks for which all processors were idle or waited for a disk, and all their ticks.
+/// The idle plus iowait ticks of all CPUs, and their total ticks.
 fn ticks() -> (f64, f64) {
     let text = read("/proc/stat");
     let ticks: Vec<f64> =

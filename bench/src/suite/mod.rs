@@ -1,9 +1,9 @@
-//! A fixed set of figures of servers that the tool starts itself, side by side.
+//! A fixed set of benchmarks that compares servers which the tool starts itself.
 //!
 //! Owns: the servers' processes and files, and the order of the measurements. Takes: a command for each
 //! server, and the names of rows. Gives: the values of each round.
-//! Always true: the servers take turns, and another one is the first in each round. While one is measured,
-//! the others are at rest. A measurement that fails gives no value, and the others go on.
+//! Always true: the servers take turns, and a different one goes first in each round. While one is measured, the
+//! others are idle. A failed measurement yields no value, and the remaining ones still run.
 //! Not here: the command line (`cli`).
 
 pub mod catalog;
@@ -34,23 +34,23 @@ use measure::Subject;
 use result::Figure;
 use servers::{Cluster, Program};
 
-/// What the user can set.
+/// The settings from the command line.
 pub struct Settings {
-    /// Turns of each server in a measurement.
+    /// The number of rounds per measurement.
     pub rounds: u32,
-    /// Keys of the large store. The other sizes follow from it.
+    /// The number of keys in the large store. Other sizes scale with it.
     pub keys: u64,
-    /// The time of a load whose size does not matter.
+    /// The base duration of time-limited loads.
     pub time: Duration,
     /// Threads of the load generator.
     pub threads: u32,
-    /// Where the servers' data are.
+    /// The directory for the servers' data.
     pub directory: PathBuf,
-    /// etcd's own `benchmark`, if it is there.
+    /// The path of etcd's `benchmark`, if given.
     pub benchmark: Option<PathBuf>,
 }
 
-/// Measures the selected rows, and gives each to `look` as soon as it is known.
+/// Measures the selected rows, and passes each to `look` as soon as it is complete.
 ///
 /// # Errors
 /// A server can't be started or filled, or the user has interrupted the run.
@@ -73,7 +73,7 @@ pub fn run(
             let taken = in_turns(group, measurement, programs, &mut subjects, settings);
             check_interrupt()?;
             if taken.is_err() {
-                // Nobody knows in what state the servers are, so the next measurement gets new ones.
+                // The servers' state is now unknown, so the next measurement starts new ones.
                 subjects.clear();
             }
             for (at, row) in
@@ -111,7 +111,7 @@ fn start<'a>(program: &Program, group: &Group, settings: &'a Settings) -> Result
 /// The values of a measurement's rows in each round.
 type Rounds = Vec<Vec<f64>>;
 
-/// What a measurement has given.
+/// The results of a measurement.
 struct Taken {
     servers: Vec<Rounds>,
     /// It is empty for a measurement without a floor.
@@ -133,11 +133,11 @@ fn in_turns(
             let subject = &mut subjects[at];
             subject.turns += 1;
             let values = (measurement.take)(subject);
-            // The last words of a server say more than the lost connection.
+            // A crashed server's last output is more useful than the connection error.
             let values = subject.cluster.check().and(values);
             taken.servers[at].push(values.map_err(|why| format!("{}: {why}", programs[at].name))?);
             if measurement.floor.is_some() {
-                // What a server puts off would disturb the next one's latencies.
+                // A server's deferred work would disturb the next one's latencies.
                 drive::at_rest(&subject.cluster.pids());
             }
         }

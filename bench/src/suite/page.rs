@@ -5,7 +5,7 @@ use super::published::{Gain, value};
 use super::result::{Figure, Results};
 use crate::report::table::{number, time};
 
-/// The rows that a short table and the picture show.
+/// The rows of the headline table and the chart.
 const HEADLINES: [&str; 8] = [
     "cluster-open-put-p50",
     "cluster-open-put-p99",
@@ -16,10 +16,10 @@ const HEADLINES: [&str; 8] = [
     "silent-failover",
     "trips-keepalive-leader",
 ];
-/// The lines of a document between which the short table stands.
+/// The markers that delimit the headline table in a document.
 const MARKS: [&str; 2] = ["<!-- etchd-bench: begin -->", "<!-- etchd-bench: end -->"];
 
-/// The rows of a short table that were run, failures first.
+/// The headline rows that were run, failures first.
 pub fn headlines(results: &Results) -> Vec<&Figure> {
     let find = |name: &&str| results.figures.iter().find(|one| one.row.name == *name);
     let mut figures: Vec<&Figure> = HEADLINES.iter().filter_map(find).collect();
@@ -27,7 +27,7 @@ pub fn headlines(results: &Results) -> Vec<&Figure> {
     figures
 }
 
-/// Makes a text that Markdown shows as it is, also in a table.
+/// Escapes text for Markdown, including table cells.
 fn escape(text: &str) -> String {
     let mut plain = String::new();
     for one in text.chars() {
@@ -43,7 +43,7 @@ fn line(cells: impl IntoIterator<Item = String>) -> String {
     format!("| {} |\n", cells.into_iter().collect::<Vec<_>>().join(" | "))
 }
 
-/// A table of figures. A full one has the names of the rows, and the bounds of the gains.
+/// A table of figures. A full one adds the row names and the gains' confidence intervals.
 fn table(results: &Results, figures: &[&Figure], is_full: bool) -> String {
     let (count, names) = (results.servers.len(), results.servers.iter().map(|server| escape(&server.name)));
     let mut heads: Vec<String> = is_full.then(|| "row".to_owned()).into_iter().collect();
@@ -68,7 +68,7 @@ fn table(results: &Results, figures: &[&Figure], is_full: bool) -> String {
     text
 }
 
-/// The whole page. `picture` is the address of the picture, if there is one.
+/// Renders the whole page. `picture` is the chart's relative path, if there is one.
 pub fn page(results: &Results, picture: Option<&str>) -> String {
     let Results { machine, servers, rounds, keys, seconds, threads, figures, .. } = results;
     let first = escape(&servers[0].name);
@@ -143,20 +143,20 @@ pub fn page(results: &Results, picture: Option<&str>) -> String {
     )
 }
 
-/// Splits a document at its two marks, and leaves out what is between them.
+/// Returns the text before and after a document's two markers.
 ///
 /// # Errors
-/// The marks are not there.
+/// The markers are missing.
 pub fn around_marks(document: &str) -> Result<(&str, &str), String> {
     let parts =
         document.split_once(MARKS[0]).and_then(|(head, rest)| Some((head, rest.split_once(MARKS[1])?.1)));
     parts.ok_or_else(|| format!("the lines `{}` and `{}` are missing", MARKS[0], MARKS[1]))
 }
 
-/// Puts the short table between the marks of a document.
+/// Replaces the text between a document's markers with the headline table.
 ///
 /// # Errors
-/// The marks are not there.
+/// The markers are missing.
 pub fn with_headlines(document: &str, results: &Results) -> Result<String, String> {
     let (head, tail) = around_marks(document)?;
     Ok(format!("{head}{}\n\n{}\n{}{tail}", MARKS[0], table(results, &headlines(results), false), MARKS[1]))

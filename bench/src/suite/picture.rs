@@ -1,4 +1,4 @@
-//! The main gains of the suite as bars, in an SVG file for light and for dark pages.
+//! An SVG bar chart of the headline gains, for light and dark themes.
 
 use super::page::headlines;
 use super::published::Gain;
@@ -7,16 +7,16 @@ use crate::report::escape::escape;
 
 const WIDTH: f64 = 640.0;
 const MARGIN: f64 = 16.0;
-/// The room at the right of the longest bar, for its number.
+/// The space for the label to the right of the longest bar.
 const NUMBER_WIDTH: f64 = 170.0;
 const LINE: f64 = 19.0;
-/// It has a background of its own, because a page may be dark where the browser is not.
+/// The chart has its own background, because a page may be dark while the browser's theme is light.
 const STYLE: &str = "text{font:13px system-ui,sans-serif;fill:#1c2024}.title{font-size:15px;font-weight:600}\
     .page{fill:#fff}.c0{fill:#8b949e}.c1{fill:#1f6fd0}.c2{fill:#c2570c}.c3{fill:#1a7f4e}\
     @media(prefers-color-scheme:dark){text{fill:#e6e9ec}.page{fill:#14171a}\
     .c1{fill:#6cabff}.c2{fill:#ff9d5c}.c3{fill:#56cf91}}";
 
-/// Draws a bar for each server in each row of the short table. The bar of the first server has the length 1.
+/// Draws a bar for each server in each headline row. The first server's bar has length 1.
 pub fn picture(results: &Results) -> String {
     let (figures, servers) = (headlines(results), &results.servers);
     let gains = |figure: &Figure| -> Vec<(usize, Gain)> {

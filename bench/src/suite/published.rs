@@ -1,29 +1,28 @@
-//! The figures as pages and pictures show them.
+//! Rounds and formats figures for the Markdown page and the chart.
 //!
-//! Always true: a value has two digits, and a gain is the quotient of two such values, so that a reader can
-//! repeat the division. A gain has two digits only if the rounds support them, and rounding never flatters it
-//! by more than a twentieth.
+//! Always true: a value has two significant digits, and a gain is the quotient of two such values, so that a
+//! reader can repeat the division. A gain has two digits only if the rounds support them, and rounding never
+//! overstates it by more than 5 %.
 
 use super::catalog::Unit;
 use super::result::Figure;
 use crate::compare::{Measure, Ratio, median};
 use crate::report::table::number;
 
-/// A gain has two digits if its upper bound is at most so many times its lower one.
+/// A gain gets two digits if its confidence interval spans at most this factor.
 const SPREAD_MAX: f64 = 2.0;
 
-/// Leaves so many significant digits of a positive number, as `round` chooses them.
+/// Rounds a positive number to `digits` significant digits with `round`.
 fn with_digits(value: f64, digits: i32, round: fn(f64) -> f64) -> f64 {
     if value <= 0.0 {
         return value;
     }
     let unit = 10_f64.powi(value.log10().floor() as i32 + 1 - digits);
-    // A quotient such as 0.6 / 0.2 is a little less than the whole number that it stands for.
+    // The epsilon is for quotients such as 0.6 / 0.2, which come out just below the whole number.
     round(value / unit + 1e-9) * unit
 }
 
-/// The median of the rounds in the unit in which it is shown, with two digits, and the size and the name of
-/// that unit.
+/// The median of the rounds in its display unit, to two digits, with that unit's size and name.
 fn scaled(unit: Unit, rounds: &[f64]) -> (f64, f64, &'static str) {
     let value = median(rounds);
     let (size, name) = match (unit, value) {
@@ -54,8 +53,7 @@ pub fn value(unit: Unit, rounds: &[f64]) -> String {
 pub struct Gain {
     /// The quotient of the two values that are shown.
     pub quotient: f64,
-    /// The bounds between which the true gain lies with a probability of 95 %; `None` if the rounds are too
-    /// few.
+    /// The 95 % confidence interval; `None` if there are too few rounds.
     between: Option<[f64; 2]>,
     is_noise: bool,
     measure: Measure,
@@ -76,15 +74,15 @@ impl Gain {
         })
     }
 
-    /// The gain in words. With `has_bounds` they follow in brackets.
+    /// Formats the gain. With `has_bounds`, the confidence interval follows in parentheses.
     pub fn text(&self, has_bounds: bool) -> String {
         let two_digits = |value| number(with_digits(value, 2, f64::round));
-        // One digit would turn 1.9 into 1, and so deny a difference that is there.
+        // One digit would turn 1.9 into 1, and hide a real difference.
         let is_exact = self.between.is_some_and(|[low, high]| high <= SPREAD_MAX * low);
         let (shown, words) = Ratio { mean: self.quotient, between: self.between }.worded(self.measure);
         let gain = match shown.mean {
             factor if is_exact => two_digits(factor),
-            // Rounding down would flatter a loss.
+            // Rounding down would understate a loss.
             factor if self.quotient < 2.0 => format!("about {}", two_digits(factor)),
             factor => format!("about {}", number(with_digits(factor, 1, f64::floor))),
         } + &words;

@@ -1,4 +1,4 @@
-//! Passes TCP connections on after a delay, so that members on one machine are far from each other.
+//! A TCP proxy that adds latency, to simulate distant members on one machine.
 
 use std::io::{self, Read, Write};
 use std::net::{Ipv4Addr, Shutdown, TcpListener, TcpStream};
@@ -7,10 +7,10 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::channel;
 use std::time::{Duration, Instant};
 
-/// The time that a message and its answer spend in relays. Beside it, neither a disk nor a processor matters.
+/// The round-trip time that relays add. It is large enough to dominate disk and CPU time.
 pub const ROUND_TRIP: Duration = Duration::from_millis(20);
 
-/// Listens at 127.0.0.1 until it is dropped. A connection lasts as long as its two ends.
+/// Listens on 127.0.0.1 until it is dropped. Existing connections last until their ends close them.
 pub struct Relay {
     /// The port at which it listens.
     pub port: u16,

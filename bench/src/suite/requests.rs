@@ -1,7 +1,6 @@
-//! The requests of the suite, and what their answers have to be like.
+//! The suite's requests, and the checks of their responses.
 //!
-//! Always true: a key follows from its number alone, and keys with neighbouring numbers lie far apart in the
-//! store.
+//! Always true: a key is determined by its number alone, and keys with consecutive numbers sort far apart.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -13,31 +12,31 @@ use crate::load::Values;
 use crate::load::keys::{range_end, write_key};
 use crate::load::kinds::{bytes_field, count_fields, int_field, path, revision, write_operation};
 
-/// What all keys begin with.
+/// The prefix of all keys.
 const PREFIX: &str = "/registry/pods/";
-/// The keys are spread over so many namespaces.
+/// The number of namespaces that keys are spread over.
 pub const NAMESPACES: u64 = 1_000;
-/// So many keys are different.
+/// The number of distinct keys.
 const PODS: u64 = 100_000_000;
-/// Steps near the golden ratio, which have no divisor in common with the two numbers above. So each value
-/// comes once, and a few steps already cover all of them evenly. For pods that holds of their last five
-/// digits, which are the step from one key of a namespace to its next one.
+/// Golden-ratio strides, coprime to the two moduli above. Each value therefore occurs once, and even a few steps
+/// cover the range evenly. For pods this holds for the last five digits, which determine the stride between
+/// consecutive keys of a namespace.
 const NAMESPACE_STEP: u64 = 617;
 const POD_STEP: u64 = 38_261_803;
-/// Bytes of a key.
+/// The key size.
 const KEY_BYTES: usize = "/registry/pods/ns123/pod-00001234".len();
-/// Bytes of a value, unless a row says something else.
+/// The default value size.
 pub const VALUE_BYTES: usize = 256;
-/// Puts of a transaction.
+/// Puts per transaction.
 pub const TXN_PUTS: u64 = 100;
 /// The TTL of a lease, which outlasts every measurement.
 const LEASE_SECONDS: i64 = 3_600;
-/// Keys of a page.
+/// Keys per page.
 const PAGE_KEYS: u64 = 500;
 
 /// Appends the message of the request with this number.
 type Write = dyn Fn(u64, &mut Vec<u8>) + Send + Sync;
-/// True if the answer to the request with this number is right.
+/// Returns true if the response to the request with this number is correct.
 type ResponseCheck = dyn Fn(u64, &[u8]) -> bool + Send + Sync;
 
 /// Requests that are numbered from 0.
@@ -45,19 +44,19 @@ type ResponseCheck = dyn Fn(u64, &[u8]) -> bool + Send + Sync;
 pub struct Requests {
     /// The path of the method.
     pub path: &'static str,
-    /// Makes a request.
+    /// Builds a request.
     pub write: Arc<Write>,
-    /// Judges an answer.
+    /// Checks a response.
     pub is_right: Arc<ResponseCheck>,
-    /// True if each of them makes a revision.
+    /// True if each request creates a revision.
     pub are_writes: bool,
-    /// True if a write counts whose answer is a timeout, provided that the server has made it all the same.
-    /// For a single call, its time counts in any case.
+    /// True if a write that timed out still counts, provided that the server applied it. For a single call, its
+    /// latency counts either way.
     pub may_time_out: bool,
 }
 
 impl Requests {
-    /// These requests with a looser check, for which any answer with a revision is right.
+    /// Relaxes the check to accept any response that has a revision.
     pub fn of_any_value(self) -> Requests {
         Requests { is_right: Arc::new(|_, response| revision(response) > 0), ..self }
     }
@@ -68,14 +67,14 @@ impl Requests {
 pub enum Which {
     /// Always the first key.
     Hot,
-    /// A random one of so many keys. Another seed gives other ones.
+    /// A random key.
     Random {
         /// The number of keys.
         keys: u64,
-        /// Any number.
+        /// The seed of the random choice.
         seed: u64,
     },
-    /// One after the other, from this number on.
+    /// Consecutive keys, starting at this number.
     From(u64),
 }
 
@@ -135,7 +134,7 @@ pub fn puts(which: Which, value_bytes: usize) -> Requests {
     )
 }
 
-/// Transactions that put these keys, and how many of them it takes.
+/// Transactions that put these keys, and their count.
 pub fn transactions(keys: Range<u64>, value_bytes: usize) -> (Requests, u64) {
     let (values, count) = (Values::new(1, value_bytes), (keys.end - keys.start).div_ceil(TXN_PUTS));
     let write = move |request: u64, message: &mut Vec<u8>| {
@@ -149,7 +148,7 @@ pub fn transactions(keys: Range<u64>, value_bytes: usize) -> (Requests, u64) {
     (writes(path::TXN, Arc::new(write)), count)
 }
 
-/// Linearizable reads of one key each, which has to be there with its own value.
+/// Linearizable reads of one key each. The key must exist and have its own value.
 pub fn gets(which: Which) -> Requests {
     let write = move |request, message: &mut Vec<u8>| write_key_field(which.number(request), message);
     let is_right = move |request, response: &[u8]| {
@@ -158,10 +157,10 @@ pub fn gets(which: Which) -> Requests {
     reads(Arc::new(write), Arc::new(is_right))
 }
 
-/// Grants a lease, and gives its keepalives.
+/// Grants a lease, and returns keepalive requests for it.
 ///
 /// # Errors
-/// The server refuses the lease.
+/// The server rejects the grant.
 pub fn keepalives(control: &mut Control) -> Result<Requests, String> {
     let mut grant = Vec::new();
     put_int_field(&mut grant, 1, LEASE_SECONDS);
@@ -171,23 +170,22 @@ pub fn keepalives(control: &mut Control) -> Result<Requests, String> {
     Ok(Requests { path: path::KEEP_ALIVE, ..reads(Arc::new(write), Arc::new(is_right)) })
 }
 
-/// What a read of many keys asks for.
+/// The kind of range read.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum List {
     /// The number of all keys.
     Count,
-    /// The number of all keys, from a member that need not ask its leader.
+    /// The number of all keys, as a serializable read.
     SerializableCount,
-    /// All keys of one namespace, another one each time.
+    /// All keys of one namespace, a different one each time.
     Namespace,
-    /// All keys of so many namespaces.
+    /// All keys of this many namespaces, the last ones in key order.
     Last(u64),
-    /// A page from one namespace on, another one each time, with the number of all keys that follow.
+    /// A page that starts at a different namespace each time, with the count of all keys from there on.
     Page,
 }
 
-/// Reads of many keys at a revision, or at the newest one if it is 0. So many keys have to be there at that
-/// revision.
+/// Range reads at revision `at`, or at the latest if it is 0. Exactly `keys` keys must exist at that revision.
 pub fn lists(list: List, keys: u64, at: i64) -> Requests {
     let first = move |request| match list {
         List::Count | List::SerializableCount => 0,

@@ -1,4 +1,4 @@
-//! The result of the suite, and its values as people read them.
+//! The suite's results, and their formatting for the terminal.
 
 use serde_derive::Serialize;
 
@@ -7,22 +7,22 @@ use super::machine::Machine;
 use crate::compare::{Ratio, median};
 use crate::report::table::{number, time};
 
-/// Everything that is known of a run of the suite.
+/// The full results of a run of the suite.
 #[derive(Serialize)]
 pub struct Results {
     /// Where it ran.
     pub machine: Machine,
-    /// What was measured. The others are compared with the first one.
+    /// The servers. The first is the baseline.
     pub servers: Vec<Server>,
-    /// Turns of each server in a measurement.
+    /// The number of rounds per measurement.
     pub rounds: u32,
-    /// Keys of the large store.
+    /// The number of keys in the large store.
     pub keys: u64,
-    /// Seconds of a load whose size does not matter.
+    /// The base duration of time-limited loads, in seconds.
     pub seconds: f64,
     /// Threads of the load generator.
     pub threads: u32,
-    /// True if the user has ended the run early, so that rows are missing.
+    /// True if the user interrupted the run, so that rows are missing.
     pub interrupted: bool,
     /// The rows.
     pub figures: Vec<Figure>,
@@ -31,11 +31,11 @@ pub struct Results {
 /// A server that was measured.
 #[derive(Serialize)]
 pub struct Server {
-    /// What the user has called it.
+    /// The name that the user gave it.
     pub name: String,
-    /// Its command, without the folder of the program.
+    /// Its command, without the program's directory.
     pub command: String,
-    /// What it says about its version.
+    /// Its `--version` output.
     pub version: String,
 }
 
@@ -47,7 +47,7 @@ pub struct Figure {
     /// Its name and its unit.
     #[serde(flatten)]
     pub row: &'static Row,
-    /// What it means.
+    /// Its description.
     pub meaning: String,
     /// The value of each server in each round. It is empty after an error.
     pub values: Vec<Vec<f64>>,
@@ -88,7 +88,7 @@ impl Figure {
         if self.row.unit == Unit::PerSecond { Ratio::of(own, other) } else { Ratio::of(other, own) }
     }
 
-    /// The gain in words, with its bounds and the verdict.
+    /// Formats the gain with its confidence interval and verdict.
     pub fn verdict(&self, server: usize, other: usize) -> String {
         self.gain(server, other).map_or("-".to_owned(), |gain| gain.text(self.row.unit.measure()))
     }

@@ -1,8 +1,8 @@
 //! Servers that the tool starts itself.
 //!
 //! Owns: the processes of one member or of a cluster, their data and their certificates.
-//! Always true: the shell gets a server's command as it was typed. The tool's flags follow as arguments,
-//! which the shell does not read. Servers listen only at 127.0.0.1, and none outlives the tool.
+//! Always true: the shell gets a server's command verbatim. The tool's flags follow as positional arguments, which
+//! the shell does not interpret. Servers listen only on 127.0.0.1, and none outlives the tool.
 
 use std::ffi::OsString;
 use std::fs::File;
@@ -26,9 +26,9 @@ use crate::report::escape::printable;
 use crate::run::Target;
 use crate::system;
 
-/// The time for a start, or for an election.
+/// The timeout for a startup or an election.
 const START_TIME: Duration = Duration::from_secs(600);
-/// The time between two attempts to reach a server that starts. A start is measured no more exactly.
+/// The interval between attempts to reach a starting server. It is also the resolution of startup times.
 const RETRY: Duration = Duration::from_millis(2);
 /// The time between two puts while a member joins.
 const JOIN_PUT_EVERY: Duration = Duration::from_millis(250);
@@ -40,26 +40,25 @@ const QUOTA_BYTES: u64 = 8 << 30;
 /// etcd changes its membership only after its peers have been connected for five seconds.
 const STABLE_AFTER: Duration = Duration::from_secs(6);
 
-/// A server with a limit of memory gets this many times the limit as its quota.
+/// The quota of a memory-limited server, as a multiple of its limit.
 const QUOTA_PER_MEMORY: u64 = 64;
 
-/// A server that is killed gets more memory, up to this many times its first limit.
+/// An OOM-killed server gets more memory, up to this multiple of its initial limit.
 const MEMORY_GROWTH_MAX: u64 = 8;
-/// The end of a server's output that is shown when it fails.
+/// How many of a failed server's last output lines are shown.
 const SHOWN_LINES: usize = 10;
 
-/// A server as the user has named it.
+/// A server given by the user.
 #[derive(Clone, Debug)]
 pub struct Program {
-    /// What the result calls it.
+    /// Its name in the results.
     pub name: String,
     /// The program with some of its flags, for the shell.
     pub command: String,
 }
 
 impl Program {
-    /// The command, to which arguments can be added. The shell becomes the server, so that a signal reaches
-    /// it.
+    /// The command, to which arguments can be added. The shell `exec`s the server, so that signals reach it.
     fn shell(&self, group: Option<&ControlGroup>) -> Command {
         let mut shell = Command::new("/bin/sh");
         let (enter, name) =
@@ -69,7 +68,7 @@ impl Program {
         shell
     }
 
-    /// What the program says about its version, in one line.
+    /// The program's `--version` output, joined into one line.
     ///
     /// # Errors
     /// The command does not run.
@@ -93,11 +92,11 @@ pub enum Security {
     Tls,
     /// With TLS, and with the token of a user.
     Token,
-    /// With TLS, and with a certificate of their own. Several members reach each other in this way, too.
+    /// With mTLS. In a cluster, peers use mTLS too.
     Mutual(Keys),
 }
 
-/// What a cluster is like.
+/// The shape of a cluster.
 #[derive(Clone, Copy)]
 pub struct Layout {
     /// The number of members.
@@ -130,7 +129,7 @@ impl Member {
         }
     }
 
-    /// Fails with the end of its output if it has ended by itself.
+    /// Fails with the tail of the member's output if it has exited by itself.
     fn check(&mut self) -> Result<(), String> {
         let Some(Ok(Some(status))) = self.child.as_mut().map(Child::try_wait) else { return Ok(()) };
         let output = std::fs::read(&self.output).unwrap_or_default();
@@ -152,22 +151,22 @@ impl Drop for Member {
 /// One member or several of one program.
 pub struct Cluster {
     program: Program,
-    // The members end before their files are removed.
+    // Declared before `directory`, so that the members are killed before their files are removed.
     members: Vec<Member>,
     /// Holds the data of all members.
     pub directory: Directory,
     _certificates: Option<Certificates>,
-    /// Keeps the members' ports free while a member does not run.
+    /// Reserves the members' ports while a member is down.
     _ports: Vec<Socket>,
     _relays: Vec<Relay>,
     settings: ClientSettings,
     login: Option<Login>,
-    /// The limit of memory with which each member has begun, in bytes.
+    /// Each member's initial memory limit in bytes.
     first_memory_bytes: Option<u64>,
     started: Instant,
 }
 
-/// A learner that serves. It keeps the learner's ports and files.
+/// A running learner. Owns its ports and files.
 pub struct Learner {
     /// Its ID in the cluster.
     pub id: i64,
@@ -178,11 +177,11 @@ pub struct Learner {
 }
 
 impl Cluster {
-    /// Starts members with empty data directories in `parent`, and waits until each of them serves. With
-    /// `memory_bytes`, each has a control group with that limit.
+    /// Starts members with empty data directories in `parent`, and waits until all of them serve. With
+    /// `memory_bytes`, each runs in a cgroup with that limit.
     ///
     /// # Errors
-    /// Says why they don't.
+    /// Fails if a member does not start or serve.
     pub fn start(
         program: &Program,
         layout: Layout,
@@ -281,10 +280,10 @@ impl Cluster {
         Ok(cluster)
     }
 
-    /// Starts one more server of the same program, which has nothing to do with this one.
+    /// Starts another, independent server of the same program.
     ///
     /// # Errors
-    /// Says why it does not serve.
+    /// Fails if it does not start or serve.
     pub fn another(&self, parent: &Path) -> Result<Cluster, String> {
         Cluster::start(&self.program, Layout::ALONE, parent, None)
     }
@@ -304,7 +303,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// Tries something until it succeeds, as long as all members run.
+    /// Retries `attempt` until it succeeds or times out, or a member exits.
     fn retry<T>(&mut self, attempt: impl Fn(&Cluster) -> Result<T, String>) -> Result<T, String> {
         let began = Instant::now();
         loop {
@@ -318,7 +317,7 @@ impl Cluster {
         }
     }
 
-    /// Waits until a member answers a linearizable read, for which it needs its data and a leader.
+    /// Waits until a member serves a linearizable read, for which it needs its data and a leader.
     fn wait_for(&mut self, member: usize) -> Result<(), String> {
         self.retry(|cluster| cluster.control(member)?.revision().map(drop))
     }
@@ -327,7 +326,8 @@ impl Cluster {
     fn protect(&mut self) -> Result<(), String> {
         let mut control = self.control(0)?;
         let login = Login { user: "root".into(), password: "root".into() };
-        // The name and the password of a user have the same fields as a user and its role.
+        // One message serves both calls: `UserAdd` (name, password) and `UserGrantRole` (user, role) use the same
+        // fields.
         let mut root = Vec::new();
         put_bytes_field(&mut root, 1, b"root");
         put_bytes_field(&mut root, 2, b"root");
@@ -361,10 +361,10 @@ impl Cluster {
         flags
     }
 
-    /// Looks whether all members still run.
+    /// Checks that all members are still running.
     ///
     /// # Errors
-    /// Tells how one has ended, and what it said last.
+    /// Fails with a member's exit status and last output.
     pub fn check(&mut self) -> Result<(), String> {
         self.members.iter_mut().try_for_each(Member::check)
     }
@@ -374,16 +374,16 @@ impl Cluster {
         self.members[member].kill();
     }
 
-    /// Stops a member without closing its connections, as if its machine had failed. Only [`Cluster::kill`]
-    /// ends that.
+    /// Stops a member without closing its connections, as if its machine had failed. It stays frozen until
+    /// [`Cluster::kill`].
     pub fn freeze(&self, member: usize) {
         self.members[member].child.iter().for_each(system::freeze);
     }
 
-    /// Starts a member again that was killed, and gives the time until it serves.
+    /// Restarts a killed member, and returns the time until it serves.
     ///
     /// # Errors
-    /// Says why it does not.
+    /// Fails if it does not start or serve.
     pub fn restart(&mut self, member: usize) -> Result<Duration, String> {
         let began = Instant::now();
         self.spawn(member)?;
@@ -411,10 +411,10 @@ impl Cluster {
         self.retry(|cluster| cluster.control(leader)?.call("/etcdserverpb.Cluster/MemberAdd", &add)).map(drop)
     }
 
-    /// Starts a member that needs a snapshot, and gives the time until `serves` succeeds with it.
+    /// Starts a member that needs a snapshot, and returns the time until `serves` succeeds against it.
     ///
     /// # Errors
-    /// Says why it does not.
+    /// Fails if it does not start or serve.
     pub fn join(
         &mut self,
         member: usize,
@@ -431,18 +431,17 @@ impl Cluster {
         Ok(began.elapsed())
     }
 
-    /// The first member's limit of memory in bytes, if it has one.
+    /// The first member's memory limit in bytes, if it has one.
     pub fn memory_bytes(&self) -> Option<u64> {
         self.members[0].group.as_ref().map(|group| group.bytes)
     }
 
-    /// If the kernel has killed a member, doubles the limit of the first one and starts it again. Returns
-    /// true if it has.
+    /// If a member was OOM-killed, doubles the first member's limit and restarts it. Returns true if it did so.
     ///
     /// # Errors
     /// It does not serve even with much more memory.
     pub fn revive(&mut self) -> Result<bool, String> {
-        // Clients notice the end of a process before its parent does.
+        // Clients notice a process's exit before its parent does.
         std::thread::sleep(Duration::from_secs(1));
         let is_killed = |member: &mut Member| {
             member
@@ -466,11 +465,10 @@ impl Cluster {
         }
     }
 
-    /// Adds a learner, shows the time until it served and the ids of both processes to `look`, and removes it
-    /// again.
+    /// Adds a learner, passes its time to serve and both members' PIDs to `look`, and removes it again.
     ///
     /// # Errors
-    /// Says why it does not serve.
+    /// Fails if the learner does not start or serve.
     pub fn try_learner<T>(
         &mut self,
         serves: impl Fn(&mut Control) -> Result<(), String>,
@@ -483,11 +481,11 @@ impl Cluster {
         self.control(0)?.call("/etcdserverpb.Cluster/MemberRemove", &remove).map(|_| seen)
     }
 
-    /// Adds a learner to a single member without TLS, with the same flags and limit, and waits until `serves`
-    /// succeeds with it.
+    /// Adds a learner to a single plaintext member, with the same flags and memory limit, and waits until `serves`
+    /// succeeds against it.
     ///
     /// # Errors
-    /// Says why it does not serve.
+    /// Fails if the learner does not start or serve.
     pub fn add_learner(
         &mut self,
         serves: impl Fn(&mut Control) -> Result<(), String>,
@@ -500,7 +498,7 @@ impl Cluster {
             .iter()
             .find_map(|flag| flag.to_str()?.strip_prefix("--initial-cluster="))
             .unwrap_or_default();
-        // Of two flags with one name, the later one counts.
+        // These override the copied flags, because the last occurrence wins.
         let own = format!(
             "--name=new --listen-client-urls={client} --advertise-client-urls={client} --listen-peer-urls={peer} \
              --initial-advertise-peer-urls={peer} --initial-cluster={first},new={peer} --initial-cluster-state=existing --data-dir"
@@ -517,7 +515,7 @@ impl Cluster {
         match self.join(1, 0, serves) {
             Ok(took) => Ok(Learner { id, took, _ports: [client_socket, peer_socket], _dir: directory }),
             Err(why) => {
-                // A member that was killed for its memory gets another attempt.
+                // Remove the learner, so that it can be added again after an OOM kill.
                 put_int_field(&mut remove, 1, id);
                 drop(
                     self.control(0).and_then(|mut it| it.call("/etcdserverpb.Cluster/MemberRemove", &remove)),
@@ -527,10 +525,10 @@ impl Cluster {
         }
     }
 
-    /// The number of the member that leads.
+    /// The leader's index.
     ///
     /// # Errors
-    /// None does for a long time.
+    /// No leader is elected within the timeout.
     pub fn leader(&mut self) -> Result<usize, String> {
         self.retry(|cluster| {
             for member in 0..cluster.members.len() {
@@ -542,13 +540,12 @@ impl Cluster {
         })
     }
 
-    /// The ids of the processes that run.
+    /// The PIDs of the running members.
     pub fn pids(&self) -> Vec<u32> {
         self.members.iter().filter_map(|member| member.child.as_ref().map(Child::id)).collect()
     }
 
-    /// How a member is reached by so many threads. Its clients know no earlier TLS session that they could
-    /// resume.
+    /// A member, as a target for `threads` threads. Its clients have no earlier TLS session to resume.
     ///
     /// # Errors
     /// A certificate can't be read.
@@ -561,15 +558,15 @@ impl Cluster {
     /// Connects to a member.
     ///
     /// # Errors
-    /// Says why that fails.
+    /// Fails if the member is unreachable, or rejects the login.
     pub fn control(&self, member: usize) -> Result<Control, String> {
         let Target { endpoints, access, .. } = self.target(member, 1)?;
         Control::open(&endpoints[0], &access)?.with_timeout()
     }
 }
 
-/// Puts a key now and then while a member joins. After a snapshot etcd takes itself to be far behind until it
-/// has applied another entry. It then refuses to publish its own name, and so would never serve in a cluster
+/// Puts a key periodically while a member joins. After a snapshot, etcd considers itself far behind until it has
+/// applied another entry. Until then it rejects publishing its own name, so it would never serve in a cluster
 /// without writes.
 fn beside_puts(mut control: Control, join: impl FnOnce() -> Result<(), String>) -> Result<(), String> {
     let ((running, ended), mut put) = (channel::<()>(), Vec::new());
@@ -577,8 +574,7 @@ fn beside_puts(mut control: Control, join: impl FnOnce() -> Result<(), String>) 
     std::thread::scope(|scope| {
         scope.spawn(move || {
             while ended.recv_timeout(JOIN_PUT_EVERY) == Err(RecvTimeoutError::Timeout) {
-                // A put may time out beside a large snapshot, which does no harm as long as a later one
-                // succeeds.
+                // A put may time out during a large snapshot, which is harmless as long as a later one succeeds.
                 drop(control.call(path::PUT, &put));
             }
         });
@@ -587,8 +583,8 @@ fn beside_puts(mut control: Control, join: impl FnOnce() -> Result<(), String>) 
     })
 }
 
-/// Binds a free port, which the kernel then gives to no connection and to nobody who asks for any port. A
-/// server can still listen there, because this socket does not listen and both set `SO_REUSEADDR`.
+/// Binds a free port, so that the kernel does not assign it as an ephemeral port. A server can still listen on it,
+/// because this socket does not listen and both set `SO_REUSEADDR`.
 ///
 /// # Errors
 /// No port is free.
@@ -610,7 +606,7 @@ mod tests {
     #[test]
     fn a_server_that_ends_is_quoted_and_leaves_nothing() {
         let outer = Directory::new(&std::env::temp_dir()).expect("it can be made");
-        // The shell must not read the name of the data directory.
+        // The shell must not interpret the data directory's name.
         let parent = outer.path().join("a b$(exit 1);'");
         std::fs::create_dir(&parent).expect("it is new");
         let command = "sh -c 'shift 9; echo \"$#: ${1%/*/*}\"; exit 3' sh".to_owned();

@@ -1,9 +1,9 @@
 //! The threads of the load generator: each has its own runtime and its own connections.
 //!
-//! Owns: sockets, timers, the clock. Takes: workers, which say what is sent when. Gives: the same workers
-//! with what they have recorded.
-//! Always true: a lost connection is made again, and the requests that are due meanwhile wait for it, unless
-//! the orders say to stop.
+//! Owns: sockets, timers, the clock. Takes: workers, which decide what is sent when. Gives: the same workers, with
+//! their records.
+//! Always true: a lost connection is re-established, and requests that become due meanwhile wait for it, unless
+//! [`Orders::stops_at_loss`] is set.
 //! Not here: decisions about requests (`load`).
 
 mod socket;
@@ -27,24 +27,24 @@ use crate::system::own_cpu;
 use socket::{ConnectOptions, Connected, Reader, Writer};
 use system::Alarm;
 
-/// The time for a connection, with the handshake of TLS.
+/// The timeout for connecting, including the TLS handshake.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// The time between two attempts to connect.
 const RECONNECT: Duration = Duration::from_millis(20);
-/// A thread that waits for answers alone looks this often whether all is done.
+/// How often a thread that is only waiting for responses checks whether it is done.
 const LOOK: Duration = Duration::from_millis(2);
-/// A thread looks at least this often whether the run is interrupted.
+/// A thread checks for an interrupt at least this often.
 const SLEEP_MAX: Duration = Duration::from_millis(100);
-/// Events of watchers may still come when none has come for this time.
+/// A thread keeps waiting for watch events until none has arrived for this long.
 const QUIET: Nanos = 200_000_000;
-/// What a thread says that would have begun, but for another one.
+/// The error of a thread that could not start because another one failed.
 const OTHER_FAILED: &str = "another thread failed";
-/// How often a thread looks whether its connections are closed. Those that still connect are left alone then.
+/// How many times a thread checks that its connections have closed. Any still connecting after that are abandoned.
 const CLOSE_LOOKS: u32 = 250;
 /// Output buffers up to this size are kept.
 const KEPT_BYTES: usize = 1 << 20;
 
-/// Counts the nanoseconds of a run, the same ones on all threads.
+/// The run's clock in nanoseconds, shared by all threads.
 #[derive(Clone, Copy, Debug)]
 pub struct Clock(Instant);
 
@@ -55,54 +55,54 @@ impl Clock {
         Clock(Instant::now())
     }
 
-    /// The present time.
+    /// The current time.
     pub fn now(self) -> Nanos {
         self.0.elapsed().as_nanos() as Nanos
     }
 }
 
-/// What all threads of a run are told.
+/// The settings shared by all threads of a run.
 #[derive(Clone)]
 pub struct Orders {
-    /// The servers. Connections are spread over them, and go to the next one when they are lost.
+    /// The servers. Connections are spread over them, and a lost one fails over to the next.
     pub endpoints: Vec<Endpoint>,
-    /// What the servers want to see.
+    /// The credentials and TLS settings.
     pub access: Access,
-    /// The time at the beginning that does not count.
+    /// The initial period that is not measured.
     pub warmup: Duration,
-    /// The time for which requests are due, with the warm-up.
+    /// The duration of the load, including the warm-up.
     pub duration: Duration,
     /// The length of an interval in the records.
     pub interval: Duration,
-    /// The time for late answers.
+    /// The grace period for late responses.
     pub grace: Duration,
     /// True if a thread stops when it loses a connection, instead of waiting for a server that may never come
     /// back.
     pub stops_at_loss: bool,
-    /// Says whether the user wants the loads to end now.
+    /// Returns true if the user has interrupted the run.
     pub is_interrupted: fn() -> bool,
-    /// Hears when the loads begin.
+    /// Receives the loads' start time.
     pub begun: Sender<Nanos>,
 }
 
-/// What a thread gives back.
+/// A thread's result.
 pub struct Done {
     /// The worker with what it has recorded.
     pub worker: Worker,
-    /// The time from which on no request was due. An interrupt makes it earlier than was planned.
+    /// The time at which requests stopped being due. An interrupt makes it earlier than planned.
     pub due_until: Nanos,
     /// The time at which it stopped.
     pub end: Nanos,
-    /// The part of the run for which the thread was busy.
+    /// The fraction of the run for which the thread was busy.
     pub busy: f64,
     /// True if it used io_uring, and not epoll.
     pub is_uring: bool,
 }
 
-/// Runs each worker on a thread of its own, and sends what happens in each interval to `ticks`.
+/// Runs each worker on its own thread, and sends each interval's statistics to `ticks`.
 ///
 /// # Errors
-/// A connection or a watcher can't be made, for this reason.
+/// Fails if a connection or a watcher can't be created.
 pub fn run(
     workers: Vec<Worker>,
     clock: Clock,
@@ -135,7 +135,7 @@ pub fn run(
     })
 }
 
-/// Lets all threads begin at the same time.
+/// A barrier that starts all threads at the same time.
 struct Gate {
     threads: usize,
     state: Mutex<GateState>,
@@ -154,7 +154,7 @@ impl Gate {
         Gate { threads, state: Mutex::default(), changed: Condvar::new() }
     }
 
-    /// Waits for the other threads and gives the time of the beginning; `None` if one of them has failed.
+    /// Waits for the other threads and returns the start time; `None` if one of them has failed.
     fn pass(&self, clock: Clock, begun: &Sender<Nanos>) -> Option<Nanos> {
         let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
         state.arrived += 1;
@@ -162,7 +162,7 @@ impl Gate {
             let begin = clock.now();
             state.begin = Some(begin);
             self.changed.notify_all();
-            // Nobody may want to know.
+            // The receiver may be gone.
             begun.send(begin).ok();
         }
         while state.begin.is_none() && !state.has_failed {
@@ -184,14 +184,14 @@ struct Shared {
     clock: Clock,
     is_uring: bool,
     has_lost: Cell<bool>,
-    /// When the next request is due, until somebody has begun it.
+    /// When the next request is due; `None` once `catch_up` has started it.
     due: Cell<Option<Nanos>>,
     endpoints: Vec<Endpoint>,
     access: Access,
     roles: Vec<Role>,
     /// Wakes the sender of each connection.
     signals: RefCell<Vec<Rc<Signal>>>,
-    /// Ends each connection.
+    /// A handle for shutting down each connection.
     ends: RefCell<Vec<Option<TcpStream>>>,
 }
 
@@ -204,11 +204,11 @@ impl Shared {
         self.worker.borrow().is_none()
     }
 
-    /// Ends the connections and waits until their tasks have let go of them, because the runtime would keep
+    /// Shuts down the connections and waits until their tasks have dropped them, because the runtime would keep
     /// them open.
     async fn close(self: &Rc<Shared>, alarm: &Alarm) {
         for end in self.ends.borrow().iter().flatten() {
-            // The server may have been faster.
+            // The server may have closed it already.
             drop(end.shutdown(Shutdown::Both));
         }
         self.signals.borrow().iter().for_each(|signal| signal.close());
@@ -220,7 +220,7 @@ impl Shared {
         }
     }
 
-    /// Begins the requests that have become due since [`pace`] has looked.
+    /// Starts the requests that have become due since [`pace`] last ran.
     ///
     /// The runtime runs senders before it runs `pace`. Without this, a sender that is busy all the time would
     /// take only the requests of the turn before, and each would wait for one more round through the kernel.
@@ -316,7 +316,7 @@ fn drive(
     });
     runtime.block_on(async {
         for link in 0..links {
-            // Neighbours of one thread go to different servers, and so do the first ones of all threads.
+            // Spread both a thread's connections and all threads' first connections across the servers.
             let endpoint = number + link;
             if shared.roles[link] == Role::Fresh {
                 monoio::spawn(serve_fresh(shared.clone(), link, endpoint));
@@ -346,8 +346,8 @@ fn drive(
     })
 }
 
-/// Lets requests begin when they are due, until all are answered or the time for answers is over. Gives the
-/// time from which on none was due, and that of the end.
+/// Starts requests as they become due, until all have responses or the grace period ends. Returns the time at
+/// which requests stopped being due, and the end time.
 async fn pace(
     shared: &Shared,
     alarm: &Alarm,
@@ -388,7 +388,7 @@ async fn pace(
     }
 }
 
-/// Connects in time, or gives up.
+/// Connects, with a timeout of [`CONNECT_TIMEOUT`].
 async fn connect(shared: &Shared, link: usize, endpoint: usize) -> std::io::Result<Connected> {
     let endpoint = &shared.endpoints[endpoint % shared.endpoints.len()];
     let bytes_per_second = match shared.roles[link] {
@@ -406,7 +406,7 @@ async fn connect(shared: &Shared, link: usize, endpoint: usize) -> std::io::Resu
     .await
 }
 
-/// Makes a connection for each request of a place, and closes it after the answer.
+/// Serves a [`Role::Fresh`] slot: opens a connection for each request, and closes it after the response.
 async fn serve_fresh(shared: Rc<Shared>, link: usize, mut endpoint: usize) {
     loop {
         let signal = shared.signals.borrow()[link].clone();
@@ -428,24 +428,24 @@ async fn serve_fresh(shared: Rc<Shared>, link: usize, mut endpoint: usize) {
     }
 }
 
-/// Sends and receives until the connection is over. Gives the reason.
+/// Sends and receives until the connection ends. Returns the reason.
 async fn exchange(shared: &Rc<Shared>, link: usize, socket: Connected) -> String {
     let signal = shared.signals.borrow()[link].clone();
     let end = socket.end.try_clone();
     shared.ends.borrow_mut()[link] = Some(socket.end);
-    // What waits already has to leave, too.
+    // Flush output that is already pending.
     signal.set();
     monoio::spawn(send(shared.clone(), link, signal.clone(), socket.writer));
     let why = receive(shared, link, socket.reader).await;
     signal.close();
     if let Ok(end) = end {
-        // The server may have been faster.
+        // The server may have closed it already.
         drop(end.shutdown(Shutdown::Both));
     }
     why
 }
 
-/// Keeps a connection: receives, and connects again to the next server when the connection is lost.
+/// Serves a connection, and reconnects to the next server whenever it is lost.
 async fn serve(shared: Rc<Shared>, link: usize, mut endpoint: usize, mut socket: Connected) {
     loop {
         let why = exchange(&shared, link, socket).await;
@@ -474,7 +474,7 @@ async fn serve(shared: Rc<Shared>, link: usize, mut endpoint: usize, mut socket:
     }
 }
 
-/// Receives until the connection is lost. Gives the reason.
+/// Receives until the connection is lost. Returns the reason.
 async fn receive(shared: &Shared, link: usize, mut reader: Reader) -> String {
     loop {
         let result = reader.read().await;
@@ -511,7 +511,7 @@ async fn send(shared: Rc<Shared>, link: usize, signal: Rc<Signal>, mut writer: W
             }
             let (result, mut sent) = writer.send(output).await;
             if result.is_err() || signal.is_closed.get() {
-                // The receiver hears of it, too.
+                // The receive task sees the failure too, and handles it.
                 return;
             }
             let now = shared.clock.now();

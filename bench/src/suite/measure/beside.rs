@@ -1,4 +1,4 @@
-//! What one client feels of other work. Each value is a multiple of the same figure without that work.
+//! How background load affects one client. Each value is a ratio to the same figure without that load.
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -17,16 +17,16 @@ use crate::system;
 const LISTERS: Shape = Shape { connections: 16, streams: 1 };
 /// Watchers that read nothing.
 const STALLED: usize = 1_000;
-/// Puts whose events are several times as large as a narrow stream.
+/// Enough puts that their events are several times a narrow stream's window.
 const STALLING_PUTS: u64 = 1_000;
-/// Watchers that are created before their answers are waited for.
+/// The number of watchers created per batch.
 const CREATED_TOGETHER: u64 = 1_000;
-/// Runs of puts among which some have to meet a checkpoint, the puts of each, and the bytes of their values.
+/// The number of runs of puts (enough that some overlap a checkpoint), the puts per run, and the value size.
 const CHECKPOINT_RUNS: (usize, u64, usize) = (64, 500, 4_000);
 
-/// Makes one request after the other until some work is done, and gives their microseconds. With `every`,
-/// they are due at this interval, and count from then. The client wakes promptly, because its wait for a
-/// processor is not the server's.
+/// Sends requests one at a time until `work` is done, and returns their latencies in microseconds. With `every`,
+/// they are due at that interval, and latency counts from the due time. The client then requests prompt wakeups,
+/// because its scheduling delay is not the server's.
 pub(super) fn calls_during<T>(
     control: &mut Control,
     requests: &Requests,
@@ -37,8 +37,7 @@ pub(super) fn calls_during<T>(
     std::thread::scope(|scope| {
         let client = scope.spawn(|| -> Values {
             if every.is_some() {
-                // Where the system refuses that, the figure contains more of the client's own wait for a
-                // processor.
+                // If the kernel rejects this, the figure includes more of the client's scheduling delay.
                 let _ = system::wake_promptly();
             }
             let (mut took, mut due) = (Vec::new(), Instant::now());
@@ -56,7 +55,7 @@ pub(super) fn calls_during<T>(
     })
 }
 
-/// The p99 of a client's requests during some work.
+/// The p99 of a client's requests during `work`, as a ratio to the p99 without it.
 fn p99_during(
     subject: &Subject<'_>,
     requests: &Requests,
@@ -68,7 +67,7 @@ fn p99_during(
 }
 
 fn beside_lists(subject: &Subject<'_>, requests: &Requests, is_nice: bool) -> Values {
-    // A tenth of the keys, because etcd holds each answer in memory several times.
+    // A tenth of the keys, because etcd holds several copies of each response in memory.
     let lists = requests::lists(List::Last(NAMESPACES / 10), subject.keys, 0);
     let target = subject.cluster.target(0, subject.settings.threads)?;
     let until = subject.a_while();
@@ -78,7 +77,7 @@ fn beside_lists(subject: &Subject<'_>, requests: &Requests, is_nice: bool) -> Va
         }
         drive::exchange(&target, &[], &lists, LISTERS, until).map(drop)
     };
-    // A thread can't get its priority back, so the lists have their own.
+    // A thread can't raise its priority again, so the lists run on their own thread.
     p99_during(subject, requests, || {
         std::thread::scope(|scope| scope.spawn(list).join().expect("the thread of the lists panicked"))
     })
@@ -94,8 +93,7 @@ pub fn get_beside_lists(subject: &mut Subject<'_>) -> Values {
     beside_lists(subject, &gets(Which::Hot), false)
 }
 
-/// The p99 of gets and of puts beside clients that list but give way to all other threads. What remains is
-/// the server's part.
+/// The p99 of gets and of puts while the listing clients run at nice 19, which isolates the server's share.
 pub fn nice_lists(subject: &mut Subject<'_>) -> Values {
     let get = beside_lists(subject, &gets(Which::Hot), true)?;
     Ok([get, beside_lists(subject, &puts(Which::Hot, VALUE_BYTES), true)?].concat())
@@ -106,8 +104,8 @@ pub fn snapshot(subject: &mut Subject<'_>) -> Values {
     beside_snapshot(subject, subject)
 }
 
-/// The p99 of puts while another server of the same size sends a snapshot. That is the part of the machine
-/// and of the receiver.
+/// The p99 of puts while another server of the same size sends a snapshot, which isolates the share of the machine
+/// and the receiver.
 pub fn other_snapshot(subject: &mut Subject<'_>) -> Values {
     let cluster = subject.cluster.another(&subject.settings.directory)?;
     beside_snapshot(subject, &Subject::new(cluster, subject.settings, subject.keys)?)
@@ -153,8 +151,8 @@ pub fn stalled_watchers(subject: &mut Subject<'_>) -> Values {
 
 /// The p50 of puts of a key whose watchers read nothing, and have a connection each.
 pub fn stalled_connections(subject: &mut Subject<'_>) -> Values {
-    // The kernel takes megabytes for each socket. A watcher that has one for itself would not stall for a
-    // long time.
+    // The kernel buffers megabytes per socket, so without narrow streams a watcher with its own connection would
+    // take long to stall.
     beside_stalled(subject, STALLED, true)
 }
 
@@ -171,7 +169,7 @@ fn beside_stalled(subject: &mut Subject<'_>, connections: usize, are_narrow: boo
         (0..STALLED / connections).try_for_each(|_| control.watch(&[requests::watch(0)], true))?;
         stalled.push(control);
     }
-    // The first events only fill the buffers on their way.
+    // The first events only fill the buffers.
     if are_narrow {
         subject.send(&requests, MANY, Until::Count(STALLING_PUTS))?;
     }

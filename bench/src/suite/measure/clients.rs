@@ -1,4 +1,4 @@
-//! How long clients wait that have one request under way.
+//! The latency of clients that have one request in flight.
 
 use std::sync::Barrier;
 use std::time::{Duration, Instant};
@@ -13,23 +13,23 @@ use crate::run::Target;
 use crate::suite::drive;
 use crate::suite::requests::{Requests, VALUE_BYTES, Which, gets, puts};
 
-/// Requests on a new connection that do not count.
+/// Unmeasured warm-up requests on a new connection.
 const WARMUP_CALLS: u64 = 20;
 /// Clients that connect at once.
 const CROWD: usize = 1_000;
-/// Threads of these clients. They are so few that they are no crowd for the scheduler.
+/// The threads that run these clients: few enough not to overload the scheduler.
 const CROWD_THREADS: usize = 4;
-/// The time between two puts beside a crowd.
+/// The interval between puts while the crowd connects.
 const PUT_EVERY: Duration = Duration::from_millis(5);
 
-/// Connects a client whose first requests are behind it.
+/// Connects a client and warms it up.
 pub(super) fn warm(subject: &Subject<'_>, requests: &Requests) -> Result<Control, String> {
     let mut control = subject.cluster.control(0)?;
     (0..WARMUP_CALLS).try_for_each(|number| drive::call(&mut control, requests, number).map(drop))?;
     Ok(control)
 }
 
-/// Repeats something for a time, and at least once.
+/// Repeats `once` for `time`, and at least once.
 pub(super) fn repeat<T>(
     time: Duration,
     mut once: impl FnMut() -> Result<T, String>,
@@ -41,7 +41,7 @@ pub(super) fn repeat<T>(
     Ok(all)
 }
 
-/// The microseconds of requests that one client makes one after the other.
+/// The latencies, in microseconds, of one client's sequential requests.
 pub(super) fn alone(subject: &Subject<'_>, requests: &Requests) -> Values {
     let mut control = warm(subject, requests)?;
     repeat(subject.settings.time / 2, || drive::call(&mut control, requests, 0))
@@ -58,7 +58,7 @@ pub fn lone_get(subject: &mut Subject<'_>) -> Values {
     Ok(vec![median(&alone(subject, &gets(Which::Hot))?)])
 }
 
-/// What a put takes beyond a durable write. The two alternate, so that both find the disk in the same state.
+/// Put latency minus that of a durable write. The two alternate, so that both see the disk in the same state.
 pub fn above_disk(subject: &mut Subject<'_>) -> Values {
     let requests = puts(Which::Hot, VALUE_BYTES);
     let failed = |error| format!("direct I/O write to the data disk: {error}");
@@ -71,15 +71,14 @@ pub fn above_disk(subject: &mut Subject<'_>) -> Values {
     Ok(vec![median(&puts) - median(&writes)])
 }
 
-/// The time of a put above that of the disk, for a client that has come second. A server may give it to
-/// another processor.
+/// Like [`above_disk`], for the server's second client, which the server may assign to another CPU.
 pub fn second_above_disk(subject: &mut Subject<'_>) -> Values {
     let _first = warm(subject, &gets(Which::Hot))?;
     above_disk(subject)
 }
 
-/// The CPU for many clients that connect at once, the time until all are served, and p99 of the puts beside
-/// them.
+/// For many clients that connect at once: the CPU time, the time until all are served, and the p99 of concurrent
+/// puts.
 pub fn crowd(subject: &mut Subject<'_>) -> Values {
     let (put, get) = (puts(Which::Hot, VALUE_BYTES), gets(Which::Hot));
     let (mut control, pids) = (warm(subject, &put)?, subject.cluster.pids());

@@ -1,5 +1,5 @@
-//! A server whose data is eight times its memory. A server that the kernel kills gets twice the memory, and
-//! tries again.
+//! A server whose data is eight times its memory. After an OOM kill it gets twice the memory, and the measurement
+//! is retried.
 
 use std::time::Instant;
 
@@ -12,31 +12,30 @@ use crate::suite::drive::{self, Shape, Until};
 use crate::suite::requests::{List, NAMESPACES, Requests, VALUE_BYTES, Which, gets, lists, puts};
 use etchd_stdx::prng::Prng;
 
-/// Bytes of a value.
+/// The value size.
 const COLD_VALUE_BYTES: usize = 4_096;
 
-/// Keys that are put before the tool looks whether the server still lives. Each has a request of its own,
-/// because etcd keeps its last 5,000 requests in memory.
+/// The number of keys put between checks that the server is alive. Each key gets its own request, because etcd
+/// keeps its last 5,000 requests in memory.
 const FILLED_TOGETHER: u64 = 100_000;
 
-/// Namespaces that a list reads, one with each request, as clients list in pages. They have 100,000 of
-/// 2,100,000 keys.
+/// The namespaces that a list reads, one per request, as clients paginate. They hold 100,000 of 2,100,000 keys.
 const LISTED_NAMESPACES: u64 = 48;
 
-/// Gets that are under way for their rate.
+/// The concurrency for measuring get throughput.
 const READERS: Shape = Shape { connections: 16, streams: 4 };
 
-/// The keys for `--keys`. The default gives 8 GiB of values.
+/// The number of keys for a value of `--keys`. The default gives 8 GiB of values.
 pub fn keys(set: u64) -> u64 {
     (set << 21) / 500_000
 }
 
-/// The bytes of memory for `--keys`, which are enough for a server without data.
+/// The memory limit for a value of `--keys`. It is never less than an empty server needs.
 pub fn memory_bytes(set: u64) -> u64 {
     (keys(set) * COLD_VALUE_BYTES as u64 / 8).max(256 << 20)
 }
 
-/// Does something, and does it again with more memory as long as the server is killed meanwhile.
+/// Runs `act`, and retries it with more memory whenever the server is OOM-killed.
 fn surviving<'a, T>(
     subject: &mut Subject<'a>,
     act: impl Fn(&mut Subject<'a>) -> Result<T, String>,
@@ -49,7 +48,7 @@ fn surviving<'a, T>(
     }
 }
 
-/// Puts the keys of a server that has none.
+/// Fills an empty server.
 pub(super) fn fill(subject: &mut Subject<'_>) -> Result<(), String> {
     (0..subject.keys).step_by(FILLED_TOGETHER as usize).try_for_each(|first| {
         let requests = Requests { may_time_out: true, ..puts(Which::From(first), COLD_VALUE_BYTES) };
@@ -62,8 +61,8 @@ pub(super) fn fill(subject: &mut Subject<'_>) -> Result<(), String> {
     Ok(())
 }
 
-/// The p50 of a lone client's gets of random keys, of reading one block of the server's files from the disk,
-/// and of gets of one key. They alternate, so that all find the machine in the same state.
+/// The p50 of a lone client's random gets, of a direct read of one block of the server's files, and of gets of a
+/// hot key. They alternate, so that all see the machine in the same state.
 pub fn lone_get(subject: &mut Subject<'_>) -> Values {
     surviving(subject, |subject| {
         let (requests, files) = (gets(subject.random()), subject.cluster.directory.files());
@@ -72,7 +71,7 @@ pub fn lone_get(subject: &mut Subject<'_>) -> Values {
         let hot = gets(Which::Hot);
         let (mut control, mut prng) = (warm(subject, &hot)?, Prng::new(subject.turns));
         let times = repeat(subject.settings.time, || {
-            // The server may have removed a file since, such as a segment of its log.
+            // The server may have deleted a file since, such as a WAL segment.
             let drawn = files.iter().cycle().skip(prng.below(files.len() as u64) as usize);
             let (path, about) =
                 drawn.take(files.len()).find(|(path, _)| path.exists()).ok_or("the server has no files")?;
@@ -95,7 +94,7 @@ pub fn get(subject: &mut Subject<'_>) -> Values {
     })
 }
 
-/// Lists namespaces that no recent list has read, and gives the microseconds of all.
+/// Lists namespaces that no recent list has read, and returns the total time in microseconds.
 fn list_some(subject: &Subject<'_>, first: u64) -> Result<f64, String> {
     let (mut control, requests) = (subject.cluster.control(0)?, lists(List::Namespace, subject.keys, 0));
     let began = Instant::now();
@@ -124,8 +123,7 @@ pub fn list(subject: &mut Subject<'_>) -> Values {
     })
 }
 
-/// The major faults of the threads that serve, for a million keys that were read at random so far. Only etchd
-/// counts them.
+/// The major page faults of the serving threads, per million keys read at random so far. Only etchd counts them.
 pub fn faults(subject: &mut Subject<'_>) -> Values {
     let target = subject.leader()?;
     let text =
@@ -135,12 +133,11 @@ pub fn faults(subject: &mut Subject<'_>) -> Values {
     Ok(vec![faults.unwrap_or(f64::NAN) * 1e6 / subject.cold_reads as f64])
 }
 
-/// The CPU and the written bytes of a put of a random key, and the time of the compaction that follows so
-/// many puts.
+/// The CPU time and bytes written per random put, and the duration of the compaction that follows `PUTS` puts.
 pub fn put(subject: &mut Subject<'_>) -> Values {
     const PUTS: u64 = 50_000;
     surviving(subject, |subject| {
-        // The first compaction has to look at all that was put before.
+        // Compact once beforehand, because the first compaction scans all earlier writes.
         subject.fill(0..1)?;
         subject.compact()?;
         let requests = Requests { may_time_out: true, ..puts(subject.random(), COLD_VALUE_BYTES) };
@@ -152,7 +149,7 @@ pub fn put(subject: &mut Subject<'_>) -> Values {
     })
 }
 
-/// The time of a start after a kill.
+/// The startup time after a kill.
 pub fn start(subject: &mut Subject<'_>) -> Values {
     surviving(subject, |subject| {
         subject.cluster.kill(0);
@@ -173,7 +170,7 @@ pub fn join(subject: &mut Subject<'_>) -> Values {
     })
 }
 
-/// The memory that the server has in the end.
+/// The server's final memory limit.
 pub fn limit(subject: &mut Subject<'_>) -> Values {
     Ok(vec![subject.cluster.memory_bytes().map_or(f64::NAN, |bytes| bytes as f64)])
 }

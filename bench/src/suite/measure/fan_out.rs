@@ -1,6 +1,6 @@
-//! One event for thousands of connections, and what another client feels of it.
+//! The fan-out of one event to thousands of connections, and its impact on another client.
 //!
-//! Always true: the tool reads no event while a time is taken, so its own work on them is in no figure.
+//! Always true: the tool reads no event during a timed section, so no figure includes its own work on them.
 
 use std::os::fd::AsRawFd;
 use std::sync::mpsc::{RecvTimeoutError, channel};
@@ -19,11 +19,11 @@ use crate::system;
 const WATCHERS: usize = 5_000;
 /// The number of their key. The gets read another one.
 const KEY: u64 = 1;
-/// Puts beside gets, and puts whose CPU time is taken.
+/// The number of puts with concurrent gets, and also of puts whose CPU time is measured.
 const PUTS: usize = 9;
-/// The pause between two gets, and between two looks at the sockets. It leaves the processors to the server.
+/// The pause between gets, and between polls of the sockets. It leaves the CPUs to the server.
 const PAUSE: Duration = Duration::from_micros(500);
-/// Sockets that one system call looks at.
+/// Sockets per poll call.
 const POLLED_TOGETHER: usize = 100;
 /// The longest wait for the events of a put.
 const WAIT_MAX: Duration = Duration::from_secs(30);
@@ -34,7 +34,7 @@ struct Audience {
 }
 
 impl Audience {
-    /// Puts the key, and gives the microseconds until the socket of each watcher can be read.
+    /// Puts the key, and returns the microseconds until every watcher's socket is readable.
     fn put(&mut self) -> Result<f64, String> {
         let (requests, began) = (puts(Which::From(KEY), VALUE_BYTES), Instant::now());
         drive::call(&mut self.writer, &requests, 0)?;
@@ -62,13 +62,12 @@ impl Audience {
         Ok(())
     }
 
-    /// Does what [`Audience::put`] does, and also gives the microseconds of the slowest get meanwhile.
+    /// Like [`Audience::put`], but also returns the latency of the slowest concurrent get, in microseconds.
     fn put_beside(&mut self, reader: &mut Control) -> Result<(f64, f64), String> {
         let (running, ended) = channel::<()>();
         std::thread::scope(|scope| {
             let client = scope.spawn(move || -> Result<f64, String> {
-                // Where the system refuses that, the figure contains more of the client's own wait for a
-                // processor.
+                // If the kernel rejects this, the figure includes more of the client's scheduling delay.
                 let _ = system::wake_promptly();
                 let (requests, mut slowest) = (gets(Which::Hot), 0_f64);
                 while ended.recv_timeout(PAUSE) == Err(RecvTimeoutError::Timeout) {
@@ -76,7 +75,7 @@ impl Audience {
                 }
                 Ok(slowest)
             });
-            // The client has to run before the server takes all processors.
+            // Let the client start before the server occupies all CPUs.
             std::thread::sleep(4 * PAUSE);
             let last = self.put();
             drop(running);
@@ -95,13 +94,12 @@ pub fn event(subject: &mut Subject<'_>) -> Values {
         watcher.watch(&[requests::watch(KEY)], true)?;
         audience.watchers.push(watcher);
     }
-    // The first event does not count, because the rest of a server's greeting may lie in the sockets before
-    // it.
+    // The first event is not measured, because the rest of the server's preface may already make sockets readable.
     audience.put()?;
     audience.check()?;
     let (mut slowest, mut last, mut cpu_seconds) = (Vec::new(), Vec::new(), 0.0);
     for _ in 0..PUTS {
-        // The gets would add their own CPU time, so this put has none beside it.
+        // Gets would add their own CPU time, so none run during this put.
         let before = drive::at_rest(&pids);
         audience.put()?;
         audience.check()?;

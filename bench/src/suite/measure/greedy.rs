@@ -1,5 +1,5 @@
-//! What modest clients get beside greedy ones. Each greedy client has a loopback address of its own, by which
-//! servers can tell it from the others.
+//! How modest clients fare next to greedy ones. Each greedy client has its own loopback address, so that servers
+//! can distinguish it.
 
 use std::net::Ipv4Addr;
 use std::time::{Duration, Instant};
@@ -15,22 +15,21 @@ use crate::suite::drive::{self, Shape, Until};
 use crate::suite::requests::{self, List, NAMESPACES, Requests, VALUE_BYTES, Which, gets, puts};
 use crate::system;
 
-/// The bytes of the listed values, so that the usual number of keys makes a list of 1 GB.
+/// The size of the listed values, chosen so that the default number of keys gives a 1 GB list.
 const LISTED_VALUE_BYTES: usize = 4_000;
 /// The time between two requests of a modest client.
 const MODEST_EVERY: Duration = Duration::from_millis(2);
-/// A greedy client opens so many watches after each interval, and closes them by the next one.
+/// A greedy client opens this many watches per interval, and closes them before the next.
 const CHURN: (u64, Duration) = (100, Duration::from_millis(100));
-/// A writer that has a quarter of the requests of a greedy one under way.
+/// A writer with a quarter as many requests in flight as a greedy one.
 const MODEST_WRITER: Shape = Shape { connections: 1, streams: 256 };
 
 /// The modest clients' requests count after this time, in which the greedy ones connect.
 const WARMUP: Duration = Duration::from_millis(500);
-/// They count for so many times the length of a load (`--time`), so that a p99 rests on some dozens of
-/// requests.
+/// They are measured for this multiple of `--time`, so that a p99 rests on a few dozen requests.
 const COUNTED_TIMES: u32 = 5;
 
-/// The time without writes after which a server's disk is at rest.
+/// A server's disk counts as idle after this long without writes.
 const DISK_REST: Duration = Duration::from_millis(700);
 
 /// Work that runs on a thread of its own.
@@ -43,15 +42,15 @@ fn together<T: Send, const N: usize>(jobs: [Job<'_, T>; N]) -> Result<Vec<T>, St
     })
 }
 
-/// The server as the client at 127.0.0.`host` reaches it.
+/// The target for a client whose source address is 127.0.0.`host`.
 fn target_from(subject: &Subject<'_>, host: u8) -> Result<Target, String> {
     let mut target = subject.cluster.target(0, 1)?;
     target.endpoints[0].source = Some(Ipv4Addr::new(127, 0, 0, host).into());
     Ok(target)
 }
 
-/// The p99 of each kind of request during some work, of those that are due between [`WARMUP`] and `time`.
-/// Each kind has a client of its own.
+/// The p99 of each kind of request during `work`, over requests due between [`WARMUP`] and `time`. Each kind has
+/// its own client.
 fn p99s_during(subject: &Subject<'_>, kinds: &[Requests], time: Duration, work: Job<'_, ()>) -> Values {
     let Some((first, rest)) = kinds.split_first() else { return work().map(|()| Vec::new()) };
     let others = || p99s_during(subject, rest, time, work);
@@ -63,7 +62,7 @@ fn p99s_during(subject: &Subject<'_>, kinds: &[Requests], time: Duration, work: 
     Ok(p99s)
 }
 
-/// Waits until the servers are at rest and have written nothing for [`DISK_REST`], but at most for a minute.
+/// Waits, for at most a minute, until the servers are idle and have written nothing for [`DISK_REST`].
 fn wait_for_disk(pids: &[u32]) {
     let began = Instant::now();
     while began.elapsed() < Duration::from_secs(60) {
@@ -76,7 +75,7 @@ fn wait_for_disk(pids: &[u32]) {
     }
 }
 
-/// Lets the calling thread give way to all others, so that what remains of a figure is the server's part.
+/// Sets the calling thread to nice 19, which isolates the server's share of a figure.
 fn give_way() -> Result<(), String> {
     system::give_way().map_err(|error| format!("nice 19: {error}"))
 }
@@ -94,9 +93,9 @@ fn churn_watches(target: &Target, time: Duration) -> Result<(), String> {
     Ok(())
 }
 
-/// The p99 of gets, keepalives and puts beside a client that lists everything in a loop, one that writes
-/// without a pause, and one that opens and closes watches. The keys a second of the first and the puts a
-/// second of the second follow. The modest clients go on until the last list has ended.
+/// The p99 of gets, keepalives and puts next to three greedy clients: one lists everything in a loop, one writes
+/// continuously, and one opens and closes watches. The lister's keys per second and the writer's puts per second
+/// follow. The modest clients continue until the last list has ended.
 pub fn neighbours(subject: &mut Subject<'_>) -> Values {
     let keys = subject.settings.keys / 2;
     if subject.keys < keys {
@@ -111,7 +110,7 @@ pub fn neighbours(subject: &mut Subject<'_>) -> Values {
         std::thread::sleep(time);
         Ok(())
     };
-    // The files of the work before are written with pauses, and would hold up the quiet puts.
+    // Files from earlier work are written with pauses, and would delay the baseline puts.
     wait_for_disk(&subject.cluster.pids());
     let quiet = p99s_during(subject, &kinds, time, Box::new(rest))?;
 

@@ -1,4 +1,4 @@
-//! What a server needs for many requests of one kind.
+//! A server's CPU cost and throughput for many requests of one kind.
 
 use std::process::{Command, Stdio};
 use std::sync::mpsc::channel;
@@ -16,7 +16,7 @@ use crate::suite::requests::{self, List, NAMESPACES, Requests, VALUE_BYTES, Whic
 const TXN_VALUE_BYTES: usize = 80;
 /// Keys that are created after the revision of an old page.
 const CREATED_SINCE: u64 = 1_000;
-/// etcd needs a tenth of a second for a count, so that a thousand at once would run into timeouts.
+/// etcd takes 100 ms for a count, so a thousand concurrent counts would time out.
 const FEW: Shape = Shape { connections: 4, streams: 1 };
 const ONE: Shape = Shape { connections: 1, streams: 1 };
 
@@ -29,13 +29,13 @@ impl Subject<'_> {
         Which::Random { keys: self.keys, seed: self.turns }
     }
 
-    /// Requests of a load that changes the store, which therefore has to be the same for all servers.
+    /// The request count of a load that changes the store. It is fixed, so that all servers hold the same data.
     fn batch(&self) -> u64 {
         self.settings.keys / 5
     }
 }
 
-/// Microseconds of CPU time in a second without requests.
+/// Microseconds of CPU time per second without requests.
 pub fn idle(subject: &mut Subject<'_>) -> Values {
     let pids = subject.cluster.pids();
     let (before, began) = (drive::at_rest(&pids), Instant::now());
@@ -71,13 +71,12 @@ pub fn go_put(subject: &mut Subject<'_>) -> Values {
     }
 }
 
-/// CPU and rate of puts of keys that are there.
+/// CPU and rate of puts of existing keys.
 pub fn put_random(subject: &mut Subject<'_>) -> Values {
     subject.send(&puts(subject.random(), VALUE_BYTES), MANY, Until::Count(subject.batch())).map(cpu_and_rate)
 }
 
-/// Bytes that are written for 1,000 puts. The load is so long that it includes what a server writes only now
-/// and then.
+/// Bytes written per 1,000 puts. The load is long enough to include a server's periodic writes.
 pub fn written(subject: &mut Subject<'_>) -> Values {
     let spent = subject.send(&puts(subject.random(), VALUE_BYTES), MANY, Until::Count(subject.keys / 2))?;
     Ok(vec![spent.used.written_bytes.map_or(f64::NAN, |bytes| bytes as f64 * 1e3 / spent.requests)])
@@ -95,8 +94,7 @@ pub fn put_new(subject: &mut Subject<'_>) -> Values {
 pub fn txn_new(subject: &mut Subject<'_>) -> Values {
     let keys = 2 * subject.batch();
     let (requests, count) = requests::transactions(subject.keys..subject.keys + keys, TXN_VALUE_BYTES);
-    // A hundred thousand keys are under way. On a busy machine etcd needs longer for them than it lets a
-    // client wait.
+    // 100,000 keys are in flight. On a busy machine, that exceeds etcd's request timeout.
     let requests = Requests { may_time_out: true, ..requests };
     let spent = subject.send(&requests, MANY, Until::Count(count))?;
     subject.keys += keys;
@@ -143,7 +141,7 @@ pub fn watch(subject: &mut Subject<'_>) -> Values {
     watch_with(subject, "")
 }
 
-/// CPU of an event for watchers that read more slowly than events come.
+/// CPU per event for watchers that read more slowly than events arrive.
 pub fn slow_watch(subject: &mut Subject<'_>) -> Values {
     Ok(watch_with(subject, "slow = '1MiB'")?[..1].to_vec())
 }

@@ -1,4 +1,4 @@
-//! The measurements. Each takes one turn of one server, and gives a value for each of its rows in `catalog`.
+//! The measurements. Each runs one round on one server, and returns a value for each of its rows in `catalog`.
 
 pub mod beside;
 pub mod clients;
@@ -21,23 +21,23 @@ use super::servers::Cluster;
 use crate::load::kinds::path;
 use crate::run::Target;
 
-/// The values of a measurement's rows. One that a server does not have is NaN.
+/// The values of a measurement's rows. A value that does not apply to the server is NaN.
 pub type Values = Result<Vec<f64>, String>;
 
-/// Many clients, each with many requests under way.
+/// Many clients, each with many requests in flight.
 const MANY: Shape = Shape { connections: 64, streams: 16 };
-/// So few transactions at once that none of them waits for long.
+/// Few enough concurrent transactions that none waits long.
 const FILLING: Shape = Shape { connections: 4, streams: 4 };
 
-/// One server while it is measured.
+/// A server under test.
 pub struct Subject<'a> {
     /// Its processes.
     pub cluster: Cluster,
-    /// What the user has asked for.
+    /// The settings from the command line.
     pub settings: &'a Settings,
-    /// The number of its turns so far, from which random choices follow.
+    /// The number of its turns so far, which seeds random choices.
     pub turns: u64,
-    /// The keys with lower numbers are there.
+    /// The keys numbered `0..keys` exist.
     pub keys: u64,
     /// Resident bytes before it had keys.
     empty_bytes: u64,
@@ -48,10 +48,10 @@ pub struct Subject<'a> {
 }
 
 impl<'a> Subject<'a> {
-    /// Gives so many keys to a server that has none.
+    /// Fills an empty server with `keys` keys.
     ///
     /// # Errors
-    /// Says why they can't be put.
+    /// Fails if the keys can't be written.
     pub fn new(cluster: Cluster, settings: &'a Settings, keys: u64) -> Result<Subject<'a>, String> {
         let empty_bytes = drive::at_rest(&cluster.pids()).memory_bytes();
         let mut subject =
@@ -73,15 +73,15 @@ impl<'a> Subject<'a> {
     fn compact(&self) -> Result<(), String> {
         let (mut control, mut request) = (self.cluster.control(0)?, Vec::new());
         put_int_field(&mut request, 1, control.revision()?);
-        // The answer comes when the old versions are gone.
+        // A physical compaction responds only once the old versions are gone.
         put_uint_field(&mut request, 2, 1);
         control.call(path::COMPACT, &request).map(drop)
     }
 
-    /// How the leader is reached.
+    /// The leader, as a target.
     ///
     /// # Errors
-    /// No member leads for a long time.
+    /// No leader is elected within the timeout.
     pub fn leader(&mut self) -> Result<Target, String> {
         let leader = self.cluster.leader()?;
         self.cluster.target(leader, self.settings.threads)
@@ -92,7 +92,7 @@ impl<'a> Subject<'a> {
         drive::send(&self.leader()?, &self.cluster.pids(), requests, shape, until)
     }
 
-    /// The end of a load whose size does not matter.
+    /// The stop condition of a time-limited load.
     fn a_while(&self) -> Until {
         Until::Time(self.settings.time)
     }

@@ -1,5 +1,4 @@
-//! How long clients wait at the rates of real clusters. Requests are due at set moments, whatever the server
-//! does.
+//! Client latency at the request rates of real clusters, measured in an open loop.
 
 use std::sync::mpsc::{RecvTimeoutError, channel};
 use std::time::Duration;
@@ -12,19 +11,19 @@ use crate::suite::drive::{self, Shape, Until};
 use crate::suite::relay::ROUND_TRIP;
 use crate::suite::requests::{self, Requests, VALUE_BYTES, Which, gets, puts};
 
-/// Requests a second of an ordinary cluster, and of a very busy one.
+/// Requests per second in an ordinary cluster, and in a very busy one.
 const ORDINARY: f64 = 1_000.0;
 const BUSY: f64 = 10_000.0;
-/// Bytes of a large value, which is about a pod of Kubernetes.
+/// The size of a large value, roughly that of a Kubernetes pod.
 const LARGE_BYTES: usize = 5_000;
-/// Bytes of a value in the scale tests of Kubernetes, and the clients that put such values.
+/// The value size in Kubernetes' scale tests, and the clients that put such values.
 const HUGE_BYTES: usize = 30_000;
 const HUGE_WRITERS: Shape = Shape { connections: 4, streams: 16 };
-/// The load beside compactions lasts for so many times `--time`, and there are so many compactions meanwhile.
+/// The duration of the compaction load as a multiple of `--time`, and the number of compactions during it.
 pub const LONG_TIMES: u32 = 120;
 const COMPACTIONS: u32 = 3;
-/// Requests a second between far members. Their interval is no divisor of a round trip, so they meet all of
-/// its phases.
+/// Requests per second with distant members. The interval does not divide the round-trip time, so requests hit all
+/// of its phases.
 const FAR: f64 = 130.0;
 
 fn at_rate(target: &Target, requests: &Requests, rate: f64, time: Duration) -> Result<Distribution, String> {
@@ -56,8 +55,8 @@ pub fn get(target: &Target, settings: &Settings) -> Values {
     p50_and_p99(target, settings, &gets(Which::Hot).of_any_value(), ORDINARY)
 }
 
-/// p50 and p99 of linearizable gets at a follower, and their quotient. At even intervals no get would meet
-/// the one before it.
+/// p50 and p99 of linearizable gets at a follower, and their ratio. Arrivals are random, because evenly spaced
+/// gets would never overlap.
 pub fn follower_get(subject: &mut Subject<'_>) -> Values {
     let (cluster, settings) = (&mut subject.cluster, subject.settings);
     let follower = (cluster.leader()? + 1) % cluster.pids().len();
@@ -67,7 +66,7 @@ pub fn follower_get(subject: &mut Subject<'_>) -> Values {
     Ok(vec![p50, p99, p99 / p50])
 }
 
-/// The CPU of a put at an ordinary rate, where each put has a write and a wake-up of its own.
+/// The CPU per put at an ordinary rate, where each put has its own write and wakeup.
 pub fn put_cpu(subject: &mut Subject<'_>) -> Values {
     let (target, pids) = (subject.leader()?, subject.cluster.pids());
     let before = drive::at_rest(&pids);
@@ -89,7 +88,7 @@ pub fn huge_put(subject: &mut Subject<'_>) -> Values {
     Ok(vec![spent.cpu_us(), spent.rate()])
 }
 
-/// The large keys that the long load puts, for so many `--keys`.
+/// The number of large keys that the long load puts, for a value of `--keys`.
 pub fn large_keys(keys: u64) -> u64 {
     keys * 3 / 50
 }
@@ -101,7 +100,7 @@ pub fn long_put(target: &Target, settings: &Settings) -> Values {
     Ok([0.99, 0.999, 1.0].map(|part| times.at(part)).to_vec())
 }
 
-/// The same, while the history is compacted now and then.
+/// Like [`long_put`], with periodic compactions.
 pub fn beside_compactions(subject: &mut Subject<'_>) -> Values {
     let (target, settings) = (subject.leader()?, subject.settings);
     let (fill, count) = requests::transactions(0..large_keys(settings.keys), LARGE_BYTES);

@@ -1,4 +1,4 @@
-//! What it costs to find corrupt data, and to get a corrupt member back.
+//! The cost of detecting corrupt data, and of repairing a corrupt member.
 
 use std::fs::File;
 use std::os::unix::fs::FileExt;
@@ -13,7 +13,7 @@ use crate::suite::drive::{self, Until};
 use crate::suite::requests::{List, VALUE_BYTES, Which, lists, puts, transactions};
 use crate::{metrics, system};
 
-/// The keys and the bytes of their values: 1 GB, whatever `--keys` says.
+/// The number of keys and the value size: 1 GB in total, regardless of `--keys`.
 const KEYS: u64 = 250_000;
 const LARGE_VALUE_BYTES: usize = 4_000;
 /// Enough data for a pass to outlast the timed window.

@@ -1,4 +1,4 @@
-//! What keys take, what a new member costs, and how long a server is away after a kill.
+//! The space per key, the cost of a new member, and the downtime after a kill.
 
 use std::os::unix::fs::MetadataExt;
 use std::time::{Duration, Instant};
@@ -9,12 +9,12 @@ use crate::suite::drive::{self, Until};
 use crate::suite::requests::{List, VALUE_BYTES, Which, lists, puts};
 use crate::suite::servers::Cluster;
 
-/// The unit of a file's blocks.
+/// The unit of `st_blocks`.
 const BLOCK_BYTES: u64 = 512;
 /// The time between two puts while a cluster has no leader.
 const PUT_EVERY: Duration = Duration::from_millis(2);
-/// The keys that a new member gets, and the bytes of their values. Each has a put of its own, and they are so
-/// many that the log no longer has the first ones. So they don't follow `--keys`.
+/// The number of keys that a new member receives, and the value size. Each key has its own put, and there must be
+/// enough that the Raft log has dropped the first ones, so this does not scale with `--keys`.
 const JOIN_KEYS: u64 = 50_000;
 const JOIN_VALUE_BYTES: usize = 4_000;
 
@@ -32,14 +32,14 @@ pub fn size(subject: &mut Subject<'_>) -> Values {
 
 /// Bytes of memory and of files for each key, after a compaction and a defragmentation.
 pub fn defragmented(subject: &mut Subject<'_>) -> Values {
-    // A server refuses to compact at the same revision twice.
+    // Write first, because servers reject a second compaction at the same revision.
     subject.fill(0..1)?;
     subject.compact()?;
     subject.cluster.control(0)?.call("/etcdserverpb.Maintenance/Defragment", &[])?;
     size(subject)
 }
 
-/// The time of a start after a kill, and the bytes of memory for each key after it.
+/// The startup time after a kill, and the memory per key afterwards.
 pub fn start(subject: &mut Subject<'_>) -> Values {
     subject.cluster.kill(0);
     let took = subject.cluster.restart(0)?;
@@ -49,7 +49,7 @@ pub fn start(subject: &mut Subject<'_>) -> Values {
     Ok(vec![took.as_secs_f64() * 1e6, memory])
 }
 
-/// The CPU of a lone member and a new one until the latter serves, and the same until both are at rest.
+/// The CPU time of a single member and a new one until the new one serves, and until both are idle.
 pub fn join(subject: &mut Subject<'_>) -> Values {
     if subject.keys < JOIN_KEYS {
         subject.send(&puts(Which::From(0), JOIN_VALUE_BYTES), MANY, Until::Count(JOIN_KEYS))?;
@@ -64,13 +64,13 @@ pub fn join(subject: &mut Subject<'_>) -> Values {
     )
 }
 
-/// The time from the kill of the leader until another member has taken a put.
+/// The time from killing the leader until another member accepts a put.
 pub fn failover(subject: &mut Subject<'_>) -> Values {
     without_leader(subject, Cluster::kill)
 }
 
-/// The time from the moment when the leader falls silent until another member has taken a put. Only a
-/// timeout tells the others of the silence.
+/// The time from freezing the leader until another member accepts a put. The others can detect this failure only
+/// by a timeout.
 pub fn silent_failover(subject: &mut Subject<'_>) -> Values {
     without_leader(subject, |cluster, leader| cluster.freeze(leader))
 }
