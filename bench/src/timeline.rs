@@ -1,7 +1,7 @@
 //! Commands that run while requests are sent.
 //!
-//! Always true: the shell gets a command exactly as it stands in the scenario, and nothing else from there.
-//! Not here: what clients felt meanwhile (`report::disturbances`).
+//! Always true: the shell gets each command verbatim, and nothing else from the scenario.
+//! Not here: the impact on clients (`report::disturbances`).
 
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
@@ -10,11 +10,11 @@ use crate::load::Nanos;
 use crate::scenario::Fault;
 use crate::threads::Clock;
 
-/// The time for which a command may go on after the end of the run.
+/// How long to wait for a command after the run has ended.
 const WAIT_MAX: Duration = Duration::from_secs(60);
-/// How often a wait looks whether the run is interrupted.
+/// How often a wait checks for an interrupt.
 const SLEEP_MAX: Duration = Duration::from_millis(100);
-/// How often a command is asked whether it is over.
+/// How often a command is polled for its exit.
 const LOOK: Duration = Duration::from_millis(2);
 
 /// A command that has run.
@@ -22,13 +22,13 @@ const LOOK: Duration = Duration::from_millis(2);
 pub struct Ran {
     /// When it began.
     pub began: Nanos,
-    /// When it was over, or was no longer waited for.
+    /// When it exited, or when the wait for it was abandoned.
     pub ended: Nanos,
     /// How it ended.
     pub result: String,
 }
 
-/// Waits until the clock shows this time. Gives false if the run is interrupted before.
+/// Waits until `time`. Returns false if the run is interrupted first.
 pub fn wait_until(time: Nanos, clock: Clock, is_interrupted: fn() -> bool) -> bool {
     while !is_interrupted() {
         match time.saturating_sub(clock.now()) {
@@ -39,8 +39,8 @@ pub fn wait_until(time: Nanos, clock: Clock, is_interrupted: fn() -> bool) -> bo
     false
 }
 
-/// Runs each command at its time after `begin`, and waits for all of them. `end` is the end of the run. After
-/// an interrupt no command is started, which gives `None`, and none is waited for.
+/// Runs each command at its time after `begin`, and waits for all of them. `end` is the end of the run. After an
+/// interrupt, running commands are not waited for, and the others are skipped and yield `None`.
 pub fn run(
     faults: &[Fault],
     begin: Nanos,
@@ -65,7 +65,7 @@ pub fn run(
 
 fn run_one(command: &str, is_awaited: impl Fn() -> bool, clock: Clock) -> Ran {
     let began = clock.now();
-    // The table is on stdout, so what the command prints goes where the progress is.
+    // The table goes to stdout, so send the command's output to stderr with the progress.
     let child = Command::new("/bin/sh")
         .arg("-c")
         .arg(command)
@@ -96,7 +96,7 @@ mod tests {
     use super::*;
     use crate::scenario::Span;
 
-    /// Names that other tools replace stay as they are.
+    /// Placeholders that other tools would substitute are passed through unchanged.
     #[test]
     fn commands_run_at_their_times_and_as_typed() {
         let fault = |milliseconds, run: &str| Fault {

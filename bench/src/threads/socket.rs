@@ -1,4 +1,4 @@
-//! The two directions of a connection, encrypted or not.
+//! The read and write halves of a connection, with or without TLS.
 
 use std::cell::RefCell;
 use std::io::{self, Read, Write};
@@ -13,32 +13,32 @@ use super::system::{self, Alarm};
 use crate::control::Endpoint;
 use crate::load::Nanos;
 
-/// Bytes of one receive.
+/// The receive buffer size.
 const READ_BYTES: usize = 64 << 10;
-/// A slow reader reads so many times a second.
+/// Reads per second of a slow reader.
 const SLOW_READS: u32 = 20;
-/// What the kernel keeps for a slow reader.
+/// The kernel receive buffer (`SO_RCVBUF`) of a slow reader.
 const SLOW_BUFFER_BYTES: usize = 16 << 10;
-/// One of so many receives measures how long the bytes lay in the socket, which costs a system call.
+/// One in this many receives measures how long the bytes waited in the socket buffer, which costs a system call.
 const SAMPLED: u32 = 16;
 
-/// A connection. For the runtime its two directions are separate sockets, which are one for the kernel.
+/// A connection. The runtime sees its halves as separate sockets, but they are duplicates of one descriptor.
 pub struct Connected {
-    /// The direction from the server.
+    /// The read half.
     pub reader: Reader,
-    /// The direction to the server.
+    /// The write half.
     pub writer: Writer,
-    /// Ends both directions, whatever they are waiting for.
+    /// A handle that shuts down both halves, even while they are blocked.
     pub end: std::net::TcpStream,
 }
 
-/// What a new connection has to be like.
+/// The options for a new connection.
 pub struct ConnectOptions<'a> {
     /// The server.
     pub endpoint: &'a Endpoint,
-    /// The keys of an encrypted connection, before it has begun.
+    /// The TLS session before its handshake; `None` for plaintext.
     pub session: Option<ClientConnection>,
-    /// Bytes that are received in a second, if there is a limit.
+    /// The read rate limit, if any.
     pub bytes_per_second: Option<u32>,
     /// True if the runtime uses io_uring.
     pub is_uring: bool,
@@ -70,7 +70,7 @@ pub async fn connect(options: ConnectOptions<'_>) -> io::Result<Connected> {
     polled?;
     socket.set_nodelay(true)?;
     system::note_arrivals(&socket)?;
-    // io_uring waits by itself, but only for sockets that may block.
+    // io_uring waits for readiness itself, but only on blocking sockets.
     socket.set_nonblocking(!is_uring)?;
     let (buffer, sample) = (Vec::with_capacity(read_bytes), vec![0; read_bytes]);
     let end = socket.try_clone()?;
@@ -87,11 +87,11 @@ pub async fn connect(options: ConnectOptions<'_>) -> io::Result<Connected> {
 }
 
 impl Connected {
-    /// Does the handshake of an encrypted connection.
+    /// Performs the TLS handshake, if the connection uses TLS.
     async fn shake_hands(&mut self) -> io::Result<()> {
         let Some(session) = self.reader.session.clone() else { return Ok(()) };
         loop {
-            // This sends what the session itself has to say.
+            // Flush the session's pending handshake records.
             self.writer.send(Vec::new()).await.0?;
             if !session.borrow().is_handshaking() {
                 self.reader.is_early = !self.reader.plain.is_empty();
@@ -106,7 +106,7 @@ impl Connected {
     }
 }
 
-/// Appends the plain text of received bytes.
+/// Decrypts received bytes, and appends the plaintext.
 fn decrypt(session: &mut ClientConnection, mut bytes: &[u8], plain: &mut Vec<u8>) -> io::Result<()> {
     while !bytes.is_empty() {
         session.read_tls(&mut bytes)?;
@@ -119,19 +119,19 @@ fn decrypt(session: &mut ClientConnection, mut bytes: &[u8], plain: &mut Vec<u8>
     Ok(())
 }
 
-/// The direction from the server.
+/// The read half of a connection.
 pub struct Reader {
     received: Received,
     session: Option<Rc<RefCell<ClientConnection>>>,
-    /// What was decrypted last.
+    /// The most recently decrypted plaintext.
     plain: Vec<u8>,
-    /// True if that came with the handshake, and nobody has seen it.
+    /// True if `plain` arrived with the handshake, and has not been returned yet.
     is_early: bool,
 }
 
 impl Reader {
-    /// Receives some bytes, none at the end of the connection. Some receives also tell for how long the
-    /// newest bytes lay in the socket.
+    /// Receives some bytes, or an empty slice at EOF. Sampled receives also return how long the newest bytes
+    /// waited in the socket buffer.
     pub async fn read(&mut self) -> io::Result<(&[u8], Option<Nanos>)> {
         let Some(session) = &self.session else { return self.received.read().await };
         if !std::mem::take(&mut self.is_early) {
@@ -150,11 +150,11 @@ impl Reader {
     }
 }
 
-/// What arrives, as it is.
+/// The raw read half, below TLS.
 struct Received {
     socket: TcpStream,
     buffer: Vec<u8>,
-    /// The buffer of receives that measure.
+    /// The buffer for sampled receives.
     sample: Vec<u8>,
     reads: u32,
     /// Sleeps before each receive of a slow reader.
@@ -191,7 +191,7 @@ impl Received {
     }
 }
 
-/// The direction to the server.
+/// The write half of a connection.
 pub struct Writer {
     socket: TcpStream,
     session: Option<Rc<RefCell<ClientConnection>>>,
@@ -199,7 +199,7 @@ pub struct Writer {
 }
 
 impl Writer {
-    /// Sends all bytes, and gives the buffer back.
+    /// Sends all bytes, and returns the buffer.
     pub async fn send(&mut self, bytes: Vec<u8>) -> (io::Result<usize>, Vec<u8>) {
         let Some(session) = &self.session else { return self.socket.write_all(bytes).await };
         let mut encrypted = std::mem::take(&mut self.encrypted);
@@ -214,7 +214,7 @@ impl Writer {
     }
 }
 
-/// Appends the encrypted bytes, after what the session itself has to say.
+/// Encrypts `bytes`, and appends them after any TLS records that the session has pending.
 fn encrypt(session: &mut ClientConnection, bytes: &[u8], encrypted: &mut Vec<u8>) -> io::Result<usize> {
     session.set_buffer_limit(None);
     session.writer().write_all(bytes)?;

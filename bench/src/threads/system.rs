@@ -1,4 +1,4 @@
-//! What the runtime does not offer: timers that end on time, and the time at which bytes arrived.
+//! Two features that the runtime lacks: precise timers, and receive timestamps.
 //!
 //! The standard library has neither, and the crates that do would have all of etchd's dependencies built a
 //! second time.
@@ -12,10 +12,10 @@ use std::time::Duration;
 
 use monoio::net::UnixStream;
 
-/// A timer of the kernel that a task can wait for. monoio's own timers step by a millisecond.
+/// An awaitable timerfd. monoio's own timers have only millisecond resolution.
 pub struct Alarm {
     timer: OwnedFd,
-    /// The timer as the runtime sees it, which only asks whether there is something to read.
+    /// The timer wrapped as a socket, which the runtime only polls for readability.
     readable: UnixStream,
 }
 
@@ -34,7 +34,7 @@ impl Alarm {
         Ok(Alarm { timer, readable })
     }
 
-    /// Sleeps. Even a sleep of no time lets other tasks run, and receives what has arrived.
+    /// Sleeps. Even a zero sleep yields to other tasks, and lets pending input be received.
     pub async fn sleep(&self, duration: Duration) {
         // Zero would turn the timer off.
         let duration = duration.max(Duration::from_nanos(1));
@@ -45,7 +45,7 @@ impl Alarm {
                 tv_nsec: duration.subsec_nanos().into(),
             },
         };
-        // SAFETY: the time is valid for the call, and the old one is not asked for.
+        // SAFETY: `time` is valid for the call, and the old value is not requested.
         let result = unsafe {
             libc::timerfd_settime(self.timer.as_raw_fd(), 0, &raw const time, std::ptr::null_mut())
         };
@@ -54,7 +54,7 @@ impl Alarm {
     }
 }
 
-/// Makes the kernel note when bytes arrive at a socket.
+/// Enables kernel receive timestamps on a socket.
 pub fn note_arrivals(socket: &impl AsRawFd) -> io::Result<()> {
     let on: libc::c_int = 1;
     // SAFETY: the option's value is an int, which is valid for the call.
@@ -70,11 +70,10 @@ pub fn note_arrivals(socket: &impl AsRawFd) -> io::Result<()> {
     if result == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
 }
 
-/// Receives without waiting. Gives the number of bytes, and the time since 1970 at which the newest of them
-/// arrived.
+/// Receives without blocking. Returns the number of bytes, and the Unix time at which the newest of them arrived.
 pub fn receive(socket: &impl AsRawFd, buffer: &mut [u8]) -> io::Result<(usize, Option<Duration>)> {
     let mut part = libc::iovec { iov_base: buffer.as_mut_ptr().cast(), iov_len: buffer.len() };
-    // Room for one control message with a time, aligned as its head has to be.
+    // Space for one timestamp control message, aligned for `cmsghdr`.
     let mut control = [0_u64; 8];
     // SAFETY: all fields may be zero.
     let mut message: libc::msghdr = unsafe { zeroed() };
@@ -82,17 +81,17 @@ pub fn receive(socket: &impl AsRawFd, buffer: &mut [u8]) -> io::Result<(usize, O
     message.msg_iovlen = 1;
     message.msg_control = control.as_mut_ptr().cast();
     message.msg_controllen = size_of_val(&control) as _;
-    // SAFETY: the message points to the buffer and to the room for control messages, which outlive the call.
+    // SAFETY: the message points to `buffer` and `control`, which outlive the call.
     let count = unsafe { libc::recvmsg(socket.as_raw_fd(), &raw mut message, libc::MSG_DONTWAIT) };
     let count = usize::try_from(count).map_err(|_| io::Error::last_os_error())?;
     // SAFETY: the kernel has set the length of the control messages, and the macros stay inside of it.
     let mut head = unsafe { libc::CMSG_FIRSTHDR(&raw const message) };
     let mut arrived = None;
     while !head.is_null() {
-        // SAFETY: the head is not null, so it is that of a whole control message.
+        // SAFETY: `head` is not null, so it points to a complete control message.
         let one = unsafe { &*head };
         if (one.cmsg_level, one.cmsg_type) == (libc::SOL_SOCKET, libc::SO_TIMESTAMPNS) {
-            // SAFETY: a message of this type has a time, for which no alignment is promised.
+            // SAFETY: a message of this type holds a `timespec`, which may be unaligned.
             let time: libc::timespec =
                 unsafe { libc::CMSG_DATA(head).cast::<libc::timespec>().read_unaligned() };
             arrived = Some(Duration::new(time.tv_sec as u64, time.tv_nsec as u32));

@@ -1,4 +1,4 @@
-//! One connection: its calls, what they wait for, and the frames of both directions (RFC 9113).
+//! One HTTP/2 client connection: its calls, flow control and framing (RFC 9113).
 
 use std::collections::{HashMap, VecDeque};
 
@@ -16,11 +16,11 @@ use super::Headers;
 /// The reason why the connection can't be used any more.
 pub type ConnectionError = &'static str;
 
-/// The code of calls that have lost their connection.
+/// The gRPC status code for calls that lost their connection.
 pub const UNAVAILABLE: u32 = 14;
-/// What the server may send before it gets back the room for it.
+/// The number of received bytes after which a WINDOW_UPDATE is sent.
 const RETURNED_BYTES: u32 = 1 << 29;
-/// A later stream would have no id.
+/// The last usable stream ID.
 const STREAM_LAST: u32 = 0x7fff_fffd;
 
 /// What a call needs next.
@@ -28,18 +28,18 @@ const STREAM_LAST: u32 = 0x7fff_fffd;
 pub enum Follow {
     /// Nothing but more messages.
     Wait,
-    /// This message goes to the server. The call must not be whole.
+    /// Send this message. The call must not be half-closed (`is_whole`).
     Send(Vec<u8>),
-    /// The call has all that it wanted, and ends without an error.
+    /// Cancel the stream, and end the call successfully.
     Cancel,
 }
 
-/// Gets the answers. `T` is what the caller has given with the call.
+/// Handles responses. `T` is the tag that the caller passed with the call.
 pub trait Receiver<T> {
-    /// Receives one message of an answer.
+    /// Handles one response message.
     fn message(&mut self, call: &mut T, message: &[u8]);
 
-    /// Says what a call needs after the messages that have just been received.
+    /// Decides what a call does after the messages just received.
     fn follow(&mut self, _call: &mut T) -> Follow {
         Follow::Wait
     }
@@ -48,7 +48,7 @@ pub trait Receiver<T> {
     fn end(&mut self, call: T, result: Result<(), Rejection>);
 }
 
-/// The state of a connection, and the calls that are under way on it.
+/// The state of a connection, and its in-flight calls.
 pub struct Connection<T> {
     headers: Headers,
     decoder: Decoder,
@@ -60,25 +60,25 @@ pub struct Connection<T> {
     streams: HashMap<u32, Stream<T>, RandomState>,
     next_stream: u32,
     streams_max: usize,
-    /// Bytes that the server accepts on the connection.
+    /// The connection's send window.
     window: i64,
-    /// Bytes that the server accepts on a new stream.
+    /// The initial send window of a new stream.
     stream_window: i64,
     /// Streams whose request waits for a window.
     blocked: Vec<u32>,
-    /// Calls whose requests have become a whole part of the output since it was last taken.
+    /// Calls whose requests were fully written to `output` since it was last taken.
     begun: Vec<T>,
     /// Calls that wait for a stream.
     waiting: VecDeque<Waiting<T>>,
     received: u32,
-    /// True if the server takes no new calls here.
+    /// True after a GOAWAY.
     is_leaving: bool,
 }
 
 struct Stream<T> {
     call: T,
     window: i64,
-    /// The rest of the request, and whether the request is whole with it.
+    /// The unsent rest of the request. If `is_whole` is set, it ends the stream.
     unsent: Vec<u8>,
     is_whole: bool,
     /// The beginning of a message whose rest has not arrived.
@@ -93,7 +93,7 @@ struct Waiting<T> {
     call: T,
 }
 
-/// The fields that tell how a call has ended.
+/// The header fields that give a call's final status.
 #[derive(Default)]
 struct Trailers {
     is_http_ok: bool,
@@ -103,7 +103,7 @@ struct Trailers {
 
 const HTTP_OK: u32 = 1;
 const TEXT: u32 = 2;
-/// Tags from here on are gRPC's codes.
+/// Tags from this value up encode gRPC status codes.
 const CODE: u32 = 16;
 
 impl FieldSink for Trailers {
@@ -165,14 +165,13 @@ impl<T: Copy> Connection<T> {
         frame::write_window_update(&mut self.output, 0, window - INITIAL_WINDOW);
     }
 
-    /// Lets the server send no more than HTTP/2's initial 64 KiB on each stream, as to a client that never
-    /// reads.
+    /// Limits each stream's window to HTTP/2's initial 64 KiB, to simulate a client that never reads.
     pub fn narrow_streams(&mut self) {
         frame::write_settings(&mut self.output, &[(setting::INITIAL_WINDOW_SIZE, INITIAL_WINDOW)]);
     }
 
-    /// Starts a call with its first message, at once or as soon as the server allows another stream.
-    /// `is_whole` says that no message follows.
+    /// Starts a call with its first message, immediately or as soon as the server allows another stream.
+    /// `is_whole` means that no further message follows.
     pub fn call(&mut self, path: &'static str, message: &[u8], is_whole: bool, call: T) {
         if self.is_leaving || self.streams.len() >= self.streams_max || self.next_stream > STREAM_LAST {
             let message = message.to_vec();
@@ -208,7 +207,7 @@ impl<T: Copy> Connection<T> {
         }
     }
 
-    /// Sends more messages on the call that has begun last, which must not be whole.
+    /// Sends more messages on the most recently started call, which must not be half-closed.
     pub fn send_on_last<'a>(&mut self, messages: impl Iterator<Item = &'a [u8]>) {
         let id = self.next_stream.saturating_sub(2);
         let Some(stream) = self.streams.get_mut(&id) else { return };
@@ -232,16 +231,16 @@ impl<T: Copy> Connection<T> {
         !self.output.is_empty()
     }
 
-    /// Exchanges the bytes that have to be sent for an empty buffer. The calls whose requests end in them are
-    /// added to `begun`: these no longer wait for a stream or a window.
+    /// Swaps the pending output for an empty buffer. Calls whose requests end in that output are added to `begun`:
+    /// they no longer wait for a stream or a window.
     pub fn take_output(&mut self, empty: Vec<u8>, begun: &mut Vec<T>) -> Vec<u8> {
         debug_assert!(empty.is_empty());
         begun.append(&mut self.begun);
         std::mem::replace(&mut self.output, empty)
     }
 
-    /// Begins anew on another connection. Calls that the server may have received end as unavailable, and the
-    /// others are sent again.
+    /// Resets the state for a new connection. Calls that the server may have received fail as unavailable, and
+    /// queued ones are sent on the new connection.
     pub fn restart(&mut self, why: &str, receiver: &mut impl Receiver<T>) {
         for (_, stream) in self.streams.drain() {
             receiver.end(stream.call, Err(Rejection { code: UNAVAILABLE, text: why.to_owned() }));
@@ -268,7 +267,7 @@ impl<T: Copy> Connection<T> {
         }
     }
 
-    /// Sends the rests of requests, as far as the windows allow.
+    /// Sends blocked request data, as far as the flow-control windows allow.
     fn send_blocked(&mut self) {
         let mut blocked = std::mem::take(&mut self.blocked);
         blocked.retain(|id| {
@@ -300,8 +299,7 @@ impl<T: Copy> Connection<T> {
     /// Handles received bytes.
     ///
     /// # Errors
-    /// The server has broken the protocol or closes the connection. [`Connection::restart`] makes it usable
-    /// again.
+    /// The server violated the protocol, or is closing the connection. Call [`Connection::restart`] before reuse.
     pub fn receive(
         &mut self,
         mut bytes: &[u8],
@@ -438,7 +436,7 @@ impl<T: Copy> Connection<T> {
             partial.extend_from_slice(rest);
         } else {
             partial.extend_from_slice(data);
-            // Long messages arrive in many frames: look at them only when they are whole.
+            // Long messages span many frames, so parse them only once they are complete.
             if message_bytes(&partial).is_some_and(|length| partial.len() >= length) {
                 let left = messages(&partial, &mut stream.call, receiver)?.len();
                 partial.drain(..partial.len() - left);
@@ -518,7 +516,7 @@ impl<T: Copy> Connection<T> {
     fn end(&mut self, id: u32, result: Result<(), (u32, String)>, receiver: &mut impl Receiver<T>) {
         if let Some(stream) = self.streams.remove(&id) {
             if !stream.is_whole || !stream.unsent.is_empty() {
-                // The server has answered before the request was whole.
+                // The call ended before the request was complete.
                 frame::write_reset(&mut self.output, id, etchd_protocol::wire::h2::error::Code::Cancel);
             }
             receiver.end(stream.call, result.map_err(|(code, text)| Rejection { code, text }));
@@ -527,7 +525,7 @@ impl<T: Copy> Connection<T> {
     }
 }
 
-/// Bytes of the frame that begins here; those of a head, if the head is not whole.
+/// The length of the frame at the start of `bytes`, or of a frame header if that is incomplete.
 fn frame_bytes(bytes: &[u8]) -> Result<usize, ConnectionError> {
     let Some(head) = bytes.first_chunk::<HEAD_BYTES>() else { return Ok(HEAD_BYTES) };
     let length = FrameHead::parse(head).length as usize;
@@ -537,13 +535,13 @@ fn frame_bytes(bytes: &[u8]) -> Result<usize, ConnectionError> {
     Ok(HEAD_BYTES + length)
 }
 
-/// Bytes of the message that begins here, with its prefix; `None` if the prefix is not whole.
+/// The length of the message at the start of `bytes`, including its prefix; `None` if the prefix is incomplete.
 fn message_bytes(bytes: &[u8]) -> Option<usize> {
     let [_, length @ ..] = bytes.first_chunk::<PREFIX_BYTES>()?;
     Some(PREFIX_BYTES + u32::from_be_bytes(*length) as usize)
 }
 
-/// Hands over all whole messages, and gives what follows them.
+/// Passes all complete messages to `receiver`, and returns the remaining bytes.
 fn messages<'a, T>(
     mut bytes: &'a [u8],
     call: &mut T,

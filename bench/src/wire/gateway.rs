@@ -1,6 +1,6 @@
 //! One connection to the gateway: JSON over HTTP/1.1, with one call at a time.
 //!
-//! Calls take and give protobuf, as those of gRPC do, so that loads don't know the difference.
+//! Calls take and return protobuf, like gRPC calls, so loads work with either protocol.
 
 use std::collections::VecDeque;
 
@@ -11,15 +11,15 @@ use serde_json::Value as Json;
 
 use super::{ConnectionError, Receiver, Rejection, UNAVAILABLE, json};
 
-/// gRPC's code for an error without a better one.
+/// gRPC's `UNKNOWN` status code.
 const UNKNOWN: u32 = 2;
 const MALFORMED: ConnectionError = "the server's response is not valid HTTP/1.1";
 
-/// The header fields that all requests have.
+/// The headers common to all requests.
 pub struct Head(String);
 
 impl Head {
-    /// Those for a server that is called `authority`, with the token of a user who has logged in.
+    /// Headers for the server `authority`, with an optional auth token.
     pub fn new(authority: &str, token: Option<&str>) -> Head {
         let version = env!("CARGO_PKG_VERSION");
         let token = token.map(|token| format!("Authorization: {}\r\n", token.replace(char::is_control, "")));
@@ -35,14 +35,14 @@ pub struct Gateway<T> {
     head: Head,
     input: Vec<u8>,
     output: Vec<u8>,
-    /// The call whose request has become a part of the output since it was last taken.
+    /// The call whose request was written to `output` since it was last taken.
     begun: Option<T>,
     current: Option<Current<T>>,
     /// Calls that wait for the connection, with their requests.
     waiting: VecDeque<(T, &'static SchemaRpc, String)>,
 }
 
-/// The call that has the connection.
+/// The call in flight.
 struct Current<T> {
     call: T,
     rpc: &'static SchemaRpc,
@@ -65,7 +65,7 @@ impl<T: Copy> Gateway<T> {
         }
     }
 
-    /// Starts a call with its only message, at once or after those before it. `path` is that of gRPC.
+    /// Starts a call with its only message, or queues it behind earlier calls. `path` is the gRPC path.
     pub fn call(&mut self, path: &'static str, message: &[u8], call: T) {
         let rpc = json::rpc(path);
         let place = Rpc::by_path(path.as_bytes()).and_then(|rpc| rpc.row().gateway_paths.first());
@@ -100,14 +100,13 @@ impl<T: Copy> Gateway<T> {
         !self.output.is_empty()
     }
 
-    /// Exchanges the bytes that have to be sent for an empty buffer. Their call is added to `begun`.
+    /// Swaps the pending output for an empty buffer, and adds its call to `begun`.
     pub fn take_output(&mut self, empty: Vec<u8>, begun: &mut Vec<T>) -> Vec<u8> {
         begun.extend(self.begun.take());
         std::mem::replace(&mut self.output, empty)
     }
 
-    /// Begins anew on another connection. The call that was under way ends as unavailable, and the next one
-    /// is sent.
+    /// Resets the state for a new connection. The call in flight fails as unavailable, and the next one is sent.
     pub fn restart(&mut self, why: &str, receiver: &mut impl Receiver<T>) {
         if let Some(current) = self.current.take() {
             receiver.end(current.call, Err(Rejection { code: UNAVAILABLE, text: why.to_owned() }));
@@ -121,8 +120,7 @@ impl<T: Copy> Gateway<T> {
     /// Handles received bytes.
     ///
     /// # Errors
-    /// The server has broken the protocol or closes the connection. [`Gateway::restart`] makes it usable
-    /// again.
+    /// The server violated the protocol, or is closing the connection. Call [`Gateway::restart`] before reuse.
     pub fn receive(&mut self, bytes: &[u8], receiver: &mut impl Receiver<T>) -> Result<(), ConnectionError> {
         self.input.extend_from_slice(bytes);
         let current = self.current.as_mut().ok_or("the server sent an unsolicited response")?;
@@ -134,7 +132,7 @@ impl<T: Copy> Gateway<T> {
         let taken = body.take(&mut self.input, usize::MAX, |part| current.body.extend_from_slice(part));
         let (is_whole, status, is_kept) =
             (taken.map_err(|_| MALFORMED)?, response.status, response.keeps_connection());
-        // The messages of a stream are lines. An answer that is no stream may have line breaks anywhere.
+        // A stream has one message per line. A unary response may have line breaks anywhere.
         let is_stream = current.rpc.response.1 && status == 200;
         let lines =
             if is_stream { current.body[known..].iter().rposition(|byte| *byte == b'\n') } else { None };
@@ -158,7 +156,7 @@ impl<T: Copy> Gateway<T> {
 }
 
 impl<T> Current<T> {
-    /// Hands a message over, or notes the error that has come instead.
+    /// Passes a message to `receiver`, or records the error that arrived instead.
     fn handle(&mut self, status: u16, text: &[u8], receiver: &mut impl Receiver<T>) {
         let ((name, is_stream), mut message) = (&self.rpc.response, Vec::new());
         let json: Json = serde_json::from_slice(text).unwrap_or_default();
@@ -203,7 +201,7 @@ mod tests {
         String::from_utf8(gateway.take_output(Vec::new(), &mut Vec::new())).expect("it is text")
     }
 
-    /// The bytes come one by one.
+    /// Feeds the response one byte at a time.
     fn decode_response(gateway: &mut Gateway<u8>, text: &str) -> Heard {
         let mut heard = Heard::default();
         text.bytes().for_each(|byte| gateway.receive(&[byte], &mut heard).expect("it is HTTP"));

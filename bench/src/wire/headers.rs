@@ -1,32 +1,32 @@
-//! The header blocks of requests (RFC 7541).
+//! HPACK encoding of request headers (RFC 7541).
 
-/// The size of the server's table until its SETTINGS say something else.
+/// The default size of the server's dynamic table, until its SETTINGS change it.
 const TABLE_BYTES: usize = 4096;
-/// What an entry takes beside its name and its value.
+/// The size of an entry, excluding its name and value.
 const ENTRY_OVERHEAD_BYTES: usize = 32;
 /// Entries of the static table. The newest entry of the dynamic table has the next index.
 const STATIC_ENTRIES: usize = 61;
 
-/// Makes header blocks. The first request with a field puts the field into the server's table, and later ones
-/// name its place there.
+/// Encodes header blocks. A field's first use inserts it into the server's dynamic table, and later ones refer to
+/// it by index.
 pub struct Headers {
     is_secure: bool,
     /// The index of the name in the static table, or 0, then the name and the value.
     common: Vec<(usize, &'static str, String)>,
-    /// What the server's table has, the oldest first. Nothing is added that would evict an entry.
+    /// A mirror of the server's dynamic table, oldest first. Nothing is added that would evict an entry.
     table: Vec<(&'static str, String)>,
     table_bytes: usize,
     table_bytes_max: usize,
-    /// True until the next block tells the server that its table is empty.
+    /// True if the next block must start with a table size update to 0.
     must_clear: bool,
-    /// The blocks of paths whose fields are all in the table.
+    /// The cached blocks of paths whose fields are all in the table.
     known: Vec<(&'static str, Vec<u8>)>,
-    /// The block that puts fields into the table, and can't be used again.
+    /// The last block that changed the table, which can't be reused.
     first: Vec<u8>,
 }
 
 impl Headers {
-    /// Headers for a server that is called `authority`, with the token of a user who has logged in.
+    /// Headers for the server `authority`, with an optional auth token.
     pub fn new(authority: &str, is_secure: bool, token: Option<&str>) -> Headers {
         let mut common = vec![
             (1, ":authority", authority.to_owned()),
@@ -47,14 +47,14 @@ impl Headers {
         }
     }
 
-    /// Forgets what the server's table had, because the connection is a new one.
+    /// Resets the table state for a new connection.
     pub fn restart(&mut self) {
         self.table_bytes_max = TABLE_BYTES;
         self.must_clear = false;
         self.forget();
     }
 
-    /// Handles the size that the server allows its table to have. A smaller table than usual stays empty.
+    /// Handles the server's table size limit. If it is below the default, the dynamic table is not used at all.
     pub fn handle_table_size(&mut self, bytes: u32) {
         if (bytes as usize) < TABLE_BYTES && self.table_bytes_max > 0 {
             self.table_bytes_max = 0;
@@ -89,7 +89,7 @@ impl Headers {
         }
         self.common = common;
         if clears || self.table.len() > entries {
-            // New entries have moved all others.
+            // New entries shift all other indexes.
             self.known.clear();
             self.first = block;
             return &self.first;
@@ -117,7 +117,7 @@ impl Headers {
     }
 }
 
-/// The header block of a GET over TLS, which leaves the server's table alone.
+/// The header block of a GET over TLS, which does not change the dynamic table.
 pub fn get_block(authority: &str, path: &str) -> Vec<u8> {
     // `:method: GET` and `:scheme: https`.
     let mut block = vec![0x82, 0x87];
@@ -133,7 +133,7 @@ fn string(block: &mut Vec<u8>, text: &str) {
     block.extend_from_slice(text.as_bytes());
 }
 
-/// Appends an integer whose first bits share a byte with `pattern`.
+/// Appends an HPACK integer with a `prefix_bits` prefix, whose first byte also carries `pattern`.
 fn integer(block: &mut Vec<u8>, pattern: u8, prefix_bits: u8, value: usize) {
     let prefix_max = (1_usize << prefix_bits) - 1;
     if value < prefix_max {
@@ -174,7 +174,7 @@ mod tests {
         fields.0
     }
 
-    /// Whatever was sent before, a server reads the fields of the path that is called.
+    /// Whatever was sent before, a server decodes the right fields for each call.
     #[test]
     fn blocks_say_what_they_should() {
         let long = "t".repeat(3_800);

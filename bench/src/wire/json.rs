@@ -1,7 +1,6 @@
-//! Protobuf as the JSON of the gateway, and back, as the schema of the API describes it.
+//! Converts between protobuf and the gateway's JSON, driven by the API schema.
 //!
-//! The server converts in the other directions, with code of its own. So a fault in one of the two can't hide
-//! in the other.
+//! The server does the opposite conversions with separate code, so a bug in one can't be masked by the other.
 
 use std::sync::LazyLock;
 
@@ -17,12 +16,12 @@ use crate::load::kinds::for_each_field;
 
 static SCHEMA: LazyLock<Schema> = LazyLock::new(|| Schema::read(&API_FILES));
 
-/// The method with this path of gRPC.
+/// The method with this gRPC path.
 pub fn rpc(path: &str) -> &'static SchemaRpc {
     SCHEMA.rpcs.iter().find(|rpc| rpc.path == path).expect("the tool calls only methods of the API")
 }
 
-/// Converts a message that the tool has made. `name` is its type.
+/// Converts a request of message type `name` to JSON.
 pub fn to_json(name: &str, message: &[u8]) -> Json {
     let mut object = Map::new();
     for_each_field(message, |number, value| {
@@ -46,7 +45,7 @@ pub fn to_json(name: &str, message: &[u8]) -> Json {
     object.into()
 }
 
-/// Appends the fields of a server's message; `None` if one has the wrong type. Unknown fields are left out.
+/// Appends a server's JSON message as protobuf; `None` if a field has the wrong type. Unknown fields are skipped.
 pub fn from_json(name: &str, json: &Json, out: &mut Vec<u8>) -> Option<()> {
     let object = json.as_object()?;
     for (number, field) in SCHEMA.messages.get(name)? {
@@ -62,7 +61,7 @@ pub fn from_json(name: &str, json: &Json, out: &mut Vec<u8>) -> Option<()> {
 }
 
 fn write_field(number: u32, field: &SchemaField, json: &Json, out: &mut Vec<u8>) -> Option<()> {
-    // Numbers of 64 bits are strings, because JavaScript would round them.
+    // 64-bit integers are strings, because JavaScript would round them.
     let signed = || json.as_i64().or_else(|| json.as_str()?.parse().ok());
     match field.kind.as_str() {
         "bytes" => put_bytes_field(out, number, &STANDARD.decode(json.as_str()?).ok()?),
@@ -78,7 +77,7 @@ fn write_field(number: u32, field: &SchemaField, json: &Json, out: &mut Vec<u8>)
             put_message_head(out, number, message.len());
             out.extend_from_slice(&message);
         }
-        // The only enum in answers is the type of an event, and its version tells the tool the same.
+        // The only enum in responses is the event type, which the tool infers from the key's version.
         _ => {}
     }
     Some(())

@@ -1,9 +1,8 @@
-//! The client's side of gRPC over HTTP/2, with many calls at once on a connection, and that of the JSON
-//! gateway.
+//! Client implementations of multiplexed gRPC over HTTP/2, and of the JSON gateway.
 //!
 //! Owns: the state of a connection.
-//! Always true: a request's header block is as short as that of a real client, because repeated fields are in
-//! the server's table. A call that has begun ends exactly once, whatever the server sends.
+//! Always true: a request's header block is as short as a real client's, because repeated fields are in the HPACK
+//! table. A started call ends exactly once, whatever the server sends.
 //! Not here: sockets and time, and the meaning of a message.
 
 mod connection;

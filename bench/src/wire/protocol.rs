@@ -3,7 +3,7 @@
 use super::gateway::{Gateway, Head};
 use super::{Connection, ConnectionError, Headers, Receiver};
 
-/// What a connection speaks, with the header fields of its requests.
+/// A connection's protocol, with its request headers.
 pub enum Protocol {
     /// gRPC over HTTP/2.
     Grpc(Headers),
@@ -78,7 +78,7 @@ impl<T: Copy> Either<T> {
         either!(self.receive(bytes, receiver))
     }
 
-    /// Ends all calls, also those that wait.
+    /// Ends all calls, including queued ones.
     pub fn abandon(&mut self, why: &str, receiver: &mut impl Receiver<T>) {
         while self.calls() > 0 {
             self.restart(why, receiver);

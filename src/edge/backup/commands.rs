@@ -1,4 +1,4 @@
-//! The table of the commands, by which their arguments are read and their help pages are made.
+//! The table of subcommands, which drives argument parsing and the help pages.
 
 use etchd_stdx::text::wrapped;
 use etchd_tool::command::Row::{Repeatable, Text, Word};
@@ -9,7 +9,7 @@ use etchd_tool::command::{
 
 pub(crate) const PROGRAM: &str = "etchd-backup";
 
-/// Why a command has failed. Both texts are safe in a terminal.
+/// Why a command failed. Both texts are safe to print in a terminal.
 pub(crate) enum Failure {
     /// The arguments are wrong.
     Usage(String),
@@ -17,7 +17,7 @@ pub(crate) enum Failure {
 }
 
 impl From<String> for Failure {
-    /// Takes the error of a function that reads arguments.
+    /// Wraps an argument parsing error.
     fn from(problem: String) -> Failure {
         Failure::Usage(problem)
     }

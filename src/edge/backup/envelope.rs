@@ -1,5 +1,5 @@
-//! What is around the contents of each object: a line with its format and its name, a checksum, gzip, and
-//! maybe age.
+//! The envelope around each object's contents: a header line with the format and the name, a checksum, gzip, and
+//! optionally age encryption.
 
 use std::ffi::OsStr;
 use std::fs::{self, File};
@@ -18,7 +18,7 @@ use etchd_platform::tls::plain_text;
 use etchd_stdx::text::visible;
 use etchd_tool::command_line::{CommandLine, is_key_itself};
 
-/// The first words of an object, and the version of its format.
+/// The magic word that starts an object, and the format version.
 const MAGIC: &str = "etchd-backup";
 const VERSION: &str = "1";
 
@@ -26,10 +26,10 @@ fn head(object: &Object) -> String {
     format!("{MAGIC} {VERSION} {object}\n")
 }
 
-/// A file without a name, for what may not fit into memory. `/tmp` is often in memory, too.
+/// An anonymous temporary file, for data that may not fit in memory. It avoids `/tmp`, which is often a tmpfs.
 ///
 /// # Errors
-/// A text that says what to do.
+/// Fails if the file can't be created. The error suggests a remedy.
 pub(crate) fn scratch_file() -> Result<File, String> {
     tempfile::tempfile_in(scratch_dir()).map_err(scratch_failed)
 }
@@ -48,7 +48,7 @@ pub(crate) fn scratch_failed(error: io::Error) -> String {
     )
 }
 
-/// The public keys to which a run encrypts. Without any it does not encrypt.
+/// The public keys that a run encrypts to. With none, it does not encrypt.
 pub(crate) struct Recipients(Vec<Box<dyn age::Recipient + Send + Sync>>);
 
 /// Reads a post-quantum key, or a classic one.
@@ -59,14 +59,14 @@ fn recipient(key: &str) -> Option<Box<dyn age::Recipient + Send + Sync>> {
 }
 
 impl Recipients {
-    /// Reads all values of `--recipient`. The error leaves the value out, which may be a secret key.
+    /// Parses all `--recipient` values. The error omits the value, which may be a secret key.
     pub(crate) fn of(line: &CommandLine) -> Result<Recipients, String> {
         let values = line.0.iter().filter(|(flag, _)| *flag == Some("recipient"));
         let keys = values.map(|(_, key)| recipient(key.to_str()?.trim())).collect::<Option<_>>();
         let recipients = keys
             .map(Recipients)
             .ok_or("--recipient takes a public key from age-keygen, which begins with age1")?;
-        // An encryptor draws a key, for which a static program needs /dev/urandom.
+        // An encryptor generates a random key, for which a static binary needs /dev/urandom.
         if !recipients.encrypt() {
             return Ok(recipients);
         }
@@ -140,13 +140,13 @@ impl<W: Write> Sealer<W> {
     }
 }
 
-/// Why an object has given no contents. Each text follows the name of the object, and is safe in a terminal.
+/// Why an object could not be read. Each text is worded to follow the object's name, and is safe in a terminal.
 #[derive(Debug)]
 pub(crate) enum Unreadable {
     Corrupt(String),
     /// No object of its chain can be read: the key is wrong, or the format is a later one.
     Locked(String),
-    /// The output has failed, which is not the fault of the object.
+    /// Writing the output failed. The object may be fine.
     Output(io::Error),
 }
 
@@ -182,8 +182,8 @@ impl Identities {
         })
     }
 
-    /// Writes the contents of an object to `output`, and returns their length. After an error, what was
-    /// written must not be used.
+    /// Writes an object's contents to `output`, and returns their length. After an error, the output must be
+    /// discarded.
     pub(crate) fn open(
         &self,
         object: &Object,
@@ -216,7 +216,7 @@ fn unpack(object: &Object, input: impl Read, output: &mut impl Write) -> Result<
         (BufReader::with_capacity(256 << 10, MultiGzDecoder::new(input)), head(object), Vec::new());
     input.by_ref().take(expected.len() as u64).read_until(b'\n', &mut first).map_err(corrupt)?;
     if first != expected.as_bytes() {
-        // The checksum of gzip tells damage from a later format.
+        // Read to the end, so that gzip's checksum distinguishes corruption from a later format.
         io::copy(&mut input, &mut io::sink()).map_err(corrupt)?;
         return Err(match String::from_utf8_lossy(&first).split(' ').collect::<Vec<_>>()[..] {
             [MAGIC, VERSION, ..] => Unreadable::Corrupt("was written under another name".to_owned()),
@@ -232,7 +232,7 @@ fn unpack(object: &Object, input: impl Read, output: &mut impl Write) -> Result<
         let taken = part.len();
         held.extend_from_slice(part);
         input.consume(taken);
-        // The last bytes may be the checksum.
+        // Hold back the last bytes, which may be the checksum.
         let contents = held.drain(..held.len().saturating_sub(SUM_BYTES));
         sum.update(contents.as_slice());
         output.write_all(contents.as_slice()).map_err(Unreadable::Output)?;
@@ -267,7 +267,7 @@ mod tests {
                 assert!(opened(&identities, &object, &sealed[..at]).is_err(), "cut at {at}");
                 let mut flipped = sealed.clone();
                 flipped[at] ^= 4;
-                // The header of gzip has fields without a meaning.
+                // A flip may go undetected, because some gzip header fields are ignored.
                 assert!(
                     opened(&identities, &object, &flipped).ok().is_none_or(|read| read == b"contents"),
                     "flipped at {at}"

@@ -1,6 +1,6 @@
 //! `etchd-backup log` shows which keys have changed, and when. It shows no values.
 //!
-//! Always true: where the changes of some time are not known, a line says so, because silence would say that
+//! Always true: a period whose changes are unknown gets a line that says so, because silence would imply that
 //! there were none.
 
 use std::io::{ErrorKind, IsTerminal, Write, stdout};
@@ -29,7 +29,7 @@ struct Log<'a> {
     selection: Selection,
     since: Time,
     until: Time,
-    /// The steps of the clock in the chain that is being shown.
+    /// The clock steps of the chain being shown.
     steps: Option<Steps>,
     is_json: bool,
     progress: Progress,
@@ -62,11 +62,11 @@ pub(crate) fn run(line: &CommandLine) -> Result<i32, Failure> {
             );
             log.remark(&text, Some(json!({"type": "CLOCK", "chain": name(chain.id)})))?;
         }
-        // Retention may have removed the beginning of the chain.
+        // Retention may have removed the start of the chain.
         let stored = [chain.bases, chain.changes].map(|it| it.first().map_or(Time::MAX, |it| it.time));
         let first = Position { time: chain.steps().shown(stored[0].min(stored[1])), ..extent.first };
-        // A chain that goes on beside this one has the changes that its run has missed, unless it is of a
-        // twin.
+        // A chain that overlaps this one has the changes that this run missed, unless it is from another cluster
+        // with the same ID.
         let ended = earlier.clone().filter(|it| it.last.time < first.time).max_by_key(|it| it.last.time);
         match ended.filter(|_| {
             !earlier.clone().any(|it| it.last.time >= first.time && it.last.revision >= first.revision)
@@ -94,16 +94,16 @@ pub(crate) fn run(line: &CommandLine) -> Result<i32, Failure> {
 }
 
 impl Log<'_> {
-    /// True if a time between these two is wanted, by the last setting of the clock or by that of their own
-    /// moment.
+    /// True if this interval overlaps the requested period, by either the latest clock setting or the one in
+    /// effect at the time.
     fn is_requested(&self, from: Time, to: Time) -> bool {
         let overlaps = |[one, other]: [Time; 2]| one.min(other) <= self.until && self.since <= one.max(other);
         let then = |steps: &Steps| [from, to].map(|time| steps.shown_then(steps.steady(time)));
         overlaps([from, to]) || self.steps.as_ref().map(then).is_some_and(overlaps)
     }
 
-    /// Shows the changes between two chains from the history in the first base of the later one, and the hole
-    /// that is left.
+    /// Shows the changes between two chains, from the history in the later one's first base snapshot, and any hole
+    /// that remains.
     fn gap(&mut self, chain: Chain<'_>, before: Span, after: Span) -> Result<(), Failure> {
         let (last, first) = (before.last, after.first);
         if !self.is_requested(last.time, first.time) {
@@ -173,7 +173,7 @@ impl Log<'_> {
                 }
             }
         }
-        // A base can reach the place before the changes that lead to it.
+        // A base snapshot can be stored before the changes that lead up to it.
         match reached.revision < extent.last.revision && self.is_requested(reached.time, extent.last.time) {
             true => self.hole(reached, extent.last),
             false => Ok(()),
@@ -231,7 +231,7 @@ impl Log<'_> {
         self.hole(last, next)
     }
 
-    /// Says that the changes after one revision are missing, up to another one.
+    /// Reports that the changes after `last`, up to `next`, are missing.
     fn hole(&mut self, last: Position, next: Position) -> Result<(), Failure> {
         self.hole_of(
             &format!("the revisions {} to {} are missing", last.revision + 1, next.revision),
@@ -251,7 +251,7 @@ impl Log<'_> {
         self.remark(&text, Some(json!({"type": "HOLE", "after": end(last), "before": before})))
     }
 
-    /// Says where the backup begins or ends.
+    /// Reports where the backup begins or ends.
     fn limit(
         &mut self,
         kind: &str,
@@ -262,7 +262,7 @@ impl Log<'_> {
         self.remark(&text, Some(json!({"type": kind, "revision": revision, "time": rfc_3339(time)})))
     }
 
-    /// Shows a line that is no event, or what stands for it in JSON.
+    /// Prints a line that is not an event: `text` as a comment, or `value` in JSON mode.
     fn remark(&mut self, text: &str, value: Option<Value>) -> Result<(), Failure> {
         let line = if self.is_json { value.map(|it| format!("{it}\n")) } else { Some(format!("# {text}\n")) };
         self.show(&line.unwrap_or_default())

@@ -1,4 +1,4 @@
-//! Tells from a key which object of Kubernetes it holds. Values may be encrypted, so only the key counts.
+//! Identifies the Kubernetes object stored under a key. Values may be encrypted, so only the key is used.
 //!
 //! | below the `--etcd-prefix` of kube-apiserver | for |
 //! |---|---|
@@ -6,21 +6,21 @@
 //! | `services/specs/NAMESPACE/NAME`, `services/endpoints/NAMESPACE/NAME` | services and their endpoints |
 //! | `GROUP/KIND/[NAMESPACE/]NAME` | custom resources, their definitions, and API services |
 //!
-//! No name has a slash, each such group has a dot, and no kind has one.
+//! Names contain no slash. These groups always contain a dot, and kinds never do.
 
-/// An object of Kubernetes. Its parts are text from users.
+/// A Kubernetes object. Its fields are untrusted text.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Resource<'a> {
     /// The plural that kubectl takes, such as `pods` or `widgets.example.com`.
     pub kind: String,
-    /// `None` for an object of the whole cluster.
+    /// `None` for a cluster-scoped object.
     pub namespace: Option<&'a str>,
     pub name: &'a str,
 }
 
 impl Resource<'_> {
-    /// Reads what follows the prefix of kube-apiserver and its slash. Returns `None` if no object has such a
-    /// key.
+    /// Parses the part of a key after kube-apiserver's prefix and its slash. Returns `None` if it is not an
+    /// object's key.
     pub(crate) fn of(path: &[u8]) -> Option<Resource<'_>> {
         let parts: Vec<&str> = str::from_utf8(path).ok()?.split('/').collect();
         let (kind, rest) = match &parts[..] {
@@ -40,18 +40,18 @@ impl Resource<'_> {
         }
     }
 
-    /// True for the object that is a namespace.
+    /// True for a Namespace object.
     pub(crate) fn is_namespace(&self) -> bool {
         self.kind == "namespaces" && self.namespace.is_none()
     }
 
-    /// True for the namespace itself, and for what is in it.
+    /// True for the namespace itself, and for the objects in it.
     pub(crate) fn is_of(&self, namespace: &str) -> bool {
         self.namespace == Some(namespace) || self.is_namespace() && self.name == namespace
     }
 }
 
-/// True for the bytes of which the name of a namespace is made.
+/// True for the bytes allowed in a namespace name.
 pub(crate) fn is_of_name(byte: u8) -> bool {
     byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'-'
 }

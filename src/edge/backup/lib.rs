@@ -25,7 +25,7 @@ pub(crate) mod list;
 pub(crate) mod reading;
 pub(crate) mod restore;
 pub(crate) mod storage;
-// `tests/unused` needs this one to be private, because the core has a room of the same name.
+// `tests/unused` needs this module to be private, because the core has a module of the same name.
 mod run;
 pub(crate) mod selection;
 pub(crate) mod source;
@@ -40,8 +40,8 @@ use etchd_platform::os::signals;
 use etchd_tool::command_line::{CommandLine, find_command, nearest};
 use etchd_tool::output::{complain, print};
 
-/// Runs the program with the arguments after its name, and returns the exit code: 0 if it has done all that
-/// was asked, 2 if the arguments are wrong, and otherwise 1.
+/// Runs the program with the arguments after its name. Returns the exit code: 0 on success, 2 for invalid
+/// arguments, and otherwise 1.
 pub fn execute(arguments: &[OsString], commit: &str) -> i32 {
     signals::set_up();
     let word = |nth: usize| arguments.get(nth).map(|word| word.to_string_lossy()).unwrap_or_default();
@@ -56,7 +56,7 @@ pub fn execute(arguments: &[OsString], commit: &str) -> i32 {
         _ => find_command(COMMANDS, arguments),
     };
     let Some((command, arguments)) = command else {
-        // A flag is not repeated, because it may have a password.
+        // Don't echo a flag, because it may contain a password.
         if word(0).starts_with('-') {
             complain(&format!("{PROGRAM}: a subcommand must come first; {PROGRAM} help lists them"));
             return 2;

@@ -20,8 +20,8 @@ pub(crate) fn run(line: &CommandLine) -> Result<i32, Failure> {
     Ok(print(&text).max(spans.is_empty().into()))
 }
 
-/// The spans cluster by cluster, each with the gap before it. A span begins with the revisions of that gap
-/// that it has.
+/// The spans, grouped by cluster, each with the gap before it. A span is extended back over the revisions of that
+/// gap that it contains.
 fn with_gaps(catalogue: &Catalogue) -> Vec<(Option<Gap>, Span)> {
     let mut gaps = catalogue.gaps().into_iter().peekable();
     let with_gap = |span: Span| {
@@ -65,7 +65,7 @@ fn table(catalogue: &Catalogue, spans: &[(Option<Gap>, Span)]) -> String {
         format!("{first:<9} {revisions:<24} {from:<20} {until}\n")
     };
     let shown = |time: Time| format!("{}Z", exact(time).trim_end_matches(".000"));
-    // Both ends are rounded inwards if there is room, so that each time that is shown is inside.
+    // Round both ends inwards to whole seconds where possible, so that the times shown lie within the span.
     let ends = |from: Time, until: Time| {
         let rounded = [from.next_multiple_of(1_000), until - until % 1_000];
         (if rounded[0] <= rounded[1] { rounded } else { [from, until] }).map(shown)
@@ -101,7 +101,7 @@ fn table(catalogue: &Catalogue, spans: &[(Option<Gap>, Span)]) -> String {
     text
 }
 
-/// A revision with its time, as all output in JSON has it.
+/// A revision and its time, in the form that all JSON output uses.
 pub(crate) fn end(Position { revision, time }: Position) -> Value {
     json!({"revision": revision, "time": rfc_3339(time)})
 }

@@ -1,5 +1,5 @@
-//! Lists a backup, and tells the user which state was found at a point, or why there is none and what is
-//! nearest to it.
+//! Lists a backup, and reports the state found at a revision or time, or why there is none and what the nearest
+//! one is.
 
 use crate::commands::Failure;
 use crate::envelope::Identities;
@@ -15,21 +15,21 @@ use etchd_stdx::types::Revision;
 use etchd_tool::command_line::CommandLine;
 use etchd_tool::output::complain;
 
-/// A place that is read.
+/// A backup opened for reading.
 pub(crate) struct Backup {
     pub reader: Reader,
     /// The objects of the chain that `--chain` names, or all.
     pub catalogue: Catalogue,
-    /// The highest revision of any chain in the place, and the time at which that chain ends.
+    /// The highest revision of any chain in the storage, and the time at which that chain ends.
     pub highest: Position,
 }
 
-/// The name of a chain for people.
+/// A chain's short name, as shown to users.
 pub(crate) fn name(chain: ChainId) -> String {
     format!("{:08x}", chain.random)
 }
 
-/// Names the objects that a chain lacks.
+/// Describes the objects missing from a chain.
 pub(crate) fn defects(chain: Chain<'_>) -> Vec<String> {
     let id = chain.id;
     let missing = |[before, _]: [Object; 2]| format!("{id}/changes-{:019}-* is missing", before.last);
@@ -53,7 +53,7 @@ pub(crate) fn point_of(line: &CommandLine, revision: &str, time: &str) -> Result
     }
 }
 
-/// The revision that a flag names, which has to be above zero.
+/// The revision that a flag gives, which must be positive.
 pub(crate) fn revision_of(line: &CommandLine, flag: &str) -> Result<Option<Revision>, String> {
     let number = |text: &str| {
         text.parse()
@@ -65,7 +65,7 @@ pub(crate) fn revision_of(line: &CommandLine, flag: &str) -> Result<Option<Revis
 }
 
 impl Backup {
-    /// Lists the place of `--from`.
+    /// Opens and lists the storage that `--from` names.
     pub(crate) fn of(line: &CommandLine) -> Result<Backup, Failure> {
         let (identities, place) = (Identities::of(line)?, Place::of(line, "from")?);
         let mut objects = Vec::new();
@@ -88,10 +88,10 @@ impl Backup {
         Ok(Backup { reader: Reader { place, identities, bytes_max: usize::MAX }, catalogue, highest })
     }
 
-    /// The state at a point. It prints the warnings about it.
+    /// Returns the state at a point, and prints any warnings about it.
     ///
     /// # Errors
-    /// What is wrong, and what can be restored instead.
+    /// Fails if the point can't be restored. The error says why, and what can be restored instead.
     pub(crate) fn state_at(&mut self, point: Point) -> Result<State, String> {
         let (catalogue, now) = (&mut self.catalogue, Clock.unix_millis());
         let mut choice = Choice { catalogue, source: &self.reader, now, warnings: Vec::new() };
@@ -112,12 +112,12 @@ impl Backup {
         })
     }
 
-    /// A steady time of a chain, as it is printed.
+    /// Formats a time on a chain's steady clock, using the latest wall clock setting.
     pub(crate) fn shown(&self, chain: ChainId, time: Time) -> String {
         format!("{} UTC", exact(self.catalogue.chain(chain).steps().shown(time)))
     }
 
-    /// Lines that say which state this is.
+    /// Output lines that identify a state.
     pub(crate) fn describe(&self, state: &State, point: Point) -> String {
         let Position { revision, time } = state.table.reached();
         let mut text = match point {
@@ -132,7 +132,7 @@ impl Backup {
         text + &self.unsure(state)
     }
 
-    /// The line about the next revision, if that may have been made before the time that was asked for.
+    /// A line about the next revision, if it may have been written before the requested time.
     pub(crate) fn unsure(&self, state: &State) -> String {
         let Some((earliest, latest)) = state.next else { return String::new() };
         let [earliest, latest] =
@@ -144,7 +144,7 @@ impl Backup {
         )
     }
 
-    /// The defects of the chains that should have a point.
+    /// The defects of the chains that should contain `point`.
     fn defects_around(&self, point: Point) -> Vec<String> {
         let covers = |extent: Span| match point {
             Point::Newest => true,
@@ -154,7 +154,7 @@ impl Backup {
         self.catalogue.chains().filter(|chain| chain.extent().is_some_and(covers)).flat_map(defects).collect()
     }
 
-    /// Says that a point can't be restored, why, and what can.
+    /// Explains why a point can't be restored, and what can be instead.
     fn absence(&self, point: Point, cause: Option<String>) -> String {
         let what = match point {
             Point::Newest => "no chain has both a base snapshot and the matching changes".to_owned(),

@@ -19,8 +19,9 @@ use etchd_tool::command_line::CommandLine;
 use etchd_tool::output::{print, quoted};
 use etchd_tool::units;
 
-/// Clients may have seen so many revisions beyond the highest one of the backup, and so many more for each
-/// millisecond since. The second part puts a later restore above an earlier one that was never backed up.
+/// The default bump assumes that clients may have seen `UNSEEN_MIN` revisions beyond the backup's highest, plus
+/// `UNSEEN_PER_MILLISECOND` for each millisecond since. The second term puts a later restore above an earlier one
+/// that was never backed up.
 const UNSEEN_MIN: u64 = 1_000_000_000;
 const UNSEEN_PER_MILLISECOND: u64 = 1_000;
 
@@ -47,7 +48,7 @@ pub(crate) fn run(line: &CommandLine) -> Result<i32, Failure> {
     state.find_ttls(&backup.reader, &backup.catalogue);
     let revision = state.table.reached().revision;
     let bumped = revision.saturating_add_unsigned(bump.unwrap_or_else(|| default_bump(&backup, revision)));
-    // Later writes need revisions, too.
+    // Leave headroom for later writes.
     if bumped > Revision::MAX / 2 {
         return Err(Failure::Work(
             "the revision bump is too large: set a smaller --bump-revision".to_owned(),
@@ -82,7 +83,7 @@ pub(crate) fn run(line: &CommandLine) -> Result<i32, Failure> {
     text += "next       Stop all members and move their data aside. Then run this command on each member. \
         In a cluster, add the member's --name, --initial-cluster and --initial-advertise-peer-urls. \
         etcdutl snapshot restore takes the same arguments.\n";
-    // With its old id, the cluster would seem to have gone back to an earlier term, which Patroni refuses.
+    // With its old ID, the cluster would appear to have gone back to an earlier term, which Patroni rejects.
     let token = format!("restored-{:08x}", Clock.entropy_u64() as u32);
     Ok(print(&format!(
         "{}\n  etchd import {file} --data-dir DIR \\\n    --initial-cluster-token {token}\n\n\
@@ -109,7 +110,8 @@ fn stale_users_error(chain: ChainId, StaleUsers { before, next_base }: StaleUser
     )
 }
 
-/// Writes the snapshot at `revision`, and returns its length. The file gets its name only when it is whole.
+/// Writes the snapshot at `revision`, and returns its length. The file is renamed into place only once it is
+/// complete.
 fn write(table: &Table, revision: Revision, path: &Path) -> io::Result<u64> {
     let directory =
         path.parent().filter(|directory| !directory.as_os_str().is_empty()).unwrap_or(".".as_ref());

@@ -1,4 +1,4 @@
-//! The keys that `log` and `undo` are asked for.
+//! Key selection for `log` and `undo`.
 
 use std::os::unix::ffi::OsStrExt;
 
@@ -6,13 +6,13 @@ use crate::kubernetes::{Resource, is_of_name};
 use etchd_stdx::text::visible;
 use etchd_tool::command_line::CommandLine;
 
-/// Prefixes or namespaces, less some prefixes.
+/// Prefixes or namespaces, minus the excluded prefixes.
 pub(crate) struct Selection {
     pub prefixes: Vec<Vec<u8>>,
-    /// Valid names. There are none if there are prefixes.
+    /// Validated names. Empty if `prefixes` is not.
     pub namespaces: Vec<String>,
     pub excluded: Vec<Vec<u8>>,
-    /// What the keys of Kubernetes begin with. It has a slash at each end.
+    /// The prefix of Kubernetes' keys, with a slash at each end.
     pub root: String,
 }
 
@@ -20,7 +20,7 @@ impl Selection {
     /// Reads `--prefix`, `--namespace`, `--etcd-prefix` and `--exclude`. Without them all keys are selected.
     ///
     /// # Errors
-    /// A namespace can't have that name, or the flags do not go together.
+    /// A namespace name is invalid, or the flags conflict.
     pub(crate) fn of(line: &CommandLine) -> Result<Selection, String> {
         let all = |flag| line.values(flag).map(|value| value.as_bytes().to_vec()).collect::<Vec<_>>();
         let namespaces = line.values("namespace").map(|name| {
@@ -30,7 +30,7 @@ impl Selection {
                 .ok_or_else(|| format!("--namespace: {name:?} is not a valid namespace name"))
         });
         let root = line.text("etcd-prefix")?;
-        // kube-apiserver, too, adds the slashes that are missing and drops double ones.
+        // Like kube-apiserver, add missing slashes and drop double ones.
         let directories = root.unwrap_or("registry").split('/').filter(|directory| !directory.is_empty());
         let selection = Selection {
             prefixes: all("prefix"),
@@ -59,8 +59,7 @@ impl Selection {
         is_named && !begins(&self.excluded)
     }
 
-    /// A key as text that is safe in a terminal. If namespaces are asked for, that is the kind and the name
-    /// of its object.
+    /// Formats a key safely for a terminal. If namespaces are selected, shows its object's kind and name instead.
     pub(crate) fn shown(&self, key: &[u8]) -> String {
         match self.resource(key) {
             Some(Resource { kind, namespace: Some(namespace), name }) => {
@@ -71,7 +70,8 @@ impl Selection {
         }
     }
 
-    /// The object of Kubernetes that any key holds, if namespaces are asked for.
+    /// The Kubernetes object stored under a key, whether or not that key is selected. `None` unless the selection
+    /// uses namespaces.
     pub(crate) fn resource<'a>(&self, key: &'a [u8]) -> Option<Resource<'a>> {
         if self.namespaces.is_empty() {
             return None;

@@ -1,4 +1,4 @@
-//! Fetches objects from a place, and takes their contents out of the envelopes.
+//! Fetches objects from backup storage, and unpacks their envelopes.
 
 use std::io::{self, BufWriter, Write};
 use std::os::fd::AsFd;
@@ -14,11 +14,11 @@ use etchd_platform::log::progress::{Progress, Unit};
 use etchd_platform::os::system::MappedFile;
 use etchd_sequencer::etcd::source::check_snapshot;
 
-/// A place with the keys for its objects.
+/// Backup storage, with the keys to decrypt its objects.
 pub(crate) struct Reader {
     pub place: Place,
     pub identities: Identities,
-    /// The most bytes of a base and its changes that are loaded, after decompression.
+    /// The limit on the decompressed size of a loaded base snapshot and its changes.
     pub bytes_max: usize,
 }
 
@@ -51,7 +51,7 @@ impl Reader {
         })
     }
 
-    /// The encoded contents of objects of changes, in their order.
+    /// The encoded contents of change objects, in order.
     fn contents<'a>(
         &self,
         objects: &'a [Object],
@@ -95,7 +95,7 @@ impl Source for Reader {
     }
 }
 
-/// An output that takes only so many more bytes.
+/// A writer that fails once its byte budget is used up.
 struct Bounded<W>(W, usize);
 
 impl<W: Write> Write for Bounded<W> {
@@ -117,7 +117,7 @@ impl AsRef<[u8]> for Mapped {
     }
 }
 
-/// Tells `note` how many bytes were read.
+/// A reader that reports its total byte count to `note`.
 struct Counted<R, F> {
     input: R,
     done: u64,

@@ -1,4 +1,4 @@
-//! Times and spans as people write them. All output is in UTC.
+//! Parses and formats human-readable times and durations. All output is in UTC.
 
 use std::time::Duration;
 use std::{env, fs};
@@ -29,7 +29,7 @@ pub(crate) fn rfc_3339(time: Time) -> String {
     format!("{:.3}", instant(time))
 }
 
-/// A span in the largest unit that gives a whole number, such as `7 days` or `90 minutes`.
+/// Formats a duration in the largest unit that gives a whole number, such as `7 days` or `90 minutes`.
 pub(crate) fn in_words(span: Duration) -> String {
     let (mut number, mut unit) = (span.as_nanos(), "nanosecond");
     for (factor, larger) in [
@@ -49,17 +49,18 @@ pub(crate) fn in_words(span: Duration) -> String {
     format!("{number} {unit}{}", if number == 1 { "" } else { "s" })
 }
 
-/// The span that a flag names, which is above zero.
+/// The positive duration that a flag gives.
 ///
 /// # Errors
-/// It is no such span.
+/// The value is not a positive duration.
 pub(crate) fn span_of(line: &CommandLine, flag: &str) -> Result<Option<Duration>, String> {
     let read = |text: &str| {
         spans::above_zero(flag, text).or_else(|rejection| {
             if flag != "keep" {
                 return Err(rejection);
             }
-            // A backup with `--keep 6M` has to start after an upgrade, and the longer meaning loses nothing.
+            // A backup with `--keep 6M` must still start after an upgrade, and reading `M` as months loses no
+            // data.
             let months = spans::above_zero(flag, &text.replace('M', "months")).ok();
             months
                 .inspect(|_| complain(&format!("warning: {rejection}. Interpreting it as months")))
@@ -99,7 +100,7 @@ const NO_TIME: &str = "is not a valid time such as 14:03, \"2026-05-04 14:03:20 
     or \"10m ago\"; a time zone must be UTC or an offset such as +02:00";
 
 fn parse(text: &str, local: Option<&TimeZone>, now: Time) -> Result<Time, &'static str> {
-    // A time that is pasted may have been broken over two lines.
+    // A pasted time may contain a line break.
     let written = text.split_whitespace().collect::<Vec<_>>().join(" ");
     let text = written.to_ascii_lowercase();
     if text == "now" {
@@ -109,7 +110,7 @@ fn parse(text: &str, local: Option<&TimeZone>, now: Time) -> Result<Time, &'stat
         let span = spans::parse(&written[..span.len()])?;
         return u64::try_from(span.as_millis()).ok().and_then(|span| now.checked_sub(span)).ok_or(NO_TIME);
     }
-    // The sign of an offset follows the time of day, and those of the date come before it.
+    // An offset's sign follows the time of day, whereas the date's hyphens precede it.
     let sign = text.find([':', 'm']).and_then(|clock| text[clock..].find(['+', '-']).map(|at| clock + at));
     match (["utc", "gmt", "z"].iter().find_map(|name| text.strip_suffix(name)), sign) {
         (Some(rest), _) => in_zone(rest, &TimeZone::UTC, now),
@@ -140,7 +141,7 @@ fn in_zone(text: &str, zone: &TimeZone, now: Time) -> Result<Time, &'static str>
         .find_map(|form| civil::Time::strptime(form, clock).ok())
         .ok_or(NO_TIME)?;
     let day = match day.trim_end_matches([' ', 't']) {
-        // Nobody asks a backup for the future.
+        // A bare time that is still ahead today means yesterday.
         "" if !text.is_empty() => today - i32::from(clock > present.time()).days(),
         "today" => today,
         "yesterday" => today - 1.day(),

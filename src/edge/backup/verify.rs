@@ -14,11 +14,10 @@ use etchd_stdx::text::{visible, wrapped};
 use etchd_tool::command_line::CommandLine;
 use etchd_tool::output::print;
 
-/// How often all is read if a run removes objects meanwhile.
+/// The number of attempts, in case a run removes objects during verification.
 const ATTEMPTS: usize = 3;
 
-/// Runs the command. The exit code is 0 only if something can be restored, and no object is damaged or
-/// missing.
+/// Runs the command. The exit code is 0 only if something can be restored, and no object is corrupt or missing.
 pub(crate) fn run(line: &CommandLine) -> Result<i32, Failure> {
     let mut backup = Backup::of(line)?;
     for _ in 1..ATTEMPTS {
@@ -46,8 +45,7 @@ fn verify(backup: &mut Backup) -> Result<i32, Failure> {
     let start = |chain: Chain<'_>| chain.extent().map(|it| it.first.time);
     let began = catalogue.chains().filter(|it| !it.spans().is_empty()).filter_map(start).max();
     for chain in catalogue.chains() {
-        // A run that was stopped before its first base has left nothing that matters, if a later one has gone
-        // on.
+        // A run that stopped before its first base snapshot is harmless if a later one took over.
         let is_harmless = chain.bases.is_empty() && start(chain) < began;
         for defect in defects(chain) {
             say(if is_harmless { "note" } else { "BAD" }, &defect);
@@ -107,7 +105,7 @@ fn say(label: &str, text: &str) {
     print(&wrapped(&format!("{label:<9}{text}\n"), 9));
 }
 
-/// Reads every object once, and returns those that are bad. The error is that of the place.
+/// Reads every object once, and returns the bad ones. Fails on a storage error.
 fn read_all(backup: &Backup) -> Result<Vec<Problem>, String> {
     let (mut problems, mut progress, mut done) = (Vec::new(), Progress::on_terminal(Unit::Objects), 0);
     let check = |changes: Changes| {
@@ -139,8 +137,8 @@ fn read_all(backup: &Backup) -> Result<Vec<Problem>, String> {
     Ok(problems)
 }
 
-/// Builds the last state of a span from its newest base. If it has an earlier base, that has to give the same
-/// keys, which also proves that the watch has missed nothing in between. The inner error names a difference.
+/// Builds a span's last state from its newest base snapshot. An earlier base, if there is one, must yield the same
+/// keys, which also proves that the watch missed nothing in between. The inner error describes a difference.
 fn restore(backup: &Backup, span: &Span) -> Result<Result<String, String>, Problem> {
     let point = Point::Revision(span.last.revision);
     let chain = backup.catalogue.chain(span.chain);

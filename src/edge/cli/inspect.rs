@@ -2,10 +2,10 @@
 //! checks a snapshot.
 //!
 //! Owns: nothing.
-//! Takes: a directory. A server may be running with it.
+//! Takes: a directory, which a running server may be using.
 //! Gives: a report and an exit code.
 //! Always true: an inspection writes nothing and holds no lock.
-//! Not here: how the directory is read (`member::examine`), and how damaged data is saved (`cli::rescue`).
+//! Not here: how the directory is read (`member::examine`), and how corrupt data is salvaged (`cli::rescue`).
 
 use std::fs::File;
 use std::io::IsTerminal as _;
@@ -22,12 +22,12 @@ use etchd_sequencer::etcd::source::{Source, check_snapshot};
 use etchd_stdx::text::wrapped;
 use etchd_tool::command_line::CommandLine;
 
-/// Runs the program and returns the exit code. An inspection gives 0 if a start would continue with the data
-/// or the snapshot is good, 1 if not, and 3 if too little memory is free to tell. An export gives 0 if it has
-/// saved everything, 1 if it has saved nothing, and 3 if something is lost.
+/// Runs the command and returns the exit code. An inspection returns 0 if a server would start with the data or
+/// the snapshot is valid, 1 if not, and 3 if there is too little free memory to check. An export returns 0 if it
+/// saved everything, 1 if it saved nothing, and 3 if some data is lost.
 ///
 /// # Errors
-/// What is wrong with the arguments.
+/// The arguments are invalid.
 pub fn run(line: &CommandLine) -> Result<i32, String> {
     let directory = match line.words()[..] {
         [directory] => Path::new(directory),
@@ -73,7 +73,7 @@ pub fn run(line: &CommandLine) -> Result<i32, String> {
     Ok(print(&format!("{report}verdict      {verdict}\n")).max(code))
 }
 
-/// Says whether a file is a whole snapshot, and returns the exit code.
+/// Reports whether a file is a valid snapshot, and returns the exit code.
 fn inspect_snapshot(path: &Path) -> i32 {
     let file = File::open(path).and_then(|file| MappedFile::new(file.as_fd()));
     let file = file.map_err(|error| format!("the file can't be read: {}", reason(&error)));

@@ -1,4 +1,4 @@
-//! The calls of a run, each of which waits for its answer.
+//! The blocking RPCs that a backup run makes to the cluster.
 
 use std::fs::File;
 use std::io::BufWriter;
@@ -27,16 +27,15 @@ use etchd_tool::messages::{RangeResponse, ResponseHeader, SnapshotResponse};
 use etchd_tool::remote::{CallError, Servers, call, decode, granted_ttl};
 
 const QUIET: Duration = Duration::from_secs(QUIET_SECONDS_MAX);
-/// Bytes of the longest message of a watch without fragments. It holds the deletes of 200,000 keys of 140
-/// bytes.
+/// The size limit of an unfragmented watch message. It fits the deletes of 200,000 keys of 140 bytes each.
 pub(super) const MESSAGE_BYTES_MAX: usize = 32 << 20;
-/// A longer message is passed on in fragments of so many bytes, so that the run can end objects and pause
-/// within it.
+/// Longer messages are passed on in fragments of this size, so that the run can finish objects and pause
+/// mid-message.
 const FRAGMENT_BYTES: usize = 1 << 20;
 const REWRITES_KEYS: &str = "this endpoint rewrites keys, as grpc-proxy --namespace does; point \
     --endpoints directly at the members";
 
-/// Keeps a connection from one piece of work to the next.
+/// Reuses a connection across calls.
 pub(super) struct Caller<'a> {
     servers: &'a Servers,
     kept: Option<(usize, Connection)>,
@@ -59,15 +58,15 @@ impl<'a> Caller<'a> {
         };
         match call::<()>(&mut connection, Rpc::Txn, &encode(&request)) {
             Ok(()) => Err(REWRITES_KEYS.to_owned()),
-            // A proxy that can't reach its members has not answered the question.
+            // A proxy that can't reach its members proves nothing either way.
             Err(CallError::Rejected(it)) if it.code == Code::Unavailable as u32 => Err(visible(it.text)),
             Err(error @ CallError::Failed(_)) => Err(error.to_string()),
             Err(CallError::Rejected(_) | CallError::Unimplemented) => Ok(connection),
         }
     }
 
-    /// Does work at the server with this number. If that refuses it on an old connection, its token may have
-    /// ended.
+    /// Runs `work` against the endpoint with this index. A rejection on a reused connection is retried on a new
+    /// one, because its token may have expired.
     pub(crate) fn with<T>(
         &mut self,
         endpoint: usize,
@@ -88,7 +87,7 @@ impl<'a> Caller<'a> {
 /// Makes a linearizable read.
 pub(super) fn probe(connection: &mut Connection, with_users: bool) -> Result<Probe, CallError> {
     let users = match with_users.then(|| call::<Users>(connection, Rpc::AuthStatus, &[])) {
-        // etcd before 3.5 does not tell it.
+        // etcd before 3.5 has no `AuthStatus`.
         None | Some(Err(CallError::Unimplemented)) => None,
         Some(status) => Some(status?),
     };
@@ -102,8 +101,8 @@ fn read_at(connection: &mut Connection, revision: Revision) -> Result<ResponseHe
     call(connection, Rpc::Range, &encode(&request)).map(|RangeResponse { header, .. }| header)
 }
 
-/// The oldest revision up to `last` that is not compacted. No call tells it, short of a watch or a hash of
-/// the whole history.
+/// Finds the oldest uncompacted revision up to `last` by binary search. No RPC reports it, short of a watch or a
+/// hash of the whole history.
 fn oldest(connection: &mut Connection, last: Revision) -> Result<Revision, CallError> {
     let (mut compacted, mut oldest) = (0, last);
     while compacted + 1 < oldest {
@@ -117,7 +116,7 @@ fn oldest(connection: &mut Connection, last: Revision) -> Result<Revision, CallE
     Ok(oldest)
 }
 
-/// Those of the leases that have not ended.
+/// The leases among `ids` that still exist.
 pub(super) fn leases(connection: &mut Connection, ids: &[LeaseId]) -> Result<Vec<Lease>, CallError> {
     let lease = |id, ttl| Lease { id, ttl, read_after: None };
     ids.iter()
@@ -125,7 +124,7 @@ pub(super) fn leases(connection: &mut Connection, ids: &[LeaseId]) -> Result<Vec
         .collect()
 }
 
-/// Watches all keys, and gives each message to `take` until that returns false or the watch fails.
+/// Watches all keys, and passes each message to `take` until that returns false or the watch fails.
 pub(super) fn watch(
     connection: &mut Connection,
     Watch { from, is_fragmented, .. }: Watch,
@@ -142,7 +141,7 @@ pub(super) fn watch(
     connection.set_response_bytes_max(if is_fragmented { RESPONSE_BYTES_MAX } else { MESSAGE_BYTES_MAX });
     let mut message = connection.open_stream(Rpc::Watch.row().path, &encode(&WatchRequest::Create(request)));
     loop {
-        // The events share the memory of the message, which may be long.
+        // The events share the message's buffer, which may be large.
         let reply = Bytes::from(message?.map_err(|rejection| visible(rejection.text))?);
         let mut response = WatchResponse::decode(reply)
             .map_err(|error| format!("failed to decode the response: {error}"))?;
@@ -165,8 +164,8 @@ pub(super) fn watch(
     }
 }
 
-/// Takes a snapshot into a temporary file. etcd can't grow its database while it sends one, so it must never
-/// wait for the place.
+/// Downloads a snapshot into a temporary file. etcd can't grow its database while it sends one, so the download
+/// must never wait for backup storage.
 pub(super) fn take_base(
     servers: &Servers,
     endpoint: usize,
@@ -212,7 +211,7 @@ pub(super) fn take_base(
         .and_then(|()| sealer.finish())
         .and_then(|file| Ok(file.into_inner()?))
         .map_err(scratch_failed)?;
-    // The base is worth having even if its history stays unknown.
+    // The base snapshot is useful even if its oldest revision stays unknown.
     let oldest = second.with(endpoint, |connection| oldest(connection, last)).unwrap_or(last);
     Ok((Base { object, bytes, users: before.users, oldest }, file))
 }

@@ -9,9 +9,9 @@ use etchd_backup_core::run::Status;
 use etchd_platform::net::{Deadline, DeadlineStream};
 use etchd_protocol::wire::http1::take_request;
 
-/// How long a client has for its request and the answer.
+/// The deadline for reading a request and writing its response.
 const WAIT_MAX: Duration = Duration::from_secs(10);
-/// The clients that are served at once, so that a silent one holds up nobody.
+/// The number of clients served at once, so that a silent one does not block the others.
 pub(super) const THREADS: usize = 4;
 
 /// Binds the URLs of `--listen-metrics-urls`.
@@ -29,7 +29,7 @@ pub(super) fn listen(urls: &str) -> Result<Vec<TcpListener>, String> {
         .map_err(|why| format!("--listen-metrics-urls: {why}"))
 }
 
-/// Answers one client after the other, for ever.
+/// Serves clients one at a time, forever.
 pub(super) fn serve(listener: &TcpListener, status: &Mutex<Status>) {
     for stream in listener.incoming() {
         let responded = stream

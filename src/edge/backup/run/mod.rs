@@ -1,9 +1,8 @@
 //! `etchd-backup run`: the loop around the state machine, and a thread for each kind of its work.
 //!
-//! Owns: the threads, the connections, and the snapshot that waits for the place.
-//! Always true: the loop waits for nothing but outcomes, so neither a server nor the place holds up other
-//! work.
-//! Not here: what is done when (`etchd_backup_core::run`).
+//! Owns: the threads, the connections, and the snapshot that is waiting to be stored.
+//! Always true: the loop blocks only on outcomes, so neither a server nor the backup storage delays other work.
+//! Not here: scheduling (`etchd_backup_core::run`).
 
 mod cluster;
 mod metrics;
@@ -40,30 +39,29 @@ use etchd_stdx::limits::shard::MAPPED_BLOCK_BYTES_MIN;
 use etchd_tool::command_line::CommandLine;
 use etchd_tool::remote::Servers;
 
-/// Bytes of changes that wait for the place, which leaves room for a message of the watch and all else in 128
-/// MiB.
+/// The limit on changes waiting to be stored. It leaves enough of 128 MiB for a watch message and everything else.
 const WAITING_BYTES_MAX: usize = 48 << 20;
-/// Bytes of the largest state whose keys a run compares before it removes a chain. Their tables take about
-/// three times as many.
+/// The size of the largest state whose keys a run compares before it removes a chain. The tables need about three
+/// times as much memory.
 const COMPARED_BYTES_MAX: usize = 16 << 20;
-/// Outcomes that wait for the loop. With none, the threads would switch for each message of the watch.
+/// The capacity of the outcome channel. At 0, every watch message would cost a context switch.
 const OUTCOMES_MAX: usize = 2;
-/// How long the last changes have to reach the place when the run is stopped.
+/// The grace period for storing the last changes when the run is stopped.
 const STOP_TIME: Duration = Duration::from_secs(10);
 
 /// What all threads share.
 struct Shared {
     servers: Servers,
-    /// It has no secret key, so it reads only what is not encrypted.
+    /// It has no secret key, so it can read only unencrypted objects.
     reader: Reader,
     keep: Option<Duration>,
     recipients: Recipients,
     status: Mutex<Status>,
-    /// The number of the watch that is wanted, and its socket once it has one.
+    /// The number of the current watch, and its socket once it is connected.
     watch: Mutex<(u64, Option<TcpStream>)>,
 }
 
-/// Runs the command until a signal ends it. The exit code is 1 if what has arrived can't be restored by then.
+/// Runs the command until a signal stops it. The exit code is 1 if what was received can't be restored by then.
 pub(crate) fn run(line: &CommandLine) -> Result<i32, Failure> {
     let (keep, recipients) = (span_of(line, "keep")?, Recipients::of(line)?);
     let (interval, day) =
@@ -115,7 +113,7 @@ pub(crate) fn run(line: &CommandLine) -> Result<i32, Failure> {
         }
         let code = drive(Run::new(config), &shared, scope);
         log::flush();
-        // The threads may wait for servers that are gone.
+        // Exit without joining the threads, which may be blocked on dead servers.
         std::process::exit(code)
     })
 }
@@ -192,7 +190,7 @@ fn drive<'a>(mut run: Run, shared: &'a Shared, scope: &'a Scope<'a, '_>) -> i32 
     }
 }
 
-/// Reads both clocks at one moment. A pause between the two would look like a step of the time of day.
+/// Reads both clocks at nearly the same moment. A pause between the reads would look like a wall clock step.
 fn read_clocks() -> Now {
     loop {
         let now = Now { monotonic: Clock.now(), unix: Clock.unix_millis() };
@@ -202,7 +200,7 @@ fn read_clocks() -> Now {
     }
 }
 
-/// Starts a thread that does one piece of work after the other.
+/// Starts a thread that executes effects one at a time.
 fn worker<'a>(shared: &'a Shared, outcomes: SyncSender<Outcome>, scope: &'a Scope<'a, '_>) -> Sender<Effect> {
     let (effects, received) = channel();
     let (mut caller, mut snapshot) = (Caller::new(&shared.servers), None::<File>);
@@ -243,8 +241,8 @@ fn worker<'a>(shared: &'a Shared, outcomes: SyncSender<Outcome>, scope: &'a Scop
 }
 
 impl Shared {
-    /// Stores an object, and returns its length. After a failure `sealed` has it for the next attempt:
-    /// encryption would give another length, and the first attempt may still arrive.
+    /// Stores an object, and returns its length. After a failure, `sealed` keeps the bytes for the retry:
+    /// encrypting again would give another length, and the first attempt may still arrive.
     fn store(&self, object: &Object, contents: &[u8], sealed: &mut Option<Bytes>) -> Result<u64, String> {
         let bytes = sealed.take().map_or_else(|| seal(&self.recipients, object, contents), Ok)?;
         let stored = self.reader.place.put(object, bytes.clone()).map(|()| bytes.len() as u64);
@@ -272,7 +270,7 @@ impl Shared {
         removed
     }
 
-    /// Ends the watch that runs, whose thread may wait for its socket.
+    /// Makes `number` the current watch. Shuts down the previous one's socket, on which its thread may be blocked.
     fn want_watch(&self, number: u64) {
         let (_, socket) = std::mem::replace(
             &mut *self.watch.lock().unwrap_or_else(PoisonError::into_inner),
@@ -351,7 +349,7 @@ fn notify(report: &Report, servers: &Servers, repeats: &Repeats) {
         }
         Report::Failed(work, endpoint, error) => {
             let endpoint = endpoint.map(|number| &servers.endpoints[number]);
-            // The errors of a place differ in the name of the object and in durations.
+            // Storage errors vary in object names and durations, so leave their text out of the deduplication key.
             let reason = format!("{work} {:?}", endpoint.map(|endpoint| (endpoint, error)));
             if let Some(repeated) = repeats.count(reason, Clock.now()) {
                 let is_denied = error.contains("permission denied") || error.contains("user name is empty");

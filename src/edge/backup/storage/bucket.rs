@@ -1,4 +1,4 @@
-//! A path in a bucket as a place.
+//! Backup storage under a path in an S3 bucket.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
@@ -18,18 +18,17 @@ use super::transport::Connector;
 use super::{path, store_error};
 use etchd_backup_core::names::Object;
 
-/// Bytes of a part of a long upload, unless S3's bound on the number of parts asks for more.
+/// The part size of a multipart upload, unless S3's limit on the number of parts requires larger ones.
 const PART_BYTES: u64 = 8 << 20;
 const PARTS_MAX: u64 = 10_000;
-/// S3's bound on the objects that one request removes.
+/// S3's limit on objects per delete request.
 const REMOVALS_MAX: usize = 1_000;
 
 pub(super) struct Bucket {
     pub description: String,
     pub store: Box<dyn ObjectStore>,
-    /// Sends checksums, and removes each object with a request of its own. It is asked for what `store` was
-    /// refused: Object Lock demands checksums, which other storage does not know, and some storage can't
-    /// remove several objects at once.
+    /// Retries requests that were rejected on `store`, with checksums and one delete per request. Object Lock
+    /// requires checksums, which other services don't support, and some services have no bulk delete.
     fallback: Box<dyn ObjectStore>,
     needs_checksums: AtomicBool,
 }
@@ -68,10 +67,10 @@ impl Bucket {
         let mut unknown: BTreeSet<_> = objects.iter().map(path).collect();
         let Some(first) = unknown.first().cloned() else { return Ok(Vec::new()) };
         let (mut sizes, mut offset) = (BTreeMap::new(), first.to_string());
-        // A listing begins after its offset, and rclone heeds only one that is a key. So a HEAD asks for the
-        // first object.
+        // A listing starts after its offset, and rclone honours only an offset that is an existing key. So use a
+        // HEAD for the first object.
         match self.size(&first).await {
-            // A shortened name is just before the whole one.
+            // A truncated name sorts just before the full one.
             Err(error) if is_denied(&error) => offset.truncate(offset.len() - 1),
             size => {
                 unknown.remove(&first);
@@ -80,8 +79,7 @@ impl Bucket {
         }
         let mut listing =
             self.store.list_with_offset(Some(&objects[0].chain.to_string().into()), &offset.into());
-        // Not every storage lists in the order of names, so a later name does not show that an object is
-        // missing.
+        // Not every service lists in name order, so a later name does not prove that an object is missing.
         while !unknown.is_empty()
             && let Some(found) = listing.try_next().await?
         {
@@ -131,7 +129,7 @@ impl Bucket {
             };
             let sent = send.await;
             if sent.is_err() {
-                // The parts would be paid for. If this fails, too, the first error says more.
+                // Abandoned parts would be billed. If the abort fails too, the first error is more useful.
                 drop(upload.abort().await);
             }
             sent.map(drop)
@@ -139,7 +137,7 @@ impl Bucket {
         .await
     }
 
-    /// Sends without checksums until the storage asks for them.
+    /// Uploads without checksums until the storage demands them.
     async fn upload(&self, send: impl AsyncFn(&dyn ObjectStore) -> Result<()>) -> Result<()> {
         let requests = |text: String| text.contains("content-md5") || text.contains("x-amz-checksum");
         if !self.needs_checksums.load(Relaxed) {
@@ -161,7 +159,8 @@ impl Bucket {
     }
 }
 
-/// Rejects credentials on which signing would panic. Those of a role arrive after the settings are checked.
+/// Rejects credentials that would make signing panic. A role's credentials arrive only after the settings are
+/// validated.
 #[derive(Debug)]
 struct CheckedCredentials(AwsCredentialProvider);
 

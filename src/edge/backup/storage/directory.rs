@@ -1,5 +1,5 @@
-//! A folder as a place. The library only reads it: its listing enters foreign folders, and its unfinished
-//! files can't be told from those of a run that was killed.
+//! Backup storage in a directory. `object_store` is used only to read it: its listing descends into unrelated
+//! directories, and its unfinished files are indistinguishable from those of a killed run.
 
 use std::fs::{self, DirBuilder, File, Permissions};
 use std::io::{self, ErrorKind, Read};
@@ -14,7 +14,7 @@ use etchd_backup_core::names::Object;
 use etchd_platform::disk::sync_parent;
 use etchd_platform::os::system::{try_lock, try_lock_shared};
 
-/// Follows the name of an object in that of its unfinished file.
+/// Follows the object's name in the name of its unfinished file.
 const UNFINISHED: char = '#';
 
 pub(super) struct Directory {
@@ -23,10 +23,10 @@ pub(super) struct Directory {
     pub store: LocalFileSystem,
 }
 
-/// The folder that an argument means. One that exists is always taken, because it may have a backup.
+/// Resolves a directory argument. An existing directory is always accepted, because it may hold a backup.
 ///
 /// # Errors
-/// The argument looks like a slip of the pen.
+/// The argument looks like a typo.
 pub(super) fn meant(given: &Path) -> Result<&Path, &'static str> {
     if given.is_dir() {
         return Ok(given);
@@ -49,12 +49,12 @@ impl Directory {
         Ok(Directory { store: LocalFileSystem::new_with_prefix(&root)?, root })
     }
 
-    /// Makes the folder if it is missing, and removes the unfinished files that nobody writes. Each can be as
-    /// long as a base.
+    /// Creates the directory if it is missing, and removes abandoned unfinished files. Each can be as large as a
+    /// base snapshot.
     pub(crate) fn open_for_run(path: &Path) -> io::Result<Directory> {
         make(path, DirBuilder::new().recursive(true).mode(0o700))?;
         let directory = Directory::open(path)?;
-        // A run needs no right to read or to remove, so failures are passed over.
+        // A run does not need read or delete permission, so failures are ignored.
         for cluster in directory.clusters().unwrap_or_default() {
             drop(directory.files(&cluster, |name| {
                 if name.split_once(UNFINISHED).is_some_and(|(name, _)| Object::parse(name).is_some()) {
@@ -90,11 +90,11 @@ impl Directory {
         self.check_presence().and(sizes)
     }
 
-    /// A missing place is not made again, because its disk may have been unmounted.
+    /// A missing root is not recreated, because its disk may have been unmounted.
     pub(crate) fn put(&self, object: &Object, contents: impl Read) -> Result<(), String> {
         self.check_presence()?;
         let chain = self.root.join(object.chain.to_string());
-        // A backup has all secrets of its cluster, so nobody else may enter its folder.
+        // A backup holds all of its cluster's secrets, so only the owner may enter its directory.
         make(&self.root.join(format!("{:016x}", object.chain.cluster)), DirBuilder::new().mode(0o700))
             .and_then(|()| make(&chain, &DirBuilder::new()))
             .and_then(|()| write(&self.root.join(object.to_string()), contents))
@@ -105,13 +105,13 @@ impl Directory {
         for object in objects {
             let path = self.root.join(object.to_string());
             unless_gone(fs::remove_file(&path).and_then(|()| sync_parent(&path))).map_err(at(&path))?;
-            // The folders of the chain and of the cluster go once they are empty.
+            // Remove the chain's and the cluster's directories once they are empty.
             drop(path.ancestors().skip(1).take(2).try_for_each(fs::remove_dir));
         }
         self.check_presence()
     }
 
-    /// While the whole place is away, a missing file says nothing about its object.
+    /// Fails if the root is missing, since a missing file then does not mean that its object is lost.
     fn check_presence(&self) -> Result<(), String> {
         self.root.metadata().map(drop).map_err(at(&self.root))
     }
@@ -122,7 +122,7 @@ impl Directory {
         Ok(found.filter(fs::Metadata::is_file).map(|file| file.len()))
     }
 
-    /// The names in the place that can be those of clusters.
+    /// The names in the root that look like cluster IDs.
     fn clusters(&self) -> Result<Vec<String>, String> {
         let mut clusters = Vec::new();
         self.names("", |name| {
@@ -132,7 +132,7 @@ impl Directory {
         Ok(clusters)
     }
 
-    /// Gives the path from the root of all that is in the chains of a cluster.
+    /// Passes `take` the root-relative path of every entry in a cluster's chains.
     fn files(&self, cluster: &str, mut take: impl FnMut(&str) -> Result<(), String>) -> Result<(), String> {
         self.names(cluster, |chain| match chain.split_once('-') {
             Some((began, random))
@@ -144,8 +144,8 @@ impl Directory {
         })
     }
 
-    /// Gives the names in a folder. One that a run has just removed has none, but a link to nothing may hide
-    /// a part of the backup.
+    /// Passes `take` each name in a directory. A directory that a run has just removed counts as empty, but a
+    /// dangling symlink is an error, because it may hide part of the backup.
     fn names(&self, directory: &str, mut take: impl FnMut(&str) -> Result<(), String>) -> Result<(), String> {
         let path = self.root.join(directory);
         let entries =
@@ -157,7 +157,7 @@ impl Directory {
     }
 }
 
-/// Writes a file durably, and as a whole or not at all.
+/// Writes a file durably and atomically.
 fn write(path: &Path, mut contents: impl Read) -> io::Result<()> {
     let (directory, name) = path.parent().zip(path.file_name()).expect("it is in the folder of a chain");
     let (mut file, unfinished) = tempfile::Builder::new()
@@ -165,11 +165,11 @@ fn write(path: &Path, mut contents: impl Read) -> io::Result<()> {
         .permissions(Permissions::from_mode(0o666))
         .tempfile_in(directory)?
         .into_parts();
-    // This keeps another run from removing it. Where there are no locks, nothing is removed.
+    // The lock keeps another run from removing the file. Where locks are unsupported, nothing is removed.
     drop(try_lock(file.as_fd()));
     io::copy(&mut contents, &mut file)?;
     file.sync_all()?;
-    // Some file systems of networks send a file only when it is closed.
+    // Some network file systems upload a file only when it is closed.
     drop(file);
     unfinished.persist(path)?;
     sync_parent(path)
@@ -180,7 +180,7 @@ fn make(directory: &Path, builder: &DirBuilder) -> io::Result<()> {
         return Ok(());
     }
     match builder.create(directory) {
-        // Another thread may have been quicker.
+        // Another thread may have just created it.
         Err(error) if !directory.is_dir() => Err(error),
         _ => sync_parent(directory),
     }
@@ -212,7 +212,7 @@ mod tests {
         let (root, object) = (tempfile::tempdir().unwrap(), Object::parse(NAME).unwrap());
         let (directory, other) = (Directory::open(root.path()).unwrap(), Object { time: 1, ..object });
         directory.put(&object, &b"whole"[..]).unwrap();
-        // A folder can't be read like a file.
+        // Reading a directory fails, which aborts the write midway.
         directory.put(&other, b"part".chain(File::open(&root).unwrap())).unwrap_err();
         assert_eq!(directory.sizes(&[object, other]), Ok(vec![Some(5), None]));
         directory.remove(&[other, object]).unwrap();

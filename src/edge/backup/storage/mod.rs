@@ -1,19 +1,18 @@
-//! The place of a backup: a folder, or a path in S3-compatible storage. All calls wait for their results.
+//! Backup storage: a directory, or a path in S3-compatible storage. All calls block.
 //!
 //! Owns: the connections to the storage, and their timeouts.
-//! Always true: an object is stored as a whole or not at all, a listing is whole or it fails, and no error
-//! repeats a secret.
-//! Not here: what is stored or removed, and when a failed write is repeated (`etchd_backup_core`).
+//! Always true: an object is stored atomically, a listing is complete or fails, and no error reveals a secret.
+//! Not here: what is stored or removed, and when a failed write is retried (`etchd_backup_core`).
 //!
 //! | file | job |
 //! |---|---|
 //! | `directory.rs` | lists, stores and removes files |
 //! | `bucket.rs` | does the same in a bucket |
-//! | `settings.rs` | reads the address of a bucket, its keys and the variables of AWS |
-//! | `transport.rs` | sends requests, and chooses among the addresses of a name |
-//! | `timeouts.rs` | decides how long the storage may be silent |
-//! | `trust.rs` | verifies the certificate of the storage |
-//! | `responses.rs` | takes foreign keys and secrets out of answers |
+//! | `settings.rs` | reads the bucket's address, its credentials and the AWS environment variables |
+//! | `transport.rs` | sends requests, and fails over between a host's addresses |
+//! | `timeouts.rs` | adapts the idle timeout |
+//! | `trust.rs` | verifies the storage's certificate |
+//! | `responses.rs` | strips foreign keys and secrets from responses |
 
 mod bucket;
 mod directory;
@@ -42,10 +41,10 @@ use etchd_backup_core::names::Object;
 use etchd_stdx::text::visible;
 use etchd_tool::command_line::CommandLine;
 
-/// Objects of changes that are fetched at once. A day has up to 86,400 of them.
+/// The number of change objects fetched concurrently. A day has up to 86,400 of them.
 const FETCHES: usize = 16;
 
-/// A place. Its errors are texts that are safe in a terminal.
+/// A handle to backup storage. Its errors are safe to print in a terminal.
 pub(crate) struct Place {
     storage: Storage,
     runtime: Runtime,
@@ -57,11 +56,11 @@ enum Storage {
 }
 
 impl Place {
-    /// The place that `--to` or `--from` names. For `--to`, a folder is made if it is missing, and is cleared
-    /// of the unfinished files of runs that were killed.
+    /// Opens the storage that `--to` or `--from` names. For `--to`, a missing directory is created, and unfinished
+    /// files of killed runs are removed.
     ///
     /// # Errors
-    /// The arguments are wrong, or the folder can't be used.
+    /// The arguments are invalid, or the directory is unusable.
     pub(crate) fn of(line: &CommandLine, flag: &str) -> Result<Place, Failure> {
         let given = line
             .value(flag)
@@ -94,10 +93,11 @@ impl Place {
         Ok(Place { storage, runtime })
     }
 
-    /// Gives each object of all clusters, or of one, with its bytes, in no order. Other files are left out.
+    /// Passes `take` each object of one cluster or of all, with its size, in no particular order. Other files are
+    /// skipped.
     ///
     /// # Errors
-    /// The listing is not whole, so what was given must not be used.
+    /// The listing is incomplete, so the objects already passed must be discarded.
     pub(crate) fn each(&self, cluster: Option<u64>, take: impl FnMut(Object, u64)) -> Result<(), String> {
         match &self.storage {
             Storage::Directory(directory) => directory.each(cluster, take),
@@ -105,12 +105,12 @@ impl Place {
         }
     }
 
-    /// The stored bytes of each of some objects of one chain, or `None` if the place says that it is gone. Up
-    /// to 1,000 neighbours in the order of names cost a HEAD and a page of a listing, and a single one only
-    /// the HEAD. Only the first `None` is confirmed; later ones may be due to a listing that lags.
+    /// The stored size of each of these objects of one chain, or `None` if the storage reports it missing. Up to
+    /// 1,000 objects that are adjacent in name order cost one HEAD and one listing page, and a single object only
+    /// the HEAD. Only the first `None` is confirmed; later ones may be due to a lagging listing.
     ///
     /// # Errors
-    /// The place is away, or gives no right to list. For a single object the right to read is enough.
+    /// The storage is unavailable, or denies listing. For a single object, read permission is enough.
     pub(crate) fn sizes(&self, objects: &[Object]) -> Result<Vec<Option<u64>>, String> {
         match &self.storage {
             Storage::Directory(directory) => directory.sizes(objects),
@@ -118,7 +118,7 @@ impl Place {
         }
     }
 
-    /// Stores a short object, as a whole or not at all. After an error it may be either.
+    /// Stores a small object atomically. After an error, it may or may not be stored.
     pub(crate) fn put(&self, object: &Object, contents: Bytes) -> Result<(), String> {
         match &self.storage {
             Storage::Directory(directory) => directory.put(object, &contents[..]),
@@ -126,7 +126,7 @@ impl Place {
         }
     }
 
-    /// Does the same with all of a file, which need not fit into memory.
+    /// Like [`Place::put`], with the contents of a file, which need not fit in memory.
     pub(crate) fn put_file(&self, object: &Object, mut file: &File) -> Result<(), String> {
         match &self.storage {
             Storage::Directory(directory) => {
@@ -137,7 +137,7 @@ impl Place {
         }
     }
 
-    /// Begins to read a long object, and gives its length.
+    /// Starts downloading a large object, and returns its length too.
     pub(crate) fn open(&self, object: &Object) -> Result<(Download<'_>, u64), String> {
         let path = path(object);
         let found = self.wait(self.store().get(&path))?;
@@ -145,7 +145,7 @@ impl Place {
         Ok((Download { place: self, path, parts, part: Bytes::new(), received: 0, failure: None }, length))
     }
 
-    /// The contents of short objects in their order. Some are fetched ahead.
+    /// The contents of small objects, in order, with prefetching.
     pub(crate) fn get_all<'a>(
         &self,
         objects: &'a [Object],
@@ -157,8 +157,8 @@ impl Place {
         })
     }
 
-    /// Removes objects in their order, and stops at the first failure. One that is gone already counts as
-    /// removed. A bucket takes them in batches of 1,000, within which there is no order.
+    /// Removes objects in order, and stops at the first failure. A missing object counts as removed. A bucket
+    /// deletes in batches of 1,000, with no order within a batch.
     pub(crate) fn remove(&self, objects: &[Object]) -> Result<(), String> {
         match &self.storage {
             Storage::Directory(directory) => directory.remove(objects),
@@ -179,7 +179,7 @@ impl Place {
 }
 
 impl fmt::Display for Place {
-    /// Says in words what was understood, without any secret.
+    /// Describes the storage as it was understood, without any secret.
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         match &self.storage {
             Storage::Directory(directory) => write!(formatter, "the directory {:?}", directory.root),
@@ -194,15 +194,15 @@ pub(crate) struct Download<'a> {
     path: Path,
     parts: BoxStream<'static, object_store::Result<Bytes>>,
     part: Bytes,
-    /// The bytes of all parts so far.
+    /// The number of bytes received so far.
     received: u64,
-    /// The error of the place, which says nothing about the object.
+    /// A storage error, which does not mean that the object is corrupt.
     pub failure: Option<String>,
 }
 
 impl Download<'_> {
-    /// The library resumes a download only a few times, and only in its first minutes. This goes on while
-    /// each attempt brings bytes.
+    /// The library resumes a download only a few times, and only in its first minutes. This keeps resuming as long
+    /// as each attempt makes progress.
     async fn next_part(&mut self) -> object_store::Result<Option<Bytes>> {
         if let Ok(part) = self.parts.try_next().await {
             return Ok(part);
@@ -231,12 +231,12 @@ fn path(object: &Object) -> Path {
     Path::from(object.to_string())
 }
 
-/// Any error as one of the library.
+/// Wraps any error as an `object_store` error.
 fn store_error(why: impl Into<Box<dyn Error + Send + Sync>>) -> object_store::Error {
     object_store::Error::Generic { store: "S3", source: why.into() }
 }
 
-/// An error with its first cause, which the libraries often leave out.
+/// Formats an error with its root cause, which the libraries often omit.
 fn explain(error: &(dyn Error + 'static)) -> String {
     let (text, cause) = (
         error.to_string(),

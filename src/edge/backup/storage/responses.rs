@@ -1,13 +1,13 @@
-//! Changes the answers of a storage before the library reads them.
+//! Rewrites the storage's responses before `object_store` parses them.
 //!
-//! XML escapes each `<` of a text, so elements are found without a parser. What is not recognized stays, and
-//! the library judges it.
+//! XML escapes every `<` in text, so elements can be found without a parser. Anything unrecognized is left for the
+//! library to validate.
 
 use http::StatusCode;
 use object_store::client::{HttpError, HttpErrorKind, HttpResponse};
 use object_store::path::Path;
 
-/// Takes foreign keys out of a listing, and secrets out of a refusal. Other answers pass unread.
+/// Strips foreign keys from a listing, and secrets from an error response. Other bodies pass through unread.
 ///
 /// # Errors
 /// The bucket is in another region, a listing can't be continued, or the body does not arrive.
@@ -19,7 +19,7 @@ pub(super) async fn clean(mut response: HttpResponse, is_listing: bool) -> Resul
         return Err(reject(&format!("the bucket is in another region; set AWS_REGION={region}")));
     }
     if status.is_success() && !is_listing {
-        // rclone sends a range with the status of a whole object, and the library would not resume a download
+        // rclone responds to a range request with 200 instead of 206, and the library would not resume a download
         // with that.
         if response.headers().contains_key(http::header::CONTENT_RANGE) {
             *response.status_mut() = StatusCode::PARTIAL_CONTENT;
@@ -33,8 +33,8 @@ pub(super) async fn clean(mut response: HttpResponse, is_listing: bool) -> Resul
     Ok(HttpResponse::from_parts(head, cleaned.into()))
 }
 
-/// The library gives up a whole page at a key such as `logs//x`, and takes `x/` for `x`. No object of a
-/// backup has such a key.
+/// Drops keys that the library mishandles: it fails a whole page on a key such as `logs//x`, and reads `x/` as
+/// `x`. No backup object has such a key.
 fn listing(page: &str) -> Result<String, &'static str> {
     if element(page, "IsTruncated") == Some("true")
         && element(page, "NextContinuationToken").is_none_or(str::is_empty)
@@ -53,7 +53,7 @@ fn listing(page: &str) -> Result<String, &'static str> {
     Ok(kept.collect())
 }
 
-/// Keeps the code and the message. Other elements repeat the request, with its session token.
+/// Keeps only an error's code and message. Other elements echo the request, including its session token.
 fn rejection(text: &str) -> String {
     let Some(code) = element(text, "Code") else { return text.to_owned() };
     let advice =

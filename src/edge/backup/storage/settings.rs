@@ -1,7 +1,7 @@
-//! What the arguments, the variables of AWS and the file of credentials say about a bucket.
+//! A bucket's settings, from the arguments, the AWS environment variables and the credentials file.
 //!
-//! The library panics at a value that can't be in a request, so each is checked here. No error repeats a
-//! value, which may have a key.
+//! The library panics on a value that is invalid in a request, so each is validated here. Errors never echo a
+//! value, which may contain a secret.
 
 use std::collections::HashMap;
 use std::path::PathBuf;
@@ -18,7 +18,8 @@ use etchd_tool::command_line::CommandLine;
 use etchd_tool::spans;
 
 const KEYS: &str = "the environment variables AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY";
-/// Bytes of `BUCKET/PATH` and of a URL setting. No storage accepts more, and escaped they still fit a URI.
+/// The length limit of `BUCKET/PATH` and of a URL setting. No service accepts more, and even escaped they still
+/// fit in a URI.
 const URL_PART_BYTES_MAX: usize = 8 << 10;
 /// The settings that the library copies into HTTP headers unchecked. The secret key is only hashed.
 const HEADER_SETTINGS: [Key; 5] = [
@@ -37,7 +38,7 @@ pub(super) struct Settings {
     pub prefix: Path,
     /// The bucket, the path and the endpoint in words.
     pub description: String,
-    /// How long the storage may be silent, if the user has said so.
+    /// The idle timeout, if the user has set one.
     pub timeout: Option<Duration>,
 }
 
@@ -45,12 +46,12 @@ impl Settings {
     /// Reads the settings of `BUCKET/PATH`.
     ///
     /// # Errors
-    /// A text that names the wrong or missing setting.
+    /// Fails if a setting is invalid or missing. The error names it.
     pub(crate) fn of(line: &CommandLine, place: &str) -> Result<Settings, String> {
         let (name, prefix) = bucket_and_path(place)?;
         let mut builder = from_variables()?.with_bucket_name(name);
         if builder.get_config_value(&Key::AccessKeyId).is_none() {
-            // Without keys the library asks the metadata address of the instance.
+            // Without credentials, the library would query the instance metadata service.
             if line.is_set("instance-role")? {
                 check_sources_of_role(&builder)?;
             } else {
@@ -109,7 +110,7 @@ pub(super) fn is_header_value(text: &str) -> bool {
     http::HeaderValue::from_str(text).is_ok()
 }
 
-/// A variable without the blanks and the ends of lines that editors add. An empty one counts as missing.
+/// An environment variable, trimmed of the whitespace that editors add. An empty one counts as unset.
 pub(super) fn variable(name: &str) -> Option<String> {
     env::var(name).ok().map(|value| value.trim().to_owned()).filter(|value| !value.is_empty())
 }
@@ -123,19 +124,19 @@ fn bucket_and_path(place: &str) -> Result<(&str, Path), String> {
         return Err("s3://BUCKET/PATH is too long".to_owned());
     }
     let (name, path) = place.split_once('/').unwrap_or((place, ""));
-    // A secret key can have slashes. A colon alone is no sign of one: Ceph has it after the tenant.
+    // A secret key can contain slashes. A colon alone does not indicate one: Ceph uses `tenant:bucket`.
     if name.contains(':') && place.contains('@') {
         return Err(format!("s3://BUCKET/PATH must not contain credentials; put them in {KEYS}"));
     }
     if !is_name(name.trim(), "-._:%$+=~@") {
         return Err("the BUCKET in s3://BUCKET/PATH is missing or contains an invalid character".to_owned());
     }
-    // A blank stays, because a backup may be stored under a path that ends with one.
+    // Keep trailing spaces, because a backup may be stored under a path that ends with one.
     let path = Path::parse(path.trim_end_matches(|letter: char| letter.is_ascii_control()));
     Ok((name.trim(), path.map_err(|error| explain(&error))?))
 }
 
-/// Checks a URL, and drops its user and password, which S3 does not use and which each error would repeat.
+/// Validates a URL, and strips its user and password, which S3 does not use and every error would echo.
 fn endpoint(setting: &str, text: &str) -> Result<String, String> {
     let url = Url::parse(text.trim()).ok().filter(|url| matches!(url.scheme(), "http" | "https"));
     let url = url.and_then(|mut url| {
@@ -161,7 +162,7 @@ fn from_variables() -> Result<AmazonS3Builder, String> {
         if HEADER_SETTINGS.contains(&key) && !is_header_value(value) {
             return Err(format!("{name} {NOT_A_HEADER}"));
         }
-        // Storage without users takes empty keys.
+        // Storage without authentication accepts empty keys.
         if !value.is_empty() || matches!(key, Key::AccessKeyId | Key::SecretAccessKey) {
             builder = builder.with_config(key, value);
         }
@@ -225,7 +226,7 @@ fn with_keys_of_file(builder: AmazonS3Builder) -> Result<AmazonS3Builder, String
     })
 }
 
-/// The values in one section of a file of credentials, by their names in lower case.
+/// The values in one section of a credentials file, by lowercased name.
 fn section<'a>(text: &'a str, name: &str) -> HashMap<String, &'a str> {
     let (mut values, mut is_inside) = (HashMap::new(), false);
     for line in text.trim_start_matches('\u{feff}').lines().map(str::trim) {

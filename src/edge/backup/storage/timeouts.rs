@@ -1,7 +1,7 @@
-//! How long the storage may be silent.
+//! The adaptive idle timeout for storage requests.
 //!
-//! A lost answer should cost little, and a slow storage has to get through. Both look alike at first, so
-//! patience is short, grows with each timeout, and shrinks with quick answers.
+//! A lost response should be detected quickly, but a slow service must still work. The two look alike at first, so
+//! the timeout starts short, grows each time it fires, and shrinks after quick responses.
 
 use std::collections::HashMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -12,17 +12,17 @@ use object_store::client::HttpRequest;
 
 const SHORTEST: Duration = Duration::from_secs(10);
 const LONGEST: Duration = Duration::from_secs(120);
-/// With this factor, the last of the library's four attempts has the longest patience.
+/// With this factor, the last of the library's four attempts gets the longest timeout.
 const GROWTH: u32 = 3;
 
-/// Requests that take about equally long. Quick answers to one sort say nothing about another.
+/// A class of requests with similar latency. Each class has its own timeout.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) struct Sort {
     method: Method,
     has_query: bool,
-    /// The body has more than 64 KiB, so buffers on the way can hide for long that it moves.
+    /// The body exceeds 64 KiB, so network buffers can hide its progress for a long time.
     is_long: bool,
-    /// It joins the parts of an upload. That can take long, and a second attempt may find the parts gone.
+    /// It completes a multipart upload. That can be slow, and a retry may find the parts gone.
     joins_parts: bool,
 }
 
@@ -38,8 +38,8 @@ impl Sort {
         }
     }
 
-    /// True for a step of long work, such as a restore or an upload in parts, which one lost answer should
-    /// not end.
+    /// True for one step of a long operation, such as a restore or a multipart upload, which a single lost
+    /// response should not abort.
     pub(crate) fn is_step(&self) -> bool {
         self.method == Method::GET || self.has_query
     }
@@ -52,7 +52,7 @@ pub(super) struct AdaptiveTimeout {
 }
 
 impl AdaptiveTimeout {
-    /// With `fixed` it is always that long.
+    /// A `fixed` timeout disables adaptation.
     pub(crate) fn new(fixed: Option<Duration>) -> AdaptiveTimeout {
         AdaptiveTimeout { fixed, learnt: Mutex::default() }
     }
@@ -62,7 +62,7 @@ impl AdaptiveTimeout {
         self.fixed.or(learnt).unwrap_or(SHORTEST)
     }
 
-    /// Notes the longest silence of a request, whether an answer or a timeout has ended it.
+    /// Records a request's longest idle period, whether a response or a timeout ended it.
     pub(crate) fn note(&self, sort: &Sort, silence: Duration) {
         let mut learnt = self.learnt();
         let timeout = learnt.entry(sort.clone()).or_default();

@@ -1,7 +1,7 @@
-//! Sends the requests of the library.
+//! The HTTP client for `object_store`.
 //!
-//! Its own client bounds the whole time of a request, and takes no other rules for certificates. This one
-//! gives up on silence, and goes to the next address of the storage's name after each failure.
+//! The library's own client limits a request's total time, and allows no custom certificate verification. This one
+//! uses an idle timeout, and fails over to the host's next address after each failure.
 
 use std::net::SocketAddr;
 use std::ops::Range;
@@ -29,7 +29,7 @@ use super::{responses, store_error, trust};
 use etchd_platform::os::clock::Clock;
 use etchd_tool::spans;
 
-/// Bytes of a body that are handed to the connection at once. Each piece that it takes is a sign of life.
+/// The size of the body chunks passed to the connection. Each chunk that it accepts resets the idle timeout.
 const PIECE_BYTES: usize = 16 << 10;
 /// The maximum frame sizes that HTTP/2 allows. The library panics on any other.
 const FRAME_BYTES: Range<u32> = 1 << 14..1 << 24;
@@ -37,12 +37,12 @@ const FRAME_BYTES: Range<u32> = 1 << 14..1 << 24;
 #[derive(Debug)]
 pub(super) struct Connector {
     timeout: Option<Duration>,
-    /// The library asks for several clients, and the certificates are read once.
+    /// Cached, because the library requests several clients and the certificates should be read only once.
     tls: OnceLock<ClientConfig>,
 }
 
 impl Connector {
-    /// `timeout` is a fixed bound on silence.
+    /// `timeout` is a fixed idle timeout.
     pub(crate) fn new(timeout: Option<Duration>) -> Connector {
         // This fails only if there is a provider already.
         drop(rustls::crypto::aws_lc_rs::default_provider().install_default());
@@ -65,7 +65,7 @@ impl HttpConnector for Connector {
 struct Link {
     options: ClientOptions,
     tls: ClientConfig,
-    /// The number of the address that is tried first, and the client that does so.
+    /// The index of the address to try first, and the client that starts with it.
     current: Mutex<(usize, Client)>,
     timeout: AdaptiveTimeout,
 }
@@ -92,21 +92,21 @@ impl HttpService for Service {
     }
 }
 
-/// One request and its answer.
+/// One request and its response.
 struct Exchange {
     link: Arc<Link>,
     sort: Sort,
     turn: usize,
     timeout: Duration,
-    /// The longest one so far.
+    /// The longest idle period so far.
     silence: Duration,
 }
 
 impl Exchange {
     async fn send(&mut self, client: &Client, request: HttpRequest) -> Result<reqwest::Response, HttpError> {
         let ((mut head, body), moved) = (request.into_parts(), Arc::new(Notify::new()));
-        // A redirection is followed only with a body that is not a stream. Only the contents of objects are
-        // long.
+        // Redirects are followed only if the body is not a stream, so stream only object contents, the only large
+        // bodies.
         let body = body.as_bytes().cloned().map(Body::from).unwrap_or_else(|| {
             head.headers.insert(CONTENT_LENGTH, body.content_length().into());
             let (moved, parts) = (Arc::clone(&moved), body.into_data_stream());
@@ -124,7 +124,7 @@ impl Exchange {
         }
     }
 
-    /// Waits for a sign of life.
+    /// Waits for progress, up to the idle timeout.
     async fn wait<T>(&mut self, sign: impl Future<Output = T>) -> Result<T, HttpError> {
         let began = Clock.now();
         let arrived = timeout(self.timeout, sign).await;
@@ -135,7 +135,7 @@ impl Exchange {
                 "the backup storage did not respond for {:.1?}; AWS_TIMEOUT sets this timeout",
                 self.timeout
             );
-            // The library repeats a request after a timeout, and tells nobody. Any other kind reaches the
+            // The library silently retries after the `Timeout` kind, so log it here. Any other kind reaches the
             // caller.
             let kind = if self.sort.is_step() {
                 tracing::warn!(error = why, "a backup storage request timed out");
@@ -149,12 +149,12 @@ impl Exchange {
 
     fn broken(&self, error: reqwest::Error) -> HttpError {
         self.leave_address();
-        // The library repeats each request after this kind, and all those of a backup bear that.
+        // The library retries every request after this kind, which is safe for all of a backup's requests.
         HttpError::new(HttpErrorKind::Request, error.without_url())
     }
 
-    /// Replaces the client, whose idle connections lead to the same address. Requests that fail together
-    /// count once.
+    /// Fails over to the next address by replacing the client, whose idle connections lead to the failed one.
+    /// Concurrent failures advance only once.
     fn leave_address(&self) {
         let mut current = self.link.current.lock().unwrap_or_else(PoisonError::into_inner);
         let next = self.turn.wrapping_add(1);
@@ -176,10 +176,10 @@ fn pieces(mut part: Bytes) -> impl Iterator<Item = Result<Bytes, HttpError>> {
     std::iter::from_fn(move || (!part.is_empty()).then(|| Ok(part.split_to(part.len().min(PIECE_BYTES)))))
 }
 
-/// Gives the addresses of a name, from the one with the number `turn` on.
+/// Resolves a host, and rotates its addresses to start at index `turn`.
 struct Resolver {
     turn: usize,
-    /// Name servers change the order with each answer.
+    /// Whether to sort the addresses, since DNS servers change their order in each response.
     sorts: bool,
 }
 
@@ -198,7 +198,7 @@ impl Resolve for Resolver {
     }
 }
 
-/// Makes a client that follows the library's variables, such as `AWS_PROXY_URL`.
+/// Builds a client that honours the library's environment variables, such as `AWS_PROXY_URL`.
 fn client(options: &ClientOptions, tls: &ClientConfig, turn: usize) -> object_store::Result<Client> {
     let text = |key| options.get_config_value(&key);
     let wrong = |key: Key| store_error(format!("AWS_{} has an invalid value", key.as_ref().to_uppercase()));

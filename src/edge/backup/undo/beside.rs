@@ -1,5 +1,5 @@
-//! Names the objects of the whole cluster that may belong to a namespace. That is a guess, so it never
-//! decides what is written.
+//! Lists cluster-scoped objects that may be related to a namespace. This is a heuristic, so it never decides what
+//! is written.
 
 use std::collections::BTreeSet;
 
@@ -13,7 +13,7 @@ use etchd_backup_core::changes::KeyValue;
 
 const ENCRYPTED: &str = "it is encrypted, and may refer to the namespace";
 
-/// The lines of a plan about what lies beside the selected namespaces. Fails if the cluster can't be read.
+/// The plan's lines about objects outside the selected namespaces. Fails if the cluster can't be read.
 pub(super) fn lines(live: &mut Live<'_>, past: &Past, selection: &Selection) -> Result<String, Failure> {
     if selection.namespaces.is_empty() {
         return Ok(String::new());
@@ -21,7 +21,7 @@ pub(super) fn lines(live: &mut Live<'_>, past: &Past, selection: &Selection) -> 
     let objects = || past.start.pairs.iter().filter_map(|pair| Some((pair, selection.resource(&pair.key)?)));
     let selected = || objects().filter(|(pair, _)| selection.has(&pair.key));
     let kinds: BTreeSet<String> = selected().map(|(_, object)| object.kind).collect();
-    // The keys with a lease are notes of kube-apiserver about itself.
+    // Keys with a lease are kube-apiserver's records about itself.
     let (pairs, ties): (Vec<&KeyValue>, Vec<&str>) = objects()
         .filter(|(pair, object)| object.namespace.is_none() && !object.is_namespace() && pair.lease == 0)
         .filter_map(|(pair, object)| Some((pair, tie(&object, &pair.value, &selection.namespaces, &kinds)?)))
@@ -30,7 +30,7 @@ pub(super) fn lines(live: &mut Live<'_>, past: &Past, selection: &Selection) -> 
     for ((pair, tie), outcome) in pairs.iter().zip(ties).zip(live.outcomes(&pairs, NOW).map_err(unreadable)?)
     {
         let outcome = match outcome {
-            // All objects of a cluster may be encrypted.
+            // Skip these, because every object of a cluster may be encrypted.
             Disposition::Same if tie == ENCRYPTED => continue,
             Disposition::Same => "unchanged",
             Disposition::Missing => "deleted",
@@ -54,7 +54,7 @@ pub(super) fn lines(live: &mut Live<'_>, past: &Past, selection: &Selection) -> 
     Ok(text)
 }
 
-/// Why an object may belong to one of the namespaces, which have objects of these kinds.
+/// Why an object may be related to one of the namespaces, which contain objects of these `kinds`.
 fn tie(
     object: &Resource<'_>,
     value: &[u8],
@@ -63,7 +63,7 @@ fn tie(
 ) -> Option<&'static str> {
     let words = format!("-{}-", object.name.replace([':', '.'], "-"));
     if object.kind == "customresourcedefinitions.apiextensions.k8s.io" {
-        // Their schemas have prose, in which many a name of a namespace occurs.
+        // CRD schemas contain prose, which would match many namespace names.
         kinds.contains(object.name).then_some("it defines a kind used in the namespace")
     } else if namespaces.iter().any(|name| words.contains(&format!("-{name}-"))) {
         Some("its name contains the namespace name")
@@ -74,7 +74,7 @@ fn tie(
     }
 }
 
-/// True if a value has a text as a whole word, or after its length as protobuf writes it.
+/// True if a value contains `word` as a whole word, or preceded by its protobuf length.
 fn mentions(value: &[u8], word: &str) -> bool {
     value.windows(word.len() + 2).any(|window| {
         matches!(window, [before, middle @ .., after] if middle == word.as_bytes()

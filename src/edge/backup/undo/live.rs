@@ -1,7 +1,7 @@
 //! Compares keys of the backup with those of the running cluster.
 //!
-//! Clusters that were started with the same flags have the same id. So each key that is read is also checked
-//! against the history of the backup.
+//! Clusters started with the same flags have the same ID, so each key read is also checked against the backup's
+//! history.
 
 use super::past::Past;
 use crate::commands::Failure;
@@ -18,12 +18,12 @@ use etchd_stdx::types::{LeaseId, Revision};
 use etchd_tool::messages::RangeResponse;
 use etchd_tool::remote::{CallError, call, granted_ttl, range_of_prefix};
 
-/// The most keys of an answer.
+/// The maximum number of keys per response.
 const PAGE_KEYS: u16 = 500;
-/// The revision that stands for the present in a request.
+/// The revision that means "latest" in a request.
 pub(super) const NOW: Revision = 0;
 
-/// What has become of a key of the backup.
+/// How a backed-up key compares with a later state.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Disposition {
     Same,
@@ -49,15 +49,14 @@ pub(super) struct Live<'a> {
     pub revision: Revision,
     connection: Connection,
     past: &'a Past,
-    /// They cover all keys that are compared. They are sorted, so a prefix comes before those that it
-    /// includes.
+    /// They cover all compared keys, and are sorted so that a prefix precedes those that extend it.
     prefixes: Vec<&'a [u8]>,
-    /// The first sign of another history.
+    /// The first evidence that the cluster has a different history.
     contradiction: Option<String>,
 }
 
 impl<'a> Live<'a> {
-    /// Learns which cluster this is, or fails if that can't be read.
+    /// Identifies the cluster. Fails if it can't be read.
     pub(crate) fn open(
         mut connection: Connection,
         past: &'a Past,
@@ -68,8 +67,8 @@ impl<'a> Live<'a> {
         prefixes.sort_unstable();
         connection.set_response_bytes_max(RESPONSE_BYTES_MAX);
         let mut live = Live { cluster: 0, revision: 0, connection, past, prefixes, contradiction: None };
-        // The selected keys may all be gone or new. Other keys and the cluster's own history tell more, if
-        // they may be read.
+        // The selected keys may all be deleted or new. Other keys and the cluster's own history give more
+        // evidence, if the user may read them.
         for prefix in live.prefixes.clone().into_iter().chain([&b""[..]]) {
             for revision in [past.start.revision, NOW] {
                 match live.page(range_of_prefix(prefix.to_vec()), revision) {
@@ -90,7 +89,7 @@ impl<'a> Live<'a> {
         Ok(live)
     }
 
-    /// Why the backup is not of this cluster, as far as the keys show that were read by now.
+    /// Why the backup is not from this cluster, based on the keys read so far.
     pub(crate) fn why_foreign(&self) -> Option<String> {
         match self.past.states().map(|state| state.chain.cluster).find(|id| *id != self.cluster) {
             Some(id) => {
@@ -103,8 +102,8 @@ impl<'a> Live<'a> {
         }
     }
 
-    /// The fate of each of these sorted keys at a revision. With [`NOW`] they need not all be read at the
-    /// same one.
+    /// The disposition of each of these sorted keys at `revision`. With [`NOW`], pages may be read at different
+    /// revisions.
     pub(crate) fn outcomes(
         &mut self,
         former: &[&KeyValue],
@@ -112,9 +111,8 @@ impl<'a> Live<'a> {
     ) -> Result<Vec<Disposition>, CallError> {
         let mut outcomes = Vec::with_capacity(former.len());
         while let rest @ [first, ..] = &former[outcomes.len()..] {
-            // A request stays within a prefix, because the user may have no right to what lies between two.
-            // It also ends with the last key of its page, because etcd counts all keys of a range, whatever
-            // the limit.
+            // A request stays within one prefix, because the user may have no permission between prefixes. It also
+            // ends at its page's last key, because etcd counts all keys of a range regardless of the limit.
             let prefix = self
                 .prefixes
                 .iter()
@@ -164,8 +162,7 @@ impl<'a> Live<'a> {
     }
 }
 
-/// True for a refusal with this code. [`Code::OutOfRange`] means a revision that is compacted, or in the
-/// future.
+/// True for a rejection with this code. [`Code::OutOfRange`] means a compacted or future revision.
 pub(super) fn has_code(error: &CallError, code: Code) -> bool {
     matches!(error, CallError::Rejected(rejection) if rejection.code == code as u32)
 }

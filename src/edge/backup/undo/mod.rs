@@ -1,19 +1,19 @@
 //! `etchd-backup undo` puts keys back into a running cluster.
 //!
-//! Owns: the plan, and the file that remembers a preview.
-//! Always true: nothing is written before the whole plan is shown, and each put is guarded by the revision
-//! that the plan has seen.
+//! Owns: the plan, and the file that records a preview.
+//! Always true: nothing is written before the whole plan is shown, and each put is conditional on the mod revision
+//! that the plan saw.
 //! Not here: which state of the backup a revision or a time means (`etchd_backup_core::choice`).
 //!
 //! | module | what it does |
 //! |---|---|
 //! | `options.rs` | reads the arguments |
-//! | `past.rs` | the keys that the backup has for them |
-//! | `live.rs` | compares those with the cluster, and notices another history |
+//! | `past.rs` | loads the keys from the backup |
+//! | `live.rs` | compares those with the cluster, and detects a different history |
 //! | `plan.rs` | decides on each key |
-//! | `beside.rs` | names what may belong to a namespace, and is not in it |
+//! | `beside.rs` | lists cluster-scoped objects that may be related to a namespace |
 //! | `preview.rs` | binds a later command to the plan that was shown |
-//! | `write.rs` | carries a plan out |
+//! | `write.rs` | applies a plan |
 
 mod beside;
 mod live;
@@ -39,7 +39,7 @@ use etchd_tool::command_line::CommandLine;
 use etchd_tool::output::{complain, print};
 use etchd_tool::remote::{Attempt, CallError, Servers, call};
 
-/// Runs the command. The exit code is 1 if the user has agreed to the plan, and a key of it was not written.
+/// Runs the command. The exit code is 1 if the user confirmed the plan and one of its keys was not written.
 pub(crate) fn run(line: &CommandLine) -> Result<i32, Failure> {
     let options = UndoOptions::of(line)?;
     let servers = Servers::of(line, Duration::from_secs(30))?;
@@ -73,7 +73,7 @@ pub(crate) fn run(line: &CommandLine) -> Result<i32, Failure> {
         }
         if !confirm() {
             let command = preview::command(line, &servers, &past, &live);
-            // A command that is broken into lines could not be pasted.
+            // Print it unwrapped, so that it can be pasted.
             drop(writeln!(
                 stderr(),
                 "Nothing was written. Add --yes to apply the plan. To apply exactly this plan:\n  \
@@ -101,7 +101,7 @@ pub(crate) fn run(line: &CommandLine) -> Result<i32, Failure> {
 fn carry_out(servers: &Servers, plan: &Plan<'_>) -> Result<i32, Failure> {
     let mut code = 0;
     if !plan.steps.is_empty() {
-        // The user may have taken longer than a token lasts.
+        // Reconnect, because the auth token may have expired while the user was deciding.
         let written = write::write(&mut connect(servers)?, &plan.steps);
         code = print(&format!("done       keys written: {} of {}\n", written.count, plan.steps.len()))
             .max((written.count < plan.steps.len()).into());
@@ -120,7 +120,7 @@ fn carry_out(servers: &Servers, plan: &Plan<'_>) -> Result<i32, Failure> {
     }
 }
 
-/// A remark in a plan.
+/// Formats a note in a plan.
 fn note(text: &str) -> String {
     wrapped(&format!("note       {text}\n"), 11)
 }
@@ -136,7 +136,7 @@ fn connect(servers: &Servers) -> Result<Connection, Failure> {
     Err(Failure::Work(format!("no server in --endpoints responded:{failures}")))
 }
 
-/// A learner takes connections, and then refuses the calls.
+/// Skips learners, which accept connections but reject the calls.
 fn unless_learner(mut connection: Connection) -> Result<Connection, String> {
     match call::<()>(&mut connection, Rpc::MemberList, &[]) {
         Err(CallError::Failed(why)) => Err(visible(why)),

@@ -1,4 +1,4 @@
-//! What the arguments of `undo` ask for.
+//! The options of `undo`.
 
 use crate::reading::{point, point_of, revision_of};
 use crate::selection::Selection;
@@ -7,9 +7,9 @@ use etchd_stdx::types::Revision;
 use etchd_tool::command_line::CommandLine;
 
 pub(super) struct UndoOptions {
-    /// It has a prefix or a namespace.
+    /// Always has at least one prefix or namespace.
     pub selection: Selection,
-    /// When the keys were still right.
+    /// The point at which the keys were still correct.
     pub start: Point,
     /// The last change that is to be undone.
     pub end: Option<Point>,
@@ -18,12 +18,12 @@ pub(super) struct UndoOptions {
     pub includes_leased: bool,
     pub is_agreed: bool,
     pub allows_other_cluster: bool,
-    /// True if the user has said which history is meant.
+    /// True if the user chose a history with `--chain`.
     pub has_chosen_chain: bool,
 }
 
 impl UndoOptions {
-    /// Reads the arguments, or says what is wrong with them.
+    /// Parses and validates the arguments.
     pub(crate) fn of(line: &CommandLine) -> Result<UndoOptions, String> {
         let (selection, start) = (Selection::of(line)?, point(line)?);
         if selection.prefixes.is_empty() && selection.namespaces.is_empty() {
@@ -47,7 +47,7 @@ impl UndoOptions {
             includes_leased: line.is_set("include-leased")?,
             is_agreed: line.is_set("yes")?,
             allows_other_cluster: line.is_set("other-cluster")?,
-            // The command that a preview prints may name a chain that nobody has chosen.
+            // The command that a preview prints may include a `--chain` that the user did not choose.
             has_chosen_chain: line.value("chain").is_some() && previewed_at.is_none(),
         })
     }

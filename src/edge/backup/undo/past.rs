@@ -1,4 +1,4 @@
-//! The keys that the backup has at both ends of the span to undo.
+//! The backup's keys at both ends of the range to undo.
 
 use super::note;
 use super::options::UndoOptions;
@@ -21,11 +21,11 @@ pub(super) struct Past {
     pub description: String,
 }
 
-/// All keys of a revision. Those that are not selected help to recognize the cluster.
+/// All keys at a revision. The unselected ones help to identify the cluster.
 pub(super) struct Keys {
     pub chain: ChainId,
     pub revision: Revision,
-    /// In the order of their keys.
+    /// Sorted by key.
     pub pairs: Vec<KeyValue>,
 }
 
@@ -33,7 +33,7 @@ impl Past {
     /// Reads the backup.
     ///
     /// # Errors
-    /// It lacks one of the states, their order is wrong, or the first has no key of a prefix or a namespace.
+    /// A state is missing, the end precedes the start, or the start has no key for a selected prefix or namespace.
     pub(crate) fn read(line: &CommandLine, options: &UndoOptions) -> Result<Past, Failure> {
         let mut backup = Backup::of(line)?;
         let state = backup.state_at(options.start).map_err(Failure::Work)?;
@@ -43,7 +43,7 @@ impl Past {
         let end = options.end.map(|point| backup.state_at(point)).transpose().map_err(Failure::Work)?;
         if let Some(end) = &end {
             let Position { revision, time } = end.table.reached();
-            // The plan would leave out changes of the span, and call them later ones.
+            // The plan would omit changes within the range, and report them as later ones.
             let is_in_gap = |gap: &Gap| matches!(options.end, Some(Point::Time(it)) if gap.has(it));
             if end.next.is_some() && backup.catalogue.gaps().iter().any(is_in_gap) {
                 return Err(Failure::Work(
@@ -101,7 +101,7 @@ impl Keys {
             })
     }
 
-    /// Refuses a prefix or a namespace without keys, which would look like one that needs no help.
+    /// Rejects a prefix or namespace without keys, which would otherwise look as if it had nothing to undo.
     fn check(&self, selection: &Selection) -> Result<(), String> {
         const ADVICE: &str =
             "check the spelling, and use etchd-backup log to find a revision before the delete";

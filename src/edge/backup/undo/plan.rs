@@ -1,4 +1,4 @@
-//! Decides for each selected key whether it is written, and says why not.
+//! Decides whether to write each selected key, and gives the reason for each one skipped.
 
 use std::collections::btree_map::{BTreeMap, Entry};
 
@@ -12,7 +12,7 @@ use etchd_state::api::status::Code;
 use etchd_stdx::text::wrapped;
 use etchd_stdx::types::Revision;
 
-/// A key as it was, and the revision of its present version, which is 0 if there is none.
+/// A key's backed-up version, and its current mod revision, which is 0 if it does not exist.
 pub(super) type Step<'a> = (&'a KeyValue, Revision);
 
 #[derive(Default)]
@@ -20,13 +20,13 @@ pub(super) struct Plan<'a> {
     pub steps: Vec<Step<'a>>,
     /// One line for each key that differs.
     pub lines: String,
-    /// The number of keys that are left only because the preview has not shown them as they are now.
+    /// The number of keys skipped only because they changed since the preview.
     pub unseen: usize,
 }
 
 impl<'a> Plan<'a> {
-    /// Plans to write what differs now. After a preview, that is only what differed in the same way at its
-    /// revision.
+    /// Plans to write the keys that differ now. After a preview, only keys that differed in the same way at the
+    /// preview's revision are written.
     ///
     /// # Errors
     /// The cluster can't be read, or does not have the revision of the preview.
@@ -89,7 +89,7 @@ impl<'a> Plan<'a> {
         Ok(plan)
     }
 
-    /// The last lines before the question.
+    /// The last lines before the confirmation prompt.
     pub(crate) fn summary(&self) -> String {
         let text = match self.steps.len() {
             0 => "there is nothing to write".to_owned(),
@@ -105,7 +105,7 @@ impl<'a> Plan<'a> {
 /// True for a key named `NAME/LEASE` after its own lease, as in etcd's locks and elections. Writing one would
 /// make a client hold a lock that it has released, for as long as its session lives.
 fn is_lock_key(KeyValue { key, lease, .. }: &KeyValue) -> bool {
-    // Go prints a negative id with a sign, and other languages print its two's complement.
+    // Go prints a negative lease ID with a sign, and other languages print its two's complement.
     let sign = if *lease < 0 { "-" } else { "" };
     let suffixes = || [format!("/{sign}{:x}", lease.unsigned_abs()), format!("/{lease:x}")];
     *lease != 0 && suffixes().iter().any(|suffix| key.ends_with(suffix.as_bytes()))

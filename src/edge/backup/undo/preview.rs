@@ -1,7 +1,7 @@
 //! Binds a later command to the plan that a preview has shown.
 //!
-//! The command that a preview prints has its revisions as flags. Somebody who only adds `--yes` has the same
-//! command line as a script that has never asked for a preview, so a file has to tell them apart.
+//! The command that a preview prints carries its revisions as flags. A user who merely adds `--yes` has the same
+//! command line as a script that never requested a preview, so a file must distinguish them.
 
 use std::fs::{self, DirBuilder};
 use std::os::unix::ffi::OsStrExt;
@@ -20,10 +20,10 @@ use etchd_tool::command_line::CommandLine;
 use etchd_tool::output::{quoted, quoted_bytes};
 use etchd_tool::remote::Servers;
 
-/// The flags for both ends of the span to undo.
+/// The flags for both ends of the range to undo.
 const SPAN: [&str; 4] = ["revision", "time", "until-revision", "until"];
 
-/// The line for a shell that carries out this plan and no more. It has no password, and asks for it.
+/// The shell command that applies exactly this plan. It omits the password, and will prompt for it.
 pub(super) fn command(line: &CommandLine, servers: &Servers, past: &Past, live: &Live<'_>) -> String {
     let program = env::args_os().next().unwrap_or_else(|| PROGRAM.into());
     let mut text = format!("{} undo", quoted_bytes(program.as_bytes()));
@@ -34,7 +34,7 @@ pub(super) fn command(line: &CommandLine, servers: &Servers, past: &Past, live: 
             "user" if line.value("password").unwrap_or_default().is_empty() => {
                 value.split(|byte| *byte == b':').next().unwrap_or_default()
             }
-            // S3 does not use keys in its URL.
+            // Strip credentials from the URL. S3 does not use them.
             "s3-endpoint" if value.contains(&b'@') => {
                 let scheme = value.split(|byte| *byte == b':').next().unwrap_or_default();
                 &[scheme, b"://", value.rsplit(|byte| *byte == b'@').next().unwrap_or_default()].concat()
@@ -43,7 +43,7 @@ pub(super) fn command(line: &CommandLine, servers: &Servers, past: &Past, live: 
         };
         text += &format!(" --{flag}={}", quoted_bytes(value));
     }
-    // Several histories may have the revision that a time has led to.
+    // Pin the chain, because several histories may contain the revision that a time resolved to.
     let has_one_chain = past.states().all(|state| state.chain == past.start.chain);
     if line.value("time").or(line.value("until")).is_some() && line.value("chain").is_none() && has_one_chain
     {
@@ -58,22 +58,23 @@ pub(super) fn command(line: &CommandLine, servers: &Servers, past: &Past, live: 
     )
 }
 
-/// The flags with the revisions of a plan, up to that of the cluster, which has to follow.
+/// The flags with a plan's revisions. They end in `--previewed-at=`, to which the caller appends the cluster's
+/// revision.
 fn revisions(past: &Past) -> String {
     let end = past.end.as_ref().map(|end| format!(" --until-revision={}", end.revision));
     format!("--revision={}{} --previewed-at=", past.start.revision, end.unwrap_or_default())
 }
 
-/// The failure for a preview that is no longer true.
+/// The error for a stale preview.
 pub(super) fn outdated(why: &str) -> Failure {
     Failure::Work(format!("{why}. For a new preview, leave out --yes and --previewed-at"))
 }
 
-/// The file with the revisions of the last preview of one request. A user without a home has none.
+/// The file that records the revisions of a request's last preview. `None` if the user has no home directory.
 pub(super) struct Memory(Option<PathBuf>);
 
 impl Memory {
-    /// Names the file by the cluster, and by the flags that choose the keys and the span as they were typed.
+    /// Derives the file's name from the cluster, and from the flags that select the keys and the range, as typed.
     pub(crate) fn of(line: &CommandLine, servers: &Servers, cluster: u64) -> Memory {
         let flags = ["from", "prefix", "namespace", "etcd-prefix"].iter().chain(&SPAN);
         let values: Vec<Vec<&[u8]>> =
@@ -85,7 +86,7 @@ impl Memory {
         Memory(directory.map(|directory| directory.join(format!("{PROGRAM}/preview-{hash:032x}"))))
     }
 
-    /// Notes that a plan was shown while the cluster had this revision.
+    /// Records that a plan was shown while the cluster was at `revision`.
     pub(crate) fn keep(&self, past: &Past, revision: Revision) -> io::Result<()> {
         let path = self.0.as_ref().ok_or_else(|| io::Error::other("HOME is not set"))?;
         DirBuilder::new().recursive(true).mode(0o700).create(path.parent().expect("it is in a folder"))?;
@@ -95,8 +96,7 @@ impl Memory {
     /// The revision of the cluster at the last preview, if there was one.
     ///
     /// # Errors
-    /// That preview was of another state of the backup, as happens with `--time "10m ago"`, or its file is
-    /// damaged.
+    /// That preview was of another backup state, as happens with `--time "10m ago"`, or its file is corrupt.
     pub(crate) fn recall(&self, past: &Past) -> Result<Option<Revision>, Failure> {
         let Some(kept) = self.0.as_ref().and_then(|path| fs::read(path).ok()) else { return Ok(None) };
         let kept = String::from_utf8_lossy(&kept);
@@ -110,7 +110,7 @@ impl Memory {
         })
     }
 
-    /// Ends the preview, whose plan is done. A file that stays only makes a later command more careful.
+    /// Deletes the record once the plan is applied. A leftover file only makes a later command more cautious.
     pub(crate) fn forget(&self) {
         drop(self.0.as_ref().map(fs::remove_file));
     }

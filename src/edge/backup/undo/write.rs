@@ -1,4 +1,4 @@
-//! Writes the keys of a plan, each of them only if it still has the revision that the plan has seen.
+//! Writes a plan's keys, each only if it still has the mod revision that the plan saw.
 
 use super::plan::Step;
 use etchd_platform::grpc_client::Connection;
@@ -13,7 +13,7 @@ use etchd_tool::messages::TxnResponse;
 use etchd_tool::output::print;
 use etchd_tool::remote::{CallError, call};
 
-/// The keys and the bytes of a transaction, which a server with its default settings takes.
+/// The most keys and bytes per transaction, within a server's default limits.
 const BATCH_MAX: (usize, usize) = (128, 1 << 20);
 
 #[derive(Default)]
@@ -23,7 +23,7 @@ pub(super) struct Written {
     pub failure: Option<String>,
 }
 
-/// Writes the keys, and prints those that it has to leave.
+/// Writes the keys, and prints those that it must skip.
 pub(super) fn write(connection: &mut Connection, steps: &[Step<'_>]) -> Written {
     let (mut written, mut rest, mut progress) =
         (Written::default(), steps, Progress::on_terminal(Unit::Keys));
@@ -41,9 +41,9 @@ pub(super) fn write(connection: &mut Connection, steps: &[Step<'_>]) -> Written 
     written
 }
 
-/// Writes keys in one transaction. If that is refused or a key has changed, each half is tried by itself.
+/// Writes keys in one transaction. If that is rejected or a key has changed, retries each half separately.
 fn write_batch(connection: &mut Connection, steps: &[Step<'_>], written: &mut Written) {
-    /// The target of a comparison that is the revision of the last change.
+    /// The compare target for the mod revision.
     const MOD: i32 = 2;
     let compare = |(pair, seen): &Step<'_>| Compare {
         target: MOD,
@@ -81,11 +81,10 @@ fn write_batch(connection: &mut Connection, steps: &[Step<'_>], written: &mut Wr
     }
 }
 
-/// True if a transaction with only some of the keys may be taken.
+/// True if a transaction with a subset of the keys might succeed.
 fn is_about_keys(rejection: &Rejection) -> bool {
     let is = |code: Code| code as u32 == rejection.code;
-    // gRPC has the same code for a long message as etcd has for a full database, where smaller ones do not
-    // help.
+    // gRPC's code for an oversized message is also etcd's for a full database, where smaller batches don't help.
     [Code::InvalidArgument, Code::NotFound, Code::PermissionDenied].into_iter().any(is)
         || is(Code::ResourceExhausted) && rejection.text.contains("larger than max")
 }

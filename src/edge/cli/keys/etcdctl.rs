@@ -1,5 +1,5 @@
-//! What the program says when it is called `etcdctl`, as in the container image. It is then only the small
-//! client.
+//! The program's messages when it is invoked as `etcdctl`, as in the container image. It then acts only as the
+//! minimal client.
 
 use std::ffi::OsString;
 
@@ -15,9 +15,9 @@ const ABOUT: &str = concat!(
      etcdctl."
 );
 
-/// Answers arguments that name no command of the small client, and returns the exit code.
+/// Handles arguments that name no command of the minimal client, and returns the exit code.
 pub fn without_command(arguments: &[OsString]) -> i32 {
-    // This one has all the flags that etcdctl takes before a command.
+    // `get` accepts all the flags that etcdctl takes before a command.
     let get = commands::find("get").expect("it is in the table");
     let line = match CommandLine::parse(get, arguments) {
         Ok(line) => line.unwrap_or_default(),
@@ -33,7 +33,7 @@ pub fn without_command(arguments: &[OsString]) -> i32 {
     }
 }
 
-/// Says what is wrong with the arguments, and returns etcdctl's exit code for a wrong flag.
+/// Prints a usage error, and returns etcdctl's exit code for an invalid flag.
 pub fn reject(problem: &str) -> i32 {
     complain(&format!("Error: {problem}\n{ABOUT}"));
     1

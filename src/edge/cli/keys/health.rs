@@ -1,5 +1,4 @@
-//! `etchd endpoint health` asks each server what etcdctl asks it: a linearizable read, and the list of
-//! alarms.
+//! `etchd endpoint health` sends each server the same requests as etcdctl: a linearizable read and an alarm list.
 
 use std::thread;
 use std::time::Duration;
@@ -21,7 +20,7 @@ use etchd_tool::remote::{CallError, Servers, call, setting};
 /// Runs the program, and returns the exit code: 0 if all servers are healthy, and otherwise 1.
 ///
 /// # Errors
-/// What is wrong with the arguments.
+/// The arguments are invalid.
 pub fn health(line: &CommandLine) -> Result<i32, String> {
     if line.words() != ["health"] {
         return Err("only endpoint health is supported; use etcdctl for status and hashkv".to_owned());
@@ -63,7 +62,8 @@ fn report(servers: &Servers, endpoints: &[String]) -> i32 {
     code
 }
 
-/// Scripts wait for a start with this command, so an absent server or leader has all of `--command-timeout`.
+/// Retries until `--command-timeout` while the server or the leader is absent, because scripts use this command to
+/// wait for startup.
 fn check_patiently(servers: &Servers, endpoint: &str) -> Result<Duration, CallError> {
     let began = Clock.now();
     loop {
@@ -77,14 +77,14 @@ fn check_patiently(servers: &Servers, endpoint: &str) -> Result<Duration, CallEr
     }
 }
 
-/// The time that the read has taken, if the server is healthy.
+/// The read's latency, if the server is healthy.
 fn check(servers: &Servers, endpoint: &str) -> Result<Duration, CallError> {
     let mut connection = servers.connect(endpoint).map_err(CallError::Failed)?;
     let began = Clock.now();
     let request = RangeRequest { key: "health".into(), keys_only: true, ..RangeRequest::default() };
     match call::<RangeResponse>(&mut connection, Rpc::Range, &encode(&request)) {
         Ok(_) => {}
-        // The user need not have a right to the key. The list of alarms needs a majority, too.
+        // The user may lack permission for the key. Listing alarms needs a quorum too.
         Err(CallError::Rejected(rejection)) if rejection.text == PERMISSION_DENIED.message => {}
         Err(error) => return Err(error),
     }

@@ -1,8 +1,8 @@
 //! `etchd get`, `put`, `del`, `watch` and `endpoint health`: enough of etcdctl for first steps and probes.
 //!
 //! Owns: the arguments of these programs, and what they print.
-//! Always true: a pipe gets the bytes that etcdctl prints, and a terminal gets no control character of a key
-//! or a value. A change is sent only once. The exit code is 0 only if a server has done what was asked.
+//! Always true: a pipe gets the same bytes that etcdctl prints, and a terminal gets no control character from a
+//! key or value. A write is sent only once. The exit code is 0 only if a server carried out the request.
 //! Not here: everything else that etcdctl can do, and how a server is reached (`tool::remote`).
 
 pub mod etcdctl;
@@ -25,11 +25,10 @@ use etchd_tool::messages::{DeleteRangeResponse, PutResponse, RangeResponse};
 use etchd_tool::output::print_bytes;
 use etchd_tool::remote::range_of_prefix;
 
-/// Runs `etchd get`, and returns the exit code: 0 if a server has answered, even without a key, and
-/// otherwise 1.
+/// Runs `etchd get`, and returns the exit code: 0 if a server responded, even with no keys, and otherwise 1.
 ///
 /// # Errors
-/// What is wrong with the arguments.
+/// The arguments are invalid.
 pub fn get(line: &CommandLine) -> Result<i32, String> {
     let (key, range_end) = range(line)?;
     let request = RangeRequest {
@@ -51,11 +50,11 @@ pub fn get(line: &CommandLine) -> Result<i32, String> {
 /// Runs `etchd put`, and returns the exit code: 0 if the key was written, and otherwise 1.
 ///
 /// # Errors
-/// What is wrong with the arguments.
+/// The arguments are invalid.
 pub fn put(line: &CommandLine) -> Result<i32, String> {
     let (key, value) = match line.words()[..] {
         [key, value] => (key, value.as_bytes().to_vec()),
-        // This comes before the question for a password, which would take the first line of the value.
+        // Read it before any password prompt, which would consume the value's first line.
         [key] => (key, read_value()?),
         [] => return Err("expected a key and a value".to_owned()),
         _ => return Err("expected one key and one value: quote a value that contains spaces".to_owned()),
@@ -65,11 +64,11 @@ pub fn put(line: &CommandLine) -> Result<i32, String> {
     send_request(line, Rpc::Put, &request, |PutResponse {}| print_bytes(b"OK\n"))
 }
 
-/// Runs `etchd del`, and returns the exit code: 0 if a server has answered, even if there was no such key,
-/// and otherwise 1.
+/// Runs `etchd del`, and returns the exit code: 0 if a server responded, even if there was no such key, and
+/// otherwise 1.
 ///
 /// # Errors
-/// What is wrong with the arguments.
+/// The arguments are invalid.
 pub fn del(line: &CommandLine) -> Result<i32, String> {
     let (key, range_end) = range(line)?;
     let request = DeleteRangeRequest { key: key.into(), range_end: range_end.into(), prev_kv: false };
@@ -78,8 +77,8 @@ pub fn del(line: &CommandLine) -> Result<i32, String> {
     })
 }
 
-/// Reads all of the standard input. As with etcdctl, none at all is an error, because the command before a
-/// pipe may have failed.
+/// Reads all of stdin. As in etcdctl, empty input is an error, because the previous command of a pipeline may have
+/// failed.
 fn read_value() -> Result<Vec<u8>, String> {
     if stdin().is_terminal() {
         eprintln!("Type the value, then press Ctrl-D.");

@@ -1,4 +1,4 @@
-//! Finds a server that answers, and says why there is none.
+//! Finds a server that responds, or reports why there is none.
 
 use std::thread::sleep;
 use std::time::Duration;
@@ -15,24 +15,25 @@ use etchd_tool::command_line::{CommandLine, is_true};
 use etchd_tool::output::complain;
 use etchd_tool::remote::{Attempt, CallError, Servers, call, not_followed, setting, variable_of};
 
-/// Attempts while all servers refuse the connection, because the command before may just have started one.
+/// The number of attempts while every server reports "connection refused", because the previous command may have
+/// just started one.
 const CONNECT_ROUNDS_MAX: usize = 20;
 
 /// The default of `--command-timeout`, which is that of etcdctl.
 const TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Why a server has not done what it was asked for.
+/// Why a request to a server failed.
 pub(super) enum Failure {
-    /// Another server may do it.
+    /// The request can be tried on another server.
     OfServer(String),
-    /// No other server is to be asked.
+    /// The request must not be tried on another server.
     Final(String),
 }
 
-/// Makes one call, and shows its answer. Returns the exit code.
+/// Makes one call, and prints its response. Returns the exit code.
 ///
 /// # Errors
-/// What is wrong with the arguments.
+/// The arguments are invalid.
 pub(super) fn send_request<A: Message + Default>(
     line: &CommandLine,
     rpc: Rpc,
@@ -47,7 +48,7 @@ pub(super) fn send_request<A: Message + Default>(
     Ok(client.send_request(rpc, &request, show))
 }
 
-/// The bound that a variable of etcdctl sets.
+/// The size limit that an etcdctl environment variable sets.
 fn bytes_max(line: &CommandLine, name: &str) -> Result<Option<usize>, String> {
     match setting(line, name)?.as_str() {
         "" | "0" => Ok(None),
@@ -65,7 +66,7 @@ impl Client {
     /// Reads the flags and variables.
     ///
     /// # Errors
-    /// They are wrong, or ask for what only etcdctl does.
+    /// They are invalid, or request a feature that only etcdctl has.
     pub(super) fn of(line: &CommandLine) -> Result<Client, String> {
         if !matches!(setting(line, "write-out")?.as_str(), "" | "simple") {
             return Err(
@@ -76,14 +77,14 @@ impl Client {
         if is_true("hex", &setting(line, "hex")?) != Ok(false) {
             return Err(not_followed("hex"));
         }
-        // With this, etcdctl 3.5 works on other keys.
+        // With this, etcdctl 3.5 uses the separate v2 keyspace.
         if setting(line, "api")? == "2" {
             return Err(not_followed("api"));
         }
         let response_bytes_max = bytes_max(line, "max-recv-bytes")?.unwrap_or(RESPONSE_BYTES_MAX);
-        // As with etcdctl, each --endpoints counts. The last comes first.
+        // As in etcdctl, every `--endpoints` flag counts. The last one is tried first.
         let mut lists: Vec<_> = line.values("endpoints").collect();
-        // A script's variable that is not set must not lead to the server of this machine.
+        // An unset variable in a script must not fall back to the local server.
         if lists == [""] {
             return Err("--endpoints contains no server address".to_owned());
         }
@@ -95,7 +96,7 @@ impl Client {
         Ok(Client { servers: Servers::of(&joined, TIMEOUT)?, response_bytes_max })
     }
 
-    /// Makes one call, and shows its answer. Returns the exit code.
+    /// Makes one call, and prints its response. Returns the exit code.
     pub(super) fn send_request<A: Message + Default>(
         &self,
         rpc: Rpc,
@@ -117,8 +118,7 @@ impl Client {
         })
     }
 
-    /// Tries the work with one server after the other. Returns its exit code, or says what has failed and
-    /// returns 1.
+    /// Tries `work` on each server in turn. Returns its exit code, or prints the failures and returns 1.
     pub(super) fn with_any(&self, mut work: impl FnMut(&mut Connection) -> Result<i32, Failure>) -> i32 {
         let mut failures = Vec::new();
         for _ in 0..CONNECT_ROUNDS_MAX {

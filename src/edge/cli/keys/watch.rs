@@ -1,5 +1,5 @@
-//! `etchd watch` prints changes until it is interrupted, or says why it can't go on and at which revision
-//! another watch can.
+//! `etchd watch` prints changes until it is interrupted. If the watch fails, it prints why, and the revision to
+//! resume at.
 
 use std::io::{ErrorKind, IsTerminal, Write, stdout};
 use std::time::Duration;
@@ -18,11 +18,10 @@ use etchd_tool::messages::WatchResponse;
 use etchd_tool::output::complain;
 use etchd_tool::remote::{decode, reject_variables};
 
-/// Runs the program, and returns the exit code: 0 if the reader of the output has gone, and 1 if the watch
-/// has ended.
+/// Runs the command, and returns the exit code: 0 if the output pipe was closed, and 1 if the watch ended.
 ///
 /// # Errors
-/// What is wrong with the arguments.
+/// The arguments are invalid.
 pub fn watch(line: &CommandLine) -> Result<i32, String> {
     reject_variables(&["watch-key", "watch-range-end"])?;
     let (key, range_end) = range(line)?;
@@ -37,7 +36,7 @@ pub fn watch(line: &CommandLine) -> Result<i32, String> {
 }
 
 fn follow(connection: &mut Connection, request: &[u8], start: Revision) -> Result<i32, Failure> {
-    // The first revision that is not printed yet. There is none before the server has created the watch.
+    // The first revision not yet printed; `None` until the server has created the watch.
     let mut next = None;
     let mut message = connection.open_stream(Rpc::Watch.row().path, request);
     loop {

@@ -1,27 +1,25 @@
-//! Finds what can stand in the place of a word that a user has begun.
+//! Computes shell completions for a partial word.
 
 use std::fmt;
 
 use super::words::{self, Value, Word};
 use etchd_member::config::commands::{self, COMMANDS};
 
-/// What a shell offers besides the candidates. The numbers are those of cobra, the library of etcdctl's
-/// command line.
+/// What the shell offers besides the candidates. The values are the directives of cobra, etcdctl's CLI library.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum More {
     Files = 0,
     Nothing = 4,
-    /// Nothing, and it puts no space behind the candidates, because their values follow.
+    /// Nothing, and no space is added after a candidate, because its value follows.
     NothingYet = 6,
     DiskDirectories = 16,
 }
 
-/// The candidates with their descriptions, and what else there is.
+/// The candidates with their descriptions, and the directive for the shell.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Completions(Vec<(String, String)>, More);
 
-/// The form of cobra: each candidate on a line with its description behind a tab, and the number in the last
-/// line.
+/// cobra's format: one candidate per line, with its description after a tab, and the directive on the last line.
 impl fmt::Display for Completions {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         for (word, help) in &self.0 {
@@ -32,7 +30,7 @@ impl fmt::Display for Completions {
 }
 
 impl Value {
-    /// What the value can be if it begins with this text.
+    /// The completions of a value that starts with `begun`.
     fn complete(&self, begun: &str) -> Completions {
         let beginning = |words: &[String], before: &str| {
             let words = words.iter().map(|word| (format!("{before}{word}"), String::new()));
@@ -49,8 +47,8 @@ impl Value {
     }
 }
 
-/// Completes the last of these words, which follow the program's name. For a flag with `=` the answer has the
-/// values alone.
+/// Completes the last of the words that follow the program's name. For a flag with `=`, the candidates are the
+/// bare values.
 pub(super) fn complete(typed: &[&str]) -> Completions {
     let (begun, before) = typed.split_last().map_or(("", typed), |(last, before)| (*last, before));
     let command = before.first().and_then(|name| commands::find(name));
@@ -112,7 +110,7 @@ mod tests {
     use etchd_member::config::arguments::from_arguments;
     use etchd_member::config::flags::{FLAGS, Group};
 
-    /// The candidates with commas between them, and the number.
+    /// The candidates and the directive, separated by spaces.
     fn completed(line: &str) -> String {
         let Completions(candidates, more) = complete(&line.split(' ').collect::<Vec<_>>());
         let words: Vec<String> = candidates.into_iter().map(|(word, _)| word).collect();
@@ -145,7 +143,7 @@ mod tests {
         ] {
             assert_eq!(completed(line), expected, "{line}");
         }
-        // Those without an effect can be given, but nobody needs them.
+        // Flags without an effect are accepted, but not offered.
         let all = completed("--");
         assert!(!all.contains("--max-wals") && !all.contains("--experimental"), "{all}");
     }
@@ -175,7 +173,7 @@ mod tests {
         assert!(lines.ends_with("\n:4\n"), "{lines}");
     }
 
-    /// Some flags name their values only in their errors.
+    /// The values of some flags are hard-coded in `Value::of`, so they could drift from what the server accepts.
     #[test]
     fn the_server_takes_every_value_that_is_offered() {
         for flag in FLAGS.iter().filter(|flag| flag.group != Group::Deprecated) {

@@ -1,10 +1,10 @@
-//! `etchd help`, `etchd completion` and `etchd man`: what they tell about the arguments of the program.
+//! `etchd help`, `etchd completion` and `etchd man`, which document the program's arguments.
 //!
-//! Owns: the scripts for shells, and the form of the manual page.
+//! Owns: the shell completion scripts, and the layout of the man page.
 //! Takes: the tables of flags and commands (`member::config`).
-//! Gives: texts, and the candidates for a word that a user has begun.
-//! Always true: the scripts contain no text of the tables. They ask the program, so that no shell ever reads
-//! a help text as a part of a program.
+//! Gives: texts, and the completions of a partial word.
+//! Always true: the scripts contain no text from the tables. They query the program instead, so that no shell ever
+//! interprets a help text as code.
 //! Not here: what the arguments mean.
 
 mod complete;
@@ -21,8 +21,8 @@ use etchd_stdx::time::timestamp;
 use etchd_tool::command_line::CommandLine;
 use etchd_tool::output::print;
 
-/// The word with which the scripts ask for candidates. It is that of cobra, the library of etcdctl's command
-/// line, and so is the form of the answer.
+/// The hidden subcommand with which the scripts request candidates. Its name and output format are those of cobra,
+/// etcdctl's CLI library.
 pub const COMPLETE: &str = "__complete";
 
 const SCRIPTS: [(&str, &str); 3] = [
@@ -40,7 +40,7 @@ pub fn complete(words: &[OsString]) -> i32 {
 /// Runs `etchd help`, and returns the exit code.
 ///
 /// # Errors
-/// What is wrong with the arguments.
+/// The arguments are invalid.
 pub fn print_help(line: &CommandLine) -> Result<i32, String> {
     let Some(word) = line.texts()?.first().copied() else { return Ok(print(&commands::overview())) };
     let unknown = || format!("unknown command {word:?} ({})", hints::for_word(word, None));
@@ -50,7 +50,7 @@ pub fn print_help(line: &CommandLine) -> Result<i32, String> {
 /// Runs `etchd completion`, and returns the exit code.
 ///
 /// # Errors
-/// What is wrong with the arguments.
+/// The arguments are invalid.
 pub fn print_script(line: &CommandLine) -> Result<i32, String> {
     let (_, script) =
         SCRIPTS.iter().find(|(shell, _)| line.words() == [*shell]).ok_or("expected bash, zsh or fish")?;
@@ -60,7 +60,7 @@ pub fn print_script(line: &CommandLine) -> Result<i32, String> {
 /// Runs `etchd man`, and returns the exit code.
 ///
 /// # Errors
-/// What is wrong with the arguments.
+/// The arguments are invalid.
 pub fn print_page(line: &CommandLine) -> Result<i32, String> {
     if line.words().is_empty() {
         Ok(print(&page::page(&date())))
@@ -69,8 +69,7 @@ pub fn print_page(line: &CommandLine) -> Result<i32, String> {
     }
 }
 
-/// The date of the manual page: today, or that of the release if the variable `SOURCE_DATE_EPOCH` has its
-/// seconds since 1970.
+/// The man page's date: the release's if `SOURCE_DATE_EPOCH` holds its Unix time, and otherwise today.
 fn date() -> String {
     let of_release = std::env::var("SOURCE_DATE_EPOCH").ok().and_then(|seconds| seconds.parse().ok());
     timestamp(of_release.map_or_else(|| Clock.unix_time(), std::time::Duration::from_secs))

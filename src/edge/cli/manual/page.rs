@@ -9,7 +9,7 @@ use etchd_member::config::options::EXAMPLES;
 use etchd_member::server::EXIT_LOG_FAILED;
 use etchd_tool::command::{Row, example_lines, sign};
 
-/// The page in the form of `man`, with this date.
+/// Renders the page as roff, with this date.
 pub(super) fn page(date: &str) -> String {
     let mut page = Page(Roff::new());
     page.0.control("TH", ["ETCHD", "8", date, concat!("etchd ", env!("CARGO_PKG_VERSION"))]);
@@ -119,7 +119,7 @@ impl Page {
     }
 }
 
-/// The help text of a flag, with its default and what has become of it.
+/// A flag's help text, with its default and whether it is ignored or removed.
 fn meaning(flag: &Flag) -> Vec<Inline> {
     let mut text = vec![roman(flag.help)];
     if !flag.default.is_empty() {

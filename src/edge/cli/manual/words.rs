@@ -1,12 +1,12 @@
-//! The words that the server and the other programs take, in one form.
+//! A uniform description of the arguments of the server and the subcommands.
 
 use etchd_member::config::commands::meaning;
 use etchd_member::config::flags::{Class, FLAGS, Flag, GATES, Group, Kind, STAGES};
 use etchd_tool::command::{Command, Row};
 
-/// A flag, a setting in the form `NAME=VALUE`, or a word that stands for itself.
+/// A flag, a `NAME=VALUE` setting, or a literal word.
 pub(super) struct Word {
-    /// The name. Only that of a flag begins with two dashes.
+    /// The name. Only a flag's name starts with two dashes.
     pub name: String,
     pub value: Value,
     pub help: String,
@@ -15,20 +15,20 @@ pub(super) struct Word {
 /// What a value may be.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Value {
-    /// None is needed, but `true` or `false` can be given to a flag.
+    /// No value is needed, but a flag accepts `true` or `false`.
     Switch,
     /// One of these.
     OneOf(Vec<String>),
-    /// Any of these, with commas between them.
+    /// A comma-separated list of these.
     SomeOf(Vec<String>),
     File,
     Directory,
-    /// Anything. The text stands for it.
+    /// Any text. The string is its placeholder.
     Other(String),
 }
 
 impl Value {
-    /// The value that this text stands for in the table of commands.
+    /// The value type for a placeholder in the table of commands.
     pub(super) fn named(text: &str) -> Value {
         match text {
             "" => Value::Switch,
@@ -42,7 +42,7 @@ impl Value {
     /// The value of a flag of the server.
     pub(super) fn of(flag: &Flag) -> Value {
         let owned = |words: &[&str]| words.iter().map(|word| (*word).to_owned()).collect();
-        // These have errors of their own for other words, so that their kind does not name the right ones.
+        // These flags validate their own values, so their `Kind` does not list them.
         match flag.name {
             "auto-compaction-mode" => return Value::named("periodic|revision"),
             "log-format" => return Value::named("json|console"),
@@ -72,7 +72,7 @@ impl Value {
         }
     }
 
-    /// What stands for the value in a text.
+    /// The value's placeholder in help text.
     pub(super) fn shown(&self) -> String {
         match self {
             Value::Switch => String::new(),
@@ -85,7 +85,7 @@ impl Value {
     }
 }
 
-/// The flags of the server that have an effect, under their present names.
+/// The server flags that have an effect, under their current names.
 pub(super) fn of_server() -> Vec<Word> {
     let flags = FLAGS.iter().filter(|flag| flag.class == Class::Works && flag.group != Group::Deprecated);
     let word = |flag: &Flag| Word {
@@ -96,7 +96,7 @@ pub(super) fn of_server() -> Vec<Word> {
     flags.map(word).collect()
 }
 
-/// The flags and settings of a program beside the server.
+/// The flags and settings of a subcommand.
 pub(super) fn of(command: &Command) -> Vec<Word> {
     let word = |row: &Row| match *row {
         Row::Text(_) => None,
