@@ -1,10 +1,8 @@
 //! `etchd set` shows and changes settings of running members.
 //!
-//! Owns: the arguments of the program, and what it prints.
-//! Always true: values are read as a start would read them. A member changes either all settings of a request
-//! or none.
-//! Not here: who may change settings (`clients::front::admission`), and what a change does
-//! (`sequencer::node`).
+//! Owns: the command's arguments and output.
+//! Always true: values are parsed as at startup. A member applies either all settings of a request or none.
+//! Not here: who may change settings (`clients::front::admission`), and what a change does (`sequencer::node`).
 
 use std::time::Duration;
 
@@ -19,10 +17,10 @@ use etchd_tool::remote::Servers;
 
 const CHANGE: &str = "/etchdpb.Settings/Change";
 
-/// Runs the program and returns the exit code: 0 if all servers have answered, and 1 if one has not.
+/// Runs the command and returns the exit code: 0 if it succeeded on every server, and 1 otherwise.
 ///
 /// # Errors
-/// What is wrong with the arguments.
+/// The arguments are invalid.
 pub fn run(line: &CommandLine) -> Result<i32, String> {
     let (change, servers) = (change(&line.texts()?)?, Servers::of(line, Duration::from_secs(5))?);
     let each = |endpoint: &String| match send(&servers, endpoint, &change) {
@@ -41,14 +39,14 @@ fn send(servers: &Servers, endpoint: &str, change: &SettingsMessage) -> Result<S
     decode(&response.into()).map_err(|error| format!("failed to decode the response: {error}"))
 }
 
-/// Reads settings such as `log-level=debug` as the flags of a server, so that values and errors are the same.
+/// Parses settings such as `log-level=debug` as server flags, so that values and errors are the same.
 fn change(settings: &[&str]) -> Result<SettingsMessage, String> {
     let mut names = Vec::new();
     for setting in settings {
         let name = setting.split_once('=').map_or(*setting, |(name, _)| name);
         if !SETTINGS.iter().any(|(known, _)| *known == name) {
             if name == *setting {
-                // It may be a password that has lost its flag.
+                // Don't echo it: it may be a password whose flag was left out.
                 return Err("an argument is not a setting of the form NAME=VALUE".to_owned());
             }
             return Err(format!("{name:?} is not a setting that can be changed at runtime"));
@@ -94,7 +92,7 @@ fn change(settings: &[&str]) -> Result<SettingsMessage, String> {
     Ok(all)
 }
 
-/// All settings of a server, one on each line.
+/// Formats a server's settings, one per line.
 fn show(endpoint: &str, settings: &SettingsMessage) -> String {
     words(settings).map(|word| format!("{endpoint} {word}\n")).concat()
 }

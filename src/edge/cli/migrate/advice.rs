@@ -10,29 +10,29 @@ use etchd_state::api::status::INVALID_AUTH_TOKEN;
 use etchd_state::shadow::Verdict;
 use etchd_tool::units::span;
 
-/// An older result says too little about the data of now. A shadow compares at least once an hour.
+/// An older comparison says too little about the current data. A shadow compares at least once an hour.
 const RESULT_AGE_MAX: Duration = Duration::from_secs(2 * 3_600);
 
 const IN_PLACE: &str = "An in-place rollback is simpler: `etchd rollback` converts a stopped member's data, \
     without a membership change or a restore. Add --in-place to see those steps instead.";
 
-/// What the arguments ask for.
+/// The command's arguments.
 pub(super) struct MigrateOptions {
-    /// True for the way from etchd to etcd.
+    /// True for a rollback from etchd to etcd.
     pub goes_back: bool,
     /// True if a rollback converts each member's data instead of replacing the member.
     pub is_in_place: bool,
-    /// True if the operator knows that a release of etcd applies some requests differently.
+    /// True if the operator accepts that an etcd release applies some requests differently.
     pub allows_older_etcd: bool,
-    /// For how long the shadow's data has to be equal.
+    /// How long the shadow's data must match the cluster's.
     pub trial: Duration,
-    /// The number of voters that the cluster is meant to have, if it is given.
+    /// The intended number of voters, if given.
     pub voters: Option<usize>,
     /// The names and values of the flags that etcdctl needs.
     pub etcdctl_flags: Vec<(&'static str, String)>,
 }
 
-/// Where a migration stands.
+/// How far a migration has progressed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Stage {
     NoShadow,
@@ -40,7 +40,7 @@ pub(super) enum Stage {
     Comparing,
     /// The first voter may be replaced.
     Ready,
-    /// Some voters are replaced, or all are and the shadow is left.
+    /// Some voters are replaced, or all are and only the shadow remains to be removed.
     Mixed,
     Done,
 }
@@ -58,16 +58,16 @@ impl Stage {
     }
 }
 
-/// What the operator is told.
+/// The advice for the operator.
 pub(super) struct Advice {
     pub stage: Stage,
-    /// What has to be mended first. While there is any, there is no next step.
+    /// Problems to fix first. While there are any, there is no next step.
     pub obstacles: Vec<String>,
-    /// What should be known before the next step.
+    /// Notes to read before the next step.
     pub warnings: Vec<String>,
-    /// Why it is too early, if it is.
+    /// The reason to wait, if any.
     pub wait: Option<String>,
-    /// While it is too early, this is only the start of a learner that may have been forgotten.
+    /// While `wait` is set, this can only be a reminder to start a learner.
     pub next: Option<Step>,
 }
 
@@ -78,8 +78,8 @@ impl Advice {
             if options.goes_back { back(facts, options, &steps) } else { forth(facts, options, &steps) };
         advice.obstacles.extend(obstacles(facts, awaited, advice.stage, options.goes_back));
         advice.warnings.extend(warnings(facts, advice.stage, options.goes_back));
-        // Once voters of both kinds are there, the risk ends sooner if the migration goes on. A single voter
-        // is never among others.
+        // Once etcd and etchd voters are mixed, finishing the migration ends the risk soonest. A lone voter is
+        // never in a mixed cluster.
         let has_choice = !matches!(advice.stage, Stage::Mixed | Stage::Done)
             && !options.goes_back
             && facts.voters().count() > 1;
@@ -91,7 +91,7 @@ impl Advice {
             Some(rules) if advice.stage != Stage::Done => advice.warnings.push(rules),
             _ => {}
         }
-        // Everything else rests on one of these lists, and could advise to remove a real voter.
+        // All other advice relies on one of these lists, and could recommend removing a real voter.
         if let Some(disagreement) = lists::disagreement(facts) {
             advice.obstacles = vec![disagreement];
             advice.warnings = Vec::new();
@@ -120,7 +120,7 @@ impl Advice {
     }
 }
 
-/// The voter that is replaced next. The leader is the last, so that the cluster changes its leader only once.
+/// The voter to replace next. The leader comes last, so that leadership changes only once.
 fn next_voter(facts: &Facts, is_etchd: bool) -> Option<&Member> {
     facts.voters().filter(|member| member.is_etchd() == is_etchd).min_by_key(|member| facts.leads(member))
 }
@@ -129,7 +129,7 @@ fn not_started(learner: &Member) -> Option<String> {
     Some(format!("The learner {} has not started, or is still catching up.", learner.name()))
 }
 
-/// The advice on the way to etchd, and the learner that belongs to this step although it is no shadow.
+/// Returns the advice for migrating to etchd, and the learner that this step expects but is not yet a shadow.
 fn forth<'a>(facts: &'a Facts, options: &MigrateOptions, steps: &Steps<'_>) -> (Advice, Option<&'a Member>) {
     let has_begun = facts.voters().any(Member::is_etchd);
     let advice = match (next_voter(facts, false), facts.shadow()) {
@@ -159,7 +159,7 @@ fn forth<'a>(facts: &'a Facts, options: &MigrateOptions, steps: &Steps<'_>) -> (
     (advice, None)
 }
 
-/// Says what the evidence lacks.
+/// Returns the reason to wait if the shadow's comparisons are not yet conclusive.
 fn too_early(verdict: Verdict, trial: Duration, now: u64) -> Option<String> {
     let age = Duration::from_secs(now.saturating_sub(verdict.last_equal_time));
     let left = trial.saturating_sub(Duration::from_millis(verdict.equal_milliseconds));
@@ -183,10 +183,10 @@ fn too_early(verdict: Verdict, trial: Duration, now: u64) -> Option<String> {
     }
 }
 
-/// The advice on the way to etcd, and the learner that replaces a voter.
+/// Returns the advice for rolling back to etcd, and the learner that replaces a voter.
 fn back<'a>(facts: &'a Facts, options: &MigrateOptions, steps: &Steps<'_>) -> (Advice, Option<&'a Member>) {
     let voters = facts.voters().count();
-    // A voter is away between two commands. If the next one were named then, the cluster would shrink.
+    // A voter is missing midway through its replacement. Starting on the next one would shrink the cluster.
     let is_short = voters < options.voters.unwrap_or(if options.is_in_place { voters } else { voters | 1 });
     let stage = if facts.voters().all(Member::is_etchd) && !is_short { Stage::Ready } else { Stage::Mixed };
     let rejects_tokens = |voter: &&Member| {

@@ -1,24 +1,24 @@
-//! What is known about a cluster at one moment.
+//! The state of a cluster, as found by one survey.
 
 use etchd_state::shadow::{ShadowReport, Verdict};
 use etchd_state::usage::messages::ListedMember;
 use etchd_stdx::text::visible;
 use etchd_tool::messages::StatusResponse;
 
-/// The cluster.
+/// The surveyed state of the cluster.
 pub(crate) struct Facts {
-    /// The members in the order of their names.
+    /// The members, sorted by name.
     pub members: Vec<Member>,
     /// The id of the leader, or 0 if there is none.
     pub leader: u64,
-    /// The names of programs whose keys show that they manage the cluster.
+    /// The programs that manage the cluster, detected by their keys.
     pub managers: Vec<&'static str>,
-    /// Whether the shadow has the leases of the voters. HashKV covers neither these nor the users.
+    /// Whether the shadow's leases match the voters'. HashKV covers neither leases nor users.
     pub leases: Agreement,
     pub users: Agreement,
     /// False if authentication is known to be off.
     pub has_users: bool,
-    /// Seconds of Unix time.
+    /// The current Unix time in seconds.
     pub now: u64,
 }
 
@@ -30,29 +30,29 @@ pub(crate) enum Agreement {
     Unknown,
 }
 
-/// A member, and what it has answered.
+/// A member and its response to the survey.
 pub(crate) struct Member {
     pub listed: ListedMember,
-    /// The error says why there is no answer.
+    /// The error says why it did not respond.
     pub response: Result<MemberReport, String>,
 }
 
-/// What a member says about itself.
+/// What a member reports about itself.
 pub(crate) struct MemberReport {
     pub endpoint: String,
     pub status: StatusResponse,
     /// Only etchd has one.
     pub report: Option<ShadowReport>,
-    /// True if it has not applied what was committed a moment before it was asked.
+    /// True if it has not applied all entries that were committed when the survey began.
     pub is_behind: bool,
-    /// Its own list of members. A learner of etcd tells none.
+    /// Its own member list. An etcd learner returns none.
     pub list: Option<Vec<ListedMember>>,
-    /// Why this voter has not answered a login and a linearizable read.
+    /// Why a login and a linearizable read failed on this voter.
     pub rejection: Option<String>,
 }
 
 impl Member {
-    /// Its name as safe text, or its id if it has never run.
+    /// Its name, escaped for printing, or its ID if it has never run.
     pub(crate) fn name(&self) -> String {
         if self.has_run() { visible(&self.listed.name) } else { format!("{:x}", self.listed.id) }
     }
@@ -101,7 +101,7 @@ impl Facts {
         self.members.iter().filter(|member| member.listed.is_learner && !member.is_shadow())
     }
 
-    /// The shadow. Of several, this is one that has found a difference.
+    /// The shadow. If there are several, one that has found a difference is preferred.
     pub(crate) fn shadow(&self) -> Option<(&Member, Verdict)> {
         let shadows = self.members.iter().filter(|member| member.is_shadow());
         shadows
@@ -113,13 +113,13 @@ impl Facts {
         member.listed.id == self.leader
     }
 
-    /// The bytes that the data of a voter takes without the unused room in its files.
+    /// The largest data size of any voter in bytes, excluding free space in its files.
     pub(crate) fn data_bytes(&self) -> u64 {
         let sizes = self.voters().filter_map(Member::status).map(|status| status.db_size_in_use);
         sizes.max().unwrap_or(0).max(0).unsigned_abs()
     }
 
-    /// The cluster's version, such as `3.5`. Only etchd tells it over gRPC.
+    /// The cluster version, such as `3.5`. Only etchd reports it over gRPC.
     pub(crate) fn cluster_version(&self) -> Option<(u64, u64)> {
         let mut reports = self.members.iter().filter_map(Member::report);
         reports.find_map(|report| etchd_consensus::cluster::major_minor(&report.cluster_version))

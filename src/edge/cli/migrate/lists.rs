@@ -1,4 +1,4 @@
-//! Compares the lists of members that the members have.
+//! Compares the member lists that the members report.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -6,13 +6,13 @@ use super::facts::{Facts, Member};
 use etchd_state::usage::messages::ListedMember;
 use etchd_stdx::text::visible;
 
-/// The members that have caught up and have told their list, each with that list.
+/// The members that have caught up and reported a member list, each with its list.
 pub(super) fn reported(facts: &Facts) -> Vec<(&Member, &[ListedMember])> {
     let current = facts.members.iter().filter(|member| !member.is_behind());
     current.filter_map(|member| Some((member, member.response.as_ref().ok()?.list.as_deref()?))).collect()
 }
 
-/// Says about whom the members disagree, if they do.
+/// Describes the entries on which the member lists disagree, if any.
 pub(super) fn disagreement(facts: &Facts) -> Option<String> {
     let lists = reported(facts);
     let ids: BTreeSet<u64> = lists.iter().flat_map(|(_, list)| list.iter().map(|listed| listed.id)).collect();

@@ -1,14 +1,13 @@
-//! `etchd migrate`, which says where a cluster stands on its way from etcd to etchd or back, and what to do
-//! next.
+//! `etchd migrate`, which reports the stage of a migration from etcd to etchd or back, and the next step.
 //!
-//! Owns: the arguments of the program, its judgement, and what it prints.
-//! Always true: it only reads, and keeps no state. The stage follows from the members. No member is named for
-//! a replacement while another one is unhealthy.
+//! Owns: the command's arguments, its advice, and its output.
+//! Always true: it only reads, and keeps no state. The stage is derived from the members. It never recommends
+//! replacing a member while another one is unhealthy.
 //! Not here: how a shadow compares its data (`sequencer::node`).
 //!
-//! `survey` asks the cluster, `advice` judges what it has found, `obstacles` and `steps` have the words and
-//! the commands for that, and `output` prints them. `lists` compares the lists of members, and `releases`
-//! knows the history of etcd.
+//! `survey` queries the cluster, `advice` evaluates the result, `obstacles` and `steps` supply the messages and
+//! commands, and `output` prints them. `lists` compares the member lists, and `releases` lists the differences
+//! between etcd releases.
 
 mod advice;
 pub(crate) mod facts;
@@ -32,11 +31,11 @@ use etchd_tool::spans;
 /// The default of `--after`.
 const TRIAL: Duration = Duration::from_secs(24 * 3_600);
 
-/// Runs the program and returns the exit code: 0 if the next step is safe or none is left, 3 if it is too
-/// early, and 1 if something is in the way or the cluster can't be read.
+/// Runs the command and returns the exit code: 0 if the next step is safe or none is left, 3 if it is too early,
+/// and 1 if there is an obstacle or the cluster can't be read.
 ///
 /// # Errors
-/// What is wrong with the arguments.
+/// The arguments are invalid.
 pub fn run(line: &CommandLine) -> Result<i32, String> {
     let (options, is_json) = (options(line)?, line.choice("write-out", &[(false, "table"), (true, "json")])?);
     let facts = match survey::survey(&Servers::of(line, Duration::from_secs(5))?) {
@@ -80,8 +79,7 @@ fn options(line: &CommandLine) -> Result<MigrateOptions, String> {
     })
 }
 
-/// The flags with which etcdctl reaches the cluster as this program has. A password is never printed: etcdctl
-/// asks for it.
+/// The flags that let etcdctl connect as this command did. A password is never printed: etcdctl prompts for it.
 fn etcdctl_flags(line: &CommandLine) -> Result<Vec<(&'static str, String)>, String> {
     let mut flags = Vec::new();
     for flag in ["cacert", "cert", "key", "insecure-skip-tls-verify", "user"] {

@@ -1,4 +1,4 @@
-//! What is in the way of a migration, and what should be known about its next step.
+//! Obstacles to a migration, and warnings about its next step.
 
 use std::time::Duration;
 
@@ -11,19 +11,19 @@ use etchd_state::api::status::{PERMISSION_DENIED, USER_EMPTY};
 use etchd_stdx::text::visible;
 use etchd_tool::units::{bytes, span};
 
-/// What helps if a server does not answer everybody.
+/// The advice for a server that requires authentication.
 pub(super) const USER_ADVICE: &str =
     "If authentication is enabled, use --user to authenticate as a user with the root role.";
 
-/// The oldest version of etcd that forms a cluster with etchd.
+/// The oldest etcd version that can form a cluster with etchd.
 const OLDEST: (u64, u64) = (3, 5);
 
-/// True if a failure says that the server needs a user, or another one.
+/// True if the error means that the request had no user, or one without permission.
 pub(super) fn needs_user(why: &str) -> bool {
     [USER_EMPTY, PERMISSION_DENIED].iter().any(|status| why.contains(&*status.message))
 }
 
-/// What has to be mended first, each with what to do. `awaited` is a learner that the present step has added.
+/// The problems to fix first, each with its remedy. `awaited` is a learner that the current step has added.
 pub(super) fn obstacles(
     facts: &Facts,
     awaited: Option<&Member>,
@@ -34,7 +34,7 @@ pub(super) fn obstacles(
     if facts.leader == 0 {
         found.push("The cluster has no leader. Bring a majority of its voters back online.".to_owned());
     }
-    // Only a shadow and the way back need the place of a learner.
+    // Only a shadow and a rollback need the learner slot.
     let has_begun = !goes_back && matches!(stage, Stage::Mixed | Stage::Done);
     for member in &facts.members {
         let is_awaited = awaited.is_some_and(|it| it.listed.id == member.listed.id);
@@ -82,7 +82,7 @@ fn of_alarms(facts: &Facts) -> Vec<String> {
              disarm`.",
         ),
     ];
-    // Such an error is `memberID:ID alarm:NAME`. An alarm that blames the whole cluster has no id.
+    // The format is `memberID:ID alarm:NAME`. An alarm that blames the whole cluster has no ID.
     let is_of_removed = |error: &&String| {
         let id =
             error.split_whitespace().find_map(|word| word.strip_prefix("memberID:")?.parse::<u64>().ok());
@@ -98,7 +98,7 @@ fn of_alarms(facts: &Facts) -> Vec<String> {
     remedies.into_iter().filter_map(of_alarm).collect()
 }
 
-/// A text for each URL at which etcd members and clients could not reach this member if it ran etchd.
+/// A message for each URL at which etcd members and clients could not reach this member if it ran etchd.
 fn of_urls(member: &Member) -> impl Iterator<Item = String> {
     let update =
         format!("with `etcdctl member update {:x}` and --initial-advertise-peer-urls", member.listed.id);
@@ -125,7 +125,7 @@ fn is_last_etcd_left(facts: &Facts) -> bool {
     facts.voters().filter(|voter| !voter.is_etchd()).count() == 1
 }
 
-/// A text for each voter of etchd that would raise the version of the cluster.
+/// A message for each etchd voter that would raise the cluster version.
 fn rising_version(facts: &Facts) -> impl Iterator<Item = String> {
     let is_older = facts.cluster_version().is_some_and(|version| Some(version) < major_minor(ETCD_VERSION));
     let lets_rise =
@@ -140,10 +140,10 @@ fn rising_version(facts: &Facts) -> impl Iterator<Item = String> {
     })
 }
 
-/// `may_learn` is true if the member is not in the way as a learner.
+/// The obstacles that one member causes. With `may_learn`, being a learner is not one.
 fn of_member(facts: &Facts, member: &Member, may_learn: bool) -> Vec<String> {
     let (name, removal) = (member.name(), format!("`etcdctl member remove {:x}`", member.listed.id));
-    // The only list may be a wrong one, without the vote or the address of a healthy member.
+    // A single list cannot be cross-checked. It may have the wrong role or address for a healthy member.
     let doubt = match lists::reported(facts).len() {
         ..2 => " If it is running, add its address to --endpoints and do not remove any member.",
         _ => "",
@@ -200,7 +200,7 @@ fn of_member(facts: &Facts, member: &Member, may_learn: bool) -> Vec<String> {
              that flag."
         ));
     }
-    // All members list the alarms of the cluster.
+    // Every member repeats the cluster's alarms, so skip them here.
     let own_errors = response.status.errors.iter().filter(|error| !error.contains("alarm:"));
     found.extend(own_errors.map(|error| format!("{name} reports: {}.", visible(error))));
     found
@@ -233,7 +233,7 @@ fn of_shadow(facts: &Facts) -> Vec<String> {
     found
 }
 
-/// What should be known at this stage, although it is not in the way.
+/// Warnings for this stage, which do not block the next step.
 pub(super) fn warnings(facts: &Facts, stage: Stage, goes_back: bool) -> Vec<String> {
     let mut found = Vec::new();
     let is_replacing = matches!(stage, Stage::Ready | Stage::Mixed);

@@ -1,4 +1,4 @@
-//! What `etchd migrate` prints, for people and for scripts.
+//! The text and JSON output of `etchd migrate`.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -13,13 +13,13 @@ use etchd_state::shadow::Verdict;
 use etchd_stdx::text::{COLUMNS, visible, wrapped};
 use etchd_tool::units::{bytes, count, span};
 
-/// The columns of the labels.
+/// The width of the label column.
 const INDENT: usize = 11;
-/// Bytes that the log and the reserve take on a disk, with room for the log to grow.
+/// Disk space for the WAL and the reserve, with headroom for the WAL to grow.
 const LOG_SPACE_BYTES: u64 = 128 << 20;
 
-/// The bytes of memory in which all values stay, and those of free disk space. The keys count once etchd has
-/// counted them.
+/// The bytes of memory needed to keep all values in RAM, and the bytes of free disk space needed. Keys are
+/// included only once an etchd member has reported their number.
 fn needs(facts: &Facts) -> (u64, u64) {
     let keys = facts.members.iter().filter_map(Member::report).map(|report| report.keys).max().unwrap_or(0);
     (
@@ -128,7 +128,7 @@ fn shadow(facts: &Facts, verdict: Verdict) -> String {
     parts.join("; ")
 }
 
-/// The actions of a step as lines for a shell.
+/// Formats the actions of a step as a shell script.
 fn script(step: &Step) -> String {
     let mut text = String::new();
     for actions in step.actions.chunk_by(|one, next| one.machine == next.machine) {
@@ -145,7 +145,7 @@ fn script(step: &Step) -> String {
     text + "\n  # Stop if a command fails. Then rerun etchd migrate with the same flags.\n"
 }
 
-/// A command in lines that fit a terminal, unless a single word is too long.
+/// Wraps a command to the terminal width with backslash continuations. Words are never split.
 fn continued(words: &[String]) -> String {
     let mut lines = vec![format!("  {}", words[0])];
     for word in &words[1..] {

@@ -1,12 +1,12 @@
-//! What older releases of etcd do differently from etchd, as far as that can make members differ.
+//! Differences between older etcd releases and etchd that can make members diverge.
 //!
-//! `docs/older-etcd-versions.md` has the same changes with their threads, and those that make no difference.
+//! `docs/older-etcd-versions.md` lists the same changes with their upstream threads, and the harmless ones too.
 
 use super::facts::{Facts, Member};
 use etchd_consensus::cluster::releases::{self, Change};
 use etchd_stdx::text::visible;
 
-/// Stands for the first release of a minor version that has not got a change.
+/// Replaces the patch number for a minor version that never got the change.
 const NEVER: u64 = u64::MAX;
 
 /// A new member that lacks this change has to be restarted.
@@ -16,7 +16,7 @@ const RESTART: Change = Change {
     text: "rejects users after it receives a snapshot, until it is restarted.",
 };
 
-/// Faults that a cluster has with or without etchd, and what an operator has to avoid because of them.
+/// etcd bugs that affect a cluster with or without etchd, and how to avoid them.
 const FAULTS: [Change; 8] = [
     Change {
         since: [3, 0, 0],
@@ -69,17 +69,17 @@ fn version_of(member: &Member) -> Option<&str> {
     member.status().filter(|_| !member.is_etchd()).map(|status| status.version.as_str())
 }
 
-/// The first releases that apply the requests of this cluster as etchd does.
+/// The earliest releases that apply this cluster's requests as etchd does.
 pub(super) fn fitting(facts: &Facts) -> String {
     releases::fitting(facts.has_users)
 }
 
-/// Says which requests a member of etcd would apply although etchd refuses them, if there are any.
+/// Describes any requests that an etcd member would apply but etchd rejects.
 pub(super) fn other_rules(facts: &Facts) -> Option<String> {
     releases::other_rules(&facts.members.iter().filter_map(version_of).collect::<Vec<_>>(), facts.has_users)
 }
 
-/// A note for each fault that a member of etcd has.
+/// A warning for each known bug that affects an etcd member.
 pub(super) fn faults(facts: &Facts) -> impl Iterator<Item = String> {
     FAULTS.iter().filter_map(|fault| {
         let mut versions = facts.members.iter().filter_map(version_of);
@@ -88,7 +88,7 @@ pub(super) fn faults(facts: &Facts) -> impl Iterator<Item = String> {
     })
 }
 
-/// True if the member is an etcd that has to be restarted after it has got the data.
+/// True if the member runs an etcd release that must be restarted after it receives a snapshot.
 pub(super) fn needs_restart(member: &Member, facts: &Facts) -> bool {
     version_of(member).is_some_and(|version| RESTART.is_missing_in(version, facts.has_users))
 }

@@ -1,11 +1,11 @@
-//! The steps of a migration, as commands for a shell. Variables stand for what only the operator knows.
+//! The steps of a migration, as shell commands. Variables stand for values that only the operator knows.
 
 use super::facts::{Facts, Member};
 use super::releases;
 use etchd_stdx::text::visible;
 use etchd_tool::output::quoted;
 
-/// What is done next.
+/// One step of a migration.
 pub(super) struct Step {
     /// What the step does, and what its variables stand for.
     pub text: String,
@@ -14,18 +14,18 @@ pub(super) struct Step {
 
 /// A part of a step.
 pub(super) struct Action {
-    /// The name of the member on whose machine it is done, or `None` for this machine.
+    /// The member on whose machine to perform it, or `None` for this machine.
     pub machine: Option<String>,
     pub what: What,
 }
 
-/// Commands are lists of words that are quoted for a shell.
+/// The kind of an action. A command is a list of shell-quoted words.
 pub(super) enum What {
-    /// A command that ends.
+    /// Run a command to completion.
     Run(Vec<String>),
-    /// The command of a server.
+    /// Start a server.
     Start(Vec<String>),
-    /// The server has to be stopped, in whatever way it is run.
+    /// Stop the server, however it is managed.
     Stop,
 }
 
@@ -34,7 +34,7 @@ const SHADOW_FLAGS: &str = "CLIENT_URL is its client URL, such as https://10.0.0
     other members' settings for TLS, --auth-token, --max-learners and the quota. The certificates must be \
     valid for the shadow's machine.";
 
-/// Makes the steps for a cluster.
+/// Builds the steps for a cluster.
 pub(super) struct Steps<'a> {
     facts: &'a Facts,
     etcdctl_flags: &'a [(&'static str, String)],
@@ -88,7 +88,7 @@ impl<'a> Steps<'a> {
     }
 
     pub(crate) fn take_over(&self, voter: &Member) -> Step {
-        // The server repeats the check of the versions, which the operator has overridden to get here.
+        // The server repeats the version check, which the operator has overridden to get here.
         let is_first = !self.facts.voters().any(Member::is_etchd) && self.facts.voters().count() > 1;
         let flag =
             if is_first && releases::other_rules(self.facts).is_some() { " --allow-older-etcd" } else { "" };
@@ -109,7 +109,7 @@ impl<'a> Steps<'a> {
     }
 
     pub(crate) fn roll_back(&self, voter: &Member) -> Step {
-        // With authentication, the command has to know the patch release.
+        // With authentication, the command needs the patch release.
         let version = self
             .facts
             .cluster_version()
@@ -134,8 +134,8 @@ impl<'a> Steps<'a> {
     pub(crate) fn replace_by_etcd(&self, voter: &Member) -> Step {
         let (name, urls) = (quoted(&voter.listed.name), peer_urls(voter));
         let mut actions = on(voter, [What::Stop, What::Run(words(MOVE_DATA_AWAY))]);
-        // A stop lets calls finish, and a removal breaks them off. But one of two voters can't remove the
-        // other alone.
+        // Stop first, which lets in-flight calls finish, whereas a removal aborts them. With two voters the
+        // removal must come first, because it needs both for a quorum.
         let place = usize::from(self.facts.voters().count() > 2);
         actions.insert(place, self.etcdctl(Some(voter), &format!("member remove {:x}", voter.listed.id)));
         let mut add = self.etcdctl_words(Some(voter), "member add --learner");
@@ -199,7 +199,7 @@ impl<'a> Steps<'a> {
 
     pub(crate) fn restore_etcd(&self, voter: &Member) -> Step {
         let (name, urls) = (quoted(&voter.listed.name), peer_urls(voter));
-        // If saving fails, no file of an earlier attempt must be restored.
+        // The index in the name keeps a failed save from restoring the file of an earlier attempt.
         let file = format!("back-{}.db", voter.status().map_or(0, |status| status.raft_index));
         let mut restore = words(&format!(
             "etcdutl snapshot restore {file} --data-dir=\"$DATA_DIR/restored\" --bump-revision=1000000000 --mark-compacted"
@@ -207,7 +207,7 @@ impl<'a> Steps<'a> {
         restore.push(format!("--name={name}"));
         restore.push(format!("--initial-cluster={}", named(&name, &urls).collect::<Vec<_>>().join(",")));
         restore.push(format!("--initial-advertise-peer-urls={}", urls.join(",")));
-        // etcd would begin without data if the old data were moved away and there were no new data.
+        // Move the old data only after a successful restore, or etcd would start empty.
         restore
             .extend(words(&format!("&& {MOVE_DATA_AWAY} && mv \"$DATA_DIR/restored/member\" \"$DATA_DIR\"")));
         let whats = [
@@ -244,8 +244,8 @@ impl<'a> Steps<'a> {
             .map_or("an etcd release that matches the cluster version".to_owned(), of_version)
     }
 
-    /// The flags with which a member joins under this name. `former` is its entry in the list of members, if
-    /// it has one.
+    /// The flags for joining the cluster under `name`. `former` is the member's existing entry in the member list,
+    /// if any.
     fn joining(&self, former: Option<&Member>, name: &str, urls: &[String]) -> Vec<String> {
         let others = self
             .facts
@@ -262,9 +262,9 @@ impl<'a> Steps<'a> {
         Action { machine: None, what: What::Run(self.etcdctl_words(leaving, command)) }
     }
 
-    /// A command for the leader, or for another voter if the leader is `leaving`. A follower passes a
-    /// promotion on without the client's certificate. The endpoint is a variable, because etcdctl refuses a
-    /// flag whose variable is set as well.
+    /// An etcdctl command addressed to the leader, or to another voter if the leader is `leaving`. A follower
+    /// would forward a promotion without the client's certificate. The endpoint is passed in the environment,
+    /// because etcdctl rejects a flag whose environment variable is also set.
     fn etcdctl_words(&self, leaving: Option<&Member>, command: &str) -> Vec<String> {
         let staying =
             self.facts.voters().filter(|voter| leaving.is_none_or(|it| it.listed.id != voter.listed.id));
@@ -286,7 +286,7 @@ fn on(member: &Member, whats: impl IntoIterator<Item = What>) -> Vec<Action> {
     whats.into_iter().map(|what| Action { machine: Some(name()), what }).collect()
 }
 
-/// Splits a command that has no text of others in it.
+/// Splits a command at spaces. It must contain no external input.
 fn words(command: &str) -> Vec<String> {
     command.split(' ').map(str::to_owned).collect()
 }

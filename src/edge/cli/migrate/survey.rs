@@ -1,4 +1,4 @@
-//! Asks a cluster for its [`Facts`].
+//! Queries a cluster for its [`Facts`].
 
 use std::thread;
 use std::time::Duration;
@@ -18,15 +18,15 @@ use etchd_tool::messages::{
 };
 use etchd_tool::remote::{CallError, Servers, call, usable_urls};
 
-/// A member gets so many pauses to apply what is committed, and leases and users are compared so often.
+/// How often to poll a member that is behind, and to compare leases and users.
 const ATTEMPTS: usize = 10;
 const PAUSE: Duration = Duration::from_millis(100);
-/// The longest answer, which is enough for the ids of five million leases.
+/// The largest response, which is enough for the IDs of five million leases.
 const RESPONSE_BYTES_MAX: usize = 64 << 20;
 /// Managers that promote every learner, each with a key that it writes.
 const MANAGERS: [(&str, &str); 2] = [("k3s", "k3s/apiaddresses"), ("RKE2", "rke2/apiaddresses")];
 
-/// The voter that has listed the members.
+/// The voter that returned the member list.
 struct First<'a> {
     endpoint: &'a str,
     connection: Connection,
@@ -34,25 +34,25 @@ struct First<'a> {
     status: StatusResponse,
 }
 
-/// Asks the first of the servers that is a voter for the members, and then each of those.
+/// Gets the member list from the first endpoint that is a voter, then queries each member.
 ///
 /// # Errors
-/// A line for each server, which says why it has given no list.
+/// One line per endpoint, saying why it returned no list.
 pub(crate) fn survey(servers: &Servers) -> Result<Facts, Vec<String>> {
     let mut failures = Vec::new();
     let mut first = servers.endpoints.iter().filter_map(|endpoint| {
         query_first(servers, endpoint).map_err(|why| failures.push(format!("{endpoint}: {why}"))).ok()
     });
     let Some(First { endpoint, mut connection, list, status }) = first.next() else { return Err(failures) };
-    // One login is enough, and a member without a leader could not answer its own.
+    // Reuse the token: one login is enough, and a member without a leader could not serve one.
     let requester =
         SurveyClient { servers, token: connection.token().map(str::to_owned), committed: status.raft_index };
     let is_secure = connection.is_secure();
     let request = |listed: ListedMember| {
-        // The published addresses may be out of reach from here, as behind a tunnel.
+        // The advertised addresses may be unreachable from here, for example through a tunnel.
         let mut endpoints = usable_urls(&listed.client_urls, is_secure);
         endpoints.extend(servers.endpoints.iter().cloned());
-        // Behind a balancer, another member may answer there the next time.
+        // Behind a load balancer, another member may respond at that endpoint next time.
         if listed.id == status.header.member_id {
             endpoints.insert(0, endpoint.to_owned());
         }
@@ -90,18 +90,17 @@ pub(crate) fn survey(servers: &Servers) -> Result<Facts, Vec<String>> {
 fn query_first<'a>(servers: &Servers, endpoint: &'a str) -> Result<First<'a>, CallError> {
     let mut connection = servers.connect(endpoint).map_err(CallError::Failed)?;
     let status: StatusResponse = call(&mut connection, Rpc::Status, &[])?;
-    // Without a leader only what the member knows by itself can be read, which is enough to say what is
-    // wrong.
+    // Without a leader only the member's local list can be read, which is enough for a diagnosis.
     let request = MemberListRequest { linearizable: status.leader != 0 };
     let list = call(&mut connection, Rpc::MemberList, &encode(&request))?;
     Ok(First { endpoint, connection, list, status })
 }
 
-/// Asks the members.
+/// Queries individual members.
 struct SurveyClient<'a> {
     servers: &'a Servers,
     token: Option<String>,
-    /// The last entry that was committed when the survey began.
+    /// The commit index when the survey began.
     committed: u64,
 }
 
@@ -110,11 +109,9 @@ impl SurveyClient<'_> {
         self.servers.connect_with_token(endpoint, self.token.clone())
     }
 
-    /// The answer of a member at the first of the endpoints that is its own, or the failure at the first
-    /// endpoint.
+    /// Returns the report from the first endpoint that reaches this member, or else the first error.
     fn query_member(&self, listed: &ListedMember, endpoints: &[String]) -> Result<MemberReport, String> {
-        // A wrong list can lack the addresses of a member that runs, so the given ones are tried
-        // nevertheless.
+        // A wrong member list can lack the addresses of a running member, so the given endpoints are still tried.
         let mut failure = listed.client_urls.is_empty().then(|| "it has not started".to_owned());
         for endpoint in endpoints {
             match self.send_at(endpoint, listed.id) {
@@ -158,8 +155,8 @@ impl SurveyClient<'_> {
         Ok(MemberReport { endpoint: endpoint.to_owned(), status, report, is_behind, list, rejection })
     }
 
-    /// Logs in and reads, as `etcdctl endpoint health` does. A member can tell its status and still refuse
-    /// every token.
+    /// Logs in and reads, as `etcdctl endpoint health` does. A member can report its status and still reject every
+    /// token.
     fn read_as_client(&self, endpoint: &str) -> Result<(), String> {
         let request = RangeRequest { key: "health".into(), ..RangeRequest::default() };
         match call::<RangeResponse>(&mut self.servers.connect(endpoint)?, Rpc::Range, &encode(&request)) {
@@ -179,8 +176,8 @@ fn has_key(connection: &mut Connection, key: &'static str) -> bool {
     call::<RangeResponse>(connection, Rpc::Range, &encode(&request)).is_ok_and(|found| !found.kvs.is_empty())
 }
 
-/// Compares two numbers that can't be read at the same instant. They differ only if neither changes during
-/// all attempts.
+/// Compares two numbers that can't be read atomically. They count as different only if both stay constant over all
+/// attempts.
 pub(super) fn compare(mut read: impl FnMut() -> Result<(u64, u64), CallError>) -> Agreement {
     let mut pairs = Vec::new();
     while pairs.len() < ATTEMPTS {

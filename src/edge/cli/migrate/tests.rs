@@ -1,5 +1,4 @@
-//! Tests of the advice for clusters that are described by hand. `tests/compat/migrate.py` follows it with
-//! real ones.
+//! Tests of the advice on synthetic clusters. `tests/compat/migrate.py` follows the advice on real ones.
 
 use super::advice::Stage;
 use super::facts::{Agreement, Facts, Member, MemberReport};
@@ -25,9 +24,8 @@ const PROVEN: Verdict = Verdict {
     disputed_revision: 0,
 };
 
-/// A cluster with a member for each letter, of which the first leads: `e` is a voter of etcd, `h` one of
-/// etchd, `s` a shadow, `l` a learner of etcd, `n` a learner that has never run, and `x` a voter that does
-/// not answer.
+/// A cluster with one member per letter, led by the first: `e` is an etcd voter, `h` an etchd voter, `s` a shadow,
+/// `l` an etcd learner, `n` a learner that has never run, and `x` an unresponsive voter.
 fn cluster(letters: &str) -> Facts {
     let member = |(letter, id): (char, u64)| {
         let listed = ListedMember {

@@ -44,7 +44,7 @@ const EXIT_PENDING: i32 = 3;
 /// start or catch up, and 1 on failure.
 ///
 /// # Errors
-/// What is wrong with the arguments.
+/// The arguments are invalid.
 pub fn run(line: &CommandLine) -> Result<i32, String> {
     let options = options(line)?;
     let servers = Servers::of(line, Duration::from_secs(5))?;

@@ -9,7 +9,7 @@ use etchd_sequencer::node::View;
 use etchd_stdx::limits::response::SNAPSHOT_BLOB_BYTES;
 use etchd_stdx::work::Work;
 
-/// A database whose size is known, and that can be written once.
+/// A database whose size has been measured. It can be written only once.
 pub(super) struct Database<'a> {
     pub(super) bytes: u64,
     view: &'a View,
@@ -26,7 +26,7 @@ impl Database<'_> {
         }
     }
 
-    /// Appends the database to `file`, without a sync. `on_part` sees every byte once, in order.
+    /// Appends the database to `file`, without an fsync. `on_part` sees every byte once, in order.
     pub(super) fn write(
         &mut self,
         file: &mut File,

@@ -1,4 +1,4 @@
-//! Saves what a data directory has as a snapshot in etcd's format.
+//! Exports a data directory as a snapshot in etcd's format.
 
 use std::fmt::Write as _;
 use std::fs::{self, File, OpenOptions};
@@ -15,19 +15,19 @@ use etchd_member::recovery::OnProgress;
 use etchd_platform::disk::sync_parent;
 use etchd_sequencer::node::View;
 
-/// The most losses that are listed one by one.
+/// The maximum number of losses listed individually.
 const LISTED_MAX: usize = 100;
 
-/// What was saved.
+/// The result of an export.
 pub struct Exported {
     /// A description, with a line for each loss.
     pub report: String,
-    /// True if nothing is lost.
+    /// True if no data was lost.
     pub is_whole: bool,
 }
 
-/// Saves the data in `folder` as the snapshot `file`, which must not exist. `log` is the directory of the log
-/// if that is elsewhere.
+/// Saves the data in `directory` as the snapshot `file`, which must not exist. `log` is the WAL directory, if it
+/// is separate.
 ///
 /// # Errors
 /// Why nothing was saved.
@@ -37,7 +37,7 @@ pub fn export(
     file: &Path,
     safeguards: &Safeguards,
 ) -> Result<Exported, String> {
-    // This is known before the data is read, which may take long.
+    // Fail before reading the data, which can be slow.
     if fs::symlink_metadata(file).is_ok() {
         return Err(exists(file));
     }
@@ -86,7 +86,7 @@ fn exists(file: &Path) -> String {
     format!("{} already exists and will not be overwritten", file.display())
 }
 
-/// One line for each thing that an operator has to know.
+/// One line for each repair, loss and note.
 fn describe(contents: &Contents, notes: &[String]) -> String {
     let mut report = String::new();
     let mut list = |what: &str, texts: &[String]| {
@@ -100,7 +100,7 @@ fn describe(contents: &Contents, notes: &[String]) -> String {
     list("put right", &contents.repaired);
     list("lost", &contents.lost);
     let voters = contents.state.members().iter().filter(|member| !member.is_learner).count();
-    // What a lone member has written is committed.
+    // With a single voter, every entry in the WAL is committed.
     if voters > 1 && contents.committed < contents.last.1 {
         let text = format!(
             "WAL entries {} to {} are in the snapshot, but this member does not know whether the cluster \
@@ -114,7 +114,7 @@ fn describe(contents: &Contents, notes: &[String]) -> String {
     report
 }
 
-/// Writes the snapshot, and returns its length in bytes. It gets its name only when it is complete.
+/// Writes the snapshot to a temporary file, renames it when complete, and returns its length in bytes.
 fn write(view: &View, path: &Path) -> io::Result<u64> {
     let mut part = path.as_os_str().to_owned();
     part.push(format!(".{}.part", std::process::id()));

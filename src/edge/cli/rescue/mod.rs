@@ -1,10 +1,9 @@
 //! Reads data directories of stopped members, to save their data, bootstrap a new cluster, or roll back.
 //!
-//! Owns: the programs `etchd inspect --export`, `etchd recover` and `etchd rollback`, and what they print.
-//! Always true: nothing is written to a directory that is only read, and no server can begin to use it
-//! meanwhile. What a start would accept is read by the same code.
-//! Not here: the formats, and what can be read of damaged files (`state::checkpoint`, `store::mvcc`,
-//! `consensus::wal`).
+//! Owns: the commands `etchd inspect --export`, `etchd recover` and `etchd rollback`, and their output.
+//! Always true: a source directory is never written to, and no server can start on it while it is read. Data that
+//! startup would accept is read by the startup code.
+//! Not here: the formats, and salvaging corrupt files (`state::checkpoint`, `store::mvcc`, `consensus::wal`).
 
 mod database;
 mod export;
@@ -34,15 +33,15 @@ use etchd_state::apply::Applier;
 use etchd_state::apply::replay::replay;
 use etchd_stdx::types::{LogIndex, Revision, Term};
 
-/// A data directory that is only read.
+/// A stopped member's data directory, opened read-only.
 struct OfflineDataDir {
     data: DataDirectory,
-    /// The locks of the data and WAL directories keep servers away as long as they are open.
+    /// Locks on the data and WAL directories, which keep servers from starting.
     _locks: [Option<File>; 2],
 }
 
 impl OfflineDataDir {
-    /// Opens a directory. `log` is the directory of its log if that is elsewhere.
+    /// Opens a data directory. `log` is its WAL directory, if that is separate.
     fn open(directory: &Path, log: Option<&Path>) -> Result<OfflineDataDir, String> {
         let shown = directory.display();
         if is_rolling_back(directory) {
@@ -72,10 +71,10 @@ impl OfflineDataDir {
         if log.is_none()
             && (is_empty || !data.log().path().exists())
             && let Ok(Some(former)) = data.former_log()
-            // If that was the usual place, it was that of a directory from which this one was copied.
+            // A recorded default path only means that this directory was copied from another one.
             && !former.ends_with("etchd/log")
         {
-            // If the directory is a copy, that path has the log of the original, or of another member.
+            // Don't use the recorded path: in a copy, it leads to the WAL of the original or of another member.
             return Err(format!(
                 "{shown} uses a separate WAL directory, originally {former:?}: add --wal-dir after {shown}. If \
                  {shown} is a copy, pass a copy of the WAL directory"
@@ -86,7 +85,7 @@ impl OfflineDataDir {
     }
 }
 
-/// Shares the lock in `directory`, which errors call `shown`. Without a lock file, it cannot be in use.
+/// Takes a shared lock on `directory`, which errors call `shown`. Without a lock file, it cannot be in use.
 fn keep_servers_out(directory: &Path, shown: &Path) -> Result<Option<File>, String> {
     let Ok(lock) = File::open(directory.join("LOCK")) else { return Ok(None) };
     match share_lock(&lock) {
@@ -96,9 +95,9 @@ fn keep_servers_out(directory: &Path, shown: &Path) -> Result<Option<File>, Stri
     }
 }
 
-/// The whole state of a member that does not run.
+/// The complete state of a stopped member.
 struct Contents {
-    /// The state after the last entry of the log.
+    /// The state after applying the last WAL entry.
     state: Applier,
     /// The cluster and the member that the data belongs to, if that can be read.
     identity: Option<Identity>,
@@ -106,21 +105,22 @@ struct Contents {
     last: (Term, LogIndex),
     /// The last entry that this member knows to be committed.
     committed: LogIndex,
-    /// The revision after that entry, unless the data is damaged.
+    /// The revision after that entry, unless the data is corrupt.
     committed_revision: Option<Revision>,
-    /// True if the members in `state` depend on a later entry, so that a start would still wait for others.
+    /// True if the membership in `state` includes an uncommitted change, so that the member would still need its
+    /// peers after a restart.
     has_uncommitted_change: bool,
     /// True if the data is intact, but the directory that it was copied from had later writes.
     is_outdated_copy: bool,
     /// True if the corruption may have lost changes to users or roles.
     is_auth_uncertain: bool,
-    /// What is lost.
+    /// A description of each loss.
     lost: Vec<String>,
-    /// What was damaged, and could be put right.
+    /// A description of each corruption that was repaired.
     repaired: Vec<String>,
 }
 
-/// Does work that counts bytes. If it takes long, a terminal shows its progress.
+/// Runs `work`, and shows its progress in bytes on a terminal if it is slow.
 fn with_progress<T>(work: impl FnOnce(OnProgress<'_>) -> T) -> T {
     let mut progress = Progress::on_terminal(Unit::Bytes);
     let result = work(&mut |what, done, total| progress.note(what, done, total));
@@ -128,7 +128,7 @@ fn with_progress<T>(work: impl FnOnce(OnProgress<'_>) -> T) -> T {
     result
 }
 
-/// Reads everything that can be read.
+/// Reads the data as startup does, and falls back to salvaging it.
 fn read(data: &DataDirectory) -> Result<Contents, String> {
     let found = with_progress(|on_progress| {
         recovery::read(wal::Config::standard(), data, Clock.entropy_u64(), on_progress)

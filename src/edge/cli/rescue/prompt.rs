@@ -1,8 +1,8 @@
-//! Asks the operator.
+//! Confirmation prompts.
 
 use std::io::{self, BufRead, IsTerminal, Write};
 
-/// Asks a question that is answered with yes or no. `None` if nobody is there who could answer.
+/// Prompts for yes or no. Returns `None` if there is no usable terminal.
 pub(super) fn confirm(query: &str) -> Option<bool> {
     if !io::stdin().is_terminal() {
         return None;

@@ -1,4 +1,4 @@
-//! `etchd recover` makes a new cluster out of what is left after most members of one are lost.
+//! `etchd recover` creates a new cluster from the surviving data after a majority of members is lost.
 
 use std::fs;
 use std::os::unix::fs::MetadataExt;
@@ -23,14 +23,14 @@ use etchd_store::mvcc::LogCursor;
 use etchd_tool::command_line::CommandLine;
 use etchd_tool::output::{print, quoted};
 
-/// A data directory, and the directory of its log if that is elsewhere.
+/// A data directory, and its WAL directory if that is separate.
 type Place = (PathBuf, Option<PathBuf>);
 
-/// Runs the program and returns the exit code: 0 if there is a cluster of one member now, and 1 if nothing
-/// was changed.
+/// Runs the command and returns the exit code: 0 if there is now a single-member cluster, and 1 if nothing was
+/// changed.
 ///
 /// # Errors
-/// What is wrong with the arguments.
+/// The arguments are invalid.
 pub fn run(line: &CommandLine) -> Result<i32, String> {
     let result = recover(&places(line)?, &Safeguards::parse(line)?, line.is_set("yes")?);
     Ok(i32::from(result.inspect_err(|problem| eprintln!("etchd recover: {problem}")).is_err()))
@@ -57,8 +57,7 @@ fn places(line: &CommandLine) -> Result<Vec<Place>, String> {
 fn recover(directories: &[Place], safeguards: &Safeguards, is_agreed: bool) -> Result<(), String> {
     let mut found = Vec::new();
     for (directory, log) in directories {
-        // All of them are looked at before anything is said about one, because a server that runs makes all
-        // of it pointless.
+        // Lock all directories before reporting on any, because one running server invalidates the whole result.
         found.push((directory, OfflineDataDir::open(directory, log.as_deref())?));
     }
     let (mut survivors, mut places, mut auths) = (Vec::new(), Vec::new(), Vec::new());
@@ -102,8 +101,8 @@ fn recover(directories: &[Place], safeguards: &Safeguards, is_agreed: bool) -> R
     };
     let verdict = evaluate(&survivors).map_err(reported)?;
     if places.len() > 1 {
-        // Two histories can have numbers that fit. The data is read again, because that of all members may
-        // not fit into the memory.
+        // Divergent histories can have consistent terms, indexes and revisions, so compare records too. The newest
+        // data is read again, because the data of all members may not fit in memory at once.
         let mut newest = read(&places[verdict.newest].1.data)?;
         for (other, (survivor, (_, _, change))) in survivors.iter().zip(&places).enumerate() {
             let in_newest = change_at(&mut newest, survivor.committed.1);
@@ -142,17 +141,17 @@ fn recover(directories: &[Place], safeguards: &Safeguards, is_agreed: bool) -> R
         }
     }
     let log = resting.data.log().path().to_owned();
-    // This lets go of the lock, which the next step takes for itself.
+    // Release the lock, which the next step acquires itself.
     drop(resting);
     leave_others(directory, &log, own, &others, &plan)?;
     print(&next_steps(directory, own, &others, wrong_owner(directory, &log).as_deref()));
     Ok(())
 }
 
-/// What is needed of a member's data once that has left the memory.
+/// The summary of a member's data that is kept after the data is unloaded.
 struct Examined {
     survivor: Survivor,
-    /// Its last committed change.
+    /// The first record of its last committed revision.
     change: Option<Vec<u8>>,
     auth: Auth,
     is_outdated_copy: bool,
@@ -202,7 +201,7 @@ fn describe(survivor: &Survivor) -> String {
     )
 }
 
-/// Says what the cluster may have had besides the newest data.
+/// Describes which acknowledged writes the newest data may lack.
 fn losses(verdict: &Verdict, has_outdated_copy: bool) -> String {
     if has_outdated_copy && verdict.is_complete {
         return "A copy lacks the last writes of its original, which would be lost. If you still have the \
@@ -235,7 +234,7 @@ fn leave_others(
     plan: &Plan,
 ) -> Result<(), String> {
     let wal_dir = Some(log.to_owned()).filter(|log| *log != own_directory(directory).join("log"));
-    // A copy that has followed the link has the data twice, and the two must not come to differ.
+    // A copy that dereferenced the symlink holds the data twice, and the two must not diverge.
     if directory.join(MEMBER).join(OWN).exists() {
         let relocated =
             Relocation::begin(directory).and_then(|found| found.map(Relocation::carry_out).transpose());
@@ -255,7 +254,7 @@ fn leave_others(
         member: MemberId(member),
         context: context.into(),
     };
-    // There has to be a voter at any time, so a learner gets its vote first.
+    // There must always be a voter, so a learner is promoted first.
     let promotion =
         own.is_learner.then(|| change(ConfChangeKind::AddNode, own.id, context::encode_promotion(own.id)));
     let removals = others.iter().map(|member| change(ConfChangeKind::RemoveNode, member.id, Vec::new()));
@@ -269,8 +268,8 @@ fn leave_others(
     replace_state(&data, *log, lease_ttl_min(), edit).map_err(|error| error.to_string())
 }
 
-/// The command that gives the new files to the owner of the directory, if they belong to somebody else. The
-/// server could not open them.
+/// Returns a `chown` command if the new files do not belong to the directory's owner, in which case the server
+/// could not open them.
 fn wrong_owner(directory: &Path, log: &Path) -> Option<String> {
     let owner = fs::metadata(directory).ok()?;
     let owner = (owner.uid(), owner.gid());
@@ -282,8 +281,7 @@ fn wrong_owner(directory: &Path, log: &Path) -> Option<String> {
     is_wrong.then(|| format!("chown -R {}:{} {}", owner.0, owner.1, places.join(" ")))
 }
 
-/// Says how to go on. A directory does not tell on which machine it will run, so the steps cover that of each
-/// member.
+/// The operator's next steps. The machine that will run the directory is unknown, so they cover every member's.
 fn next_steps(directory: &Path, own: &Member, others: &[&Member], chown: Option<&str>) -> String {
     let chown = chown.map_or_else(String::new, |command| format!("\n   Before that: {command}"));
     let scheme = if own.peer_urls.iter().any(|url| url.starts_with("https:")) { "https" } else { "http" };
@@ -320,7 +318,7 @@ fn next_steps(directory: &Path, own: &Member, others: &[&Member], chown: Option<
     )
 }
 
-/// The name of a member and its id.
+/// A member's name and ID, for display.
 fn shown(member: &Member) -> String {
     match member.name.as_str() {
         "" => format!("{:x}", member.id),

@@ -26,16 +26,16 @@ use etchd_stdx::text::visible;
 use etchd_tool::command_line::CommandLine;
 use etchd_tool::output::{complain, print};
 
-/// A defragmentation writes a checkpoint, which leaves no doubt about what is committed.
+/// A defragmentation writes a checkpoint, which records what is committed.
 const SETTLE: &str = "Start etchd, wait until it is healthy and /version is right, run `etcdctl defrag` on this \
     member, and stop it again.";
 
-/// The etcd that is going to run on the data.
+/// The etcd release that will run on the converted data.
 struct Successor<'a> {
     version: Version,
     /// The version as it was given, perhaps with a patch number.
     release: &'a str,
-    /// Its quota, if that is not the server's. `None` in it is no quota.
+    /// Its quota, if it overrides etchd's. `Some(None)` means unlimited.
     quota: Option<Option<u64>>,
     allows_older_etcd: bool,
 }
@@ -43,7 +43,7 @@ struct Successor<'a> {
 /// Runs the command and returns the exit code: 0 if the directory is in etcd's format, and 1 if not.
 ///
 /// # Errors
-/// What is wrong with the arguments.
+/// The arguments are invalid.
 pub fn run(line: &CommandLine) -> Result<i32, String> {
     line.limit_words(0)?;
     // As for the server, an empty path means that the flag is not set.
@@ -127,7 +127,7 @@ fn is_missing(path: &Path) -> bool {
     matches!(path.try_exists(), Ok(false))
 }
 
-/// Opens a directory that has nothing but etchd's current layout.
+/// Opens a data directory, which must contain only etchd's current layout.
 fn open(layout: &Layout) -> Result<OfflineDataDir, String> {
     let data_dir = &layout.data_dir;
     let resting = OfflineDataDir::open(data_dir, layout.wal_dir.as_deref())?;
@@ -232,7 +232,7 @@ fn convert(
     ])
 }
 
-/// Refuses an etcd release that would diverge from the other members.
+/// Rejects an etcd release that would diverge from the other members.
 fn check_rules(Rollback { identity, view, .. }: &Rollback, successor: &Successor<'_>) -> Result<(), String> {
     let (has_users, release) = (view.auth.is_enabled(), successor.release);
     let has_others = view.members.iter().any(|member| member.id != identity.member_id);

@@ -1,4 +1,4 @@
-//! Puts together what is left of a damaged data directory.
+//! Salvages the readable parts of a corrupt data directory.
 
 use std::fmt::Display;
 use std::fs::{self, File};
@@ -26,27 +26,27 @@ use etchd_store::files::FileName;
 use etchd_store::mvcc::{CheckedImage, LostRecords, Marks, SalvagedSegment, salvage_segment};
 use etchd_store::revfile::DeadRecords;
 
-/// The work, as the display of progress names it.
+/// The label in the progress display.
 const SALVAGING: &str = "salvaging readable data";
 
-/// What was found while the files were read.
+/// The losses and repairs found while reading the files.
 #[derive(Default)]
 struct Findings {
     lost: Vec<String>,
     repaired: Vec<String>,
 }
 
-/// The state of a checkpoint, as far as it can be read.
+/// The readable part of a checkpoint.
 struct Checkpoint {
     state: Applier,
-    /// The last entry whose effect is in the state; `None` if nobody knows it.
+    /// The last entry applied to the state, if known.
     applied: Option<(Term, LogIndex)>,
     start: RecoveryStart,
     /// True if the state file is lost: users and roles are gone, and leases are known only by their keys.
     lacks_state: bool,
 }
 
-/// Reads what is left.
+/// Salvages the checkpoint and replays the readable WAL entries on it.
 pub(super) fn salvage(data: &DataDirectory, on_progress: OnProgress<'_>) -> Result<Contents, String> {
     let mut findings = Findings::default();
     let names = data.files().names().map_err(|error| error.to_string())?;
@@ -59,7 +59,7 @@ pub(super) fn salvage(data: &DataDirectory, on_progress: OnProgress<'_>) -> Resu
     let checkpoint = match manifest {
         Some((number, manifest)) => findings.checkpoint(data, number, manifest, on_progress)?,
         None => {
-            // A log that begins with the first entry needs no checkpoint.
+            // A WAL that starts at index 1 needs no checkpoint.
             let log = wal::salvage(RecoveryStart::WHOLE, segments.clone(), None);
             if has_checkpoint && !log.entries.contains_key(&LogIndex(1)) {
                 findings.files(data, &names, on_progress)?
@@ -89,7 +89,8 @@ pub(super) fn empty() -> Applier {
 }
 
 impl Findings {
-    /// Reads a manifest or a state. Gives `None` if it can't be read.
+    /// Decodes a manifest or state file, repairing a flipped bit. Returns `None` if it is missing or beyond
+    /// repair.
     fn decode<T>(
         &mut self,
         data: &DataDirectory,
@@ -113,7 +114,7 @@ impl Findings {
         Ok(decoded.map(|decoded| (name.number(), decoded)))
     }
 
-    /// Reads the files that a manifest names.
+    /// Reads the files that a manifest lists.
     fn checkpoint(
         &mut self,
         data: &DataDirectory,
@@ -209,7 +210,7 @@ impl Findings {
         Ok(state)
     }
 
-    /// Says what a segment of records lacks.
+    /// Records the losses and repairs in one record segment.
     fn records(&mut self, path: &Path, salvaged: &SalvagedSegment, is_missing: bool) {
         let path = path.display();
         if salvaged.repaired > 0 {
@@ -234,7 +235,7 @@ impl Findings {
         }
     }
 
-    /// Applies the log to the checkpoint.
+    /// Replays the WAL on top of the checkpoint.
     fn go_on(mut self, data: &DataDirectory, checkpoint: Checkpoint, log: &SalvagedLog) -> Contents {
         let Checkpoint { mut state, applied, lacks_state, .. } = checkpoint;
         let path = data.log().path().display().to_string();
@@ -247,7 +248,7 @@ impl Findings {
         let mut uses_auth = state.auth().has_users();
         let applied = match applied {
             Some((_, applied)) => applied,
-            // The entries themselves tell how far the checkpoint has come.
+            // Without a manifest, infer the checkpoint's applied index from the entries.
             None => last_applied(&state.store_mut().view(), &log.entries),
         };
         for (first, last) in log.gaps_after(applied) {
@@ -283,7 +284,7 @@ impl Findings {
             committed_revision: None,
             has_uncommitted_change: false,
             is_outdated_copy: false,
-            // No later entry can reveal that the lost end enabled authentication.
+            // The lost tail may have enabled authentication, and no later entry can reveal that.
             is_auth_uncertain: lacks_state || lacks_end || may_lack_entries && uses_auth,
             lost,
             repaired,
@@ -295,7 +296,7 @@ fn flipped_bits(count: usize, path: &dyn Display) -> String {
     if count == 1 { format!("a flipped bit in {path}") } else { format!("{count} flipped bits in {path}") }
 }
 
-/// The segments of the log with their content. Those that can't be read are left out.
+/// Reads the WAL segments, skipping missing ones.
 fn log_segments(data: &DataDirectory) -> Result<Vec<SegmentBlock>, String> {
     let log = data.log();
     if !log.path().exists() {
@@ -308,7 +309,7 @@ fn log_segments(data: &DataDirectory) -> Result<Vec<SegmentBlock>, String> {
     Ok(segments)
 }
 
-/// Reads a file. Blocks that the disk can't read are zeros. Gives `None` if the file is missing.
+/// Reads a file, with zeros for blocks that fail with an I/O error. Returns `None` if the file is missing.
 fn readable(path: &Path) -> Result<Option<Vec<u8>>, String> {
     let by_blocks = || -> io::Result<Vec<u8>> {
         let file = File::open(path)?;
@@ -329,8 +330,7 @@ fn readable(path: &Path) -> Result<Option<Vec<u8>>, String> {
     content.map(Some).map_err(|error| format!("{} can't be read: {error}", path.display()))
 }
 
-/// Maps the file of a segment over its memory if nothing in it is damaged, and the memory may not have room
-/// for all.
+/// Replaces an intact segment's memory with a mapping of its file, if the data may not all fit in memory.
 fn leave_in_file(data: &DataDirectory, name: FileName, content: &[u8], salvaged: &SalvagedSegment) {
     let memory = memory::measure();
     if let Some((checked, _)) = &salvaged.segment

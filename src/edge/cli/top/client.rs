@@ -1,4 +1,4 @@
-//! Calls of one server: the service Usage, and the two calls of etcd that tell about members.
+//! RPCs to one server: the `Usage` service, and etcd's `Status` and `MemberList`.
 
 use std::fmt;
 
@@ -13,21 +13,21 @@ use etchd_stdx::text::visible;
 use etchd_tool::messages::{MemberListResponse, StatusResponse};
 use etchd_tool::remote::{CallError, Servers, call};
 
-/// Why a server has given no figures.
+/// Why a server returned no statistics.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Failure {
-    /// The server does not know the service.
+    /// The server does not implement the service.
     IsEtcd,
     /// Authentication is off, and the server is on another machine.
     NotLocal,
-    /// The member was added, but has not published an address for clients.
+    /// The member was added, but has not published a client URL.
     NotStarted,
-    /// Any other reason, which may have text from the server.
+    /// Any other reason. The text may come from the server.
     Other(String),
 }
 
 impl Failure {
-    /// False if there are no figures that the server could have given.
+    /// False if the server has no statistics to return.
     pub(super) fn is_error(&self) -> bool {
         !matches!(self, Failure::IsEtcd | Failure::NotStarted)
     }
@@ -44,7 +44,7 @@ impl fmt::Display for Failure {
     }
 }
 
-/// Asks one server, on one connection for as long as that works.
+/// A client for one server, which reuses its connection until a call fails.
 pub(super) struct UsageClient<'a> {
     servers: &'a Servers,
     endpoint: &'a str,
@@ -68,12 +68,12 @@ impl<'a> UsageClient<'a> {
         self.call(Rpc::Status, &())
     }
 
-    /// The members as this server knows them, which needs no quorum.
+    /// This server's local member list, which needs no quorum.
     pub(super) fn members(&mut self) -> Result<MemberListResponse, Failure> {
         self.call(Rpc::MemberList, &())
     }
 
-    /// True if the last call has left a connection, and that is encrypted.
+    /// True if a connection is open and uses TLS.
     pub(super) fn is_secure(&self) -> bool {
         self.connection.as_ref().is_some_and(Connection::is_secure)
     }

@@ -1,5 +1,4 @@
-//! The live view in a terminal. Each member has a thread that asks it, so that one that hangs does not stop
-//! the view.
+//! The live terminal view. Each member is polled by its own thread, so one that hangs does not freeze the view.
 
 use std::io::{self, Write};
 use std::sync::Arc;
@@ -23,13 +22,13 @@ use etchd_state::usage::Window;
 use etchd_state::usage::messages::{SizeRequest, SizeResponse};
 use etchd_tool::remote::Servers;
 
-/// The time between two questions to a member.
+/// The interval between polls of a member.
 const REFRESH: Duration = Duration::from_secs(1);
-/// A search for the largest prefixes reads all records of one member. The pause after it is so many times as
-/// long as it took.
+/// Finding the largest prefixes scans all records of one member, so the next scan waits this multiple of its
+/// duration.
 const SIZES_PAUSE_FACTOR: u32 = 100;
 const SIZES_PAUSE_MAX: Duration = Duration::from_secs(60);
-/// The time between two looks at the size of the terminal.
+/// The interval between checks of the terminal size.
 const RESIZE_CHECK: Duration = Duration::from_millis(100);
 
 enum ScreenEvent {
@@ -38,7 +37,7 @@ enum ScreenEvent {
     Key(Key),
 }
 
-/// Shows the view until the user ends it, and returns the exit code.
+/// Shows the view until the user quits, and returns the exit code.
 pub(super) fn run(servers: Servers, targets: Vec<Target>, choice: Choice) -> i32 {
     let (servers, (sender, events)) = (Arc::new(servers), channel());
     let begin = |(member, target): (usize, Target)| {
@@ -58,7 +57,7 @@ pub(super) fn run(servers: Servers, targets: Vec<Target>, choice: Choice) -> i32
         let keys = io::stdin().keys().map_while(Result::ok).chain([Key::Char('q')]);
         keys.map(ScreenEvent::Key).try_for_each(|key| sender.send(key).ok())
     });
-    // A signal ends the view as a key does, so that the terminal is given back.
+    // Treat a signal as the quit key, so that the terminal is restored.
     let shown = Signals::install().and_then(|mut signals| {
         signals.on_signal(move || _ = for_signal.send(ScreenEvent::Key(Key::Char('q'))))?;
         show(responses, choice, &windows, &events)
@@ -72,7 +71,7 @@ pub(super) fn run(servers: Servers, targets: Vec<Target>, choice: Choice) -> i32
     }
 }
 
-/// Asks a member again and again, and at once when the user has chosen another window.
+/// Polls a member periodically, and immediately when the user selects another time window.
 fn poll(
     mut probe: Probe<'_>,
     member: usize,
@@ -139,7 +138,7 @@ fn show(
     }
 }
 
-/// The columns and lines of the terminal. A serial line has no size, and gets the usual one.
+/// The terminal's columns and lines. A serial line reports no size, and gets 80 by 24.
 pub(super) fn terminal_size() -> (u16, u16) {
     termion::terminal_size().ok().filter(|(width, height)| *width > 0 && *height > 0).unwrap_or((80, 24))
 }

@@ -1,4 +1,4 @@
-//! Which members `etchd top` shows, where each is reached, and what it has answered.
+//! The members that `etchd top` shows, their endpoints, and their responses.
 
 use super::client::{Failure, UsageClient};
 use super::state::{Condition, state_of};
@@ -8,17 +8,17 @@ use etchd_state::usage::messages::{ListedMember, MemberState, TopResponse};
 use etchd_tool::messages::StatusResponse;
 use etchd_tool::remote::{Servers, usable_urls};
 
-/// A member that gets a line.
+/// A member to show.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Target {
     /// Its addresses, in the order in which they are tried. A member that has never run has none.
     pub(super) endpoints: Vec<String>,
-    /// Its id and name, if the cluster has listed it.
+    /// Its ID and name, if it came from the member list.
     listed: Option<(u64, String)>,
 }
 
 impl Target {
-    /// One for each of `--endpoints`.
+    /// One target for each of `--endpoints`.
     pub(super) fn given(servers: &Servers) -> Vec<Target> {
         servers
             .endpoints
@@ -27,7 +27,7 @@ impl Target {
             .collect()
     }
 
-    /// What is known about it without an answer.
+    /// A placeholder sample for when it has not responded.
     pub(super) fn outstanding(&self, failure: Failure) -> MemberSample {
         self.name(MemberSample::new(self.endpoints.first().map_or("", String::as_str), Err(failure), None))
     }
@@ -40,10 +40,10 @@ impl Target {
     }
 }
 
-/// The members that the first of `--endpoints` that answers knows.
+/// The member list from the first of `--endpoints` that returns one.
 ///
 /// # Errors
-/// A line for each endpoint, which says why it has given no list.
+/// One line per endpoint, saying why it returned no list.
 pub(super) fn list(servers: &Servers) -> Result<Vec<Target>, String> {
     let mut failures = Vec::new();
     for endpoint in &servers.endpoints {
@@ -56,7 +56,7 @@ pub(super) fn list(servers: &Servers) -> Result<Vec<Target>, String> {
     Err(failures.join("\n"))
 }
 
-/// The id of the member that is asked, and all members.
+/// Returns the ID of the queried member, and the member list.
 fn request_member_list(requester: &mut UsageClient<'_>) -> Result<(u64, Vec<ListedMember>), Failure> {
     let other = |why: &str| Failure::Other(why.to_owned());
     match requester.members() {
@@ -72,13 +72,12 @@ fn request_member_list(requester: &mut UsageClient<'_>) -> Result<(u64, Vec<List
     }
 }
 
-/// The members in the order of their names. The one with the id `own` has answered at `endpoint`, with TLS if
-/// `is_secure`.
+/// The members, sorted by name. Member `own` responded at `endpoint`, over TLS if `is_secure`.
 fn targets(mut members: Vec<ListedMember>, own: u64, endpoint: &str, is_secure: bool) -> Vec<Target> {
     members.sort_by(|a, b| (a.name.is_empty(), &a.name, a.id).cmp(&(b.name.is_empty(), &b.name, b.id)));
     let target = |ListedMember { id, name, client_urls, .. }| {
         let mut endpoints = usable_urls(&client_urls, is_secure);
-        // The published addresses may be out of reach from here, as behind a tunnel.
+        // The advertised addresses may be unreachable from here, for example through a tunnel.
         if id == own {
             endpoints.insert(0, endpoint.to_owned());
         }
@@ -87,10 +86,10 @@ fn targets(mut members: Vec<ListedMember>, own: u64, endpoint: &str, is_secure: 
     members.into_iter().map(target).collect()
 }
 
-/// What is known about a member at one moment.
+/// The result of polling a member once.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) struct MemberSample {
-    /// Where it was asked; empty if it has no address.
+    /// The endpoint that was queried, or empty if the member has none.
     pub(super) endpoint: String,
     pub(super) id: Option<u64>,
     pub(super) name: Option<String>,
@@ -99,7 +98,7 @@ pub(super) struct MemberSample {
 }
 
 impl MemberSample {
-    /// `status` stands in for what the figures do not tell.
+    /// `status` is the fallback for whatever `figures` lacks.
     pub(super) fn new(
         endpoint: &str,
         figures: Result<TopResponse, Failure>,
@@ -127,10 +126,10 @@ impl MemberSample {
     }
 }
 
-/// Asks one member again and again, and stays with the address at which it has answered.
+/// Polls one member, and sticks to the endpoint that last responded.
 pub(super) struct Probe<'a> {
     target: &'a Target,
-    /// One for each address, beginning with the one that is tried first.
+    /// One client per endpoint, in the order in which they are tried.
     requesters: Vec<(&'a str, UsageClient<'a>)>,
 }
 
@@ -141,7 +140,7 @@ impl<'a> Probe<'a> {
         Probe { target, requesters: requesters.collect() }
     }
 
-    /// The member's figures and state. If no address answers, this has the failure of the first one.
+    /// Fetches the member's statistics and state. If every endpoint fails, the sample has the first error.
     pub(super) fn look(&mut self, window: Window) -> MemberSample {
         let mut failed = None;
         for _ in 0..self.requesters.len() {

@@ -1,8 +1,8 @@
-//! `etchd top` and `etchd size`, which show who uses running members and what fills them.
+//! `etchd top` and `etchd size`, which show the load on running members and the size of their data.
 //!
-//! Owns: the arguments of both programs, their connections, and the terminal.
-//! Always true: nothing that a server sends reaches the terminal without being escaped.
-//! Not here: how a member finds its figures (`state::usage`).
+//! Owns: the arguments of both commands, their connections, and the terminal.
+//! Always true: all text from a server is escaped before it reaches the terminal.
+//! Not here: how a member collects its statistics (`state::usage`).
 
 mod client;
 mod live;
@@ -27,13 +27,13 @@ use etchd_tool::remote::Servers;
 
 /// The values of `--write-out`, with true for JSON.
 const FORMATS: [(bool, &str); 2] = [(false, "table"), (true, "json")];
-/// Columns and lines of a table that is printed once. A terminal gives its own columns.
+/// The columns and lines of a table that is printed once. On a terminal, its width is used instead.
 const PRINTED_SIZE: (usize, usize) = (120, 40);
 
-/// Runs `etchd top` and returns the exit code, which is 1 if a server that was asked once has not answered.
+/// Runs `etchd top` and returns the exit code, which is 1 if a server fails to respond in one-shot mode.
 ///
 /// # Errors
-/// What is wrong with the arguments.
+/// The arguments are invalid.
 pub fn run(line: &CommandLine) -> Result<i32, String> {
     line.limit_words(0)?;
     let choice =

@@ -1,4 +1,4 @@
-//! Lays a summary out in lines of text.
+//! Renders a summary as lines of text.
 
 use super::client::Failure;
 use super::members::MemberSample;
@@ -9,21 +9,20 @@ use etchd_state::usage::Window;
 use etchd_state::usage::messages::{Latency, TopResponse};
 use etchd_tool::units;
 
-/// The line of the live view that names its keys.
+/// The keyboard shortcuts line of the live view.
 pub(super) const KEYS: &str =
     "sort: c cpu  r requests  b bytes  w watches  e events   t time window   q quit";
 
-/// The headings of the measures, in their order.
+/// The column headings, in the order of `Measure`.
 const MEASURE_HEADINGS: [&str; 5] = ["REQ/S", "BYTES/S", "CPU", "WATCH/S", "EVENT/S"];
-/// Columns of the numbers of a client, and those of a member without and with the further ones of a wide
-/// terminal.
+/// The width of the numbers in a client's row, and in a member's row on a narrow and a wide terminal.
 const ROW_COLUMNS: usize = 47;
 const MEMBER_COLUMNS: [usize; 2] = [48, 68];
-/// Columns from which on a terminal counts as wide.
+/// The minimum width of a wide terminal.
 const WIDE: usize = 110;
-/// Columns of the size with the quota, which stand between a member's name and its other numbers.
+/// The width of the size and quota column, between a member's name and its other numbers.
 const SIZE_COLUMNS: usize = 11;
-/// What a line begins with that explains a trouble.
+/// The prefix of a line that explains a condition.
 const WARNING: &str = "! ";
 
 /// True for the lines of a [`table`] that are headings.
@@ -31,12 +30,12 @@ pub(super) fn is_heading(line: &str) -> bool {
     ["MEMBER ", "CLIENT ", "PREFIX "].iter().any(|heading| line.starts_with(heading))
 }
 
-/// True for the lines of a [`table`] that say why a member refuses requests.
+/// True for the lines of a [`table`] that say why a member rejects requests.
 pub(super) fn is_warning(line: &str) -> bool {
     line.starts_with(WARNING)
 }
 
-/// The lines of a summary, for so many columns and lines. They have no control characters.
+/// Renders a summary to fit `width` and `height`. The lines contain no control characters.
 pub(super) fn table(summary: &Summary<'_>, (width, height): (usize, usize)) -> Vec<String> {
     let window = match summary.choice.window {
         Window::Now => "the last few seconds",
@@ -88,7 +87,7 @@ fn row_line(
     format!("{}{requests:>7}{bytes:>10}{cores:>6}{watches:>9}{events:>9}{open:>6}", pad(name, width))
 }
 
-/// A member's name, with its role and its troubles.
+/// A member's name, and a suffix with its role and conditions.
 fn label(response: &MemberSample) -> (String, String) {
     let name = response.name.as_ref().filter(|name| !name.is_empty());
     let name = match (name, response.id) {
@@ -103,8 +102,7 @@ fn label(response: &MemberSample) -> (String, String) {
     (name, if words.is_empty() { String::new() } else { format!(" ({})", words.join(", ")) })
 }
 
-/// Adds a line for each member. A label that is wider than its column gets a line of its own, so that no
-/// trouble is cut off.
+/// Adds a line for each member. A label wider than its column gets its own line, so that no condition is cut off.
 fn members(summary: &Summary<'_>, width: usize, lines: &mut Vec<String>) {
     let is_wide = width >= WIDE;
     let labels: Vec<_> = summary.members.iter().map(label).collect();
@@ -147,7 +145,7 @@ fn members(summary: &Summary<'_>, width: usize, lines: &mut Vec<String>) {
     }
 }
 
-/// Explains each trouble that some member has, once.
+/// Explains, once each, the conditions that any member has.
 fn notes(summary: &Summary<'_>, width: usize, lines: &mut Vec<String>) {
     for condition in Condition::ALL {
         if summary.members.iter().flat_map(MemberSample::conditions).any(|had| had == condition) {
@@ -178,7 +176,7 @@ fn member_numbers(report: &TopResponse) -> [String; 7] {
     ]
 }
 
-/// The load of each core in percent. Where that is too wide, it is one digit for each core, in tenths.
+/// The load of each core in percent or, if that is too wide, as one digit per core in tenths.
 fn core_loads(report: &TopResponse, width: usize) -> String {
     let loads = || report.core_nanoseconds.iter().map(|time| summary::load(report, *time));
     let percents = loads().map(units::percent).collect::<Vec<_>>().join(" ");

@@ -1,4 +1,4 @@
-//! `etchd size`: how many keys and bytes lie under each prefix.
+//! `etchd size`: the number of keys and bytes under each prefix.
 
 use std::cmp::Reverse;
 use std::fmt::Write as _;
@@ -17,11 +17,11 @@ use etchd_tool::units;
 
 const DEPTHS: [(u32, &str); 4] = [(2, "2"), (1, "1"), (3, "3"), (4, "4")];
 
-/// Asks the first server that answers, because all members have the same keys. The exit code is 1 if none
-/// does.
+/// Runs the command on the first server that responds, because all members have the same keys. The exit code is 1
+/// if none does.
 ///
 /// # Errors
-/// What is wrong with the arguments.
+/// The arguments are invalid.
 pub fn run(line: &CommandLine) -> Result<i32, String> {
     let prefix = match line.texts()?[..] {
         [] => Vec::new(),
@@ -41,8 +41,7 @@ pub fn run(line: &CommandLine) -> Result<i32, String> {
     Ok(1)
 }
 
-/// The rows with their whole prefixes, and with the number of rows that include each. Each is followed by
-/// those that it includes, and the largest come first among their equals.
+/// The rows in depth-first order with the largest sibling first, each with its full prefix and its depth.
 fn tree<'a>(prefix: &[u8], sizes: &'a SizeResponse) -> Vec<(Vec<u8>, usize, &'a SizeRow)> {
     let includes = |outer: &SizeRow, inner: &SizeRow| {
         let has_further_levels = !outer.prefix.is_empty() && (outer.prefix != b"/" || !prefix.is_empty());

@@ -1,10 +1,9 @@
-//! The states in which a member refuses requests, and how they are read from a server that tells only its
-//! `Status`.
+//! The conditions under which a member rejects requests, and how to derive them from a `Status` response.
 
 use etchd_state::usage::messages::MemberState;
 use etchd_tool::messages::StatusResponse;
 
-/// Why a member refuses requests.
+/// Why a member rejects requests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Condition {
     NoLeader,
@@ -44,7 +43,7 @@ impl Condition {
         }
     }
 
-    /// What it means and what helps. With the name it fits into 80 columns.
+    /// Its effect and remedy. Together with the name, this fits in 80 columns.
     pub(super) fn meaning(self) -> &'static str {
         match self {
             Condition::NoLeader => "no writes until a quorum of members is up and connected",
@@ -56,7 +55,7 @@ impl Condition {
     }
 }
 
-/// The state of a member, as far as its status tells it.
+/// Derives a member's state from its `Status` response, as far as possible.
 pub(super) fn state_of(status: &StatusResponse) -> MemberState {
     let count = |words: &str| status.errors.iter().filter(|error| error.contains(words)).count();
     let (is_disk_full, is_memory_full) = (count("no space on the disk") > 0, count("no space in memory") > 0);
@@ -65,7 +64,7 @@ pub(super) fn state_of(status: &StatusResponse) -> MemberState {
         is_learner: status.is_learner,
         size_bytes: status.db_size.try_into().unwrap_or(0),
         quota_bytes: status.db_size_quota.try_into().unwrap_or(0),
-        // A member that is full shows that as such an alarm, too.
+        // A member whose disk or memory is full also reports that as a NOSPACE alarm.
         has_no_space_alarm: count("alarm:NOSPACE") > usize::from(is_disk_full || is_memory_full),
         has_corrupt_alarm: count("alarm:CORRUPT") > 0,
         is_disk_full,

@@ -1,4 +1,4 @@
-//! The answers of all members, added up and sorted.
+//! The statistics of all members, summed and sorted.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,8 +10,7 @@ use super::state::Condition;
 use etchd_state::usage::messages::{Latency, SizeResponse, TopResponse, UsageRow};
 use etchd_state::usage::{Measure, Window, prefixes, printable};
 
-/// The measures with their names, beginning with the usual one. The first letter of each is its key in the
-/// live view.
+/// The measures and their names, with the default first. A name's first letter is its shortcut in the live view.
 pub(super) const MEASURES: [(Measure, &str); 5] = [
     (Measure::Time, "cpu"),
     (Measure::Requests, "requests"),
@@ -20,10 +19,10 @@ pub(super) const MEASURES: [(Measure, &str); 5] = [
     (Measure::Events, "events"),
 ];
 
-/// The number of largest prefixes that are named.
+/// How many of the largest prefixes are shown.
 const LARGEST: usize = 5;
 
-/// What the user wants to see.
+/// The sort order and time window that the user selected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Choice {
     pub(super) measure: Measure,
@@ -36,16 +35,16 @@ impl Choice {
     }
 }
 
-/// A client or a prefix, over all members.
+/// A client or a prefix, summed over all members.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(super) struct Row {
     pub(super) name: Vec<u8>,
-    /// Each measure for a second.
+    /// The per-second rate of each measure.
     pub(super) rates: [f64; 5],
     pub(super) open_watches: u64,
 }
 
-/// All that is shown.
+/// Everything that `etchd top` displays.
 pub(super) struct Summary<'a> {
     pub(super) choice: Choice,
     pub(super) members: &'a [MemberSample],
@@ -61,7 +60,7 @@ impl<'a> Summary<'a> {
         sizes: Option<&'a SizeResponse>,
         choice: Choice,
     ) -> Summary<'a> {
-        // A member may have several of the addresses.
+        // Several endpoints may lead to the same member.
         let mut seen = BTreeSet::new();
         let reports: Vec<&TopResponse> = responses
             .iter()
@@ -88,7 +87,7 @@ impl<'a> Summary<'a> {
         }
     }
 
-    /// The form for scripts.
+    /// The JSON output.
     pub(super) fn json(&self) -> Value {
         let row = |label: &str, row: &Row| {
             let mut object = rates_json(row.rates);
@@ -123,17 +122,17 @@ fn add_up(reports: &[&TopResponse], rows: impl Fn(&TopResponse) -> &Vec<UsageRow
     sums.into_values().collect()
 }
 
-/// What a member's clients do together in a second.
+/// The per-second rates of all of a member's clients together.
 pub(super) fn total_rates(report: &TopResponse) -> [f64; 5] {
     report.total.as_ref().map_or([0.0; 5], |total| total.per_second(report.nanoseconds))
 }
 
-/// The part of a report's window that so many nanoseconds are.
+/// `nanoseconds` as a fraction of the report's window.
 pub(super) fn load(report: &TopResponse, nanoseconds: u64) -> f64 {
     (nanoseconds as f64 / report.nanoseconds.max(1) as f64).min(1.0)
 }
 
-/// The rate of something that a report has counted, for a second.
+/// Converts a count over the report's window to a per-second rate.
 pub(super) fn per_second(report: &TopResponse, count: u64) -> f64 {
     count as f64 * 1e9 / report.nanoseconds.max(1) as f64
 }

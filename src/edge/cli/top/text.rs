@@ -1,11 +1,12 @@
-//! Keys and names as a terminal may get them, and their layout in columns.
+//! Escapes keys and names for a terminal, and lays them out in columns.
 
 use unicode_properties::{GeneralCategoryGroup, UnicodeGeneralCategory as _};
 use unicode_width::UnicodeWidthChar as _;
 
 use etchd_state::usage::printable;
 
-/// A key or a name for people. Printable UTF-8 stays, and all other bytes are escaped as by [`printable`].
+/// Formats a key or name for display. Printable UTF-8 is kept, and all other bytes are escaped as by
+/// [`printable`].
 pub(super) fn readable(bytes: &[u8]) -> String {
     let mut text = String::new();
     for chunk in bytes.utf8_chunks() {
@@ -24,18 +25,16 @@ pub(super) fn readable(bytes: &[u8]) -> String {
     text
 }
 
-/// True if a character can be seen, and leaves the rest of its line as it is. An accent needs a letter to
-/// stand on.
+/// True if a character is visible and does not affect the rest of its line. A combining mark must follow a letter.
 fn is_harmless(letter: char, follows_letter: bool) -> bool {
     match letter {
-        // After a letter of a script that runs from right to left, some terminals reverse the order of a
-        // row's numbers.
+        // After a right-to-left letter, some terminals reverse the order of a row's numbers.
         '\u{590}'..='\u{8ff}'
         | '\u{fb1d}'..='\u{fdff}'
         | '\u{fe70}'..='\u{feff}'
         | '\u{10800}'..='\u{10fff}'
         | '\u{1e800}'..='\u{1efff}' => false,
-        // These letters and marks have no shape, so two keys would look alike.
+        // These letters and marks are invisible, so different keys would look alike.
         '\u{34f}'
         | '\u{115f}'
         | '\u{1160}'
@@ -47,28 +46,27 @@ fn is_harmless(letter: char, follows_letter: bool) -> bool {
         | '\u{ffa0}'
         | '\u{e0000}'..='\u{e0fff}' => false,
         _ if letter.general_category_group() == GeneralCategoryGroup::Mark => follows_letter,
-        // The standard library escapes controls, formats, separators and unassigned codes.
+        // The standard library escapes control, format and separator characters, and unassigned code points.
         _ => letter.escape_debug().len() == 1,
     }
 }
 
-/// A prefix for people.
+/// Formats a prefix for display.
 pub(super) fn prefix(bytes: &[u8]) -> String {
     if bytes.is_empty() { "(no prefix)".to_owned() } else { readable(bytes) }
 }
 
-/// The columns that a terminal takes for a text. Most terminals know no ligatures, so each character counts
-/// by itself.
+/// The display width of a text. Most terminals have no ligatures, so each character is counted separately.
 pub(super) fn columns(text: &str) -> usize {
     text.chars().map(|letter| letter.width().unwrap_or(0)).sum()
 }
 
-/// Fills a text up with spaces to `width` columns.
+/// Pads a text with spaces to `width` columns.
 pub(super) fn pad(text: &str, width: usize) -> String {
     format!("{text}{}", " ".repeat(width.saturating_sub(columns(text))))
 }
 
-/// The bytes of the first of these characters that fit into `width` columns.
+/// The length in bytes of the leading characters that fit in `width` columns.
 fn fitting(letters: impl Iterator<Item = char>, width: usize) -> usize {
     let lengths = letters.scan(width, |left, letter| {
         *left = left.checked_sub(letter.width().unwrap_or(0))?;
@@ -77,12 +75,12 @@ fn fitting(letters: impl Iterator<Item = char>, width: usize) -> usize {
     lengths.sum()
 }
 
-/// The beginning of a text that fits into `width` columns.
+/// The longest prefix of a text that fits in `width` columns.
 pub(super) fn head(text: &str, width: usize) -> &str {
     &text[..fitting(text.chars(), width)]
 }
 
-/// Cuts the middle out of a text that is wider than `width`, because both ends of a name tell most.
+/// Elides the middle of a text that is wider than `width`, because a name's ends are the most informative.
 pub(super) fn fit(text: &str, width: usize) -> String {
     if columns(text) <= width {
         return text.to_owned();
@@ -92,8 +90,8 @@ pub(super) fn fit(text: &str, width: usize) -> String {
     head(&format!("{}..{tail}", head(text, kept / 2)), width).to_owned()
 }
 
-/// Breaks a message into lines at its spaces. The first one begins with `start`, and the others are indented
-/// as far. What does not fit into four lines is left out.
+/// Word-wraps a message. The first line begins with `start`, and the others are indented to match. Anything beyond
+/// four lines is dropped.
 pub(super) fn wrap(start: &str, message: &str, width: usize) -> Vec<String> {
     const LINES_MAX: usize = 4;
     let (mut lines, space) = (Vec::<String>::new(), width.saturating_sub(columns(start)));

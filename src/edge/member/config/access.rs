@@ -1,4 +1,4 @@
-//! The flags that say which requests are served, and how many of a client at a time.
+//! The flags that limit allowed origins and hosts, and a client's concurrent streams.
 
 use super::options::{Notice, Options};
 use etchd_clients::front::{Access, Allowed};
@@ -11,7 +11,7 @@ pub(super) fn access(options: &Options) -> Access {
     let (origins, hosts) = (options.text("cors"), options.text("host-whitelist"));
     let origins = match &*origins {
         "" | "*" => Allowed::All,
-        // The list was checked when the flag was read.
+        // The list was validated when the flag was parsed.
         list => Allowed::These(
             urls::parse_list(list).unwrap_or_default().iter().map(|url| url.as_str().to_owned()).collect(),
         ),
@@ -28,7 +28,7 @@ pub(super) fn access(options: &Options) -> Access {
 /// Reads `--max-concurrent-streams`.
 pub(super) fn concurrent_streams_max(options: &Options, notices: &mut Vec<Notice>) -> u32 {
     let wanted = u32::try_from(options.uint("max-concurrent-streams")).unwrap_or(u32::MAX);
-    // The default stands for any number.
+    // The default means unlimited.
     if wanted != u32::MAX && wanted > STREAMS_ADVERTISED_MAX {
         notices.push(Notice::Adjusted(format!(
             "--max-concurrent-streams is {wanted}, but each connection is limited to \

@@ -1,4 +1,4 @@
-//! The URLs and addresses at which the server listens, and those that it tells others.
+//! The URLs and addresses that the server listens on and advertises.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::PathBuf;
@@ -11,21 +11,21 @@ use etchd_clients::front::Serves;
 use etchd_consensus::cluster::urls::{self, Scheme, Url};
 use etchd_platform::tls;
 
-/// The URL at which other members reach this one if no flag gives another.
+/// The default advertised peer URL.
 pub const PEER_URL_DEFAULT: &str = "http://localhost:2380";
 const CLIENT_URL_DEFAULT: &str = "http://localhost:2379";
 
 /// Where the server listens, and where others reach it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Addresses {
-    /// The addresses on which clients are served. Addresses for monitoring alone come first, because they are
-    /// answered first. At least one other address follows them.
+    /// The client listeners. Metrics-only listeners come first, because they are served first. At least one other
+    /// listener follows them.
     pub listen_client: Vec<Listen>,
-    /// The URLs that clients are told (`--advertise-client-urls`), sorted.
+    /// The URLs advertised to clients (`--advertise-client-urls`), sorted.
     pub advertise_client_urls: Vec<String>,
-    /// The URLs on which other members are served (`--listen-peer-urls`), sorted.
+    /// The URLs that accept peer connections (`--listen-peer-urls`), sorted.
     pub listen_peer_urls: Vec<String>,
-    /// The URLs that other members are told (`--initial-advertise-peer-urls`), sorted.
+    /// The URLs advertised to peers (`--initial-advertise-peer-urls`), sorted.
     pub advertise_peer_urls: Vec<String>,
     /// The source address of outgoing peer connections (the feature gate `SetMemberLocalAddr`).
     pub peer_source: Option<IpAddr>,
@@ -51,15 +51,15 @@ pub struct Listen {
 pub enum ListenTarget {
     /// A single address.
     Tcp(SocketAddr),
-    /// All addresses of the machine at this port. One socket serves both families (`[::]` that also accepts
-    /// IPv4) or, without IPv6, `0.0.0.0`. Like Go, and therefore etcd, this treats `0.0.0.0` and `::` alike.
+    /// The wildcard address at this port: a dual-stack socket on `[::]` or, without IPv6, `0.0.0.0`. Like Go, and
+    /// therefore etcd, this treats `0.0.0.0` and `::` alike.
     TcpAny(u16),
-    /// A socket file. If an earlier run has left one, it has to be removed first.
+    /// A Unix socket. A stale file from an earlier run has to be removed first.
     Unix(PathBuf),
 }
 
 impl Addresses {
-    /// Reads the flags. `security` is `None` if the settings for TLS are wrong, which was already reported.
+    /// Reads the flags. `security` is `None` if the TLS settings are invalid, which was already reported.
     pub(super) fn new(
         options: &Options,
         security: Option<&Security>,
@@ -72,7 +72,7 @@ impl Addresses {
         let mut advertise_peer = options.urls("initial-advertise-peer-urls");
         let mut advertise_client = options.urls("advertise-client-urls");
         check_hosts(&advertise_peer, &advertise_client, found);
-        // If a configuration file leaves these URLs out, they have their defaults.
+        // A configuration file may omit the advertised URLs, which then keep their defaults.
         let needs_advertised = options.is_set("listen-client-urls") && !options.is_from_file();
         if needs_advertised && !options.is_set("advertise-client-urls") {
             found.reject("--advertise-client-urls is required when --listen-client-urls is set explicitly");
@@ -92,10 +92,10 @@ impl Addresses {
         }
     }
 
-    /// The addresses on which other members are served. `security` has the settings for TLS.
+    /// The addresses of the peer listeners. `security` has the TLS settings.
     ///
     /// # Errors
-    /// Returns an error if one is not an address of a machine, or needs TLS without a certificate.
+    /// Returns an error if a URL has no bindable address, or needs TLS but there is no certificate.
     pub fn listen_peers(
         &self,
         security: &Security,
@@ -127,8 +127,8 @@ impl Addresses {
     }
 }
 
-/// Checks all listeners, and returns those for clients. [`Addresses::listen_peers`] returns those for other
-/// members.
+/// Validates all listeners, and returns the client listeners. [`Addresses::listen_peers`] returns the peer
+/// listeners.
 fn listeners(
     options: &Options,
     peer: &[Url],
@@ -180,7 +180,7 @@ fn listeners(
                 continue;
             }
         };
-        // One address can serve clients with and without TLS. Their first byte tells which they use.
+        // One address can serve both TLS and plaintext clients, distinguished by their first byte.
         let same = listens.iter_mut().find(|listen| listen.target == target && listen.serves == serves);
         match same {
             Some(same) if serves != Serves::Metrics => same.spoken = tls::Security::Both,
@@ -201,7 +201,7 @@ fn address_of(url: &Url) -> Result<ListenTarget, ConfigError> {
     }
     let no_address = || ConfigError(format!("expected IP in URL for binding ({})", url.as_str()));
     let (host, port) = url.host_port().ok_or_else(no_address)?;
-    // The name is not resolved: for etcd it means the loopback address, preferably that of IPv4.
+    // `localhost` is not resolved: for etcd it means the loopback address, preferably IPv4.
     let address = if host == "localhost" {
         IpAddr::V4(Ipv4Addr::LOCALHOST)
     } else {
@@ -236,8 +236,8 @@ fn check_hosts(peer: &[Url], client: &[Url], found: &mut Findings) {
     }
 }
 
-/// Replaces the host in an advertised URL if the member listens on all addresses and the URL has its default.
-/// Other machines cannot use `localhost`, so they get the address on the default route.
+/// Replaces the host of the default advertised URL if the member listens on `0.0.0.0`. Other machines cannot use
+/// `localhost`, so they get the address on the default route.
 fn replace_host(advertised: &mut [Url], default: &str, listened: &[Url], host: &Host<'_>) -> bool {
     let Some(address) = host.default_address else { return false };
     let [only] = advertised else { return false };

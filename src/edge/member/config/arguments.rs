@@ -1,9 +1,9 @@
-//! The configuration for programs that use some flags of the server.
+//! Builds a configuration for subcommands that accept some of the server's flags.
 
 use super::options::{self, Command, Files, OptionsError};
 use super::{Config, Host};
 
-/// Returns the configuration that a server would make of the flags.
+/// Returns the configuration that a server would build from these flags.
 ///
 /// # Errors
 /// Returns the reason why a server would not start with them.

@@ -1,5 +1,5 @@
-//! The settings that `etchd set` changes while a member runs: their names, their values as text, and the line
-//! in the log.
+//! The settings that `etchd set` changes at runtime: their names, their formatting, and the log message for a
+//! change.
 
 use std::time::Duration;
 
@@ -31,19 +31,19 @@ pub const SETTINGS: [(&str, Show); 12] = [
     ("access-log-keys", |settings| settings.access_log_keys.clone()),
 ];
 
-/// All settings in the form in which `etchd set` takes them.
+/// All settings in the `name=value` form that `etchd set` takes.
 pub fn words(settings: &SettingsMessage) -> [String; SETTINGS.len()] {
     SETTINGS.map(|(name, value)| format!("{name}={}", value(settings)))
 }
 
-/// Logs who has changed which settings of this member, which differs from its flags until it restarts. The
-/// log then gets its new level.
+/// Logs who changed which settings, then applies the new log level. The settings differ from the member's flags
+/// until it restarts.
 pub(crate) fn log_change(SettingsChanged { before, after, by }: &SettingsChanged) {
     let (old, new) = (words(&before.into()), words(&after.into()));
     let only = |these: &[String], others: &[String]| {
         these.iter().filter(|word| !others.contains(word)).cloned().collect::<Vec<_>>().join(" ")
     };
-    // The line is written whatever the level is.
+    // Log the change regardless of the level.
     if matches!(before.log_level, LogLevel::Error | LogLevel::Fatal) {
         etchd_platform::log::set_level(LogLevel::Warn);
     }
@@ -58,7 +58,7 @@ pub(crate) fn log_change(SettingsChanged { before, after, by }: &SettingsChanged
     etchd_platform::log::set_level(after.log_level);
 }
 
-/// A duration in the form in which flags take it.
+/// Formats a duration in flag syntax.
 fn duration(nanoseconds: i64) -> String {
     match u64::try_from(nanoseconds) {
         Ok(nanoseconds) => format!("{:?}", Duration::from_nanos(nanoseconds)),

@@ -1,4 +1,4 @@
-//! This member's name, and the cluster that it founds or joins.
+//! This member's name, and the cluster that it bootstraps or joins.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -22,12 +22,12 @@ pub(super) const INITIAL_CLUSTER_DEFAULT: &str = "default=http://localhost:2380"
 pub struct Cluster {
     /// The name of this member (`--name`).
     pub name: String,
-    /// The cluster that a member without data starts with. A member with data takes its ids from the data and
-    /// has to ignore this, including errors, as etcd does.
+    /// The initial cluster of a member without data. As in etcd, a member with data takes its IDs from the data
+    /// and must ignore this, even if it is an error.
     pub bootstrap: Result<Bootstrap, ConfigError>,
-    /// How to find the first members if no flag names them. Until they are found, `bootstrap` is an error.
+    /// How to discover the initial members if no flag lists them. Until then, `bootstrap` is an error.
     pub discovery: Option<Discovery>,
-    /// Whether the member continues as the only one of its cluster (`--force-new-cluster`).
+    /// Whether the member restarts as a single-member cluster (`--force-new-cluster`).
     pub force_new_cluster: bool,
     /// Whether etchd may enter a cluster whose etcd members could diverge from it (`--allow-older-etcd`).
     pub allows_older_etcd: bool,
@@ -46,12 +46,12 @@ pub struct Bootstrap {
     pub members: Vec<Member>,
     /// True if the cluster already exists and knows this member. It then determines all ids.
     pub joins: bool,
-    /// The text that makes the ids of clusters different (`--initial-cluster-token`).
+    /// The token that makes the IDs of different clusters distinct (`--initial-cluster-token`).
     pub token: String,
 }
 
 impl Cluster {
-    /// Reads the flags. `source` is what [`Source::new`] has found.
+    /// Reads the flags. `source` is the result of [`Source::new`].
     pub(super) fn new(
         options: &Options,
         addresses: &Addresses,
@@ -72,14 +72,14 @@ impl Cluster {
         }
     }
 
-    /// True if SRV records name the members. Their peer URLs are then those of the records, and not those of
-    /// the flags.
+    /// True if the members come from SRV records. Their peer URLs then come from the records too, not from the
+    /// flags.
     pub fn is_named_by_records(&self) -> bool {
         matches!(self.discovery, Some(Discovery { source: Source::Records { .. }, .. }))
     }
 }
 
-/// As in etcd, shorter times are raised to the default.
+/// Reads the peer timeouts. As in etcd, values below the default are raised to it.
 fn timeouts(options: &Options, notices: &mut Vec<Notice>) -> Timeouts {
     let mut read = |flag: &str, least: Duration| match options.positive(flag) {
         Some(timeout) if timeout >= least => timeout,
@@ -93,7 +93,7 @@ fn timeouts(options: &Options, notices: &mut Vec<Notice>) -> Timeouts {
     Timeouts { read: read("raft-read-timeout", least.read), write: read("raft-write-timeout", least.write) }
 }
 
-/// The first members, or the source that has to be asked for them.
+/// The initial members, or the source to discover them from.
 fn first_members(
     options: &Options,
     name: &str,
@@ -130,7 +130,7 @@ fn bootstrap(
         return Err(ConfigError("--discovery-srv-name requires --discovery-srv".to_owned()));
     }
     if name != NAME_DEFAULT && text == INITIAL_CLUSTER_DEFAULT {
-        // Only `--name` was given, so the initial cluster follows it.
+        // Only `--name` was given, so the initial cluster is derived from it.
         let shown = if name.is_empty() { NAME_DEFAULT } else { name };
         text = advertised.iter().map(|url| format!("{shown}={url}")).collect::<Vec<_>>().join(",");
     }
@@ -211,8 +211,7 @@ fn pairs(members: &BTreeMap<String, Vec<Url>>) -> String {
     pairs.join(",")
 }
 
-/// Checks that the advertised URLs are those of the initial cluster, as text or after host names were
-/// resolved.
+/// Checks that the advertised URLs match those in the initial cluster, literally or after resolving host names.
 fn advertised_match(
     name: &str,
     advertised: &[Url],
@@ -246,7 +245,7 @@ fn advertised_match(
     )))
 }
 
-/// True if two members have the same URLs, as text or after host names were resolved.
+/// True if two members have the same peer URLs, literally or after resolving host names.
 pub fn have_same_urls(left: &Member, right: &Member, host_address: Resolve<'_>) -> bool {
     let [left, right] = [left, right].map(|member| urls::parse_list(&member.peer_urls.join(",")));
     left.is_ok_and(|left| right.is_ok_and(|right| difference(&left, &right, host_address).is_none()))
@@ -278,8 +277,8 @@ fn has_address(url: &Url) -> bool {
 }
 
 /// The URL with its host name replaced by an address, or unchanged if the name cannot be resolved. As in etcd
-/// (`netutil`), `localhost` is not replaced: otherwise a member that names itself so could match one at
-/// 127.0.0.1, which has another id.
+/// (`netutil`), `localhost` is not replaced: otherwise a member at `localhost` could match one at 127.0.0.1, which
+/// has a different ID.
 fn resolve(url: &Url, host_address: Resolve<'_>) -> String {
     let is_name =
         |(name, _): &(&str, &str)| !url.scheme.is_unix() && !has_address(url) && *name != "localhost";

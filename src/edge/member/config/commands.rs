@@ -1,5 +1,5 @@
-//! The table of the programs beside the server, such as `etchd import`, by which their arguments are read,
-//! and from which their help pages, the manual page and the completions of shells are made.
+//! The table of subcommands, such as `etchd import`. It drives their argument parsing, their help pages, the man
+//! page and the shell completions.
 
 use std::fmt::Write as _;
 
@@ -13,7 +13,7 @@ use etchd_tool::command::{
 
 const WRITE_OUT: Row = Word("--write-out", "table|json", "Output format (also -w). JSON is printed once.");
 
-// The rows that the programs share which etcdctl has, too.
+// Rows shared by the subcommands that mirror etcdctl.
 const PREFIX: Row =
     Word("--prefix", "", "Match all keys that start with KEY. An empty KEY (\"\") matches every key.");
 const ANY_ENDPOINT: Row = Repeatable(
@@ -55,7 +55,7 @@ const ALLOW_STALE_AUTH: Row = Word(
      again, and authentication may be off.",
 );
 
-/// All programs, in the order of the help page.
+/// All subcommands, in the order of the help page.
 pub const COMMANDS: &[Command] = &[
     Command {
         name: "get",
@@ -600,7 +600,7 @@ pub const COMMANDS: &[Command] = &[
     },
 ];
 
-/// What the flags of the server do that start none.
+/// The server flags that do something other than start a server.
 const INSTEAD_OF_A_START: [(&str, &str); 3] = [
     (
         "--check [flags]",
@@ -611,12 +611,12 @@ const INSTEAD_OF_A_START: [(&str, &str); 3] = [
     ("-h | --help", "Show this help with all flags."),
 ];
 
-/// The program with this name.
+/// The subcommand with this name.
 pub fn find(name: &str) -> Option<&'static Command> {
     COMMANDS.iter().find(|command| command.name == name)
 }
 
-/// The meaning of a word in the table.
+/// The help text for a table row. An empty `help` falls back to that of the server flag with the same name.
 pub fn meaning(word: &str, help: &str) -> String {
     match flags::find(word.trim_start_matches("--")) {
         Some(flag) if help.is_empty() => format!("{} The default is '{}'.", flag.help, flag.default),
@@ -624,7 +624,7 @@ pub fn meaning(word: &str, help: &str) -> String {
     }
 }
 
-/// All ways to call `etchd`: the arguments, and what they do.
+/// All ways to invoke `etchd`, each as its arguments and a summary.
 pub fn calls() -> impl Iterator<Item = (String, &'static str)> {
     let commands = COMMANDS.iter().map(|command| {
         (format!("{} {}", command.name, command.arguments).trim_end().to_owned(), command.summary)
@@ -633,7 +633,7 @@ pub fn calls() -> impl Iterator<Item = (String, &'static str)> {
     std::iter::once(("[flags]".to_owned(), "Start a server.")).chain(commands).chain(others)
 }
 
-/// The list of all programs that `etchd help` prints. It fits on one screen.
+/// The list of subcommands that `etchd help` prints. It fits on one screen.
 pub fn overview() -> String {
     let mut page = "Usage: etchd [flags] starts a server; etchd --help lists its flags.\n\n".to_owned();
     for Command { name, summary, .. } in COMMANDS {
@@ -644,7 +644,7 @@ pub fn overview() -> String {
     wrapped(&page, 14)
 }
 
-/// The text that begins the help page of the server.
+/// The usage section of the server's help page.
 pub fn usage() -> String {
     let mut page = "Usage:\n".to_owned();
     for (arguments, summary) in calls() {
@@ -659,12 +659,12 @@ pub fn usage() -> String {
     page
 }
 
-/// The help page of a command of the table. `program` is the name by which it was called.
+/// The help page of a subcommand. `program` is the name that the binary was invoked by.
 pub fn help(command: &Command, program: &str) -> String {
     command.help_with(program, meaning)
 }
 
-/// Reads a line of a test, such as `inspect data --export file`.
+/// Parses a command line for a test, such as `inspect data --export file`.
 #[cfg(any(test, feature = "testing"))]
 pub fn line_of(line: &str) -> Result<etchd_tool::command_line::CommandLine, String> {
     let words: Vec<std::ffi::OsString> = line.split_whitespace().map(Into::into).collect();

@@ -8,18 +8,18 @@ use super::options::{Notice, Options};
 use super::values::parse_duration;
 use etchd_state::credentials::password::{COST_DEFAULT, COST_MAX, COST_MIN};
 
-/// The settings for logins and for the tokens that users get.
+/// The settings for passwords and auth tokens.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Credentials {
-    /// The settings of `--auth-token=jwt,...`. With `None`, members remember the tokens that they give out.
+    /// The settings of `--auth-token=jwt,...`. `None` means simple tokens, which members keep in memory.
     pub signed: Option<SignedTokens>,
-    /// The time that a remembered token lasts after its last use (`--auth-token-ttl`).
+    /// How long a simple token stays valid after its last use (`--auth-token-ttl`).
     pub token_ttl: Duration,
-    /// The cost of a password's hash (`--bcrypt-cost`), within the bounds of bcrypt.
+    /// The cost of password hashes (`--bcrypt-cost`), within bcrypt's valid range.
     pub bcrypt_cost: u32,
 }
 
-/// The settings of signed tokens.
+/// The JWT settings.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SignedTokens {
     /// The signing method (`sign-method`).
@@ -28,11 +28,11 @@ pub struct SignedTokens {
     pub public_key: Option<PathBuf>,
     /// The file of the private key (`priv-key`).
     pub private_key: Option<PathBuf>,
-    /// The time that a token is valid (`ttl`), rounded down to seconds.
+    /// How long a token is valid (`ttl`), rounded down to seconds.
     pub ttl_seconds: i64,
 }
 
-/// The seconds that a token is valid without `ttl`.
+/// The default of `ttl`, in seconds.
 const SIGNED_TTL_DEFAULT: i64 = 300;
 
 const INVALID: &str = "auth: invalid auth options";

@@ -1,4 +1,4 @@
-//! How a new member finds the others if no flag names them.
+//! How a new member discovers its peers if no flag lists them.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -9,23 +9,23 @@ use super::{Bootstrap, ConfigError};
 use etchd_platform::grpc_client::{Access, Login};
 use etchd_platform::tls::ClientSettings;
 
-/// Where this member asks for the first members, and what it says about itself.
+/// Where to discover the initial members, and how this member describes itself.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Discovery {
-    /// The service or name server that knows the members.
+    /// The discovery service or DNS records that list the members.
     pub source: Source,
     /// A cluster that consists only of this member.
     pub own: Bootstrap,
 }
 
-/// The source of the list of first members.
+/// The source of the initial member list.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Source {
-    /// A name server.
+    /// DNS SRV records.
     Records {
         /// The domain (`--discovery-srv`).
         domain: String,
-        /// The end of the records' names (`--discovery-srv-name`).
+        /// The suffix of the record names (`--discovery-srv-name`).
         suffix: String,
     },
     /// A discovery service.
@@ -46,7 +46,7 @@ pub struct Service {
 }
 
 impl Source {
-    /// Reads the flags. Returns `None` if other flags name the members.
+    /// Reads the flags. Returns `None` if discovery is not used.
     ///
     /// # Errors
     /// Returns an error with etcd's text if the flags contradict each other.

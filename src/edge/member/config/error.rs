@@ -1,4 +1,4 @@
-//! The error of a configuration that is refused.
+//! Configuration errors.
 
 use super::options::Notice;
 
@@ -20,7 +20,7 @@ impl From<String> for ConfigError {
     }
 }
 
-/// What the sections have found out while they read the flags.
+/// The errors and notices collected while the sections read their flags.
 #[derive(Default)]
 pub(super) struct Findings {
     /// Why the server cannot start.
@@ -35,7 +35,7 @@ impl Findings {
         self.errors.push(ConfigError(text.into()));
     }
 
-    /// The value, or `None` after its error was added.
+    /// Returns the value, or records the error and returns `None`.
     pub(crate) fn accept<T>(&mut self, result: Result<T, ConfigError>) -> Option<T> {
         result.map_err(|error| self.errors.push(error)).ok()
     }

@@ -1,26 +1,25 @@
-//! The configuration file (`--config-file`). It is YAML with the names of flags, some of which are in nested
-//! maps. As with etcd, flags and variables have no effect beside it, except for those that `options` names.
+//! The configuration file (`--config-file`): YAML whose keys are flag names, some of them in nested maps. As in
+//! etcd, flags and environment variables have no effect alongside it, except for those listed in `options`.
 
 use super::flags::{self, Class, Flag, Group, Kind};
 use super::yaml::{self, Map, NO, YES, Yaml};
 
-/// A flag, with its value in the form of an argument.
+/// A flag, and its value in command-line syntax.
 pub(crate) type Setting = (&'static Flag, String);
 
 /// The contents of a configuration file.
 #[derive(Debug, Default)]
 pub(crate) struct Contents {
-    /// The settings. Each flag occurs once. Most empty texts are left out, like empty variables.
+    /// The settings. Each flag occurs once. Most empty strings are omitted, like empty environment variables.
     pub settings: Vec<Setting>,
     /// Warnings about parts of the file that have no effect.
     pub warnings: Vec<String>,
-    /// The keys without effect that resemble a setting, each with its path and what it would have set.
+    /// Ignored keys that resemble a setting, each with its path and the setting that it probably meant.
     pub misplaced: Vec<(String, Setting)>,
 }
 
-/// The nested maps that etcd reads. For each there is its path, with dots between the names of maps, and the
-/// names in it with the flags that they stand for. etcd reads a CRL only by the name of its Go field, `CRLFile`,
-/// but a revocation must not depend on knowing that.
+/// The nested maps that etcd reads: each map's dotted path, and its keys with their flags. etcd reads a CRL only
+/// by its Go field name, `CRLFile`, but revocation must not depend on the operator knowing that.
 const NESTED: &[(&str, &[(&str, &str)])] = &[
     (
         "client-transport-security",
@@ -83,7 +82,7 @@ const NESTED: &[(&str, &[(&str, &str)])] = &[
     ("discovery-config.client.auth", &[("username", "discovery-user"), ("password", "discovery-password")]),
 ];
 
-/// Names that are valid at the top of the file, though the other flags of their group belong in nested maps.
+/// Security flags that are valid at the top level of the file. The others belong in nested maps.
 const TOP_LEVEL_SECURITY: &[&str] = &[
     "cipher-suites",
     "client-crl-file",
@@ -95,14 +94,14 @@ const TOP_LEVEL_SECURITY: &[&str] = &[
     "tls-min-version",
 ];
 
-/// The flag that a name at the top of the file stands for. etcd ignores names that it does not know there.
+/// The flag for a top-level key. etcd ignores unknown top-level keys.
 fn top_level(name: &str) -> Option<&'static Flag> {
     let flag = flags::find(name)?;
     let is_known = match flag.group {
         Group::Security => TOP_LEVEL_SECURITY.contains(&name),
         Group::Deprecated => matches!(flag.class, Class::Alias(_)) || name == "v2-deprecation",
         _ if name.starts_with("discovery-") => name.starts_with("discovery-srv"),
-        // Those of sockets are in a nested map.
+        // Socket options belong in a nested map.
         _ if name.starts_with("socket-reuse-") => false,
         _ => !["check", "config-file", "version", "write-out", "raft-read-timeout", "raft-write-timeout"]
             .contains(&name),
@@ -110,15 +109,15 @@ fn top_level(name: &str) -> Option<&'static Flag> {
     is_known.then_some(flag)
 }
 
-/// Fields of etcd's configuration that a file can set by their names in Go, with the keys that replace them.
-/// etcd honours some of their contents, so ignoring them could let clients in.
+/// Fields of etcd's configuration that a file can set by their Go names, each with the key to use instead. etcd
+/// honours some of their contents, so ignoring them could admit unauthorized clients.
 const GO_NAMES: [(&str, &str); 3] = [
     ("clienttlsinfo", "client-transport-security"),
     ("peertlsinfo", "peer-transport-security"),
     ("hostwhitelist", "host-whitelist"),
 ];
 
-/// Where a file sets this flag, in words.
+/// Describes where this flag belongs in a file.
 pub(crate) fn key_of(flag: &Flag) -> String {
     let nested = NESTED.iter().find_map(|(place, names)| {
         names.iter().find(|(_, known)| *known == flag.name).map(|(name, _)| format!("{name} under {place}"))
@@ -129,7 +128,7 @@ pub(crate) fn key_of(flag: &Flag) -> String {
 /// Reads the bytes of a configuration file.
 ///
 /// # Errors
-/// Returns a text for the operator, which is that of etcd where possible.
+/// Returns a message for the operator, with etcd's wording where possible.
 pub(crate) fn read(bytes: &[u8]) -> Result<Contents, String> {
     let document =
         yaml::parse(bytes).map_err(|error| format!("error converting YAML to JSON: yaml: {error}"))?;
@@ -153,9 +152,9 @@ pub(crate) fn read(bytes: &[u8]) -> Result<Contents, String> {
         contents.warnings.push("only the first document of the configuration file is read".to_owned());
     }
     contents.settings.retain(|(flag, text)| match flag.name {
-        // The ids of a new cluster depend on it, so etcd and etchd must not read it in different ways.
+        // A new cluster's IDs depend on it, so etchd must keep an empty value, as etcd does.
         "initial-cluster-token" => true,
-        // As in etcd, zero years stand for the default, but only here.
+        // As in etcd, zero years means the default, but only in a file.
         "self-signed-cert-validity" => !["", "0"].contains(&text.as_str()),
         _ => !text.is_empty(),
     });
@@ -166,7 +165,7 @@ fn is_nested(place: &str) -> bool {
     NESTED.iter().any(|(known, _)| *known == place)
 }
 
-/// Converts a name so that it can be compared as in Go, which ignores the case by Unicode's rules.
+/// Folds a name for comparison as Go does, which is case-insensitive by Unicode rules.
 fn fold(name: &str) -> String {
     let folded = name.chars().map(|letter| match letter {
         'ſ' => 's',
@@ -176,7 +175,7 @@ fn fold(name: &str) -> String {
     folded.collect()
 }
 
-/// The flag that a name in a map of the file stands for.
+/// The flag for the key `name` in the map at path `place`.
 fn flag_at(place: &str, name: &str) -> Option<&'static Flag> {
     if place.is_empty() {
         return top_level(name);
@@ -186,7 +185,7 @@ fn flag_at(place: &str, name: &str) -> Option<&'static Flag> {
     Some(flags::find(flag).unwrap_or_else(|| unreachable!("--{flag} is in the table")))
 }
 
-/// The flags that an unknown name may have been meant for, if it is in the wrong map or has one typo.
+/// The flags that an unknown key may have meant, if it is in the wrong map or has one typo.
 fn meant_flags(place: &str, name: &str) -> Vec<&'static Flag> {
     let name = name.replace('_', "-");
     let is_near = |known: &str| strsim::osa_distance(known, &name) <= 1;
@@ -202,9 +201,9 @@ fn meant_flags(place: &str, name: &str) -> Vec<&'static Flag> {
     by_preference.into_iter().find(|flags| !flags.is_empty()).unwrap_or_default()
 }
 
-/// Reads one map of the file. `place` is its path, and is empty for the outermost map.
+/// Reads one map of the file. `place` is its path, and is empty for the top level.
 fn section(place: &str, map: &Map, contents: &mut Contents, unknown: &mut Vec<String>) -> Result<(), String> {
-    // The names are sorted. As in Go, the last one counts if several stand for the same field.
+    // The keys are sorted. As in Go, the last one wins if several map to the same field.
     for (written, value) in map {
         let name = fold(written);
         let deeper = if place.is_empty() { name.clone() } else { format!("{place}.{name}") };
@@ -263,7 +262,7 @@ fn section(place: &str, map: &Map, contents: &mut Contents, unknown: &mut Vec<St
     Ok(())
 }
 
-/// Converts a value to the form of an argument. Returns `None` if the file gives no value.
+/// Converts a value to command-line syntax. Returns `None` for a null value.
 fn setting(name: &str, flag: &'static Flag, value: &Yaml) -> Result<Option<String>, String> {
     let text = match (flag.kind, value) {
         (_, Yaml::Null) => return Ok(None),
@@ -305,15 +304,14 @@ fn setting(name: &str, flag: &'static Flag, value: &Yaml) -> Result<Option<Strin
             items.iter().map(word).collect::<Result<Vec<String>, String>>()?.join(",")
         }
         (_, Yaml::Number { json: number, .. }) if name == "auto-compaction-retention" => number.clone(),
-        // A name or a token may consist of digits. It counts as it is written, since `007` and `7` are
-        // different tokens.
+        // A name or token may be all digits. Keep its spelling, since `007` and `7` are different tokens.
         (_, Yaml::Number { written, .. }) => written.clone(),
         (_, _) => return Err(mismatch(value, name, "string", &expected(flag.kind))),
     };
     Ok(Some(text))
 }
 
-/// The type of etcd's field for a flag.
+/// The Go type of etcd's field for a flag.
 fn type_of(flag: &Flag) -> &'static str {
     match flag.kind {
         Kind::Bool => "bool",
@@ -329,7 +327,7 @@ fn type_of(flag: &Flag) -> &'static str {
 
 const UNMARSHAL: &str = "error unmarshaling JSON: while decoding JSON: json: cannot unmarshal";
 
-/// What a value of this type looks like in a file.
+/// Describes the syntax that a file must use for this kind of value.
 fn expected(kind: Kind) -> String {
     match kind {
         Kind::Duration => "a number of nanoseconds, such as 5000000000 for 5s".to_owned(),
@@ -339,7 +337,7 @@ fn expected(kind: Kind) -> String {
     }
 }
 
-/// Go's text for a value of the wrong type, and what is expected.
+/// Go's error message for a value of the wrong type, followed by the expected syntax.
 fn mismatch(value: &Yaml, name: &str, wanted: &str, expected: &str) -> String {
     let found = found(value, wanted);
     format!(
@@ -347,7 +345,7 @@ fn mismatch(value: &Yaml, name: &str, wanted: &str, expected: &str) -> String {
     )
 }
 
-/// Go's name for a value. Numbers are named where another number is wanted.
+/// How Go's errors describe a value. They include a number's value if another numeric type was expected.
 fn found(value: &Yaml, wanted: &str) -> String {
     match value {
         Yaml::Boolean(_) => "bool".to_owned(),
@@ -461,7 +459,7 @@ mod tests {
         assert_eq!(settings("initial-cluster-token:"), []);
     }
 
-    /// It must not depend on the spelling in the file whether clients need a certificate.
+    /// Whether clients need a certificate must not depend on how the file spells the setting.
     #[test]
     fn no_way_of_writing_lets_clients_in() {
         let merged = "x-tls: &tls {client-cert-auth: true, trusted-ca-file: ca}\n";
@@ -498,7 +496,7 @@ mod tests {
         assert_eq!(settings("NAME: a\nname: ''"), []);
     }
 
-    /// These are the texts of a real etcd 3.7.3.
+    /// These messages come from a real etcd 3.7.3.
     #[test]
     fn wrong_types() {
         let json = "error unmarshaling JSON: while decoding JSON: json: cannot unmarshal";

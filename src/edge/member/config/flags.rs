@@ -1,4 +1,4 @@
-//! The table of all flags: every name that an etcd from 3.4 to 3.8 knows, and those of etchd.
+//! The table of all flags: every flag of etcd 3.4 to 3.8, and etchd's own.
 //!
 //! A name that is not in the table is an error. [`super::options`] decides what the class of a flag means.
 
@@ -7,9 +7,9 @@ use etchd_sequencer::node::AccessLogSettings;
 /// The type of a flag's value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
-    /// A text without further rules.
+    /// An arbitrary string.
     Text,
-    /// The name of a file or a folder.
+    /// The path of a file or directory.
     Path,
     /// A boolean, as in `--x` or `--x=false`.
     Bool,
@@ -38,7 +38,7 @@ pub enum Kind {
 }
 
 impl Kind {
-    /// What a value of this type looks like, for the refusal of one that does not.
+    /// Describes the valid values, for the error message about an invalid one.
     pub fn expected(self) -> String {
         let size = "a size such as 1048576, 512MiB or 8G";
         match self {
@@ -72,18 +72,17 @@ impl Kind {
     }
 }
 
-/// What this version does with a flag.
+/// How etchd handles a flag.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Class {
-    /// The flag has its effect.
+    /// The flag is implemented.
     Works,
     /// Any valid value is accepted, but has no effect. There is a warning if the value is not the default.
     Ignored,
-    /// A flag from long ago. Any value is accepted, with a warning.
+    /// An obsolete flag. Any value is accepted, with a warning.
     Legacy,
-    /// etcd 3.7 has removed this flag. The old default and the values in the list are accepted, because they
-    /// ask for nothing that is missing. With any other value the server does not start. Like etcd, it ignores
-    /// the variable.
+    /// etcd 3.7 removed this flag. The old default and the listed values are accepted, because they need no
+    /// missing feature. Any other value prevents startup. As in etcd, its environment variable is ignored.
     Gone(&'static [&'static str]),
     /// Another spelling of the flag with this name.
     Alias(&'static str),
@@ -144,9 +143,9 @@ pub struct Flag {
     pub name: &'static str,
     /// The type of the value.
     pub kind: Kind,
-    /// etcd's default, in the form of a value.
+    /// etcd's default, in command-line syntax.
     pub default: &'static str,
-    /// What this version does with the flag.
+    /// How etchd handles the flag.
     pub class: Class,
     /// The heading of the flag on the help page.
     pub group: Group,
@@ -1134,7 +1133,7 @@ pub const FLAGS: &[Flag] = &[
          server, except these if the file omits them: --shadow, --keep-cluster-version, --allow-older-etcd, \
          --placeholder-file, --client-crl-file and --peer-crl-file.",
     ),
-    // The flags from here on have older or newer names.
+    // Deprecated, renamed and removed flags follow.
     gone("discovery", Text, "", "URL for the v2 discovery protocol."),
     gone("discovery-proxy", Text, "", "HTTP proxy for the v2 discovery protocol."),
     ignored(
@@ -1309,7 +1308,7 @@ mod tests {
         }
     }
 
-    /// These are the names that etcd documents, so that none is forgotten.
+    /// Lists the flags that etcd documents, so that none is forgotten.
     #[test]
     fn every_flag_of_etcd_is_known() {
         let names = "name data-dir wal-dir snapshot-count snapshot-catchup-entries heartbeat-interval \
@@ -1344,23 +1343,23 @@ mod tests {
         }
     }
 
-    /// The compiler cannot tell, because the sections ask for flags by name.
+    /// The compiler cannot check this, because the sections look flags up by name.
     #[test]
     fn every_flag_that_works_is_read_by_a_section() {
         let directory = concat!(env!("CARGO_MANIFEST_DIR"), "/config");
         let files =
             std::fs::read_dir(directory).expect("the sources are there").map(|file| file.unwrap().path());
-        // These name flags without reading them.
+        // These files mention flags without reading them.
         let others = ["file.rs", "flags.rs", "settings.rs", "tests.rs"];
         let mut source = String::new();
         for path in files.filter(|path| !others.iter().any(|other| path.ends_with(other))) {
             let text = std::fs::read_to_string(path).expect("it is a text");
             source.push_str(text.split("#[cfg(test)]").next().expect("there is always a first part"));
         }
-        // What these ask for is always done.
+        // The behaviour that these flags request is always on.
         let requests_nothing = ["experimental-enable-lease-checkpoint-persist", "socket-reuse-address"];
         for flag in FLAGS.iter().filter(|flag| flag.class == Class::Works) {
-            // The flags for members are read like those for clients.
+            // Peer flags are read by the same code as client flags, with a prefix.
             let is_read = |name: &str| source.contains(&format!("\"{name}\""));
             assert!(
                 is_read(flag.name)

@@ -1,4 +1,4 @@
-//! What somebody may have meant by an argument or a variable that `etchd` does not know.
+//! "Did you mean" hints for unknown arguments and environment variables.
 
 use super::commands::{self, COMMANDS};
 use super::flags::{self, Class, FLAGS, Flag, Group, Kind};
@@ -25,12 +25,12 @@ const OF_ETCDCTL: [&str; 16] = [
     "user",
 ];
 
-/// The flags of the server that are worth a suggestion.
+/// The server flags that are worth suggesting.
 fn current_flags() -> impl Iterator<Item = &'static Flag> {
     FLAGS.iter().filter(|flag| flag.class == Class::Works && flag.group != Group::Deprecated)
 }
 
-/// What to do about a flag that the server does not have. `name` has no dashes before it.
+/// A hint for an unknown server flag. `name` has no leading dashes.
 pub fn for_flag(name: &str) -> Option<String> {
     let has_it = |row: &Row| row.flag().is_some_and(|(flag, _)| flag == name);
     if let Some(command) = COMMANDS.iter().find(|command| command.rows.iter().any(has_it)) {
@@ -43,16 +43,16 @@ pub fn for_flag(name: &str) -> Option<String> {
     nearest(name, current_flags().map(|flag| flag.name)).map(|name| format!("did you mean --{name}?"))
 }
 
-/// What to do about a variable that belongs to no flag.
+/// A hint for an environment variable that matches no flag.
 pub fn for_variable(variable: &str) -> Option<String> {
     let name = variable.strip_prefix("ETCD_")?.to_lowercase().replace('_', "-");
-    // An empty variable of a known flag is reported, too.
+    // Empty variables of known flags are reported too, and need no hint.
     flags::find(&name).is_none().then_some(())?;
     let flag = flags::find(nearest(&name, current_flags().map(|flag| flag.name))?)?;
     Some(format!("did you mean {}?", flag.variable()))
 }
 
-/// What to do about a word that is no flag. `before` is the argument before it.
+/// A hint for an argument that is not a flag. `before` is the preceding argument.
 pub fn for_word(word: &str, before: Option<&str>) -> String {
     let switch = before.and_then(|flag| flags::find(flag.trim_start_matches('-')));
     if let Some(Flag { name, .. }) =

@@ -1,16 +1,16 @@
-//! What the configuration has to know about the machine.
+//! Properties of the host that the configuration depends on.
 
 use std::net::{IpAddr, ToSocketAddrs, UdpSocket};
 
 use etchd_platform::os::memory;
 
-/// The facts about the machine that the configuration depends on.
+/// The host's address, CPUs, memory and resolver.
 pub struct Host<'a> {
     /// The machine's address on the default route, if there is one.
     pub default_address: Option<IpAddr>,
     /// The number of cores that the cgroup and the CPU affinity of the process allow.
     pub cores: usize,
-    /// The bytes of memory that the machine and the cgroup allow.
+    /// The memory limit of the machine and the cgroup, in bytes.
     pub memory_bytes: u64,
     /// Finds the first address of a host name.
     pub resolve: Resolve<'a>,
@@ -20,7 +20,7 @@ pub struct Host<'a> {
 pub type Resolve<'a> = &'a dyn Fn(&str) -> Option<IpAddr>;
 
 impl Host<'static> {
-    /// The facts about this machine.
+    /// Detects the properties of this machine.
     pub fn of_this_machine() -> Host<'static> {
         let cores = std::thread::available_parallelism().map_or(1, usize::from);
         Host {
@@ -32,8 +32,8 @@ impl Host<'static> {
     }
 }
 
-/// The machine's address toward other networks. A datagram socket gets it when it is connected to an address
-/// that is reserved for documentation (RFC 5737). Nothing is sent.
+/// The source address on the default route, found by connecting a UDP socket to an address that is reserved for
+/// documentation (RFC 5737). No packet is sent.
 fn default_address() -> Option<IpAddr> {
     let socket = UdpSocket::bind(("0.0.0.0", 0)).ok()?;
     socket.connect(("192.0.2.1", 9)).ok()?;

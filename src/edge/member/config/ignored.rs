@@ -1,7 +1,7 @@
-//! Decides whether a setting that a configuration file makes ineffective is stricter than the effective one.
+//! Decides whether a setting that is ignored because of a configuration file is stricter than the effective one.
 //!
-//! etcd ignores such a setting, and so admits clients that the operator meant to keep out. One that only repeats
-//! the file, or that would have no effect in the right place either, is harmless.
+//! etcd ignores such a setting, and so admits clients that the operator meant to keep out. A setting is harmless
+//! if it only repeats the file, or would have no effect in the right place either.
 
 use super::options::Options;
 use super::security::list;

@@ -1,4 +1,4 @@
-//! The settings of the log.
+//! The logging settings.
 
 use super::ConfigError;
 use super::error::Findings;
@@ -6,8 +6,8 @@ use super::flags::FLAGS;
 use super::options::Options;
 use etchd_platform::log::{LogConfig, LogFormat, LogLevel, LogOutput, Rotation};
 
-/// True if the operator has said anything about the log. `options` may be those of a start that was refused
-/// before all arguments and variables were read, so these count, too.
+/// True if the operator gave any logging setting. `options` may be incomplete if parsing failed early, so the raw
+/// arguments and environment are searched too.
 pub fn has_setting(options: &Options, arguments: &[String], environment: &[(String, String)]) -> bool {
     let is_about_log = |name: &str| name.split('-').any(|word| ["log", "logger", "debug"].contains(&word));
     FLAGS.iter().filter(|flag| is_about_log(flag.name)).any(|flag| {
@@ -28,7 +28,7 @@ pub(super) fn read(options: &Options, found: &mut Findings) -> LogConfig {
         other => found.reject(format!("unknown logger option {other:?} (expected zap)")),
     }
     let level = match options.text("log-level").to_lowercase().as_str() {
-        // This is `--debug` of etcd 3.4, which counts only if `--log-level` is not set.
+        // etcd 3.4's `--debug` applies only if `--log-level` is not set.
         _ if options.bool("debug") && !options.is_set("log-level") => LogLevel::Debug,
         "debug" => LogLevel::Debug,
         "info" | "" => LogLevel::Info,

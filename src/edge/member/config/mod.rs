@@ -1,12 +1,10 @@
-//! The configuration: converts flags, environment variables and the configuration file to a checked
-//! [`Config`].
+//! Converts flags, environment variables and the configuration file to a validated [`Config`].
 //!
-//! Owns: the tables of flags and of the other programs' arguments, and the rules between options. Each part
-//! of the server has a section, which is a file here. It reads the part's flags, and gives the part its own
-//! configuration.
-//! Always true: an option that cannot be honoured prevents the start, with an error that names it. No option
-//! is dropped silently. Facts about the machine come in as [`Host`].
-//! Not here: the files that options name, sockets, and the log.
+//! Owns: the tables of flags and subcommand arguments, and the rules for combining options. Each component of the
+//! server has a section, a file here that reads its flags and builds its configuration.
+//! Always true: an option that cannot be honoured prevents startup, with an error that names it. No option is
+//! dropped silently. Properties of the machine are passed in as [`Host`].
+//! Not here: the files that options refer to, sockets, and log output.
 
 mod access;
 pub mod addresses;
@@ -53,7 +51,7 @@ use self::traces::Traces;
 use etchd_platform::log::LogConfig;
 use etchd_sequencer::node::Settings;
 
-/// All settings of the server, after they were checked.
+/// The validated settings of the server.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Config {
     /// Where the server listens, and where others reach it.
@@ -64,19 +62,19 @@ pub struct Config {
     pub credentials: Credentials,
     /// The state of each feature gate (`--feature-gates`), in the order of [`GATES`](flags::GATES).
     pub gates: Vec<bool>,
-    /// The settings of the log.
+    /// The logging settings.
     pub log: LogConfig,
     /// The settings of connections and requests.
     pub requests: Requests,
     /// The settings for TLS.
     pub security: Security,
-    /// The settings of elections, of changes of members, and of the data that all members have.
+    /// The settings for elections, membership changes and the replicated data.
     pub sequencer: Sequencer,
     /// Where the data is, and how it is written.
     pub storage: Storage,
-    /// The threads, and how they ask the kernel.
+    /// The threads and their I/O backend.
     pub threads: Threads,
-    /// Where traces go, if requests are traced (`--enable-distributed-tracing`).
+    /// Where to export traces, if tracing is enabled (`--enable-distributed-tracing`).
     pub traces: Option<Traces>,
 }
 
@@ -95,7 +93,7 @@ impl Config {
         }
     }
 
-    /// Checks the options, also against each other.
+    /// Validates the options, individually and in combination.
     ///
     /// # Errors
     ///
@@ -119,7 +117,7 @@ impl Config {
         else {
             return Err(found.errors);
         };
-        // This comes last, because it may have to look up names.
+        // This comes last, because it may need DNS lookups.
         let cluster = Cluster::new(options, &addresses, source, host, &mut found.notices);
         let gates = options.gates();
         let config = Config {
