@@ -1,8 +1,7 @@
-//! Finds out what a start would do with a data directory, for `etchd inspect` and `etchd --check`.
+//! Predicts what startup would do with a data directory, for `etchd inspect` and `etchd --check`.
 //!
-//! Always true: nothing is written and no lock is held. Every byte that a start would read is read and
-//! checked by the same code, unless other processes leave too little memory. If that takes long, a terminal
-//! shows the progress.
+//! Always true: nothing is written and no lock is held. Every byte that startup would read is read and checked by
+//! the same code, unless other processes leave too little memory. If that is slow, a terminal shows the progress.
 
 use std::fmt::Write;
 
@@ -21,30 +20,30 @@ use etchd_store::files::FileName;
 pub const UNCHECKED: &str = "not checked: too little memory is free, and reading the data could get a running server OOM-killed. \
                              Run this outside the server's cgroup, on a copy elsewhere, or after stopping the server";
 
-/// What a start would find in a data directory.
+/// What startup would find in a data directory.
 pub enum Found {
-    /// Data of etchd, and what the start would do with it.
+    /// etchd data, and what startup would do with it.
     Own(String),
-    /// Data of etchd that was not read completely, for the reason in [`UNCHECKED`].
+    /// etchd data that was not read completely, for the reason in [`UNCHECKED`].
     Unchecked,
-    /// Corrupt data of etchd that peers could replace, or an unfinished repair, and what is wrong.
+    /// Corrupt etchd data that peers could replace, or an unfinished repair, with a description of the problem.
     Repairable(String),
-    /// The data of an etcd.
+    /// etcd data.
     OfEtcd,
     /// No data.
     Nothing,
 }
 
-/// Reads a data directory, and adds a description of data of etchd to the report.
+/// Reads a data directory, and appends a description of any etchd data to `report`.
 ///
 /// # Errors
-/// Returns why a start would refuse the directory.
+/// Returns why startup would reject the directory.
 pub fn examine(layout: &Layout, flags: StartFlags, report: &mut String) -> Result<Found, String> {
     let directory = &layout.data_dir;
     if let Some(problem) = import::rejection_in(layout, flags) {
         return Err(problem);
     }
-    // Until the install is finished, the checkpoint and the WAL do not belong together.
+    // Until the install is finished, the checkpoint and the WAL do not match.
     if ReceivedFiles::new(directory).mark().is_ok_and(|mark| mark.is_some()) {
         return Ok(Found::Own("a snapshot from a peer is being installed: startup finishes that".to_owned()));
     }
@@ -70,7 +69,7 @@ pub fn examine(layout: &Layout, flags: StartFlags, report: &mut String) -> Resul
     })
 }
 
-/// Adds a description of the data to the report. Returns what a start would say.
+/// Appends a description of the data to `report`, and returns the predicted outcome of startup.
 fn inspect(
     layout: &Layout,
     data: &DataDirectory,
@@ -85,7 +84,7 @@ fn inspect(
     names.sort_unstable();
     match Restore::newest(&names) {
         None => line(report, "checkpoint", "none: all data is in the WAL"),
-        // Reading the data reports a corrupt manifest.
+        // A corrupt manifest is reported below, when the data is read.
         Some(newest) => {
             if let Some(manifest) = data.read(newest).ok().and_then(|bytes| Manifest::decode(&bytes).ok()) {
                 describe(&manifest, newest, &names, report);
@@ -172,7 +171,7 @@ fn inspect(
     )))
 }
 
-/// Describes the state in the checkpoint, without the changes in the log.
+/// Describes the state in the checkpoint, without the changes in the WAL.
 fn describe_state(restored: &Restored, report: &mut String) {
     let bytes = restored.store.bytes();
     line(

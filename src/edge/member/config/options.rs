@@ -1,8 +1,8 @@
 //! Converts arguments and the environment to [`Options`], by the rules of Go's `flag` package and of etcd.
 //!
-//! This does not use clap, because its grammar differs in each of these points: long names can have one dash,
-//! switches never use the next argument, `--x=false` is possible, numbers and durations are in Go's notation,
-//! and the texts of errors are fixed.
+//! This does not use clap, whose grammar differs from Go's: long names can have one dash, boolean flags never
+//! consume the next argument, `--x=false` is valid, numbers and durations use Go's notation, and the error
+//! messages are fixed.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -22,7 +22,7 @@ use etchd_stdx::text::{visible, wrapped};
 use etchd_tool::command::examples_section;
 use etchd_tool::command_line::is_key_itself;
 
-/// A value that was parsed.
+/// A parsed flag value.
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Value {
     Text(String),
@@ -36,7 +36,7 @@ enum Value {
     Gates(Vec<bool>),
 }
 
-/// The values of all flags, which are set or have their defaults. They were not checked against each other.
+/// The values of all flags, whether set or default. Their combination has not been validated.
 #[derive(Clone, Debug, Default)]
 pub struct Options {
     set: BTreeMap<&'static str, Value>,
@@ -44,12 +44,12 @@ pub struct Options {
     from_file: bool,
 }
 
-/// The request on the command line.
+/// The action that the command line requests.
 #[derive(Debug)]
 pub enum Command {
     /// Starts the server.
     Serve(Box<Options>, Vec<Notice>),
-    /// Says what a start with these options would do.
+    /// Reports what startup would do with these options.
     Check(Box<Options>, Vec<Notice>, Form),
     /// Prints the version.
     Version,
@@ -57,30 +57,30 @@ pub enum Command {
     Help,
 }
 
-/// How the answer to `--check` is written (`--write-out`).
+/// The output format of `--check` (`--write-out`).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Form {
-    /// Lines for people.
+    /// Human-readable lines.
     Text,
     /// One JSON object.
     Json,
 }
 
-/// The access to files that the options need.
+/// The file system access that parsing needs.
 pub struct Files<'a> {
     /// Reads a whole file.
     pub read: &'a dyn Fn(&str) -> io::Result<Vec<u8>>,
-    /// Whether there is a file or folder of this name.
+    /// Whether a file or directory exists at this path.
     pub exists: &'a dyn Fn(&str) -> bool,
 }
 
 impl Files<'static> {
-    /// The files of this machine.
+    /// The real file system.
     pub fn of_this_machine() -> Files<'static> {
         Files { read: &|path| std::fs::read(path), exists: &|path| std::path::Path::new(path).exists() }
     }
 
-    /// No files at all.
+    /// An empty file system.
     pub fn none() -> Files<'static> {
         Files { read: &|_| Err(io::ErrorKind::NotFound.into()), exists: &|_| false }
     }
@@ -89,12 +89,12 @@ impl Files<'static> {
 /// Why the arguments do not start a server.
 #[derive(Debug, PartialEq, Eq)]
 pub enum OptionsError {
-    /// Go's parser would stop here. The text goes to standard error, and the exit code is 2. Its first line
+    /// Go's flag parser would fail here. The text goes to standard error, and the exit code is 2. Its first line
     /// is etcd's.
     Usage(String),
     /// etcd would log these errors and exit with code 1.
     Rejected(Vec<String>, Vec<Notice>),
-    /// An argument is no flag. etcd would log this and exit with code 1.
+    /// An argument is not a flag. etcd would log this and exit with code 1.
     Word {
         /// etcd's error, which names the argument.
         text: String,
@@ -110,7 +110,7 @@ pub enum OptionsError {
     },
 }
 
-/// A message for the log, once that is set up.
+/// A message to log once logging is set up.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Notice {
     /// The variable `ETCD_VERSION` is set.
@@ -126,7 +126,7 @@ pub enum Notice {
     },
     /// Flags and feature gates that have no effect in etchd.
     Ignored(Vec<&'static str>),
-    /// A flag is set in two spellings. The second one counts.
+    /// A flag is set under two names. The second one wins.
     Shadowed(&'static str, &'static str),
     /// The flag `--bootstrap-defrag-threshold-megabytes` is set.
     NothingToDefragment,
@@ -187,7 +187,7 @@ impl Options {
         self.from_file
     }
 
-    /// The value of a text flag.
+    /// The value of a string flag.
     pub fn text(&self, name: &str) -> String {
         match self.value(name) {
             Value::Text(text) => text,
@@ -220,7 +220,7 @@ impl Options {
         gates
     }
 
-    /// The value of a flag with an unsigned number.
+    /// The value of an unsigned integer flag.
     pub fn uint(&self, name: &str) -> u64 {
         match self.value(name) {
             Value::Uint(value) => value,
@@ -228,7 +228,7 @@ impl Options {
         }
     }
 
-    /// The nanoseconds of a duration, which may be negative.
+    /// The value of a duration flag in nanoseconds, which may be negative.
     pub fn nanoseconds(&self, name: &str) -> i64 {
         match self.value(name) {
             Value::Duration(value) => value,
@@ -236,13 +236,13 @@ impl Options {
         }
     }
 
-    /// The duration of a flag if it is above zero.
+    /// The value of a duration flag, if it is positive.
     pub fn positive(&self, name: &str) -> Option<Duration> {
         let nanoseconds = u64::try_from(self.nanoseconds(name)).ok()?;
         (nanoseconds > 0).then(|| Duration::from_nanos(nanoseconds))
     }
 
-    /// The value of a flag with a signed number.
+    /// The value of a signed integer flag.
     pub fn int(&self, name: &str) -> i64 {
         match self.value(name) {
             Value::Int(value) => value,
@@ -250,7 +250,7 @@ impl Options {
         }
     }
 
-    /// The value of a flag with URLs.
+    /// The value of a URL list flag.
     pub fn urls(&self, name: &str) -> Vec<Url> {
         match self.value(name) {
             Value::Urls(urls) => urls,
@@ -295,7 +295,7 @@ pub fn parse(
     parse_into(&mut Options::default(), arguments, environment, files)
 }
 
-/// Works like [`parse`], and leaves in `options` what was read, also after an error.
+/// Like [`parse`], but leaves the parsed values in `options`, even after an error.
 ///
 /// # Errors
 ///
@@ -372,10 +372,10 @@ pub fn parse_into(
     check_all(options, notices, errors).map(|notices| command(options.clone(), notices))
 }
 
-/// Flags that say what the program does, and are no settings of the server.
+/// Flags that control the program itself, and are not server settings.
 const OF_THE_COMMAND: [&str; 4] = ["check", "config-file", "version", "write-out"];
-/// Flags that count beside a configuration file. Operators add the first four to the command line of an etcd whose
-/// file an installer generates, and etcd has no documented key for the others.
+/// Flags that still apply alongside a configuration file. Operators add the first four to the command line of an
+/// etcd whose file an installer generates, and etcd has no documented key for the others.
 const BESIDE_FILE: [&str; 6] = [
     "shadow",
     "keep-cluster-version",
@@ -385,9 +385,9 @@ const BESIDE_FILE: [&str; 6] = [
     "peer-crl-file",
 ];
 
-/// Adds those flags or their variables to the settings of a file that lacks them. etcd ignores everything
-/// beside a file, so only etchd's other flags get a warning. Returns the texts about invalid values, and about
-/// ignored ones that are stricter than the file.
+/// Adds the [`BESIDE_FILE`] flags or their variables to the file's settings, unless the file sets them. etcd
+/// ignores everything alongside a file, so only etchd's own remaining flags get a warning. Returns errors for
+/// invalid values, and for ignored ones that are stricter than the file.
 fn take_beside_file<'a>(
     settings: &mut Options,
     arguments: &Options,
@@ -436,9 +436,9 @@ fn too_weak(no_effect: &str, flag: &Flag) -> String {
     )
 }
 
-/// Takes off quotes that enclose a whole path. `docker --env-file` and some supervisors hand them on as a
-/// part of the value. No other values lose theirs, because etcd computes ids with them. A file whose name
-/// really has quotes is kept, such as the data directory of an earlier start.
+/// Strips quotes around a whole path, which `docker --env-file` and some supervisors pass on as part of the value.
+/// Other values keep their quotes, because etcd derives IDs from them. A path that exists with its quotes is kept
+/// too, such as the data directory of an earlier run.
 fn without_quotes(flag: &str, path: String, files: &Files<'_>, notices: &mut Vec<Notice>) -> String {
     let inner = ['"', '\''].iter().find_map(|quote| path.strip_prefix(*quote)?.strip_suffix(*quote));
     let Some(inner) = inner else { return path };
@@ -449,7 +449,7 @@ fn without_quotes(flag: &str, path: String, files: &Files<'_>, notices: &mut Vec
     inner.to_owned()
 }
 
-/// Parses the settings of a configuration file. Also returns the texts about invalid values.
+/// Parses the settings of a configuration file. Also returns errors for invalid values.
 fn read_settings(settings: Vec<file::Setting>) -> (Options, Vec<String>) {
     let mut options = Options { from_file: true, ..Options::default() };
     let mut errors = Vec::new();
@@ -500,7 +500,7 @@ fn parse_arguments<'a>(mut rest: &'a [String], options: &mut Options) -> Result<
                 return Ok(Parsed::Help);
             }
             let hint = hints::for_flag(name).map(|hint| format!("\n{hint}")).unwrap_or_default();
-            // The rest may be a password that was meant for a command, as in -uroot:PASSWORD.
+            // The rest may be a password meant for a subcommand, as in `-uroot:PASSWORD`.
             let name = name.split([':', ' ']).next().unwrap_or_default();
             return usage(format!("flag provided but not defined: -{}{hint}", visible(name.as_bytes())));
         };
@@ -528,7 +528,7 @@ fn parse_arguments<'a>(mut rest: &'a [String], options: &mut Options) -> Result<
     Ok(Parsed::Rest(rest))
 }
 
-/// Uses variables for the flags that no argument has set. Returns the texts about invalid values.
+/// Reads environment variables for the flags that no argument has set. Returns errors for invalid values.
 fn read_environment(
     environment: &[(String, String)],
     options: &mut Options,
@@ -586,7 +586,7 @@ fn read_environment(
 /// other two belong to etcd's platform check and to its self-tests.
 const KNOWN_VARIABLES: &[&str] = &["ETCD_VERSION", "ETCD_UNSUPPORTED_ARCH", "ETCD_VERIFY"];
 
-/// Moves the values of older spellings to the current flags.
+/// Moves the values of deprecated aliases to the current flags.
 fn resolve_aliases(options: &mut Options, notices: &mut Vec<Notice>) {
     for flag in FLAGS {
         let Class::Alias(of) = flag.class else { continue };
@@ -637,7 +637,7 @@ fn check_all(
     if errors.is_empty() { Ok(notices) } else { Err(OptionsError::Rejected(errors, notices)) }
 }
 
-/// The flags that etcd 3.7 warns about, with its texts.
+/// The flags that etcd 3.7 warns about, with its messages.
 const DEPRECATED: [(&str, &str); 2] = [
     ("max-snapshots", "--max-snapshots is deprecated in 3.6 and will be decommissioned in 3.8."),
     (
@@ -669,7 +669,7 @@ fn check_gates(gates: &[bool], ignored: &mut Vec<&'static str>, errors: &mut Vec
     }
 }
 
-/// The error of etcd for a value that has no effect in etchd.
+/// The error that etcd gives for this value of a flag that etchd ignores, if any.
 fn fault_of_ignored(flag: &Flag, value: &Value) -> Option<String> {
     match (flag.name, value) {
         ("discovery-fallback", Value::Text(word)) if word == "proxy" => Some(
@@ -679,20 +679,20 @@ fn fault_of_ignored(flag: &Flag, value: &Value) -> Option<String> {
     }
 }
 
-/// The text for a value of a flag that etcd has removed.
+/// The error for using a flag that etcd has removed.
 fn rejection(flag: &Flag) -> String {
     let default = if flag.default.is_empty() { "''" } else { flag.default };
     format!("--{} no longer exists in etcd 3.7: remove it or set it to its default, {default}", flag.name)
 }
 
-/// Parses a value according to the flag's type. An error has etcd's text, and then says what is expected.
+/// Parses a value according to the flag's type. An error has etcd's text, followed by the expected syntax.
 fn read(flag: &Flag, text: &str) -> Result<Value, ValueError> {
     read_as_kind(flag, text)
         .map_err(|error| ValueError(format!("{error} (expected {})", flag.kind.expected())))
 }
 
-/// Replaces a private key that was given in the place of its file, so that no message can repeat it. As with
-/// etcd, the start fails only if the file is needed.
+/// Redacts a private key that was given instead of its file name, so that no message can leak it. As in etcd,
+/// startup fails only if the file is needed.
 fn without_key<'a>(flag: &Flag, text: &'a str) -> &'a str {
     let names_key = flag.name.ends_with("key-file") || flag.name == "discovery-key";
     if names_key && is_key_itself(text.as_ref()) { "(key contents instead of a file name)" } else { text }
@@ -792,7 +792,7 @@ mod tests {
         super::parse(arguments, environment, &FILES)
     }
 
-    /// Only files and folders lose their quotes, and only if no file has quotes in its name.
+    /// Only paths lose their quotes, and only if the quoted path does not exist.
     #[test]
     fn quotes_around_paths() {
         for quoted in ["\"/d\"", "'/d'"] {
@@ -828,7 +828,7 @@ mod tests {
         assert_eq!(serve(&[], &variable).1, [Notice::UnknownVariable("ETCD_CHECK".to_owned())]);
     }
 
-    /// Flags and variables have no effect beside a file.
+    /// Flags and variables have no effect alongside a file.
     #[test]
     fn a_file_of_options() {
         let file = Notice::File("x.yml".to_owned());
@@ -912,7 +912,7 @@ mod tests {
         }
     }
 
-    /// These are the texts of a real etcd 3.5.1. After each, it exits with code 2.
+    /// These messages come from a real etcd 3.5.1, which exits with code 2 after each.
     #[test]
     fn usage_errors() {
         let table: &[(&[&str], &str)] = &[
@@ -1057,7 +1057,7 @@ mod tests {
 
     #[test]
     fn classes() {
-        // A flag without an effect causes a warning, unless its value asks for nothing.
+        // An ignored flag causes a warning, unless it has its default value.
         let words = ["--max-wals", "3", "--memory-mlock=false", "--vv=whatever", "--snapshot"];
         assert_eq!(serve(&words, &[]).1, [Notice::Ignored(vec!["max-wals", "snapshot", "vv"])]);
         let words = ["--downgrade-check-time=2s", "--feature-gates=StopGRPCServiceOnDefrag=true"];

@@ -24,18 +24,18 @@ const PROGRESS_INTERVAL_MIN: Duration = Duration::from_millis(100);
 const SLOW_REQUEST_DEFAULT: Duration = Duration::from_millis(300);
 const PROGRESS_INTERVAL_DEFAULT: Duration = Duration::from_secs(600);
 
-/// What the shards need to know about connections and requests.
+/// The shards' settings for connections and requests.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Requests {
-    /// The limits of requests.
+    /// The request limits.
     pub limits: Limits,
     /// The settings for pings between server and clients.
     pub keepalive: Keepalive,
     /// Whether the JSON gateway is served (`--enable-grpc-gateway`).
     pub has_gateway: bool,
-    /// Which requests over HTTP are served (`--cors` and `--host-whitelist`).
+    /// Which HTTP requests are allowed (`--cors` and `--host-whitelist`).
     pub access: Arc<Access>,
-    /// Whether the metrics contain the times of requests (`--metrics=extensive`).
+    /// Whether the metrics include request latencies (`--metrics=extensive`).
     pub extensive_metrics: bool,
     /// Whether every scraper sees client names and key prefixes (`--metrics-expose-names`).
     pub metrics_expose_names: bool,
@@ -45,28 +45,28 @@ pub struct Requests {
     pub slow_request: Duration,
     /// The interval of progress notifications (`--watch-progress-notify-interval`), at least 100 ms.
     pub progress_notify_interval: Duration,
-    /// Whether revokes of leases are accepted with a longer backlog (the feature gate `PriorityRequest`).
+    /// Whether lease revocations are admitted at a longer backlog (the feature gate `PriorityRequest`).
     pub has_priorities: bool,
-    /// Whether a watch ends with the permission of its user (`--cancel-denied-watches`).
+    /// Whether a watch is cancelled when its user loses permission (`--cancel-denied-watches`).
     pub cancels_denied_watches: bool,
     /// Whether further notifications follow a progress request (`--watch-progress-eager`).
     pub has_eager_progress: bool,
     /// The limits for each client (`--client-max-requests-per-second` and the like).
     pub client_limits: ClientLimits,
-    /// The part of each core that a greedy client gets while it is paced (`--greedy-client-percent`).
+    /// The percentage of each core that a greedy client gets while it is throttled (`--greedy-client-percent`).
     pub greedy_percent: Option<u64>,
-    /// What the access log has (`--access-log-sample` and `--access-log-keys`).
+    /// The access log settings (`--access-log-sample` and `--access-log-keys`).
     pub access_log: AccessLogSettings,
 }
 
-/// The limits of requests that the operator can set.
+/// The configurable request limits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Limits {
-    /// The most operations of a transaction (`--max-txn-ops`).
+    /// The maximum number of operations in a transaction (`--max-txn-ops`).
     pub txn_ops_max: usize,
-    /// The most bytes of a request (`--max-request-bytes`).
+    /// The maximum request size in bytes (`--max-request-bytes`).
     pub request_bytes_max: usize,
-    /// The most streams of a connection (`--max-concurrent-streams`).
+    /// The maximum number of concurrent streams per connection (`--max-concurrent-streams`).
     pub concurrent_streams_max: u32,
 }
 
@@ -78,7 +78,7 @@ pub struct Keepalive {
     pub client_ping_interval_min: Duration,
     /// The server pings after this time without traffic.
     pub ping_after: Duration,
-    /// The time that a client has to answer a ping.
+    /// How long a client has to acknowledge a ping.
     pub ping_timeout: Duration,
 }
 
@@ -129,7 +129,7 @@ impl Requests {
         }
     }
 
-    /// Puts these settings into the configuration of a shard.
+    /// Applies these settings to a shard's configuration.
     pub fn front(&self, standard: front::Config) -> front::Config {
         let Requests {
             limits,

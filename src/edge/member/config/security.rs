@@ -10,18 +10,18 @@ use etchd_platform::tls::{self, Settings, Version};
 /// The settings for TLS on one kind of listener.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Tls {
-    /// The files, and the limits of versions and ciphers.
+    /// The certificate files, and the allowed versions and cipher suites.
     pub settings: Settings,
-    /// If this is set, the certificate has to be generated when it does not exist.
+    /// If set, a self-signed certificate is generated unless it already exists.
     pub generated: Option<Generated>,
 }
 
-/// The contents of a generated certificate.
+/// The parameters of a generated certificate.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Generated {
     /// The hosts that the certificate is valid for.
     pub hosts: Vec<String>,
-    /// The years that the certificate is valid (`--self-signed-cert-validity`).
+    /// The certificate's lifetime in years (`--self-signed-cert-validity`).
     pub years: u64,
 }
 
@@ -36,12 +36,12 @@ pub struct Security {
 
 /// The names of the flags for one kind of listener.
 struct Names {
-    /// The beginning of the other flags' names.
+    /// The prefix of the remaining flag names.
     prefix: &'static str,
     revoked: &'static str,
     allowed_hosts: &'static str,
     allowed_names: &'static str,
-    /// The folder for generated certificates, below the data directory.
+    /// The directory for generated certificates, relative to the data directory.
     fixtures: &'static str,
 }
 

@@ -1,4 +1,4 @@
-//! The settings of elections, of changes of members, and of the data that all members have.
+//! The settings for elections, membership changes and the replicated data.
 
 use std::time::Duration;
 
@@ -15,47 +15,47 @@ use etchd_stdx::limits::raft::CATCH_UP_ENTRIES;
 /// The longest election timeout, so that a split vote does not last for minutes.
 const ELECTION_MS_MAX: u64 = 50_000;
 
-/// How often a shadow compares its present data if no compaction can be compared, unless
-/// `--corrupt-check-time` is given.
+/// How often a shadow compares its current data when there is no compaction to compare, unless
+/// `--corrupt-check-time` is set.
 const SHADOW_INTERVAL: Duration = Duration::from_secs(3_600);
 
 /// The settings of the sequencer.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Sequencer {
-    /// The interval of heartbeats (`--heartbeat-interval`), which is above zero.
+    /// The heartbeat interval (`--heartbeat-interval`), which is positive.
     pub heartbeat: Duration,
     /// The election timeout (`--election-timeout`): at least five heartbeats, and at most 50 s.
     pub election: Duration,
-    /// Whether a member asks the others before it starts an election (`--pre-vote`).
+    /// Whether a member runs a pre-vote round before it starts an election (`--pre-vote`).
     pub pre_vote: bool,
     /// The shortest TTL of a lease in seconds: one and a half election timeouts, rounded up.
     pub lease_ttl_seconds_min: i64,
     /// The value of `--snapshot-count`.
     pub snapshot_count: u64,
-    /// The value of `--snapshot-count` if it is not 0 and was given: a checkpoint is made after this many
-    /// entries even if the log has hardly grown.
+    /// The value of `--snapshot-count` if it was given and is not 0. A checkpoint is written after this many
+    /// entries, even if the WAL has hardly grown.
     pub checkpoint_entries: Option<u64>,
     /// The value of `--snapshot-catchup-entries`. As in etcd, 0 stands for the default.
     pub snapshot_catchup_entries: u64,
-    /// Whether the remaining times of leases are replicated (the feature gate `LeaseCheckpoint`).
+    /// Whether the remaining TTLs of leases are replicated (the feature gate `LeaseCheckpoint`).
     pub keeps_lease_times: bool,
-    /// When the cluster's version rises (`--keep-cluster-version`).
+    /// When the cluster version is raised (`--keep-cluster-version`).
     pub version_policy: VersionPolicy,
-    /// Whether a member that joins as a learner asks for its vote (`--auto-promote`).
+    /// Whether a member that joins as a learner requests its own promotion (`--auto-promote`).
     pub auto_promote: bool,
-    /// With `--learner-serves`: the value of `--learner-max-age`, or the longest time for no limit.
+    /// With `--learner-serves`: the value of `--learner-max-age`, or `Duration::MAX` for no limit.
     pub learner_age_max: Option<Duration>,
     /// Whether the member leads only while no other one can (`--avoid-leading`).
     pub avoids_leading: bool,
-    /// Whether the member ends its alarm NOSPACE by itself (`--auto-disarm`).
+    /// Whether the member clears its own NOSPACE alarm (`--auto-disarm`).
     pub disarms: bool,
-    /// `--self-repair`.
+    /// Whether corrupt data is replaced from the peers (`--self-repair`).
     pub self_repair: bool,
     /// With `--shadow`: the delay and the interval of [`node::ShadowConfig`].
     pub shadow: Option<(Duration, Duration)>,
-    /// Whether changes of members that would lose the quorum are refused (`--strict-reconfig-check`).
+    /// Whether membership changes that would lose the quorum are rejected (`--strict-reconfig-check`).
     pub strict_reconfig_check: bool,
-    /// The most learners at a time (`--max-learners`).
+    /// The maximum number of learners (`--max-learners`).
     pub learners_max: usize,
     /// The quota in bytes (`--quota-backend-bytes`). With `None`, there is no limit.
     pub quota_bytes: Option<u64>,
@@ -63,7 +63,7 @@ pub struct Sequencer {
     pub auto_compaction: AutoCompaction,
     /// The settings `--corrupt-check-time` and `--compact-hash-check-time`, with their feature gates.
     pub corruption_checks: CorruptionChecks,
-    /// Entries whose application takes longer are logged (`--warning-apply-duration`).
+    /// Entries that take longer to apply are logged (`--warning-apply-duration`).
     pub slow_apply: Duration,
 }
 
@@ -108,7 +108,7 @@ impl Sequencer {
         }
     }
 
-    /// Puts these settings into the configuration of Raft.
+    /// Applies these settings to Raft's configuration.
     pub fn raft(&self, standard: raft::Config) -> raft::Config {
         let ticks = self.election.as_millis() / self.heartbeat.as_millis().max(1);
         raft::Config {
@@ -120,7 +120,7 @@ impl Sequencer {
         }
     }
 
-    /// Puts these settings into the configuration of the node.
+    /// Applies these settings to the node's configuration.
     pub fn node(&self, standard: node::Config) -> node::Config {
         let Sequencer {
             heartbeat,
@@ -131,7 +131,7 @@ impl Sequencer {
             quota_bytes: _,
             auto_compaction: _,
             slow_apply: _,
-            // These are for Raft, for the policy and for the log.
+            // These are used by `raft`, by `policy`, or only for logging.
             snapshot_count: _,
             snapshot_catchup_entries: _,
             pre_vote: _,
@@ -156,8 +156,8 @@ impl Sequencer {
         }
     }
 
-    /// The rules for the cluster. `has_data` is false for a new member, which has no data to compare.
-    /// `leaves_others` is true if the member goes on without the others that it had.
+    /// The cluster policy. `has_data` is false for a new member, which has no data to compare. `leaves_others` is
+    /// true if the member drops its previous peers.
     pub fn policy(&self, has_data: bool, leaves_others: bool) -> ClusterPolicy {
         let at_start = self.corruption_checks.at_start && has_data;
         ClusterPolicy {
@@ -257,7 +257,7 @@ fn auto_compaction(options: &Options) -> Result<AutoCompaction, ConfigError> {
     })
 }
 
-/// The nanoseconds of a duration. The error has Go's text.
+/// Parses a duration into nanoseconds. The error has Go's text.
 fn go_duration(text: &str) -> Result<i64, ConfigError> {
     parse_duration(text).map_err(|_| {
         let digits = text.trim_start_matches(['-', '+']);
@@ -269,7 +269,7 @@ fn go_duration(text: &str) -> Result<i64, ConfigError> {
 }
 
 fn learner_age_max(options: &Options, found: &mut Findings) -> Option<Duration> {
-    /// With less, the learner would do nothing but ask.
+    /// With a lower limit, the learner would spend all its time checking that it is up to date.
     const LEAST: Duration = Duration::from_millis(100);
     let limit = options.positive("learner-max-age").unwrap_or(Duration::MAX);
     if limit < LEAST || options.nanoseconds("learner-max-age") < 0 {
@@ -283,7 +283,7 @@ fn learner_age_max(options: &Options, found: &mut Findings) -> Option<Duration> 
     options.bool("learner-serves").then_some(limit)
 }
 
-/// The times of a shadow. The flags that would give it a vote are refused.
+/// A shadow's comparison delay and interval. Rejects the flags that would make it a voter.
 fn shadow(options: &Options, found: &mut Findings) -> Option<(Duration, Duration)> {
     if !options.bool("shadow") {
         return None;
@@ -299,7 +299,7 @@ fn shadow(options: &Options, found: &mut Findings) -> Option<(Duration, Duration
             "--shadow and --{flag} are mutually exclusive, because a shadow cannot be a voter"
         ));
     }
-    // With half of the time, a compaction is compared within that time.
+    // Waiting half the interval gets a compaction compared within the full interval.
     let delay = options.positive("compact-hash-check-time")?.max(Duration::from_millis(2)) / 2;
     Some((delay, options.positive("corrupt-check-time").unwrap_or(SHADOW_INTERVAL)))
 }

@@ -1,4 +1,4 @@
-//! The settings in effect, for the answer to `--check`.
+//! The effective settings, for the output of `--check`.
 
 use std::time::Duration;
 
@@ -11,12 +11,11 @@ use etchd_clients::front::Allowed;
 use etchd_platform::log::LogLevel;
 use etchd_sequencer::node::AutoCompaction;
 
-/// Flags that are no settings of the server, or that nobody else should see.
+/// Flags that are not server settings, or are secret.
 const LEFT_OUT: [&str; 5] = ["check", "config-file", "discovery-password", "version", "write-out"];
 
 impl Config {
-    /// The value of each flag that is in effect, by the flag's name. Durations are numbers of nanoseconds,
-    /// and lists are joined with commas.
+    /// The effective value of each flag, by name. Durations are in nanoseconds, and lists are joined with commas.
     pub fn in_effect(&self, options: &Options) -> Map<String, Json> {
         let is_current = |group| !matches!(group, Group::Deprecated);
         let flags = FLAGS.iter().filter(|flag| is_current(flag.group) && !LEFT_OUT.contains(&flag.name));
@@ -40,7 +39,7 @@ impl Config {
             Allowed::These(origins) => origins.iter().cloned().collect::<Vec<_>>().join(","),
         };
         let user = options.text("discovery-user");
-        // These are not always as they were given.
+        // The effective values of these can differ from the given ones.
         let derived: [(&str, Json); 12] = [
             ("advertise-client-urls", self.addresses.advertise_client_urls.join(",").into()),
             ("auto-compaction-retention", retention),

@@ -6,22 +6,22 @@ use super::options::{Notice, Options};
 use etchd_platform::disk::{DiskOptions, Layout, PlaceholderKind, Syncs};
 use etchd_stdx::limits::memory::LIMIT_BYTES_MIN;
 
-/// The settings of the files.
+/// The storage settings.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Storage {
     /// The data directory (`--data-dir`, by default `<name>.etcd`) and the WAL directory (`--wal-dir`).
     pub layout: Layout,
-    /// What `member/snap/db` is (`--placeholder-file`).
+    /// Whether `member/snap/db` is a file or a directory (`--placeholder-file`).
     pub placeholder: PlaceholderKind,
-    /// Whether the disk is not synced (`--unsafe-no-fsync`).
+    /// Whether fsync is disabled (`--unsafe-no-fsync`).
     pub no_fsync: bool,
-    /// Whether the log is also written in etcd's format (`--mirror-wal`).
+    /// Whether the WAL is also written in etcd's format (`--mirror-wal`).
     pub mirror_wal: bool,
     /// Whether a takeover may drop v2 keys (`--v2-deprecation`).
     pub drops_v2_keys: bool,
-    /// The bytes of memory to stay within (`--memory-bytes`), unless the system's limits say that.
+    /// The memory limit in bytes (`--memory-bytes`). With `None`, the system's limit applies.
     pub memory_bytes: Option<u64>,
-    /// Whether all data stays in memory that is never swapped out (`--memory-mlock`).
+    /// Whether all data is locked in memory, so that it is never swapped out (`--memory-mlock`).
     pub memory_lock: bool,
 }
 

@@ -1,4 +1,4 @@
-//! Whole command lines, and the configuration that follows from them.
+//! Tests from whole command lines to the resulting configuration.
 
 use std::net::{IpAddr, Ipv4Addr};
 use std::path::PathBuf;
@@ -77,8 +77,8 @@ fn no_flags_at_all() {
     assert_eq!(self::config("--shards 0").threads.shards, 3, "as --help shows the default");
 }
 
-/// These are etcd's texts (those of 3.5.1 where it was run, and of 3.7 where they differ). After each,
-/// etcd exits with code 1.
+/// These are etcd's messages: from 3.5.1 where that was run, and from 3.7 where they differ. etcd exits with code
+/// 1 after each.
 #[test]
 fn rejected_combinations() {
     let table = [
@@ -252,8 +252,6 @@ fn rejected_clusters() {
     }
 }
 
-/// With `--name` alone, the initial cluster gets the name, too. The id does not change, because it does
-/// not depend on the name.
 #[test]
 fn counts_of_zero_stand_for_the_defaults_as_in_etcd() {
     let counts = |line| {
@@ -264,6 +262,7 @@ fn counts_of_zero_stand_for_the_defaults_as_in_etcd() {
     assert_eq!(counts("--snapshot-count=1 --snapshot-catchup-entries=2"), (Some(1), 2));
 }
 
+/// With `--name` alone, the initial cluster uses that name too. The member ID does not depend on the name.
 #[test]
 fn only_a_name() {
     let config = config("--name x --initial-advertise-peer-urls http://localhost:2380");
@@ -459,7 +458,7 @@ fn durations_and_limits() {
         "--heartbeat-interval 300 --election-timeout 2000 --grpc-keepalive-interval 0 \
              --grpc-keepalive-min-time -1s --watch-progress-notify-interval 5s --max-txn-ops 1024",
     );
-    // These are 6 ticks, 9 of them for a lease, or 2.7 s.
+    // The election timeout is 6 ticks, so the minimum TTL is 9 ticks, or 2.7 s.
     assert_eq!(config.sequencer.lease_ttl_seconds_min, 3);
     assert_eq!(config.requests.keepalive.ping_after, Duration::from_secs(7200));
     assert_eq!(config.requests.keepalive.client_ping_interval_min, Duration::from_secs(300));
@@ -471,7 +470,7 @@ fn durations_and_limits() {
     assert_eq!(notices.len(), 2);
 }
 
-/// etcd raises shorter times, too.
+/// etcd also raises shorter timeouts to the minimum.
 #[test]
 fn times_until_another_member_counts_as_dead() {
     let (config, notices) =
@@ -488,7 +487,7 @@ fn a_memory_limit_that_lacks_its_unit_is_warned_of() {
     assert!(is_warned("--memory-bytes 4096") && !is_warned("--memory-bytes 4096MiB"));
 }
 
-/// Parses a file with TLS listeners and these further lines, beside the flags or variables in `line`.
+/// Parses a file with TLS listeners and these extra lines, alongside the flags or variables in `line`.
 fn with_file(lines: &str, line: &str) -> Result<Options, String> {
     let file =
         format!("listen-client-urls: https://127.0.0.1:1\nlisten-peer-urls: https://127.0.0.1:2\n{lines}");

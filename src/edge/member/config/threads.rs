@@ -1,4 +1,4 @@
-//! The threads, and how they ask the kernel.
+//! The serving threads and their I/O backend.
 
 use super::Host;
 use super::error::Findings;
@@ -8,39 +8,39 @@ use etchd_platform::reactor::pick::Preference;
 use etchd_stdx::limits::memory::LIMIT_BYTES_MIN;
 use etchd_stdx::limits::shard::{RECEIVE_BUFFER_BYTES, RECEIVE_BUFFERS, SHARDS_MAX};
 
-/// The most shards that a member has without `--shards`. Each revision wakes every shard with a watcher, and
-/// seven shards already have more CPU than a saturated sequencer asks of them.
+/// The maximum number of shards without `--shards`. Each revision wakes every shard with a watcher, and seven
+/// shards already have more CPU than a saturated sequencer can keep busy.
 const DEFAULT_SHARDS_MAX: usize = 8;
-/// The bytes of the memory limit for which a member has one shard without `--shards`.
+/// Without `--shards`, a member has at most one shard per this many bytes of its memory limit.
 const MEMORY_BYTES_PER_SHARD: u64 = 32 << 20;
-/// The fewest receive buffers of a shard, however many shards there are.
+/// The minimum number of receive buffers per shard.
 const RECEIVE_BUFFERS_MIN: usize = 16;
 /// A shard has a ring or an epoll, and an eventfd.
 const DESCRIPTORS_PER_SHARD: u64 = 2;
-/// The receive buffers of one core take at most this part of the memory limit.
+/// One core's receive buffers take at most the memory limit divided by this.
 const RECEIVE_BUFFERS_PART: u64 = 128;
 
-/// The most receive buffers of a core under a memory limit of so many bytes, a power of two. One turn can
-/// fill and copy all of them before the memory policy sees a message, so they must fit into its reserves.
+/// The maximum number of receive buffers per core, a power of two, for a memory limit in bytes. One event loop
+/// iteration can fill and copy them all before the memory policy sees a message, so they must fit in its reserves.
 pub fn receive_buffers_max(memory_limit: u64) -> u16 {
     let fitting = memory_limit / RECEIVE_BUFFERS_PART / RECEIVE_BUFFER_BYTES as u64;
     1 << fitting.clamp(RECEIVE_BUFFERS_MIN as u64, RECEIVE_BUFFERS.into()).ilog2()
 }
 
-/// The settings of the threads that serve.
+/// The settings of the serving threads.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Threads {
     /// The number of threads (`--shards`).
     pub shards: usize,
-    /// Why there are so many, for the log.
+    /// Why that number was chosen, for the log.
     pub shards_reason: &'static str,
     /// The number of cores that the process may use.
     pub cores: usize,
-    /// Whether each thread is bound to a core (`--pin`).
+    /// Whether each thread is pinned to a core (`--pin`).
     pub pin: bool,
     /// Whether the threads poll instead of sleeping (`--busy-poll`).
     pub polls: bool,
-    /// How the kernel is called (`--io`).
+    /// The I/O backend (`--io`).
     pub io: Preference,
     /// Whether CPU profiles are served (`--enable-pprof`).
     pub has_profiles: bool,
@@ -72,15 +72,15 @@ impl Threads {
         }
     }
 
-    /// The number of receive buffers for each shard but the first, which also receives from other members.
-    /// Sooner or later a shard touches all its buffers, so many shards divide those of the default number.
+    /// The number of receive buffers for each shard except the first, which also receives from peers. A shard
+    /// eventually touches all its buffers, so additional shards split the total of the default shard count.
     pub fn receive_buffers(&self) -> u16 {
         let all = DEFAULT_SHARDS_MAX * usize::from(RECEIVE_BUFFERS);
         let part = all / (self.shards - 1).max(DEFAULT_SHARDS_MAX);
         1 << part.max(RECEIVE_BUFFERS_MIN).ilog2()
     }
 
-    /// The descriptors of the shards beyond the default number, for which etcd's reserve has no room.
+    /// The file descriptors of the shards beyond the default number, which etcd's reserve does not cover.
     pub fn extra_descriptors(&self) -> u64 {
         self.shards.saturating_sub(DEFAULT_SHARDS_MAX) as u64 * DESCRIPTORS_PER_SHARD
     }

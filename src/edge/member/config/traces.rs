@@ -4,7 +4,7 @@
 use super::ConfigError;
 use super::options::Options;
 
-/// The settings of traces.
+/// The tracing settings.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Traces {
     /// Host and port of the collector (`--distributed-tracing-address`).
@@ -13,7 +13,7 @@ pub struct Traces {
     pub service_name: String,
     /// The name of this member (`--distributed-tracing-instance-id`), which may be empty.
     pub instance_id: String,
-    /// How many of a million requests are recorded whose clients are not traced themselves
+    /// How many requests per million are sampled, among those that the client does not trace itself
     /// (`--distributed-tracing-sampling-rate`).
     pub per_million: u32,
 }

@@ -1,5 +1,5 @@
 //! Parses values exactly as Go's `flag` package does. These notations are part of etcd's interface: existing
-//! manifests use `0x10`, `1_000`, `1h30m` and `T`. Sizes may also have a unit, which etcd does not know.
+//! manifests use `0x10`, `1_000`, `1h30m` and `T`. Sizes may also have a unit, which etcd does not support.
 
 use etchd_consensus::cluster::urls::UrlError;
 use etchd_tool::spans::scaled;
@@ -72,7 +72,7 @@ pub fn parse_int(text: &str) -> Result<i64, ValueError> {
     i64::try_from(signed).map_err(|_| ValueError::range())
 }
 
-/// Parses a number of 32 bits. etcd has other error texts for this type.
+/// Parses an unsigned 32-bit number. etcd's error messages differ for this type.
 pub fn parse_uint32(text: &str) -> Result<u32, ValueError> {
     digits(text).and_then(|number| u32::try_from(number).map_err(|_| NumberError::Range)).map_err(|error| {
         let reason = match error {
@@ -83,8 +83,8 @@ pub fn parse_uint32(text: &str) -> Result<u32, ValueError> {
     })
 }
 
-/// Parses a number of bytes. It is a number as for [`parse_uint`], or a decimal one with a unit, as GNU's
-/// tools read them: `8G`, `8Gi` and `8GiB` count in powers of 1,024, and `8GB` in powers of 1,000.
+/// Parses a size in bytes: a number as for [`parse_uint`], or a decimal one with a unit. As in GNU tools, `8G`,
+/// `8Gi` and `8GiB` use powers of 1,024, and `8GB` uses powers of 1,000.
 pub fn parse_size(text: &str) -> Result<u64, ValueError> {
     match digits(text) {
         Err(NumberError::Syntax) => {}
@@ -139,7 +139,7 @@ fn digits(text: &str) -> Result<u64, NumberError> {
     u64::from_str_radix(&body, radix).map_err(|_| NumberError::Range)
 }
 
-/// The nanoseconds of a duration such as `1h30m` or `-1.5s`. A number without a unit is an error, except `0`.
+/// Parses a duration such as `1h30m` or `-1.5s` into nanoseconds. Only `0` may omit the unit.
 pub fn parse_duration(text: &str) -> Result<i64, ValueError> {
     let (negative, mut rest) = match text.as_bytes().first() {
         Some(b'-') => (true, &text[1..]),
@@ -167,7 +167,7 @@ pub fn parse_duration(text: &str) -> Result<i64, ValueError> {
     i64::try_from(if negative { -total } else { total }).map_err(|_| ValueError::syntax())
 }
 
-/// The nanoseconds of a number with its unit, which is a part of a duration.
+/// Converts one number and unit of a duration to nanoseconds.
 fn piece(number: &str, unit: &str) -> Option<i128> {
     let scale: i128 = match unit {
         "ns" => 1,

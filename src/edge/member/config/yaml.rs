@@ -1,8 +1,7 @@
 //! Reads YAML as a tree, by the rules of go-yaml 2, which etcd uses for its configuration file.
 //!
-//! Like go-yaml, `libyaml-safer` is a translation of libyaml, so both find the same tokens and refuse the
-//! same texts. What a scalar means, how mappings are merged and which of several equal keys counts is decided
-//! here.
+//! Like go-yaml, `libyaml-safer` is a port of libyaml, so both find the same tokens and reject the same input.
+//! This module resolves scalars, merges mappings and decides which duplicate key wins.
 
 use std::collections::{BTreeMap, HashMap};
 
@@ -10,14 +9,14 @@ use libyaml_safer::{Error, Event, EventData, Parser, ScalarStyle, Scanner, Token
 
 use super::values::{parse_int, parse_uint};
 
-/// The most levels of nesting; a configuration needs four. The limit exists because trees are dropped
+/// The maximum nesting depth; a configuration needs four levels. The limit exists because trees are dropped
 /// recursively.
 const DEPTH_MAX: usize = 100;
-/// The largest size of what may be copied because of anchors and aliases, so that a small file cannot exhaust
-/// the memory. [`size_of`] gives the size of a text.
+/// The maximum total size copied for anchors and aliases, in [`size_of`] units, so that a small file cannot
+/// exhaust memory.
 const COPIES_MAX: usize = 100_000;
 
-/// The size of a text or a key, in units of 64 bytes that were begun.
+/// The size of a scalar or key: one unit, plus one per 64 bytes.
 fn size_of(text: &str) -> usize {
     1 + text.len() / 64
 }
@@ -31,12 +30,12 @@ pub(crate) enum Yaml {
     Boolean(bool),
     /// A number.
     Number {
-        /// The number as Go writes it in JSON, which is without a fraction if it has none: `1e4` is `10000`.
+        /// The number as Go writes it in JSON, without a fraction if it is integral: `1e4` is `10000`.
         json: String,
-        /// The text in the file, for settings that are texts.
+        /// The spelling in the file, for string settings.
         written: String,
     },
-    /// A text.
+    /// A string.
     String(String),
     /// A sequence.
     Array(Vec<Yaml>),
@@ -58,12 +57,12 @@ pub(crate) struct Document {
 /// Reads the first document of a file in UTF-8, or in UTF-16 with a byte order mark.
 ///
 /// # Errors
-/// Returns a text for the operator. It is that of go-yaml for errors that go-yaml has, too.
+/// Returns a message for the operator, with go-yaml's wording for the errors that go-yaml also has.
 pub(crate) fn parse(bytes: &[u8]) -> Result<Document, String> {
     let mut text = decoded(bytes)?;
     let length = text.len() as u64;
     if !text.ends_with('\n') {
-        // Without it, the library panics at the end of a block of text.
+        // The library panics on a block scalar without a final newline.
         text.push('\n');
     }
     check_tags(&text)?;
@@ -92,7 +91,7 @@ pub(crate) fn parse(bytes: &[u8]) -> Result<Document, String> {
     Ok(Document { root: loader.root.unwrap_or(Yaml::Null), is_followed })
 }
 
-/// The text of a file, without its byte order mark.
+/// Decodes a file, and strips its byte order mark.
 fn decoded(bytes: &[u8]) -> Result<String, String> {
     let wide = |unit: fn([u8; 2]) -> u16| {
         let units: Vec<u16> = bytes[2..].as_chunks().0.iter().copied().map(unit).collect();
@@ -114,14 +113,14 @@ fn decoded(bytes: &[u8]) -> Result<String, String> {
     }
 }
 
-/// Refuses a tag that a comma follows at once, at which the library panics. go-yaml takes the comma for a
-/// part of the tag, and finds an error behind it.
+/// Rejects a tag directly followed by a comma, on which the library panics. go-yaml reads the comma as part of the
+/// tag, and fails after it.
 fn check_tags(text: &str) -> Result<(), String> {
     let may_be_one = |word: &str| word.split_once('!').is_some_and(|(_, rest)| rest.contains(','));
     if !text.split([' ', '\n']).any(may_be_one) {
         return Ok(());
     }
-    // A blank before each comma changes nothing but this.
+    // A space before each comma avoids the panic, and changes nothing else.
     let spaced = text.replace(',', " ,");
     let mut scanner = Scanner::new();
     scanner.set_input(spaced.as_bytes());
@@ -153,7 +152,7 @@ fn text_of(error: &Error) -> String {
 /// A value with its size and origin.
 struct Node {
     value: Yaml,
-    /// The sum of its texts and values; see [`size_of`].
+    /// The total size of its keys and values; see [`size_of`].
     size: usize,
     is_alias: bool,
 }
@@ -310,7 +309,7 @@ fn merge(into: &mut Map, node: Node) -> Result<(), String> {
     Ok(())
 }
 
-/// The beginning of the tags that are written as `!!int`.
+/// The prefix of the tags that are abbreviated with `!!`, such as `!!int`.
 const CORE_TAGS: &str = "tag:yaml.org,2002:";
 
 /// The value of a scalar. Text in quotes is a string, unless a tag says otherwise.
@@ -337,12 +336,12 @@ fn scalar(text: String, is_plain: bool, tag: Option<&str>) -> Result<Yaml, Strin
     }
 }
 
-/// Words that YAML 1.1, and therefore etcd, reads as booleans.
+/// Words that YAML 1.1, and therefore etcd, reads as true.
 pub(crate) const YES: &[&str] = &["y", "Y", "yes", "Yes", "YES", "on", "On", "ON"];
-/// The words for the other boolean.
+/// Words that YAML 1.1 reads as false.
 pub(crate) const NO: &[&str] = &["n", "N", "no", "No", "NO", "off", "Off", "OFF"];
 
-/// Finds out what a text without quotes stands for, as `resolve` of go-yaml 2 does.
+/// Resolves the type of an unquoted scalar, as `resolve` in go-yaml 2 does.
 fn resolve(text: &str) -> Result<Yaml, String> {
     match text {
         "" | "~" | "null" | "Null" | "NULL" => return Ok(Yaml::Null),
@@ -482,7 +481,7 @@ mod tests {
         }
     }
 
-    /// Files are saved in these forms by editors and under Windows.
+    /// Editors, especially on Windows, save files in these forms.
     #[test]
     fn encodings_and_ends_of_lines() {
         let text = "a: \u{e4}\r\nb:\t5 # x\r\n \r\nc: d\r\n";

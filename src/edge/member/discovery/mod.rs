@@ -1,10 +1,9 @@
-//! Finds the first members of a cluster whose flags do not name them. A start waits for the result before it
-//! serves anybody.
+//! Discovers the initial members of a cluster if no flag lists them. Startup waits for the result before it serves
+//! anything.
 //!
-//! Owns: the connections that this needs.
-//! Always true: every wait for an answer has a time limit, and a server that waits for other members says so
-//! in the log.
-//! Not here: the meaning of answers (`pure/consensus/cluster`), their formats (`pure/protocol/wire`), and the
+//! Owns: the connections used for discovery.
+//! Always true: every request has a timeout, and a server that is waiting for other members logs that.
+//! Not here: interpreting the responses (`pure/consensus/cluster`), their formats (`pure/protocol/wire`), and the
 //! members themselves.
 
 mod service;

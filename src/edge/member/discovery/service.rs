@@ -1,4 +1,4 @@
-//! Finds the first members by a discovery service, a cluster of etcd or etchd in which the new members
+//! Finds the initial members through a discovery service: an etcd or etchd cluster in which the new members
 //! register themselves.
 
 use std::thread::sleep;
@@ -13,18 +13,17 @@ use etchd_platform::tls;
 
 /// Milliseconds between two requests for the list of registered members.
 const POLL_MILLISECONDS: u64 = 500;
-/// Doublings of the pause after a failed request, which starts at two seconds, as in etcd. After that the
-/// pause stays the same.
+/// How often the retry backoff doubles before it stays constant. It starts at two seconds, as in etcd.
 const PAUSE_DOUBLINGS_MAX: u32 = 7;
 
 const RANGE: &str = "/etcdserverpb.KV/Range";
 const PUT: &str = "/etcdserverpb.KV/Put";
 
-/// Registers this member and waits for the others. The result has the form of `--initial-cluster`. A service
-/// that cannot be reached is tried again without end, as in etcd.
+/// Registers this member and waits for the others. The result has the form of `--initial-cluster`. An unreachable
+/// service is retried forever, as in etcd.
 ///
 /// # Errors
-/// The service has no place for this member, or refuses its login.
+/// The cluster is full or wrongly registered, or the service rejects the login.
 pub(super) fn join(service: &Service, own: &Bootstrap) -> Result<String, StartError> {
     let registry = Registry::new(&service.token, own.member_id);
     let member = own.own();
@@ -90,7 +89,7 @@ fn full() -> StartError {
     )
 }
 
-/// Why there is no answer.
+/// Why a request failed.
 enum RequestError {
     /// A later attempt may succeed.
     Transient(String),
@@ -98,7 +97,7 @@ enum RequestError {
     Permanent(StartError),
 }
 
-/// Sends requests to the service, through any endpoint that answers.
+/// Sends requests to the service, through any endpoint that responds.
 struct DiscoveryClient<'a> {
     service: &'a Service,
     tls: tls::Client,
@@ -114,7 +113,7 @@ impl DiscoveryClient<'_> {
         Ok(DiscoveryClient { service, tls, connection: None, failures: 0 })
     }
 
-    /// Repeats a request until there is an answer that can be decoded.
+    /// Retries a request until its response can be decoded.
     fn send_request<T>(
         &mut self,
         path: &str,
@@ -142,11 +141,9 @@ impl DiscoveryClient<'_> {
         }
     }
 
-    /// Sends a request on the open connection. If there is none or it fails, the endpoints are tried in
-    /// their order.
+    /// Sends a request on the open connection. If there is none or it fails, the endpoints are tried in order.
     fn request_once(&mut self, path: &str, request: &[u8]) -> Result<Box<[u8]>, RequestError> {
-        // Servers close connections that have been open for long, so a failure here is no reason
-        // to wait.
+        // Servers close long-lived connections, so reconnect without a backoff if this fails.
         if let Some(connection) = &mut self.connection
             && let Ok(response) = connection.call(path, request)
         {

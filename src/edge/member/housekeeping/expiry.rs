@@ -1,7 +1,8 @@
-//! Deletes the copies of the data that takeovers have left, so that a purged value leaves the disk as with etcd.
+//! Deletes the copies of the data that takeovers leave behind, so that a purged value leaves the disk as with
+//! etcd.
 //!
-//! Once compaction has reached the revision that the copies end with, they go at the next defragmentation, or
-//! a week after this release first saw them.
+//! Once compaction has reached their last revision, the copies are deleted at the next defragmentation, or a week
+//! after this release first saw them.
 
 use std::time::Duration;
 
@@ -20,7 +21,7 @@ pub(super) struct Expiry {
     drops_v2_keys: bool,
     /// The member's revision when the copies were first seen.
     revision: Revision,
-    /// The Unix time from which they may go.
+    /// The Unix time from which they may be deleted.
     due: i64,
     /// The member's compact revision.
     pub(super) compacted: Revision,
@@ -57,7 +58,8 @@ impl Expiry {
         }
     }
 
-    /// Ends the week. This is recorded, so that the next start finishes a deletion that a stop interrupts.
+    /// Makes the copies due now, if compaction has reached them. This is persisted, so that the next startup
+    /// finishes an interrupted deletion.
     pub(super) fn defragment(&mut self) {
         if self.compacted >= self.revision {
             self.due = 0;

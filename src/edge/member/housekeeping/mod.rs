@@ -1,7 +1,7 @@
-//! Rare changes to the data directory that a running member makes outside of its event loops.
+//! Infrequent changes to a running member's data directory, made outside its event loops.
 //!
-//! Owns: the notes about the quota, a restore and old copies of the data, the expiry of corrupt data, and
-//! the thread for both.
+//! Owns: the note files for the quota, a restore and old copies of the data; the expiry of quarantined corrupt
+//! data; and the thread that handles them.
 //! Always true: the event loop never waits for it. A failure is logged, and the member keeps serving.
 //! Not here: which directories are old copies (`platform::disk`).
 
@@ -19,25 +19,26 @@ use etchd_platform::disk::{DataDirectory, Evidence, NoteFile};
 use etchd_platform::os::clock::Clock;
 use etchd_stdx::types::Revision;
 
-/// How often the clock is compared with the end of the week for which old copies are kept.
+/// How often to check whether old copies have expired.
 const INTERVAL: Duration = Duration::from_secs(3_600);
 
-/// What has happened in the member.
+/// An event that may need housekeeping.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum MemberEvent {
-    /// The compact revision is this one.
+    /// The store was compacted to this revision.
     Compacted(Revision),
     /// A client has requested a defragmentation.
     Defragmenting,
     /// An operator has set this quota.
     QuotaChanged(Option<u64>),
-    /// A restored cluster has got a second voter.
+    /// A restored cluster has gained a second voter.
     RestoredClusterGrew,
     /// Corrupt data has been replaced, so that less of it has to be kept.
     Repaired,
 }
 
-/// Passes events to the thread, which ends when this is dropped. Most members never need it.
+/// Passes events to the thread, which is started on demand and ends when this is dropped. Most members never need
+/// it.
 pub(crate) struct Housekeeping {
     events: Sender<MemberEvent>,
     /// The thread's state, until it is started.
@@ -53,7 +54,7 @@ struct Worker {
 }
 
 impl Housekeeping {
-    /// Looks for old copies of the data. `revision` is that of the checkpoint from which the member starts.
+    /// Searches for old copies of the data. `revision` is that of the checkpoint from which the member starts.
     pub(crate) fn new(config: &Config, revision: Revision) -> Housekeeping {
         let (sender, events) = channel();
         let layout = &config.storage.layout;
@@ -83,7 +84,7 @@ impl Housekeeping {
             tracing::warn!(%error, "cannot start the thread that records the quota and deletes imported data");
         }
         if self.idle.is_none() {
-            // This fails only without the thread, which was logged.
+            // This fails only if the thread did not start, which was logged.
             _ = self.events.send(event);
         }
     }

@@ -1,4 +1,5 @@
-//! Remembers the quota of the flags for `etchd rollback`, and one that `etchd set` has raised for the next start.
+//! Persists the quota: the flag's value for `etchd rollback`, and a value raised by `etchd set` for the next
+//! startup.
 
 use std::path::Path;
 
@@ -7,16 +8,16 @@ use crate::config::Config;
 use etchd_platform::disk::{Note, NoteFile};
 use etchd_stdx::limits::mvcc::QUOTA_BYTES_DEFAULT;
 
-/// The note has this for no quota.
+/// How the note file encodes an unlimited quota.
 const UNLIMITED: u64 = u64::MAX;
 
-/// The note of a server.
+/// The file that records a server's quota.
 pub(crate) struct QuotaNote {
     file: NoteFile,
     of_flag: u64,
 }
 
-/// The quota of the last start's flags, and the one that was in effect. Without a note, both are the default.
+/// The previous run's quota flag and effective quota. Without a note file, both are the default.
 fn read(file: &NoteFile) -> (u64, u64) {
     let found = file.read().ok().flatten().and_then(|text| two_numbers(&text));
     found.unwrap_or((QUOTA_BYTES_DEFAULT, QUOTA_BYTES_DEFAULT))
@@ -26,7 +27,7 @@ fn limit(bytes: u64) -> Option<u64> {
     Some(bytes).filter(|bytes| *bytes != UNLIMITED)
 }
 
-/// The `--quota-backend-bytes` that the server last ran with. `None` is no quota.
+/// The `--quota-backend-bytes` that the server last ran with. `None` means unlimited.
 pub fn of_last_start(data_dir: &Path) -> Option<u64> {
     limit(read(&Note::Quota.file(data_dir)).0)
 }
@@ -37,14 +38,14 @@ impl QuotaNote {
         QuotaNote { file, of_flag: config.sequencer.quota_bytes.unwrap_or(UNLIMITED) }
     }
 
-    /// The quota to start with: a raised one as long as the flag is unchanged.
+    /// The quota to start with. A quota raised at runtime is kept as long as the flag is unchanged.
     pub(crate) fn at_start(&self) -> Option<u64> {
         let (of_flag, in_effect) = read(&self.file);
         limit(if of_flag == self.of_flag { in_effect.max(of_flag) } else { self.of_flag })
     }
 
-    /// The quota to serve with, once the WAL is replayed and the data has this size. Just below the flag's quota,
-    /// the next few writes would raise the alarm.
+    /// The quota to serve with, given the data size after WAL replay. A raised quota is kept from 90% of the
+    /// flag's value, because the next few writes could otherwise raise the alarm.
     pub(crate) fn settle(&self, data_bytes: u64) -> Option<u64> {
         let is_needed = data_bytes >= self.of_flag / 10 * 9;
         let quota = if is_needed { self.at_start() } else { limit(self.of_flag) };

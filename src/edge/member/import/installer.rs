@@ -1,4 +1,4 @@
-//! The jobs with which a running member installs a snapshot, on a file I/O thread.
+//! The jobs that install a snapshot in a running member, on a file I/O thread.
 //!
 //! A snapshot whose database is not kept on disk is converted before Raft sees it, in place of the database's
 //! fsync (decision 0033). Any other is converted after Raft has accepted it.
@@ -28,7 +28,7 @@ pub struct Installer {
 }
 
 impl Installer {
-    /// The new WAL and the new state go to `outputs`.
+    /// The new WAL writer and the new state are stored in `outputs`.
     pub fn new(data: &DataDirectory, outputs: SharedOutputs) -> Installer {
         Installer { data: data.share(), outputs }
     }

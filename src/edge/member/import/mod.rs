@@ -1,9 +1,9 @@
-//! `etchd import` makes a data directory of etchd from one of etcd, or from a snapshot.
+//! `etchd import` creates an etchd data directory from an etcd data directory or a snapshot.
 //!
-//! Owns: the course of the program, and what it prints.
+//! Owns: the command's control flow and output.
 //! Takes: arguments.
 //! Gives: a data directory and an exit code.
-//! Always true: the source is only read. The new directory gets its name only when all of it is durable.
+//! Always true: the source is only read. The new directory is renamed into place only when all of it is durable.
 //! Not here: etcd's formats (`sequencer::etcd`), and what a checkpoint is (`state::checkpoint`).
 
 mod installer;
@@ -46,12 +46,12 @@ use etchd_sequencer::etcd::source::{Error, Source, check_snapshot};
 use etchd_tool::command_line::CommandLine;
 use etchd_tool::output::quoted;
 
-/// Imports data that a server has to start with and that is not in etchd's form yet: the state that another
-/// member has sent, or the data of an etcd. Moves the data below `member` if it is not there. `is_listening`
-/// is true if clients are told already why nobody serves them.
+/// Converts data that is not yet in etchd's format before startup: a snapshot from a peer, or etcd's data. Moves
+/// the data under `member` if it is not there. `is_listening` is true if the listeners already give clients
+/// not-ready responses.
 ///
 /// # Errors
-/// The obstacle, and what to do about it.
+/// The problem, with advice for the operator.
 pub fn prepare_data_dir(config: &Config, is_listening: bool) -> Result<(), StartError> {
     received::take_received(&config.storage.disk(), config.sequencer.self_repair)?;
     let data_dir = &config.storage.layout.data_dir;
@@ -87,10 +87,10 @@ pub fn prepare_data_dir(config: &Config, is_listening: bool) -> Result<(), Start
     Ok(())
 }
 
-/// Runs the program, and returns 0 if the data directory is made, and 1 if not.
+/// Runs the command, and returns 0 if the data directory was created, and 1 if not.
 ///
 /// # Errors
-/// What is wrong with the arguments.
+/// The arguments are invalid.
 pub fn run(line: &CommandLine) -> Result<i32, String> {
     log::set_up_early();
     let result = carry_out(&options::parse(line)?);
@@ -102,8 +102,7 @@ pub fn run(line: &CommandLine) -> Result<i32, String> {
     Ok(i32::from(result.is_err()))
 }
 
-/// Returns why a start would refuse the data of an etcd in this directory, the lack of it, or a state that
-/// another member has sent.
+/// Returns why startup would reject this directory because of etcd data, missing data, or a snapshot from a peer.
 pub fn rejection_in(layout: &Layout, flags: StartFlags) -> Option<String> {
     let data_dir = &layout.data_dir;
     rke2::rejection(data_dir)
@@ -138,7 +137,7 @@ impl From<Failure> for StartError {
     }
 }
 
-/// Makes an error of the file system that names what was tried.
+/// Wraps an I/O error with the attempted action and its path.
 fn failed(doing: &'static str, path: &Path) -> impl FnOnce(io::Error) -> Failure {
     let path = path.to_owned();
     move |error| Failure::new(format!("cannot {doing} {}: {error}", path.display()), advice_on(&error))
@@ -177,8 +176,8 @@ fn carry_out(request: &Request) -> Result<String, Failure> {
     Ok(report)
 }
 
-/// The command that gives the new files to the owner of the directory in which they are made, if that is
-/// neither this user nor root.
+/// The `chown` command that gives the new files to the owner of the enclosing directory, unless that is this user
+/// or root.
 fn chown_command(request: &Request) -> Option<String> {
     let owner =
         std::path::absolute(&request.data_dir).ok()?.ancestors().find_map(|path| path.metadata().ok())?;
@@ -197,7 +196,7 @@ fn import_to(target: &target::Target, request: &Request, opened: &Opened) -> Res
     target.fill(import, origin)
 }
 
-/// Reads all of the opened source but its records, and writes nothing.
+/// Reads everything in the source except its records, and writes nothing.
 fn begin_import<'a>(request: &Request, opened: &'a Opened) -> Result<Import<'a>, Failure> {
     let failed = |error| Failure::new(format!("{}: {error}", request.source.display()), CORRUPTION_ADVICE);
     let source = match opened {
@@ -239,7 +238,7 @@ fn check_v2_keys(source: &Source<'_>, drops_v2_keys: bool) -> Result<(), Failure
     Ok(())
 }
 
-/// Explains why a source was not imported, or not completely.
+/// Adds advice to an import error.
 fn rejected(path: &Path) -> impl FnOnce(import::Error) -> Failure {
     let path = path.to_owned();
     move |error| {

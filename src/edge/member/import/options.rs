@@ -12,10 +12,10 @@ use etchd_tool::command_line::CommandLine;
 /// The settings of an import.
 pub(super) struct Request {
     pub source: PathBuf,
-    /// The source's log, if it has a directory of its own: `--source-wal-dir`.
+    /// The source's WAL directory, if it is separate (`--source-wal-dir`).
     pub log: Option<PathBuf>,
     pub data_dir: PathBuf,
-    /// The directory of the new log, if that is not in the data directory: `--wal-dir`.
+    /// The directory of the new WAL, if it is outside the data directory (`--wal-dir`).
     pub wal_dir: Option<PathBuf>,
     pub import_as: ImportAs,
     pub skips_hash_check: bool,
@@ -58,8 +58,8 @@ pub(super) fn parse(line: &CommandLine) -> Result<Request, String> {
     let import_as = if is_new || source.is_file() {
         let Bootstrap { member_id, members, .. } =
             config.cluster.bootstrap.map_err(|error| error.to_string())?;
-        // The directories of former members differ in how many entries they have applied, but the new members
-        // would assume that they are equal.
+        // The old members' directories differ in how many entries they have applied, but the new members would
+        // assume that they are equal.
         if members.len() > 1 && source.is_dir() {
             return Err(format!(
                 "--initial-cluster: all members must start from the same data, but {} is one member's data directory; \

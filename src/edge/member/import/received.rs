@@ -1,4 +1,4 @@
-//! Replaces a member's files by the snapshot of another member, while it runs or at startup.
+//! Replaces a member's files with a snapshot from a peer, at runtime or at startup.
 //!
 //! `received-snapshot`, beside `etchd`, goes through these stages:
 //!
@@ -41,15 +41,15 @@ use etchd_stdx::types::{LogIndex, Term};
 const FREE_POLLS: u32 = 600;
 const FREE_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Finishes an install that the last process left, if there is one. With `may_repair`, a corrupt one is left
-/// to a repair.
+/// Finishes any install that the previous process left unfinished. With `may_repair`, a corrupt snapshot is left
+/// to self-repair.
 ///
 /// # Errors
-/// The obstacle, and what to do about it.
+/// The problem, with advice for the operator.
 pub(super) fn take_received(options: &DiskOptions, may_repair: bool) -> Result<(), StartError> {
     let received = ReceivedFiles::new(&options.data_dir);
     let finished = match read_mark(&received) {
-        // A running server may be receiving there. The lock stops this start a little later.
+        // A running server may be receiving into it. This startup will fail on the lock shortly.
         Ok(None) if received.directory().exists() && is_in_use(&options.data_dir) => Ok(()),
         Ok(None) => received.clear().map_err(failed("remove", received.directory())),
         Ok(Some(_)) => {
@@ -60,7 +60,7 @@ pub(super) fn take_received(options: &DiskOptions, may_repair: bool) -> Result<(
         Err(failure) => Err(failure),
     };
     match finished {
-        // The marker stays, by which recovery knows.
+        // The marker stays, so that recovery detects the failed install.
         Err(Failure { what, is_corrupt_snapshot: true, .. }) if may_repair => {
             tracing::error!(error = what, "cannot finish the install of a snapshot");
             Ok(())
@@ -69,23 +69,23 @@ pub(super) fn take_received(options: &DiskOptions, may_repair: bool) -> Result<(
     }
 }
 
-/// Returns why a start would refuse the state that another member has sent.
+/// Returns why startup would reject a snapshot received from a peer.
 pub(super) fn rejection(data_dir: &Path) -> Option<Failure> {
     let received = ReceivedFiles::new(data_dir);
     let mark = read_mark(&received).transpose()?;
     mark.and_then(|mark| with_import(&received, mark, |_| Ok(()))).err()
 }
 
-/// True if the next start takes a state that another member has sent.
+/// True if the next startup will install a snapshot received from a peer.
 pub fn has_received(config: &Config) -> bool {
-    // An unreadable marker stops the start itself, which says why.
+    // Startup itself fails on an unreadable marker, and reports why.
     matches!(read_mark(&ReceivedFiles::new(&config.storage.layout.data_dir)), Ok(Some(_)))
 }
 
 fn read_mark(received: &ReceivedFiles) -> Result<Option<InstallMark>, Failure> {
     let directory = received.directory();
     let cannot_read = |error| {
-        // Usually the folder does not exist, and the data directory belongs to another user.
+        // Usually this directory does not exist, and the data directory belongs to another user.
         let parent = directory.ancestors().skip(1).find(|parent| parent.exists());
         let parent = parent.filter(|parent| fs::read_dir(parent).is_err());
         failed("read", parent.unwrap_or(directory))(error)
@@ -166,7 +166,7 @@ impl Files<'_> {
         let old = self.data.files().path();
         for _ in 0..FREE_POLLS {
             sync_directory(old).map_err(failed("sync", old))?;
-            // The new WAL may have taken some of the space that is kept for it.
+            // The new WAL may have taken some of the space that is reserved for it.
             if missing()? <= FREE_SPACE_BYTES / 2 {
                 break;
             }
@@ -216,7 +216,8 @@ impl Replace for Files<'_> {
     }
 
     fn replace_checkpoint(&self, mark: &InstallMark) -> Result<(), Failure> {
-        // Without the message, the members are those of the database, where etcd 3.5 has voters as learners.
+        // Without the Raft message, the members come from the database, where etcd 3.5 can list voters as
+        // learners.
         match (mark.message.is_some(), self.data.has_checked_members()) {
             (true, false) => self.data.note_checked_members().map_err(disk_failed)?,
             (false, true) => self.data.forget_checked_members().map_err(disk_failed)?,

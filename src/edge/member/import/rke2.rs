@@ -27,7 +27,7 @@ pub(super) fn rejection(data_dir: &Path) -> Option<Failure> {
     })
 }
 
-/// Fails with [`refusal`], or warns if it is too late for that.
+/// Fails with [`rejection`], or only warns if the directory already has etchd data.
 pub(super) fn check(data_dir: &Path) -> Result<(), Failure> {
     rejection(data_dir).map_or(Ok(()), Err)?;
     if is_managed(data_dir) {

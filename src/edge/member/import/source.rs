@@ -1,5 +1,4 @@
-//! Opens the files of the source for reading. They are mapped because they may be larger than the free
-//! memory.
+//! Opens the source's files for reading. They are memory-mapped, because they may exceed the free memory.
 
 use std::fs::{self, File};
 use std::io;
@@ -32,7 +31,7 @@ pub(super) struct MemberFiles {
     received: Vec<(LogIndex, MappedFile)>,
     snapshots: Vec<Bytes>,
     log: Vec<Segment>,
-    /// This file is locked, so that no etcd begins to write meanwhile.
+    /// A lock on the database, which keeps etcd from starting during the import.
     _lock: File,
 }
 
@@ -47,7 +46,7 @@ impl Opened {
 }
 
 impl MemberFiles {
-    /// Returns the files in the form in which `sequencer::etcd` takes them.
+    /// Returns the files in the form that `sequencer::etcd` takes.
     pub(crate) fn files(&self) -> Files<'_> {
         Files {
             database: &self.database,
@@ -58,8 +57,7 @@ impl MemberFiles {
     }
 }
 
-/// Returns a text that identifies the state of a source. Two states with different content have different
-/// texts.
+/// Returns a fingerprint of the source's state, which differs whenever the content does.
 pub(super) fn state(path: &Path, transaction_id: TransactionId) -> Result<String, Failure> {
     let file = if path.is_file() { path.to_owned() } else { database_of(path) };
     let metadata = fs::metadata(&file).map_err(failed("read", &file))?;
@@ -71,7 +69,7 @@ pub(super) fn state(path: &Path, transaction_id: TransactionId) -> Result<String
     ))
 }
 
-/// Returns the text of [`state`] for a data directory as it is now.
+/// Returns the current [`state`] of a data directory.
 pub(super) fn state_of_member(data_dir: &Path) -> Result<String, Failure> {
     let file = map(&database_of(data_dir))?;
     let database = Database::open(&file).map_err(|error| Failure::new(error, CORRUPTION_ADVICE))?;
@@ -82,7 +80,7 @@ fn database_of(data_dir: &Path) -> PathBuf {
     snap_dir(data_dir).join("db")
 }
 
-/// Opens a source. `log` is the directory of its log if that is elsewhere.
+/// Opens a source. `log` is its WAL directory, if that is separate.
 pub(super) fn open(path: &Path, log: Option<&Path>) -> Result<Opened, Failure> {
     if path.is_file() {
         let file = map(path)?;
@@ -142,7 +140,7 @@ pub(super) fn open_member(snap: &Path, log: &Path) -> Result<MemberFiles, Failur
     })
 }
 
-/// The program that has made this archive. A database begins with zeros.
+/// Detects a compressed file or an archive by its magic bytes. A database begins with zeros.
 fn packer_of(file: &[u8]) -> Option<&'static str> {
     match file {
         [0x1f, 0x8b, ..] => Some("gzip"),
@@ -183,7 +181,7 @@ fn log_of(database: &Path, log: &Path, oldest: u64) -> Result<Vec<Segment>, Fail
     Err(Failure::new(what, &advice))
 }
 
-/// Returns the files of a log that may have entries after this index.
+/// Returns the WAL segments that may have entries after this index.
 fn segments(path: &Path, after: u64) -> Result<Vec<Segment>, Failure> {
     let names: Vec<SegmentName> = names(path)?.iter().filter_map(|name| SegmentName::parse(name)).collect();
     let first = names.iter().rposition(|name| name.index <= after).unwrap_or(0);

@@ -14,23 +14,23 @@ use etchd_stdx::types::{LogIndex, Revision, Term};
 use etchd_store::files::{Batch, Content, FileName, next_batch};
 use etchd_store::mvcc::{CheckedImage, SealedSegment};
 
-/// The manifest of the only checkpoint that an import makes.
+/// The manifest of the only checkpoint that an import writes.
 pub(super) const MANIFEST: FileName = FileName::Manifest(1);
 const STATE: FileName = FileName::State(1);
 
-/// The checkpoint files of a directory that is being filled. The work of each call is done when it returns.
+/// The checkpoint files of a directory that is being filled. All calls are synchronous.
 pub trait CheckpointFiles {
     /// Why a call failed.
     type Error;
 
-    /// Writes files, replacing any with the same names. Their contents are durable afterwards, their names
-    /// are not.
+    /// Writes files, replacing any with the same names. Their contents are durable afterwards, but their directory
+    /// entries are not.
     fn write(&self, files: Batch) -> Result<(), Self::Error>;
 
     /// Renames a file.
     fn rename(&self, source: FileName, target: FileName) -> Result<(), Self::Error>;
 
-    /// Makes the names of files durable.
+    /// Makes the directory entries durable.
     fn sync_names(&self) -> Result<(), Self::Error>;
 }
 
@@ -39,7 +39,7 @@ pub trait ImportStore: DataStore {
     /// Removes a file.
     fn remove(&self, name: FileName) -> Result<(), Self::Error>;
 
-    /// Removes a segment of the log.
+    /// Removes a WAL segment.
     fn remove_segment(&self, number: u64) -> Result<(), Self::Error>;
 }
 
@@ -48,7 +48,7 @@ pub trait ImportStore: DataStore {
 pub enum StepError<E> {
     /// The store failed.
     Store(E),
-    /// The source is damaged or can't be imported.
+    /// The source is corrupt or can't be imported.
     Source(import::Error),
     /// This file of a converted snapshot is corrupt.
     Corrupt(FileName),
@@ -62,14 +62,14 @@ pub struct Filled {
     /// The last revision in the records.
     pub revision: Revision,
     leases: usize,
-    /// Number of entries in the log that follow this revision.
+    /// The number of WAL entries after this revision.
     entries: usize,
 }
 
 impl fmt::Display for Filled {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Identity { cluster_id, member_id } = self.identity;
-        // Scripts take the ids and the revision from this line.
+        // Scripts parse the IDs and the revision from this line.
         write!(
             formatter,
             "member {member_id:x} of cluster {cluster_id:x} now: all up to revision {}, leases {}",
@@ -82,12 +82,12 @@ impl fmt::Display for Filled {
     }
 }
 
-/// Continues after the records that an earlier import of the same source has written, if `has_begun` says
-/// that there may be any. Removes all other files. Returns the bytes of the records that are kept, or `None`
-/// if the import begins again.
+/// Resumes after the records that an earlier import of the same source wrote, if `has_begun` says that there may
+/// be any. Removes all other files. Returns the size of the kept records in bytes, or `None` if the import
+/// restarts.
 ///
 /// # Errors
-/// The store failed, or the source is damaged.
+/// The store failed, or the source is corrupt.
 pub fn resume<S: ImportStore>(
     import: &mut Import<'_>,
     store: &S,
@@ -104,12 +104,12 @@ pub fn resume<S: ImportStore>(
     let kept: Vec<FileName> = records.chain(written.is_some().then_some(MANIFEST)).collect();
     let others = store.names().map_err(StepError::Store)?.into_iter().filter(|name| !kept.contains(name));
     others.into_iter().try_for_each(|name| store.remove(name)).map_err(StepError::Store)?;
-    // The log was made last, and is made again.
+    // The WAL is written after the records, so it is always recreated.
     remove_log(store).map_err(StepError::Store)?;
     Ok(written.as_ref().map(|_| named.map(|segment| segment.bytes).sum()))
 }
 
-/// Removes the log.
+/// Removes the WAL.
 ///
 /// # Errors
 /// The store failed.
@@ -117,8 +117,7 @@ pub fn remove_log<S: ImportStore>(store: &S) -> Result<(), S::Error> {
     store.segments()?.into_iter().try_for_each(|(number, _)| store.remove_segment(number))
 }
 
-/// Reads the manifest that an import has written, and the last segment that it names. Returns `None` if they
-/// can't be used.
+/// Reads an earlier import's manifest and the last segment that it lists. Returns `None` if they can't be used.
 fn read_written<S: ImportStore>(store: &S) -> Option<(Manifest, CheckedImage)> {
     let names = store.names().ok()?;
     if !names.contains(&MANIFEST) {
@@ -137,9 +136,9 @@ fn read_written<S: ImportStore>(store: &S) -> Option<(Manifest, CheckedImage)> {
     Some((manifest, checked))
 }
 
-/// Writes the segments as they arrive, each of them with a manifest that includes it. Whenever `step_bytes`
-/// more bytes are written, the last manifest is written, too. An interrupted import can then continue from
-/// there. `content` says how each segment is written.
+/// Writes the segments as they arrive. Each comes with a manifest that includes it, and the latest manifest is
+/// written every `step_bytes` bytes, so that an interrupted import can resume there. `content` says how each
+/// segment is written.
 ///
 /// # Errors
 /// The store failed.
@@ -173,7 +172,7 @@ fn single(name: FileName, bytes: Vec<u8>) -> Batch {
 /// Loads the checkpoint of an installed snapshot; see [`recovery::read_checkpoint`].
 ///
 /// # Errors
-/// The store failed, or a file is damaged.
+/// The store failed, or a file is corrupt.
 pub fn load<S: DataStore>(
     store: &S,
     hash_seed: u64,
@@ -203,7 +202,7 @@ pub fn write_checkpoint<S: CheckpointFiles>(store: &S, imported: &Imported) -> R
     write_manifest(store, &imported.manifest)
 }
 
-/// Creates the WAL. With it and the checkpoint, a start finds a member in the directory. `salt` is random.
+/// Creates the WAL, which together with the checkpoint makes the directory a member's. `salt` is random.
 ///
 /// # Errors
 /// The store failed.
@@ -250,8 +249,8 @@ pub fn reset_log<S: ImportStore>(
     recovery::write_fresh(config, store, &fresh, resume)
 }
 
-/// Frees the space of a state that a marked snapshot replaces. Its manifest stays, so that it can never be
-/// mistaken for an empty member.
+/// Frees the disk space of the state that an accepted snapshot replaces. Its manifest stays, so that the directory
+/// can never be mistaken for an empty member's.
 ///
 /// # Errors
 /// The store failed.
@@ -260,7 +259,7 @@ pub fn remove_records<S: ImportStore>(store: &S) -> Result<(), S::Error> {
     records.try_for_each(|name| store.remove(name))
 }
 
-/// Replaces the former manifest. Everything that the new one names is durable.
+/// Atomically replaces the manifest, after making every file that it lists durable.
 fn write_manifest<S: CheckpointFiles>(store: &S, manifest: &Manifest) -> Result<(), S::Error> {
     let unfinished = FileName::Unfinished(MANIFEST.number());
     store.write(single(unfinished, manifest.encode()))?;

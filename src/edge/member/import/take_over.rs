@@ -1,5 +1,5 @@
-//! Takes over the data directory of an etcd when a server is started on it, so that an operator only has to
-//! replace the binary.
+//! Takes over an etcd data directory when the server is started on it, so that an operator only has to replace the
+//! binary.
 //!
 //! `member`, or the volume in it that has the database, goes through these stages:
 //!
@@ -7,13 +7,13 @@
 //! stage                                          etcd       etchd's next start
 //! unfinished-takeover/ is being written          starts     continues, unless etcd has written since
 //! unfinished-takeover/etchd/ is complete         starts     begins again
-//! the placeholder has replaced snap/db           refuses    continues
-//! etcd's other files are in imported/            refuses    continues
-//! etchd/ has its name                            refuses    serves
+//! the placeholder has replaced snap/db           fails      continues
+//! etcd's other files are in imported/            fails      continues
+//! etchd/ is renamed into place                   fails      serves
 //! ```
 //!
-//! Every check comes before the first change. If etcd's files are found beside etchd's, somebody has put them
-//! there, and only the operator knows which of the two is valid.
+//! Every check comes before the first change. etcd files next to etchd's must have been put there externally, and
+//! only the operator knows which of the two is valid.
 
 use std::fs;
 use std::os::unix::fs::MetadataExt;
@@ -40,25 +40,25 @@ use etchd_sequencer::node::MemoryUse;
 use etchd_stdx::limits::memory::EMPTY_MEMBER_BYTES;
 use etchd_tool::output::quoted;
 
-/// Where a takeover keeps the data once it is complete.
+/// Where a takeover stages the data once it is complete.
 fn staged(data_dir: &Path) -> PathBuf {
     home(data_dir).join(UNFINISHED_TAKEOVER).join(OWN)
 }
 
-/// True if etcd's database has left, and the data that was imported from it still lacks its name.
+/// True if etcd's database has been moved away, but the imported data has not been renamed into place.
 pub(crate) fn is_interrupted(data_dir: &Path) -> bool {
     staged(data_dir).exists() && !has_database_of_etcd(data_dir)
 }
 
-/// True if a start would import etcd's data.
+/// True if startup would import etcd's data.
 pub(crate) fn is_takeover_due(data_dir: &Path) -> bool {
     has_data_of_etcd(data_dir) && !own_directory(data_dir).exists() && !is_interrupted(data_dir)
 }
 
-/// Takes over the data of an etcd, if the directory has any that was not taken over yet.
+/// Takes over the etcd data in the directory, unless there is none or that is already done.
 ///
 /// # Errors
-/// The obstacle, and what to do about it.
+/// The problem, with advice for the operator.
 pub(super) fn take_over(config: &Config) -> Result<(), StartError> {
     let layout = &config.storage.layout;
     let data_dir = &layout.data_dir;
@@ -73,7 +73,7 @@ pub(super) fn take_over(config: &Config) -> Result<(), StartError> {
     if !has_work() {
         return Ok(());
     }
-    // A release that has got this far with the former layout may not have looked for v2 keys.
+    // An earlier release that got this far with the old layout may not have checked for v2 keys.
     let is_expendable = !own_directory(data_dir).exists();
     let finish = || {
         let kept =
@@ -85,8 +85,8 @@ pub(super) fn take_over(config: &Config) -> Result<(), StartError> {
         Ok(kept)
     };
     let kept = if is_takeover_due(data_dir) {
-        // If an etcd still runs with this data, its lock reveals that now. Later only its addresses would. The
-        // lock is held until the database has left.
+        // Lock first: that reveals an etcd still running on this data, which would otherwise show up only as
+        // addresses in use. The lock is held until the database has been moved.
         let opened = open(layout)?;
         while_unready(config, "the etcd data is being imported", || {
             check(&opened, StartFlags::of(config))?;
@@ -109,18 +109,18 @@ pub(super) fn take_over(config: &Config) -> Result<(), StartError> {
     Ok(())
 }
 
-/// Opens the data that a start would take over. A running etcd locks its files, and other checks report those that
-/// cannot be read.
+/// Opens the data that startup would take over. Errors are ignored: a running etcd locks its files, and other
+/// checks report unreadable ones.
 fn open_if_due(layout: &Layout) -> Option<Opened> {
     is_takeover_due(&layout.data_dir).then(|| open(layout))?.ok()
 }
 
-/// Returns why the other members would make a start refuse to take over this directory.
+/// Returns why the state of the other members would make startup reject a takeover.
 pub fn rejection_by_peers(config: &Config) -> Option<StartError> {
     check_peers(config, &open_if_due(&config.storage.layout)?).err()
 }
 
-/// The size of the cluster, if a start would take over one of its members.
+/// The size of the cluster, if startup would take over one of its members.
 pub(crate) fn etcd_member_count(layout: &Layout) -> Option<usize> {
     Some(read(&open_if_due(layout)?)?.tables.membership.members.len())
 }
@@ -130,7 +130,7 @@ fn check_peers(config: &Config, opened: &Opened) -> Result<(), StartError> {
     mixing::check_takeover(config, own.member.0, &tables, listeners::existing_tls_members(config).as_ref())
 }
 
-/// The flags of a start that decide whether it accepts a data directory.
+/// The flags that decide whether startup accepts a data directory.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct StartFlags {
     /// True with `--shadow`.
@@ -171,7 +171,7 @@ impl StartFlags {
     }
 }
 
-/// Returns why a start would refuse a directory before it reads etchd's own data.
+/// Returns why startup would reject this directory instead of taking it over or loading it.
 pub(super) fn rejection(layout: &Layout, flags: StartFlags) -> Option<Failure> {
     let data_dir = &layout.data_dir;
     if two_states(data_dir) {
@@ -207,7 +207,7 @@ pub(crate) fn has_v2_keys(snap: &Path, wal: &Path) -> Result<bool, String> {
     Ok(Source::of_member(&member.files()).map_err(|error| error.to_string())?.has_v2_keys)
 }
 
-/// Opens the data of etcd, unless its layout cannot be taken over.
+/// Opens etcd's data, unless its layout cannot be taken over.
 fn open(layout: &Layout) -> Result<Opened, Failure> {
     if let Some(database) = layout.detached_database() {
         return Err(Failure::new(
@@ -232,9 +232,9 @@ pub(super) fn read(opened: &Opened) -> Option<Source<'_>> {
     Source::of_member(&member.files()).ok()
 }
 
-/// Refuses data with which etchd would be killed, or would take no write. An etcd needs less, because it
-/// leaves its data in a file, and it could not start again after the take-over. `before` is the memory
-/// without the data.
+/// Rejects data with which etchd would be OOM-killed or accept no writes. etcd needs less memory, because it
+/// leaves its data in a file, but could not start again after the takeover. `before` is the memory usage without
+/// the data.
 pub(super) fn check_memory(
     source: &Source<'_>,
     database_bytes: u64,
@@ -249,7 +249,7 @@ pub(super) fn check_memory(
     Err(Failure::new(after.shortage("the etcd data"), &advice))
 }
 
-/// Returns what is wrong if data is missing, or if files were put beside etchd's or over them.
+/// Detects missing data, and files that were copied next to etchd's or over them.
 fn conflict(layout: &Layout) -> Option<Failure> {
     let data_dir = &layout.data_dir;
     let (member, own) = (data_dir.join(MEMBER), own_directory(data_dir));
@@ -268,7 +268,7 @@ fn conflict(layout: &Layout) -> Option<Failure> {
     if !has_data_of_etcd(data_dir) {
         return partial_change(layout);
     }
-    // A release that imported into the former layout was killed before it had moved all of etcd's files.
+    // A release that imported into the old layout was killed before it had moved all of etcd's files.
     let is_partly_moved = has_note(data_dir) || !snap_dir(data_dir).exists();
     if let Some(imported) = imported_state(data_dir)
         && has_former_layout(data_dir)
@@ -322,7 +322,7 @@ fn missing_data(layout: &Layout) -> Option<Failure> {
     ))
 }
 
-/// Returns what is wrong if a procedure that resets or restores an etcd has reached only some of etchd's files.
+/// Detects an etcd reset or restore procedure that has replaced only some of etchd's files.
 fn partial_change(layout: &Layout) -> Option<Failure> {
     let (data_dir, member) = (&layout.data_dir, layout.data_dir.join(MEMBER));
     if let Some(proof) = outdated_wal(layout) {
@@ -362,7 +362,7 @@ fn is_of_voter(source: &Source<'_>) -> bool {
     source.tables.membership.members.iter().any(|member| Some(member.id) == own && !member.is_learner)
 }
 
-/// Refuses data that could be imported, but does not fit this start.
+/// Rejects importable data that does not suit the available memory or the flags.
 fn check(opened: &Opened, flags: StartFlags) -> Result<(), Failure> {
     let before = memory::measure();
     let Some(source) = read(opened) else { return Ok(()) };
@@ -388,7 +388,7 @@ fn import(config: &Config, opened: &Opened) -> Result<(), Failure> {
         );
     }
     tracing::info!(data_dir = %data_dir.display(), "found etcd data; importing it");
-    // etcd may have run since an earlier start got this far.
+    // etcd may have run since an earlier attempt staged its data.
     remove_if_there(&staged(data_dir)).map_err(failed("remove", &staged(data_dir)))?;
     let target = Target::in_place(&config.storage.layout);
     let report = import_to(&target, &flags.request(data_dir), opened)?;

@@ -1,14 +1,13 @@
-//! The new data directory, which is made in a folder beside its final place.
+//! The new data directory, which is built in a staging directory next to its final location.
 //!
 //! ```text
 //! unfinished-import/source         identifies the state of the source
-//! unfinished-import/etchd/data/    segments of records, and a manifest that names the durable ones
-//! etchd/                           the complete data, after it was moved to its place
+//! unfinished-import/etchd/data/    record segments, and a manifest that lists the durable ones
+//! etchd/                           the complete data, after it was renamed into place
 //! ```
 //!
-//! An import that is killed leaves the first two, and the next import of the same source continues after the
-//! segments in the manifest. All of this is in the directory that `disk::home` names, and for a takeover in
-//! `unfinished-takeover` below it.
+//! A killed import leaves the first two, and the next import of the same source resumes after the segments in the
+//! manifest. These paths are relative to `disk::home`, or for a takeover to `unfinished-takeover` below it.
 
 use std::fs::{self, File};
 use std::io;
@@ -34,15 +33,15 @@ const SOURCE: &str = "source";
 
 /// A directory that may become a data directory.
 pub(super) struct Target {
-    /// The directory that messages name.
+    /// The directory to show in messages.
     shown: PathBuf,
     /// The directory that gets the complete data.
     path: PathBuf,
-    /// The folder in which the data is made. It is moved from there when it is complete.
+    /// The staging directory, from which the data is moved when it is complete.
     unfinished: PathBuf,
-    /// The directory of the log, if that is elsewhere.
+    /// The WAL directory, if it is separate.
     wal_dir: Option<PathBuf>,
-    /// Those of `path` and its parents that did not exist before, from the inside out.
+    /// `path` and its ancestors, as far as they did not exist before, innermost first.
     missing: Vec<PathBuf>,
 }
 
@@ -63,7 +62,7 @@ impl Target {
         Target { shown: shown.to_owned(), unfinished: path.join(UNFINISHED_IMPORT), path, wal_dir, missing }
     }
 
-    /// Checks whether new data can be made in this data directory.
+    /// Checks that the data directory is unused.
     pub(crate) fn prepare(data_dir: &Path, wal_dir: Option<PathBuf>) -> Result<Target, Failure> {
         if data_dir.exists()
             && let Some(found) = used_entry(data_dir, wal_dir.as_deref())?
@@ -144,8 +143,7 @@ impl Target {
         )
     }
 
-    /// Continues an earlier import of the same source, or begins again. Returns the bytes that are already
-    /// there.
+    /// Resumes an earlier import of the same source, or restarts. Returns the bytes that are already written.
     fn resume(
         &self,
         import: &mut Import<'_>,
@@ -169,7 +167,7 @@ impl Target {
         if is_same {
             begins_again();
         }
-        // This is written only when everything that belongs to another source is gone.
+        // Write the fingerprint only once the removal of another source's files is durable.
         let begin = || -> io::Result<()> {
             data.files().sync_names()?;
             fs::write(&mark, origin.state)?;
@@ -197,8 +195,8 @@ impl Target {
         Err(Failure::new(what, "Free up disk space; nothing was changed"))
     }
 
-    /// Moves the data to its final place. The file that identifies the source stays, because the source may be
-    /// moved only after this.
+    /// Renames the data into place. The file that identifies the source stays, because the source may be moved
+    /// only after this.
     fn name(&self) -> Result<(), Failure> {
         let (made, name) = (self.unfinished.join(OWN), self.path.join(OWN));
         if is_own_link(&name) {
@@ -209,14 +207,14 @@ impl Target {
         sync_parent(&self.path).map_err(failed("sync the parent directory of", &self.path))
     }
 
-    /// Removes the files that are left beside the data.
+    /// Removes the staging directory.
     pub(crate) fn clear(&self) -> Result<(), Failure> {
         fs::remove_dir_all(&self.unfinished).map_err(failed("remove", &self.unfinished))
     }
 }
 
-/// Returns something in a directory other than what an earlier import has left, what a new file system has, what
-/// is left when `member` is deleted, the WAL directory, and the links and mount points of etcd's layout.
+/// Returns an entry that shows that a directory is in use. It ignores leftovers of an earlier import or a deleted
+/// `member`, `lost+found`, the WAL directory, and the links and mount points of etcd's layout.
 fn used_entry(directory: &Path, wal_dir: Option<&Path>) -> Result<Option<PathBuf>, Failure> {
     for entry in fs::read_dir(directory).map_err(failed("list", directory))?.flatten() {
         let (path, name) = (entry.path(), entry.file_name().to_string_lossy().into_owned());
