@@ -17,7 +17,7 @@
 //! | `discovery/` | queries DNS or a discovery service for the initial members | interpreting the responses |
 //! | `import/` | `etchd import`, and startup from etcd data or a leader's snapshot | formats |
 //! | `peer_client.rs` | blocking requests to other members before this one serves | Raft's connections |
-//! | `mixing.rs` | refuses a takeover or a join beside etcd members from which etchd would diverge | the list of etcd's bugs |
+//! | `mixing.rs` | rejects a takeover or a join next to etcd members from which etchd would diverge | the list of etcd's bugs |
 //! | `housekeeping/` | records the quota, and deletes `imported` when it expires | finding and removing files |
 //! | `tls_preflight.rs` | finds TLS settings that would cut a member off, for `--check`, startup and a takeover | verifying certificates |
 //! | `examine.rs` | predicts what startup would do with a data directory | presentation |

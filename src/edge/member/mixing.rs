@@ -1,8 +1,8 @@
 //! Checks that etchd can share a cluster with its etcd members, before it takes one over or joins them.
 //!
-//! These are the checks of `etchd migrate` that protect data. Always true: a peer that does not respond blocks
-//! nothing, and neither does a cluster in which a voter runs etchd, where the risk ends sooner if the migration
-//! goes on.
+//! These are the checks of `etchd migrate` that protect data. Always true: an unresponsive peer never blocks
+//! startup. Neither does a cluster that already has an etchd voter, because finishing the migration then ends the
+//! risk soonest.
 
 use serde_json::Value as Json;
 
@@ -20,7 +20,7 @@ use etchd_state::api::status::{PERMISSION_DENIED, USER_EMPTY};
 use etchd_state::apply::alarms::kind;
 use etchd_tool::messages::{AuthStatusResponse, Message as _, StatusResponse};
 
-/// What makes older etcd releases diverge from etchd.
+/// The conditions under which older etcd releases diverge from etchd.
 #[derive(Clone, Copy)]
 struct Conditions {
     has_users: bool,
@@ -31,14 +31,14 @@ struct Conditions {
 struct EtcdPeers<'a>(Vec<(&'a Member, String)>);
 
 impl<'a> EtcdPeers<'a> {
-    /// Finds none if a voter runs etchd.
+    /// Queries the members' versions. The result is empty if a voter runs etchd.
     fn find(others: impl Iterator<Item = &'a Member>, secure: Option<&Members>) -> EtcdPeers<'a> {
         let mut found = Vec::new();
         for member in others {
             let response =
                 member.peer_urls.iter().find_map(|url| get(url, "/version", secure, SHORT_TIMEOUT).ok());
             let Some((head, body)) = response else { continue };
-            // The body is the same from both. Go's HTTP server dates each response, and no etchd release does.
+            // etcd and etchd send the same body, but only Go's HTTP server adds a `Date` header.
             if head.field("date").is_some() {
                 let versions = serde_json::from_slice::<Json>(&body).unwrap_or_default();
                 found.extend(versions["etcdserver"].as_str().map(|version| (member, version.to_owned())));
@@ -131,7 +131,8 @@ pub(crate) fn check_takeover(
     if checks_rules { peers.check_rules(conditions) } else { Ok(()) }
 }
 
-/// Checks the cluster that the new member `own` is about to join. Without data, it has to ask as a client.
+/// Checks the cluster that the new member `own` is about to join. Having no data, it queries the cluster as a
+/// client.
 ///
 /// # Errors
 /// The reason why it must not join.
@@ -141,7 +142,7 @@ pub(crate) fn check_join(
     members: &[Member],
     secure: Option<&Members>,
 ) -> Result<(), StartError> {
-    // A shadow changes nothing, and is there to find differences.
+    // A shadow changes nothing, and exists to find differences.
     if config.sequencer.shadow.is_some() {
         return Ok(());
     }

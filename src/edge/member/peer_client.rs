@@ -14,7 +14,7 @@ use etchd_stdx::limits::peers::FRAME_BYTES_MAX;
 /// The timeout for a member that may well be down.
 pub(crate) const SHORT_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Requests a path from a member. An answer without the status 200 is a failure.
+/// Sends a GET request to a member. Any status other than 200 is a failure.
 pub(crate) fn get(
     url: &str,
     path: &str,
@@ -25,7 +25,7 @@ pub(crate) fn get(
     if head.status == 200 { Ok((head, body)) } else { Err(not_a_member()) }
 }
 
-/// Sends a request without a body to a member, and returns the head and the body of the answer.
+/// Sends a request without a body to a member, and returns the response's headers and body.
 pub(crate) fn request(
     method: &str,
     url: &str,
@@ -54,22 +54,22 @@ pub(crate) fn request(
     let first = tunnel.as_mut().map_or(Some(request.clone().into_bytes()), |tunnel| tunnel.records(false));
     stream.write_all(&first.unwrap_or_default()).map_err(broken)?;
     let (mut input, mut content, mut head) = (Vec::new(), Vec::new(), None);
-    // The connection may stay open behind the answer.
+    // Don't read to EOF: the connection may stay open after the response.
     let response = loop {
         let mut part = [0; 4_096];
         let length = stream.read(&mut part).map_err(broken)?;
         if length == 0 {
             return Err(broken(ErrorKind::UnexpectedEof.into()));
         }
-        // Only silence ends the wait, because TLS needs several round trips on a slow link.
+        // This is an idle timeout, because TLS needs several round trips on a slow link.
         stream.end = Deadline::after(timeout);
         match &mut tunnel {
             None => input.extend_from_slice(&part[..length]),
             Some(tunnel) => {
-                // All that was sent before has left: this thread waited for it.
+                // Writes block, so all earlier records have been sent.
                 tunnel.sent();
                 let received = tunnel.receive(&part[..length]).map_err(|failure| {
-                    // The alert puts the reason into the other member's log, if that still listens.
+                    // Send the TLS alert, so that the peer can log the reason if it is still reading.
                     drop(stream.write_all(&tunnel.records(false).unwrap_or_default()));
                     Failure { advice: failure.advice.or_else(|| Some(TLS_ADVICE.to_owned())), ..failure }
                 })?;
@@ -109,8 +109,8 @@ pub(crate) fn not_a_member() -> Failure {
     )
 }
 
-/// The failure of a connection that was made. A member ends it without an alert if it refuses a certificate
-/// after the handshake.
+/// The failure of an established connection. A peer that rejects a certificate after the handshake closes the
+/// connection without an alert.
 fn broken(error: io::Error) -> Failure {
     match error.kind() {
         ErrorKind::UnexpectedEof | ErrorKind::ConnectionReset | ErrorKind::BrokenPipe => advised(

@@ -27,7 +27,7 @@ use etchd_state::checkpoint::Manifest;
 use etchd_stdx::types::{LogIndex, Term};
 use etchd_store::files::{FileName, ReceiveJob};
 
-/// Makes the data directory that an etcd 3.7.3 has left, in a scratch directory.
+/// Creates a data directory as etcd 3.7.3 left it, in a scratch directory.
 pub(crate) fn member(scratch: &Scratch) -> String {
     let member = scratch.0.join("old").join("member");
     let files: [(&str, &[u8]); 3] = [
@@ -83,7 +83,7 @@ fn a_server_finds_what_was_imported() {
     let Found::Log(log) = found else { panic!("it is no new member") };
     assert!(log.identity.cluster_id == 0x1c45_a069_f3a1_d796 && !log.is_new());
     drop(data);
-    // The process was killed after the data had got its name.
+    // Simulate a kill after the data was renamed into place.
     fs::create_dir(request.data_dir.join(UNFINISHED_IMPORT)).expect("makes a folder");
     drop(open(&request.data_dir).expect("opens"));
     assert_eq!(names(&request.data_dir), ["member"]);
@@ -91,7 +91,7 @@ fn a_server_finds_what_was_imported() {
     assert!(request.data_dir.join("member/etchd/log").is_dir(), "member can be moved to another directory");
     let text = failure(&request);
     assert!(text.contains("is not empty"), "{text}");
-    // The file that etchd has left there is not a database.
+    // The placeholder at `member/snap/db` is not a database.
     let Err(own) = source::open(&request.data_dir, None) else { panic!("it is etchd's own") };
     assert!(own.what.ends_with("no etcd data found") && own.advice.contains("start etchd"), "{}", own.what);
 }
@@ -105,7 +105,7 @@ fn names(path: &Path) -> Vec<String> {
     names
 }
 
-/// Returns the files of records in a data directory, finished or not, and when they were written.
+/// Returns the record files in a finished or unfinished data directory, with their modification times.
 fn records(data: &Path) -> Vec<(PathBuf, SystemTime)> {
     let files = fs::read_dir(etchd_platform::disk::own_directory(data).join("data")).expect("lists");
     let files = files.map(|file| file.expect("lists").path());
@@ -193,8 +193,8 @@ fn a_failed_import_leaves_nothing() {
     assert_eq!(names(&request.data_dir), ["member"]);
 }
 
-/// etcd's data may be beside etchd's in the state that was imported, if 0.6.0 was killed before it had moved
-/// it. Any other state is refused, and so is the same state later.
+/// etcd's data may remain next to etchd's, unchanged since the import, if 0.6.0 was killed before moving it. Any
+/// other state is rejected, and so is the same state if it reappears later.
 #[test]
 fn data_of_etcd_beside_that_of_etchd_is_distinguished() {
     let scratch = Scratch::new("beside");
@@ -291,7 +291,7 @@ impl Receiving {
         data.log().create_segment(5, 4_096).expect("creates");
         let incoming = Incoming::new(&data, Arc::new(Installer::new(&data, outputs.clone())));
         let mut receiving = Receiving { options, data, incoming, outputs };
-        // A database that is longer than it has announced goes to a file.
+        // A database that is longer than announced is written to a file.
         let database = [long_database(1), vec![0; usize::from(!is_in_memory)]].concat();
         receiving.run(ReceiveJob::Begin { follows_failure: false });
         receiving.run(ReceiveJob::Add(vec![database.into()]));

@@ -15,9 +15,9 @@ use etchd_stdx::append::AppendBuf;
 use etchd_stdx::limits::import::STEP_BYTES;
 use etchd_store::files::{Batch, Content, FileName};
 
-/// Segments that wait to be written. While there are more, reading waits.
+/// How many segments may be queued for writing before the reader blocks.
 const SEGMENTS_AHEAD: usize = 2;
-/// Segments that may wait to be written if they stay in memory anyway. Each holds a copy of the manifest.
+/// The queue limit for segments that stay in memory anyway. Each holds a copy of the manifest.
 const KEPT_SEGMENTS_AHEAD: usize = 256;
 
 /// The checkpoint files of a directory that is being filled.
@@ -66,12 +66,12 @@ impl ImportStore for DataDirectory {
     }
 }
 
-/// What becomes of the segments once they are written.
+/// What happens to the segments once they are written.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Segments {
-    /// They are read from their files. An interrupted import can be resumed.
+    /// They are later read from their files. An interrupted import can be resumed.
     Resumable,
-    /// They are read from their files, or not at all.
+    /// They are later read from their files, if at all. The import cannot be resumed.
     Dropped,
     /// They stay in memory.
     Kept,

@@ -1,5 +1,5 @@
-//! The listeners that systemd holds while a lone member restarts, so that its clients wait and are not
-//! refused.
+//! The listening sockets that systemd holds while a single member restarts, so that its clients wait instead of
+//! getting "connection refused".
 
 use std::os::fd::OwnedFd;
 use std::sync::{Mutex, PoisonError};
@@ -8,16 +8,16 @@ use crate::config::Config;
 use etchd_platform::net::{ListenAddress, Listener};
 use etchd_platform::os::systemd;
 
-/// The listeners of the last process, until their addresses are asked for.
+/// The listeners inherited from the previous process, until [`take`] claims them.
 static INHERITED: Mutex<Vec<Listener>> = Mutex::new(Vec::new());
 
-/// True if listeners are to be held. With `--socket-reuse-port`, a held one would take clients away from
-/// other processes.
+/// True if systemd should hold the listeners. With `--socket-reuse-port`, a held one would take connections away
+/// from other processes.
 pub(crate) fn are_wanted(config: &Config) -> bool {
     systemd::holds_sockets() && !config.addresses.shares_ports
 }
 
-/// Keeps those of the sockets that the configuration still has, and closes the others.
+/// Keeps the sockets whose addresses are still configured, and closes the others.
 pub(crate) fn inherit(sockets: Vec<OwnedFd>, wanted: &[ListenAddress]) {
     let listeners: Vec<Listener> =
         sockets.into_iter().filter_map(|socket| Listener::inherit(socket, wanted)).collect();
@@ -37,7 +37,7 @@ pub(super) fn take(address: &ListenAddress) -> Option<Listener> {
     Some(inherited.swap_remove(place))
 }
 
-/// Gives listeners to systemd, right before the process ends.
+/// Passes listeners to systemd, right before the process exits.
 pub(crate) fn transfer(listeners: impl Iterator<Item = Listener>) {
     for listener in listeners {
         match systemd::hold(listener.socket()) {

@@ -1,4 +1,4 @@
-//! The place where clients come in: listeners, certificates, and the keys of tokens.
+//! Listeners, their TLS certificates, and the JWT keys.
 //!
 //! Owns: the listeners until the first core takes them, and the files of certificates and keys.
 //! Always true: a server that can't bind its addresses or read these files does not start.
@@ -25,24 +25,25 @@ use etchd_platform::tls::{self, Settings};
 use etchd_state::credentials::jwt::{self, Jwt};
 use etchd_stdx::limits;
 
-/// A killed process holds its addresses for some more milliseconds.
+/// How long to retry a bind, because a killed process holds its addresses for a few more milliseconds.
 const BIND_TIMEOUT: Duration = Duration::from_millis(limits::shard::BIND_RETRY_MILLISECONDS);
 
-/// Everything that a start needs before the first client comes, and that can be missing.
+/// The listeners, certificates and keys that must be available before the first client connects.
 pub(crate) struct ClientListeners {
     pub listeners: Vec<Listener>,
     /// The settings for TLS with clients, or `None` if clients do not use TLS.
     server: Option<Arc<tls::Server>>,
     /// The settings for TLS with other members, or `None` if there is no certificate.
     pub members: Option<tls::Members>,
-    /// `None`: tokens are simple ones.
+    /// The JWT keys, or `None` with simple tokens.
     pub jwt: Option<Arc<Jwt>>,
     pub connections_max: u64,
-    /// Answers monitoring until it is dropped. `None` if no address is for monitoring alone.
+    /// Responds on the metrics-only listeners until it is dropped. `None` if there are none.
     pub monitoring: Option<StandIn>,
-    /// Answers all other clients until it is dropped. With `None`, clients wait until the server is ready.
+    /// Rejects all other clients' requests until it is dropped. With `None`, clients wait until the server is
+    /// ready.
     pub rejecting: Option<StandIn>,
-    /// What these two say.
+    /// The reason that both stand-ins report.
     reason: Unready,
 }
 
@@ -50,12 +51,12 @@ fn is_monitoring(serves: Serves) -> bool {
     serves == Serves::Metrics
 }
 
-/// The reason that monitoring gets while the member starts and its clients wait.
+/// The reason reported to monitoring during a normal startup, while clients wait.
 const STARTING: Unready = Unready::Starting("the member is starting");
 
 impl ClientListeners {
-    /// Binds the addresses and reads the files. From now on monitoring is answered. Clients are told the
-    /// `refusal` if there is one, and wait otherwise.
+    /// Binds the addresses, reads the certificates and keys, and starts responding to monitoring. Clients are
+    /// rejected with the text `rejection` if there is one, and wait otherwise.
     pub(crate) fn open(
         config: &Config,
         connections_max: u64,
@@ -82,10 +83,10 @@ impl ClientListeners {
         Ok(listener_set)
     }
 
-    /// Tells clients and monitoring from now on why the member does not serve.
+    /// From now on, reports `reason` to clients and monitoring.
     pub(crate) fn reject_all(&mut self, config: &Config, reason: Unready) -> Result<(), StartError> {
         if std::mem::replace(&mut self.reason, reason) != reason {
-            // A thread that ends makes the shared sockets blocking again.
+            // Stop the old threads first, because they reset the shared sockets to blocking mode on exit.
             (self.monitoring, self.rejecting) = (None, None);
             self.monitoring = StandIn::start(self, config, reason, is_monitoring)?;
             self.rejecting = StandIn::start(self, config, reason, |serves| !is_monitoring(serves))?;
@@ -93,7 +94,7 @@ impl ClientListeners {
         Ok(())
     }
 
-    /// Starts the threads for handshakes, if there are to be any.
+    /// Starts the TLS handshake threads, if clients use TLS.
     pub(crate) fn handshakes(&self, config: &Config) -> Result<Option<tls::Secure>, StartError> {
         let Some(server) = &self.server else { return Ok(None) };
         let threads = config.threads.cores.min(limits::tls::THREADS_MAX);
@@ -102,8 +103,8 @@ impl ClientListeners {
     }
 }
 
-/// The number of connections that the limit of open files allows. As Go's runtime does, this first raises the
-/// soft limit to the hard one.
+/// The number of connections that the open file limit allows. Like Go's runtime, this first raises the soft limit
+/// to the hard limit.
 pub fn connections_max(config: &Config) -> Result<u64, StartError> {
     let limit = system::raised_descriptor_limit().map_err(|error| StartError::Other {
         what: format!("cannot read the open file limit: {error}"),
@@ -113,8 +114,8 @@ pub fn connections_max(config: &Config) -> Result<u64, StartError> {
     net::connections_max(limit, reserved).ok_or(StartError::FewDescriptors { limit, reserved })
 }
 
-/// Binds addresses, unless systemd has kept their listeners open. Waits for a while if an address is in use. With
-/// `shares_ports`, other processes may listen there, too.
+/// Binds addresses, or reuses the listeners that systemd kept open. Retries for a while if an address is in use.
+/// With `shares_ports`, other processes may listen on them too.
 pub(crate) fn listen<'a>(
     targets: impl Iterator<Item = &'a ListenTarget>,
     flags: &'static str,
@@ -140,7 +141,7 @@ pub(crate) fn listen<'a>(
     Ok(listeners)
 }
 
-/// Binds an address. A person at a terminal is told if this takes long enough to notice.
+/// Binds an address with retries. On a terminal, a noticeable wait is logged.
 fn bind_patiently(address: &ListenAddress, shares_ports: bool) -> Result<Listener, ListenError> {
     const UNNOTICED: Duration = Duration::from_millis(100);
     match Listener::bind_within(address, shares_ports, UNNOTICED) {
@@ -201,7 +202,7 @@ fn unusable_files(what: String) -> StartError {
     }
 }
 
-/// Makes a certificate if the server is to have one of its own.
+/// Generates a self-signed certificate, if auto TLS is enabled.
 fn generate(tls: &Tls) -> Result<(), StartError> {
     let Some(Generated { hosts, years }) = &tls.generated else { return Ok(()) };
     let Settings { certificate, key, .. } = &tls.settings;
@@ -213,7 +214,7 @@ fn generate(tls: &Tls) -> Result<(), StartError> {
     })
 }
 
-/// The keys for signed tokens, if these are to be used.
+/// Loads the JWT keys, if JWTs are configured.
 fn jwt(config: &Config) -> Result<Option<Arc<Jwt>>, StartError> {
     let Some(signed) = &config.credentials.signed else { return Ok(None) };
     let unusable = |what: String| StartError::Other {
@@ -234,8 +235,8 @@ fn jwt(config: &Config) -> Result<Option<Arc<Jwt>>, StartError> {
     Jwt::new(&options).map(|jwt| Some(Arc::new(jwt))).map_err(|error| unusable(error.to_string()))
 }
 
-/// Reads the files of certificates and keys as a start does, and tells what came of each use. Certificates
-/// that the start would make are not made.
+/// Reads the certificates and keys as startup does, and reports the result for each. Certificates that startup
+/// would generate are skipped.
 pub(crate) fn check_files(config: &Config, report: &mut dyn FnMut(Result<String, String>)) {
     let is_there = |tls: &Option<Tls>| tls.as_ref().is_some_and(|tls| tls.generated.is_none());
     let mut check = |what: &str, is_used: Result<bool, StartError>| match is_used {
@@ -252,7 +253,7 @@ pub(crate) fn check_files(config: &Config, report: &mut dyn FnMut(Result<String,
     check("the JWT key", jwt(config).map(|used| used.is_some()));
 }
 
-/// Looks whether a start could listen on its addresses, and tells the result for each.
+/// Checks whether startup could bind its addresses, and reports the result for each.
 pub(crate) fn check_addresses(config: &Config, report: &mut dyn FnMut(Result<String, String>)) {
     let clients = config.addresses.listen_client.iter().map(|listen| listen.target.clone());
     let peers =
@@ -277,7 +278,7 @@ fn address_of(target: &ListenTarget) -> ListenAddress {
     }
 }
 
-/// Starts threads for the TLS handshakes on these listeners. `shards` is the number of shards that have the
+/// Starts the TLS handshake threads for these listeners. `shards` is the number of shards that own the
 /// connections.
 pub(crate) fn handshakes(
     endpoint: &'static str,

@@ -1,7 +1,7 @@
-//! Answers clients while the server is alive but cannot serve yet. Probes see that it is alive and not ready,
-//! and RPCs get Unavailable. It is therefore not restarted, and clients try other members.
+//! Responds to clients while the server is alive but cannot serve yet. Probes report it as alive but not ready, so
+//! it is not restarted. RPCs get `Unavailable`, so clients try other members.
 //!
-//! A single thread polls all connections, because there are few of them and no answer is long.
+//! A single thread polls all connections, because they are few and the responses are short.
 
 use std::io::{self, IoSlice};
 use std::net::TcpListener;
@@ -39,32 +39,31 @@ pub(crate) enum Unready {
     Repairing,
 }
 
-/// Does long work before the server can serve, and tells clients the reason meanwhile. The addresses are free
-/// again afterwards.
+/// Runs slow startup work, and meanwhile rejects clients with the reason `why`. The addresses are released
+/// afterwards.
 ///
 /// # Errors
-/// Returns an error if the server can't listen. The work was not done then.
+/// Returns an error, without running `work`, if the server can't listen.
 pub(crate) fn while_unready<T>(
     config: &Config,
     why: &'static str,
     work: impl FnOnce() -> T,
 ) -> Result<T, StartError> {
-    // The limit for connections to a ready server has no effect here, because `UNREADY_CLIENTS_MAX` is lower.
+    // A ready server's connection limit is irrelevant here, because `UNREADY_CLIENTS_MAX` is lower.
     let _listeners = ClientListeners::open(config, 0, Some(why))?;
     Ok(work())
 }
 
-/// When the stand-in ends, its clients have this time to send their requests and to get the answers.
+/// The grace period in which connected clients can finish their requests after the stand-in stops.
 const LAST_RESPONSES: Duration = Duration::from_secs(1);
 
-/// The thread that answers. Dropping this value ends it, and it accepts no more connections.
+/// The thread that responds until the server is ready. Dropping this value makes it stop accepting and exit.
 pub(crate) struct StandIn {
     working: Option<Sender<()>>,
     has_left: Receiver<()>,
 }
 
-/// A listener on which clients are answered: its number among all listeners, its socket, and the kind of
-/// clients that it serves.
+/// A listener that the stand-in serves: its index among all listeners, its socket, and its kind of clients.
 type Responded = (usize, TcpListener, Serves);
 
 /// Which HTTP requests the member serves once it is ready.
@@ -75,7 +74,7 @@ struct HttpRules {
 }
 
 impl StandIn {
-    /// Answers on the listeners for which `has_response` returns true. Returns `None` if there are none.
+    /// Responds on the listeners for which `has_response` returns true. Returns `None` if there are none.
     pub(super) fn start(
         listener_set: &ClientListeners,
         config: &Config,
@@ -129,7 +128,7 @@ impl Drop for StandIn {
     }
 }
 
-/// Answers until the other end of the channel is gone. Returns the clients that are still connected.
+/// Responds until the sender of `over` is dropped. Returns the clients that are still connected.
 fn respond(
     listeners: &[Responded],
     secure: Option<tls::Secure>,
@@ -170,7 +169,7 @@ struct Client {
     socket: OwnedFd,
     serves: Serves,
     session: Session,
-    /// True if the session may send, because there is no TLS handshake or it has ended.
+    /// True if the session may send: the connection is plaintext, or its TLS handshake is complete.
     is_open: bool,
     unsent: Vec<u8>,
 }
@@ -191,8 +190,7 @@ impl Clients {
         }
     }
 
-    /// Answers the requests of clients that are still connected, because a probe counts a closed connection
-    /// as a failure.
+    /// Responds to the clients that are still connected, because a probe counts a closed connection as a failure.
     fn finish(mut self, why: Unready) {
         let until = Clock.now() + LAST_RESPONSES;
         while !self.clients.is_empty() && Clock.now() < until {
@@ -206,7 +204,7 @@ impl Clients {
         self.clients.remove(key);
     }
 
-    /// Receives what has arrived and sends the answers, as far as the sockets allow.
+    /// Reads pending input and sends responses, without blocking.
     fn turn(&mut self, why: Unready, now: Monotonic) {
         let keys: Vec<Key> = self.clients.iter().map(|(key, _)| key).collect();
         for key in &keys {
@@ -242,7 +240,7 @@ impl Clients {
         }
     }
 
-    /// Handles the events of connections with TLS.
+    /// Handles the events of the TLS connections.
     fn carry_out(&mut self, now: Monotonic) {
         while let Some(event) = self.secure.poll() {
             let (tls::Event::Accepted { key, .. }
@@ -259,7 +257,7 @@ impl Clients {
                 tls::Event::Received(_, plain) => client.session.handle_bytes(now, &plain),
                 tls::Event::Send(_, records) => client.unsent.extend(records),
                 tls::Event::Sent(_) | tls::Event::Resume(_) => {}
-                // No client has a reason to send so much here.
+                // No legitimate client sends enough here to cause backpressure.
                 tls::Event::Pause(_) | tls::Event::Ended(..) | tls::Event::Close(_) => self.remove(key),
             }
         }
@@ -358,7 +356,7 @@ impl Client {
                 let fields = fields(&response, &origin, &date);
                 self.session.respond(now, stream, response.code, &fields, response.body.clone());
             }
-            // These events belong to requests that were already answered.
+            // These events belong to requests that already have their response.
             SessionEvent::Message { .. }
             | SessionEvent::HalfClosed { .. }
             | SessionEvent::Cancelled { .. }

@@ -1,4 +1,4 @@
-//! Recovery from a data directory on a disk, and the texts for the operator if it fails.
+//! Recovery from a real data directory, and the error messages for the operator.
 
 use std::io;
 use std::panic::resume_unwind;
@@ -32,7 +32,7 @@ use etchd_stdx::workers::Workers;
 use etchd_store::files::FileName;
 use etchd_store::mvcc::ScannedSegment;
 
-/// The bytes of memory that even the shortest key takes during a start.
+/// The minimum memory per key during startup, in bytes.
 pub(super) const KEY_BYTES_MIN: u64 = 100;
 
 /// The error for the operator if the data directory can't be used.
@@ -138,7 +138,7 @@ impl DataStore for DataDirectory {
             let what_to_do =
                 "if the server is OOM-killed during startup, free up disk space or raise the memory limit";
             tracing::warn!(%error, what_to_do, "cannot create a temporary file; keeping a large WAL in memory");
-            // The kernel may kill the process before the log's thread gets a turn.
+            // The process may be OOM-killed before the logging thread runs.
             log::flush();
         };
         mapped::temporary_copy(self.files().path(), bytes).inspect_err(warn).ok()
@@ -180,7 +180,7 @@ impl RepairStore for DataDirectory {
     }
 }
 
-/// Recovers or repairs the member's data, or creates the log of a new member. See [`recover_or_repair`].
+/// Recovers or repairs the member's data, or creates the WAL of a new member. See [`recover_or_repair`].
 ///
 /// # Errors
 /// Returns the reason why the data can't be used, or why no new member can be created.
@@ -212,13 +212,13 @@ pub fn open(
     }
 }
 
-/// Refuses a checkpoint of which more has to be in memory than there is, because the kernel would kill the
-/// process without a word.
+/// Rejects a checkpoint that needs more resident memory than the limit allows, because the process would be
+/// OOM-killed without a message.
 ///
 /// # Errors
-/// Both figures.
+/// The required memory and the limit.
 pub fn check_memory(data: &DataDirectory) -> Result<(), StartError> {
-    // The recovery reports a manifest that can't be read.
+    // Recovery itself reports an unreadable manifest.
     let read = || Manifest::decode(&data.read(Restore::newest(&data.names().ok()?)?).ok()?).ok();
     let Some(manifest) = read() else { return Ok(()) };
     let memory = memory::measure();
@@ -234,7 +234,7 @@ pub fn check_memory(data: &DataDirectory) -> Result<(), StartError> {
     Err(StartError::Other { what, advice: crate::shortage::advice().to_owned() })
 }
 
-/// The error for the operator if the data was refused.
+/// Converts a recovery error to an error for the operator.
 pub fn recover_error(error: RecoverError<DiskError>, data: &DataDirectory) -> StartError {
     let unchanged = format!("{}; nothing was changed", corruption(&error, data).0);
     match error {
@@ -289,7 +289,7 @@ fn corruption(error: &RecoverError<DiskError>, data: &DataDirectory) -> (String,
     }
 }
 
-/// The error for anything but a server that finds an unfinished repair.
+/// The error for a tool that finds an unfinished repair, which only a server can continue.
 pub fn under_repair(data: &DataDirectory) -> StartError {
     let [_, marker] = data.evidence().marker_paths();
     let former = data.evidence().directories().pop().map(|evidence| {
@@ -307,11 +307,11 @@ pub fn under_repair(data: &DataDirectory) -> StartError {
     }
 }
 
-/// Refuses a list of members that an earlier release has stored if it has more learners than the cluster can
-/// have. etcd refuses such a list, too.
+/// Rejects a member list stored by an earlier release if it has more learners than allowed. etcd rejects such a
+/// list too.
 ///
 /// # Errors
-/// Both numbers.
+/// The number of learners and the limit.
 pub fn check_learners(restored: &Restored, learners_max: usize) -> Result<(), StartError> {
     let learners = restored.replicated.members.iter().filter(|member| member.is_learner).count();
     if learners <= learners_max {
@@ -340,17 +340,17 @@ pub(super) fn members_at(
     let is_change = |entry: &&raft::Entry| entry.kind == EntryKind::ConfChange && entry.index > start.applied;
     let entries = start.entries.iter().filter(is_change).take_while(|entry| entry.index <= last);
     for change in entries.filter_map(|entry| ConfChange::decode(&entry.payload)) {
-        // A change that is not valid has no effect.
+        // An invalid change has no effect.
         _ = apply_change(&mut members, &mut removed, &change, usize::MAX);
     }
     (members, removed)
 }
 
-/// Refuses to go on alone with the data of a member that is not in its own list after the last entry of its
-/// log, as `etchd recover` does. It would take writes, and never start again.
+/// Rejects `--force-new-cluster`, as `etchd recover` does, for a member that is not in its own member list after
+/// the last WAL entry. It would accept writes, and then never start again.
 ///
 /// # Errors
-/// The member was removed, or has not got the entry that adds it.
+/// The member was removed, or never received the entry that adds it.
 pub fn check_own_membership(
     restored: &Restored,
     start: &raft::Start,
@@ -383,8 +383,8 @@ pub fn raft_error(rejected: StartRejected) -> StartError {
     StartError::Other { what: what.to_owned(), advice: advice.to_owned() }
 }
 
-/// True if a repair may follow when the WAL directory has no segments. It must not if the WAL may only be on a
-/// volume that is not mounted, or if no checkpoint says whose data this is.
+/// True if a repair may follow when the WAL directory has no segments. It must not if the WAL may merely be on an
+/// unmounted volume, or if no checkpoint identifies the member.
 pub fn may_replace_log(layout: &Layout, data: &DataDirectory, former: &Path) -> bool {
     let is_in_place = layout.wal_dir.is_none() && former.ends_with("etchd/log");
     let [marker_in_wal, _] = data.evidence().marker_paths();
@@ -392,8 +392,7 @@ pub fn may_replace_log(layout: &Layout, data: &DataDirectory, former: &Path) -> 
     marker_in_wal.exists() || is_in_place && (has_checkpoint || data.evidence().has_marker())
 }
 
-/// The error if the log is missing. Starting with empty data would lose what the member's clients and the
-/// other members rely on.
+/// The error for a missing WAL. Starting with empty data would lose state that clients and peers rely on.
 pub fn log_is_gone(data_dir: &Path, log: &LogFiles, former: &Path) -> StartError {
     StartError::Other {
         what: format!(
@@ -406,8 +405,8 @@ pub fn log_is_gone(data_dir: &Path, log: &LogFiles, former: &Path) -> StartError
     }
 }
 
-/// Checks a directory whose segments hold no WAL. Its location is recorded only once there has been one. Without
-/// fsync, a power failure may empty them.
+/// Rejects a directory whose segments hold no WAL although it once had one, as the recorded WAL location proves.
+/// With `no_fsync` this is allowed, because a power failure may then empty the segments.
 ///
 /// # Errors
 /// The member is not new.
@@ -420,7 +419,7 @@ pub fn reject_emptied_log(data: &DataDirectory, no_fsync: bool) -> Result<(), St
     Err(StartError::Other { what, advice: CORRUPTION_ADVICE.to_owned() })
 }
 
-/// What to do about a log that is not where it was.
+/// The advice for a WAL that is no longer at its recorded location.
 pub fn missing_log_advice() -> String {
     format!(
         "mount the missing volume, or specify the previous --wal-dir. If the WAL is lost, {CORRUPTION_ADVICE}"

@@ -1,7 +1,7 @@
 //! Reads a data directory without taking memory that other processes need.
 //!
-//! In a server's cgroup, the kernel would OOM-kill the server, because it is the larger process. The manifest
-//! does not say how much memory the keys take, and the server's use changes, so every step is checked.
+//! In a server's cgroup, the kernel would OOM-kill the server, because it is the larger process. The manifest does
+//! not say how much memory the keys need, and the server's usage changes, so every step is checked.
 
 use std::io::ErrorKind;
 
@@ -30,7 +30,7 @@ const DECODED_FACTOR: u64 = 4;
 /// Reads like [`read`], but returns `None` if other processes leave too little memory.
 ///
 /// # Errors
-/// Returns the error of an operation, or the reason why the data cannot be used.
+/// An I/O error, or the reason why the data cannot be used.
 pub fn read_if_memory_allows(
     data: &DataDirectory,
     on_progress: OnProgress<'_>,
@@ -49,7 +49,7 @@ pub fn read_if_memory_allows(
     }
 }
 
-/// True if the error of a read is corruption, and the data still names a peer that could repair it.
+/// True if a read error is corruption, and the data still lists a peer that could repair it.
 pub fn is_repairable(data: &DataDirectory, error: &RecoverError<DiskError>) -> bool {
     let diagnosis = diagnose(wal::Config::standard(), data, error, None).ok().flatten();
     diagnosis.is_some_and(|diagnosis| diagnosis.marker.if_repairable().is_some())

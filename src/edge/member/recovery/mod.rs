@@ -1,8 +1,7 @@
-//! Recovery: reads the newest checkpoint and the log after it, and resumes Raft.
+//! Recovery: reads the newest checkpoint and the WAL after it, and resumes Raft.
 //!
 //! Owns: the order in which the data directory is read and first written.
-//! Always true: data that cannot be used is not changed. The server and the simulator recover by the same
-//! steps.
+//! Always true: unusable data is never modified. The server and the simulator run the same recovery steps.
 //! Not here: formats (`consensus::wal`, `state::checkpoint`), and how files are read (`platform::disk`).
 
 mod directory;
@@ -37,12 +36,12 @@ use etchd_stdx::workers::Workers;
 use etchd_store::files::FileName;
 use etchd_store::mvcc::ScannedSegment;
 
-/// The operations that recovery needs from the data directory. Each is complete when its function returns.
+/// The data directory operations that recovery needs. All are synchronous.
 pub trait DataStore {
     /// Why a call failed.
     type Error: Send;
 
-    /// Numbers and sizes of all segments of the log, in any order.
+    /// The numbers and sizes of all WAL segments, in any order.
     fn segments(&self) -> Result<Vec<(u64, u64)>, Self::Error>;
 
     /// The first bytes of a segment, at most `bytes` of them.
@@ -54,56 +53,55 @@ pub trait DataStore {
     /// The WAL's end mark, if there is a valid one.
     fn end_mark(&self) -> Option<EndMark>;
 
-    /// Makes a segment of zeros, durably.
+    /// Durably creates a zero-filled segment.
     fn create_segment(&self, number: u64, bytes: u64) -> Result<(), Self::Error>;
 
-    /// Gives a segment another number, durably.
+    /// Durably renames a segment for reuse.
     fn recycle_segment(&self, old: u64, number: u64) -> Result<(), Self::Error>;
 
     /// Writes whole blocks, durably.
     fn write_synced(&self, number: u64, offset: u64, bytes: &[u8]) -> Result<(), Self::Error>;
 
-    /// True if there was no room.
+    /// True if the error means that the disk is full.
     fn is_full(error: &Self::Error) -> bool;
 
-    /// Syncs the segments of the log, so that they stay as they are read from now on.
+    /// Fsyncs the WAL segments, so that what is read from them from now on is durable.
     fn settle_segments(&self) -> Result<(), Self::Error>;
 
-    /// The copies of a repair's marker that exist, the one in the WAL directory first.
+    /// The existing copies of the repair marker, the one in the WAL directory first.
     fn repair_markers(&self) -> Result<Vec<Vec<u8>>, Self::Error>;
 
-    /// All files of checkpoints, in any order.
+    /// All checkpoint files, in any order.
     fn names(&self) -> Result<Vec<FileName>, Self::Error>;
 
     /// The content of a file.
     fn read(&self, name: FileName) -> Result<Vec<u8>, Self::Error>;
 
-    /// Reads and scans the next segments of a checkpoint, and returns them in their order. Those after a
-    /// damaged one may be missing. Calls `on_read` with the bytes that this call has read so far, on any
-    /// thread.
+    /// Reads and scans the next segments of a checkpoint, and returns them in order. Those after a corrupt one may
+    /// be missing. Calls `on_read`, from any thread, with the bytes that this call has read so far.
     fn read_segments(
         &self,
         restore: &Restore,
         on_read: &mut (dyn FnMut(u64) + Send),
     ) -> Result<Vec<Result<ScannedSegment, CorruptionKind>>, Self::Error>;
 
-    /// The memory of the process, or `None` if it is endless.
+    /// The memory usage of the process, or `None` if memory is unlimited.
     fn memory(&self) -> Option<MemoryUse>;
 
-    /// Returns a copy of the bytes that lies in a temporary file and takes no memory, if that is possible.
+    /// Returns a copy of the bytes that is backed by a temporary file instead of memory, if possible.
     fn copy_to_file(&self, _bytes: &[u8]) -> Option<Bytes> {
         None
     }
 
-    /// The threads that make a store of so many bytes of records.
+    /// The worker threads for building a store from this many bytes of records.
     fn workers(_bytes: u64) -> Workers {
         Workers::ALONE
     }
 
-    /// Where the store's records lie in memory.
+    /// The source of the memory pages for the store's records.
     const PAGES: PageSource;
 
-    /// Runs both functions, at the same time if that is possible. If `load` fails, `read` may be left out.
+    /// Runs both functions, concurrently if possible. If `load` fails, `read` may be skipped.
     fn read_beside<L, E, R: Send>(
         &self,
         load: impl FnOnce() -> Result<L, E>,
@@ -118,19 +116,19 @@ pub trait DataStore {
 pub enum RecoverError<E> {
     /// The store failed.
     Store(E),
-    /// The log was refused.
+    /// The WAL was rejected.
     Rejected(Rejected),
-    /// A file of the checkpoint is damaged.
+    /// A checkpoint file is corrupt.
     Checkpoint(CorruptFile),
-    /// There is a checkpoint, but no log.
+    /// There is a checkpoint, but no WAL.
     LogMissing,
-    /// The log begins after a checkpoint whose manifest is missing, though other files of checkpoints exist.
+    /// The WAL begins after a checkpoint whose manifest is missing, although other checkpoint files exist.
     ManifestMissing(FileName),
     /// A repair from the peers is unfinished, so the data may lack what the member has acknowledged.
     UnderRepair,
     /// The marker of such a repair is corrupt.
     CorruptMarker,
-    /// A snapshot whose install a crash has interrupted is corrupt.
+    /// A crash interrupted the install of a snapshot, and that snapshot is corrupt.
     CorruptInstall,
 }
 
@@ -145,7 +143,7 @@ impl<E> RecoverError<E> {
     }
 }
 
-/// The data of a member, ready to be continued.
+/// A member's recovered data, ready to resume from.
 pub struct Log {
     /// The ids of the cluster and the member that the data belongs to.
     pub identity: Identity,
@@ -163,14 +161,14 @@ pub struct Log {
 pub enum Found {
     /// Nothing: this is a new member.
     Nothing(NoLog, Box<Restored>),
-    /// Data, ready to be continued.
+    /// Existing data, ready to resume from.
     Log(Box<Log>),
 }
 
 /// Builds the state of a checkpoint whose segments are in memory. `hash_seed` keys private hash maps.
 ///
 /// # Errors
-/// Returns the damage of a segment.
+/// A segment is corrupt.
 pub fn restore_images<S: DataStore>(
     images: Vec<Arc<AppendBuf>>,
     manifest: &(FileName, Vec<u8>),
@@ -188,7 +186,7 @@ pub fn restore_images<S: DataStore>(
 /// number of keys.
 ///
 /// # Errors
-/// Returns the error of an operation, or the damage of a file.
+/// An I/O error, or a corrupt file.
 pub fn read_checkpoint<S: DataStore>(
     store: &S,
     manifest: FileName,
@@ -213,14 +211,13 @@ fn read_manifest<S: DataStore>(
     begin_restore::<S>(&manifest, &state, hash_seed).map_err(RecoverError::Checkpoint)
 }
 
-/// A function that gets the progress of a start: the current work, how much of it is done, and how much there
-/// is in total.
+/// A callback for startup progress. It gets the current phase, the amount done and the total.
 pub type OnProgress<'a> = &'a mut (dyn FnMut(&'static str, u64, u64) + Send);
 
-/// Reads the newest checkpoint and the log above it, and changes nothing. `hash_seed` keys private hash maps.
+/// Reads the newest checkpoint and the WAL after it, and changes nothing. `hash_seed` keys private hash maps.
 ///
 /// # Errors
-/// Returns the error of an operation, or the reason why the data cannot be used.
+/// An I/O error, or the reason why the data cannot be used.
 pub fn read<S: DataStore>(
     config: wal::Config,
     store: &S,
@@ -231,7 +228,7 @@ pub fn read<S: DataStore>(
     read_with(config, store, None, hash_seed, on_progress)
 }
 
-/// Only a server may use the data of a member under repair, because only it observes the floor.
+/// Only a server may use the data of a member under repair, because only it respects the repair's `Floor`.
 fn reject_repair<S: DataStore>(store: &S) -> Result<(), RecoverError<S::Error>> {
     let markers = store.repair_markers().map_err(RecoverError::Store)?;
     if markers.is_empty() { Ok(()) } else { Err(RecoverError::UnderRepair) }
@@ -251,8 +248,7 @@ pub fn read_within_memory<S: DataStore>(
     read_with(config, store, store.memory(), hash_seed, on_progress)
 }
 
-/// If `memory` may be too little for the checkpoint beside the log, the entries that the checkpoint contains
-/// are left out.
+/// If `memory` may not fit both the checkpoint and the WAL, entries that the checkpoint covers are dropped.
 fn read_with<S: DataStore>(
     config: wal::Config,
     store: &S,
@@ -275,14 +271,14 @@ fn read_with<S: DataStore>(
                 store.segments().map_err(RecoverError::Store)?.iter().map(|(_, bytes)| bytes).sum();
             let bytes = restore.bytes().saturating_add(log_bytes);
             if let Some(memory) = memory.filter(|memory| memory.is_tight_for_start(bytes, restore.keys())) {
-                // Reading the log takes two of its segments for a moment, for which there is room only before
-                // the keys are there.
+                // Read the WAL first: that briefly needs memory for two segments, which is available only before
+                // the keys are loaded.
                 let payloads = Payloads::after(restore.applied(), memory.replay_budget(restore.keys()));
                 let log = read_log(config, store, start, Some(payloads), &mut |_, _, _| ());
                 (load(store, restore, &names, on_progress)?, log)
             } else {
-                // The log was written without the page cache, so reading it waits for the disk. It is short,
-                // and only the progress of the checkpoint is shown.
+                // The WAL was written bypassing the page cache, so reading it waits for the disk and can overlap
+                // the load. It is short, so only the checkpoint's progress is shown.
                 store.read_beside(
                     || load(store, restore, &names, on_progress),
                     |store| read_log(config, store, start, None, &mut |_, _, _| ()),
@@ -300,12 +296,12 @@ fn read_with<S: DataStore>(
     }
 }
 
-/// The bytes of the log that may stay in memory, by a measurement that includes the keys.
+/// How many bytes of the WAL may stay in memory, given a measurement that already includes the keys.
 fn replay_budget(memory: Option<MemoryUse>) -> u64 {
     memory.map_or(u64::MAX, |memory| memory.replay_budget(0))
 }
 
-/// Reads the log from `start` on. Without `payloads`, all entries are kept in memory.
+/// Reads the WAL from `start`. Without `payloads`, all entries are kept in memory.
 fn read_log<S: DataStore>(
     config: wal::Config,
     store: &S,
@@ -313,7 +309,7 @@ fn read_log<S: DataStore>(
     mut payloads: Option<Payloads>,
     on_progress: OnProgress<'_>,
 ) -> Result<Outcome, RecoverError<S::Error>> {
-    // This comes first, because a running member may append meanwhile.
+    // Read the end mark first, because a running member may append meanwhile.
     let mark = store.end_mark();
     let segments = store.segments().map_err(RecoverError::Store)?;
     let mut blocks = Vec::with_capacity(segments.len());
@@ -349,7 +345,7 @@ fn read_log<S: DataStore>(
     Ok(outcome)
 }
 
-/// Returns the log if it belongs to the checkpoint.
+/// Returns the WAL if it matches the checkpoint.
 fn fits_checkpoint<E>(outcome: Outcome, restored: &Restored) -> Result<Outcome, RecoverError<E>> {
     let Some(identity) = restored.identity else { return Ok(outcome) };
     match &outcome {
@@ -358,11 +354,11 @@ fn fits_checkpoint<E>(outcome: Outcome, restored: &Restored) -> Result<Outcome, 
     }
 }
 
-/// Reads the newest checkpoint and the log after it. Then gives the log a fresh segment to continue in, if
-/// the disk has room for one. `hash_seed` is the seed of the private hash maps.
+/// Reads the newest checkpoint and the WAL after it, then starts a fresh WAL segment if the disk has space for
+/// one. `hash_seed` keys private hash maps.
 ///
 /// # Errors
-/// Returns the error of an operation, or the reason why the data cannot be used. Nothing was changed then.
+/// An I/O error, or the reason why the data cannot be used. Nothing was changed then.
 pub fn recover<S: DataStore>(
     config: wal::Config,
     store: &S,
@@ -373,7 +369,7 @@ pub fn recover<S: DataStore>(
     resume(config, store, restored, outcome, on_progress)
 }
 
-/// Prepares data that was read for its next write.
+/// Prepares the recovered WAL for its next write.
 fn resume<S: DataStore>(
     config: wal::Config,
     store: &S,
@@ -390,7 +386,7 @@ fn resume<S: DataStore>(
     }
     let (mut recovered, writer) = match make_fresh(store, &recovered.fresh) {
         Err(error) if S::is_full(&error) => {
-            // The log is read again, and there may be no room for it twice.
+            // The WAL is read again, and two copies may not fit in memory.
             drop(recovered);
             resume_in_place(config, store, &restored, on_progress)?
         }
@@ -406,11 +402,11 @@ fn resume<S: DataStore>(
     Ok(Found::Log(Box::new(Log { identity, writer, restored, start, hard_state, has_suspect_end })))
 }
 
-/// Takes the entries of a log, and returns what Raft resumes with. Returns `None` for a log without entries,
-/// which a crash between its creation and its first batch leaves.
+/// Takes the WAL's entries, and returns the state that Raft resumes with. Returns `None` for an empty WAL, as left
+/// by a crash between its creation and its first batch.
 pub fn take_start(restored: &Restored, recovered: &mut Recovered) -> Option<raft::Start> {
     let applied = restored.applied.1;
-    // A higher commit index alone is no reason to write to the log, because everything in a checkpoint was
+    // The WAL's commit index can lag, because a commit alone triggers no write. Everything in a checkpoint was
     // committed.
     let commit = recovered.hard_state.commit.max(applied);
     let (before, entries) = after_checkpoint(restored, std::mem::take(&mut recovered.entries));
@@ -423,9 +419,8 @@ pub fn take_start(restored: &Restored, recovered: &mut Recovered) -> Option<raft
     })
 }
 
-/// Returns the log's entries and the position before them. Entries before the segment where reading began may
-/// have been replaced in that segment, or left out. If so, only those that the checkpoint does not contain
-/// are returned.
+/// Returns the WAL's entries and the position before them. Entries before the segment where reading began may have
+/// been overwritten in that segment, or dropped. In that case only the entries after the checkpoint are returned.
 fn after_checkpoint(restored: &Restored, mut entries: Vec<Entry>) -> ((Term, LogIndex), Vec<Entry>) {
     let before = restored.log.before;
     if entries.first().map_or(before.1 >= restored.applied.1, |first| first.index == before.1.next()) {
@@ -435,7 +430,7 @@ fn after_checkpoint(restored: &Restored, mut entries: Vec<Entry>) -> ((Term, Log
     (restored.applied, entries)
 }
 
-/// Continues in the last segment because the disk is full, so that there is a server that can delete data.
+/// Continues in the last segment because the disk is full, so that the server can start and data can be deleted.
 fn resume_in_place<S: DataStore>(
     config: wal::Config,
     store: &S,
@@ -464,7 +459,7 @@ fn begin_restore<S: DataStore>(
     Ok(restore)
 }
 
-/// Reads the records of a checkpoint, and makes the state. `names` are all files of the directory.
+/// Reads the records of a checkpoint, and builds the state. `names` lists all files in the directory.
 fn load<S: DataStore>(
     store: &S,
     mut restore: Restore,
@@ -487,10 +482,10 @@ fn load<S: DataStore>(
     Ok(restore.finish(names, S::workers(total)))
 }
 
-/// Creates the log of a new member. `salt` is random.
+/// Creates the WAL of a new member. `salt` is random.
 ///
 /// # Errors
-/// Returns the error of an operation.
+/// An I/O error.
 pub fn create<S: DataStore>(
     config: wal::Config,
     store: &S,
@@ -511,11 +506,11 @@ pub fn create<S: DataStore>(
     })
 }
 
-/// Creates the log of a member whose state up to `applied` has another source, with `entries` as the first
-/// ones. The member's checkpoint begins to read the log at [`wal::RecoveryStart::after`] that position.
+/// Creates a WAL that begins with `entries`, for a member whose state up to `applied` comes from elsewhere. Its
+/// checkpoint starts reading the WAL at [`wal::RecoveryStart::after`] that position.
 ///
 /// # Errors
-/// Returns the error of an operation.
+/// An I/O error.
 pub fn create_after<S: DataStore>(
     config: wal::Config,
     store: &S,
@@ -529,7 +524,7 @@ pub fn create_after<S: DataStore>(
     write_fresh(config, store, &fresh, resume).map(drop)
 }
 
-/// Carries out the writes that recovery requires before any other.
+/// Creates and fills the fresh segment, which must precede any other WAL write.
 pub(crate) fn write_fresh<S: DataStore>(
     config: wal::Config,
     store: &S,
@@ -545,7 +540,7 @@ fn make_fresh<S: DataStore>(store: &S, fresh: &FreshSegment) -> Result<(), S::Er
     make_segment(store, fresh.number, fresh.segment_bytes, fresh.recycled)
 }
 
-/// Makes a segment, from one that is not needed any more if there is one.
+/// Creates a segment, by recycling an obsolete one if there is one.
 fn make_segment<S: DataStore>(
     store: &S,
     number: u64,
@@ -565,24 +560,24 @@ fn fill_fresh<S: DataStore>(store: &S, fresh: &FreshSegment) -> Result<(), S::Er
 
 fn has_others(restored: &Restored, start: Option<&raft::Start>) -> bool {
     let logged = start.iter().flat_map(|start| &start.entries);
-    // The log also holds entries whose effect is in the checkpoint.
+    // The WAL also holds entries that the checkpoint already covers.
     let is_change = |entry: &&Entry| entry.kind == EntryKind::ConfChange && entry.index > restored.applied.1;
     restored.replicated.members.len() + logged.filter(is_change).count() > 1
 }
 
-/// True if the membership includes other members, and may come from a snapshot that an earlier release has
-/// installed incorrectly. A membership that was built from the log alone is always right.
+/// True if the membership includes other members, and may come from a snapshot that an earlier release installed
+/// incorrectly. A membership built from the WAL alone is always correct.
 pub fn may_have_wrong_members(restored: &Restored, start: Option<&raft::Start>) -> bool {
     restored.identity.is_some() && has_others(restored, start)
 }
 
 impl Log {
-    /// True if Raft has to be bootstrapped, because the log has no entries yet.
+    /// True if Raft has to be bootstrapped, because the WAL has no entries yet.
     pub fn is_new(&self) -> bool {
         self.start.is_none()
     }
 
-    /// True if there were other members, as far as a start can tell.
+    /// True if the stored data shows that there were other members.
     pub fn has_others(&self) -> bool {
         has_others(&self.restored, self.start.as_ref())
     }
@@ -606,7 +601,7 @@ impl Log {
         others
     }
 
-    /// True if this member has a vote, whatever becomes of the uncommitted entries.
+    /// True if this member is a voter, whether or not the uncommitted entries survive.
     pub(crate) fn is_voter(&self) -> bool {
         self.possible_members().filter(|it| it.id == self.identity.member_id && !it.is_learner).count() == 2
     }
@@ -616,7 +611,7 @@ impl Log {
         may_have_wrong_members(&self.restored, self.start.as_ref())
     }
 
-    /// The last entry that is in the log.
+    /// The index of the last entry in the WAL.
     pub fn last_index(&self) -> LogIndex {
         self.writer.persisted().index
     }
@@ -624,7 +619,7 @@ impl Log {
     /// See [`check_own_membership`].
     ///
     /// # Errors
-    /// The member can't go on alone.
+    /// The member can't continue as a single-member cluster.
     pub fn check_own_membership(&self) -> Result<(), StartError> {
         self.start.as_ref().map_or(Ok(()), |start| check_own_membership(&self.restored, start, self.identity))
     }
@@ -636,20 +631,19 @@ impl Log {
         self.start.as_mut().expect("a new log has no others").conf_state = alone;
     }
 
-    /// Resumes Raft from the log.
+    /// Resumes Raft from the WAL.
     ///
     /// # Errors
-    /// Returns an error if the log and the checkpoint contradict each other, or if no member has a vote.
+    /// Returns an error if the WAL and the checkpoint contradict each other, or if there is no voter.
     ///
     /// # Panics
-    /// Panics if the log is new (see [`Log::is_new`]).
+    /// Panics if the WAL is new (see [`Log::is_new`]).
     pub fn resume_raft(&mut self, config: raft::Config) -> Result<Raft, StartRejected> {
         let start = self.start.take().expect("a new log has nothing to resume");
         Raft::restart(config, start)
     }
 
-    /// Raft for a member that joins a cluster and has no entries. It may already have voted, and has to stand
-    /// by that vote.
+    /// Starts Raft for a joining member that has no entries. It may already have voted, and must keep that vote.
     pub fn join_raft(&self, config: raft::Config) -> Raft {
         let hard_state = raft::HardState { commit: LogIndex(0), ..self.hard_state };
         let start = raft::Start { hard_state, ..raft::Start::default() };
@@ -657,7 +651,7 @@ impl Log {
     }
 }
 
-/// Raft for a member of a new cluster.
+/// Starts Raft for a member of a new cluster.
 pub fn bootstrap_raft(config: raft::Config, members: &[Member]) -> Raft {
     let members = members.iter().map(|member| (MemberId(member.id), context::encode(member).into()));
     Raft::bootstrap(config, members.collect())

@@ -1,8 +1,8 @@
-//! Keeps the payloads of the entries that a start reads within its memory.
+//! Keeps the entry payloads that startup reads within the memory limit.
 //!
-//! A member that had a higher limit, or none, can leave a log that is longer than its present memory. The
-//! payloads then wait for their turn in temporary files. The log's own segments are not mapped, because they
-//! are written again while Raft still has their entries.
+//! A member that ran with a higher limit, or none, can leave a WAL that exceeds its current memory. The payloads
+//! are then spilled to temporary files until they are replayed. The WAL's own segments are not mapped, because
+//! they are overwritten while Raft still holds their entries.
 
 use std::collections::VecDeque;
 
@@ -10,18 +10,18 @@ use bytes::Bytes;
 use etchd_stdx::limits::log::REPLAY_BLOCK_BYTES;
 use etchd_stdx::types::LogIndex;
 
-/// Which payloads a start keeps, and where.
+/// Which payloads startup keeps, and where.
 pub(super) struct Payloads {
-    /// The entries up to this one are checked, and not kept.
+    /// Entries up to this index are verified, but not kept.
     unwanted: LogIndex,
-    /// The last entry that has its place.
+    /// The last entry already assigned to memory or a file.
     placed: LogIndex,
-    /// The bytes that may still stay in memory.
+    /// The remaining memory budget in bytes.
     space: u64,
 }
 
 impl Payloads {
-    /// Keeps the payloads after `unwanted`, and the first `room` bytes of them in memory.
+    /// Keeps the payloads after `unwanted`, with the first `space` bytes in memory.
     pub(super) fn after(unwanted: LogIndex, space: u64) -> Payloads {
         Payloads { unwanted, placed: unwanted, space }
     }
@@ -30,8 +30,8 @@ impl Payloads {
         index > self.unwanted
     }
 
-    /// Gives up the unwanted payloads, and moves the new ones that have no room to files. If no file can be
-    /// made, they stay in memory.
+    /// Drops the unwanted payloads, and spills new ones beyond the budget to files. If no file can be created,
+    /// they stay in memory.
     pub(super) fn place<'a>(
         &mut self,
         payloads: impl Iterator<Item = (LogIndex, &'a mut Bytes)>,
@@ -48,7 +48,7 @@ impl Payloads {
             }
         }
         while !surplus.is_empty() {
-            // Small files give their room on the disk back while the entries are applied.
+            // Use small files, so that disk space is freed gradually as the entries are applied.
             let (mut block, mut count) = (Vec::new(), 0);
             while count < surplus.len() && block.len() < REPLAY_BLOCK_BYTES {
                 block.extend_from_slice(surplus[count]);

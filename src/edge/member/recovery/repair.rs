@@ -1,11 +1,11 @@
-//! Starts a member whose data is corrupt without that data, so that its peers send theirs.
+//! Starts a member without its corrupt data, so that its peers send it theirs.
 //!
 //! ```text
 //! a peer confirms --> marker --> the data is set aside --> marker --> an empty WAL --> marker --> Raft runs
 //! ```
 //!
-//! Always true: nothing changes before a peer has responded. From then on a marker has the floor, so a crash
-//! at any step resumes the repair. The server and the simulator use the same steps.
+//! Always true: nothing changes before a peer has responded. From then on a marker records the [`Floor`], so the
+//! repair resumes after a crash at any step. The server and the simulator use the same steps.
 
 use super::payloads::Payloads;
 use super::{DataStore, Found, OnProgress, RecoverError, create, read_log, read_with, resume};
@@ -18,9 +18,9 @@ use etchd_stdx::prng::Prng;
 use etchd_stdx::types::LogIndex;
 use etchd_store::files::FileName;
 
-/// What a repair needs from the data directory. Each call is durable when it returns, and can be repeated.
+/// The data directory operations that a repair needs. Each is idempotent, and durable when it returns.
 pub trait RepairStore: DataStore {
-    /// True if a file is missing, or the disk could not deliver it.
+    /// True if a file is missing, or the disk failed to read it.
     fn is_unreadable(error: &Self::Error) -> bool;
 
     /// The text for the operator, and the name of the file concerned.
@@ -39,19 +39,19 @@ pub trait RepairStore: DataStore {
 /// A repair that needs the confirmation of the peers.
 #[derive(Clone, Debug)]
 pub struct Diagnosis {
-    /// Its members are those that the data still names.
+    /// The proposed marker. Its members are those that the readable data still lists.
     pub marker: RepairMarker,
-    /// True if no further member can be hidden in the corrupt files.
+    /// True if the corrupt files cannot hide any further member.
     pub has_all_members: bool,
 }
 
 /// What to do about a [`Diagnosis`].
 pub enum Decision {
-    /// Go on with this marker from [`RepairMarker::confirm`].
+    /// Proceed with this marker from [`RepairMarker::confirm`].
     Repair(RepairMarker),
     /// Read the files again.
     Recheck,
-    /// Fail the start.
+    /// Fail startup.
     Stop,
 }
 
@@ -59,7 +59,7 @@ pub enum Decision {
 /// Returns the marker of a repair in progress.
 ///
 /// # Errors
-/// Returns the error of an operation, or the reason why the data cannot be used.
+/// An I/O error, or the reason why the data cannot be used.
 pub fn recover_or_repair<S: RepairStore>(
     config: wal::Config,
     store: &S,
@@ -86,7 +86,7 @@ pub fn recover_or_repair<S: RepairStore>(
                 RecoverError::LogMissing
             }
             (Ok(read), Some(mut marker)) => {
-                // A voter whose term it waits for may have been removed since.
+                // A voter whose term the repair is waiting for may have been removed since.
                 if marker.floor.is_none() {
                     match decide(&of_marker(&marker)) {
                         Decision::Repair(confirmed) => marker = confirmed,
@@ -121,7 +121,7 @@ fn discard<S: RepairStore>(store: &S, marker: RepairMarker) -> Result<(), S::Err
     store.write_marker(&RepairMarker { stage: RepairStage::CreatingWal, ..marker })
 }
 
-/// Continues with the data that the repair has got so far.
+/// Resumes with the data that the repair has received so far.
 fn rebuild<S: RepairStore>(
     config: wal::Config,
     store: &S,
@@ -144,8 +144,8 @@ fn rebuild<S: RepairStore>(
     Ok((Found::Log(Box::new(log)), Some(marker)))
 }
 
-/// Finds out what corrupt data still proves. Returns `None` if the error is no corruption, or if the data's
-/// identity is unknown. `earlier` is the marker of a repair that the corruption has interrupted.
+/// Extracts what the corrupt data still proves. Returns `None` if the error is not corruption, or if the data's
+/// identity is unknown. `earlier` is the marker of a repair that the corruption interrupted.
 pub(super) fn diagnose<S: RepairStore>(
     config: wal::Config,
     store: &S,
@@ -160,7 +160,7 @@ pub(super) fn diagnose<S: RepairStore>(
         }))
         | RecoverError::UnderRepair => return Ok(None),
         _ if error.is_other_version() => return Ok(None),
-        // Either may hold promises that the WAL lacks.
+        // Either may record votes or acknowledgements that the WAL lacks.
         RecoverError::CorruptMarker | RecoverError::CorruptInstall => false,
         _ => true,
     };
@@ -192,7 +192,7 @@ pub(super) fn diagnose<S: RepairStore>(
     let has_all_members = state.is_some() && whole_wal.is_some();
     let state = state.unwrap_or_default();
     let (mut members, mut removed) = (state.members.to_vec(), state.removed_members.ids.clone());
-    // Those that the state already has, or that are invalid, have no effect.
+    // Changes that the state already includes, or that are invalid, have no effect.
     remains
         .changes
         .iter()
@@ -211,7 +211,7 @@ pub(super) fn diagnose<S: RepairStore>(
     Ok(Some(Diagnosis { marker, has_all_members }))
 }
 
-/// The floor of a WAL that recovery accepts. Unlike [`Remains`], that allows for a torn last write.
+/// The [`Floor`] of a WAL that recovery accepts. Unlike [`Remains`], recovery tolerates a torn last write.
 fn floor_of_whole_wal<S: DataStore>(config: wal::Config, store: &S, manifest: &Manifest) -> Option<Floor> {
     let no_payloads = Payloads::after(LogIndex(u64::MAX), u64::MAX);
     match read_log(config, store, manifest.log, Some(no_payloads), &mut |_, _, _| ()).ok()? {

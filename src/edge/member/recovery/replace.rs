@@ -43,7 +43,7 @@ pub fn replace_state(
     checkpointer.begin(Snapshot { identity, applied, kv, replicated, log });
     run_jobs(data, &mut checkpointer)?;
 
-    // A salvage would otherwise rebuild the old state from them if the manifest is ever lost.
+    // Remove the old segments, or a salvage would rebuild the old state from them if the manifest is ever lost.
     for (number, _) in data.segments()?.into_iter().filter(|(number, _)| *number < segment) {
         let failed = |error| format!("cannot remove {}: {error}", data.log().segment_path(number).display());
         data.log().remove_segment(number).map_err(|error| failed(std::io::Error::from(error)))?;

@@ -1,4 +1,4 @@
-//! The log lines about a server's start and stop. Scripts wait for some of them.
+//! The startup and shutdown log messages. Scripts wait for some of them.
 
 use std::net::{IpAddr, SocketAddr, ToSocketAddrs};
 use std::thread::Builder;
@@ -14,7 +14,7 @@ use etchd_platform::tls;
 use etchd_stdx::types::LogIndex;
 use etchd_tool::output::quoted;
 
-/// Logs what is being started. The disk and the network have not been used yet.
+/// Logs the version and the main settings, before the disk or the network is used.
 pub(crate) fn start(config: &Config) {
     tracing::info!(
         etcd_version = etchd_consensus::cluster::ETCD_VERSION,
@@ -41,14 +41,14 @@ fn urls<'a>(config: &'a Config, serves: &[Serves]) -> Vec<&'a str> {
     listens.map(|listen| listen.url.as_str()).collect()
 }
 
-/// Logs which interface to the kernel is used, and which of its fast paths.
+/// Logs the I/O backend, and which of its fast paths are in use.
 pub(crate) fn io(kind: Kind, fast_paths: &[(&'static str, bool)]) {
     let named =
         |used| -> Vec<&str> { fast_paths.iter().filter(|path| path.1 == used).map(|path| path.0).collect() };
     tracing::info!(target: ROUTINE, io = kind.name(), in_use = ?named(true), not_in_use = ?named(false), "kernel fast paths");
 }
 
-/// Logs that all addresses are bound. Monitoring is answered at the addresses in `monitoring`, and clients
+/// Logs that all addresses are bound. Monitoring is already served at the addresses in `monitoring`, while clients
 /// wait. Scripts wait for the last of these lines.
 pub(crate) fn listening(config: &Config, member_id: u64, monitoring: &[String]) {
     monitoring.iter().for_each(|address| tracing::info!(%address, "serving metrics"));
@@ -65,7 +65,7 @@ pub(crate) fn listening(config: &Config, member_id: u64, monitoring: &[String]) 
 pub(crate) fn differences(config: &Config, own: &Member) {
     let (own, name, advertised) =
         (own.clone(), config.cluster.name.clone(), config.addresses.advertise_peer_urls.clone());
-    // If the flag has its default, the operator has not said where other members reach this one.
+    // The default means that the operator has not specified a peer URL.
     let has_said = advertised != [PEER_URL_DEFAULT] && !config.cluster.is_named_by_records();
     let has_other_name = !own.name.is_empty() && own.name != name;
     let has_other_texts = has_said && own.peer_urls != advertised;
@@ -88,12 +88,12 @@ pub(crate) fn differences(config: &Config, own: &Member) {
     if has_other_name || has_other_texts && !needs_name_server {
         warn();
     } else if has_other_texts {
-        // The loop must not wait for a name server. Without a thread, only this warning is lost.
+        // The event loop must not block on DNS. If the thread fails to start, only this warning is lost.
         drop(Builder::new().name("etchd-lookup".into()).spawn(warn));
     }
 }
 
-/// True if the URL has a host name that only a name server may know.
+/// True if resolving the URL's host may need DNS.
 fn has_remote_name(url: &str) -> bool {
     let is_remote = |(host, _): (&str, &str)| host != "localhost" && host.parse::<IpAddr>().is_err();
     urls::parse(url).is_ok_and(|url| url.host_port().is_some_and(is_remote))
@@ -114,7 +114,7 @@ fn lead_to_same_places(left: &[String], right: &[String]) -> bool {
     left.iter().all(|url| is_in(url, right)) && right.iter().all(|url| is_in(url, left))
 }
 
-/// Logs that the cluster knows the addresses of this member.
+/// Logs that this member's client URLs have been published to the cluster.
 pub(crate) fn published(config: &Config, identity: &Identity) {
     tracing::info!(
         local_member_id = %format_args!("{:x}", identity.member_id),
@@ -125,8 +125,7 @@ pub(crate) fn published(config: &Config, identity: &Identity) {
     );
 }
 
-/// Logs that the member goes on with its log. With `is_forced` it leaves the other members
-/// (`--force-new-cluster`).
+/// Logs that the member resumes from its WAL. With `is_forced` it drops the other members (`--force-new-cluster`).
 pub(crate) fn restart(identity: &Identity, committed: LogIndex, is_forced: bool) {
     tracing::info!(
         cluster_id = %format_args!("{:x}", identity.cluster_id),
@@ -184,8 +183,8 @@ pub(crate) struct Bound<'a> {
     pub monitoring: &'a [String],
 }
 
-/// Tells a person at a terminal where the server listens, where its data is, and what to try next. A write is
-/// suggested only for a new cluster.
+/// On a terminal, shows where the server listens, where its data is, and what to try next. A write is suggested
+/// only for a new cluster.
 pub(crate) fn summary(config: &Config, bound: &Bound<'_>, is_new: bool) {
     if !log::is_for_people() {
         return;
@@ -244,7 +243,7 @@ fn client_options(config: &Config, listen: &Listen, address: &str) -> Option<Str
     })
 }
 
-/// Logs that a signal ends the server, and that the graceful stop begins.
+/// Logs that a signal has started a graceful shutdown.
 pub(crate) fn stop(signal: Signal) {
     tracing::info!(signal = signal.name(), "received signal; shutting down");
 }

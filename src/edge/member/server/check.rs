@@ -1,7 +1,8 @@
-//! `etchd --check`: says what a start with these options would do, and whether it would succeed.
+//! `etchd --check`: reports what startup would do with these options, and whether it would succeed.
 //!
-//! Always true: no file is written, nobody is served, and no other machine is asked, except for the addresses
-//! of names in `--initial-cluster`. Everything is judged by the code that a start runs.
+//! Always true: no file is written and no client is served. Other machines are contacted only to resolve the names
+//! in `--initial-cluster`, and for the peer checks of a join or takeover. Every check uses the code that startup
+//! runs.
 
 use std::fs::File;
 use std::io::IsTerminal as _;
@@ -27,17 +28,17 @@ use etchd_stdx::limits::files::RESERVE_BYTES;
 use etchd_stdx::limits::log::SEGMENT_BYTES_FIRST;
 use etchd_stdx::text::wrapped;
 
-/// The subject of what does not prevent a start.
+/// The subject of findings that do not prevent startup.
 const WARNING: &str = "warning";
 
-/// What was found out.
+/// The findings of a check.
 #[derive(Default)]
 struct Report {
-    /// Each has its subject first, such as `data`.
+    /// Each line's subject, such as `data`, and its text.
     lines: Vec<(&'static str, String)>,
-    /// Why a start would fail, or leave the member unreachable.
+    /// Why startup would fail, or leave the member unreachable.
     problems: Vec<String>,
-    /// How many of the problems would not prevent the start.
+    /// How many of the problems would not prevent startup.
     after_start: usize,
 }
 
@@ -54,7 +55,7 @@ impl Report {
     }
 }
 
-/// Checks everything, and prints the answer. The exit code is 0 if there is no problem.
+/// Runs all checks, and prints the report. The exit code is 0 if there is no problem.
 pub(super) fn check(options: &Options, config: &Config, form: Form) -> Exit {
     let report = evaluate(config);
     let text = match form {
@@ -91,7 +92,7 @@ fn evaluate(config: &Config) -> Report {
             .add("server", "a running server is using this data directory; stop it before you start another");
     }
     listeners::check_files(config, &mut |result| report.evaluate("certificate", result));
-    // As with etcd, a server starts with them.
+    // These are only warnings: like etcd, the server starts despite them.
     for text in tls::warnings(super::used_certificates(config)) {
         report.add(WARNING, text);
     }
@@ -144,7 +145,7 @@ fn json_of(options: &Options, config: &Config, report: &Report) -> String {
     format!("{response:#}\n")
 }
 
-/// What a start would do with the data directory.
+/// What startup would do with the data directory.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Data {
     New,
@@ -171,7 +172,7 @@ fn check_tls(config: &Config, data: Data, report: &mut Report) {
     }
 }
 
-/// Looks at the data directory.
+/// Checks the data directory.
 fn check_data(config: &Config, report: &mut Report) -> Data {
     let (directory, log) = (&config.storage.layout.data_dir, config.storage.layout.wal_dir.as_deref());
     let data = DataDirectory::unlocked(directory, log);
@@ -232,7 +233,7 @@ fn check_data(config: &Config, report: &mut Report) -> Data {
     data
 }
 
-/// Looks whether there is room for a start, and for the reserve that it keeps.
+/// Checks that the disk is writable, and has space for startup and the reserve.
 fn check_disk(place: &Path, needed: u64) -> Result<String, String> {
     let mut existing = std::path::absolute(place).unwrap_or_else(|_| place.to_owned());
     while !existing.exists() && existing.pop() {}

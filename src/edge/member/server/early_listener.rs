@@ -1,7 +1,7 @@
-//! Listens for peers while the data is loading, so that a sole voter has less to wait for afterwards.
+//! Listens for peers while the data loads, which shortens a sole voter's wait afterwards.
 //!
-//! Always true: only a time in which nobody has connected counts. The first connection closes the listeners,
-//! because the members of a cluster detect a stopped leader by refused connections.
+//! Always true: only time without any connection counts. The first connection closes the listeners, because peers
+//! detect a stopped leader by "connection refused".
 
 use std::io::PipeWriter;
 use std::os::fd::AsFd;
@@ -22,17 +22,17 @@ pub(super) fn bind_peers(config: &Config) -> Result<Vec<Listener>, StartError> {
     listeners::listen(targets.iter().map(|(target, _)| target), PEER_ADDRESS, config.addresses.shares_ports)
 }
 
-/// Listeners whose connections are only noticed. Dropping it closes them.
+/// Listeners that detect connections without accepting them. Dropping this closes them.
 pub(super) struct EarlyListener {
     since: Monotonic,
     /// Closing it ends the thread.
     running: PipeWriter,
-    /// Returns the listeners unless somebody has connected.
+    /// Returns the listeners, unless a connection arrived.
     thread: JoinHandle<Option<Vec<Listener>>>,
 }
 
 impl EarlyListener {
-    /// Returns `None` without a thread, which only makes the start slower.
+    /// Returns `None` if the thread cannot be started, which only makes startup slower.
     pub(super) fn start(listeners: Vec<Listener>) -> Option<EarlyListener> {
         let (stopped, running) = std::io::pipe().ok()?;
         let wait = move || {

@@ -1,7 +1,7 @@
 //! Keeps a leftover `--force-new-cluster` from splitting a cluster that has grown again.
 //!
-//! A start with the flag leaves a note, and a start without it removes the note. With the note, the flag counts
-//! only where the others cannot have a quorum.
+//! Starting with the flag writes a note file, and starting without it removes the file. While the file exists, the
+//! flag applies only if the other members cannot have a quorum.
 
 use crate::config::Config;
 use crate::mixing::{check_forced_start, responds};
@@ -10,13 +10,13 @@ use crate::start::StartError;
 use etchd_platform::disk::{DataDirectory, Note, has_generation, is_there};
 use etchd_platform::tls::Members;
 
-/// True if the flag is set, and was set at the last start, too.
+/// True if the flag is set, and was also set at the previous startup.
 pub(super) fn is_repeated(config: &Config) -> bool {
     config.cluster.force_new_cluster
         && is_there(Note::ForcedStart.file(&config.storage.layout.data_dir).path())
 }
 
-/// Checks the first start after a release that left no note, where the flag may be left over, too.
+/// Checks the first startup after a release that wrote no note file, when the flag may also be a leftover.
 pub(super) fn check_upgrade(config: &Config, log: &Log, secure: Option<&Members>) -> Result<(), StartError> {
     let is_known = is_repeated(config) || has_generation(&config.storage.layout.data_dir);
     if is_known || !config.cluster.force_new_cluster {
@@ -25,19 +25,19 @@ pub(super) fn check_upgrade(config: &Config, log: &Log, secure: Option<&Members>
     check_forced_start(log.other_members().iter(), log.is_voter(), secure)
 }
 
-/// Removes the note, for a start without the flag. The member need not become ready for that.
+/// Removes the note file when starting without the flag, even if the member never becomes ready.
 pub(super) fn forget(config: &Config) -> Result<(), StartError> {
     let note = Note::ForcedStart.file(&config.storage.layout.data_dir);
     note.remove().map_err(|error| StartError::Data { doing: "remove", path: note.path().to_owned(), error })
 }
 
-/// True if this start elects the member without listening for a leader. A flag that may be left over does so
-/// only if there are others to leave, because the disk may be an old copy.
+/// True if the member elects itself without first listening for a leader. A possibly leftover flag does so only if
+/// there are other members to drop, because the disk may be an old copy.
 pub(super) fn skips_listening(config: &Config, log: &Log) -> bool {
     config.cluster.force_new_cluster && !log.is_new() && (log.has_others() || !is_repeated(config))
 }
 
-/// Records that the data counts as restored if this start is forced. Returns true if it counts as restored.
+/// Marks the data as restored if this startup is forced. Returns true if the data counts as restored.
 pub(super) fn settle_restored(config: &Config, data: &DataDirectory) -> bool {
     let is_recorded = is_there(data.restored_note().path());
     // A member on a full disk has to start, so that data can be deleted.
@@ -51,7 +51,7 @@ pub(super) fn settle_restored(config: &Config, data: &DataDirectory) -> bool {
     is_recorded || config.cluster.force_new_cluster
 }
 
-/// Leaves the note, once the other members are gone and before a client can add one.
+/// Writes the note file, after the other members are removed and before a client can add one.
 pub(super) fn record(config: &Config) {
     let note = Note::ForcedStart.file(&config.storage.layout.data_dir);
     // A member on a full disk has to start, so that data can be deleted.
@@ -63,7 +63,7 @@ pub(super) fn record(config: &Config) {
     }
 }
 
-/// True if the flag is left over, and this start has to ignore it.
+/// True if the flag is a leftover that this startup must ignore.
 pub(super) fn is_left_over(config: &Config, log: &Log, secure: Option<&Members>) -> bool {
     if !is_repeated(config) {
         return false;

@@ -1,6 +1,6 @@
-//! Asks the members of a cluster about the cluster and about this member, before it joins.
+//! Queries a cluster's members about the cluster and this member, before it joins.
 //!
-//! It comes before anything else is served, so these requests simply wait for their answers.
+//! Nothing else is served yet, so these requests simply block.
 
 use std::thread::sleep;
 use std::time::Duration;
@@ -24,7 +24,7 @@ use etchd_platform::os::clock::Clock;
 use etchd_platform::tls::{Failure, Members};
 use etchd_protocol::wire::http1::Response;
 
-/// A member that does not answer is given up after this, as by etcd.
+/// The timeout for a request to a member, as in etcd.
 const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// How long a member that has lost its data waits for the others to elect a leader, in election timeouts.
@@ -66,7 +66,7 @@ pub(super) fn discover_members(
             && !config.security.peers.as_ref().is_some_and(is_trusted)
             && found.members.iter().flat_map(|member| &member.peer_urls).any(|url| urls::is_secure(url))
         {
-            // As in etcd, this applies only until the next start.
+            // As in etcd, this applies only until the next restart.
             members.expect_name(domain);
         }
         config.cluster.bootstrap = Ok(found);
@@ -81,7 +81,7 @@ pub(super) fn discover_members(
             config.cluster.bootstrap = Ok(found);
         }
         Ok(bootstrap) => check_new(bootstrap, listeners.members.as_ref())?,
-        // The error is reported if a new member needs this.
+        // The error is reported later, if a new member needs the bootstrap settings.
         Err(_) => {}
     }
     Ok(())
@@ -105,15 +105,14 @@ fn check_new(bootstrap: &Bootstrap, secure: Option<&Members>) -> Result<(), Star
     Ok(())
 }
 
-/// Lets a member that has lost its data return under its former id, as etcd does, but only once the others
-/// have a leader without it. It no longer knows what it has acknowledged, so its vote could elect a member
-/// that lacks acknowledged writes.
+/// Lets a member that has lost its data rejoin under its previous ID, as etcd does, but only once the others have
+/// a leader without it. It no longer knows what it acknowledged, so its vote could elect a member that lacks
+/// acknowledged writes.
 ///
 /// # Errors
 /// Returns an error if no other member leads within `ELECTIONS_AWAITED` election timeouts.
 fn check_return(found: &Bootstrap, secure: Option<&Members>, election: Duration) -> Result<(), StartError> {
-    // Only the leader knows that a lease does not exist. An empty request names the lease 0, which never
-    // does.
+    // Only the leader responds with "lease not found". An empty request refers to lease 0, which never exists.
     let leads = |url: &&String| {
         let response = request("POST", url, "/leases", secure, SHORT_TIMEOUT);
         response.is_ok_and(|(head, body)| head.status == 404 && body.starts_with(b"lease not found"))
@@ -138,7 +137,7 @@ fn check_return(found: &Bootstrap, secure: Option<&Members>, election: Duration)
     Ok(())
 }
 
-/// A member says where it serves once it has started.
+/// A member has started once it has published its client URLs.
 fn has_started(member_id: u64, members: &[Member]) -> bool {
     members.iter().any(|member| member.id == member_id && !member.client_urls.is_empty())
 }
@@ -154,15 +153,14 @@ fn urls_of_others(bootstrap: &Bootstrap) -> Vec<&String> {
     urls
 }
 
-/// Finds the cluster as its members know it. They also know this member, because it was added before it was
-/// started.
+/// Fetches the cluster's ID and members from the peers. The list includes this member, which was added before it
+/// was started.
 ///
 /// # Errors
-/// Returns an error if none of them answers, or if they do not have the members that `--initial-cluster`
-/// names.
+/// Returns an error if no peer responds, or if their members differ from those in `--initial-cluster`.
 fn find_cluster(bootstrap: Bootstrap, secure: Option<&Members>) -> Result<Bootstrap, StartError> {
     let (mut mismatch, mut advice) = (None, None);
-    // One of them may not have heard of this member yet.
+    // Try them all, because a peer may not know of this member yet.
     for url in urls_of_others(&bootstrap) {
         let (cluster_id, members) = match request_members(url, secure, TIMEOUT) {
             Ok(response) => response,
@@ -192,7 +190,7 @@ fn find_cluster(bootstrap: Bootstrap, secure: Option<&Members>) -> Result<Bootst
     }))
 }
 
-/// Asks all members that can be reached which version the cluster has.
+/// Queries all reachable members for the cluster version.
 ///
 /// # Errors
 /// Returns an error if this server is not compatible with the cluster.
@@ -216,7 +214,7 @@ fn check_compatible(member_id: u64, members: &[Member], secure: Option<&Members>
         .map_err(|why| rejected(&format!("incompatible with current running cluster: {why}"), why.advice()))
 }
 
-/// The id that the cluster's members have for this one, if they are those that `--initial-cluster` names.
+/// This member's ID in `members`, provided that they match `--initial-cluster`.
 fn find_own(named: &Bootstrap, members: &[Member]) -> Result<u64, &'static str> {
     let is_same = |named: &Member, known: &Member| have_same_urls(named, known, &first_address);
     if members.len() != named.members.len() {
@@ -235,7 +233,7 @@ fn rejected(what: &str, advice: &str) -> StartError {
     StartError::Other { what: what.to_owned(), advice: advice.to_owned() }
 }
 
-/// Asks a member for the id of the cluster and its members.
+/// Requests the cluster ID and the member list from a member.
 pub(super) fn request_members(
     url: &str,
     secure: Option<&Members>,

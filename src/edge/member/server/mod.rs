@@ -1,8 +1,8 @@
-//! The life of a server: it opens the data, recovers, becomes ready, serves and stops.
+//! The server lifecycle: it opens the data, recovers, becomes ready, serves and stops.
 //!
-//! Owns: the order of a start and of a stop, and the threads of the cores.
-//! Always true: clients are served only after the member has replayed its log and the cluster knows its
-//! addresses. Monitoring is always answered.
+//! Owns: the startup and shutdown sequences, and the threads of the cores.
+//! Always true: clients are served only after the member has replayed its WAL and published its client URLs.
+//! Monitoring always gets a response.
 //! Not here: what a core does (`member::shard`), and how data is read (`member::recovery`).
 
 mod announce;
@@ -69,28 +69,27 @@ use etchd_stdx::limits;
 use etchd_stdx::prng::Prng;
 use etchd_stdx::types::LogIndex;
 
-/// Nanoseconds of the time slice that the threads of the cores request from the scheduler, the shortest
-/// that it grants. With it, a core that wakes up does not have to wait for programs that compute
-/// for long.
+/// The scheduler time slice that the cores' threads request, which is the shortest that Linux grants. With it, a
+/// waking thread does not have to wait behind CPU-bound programs.
 const TURN_NANOSECONDS: u64 = 100_000;
 
-/// What is known before the data directory is opened.
+/// The process-wide settings, determined before the data directory is opened.
 struct Process {
     config: Config,
     connections_max: u64,
-    /// The processors for the cores, if they are to be pinned.
+    /// The CPUs to pin the cores' threads to, or empty without pinning.
     cpus: Vec<usize>,
 }
 
-/// Runs a server until it is told to stop.
+/// Runs a server until it stops.
 ///
 /// # Errors
 /// Why it did not start.
 pub fn serve(config: Config) -> Result<Stop, StartError> {
-    // This raises the limit of open files, so it has to come before anything that opens some.
+    // This raises the open file limit, so it must precede anything that opens files.
     let connections_max = connections_max(&config)?;
     set_up_memory(&config);
-    // This has to come before the thread is pinned to a processor.
+    // This must run before the thread is pinned to a CPU.
     let cpus = cpus(&config);
     if config.sequencer.self_repair {
         restart::enable();
@@ -116,7 +115,7 @@ pub fn serve(config: Config) -> Result<Stop, StartError> {
         await_predecessor(&config);
     }
     crate::tls_preflight::check_start(&config)?;
-    // Finishing an install takes long, so clients are told the reason.
+    // Finishing an install is slow, so report the reason to clients meanwhile.
     let listeners =
         import::has_received(&config).then(|| ClientListeners::open(&config, connections_max, Some(NO_DATA)));
     let listeners = listeners.transpose()?;
@@ -126,19 +125,19 @@ pub fn serve(config: Config) -> Result<Stop, StartError> {
     Ok(stop)
 }
 
-/// Waits until no other server has the data directory, as etcd does. With `--socket-reuse-port` a successor
-/// is started on purpose before its predecessor stops.
+/// Waits, as etcd does, until no other server holds the data directory. With `--socket-reuse-port`, a successor is
+/// deliberately started before its predecessor stops.
 fn await_predecessor(config: &Config) {
     const WHAT: &str = "waiting for the server that is using the data directory to exit";
     if is_in_use(&config.storage.layout.data_dir) {
         tracing::warn!(data_dir = %config.storage.layout.data_dir.display(), "{WHAT}");
         let _waiting = Waiting::begin(WHAT);
-        // Each check waits for the lock for a moment.
+        // This does not spin, because each check briefly waits for the lock.
         while is_in_use(&config.storage.layout.data_dir) {}
     }
 }
 
-/// Serves from what is in the data directory.
+/// Selects the I/O backend and serves with it, falling back to epoll if allowed.
 fn choose_io_and_serve(
     process: &Process,
     mut listeners: Option<ClientListeners>,
@@ -153,7 +152,7 @@ fn choose_io_and_serve(
         return serve_by::<Epoll>(Kind::Epoll, process, &mut listeners);
     }
     match serve_by::<Ring>(Kind::Uring, process, &mut listeners) {
-        // The limits allow one ring and not one for each core, or not all that is registered with it.
+        // Resource limits may allow the probe's ring, but not one per core or everything registered with them.
         Err(StartError::SetUp(_, error)) if preference == Preference::Auto => {
             tracing::warn!("{}", pick::falls_back(&error));
             serve_by::<Epoll>(Kind::Epoll, process, &mut listeners)
@@ -162,7 +161,7 @@ fn choose_io_and_serve(
     }
 }
 
-/// Serves with one kind of interface to the kernel. The entrance is taken only when that could be set up.
+/// Serves with one I/O backend. `listeners` is consumed only once the backend has been set up.
 fn serve_by<I: HostIo>(
     kind: Kind,
     process: &Process,
@@ -203,12 +202,12 @@ fn serve_by<I: HostIo>(
     }
     let joins = config.cluster.bootstrap.as_ref().is_ok_and(|bootstrap| bootstrap.joins);
     if !has_none && log.is_new() && marker.is_none() && (joins || config.cluster.discovery.is_some()) {
-        // An earlier start came no further than to make the log, and what it had found is forgotten.
+        // An earlier startup stopped right after creating the WAL, and its discovery result was lost.
         discover_members(&mut config, opened)?;
     }
     match data.note_log() {
-        // The note only helps later starts to notice that the log is missing. On a full disk, the server has
-        // to run now, so that data can be deleted.
+        // The note only helps later startups to detect a missing WAL. On a full disk the server must still start,
+        // so that data can be deleted.
         Err(error) if error.is_full() => tracing::warn!(%error, "failed to record the WAL location"),
         noted => noted.map_err(data_error)?,
     }
@@ -219,12 +218,12 @@ fn serve_by<I: HostIo>(
         let mirror = Mirror::open(&config.storage.layout.data_dir, log.identity, log.last_index());
         data.set_mirror(mirror.map_err(data_error)?);
     }
-    // This has to come before the other threads are started, because they inherit it.
+    // This must precede starting the other threads, because they inherit it.
     if let Err(error) = system::request_short_time_slices(TURN_NANOSECONDS) {
         tracing::debug!(%error, "using the kernel scheduler's default time slice");
     }
-    // The rings of the other cores come first, because they are necessary. What the first core registers in
-    // addition to its ring is optional.
+    // Set up the other cores' rings first: they are required, while the first core's extra registrations are
+    // optional.
     let threads = CoreThreads::start::<I>(kind, &config.threads, cpus)?;
     let receive_buffers = receive_buffers_max(memory::measure().limit);
     let io = I::set_up(HostOptions { receive_buffers, ..HostOptions::new(Vec::new(), Some(data)) })
@@ -234,8 +233,7 @@ fn serve_by<I: HostIo>(
     run_member(config, (log, marker, early), io, threads, opened, outputs, process)
 }
 
-/// The processors for the cores, if the threads are to be pinned. There must be at least as many processors
-/// as cores.
+/// The CPUs to pin the threads to. Empty without `--pin`, or if there are fewer CPUs than shards.
 fn cpus(config: &Config) -> Vec<usize> {
     if !config.threads.pin {
         return Vec::new();
@@ -275,32 +273,32 @@ fn open_data(config: &Config) -> Result<DataDirectory, StartError> {
     Ok(data)
 }
 
-/// Makes every earlier copy of the data directory recognizable as an older one.
+/// Advances the generation, so that every earlier copy of the data directory is recognizable as outdated.
 fn note_generation(config: &Config) {
     if let Err(error) = advance_generation(&config.storage.layout, Clock.unix_millis()) {
         tracing::warn!(%error, "failed to update the generation of the data directory");
     }
 }
 
-/// True if the member is to go on without the others that it had.
+/// True if the member drops its previous peers (`--force-new-cluster`).
 fn leaves_others(config: &Config, log: &Log) -> bool {
     config.cluster.force_new_cluster && !log.is_new() && log.has_others()
 }
 
-/// The files of the member, for the code that runs after the first core has taken them.
+/// An unlocked handle to the data directory, for use after the first core has taken the locked one.
 fn files(config: &Config) -> DataDirectory {
     DataDirectory::unlocked(&config.storage.layout.data_dir, config.storage.layout.wal_dir.as_deref())
 }
 
-/// Spares later starts the confirmation of the membership. Without the note they only ask again, so its
-/// failure is no reason to stop.
+/// Records that the membership is confirmed, so that later startups skip the check. A failure is not fatal,
+/// because they would only repeat it.
 fn note_checked_members(data: &DataDirectory) {
     if let Err(error) = data.note_checked_members() {
         tracing::warn!(%error, "failed to record that the member list is confirmed");
     }
 }
 
-/// Resumes Raft from the log, or starts it for a new member. No peer has connected for the time `listened`.
+/// Resumes Raft from the WAL, or starts it for a new member. `listened` is how long no peer has connected.
 fn start_raft(
     config: &Config,
     log: &mut Log,
@@ -334,7 +332,7 @@ fn start_raft(
         announce::restart(&log.identity, raft.committed(), is_forced);
         return Ok(raft);
     }
-    // The flags may name this member alone, as those of kubeadm's first member do.
+    // A repair always joins, because the flags may list only this member, as for kubeadm's first member.
     if marker.is_some() {
         return Ok(log.join_raft(raft_config));
     }
@@ -345,7 +343,7 @@ fn start_raft(
     Ok(recovery::bootstrap_raft(raft_config, &bootstrap.members))
 }
 
-/// Makes the connections to other members. A single member needs them, too, because another one may join.
+/// Sets up the peer connections. A single member needs them too, because another one may join.
 fn links(
     config: &Config,
     log: &Log,
@@ -375,8 +373,8 @@ fn links(
         None => tls::Clients::default(),
     };
     let mut links = Links::new(peers, secure, accepted, jwt, outputs);
-    // Only a new member has asked its peers for their IDs. IDs derived from the flags may belong to nobody,
-    // and would be dialled forever.
+    // Only a new member has fetched its peers' IDs. IDs derived from the flags may match no member, and would be
+    // dialled forever.
     if let Some(marker) = marker {
         links.add_reported(&marker.members);
     } else if let Some(bootstrap) = bootstrap.filter(|bootstrap| bootstrap.joins && log.is_new()) {
@@ -453,8 +451,8 @@ fn run_member<I: HostIo>(
     core.sequencer().housekeeping = Some(housekeeping);
     let peer_addresses = addresses(&peer_listeners);
     core.io().listen(peer_listeners);
-    // As with etcd, monitoring is served from now on. Clients are served when the member has replayed its log
-    // and published itself.
+    // As in etcd, monitoring is served from now on. Clients are served once the member has replayed its WAL and
+    // published itself.
     let is_monitoring = |listen: &&Listen| listen.serves == Serves::Metrics;
     let client_listeners =
         listeners.split_off(config.addresses.listen_client.iter().filter(is_monitoring).count());
@@ -466,7 +464,7 @@ fn run_member<I: HostIo>(
         return Ok(ended(&config, stopped, core));
     }
     if core.sequencer().node.status().has_confirmed_members() {
-        // The loop must not wait for the disk. Without a thread, only the note is missing.
+        // The event loop must not block on the disk. If the thread fails to start, only the note is lost.
         let data = files(&config);
         drop(thread::Builder::new().spawn(move || note_checked_members(&data)));
     }
@@ -488,7 +486,7 @@ fn run_member<I: HostIo>(
     let mut signals = Signals::install().map_err(failed)?;
     let waker = core.io().waker();
     signals.on_signal(move || waker.wake()).map_err(failed)?;
-    // This is the last step, so that threads which were started before are not pinned, too.
+    // Pin last, so that the threads started above do not inherit the affinity.
     cpu.map_or(Ok(()), |cpu| system::run_thread_on(&[cpu])).map_err(pin_error)?;
     announce::ready(&config, &client_addresses);
     if begins_cluster {
@@ -507,14 +505,14 @@ fn run_member<I: HostIo>(
         && core.sequencer().keeps_listeners
         && core.sequencer().node.status().stops_alone()
     {
-        // The listeners for other members come first.
+        // Skip the peer listeners, which come first.
         listeners::held::transfer(core.io().take_listeners().into_iter().skip(peer_addresses.len()));
     }
     Ok(ended(&config, stopped, core))
 }
 
-/// Runs the member until it has replayed its log and the cluster knows its addresses. Returns the reason if
-/// the loop ends before.
+/// Runs the member until it has replayed its WAL and published its client URLs. Returns the reason if the event
+/// loop stops earlier.
 fn become_ready<I: HostIo>(
     config: &Config,
     identity: Identity,
@@ -563,7 +561,7 @@ fn become_ready<I: HostIo>(
         }
         busy = match core.turn(busy) {
             Ok(busy) => busy,
-            // As in etcd, the start fails. Later starts usually fail, too.
+            // As in etcd, startup fails. Later attempts usually fail too.
             Err(Stopped::Removed) => {
                 return Err(StartError::Other {
                     what: REMOVED.to_owned(),
@@ -597,13 +595,13 @@ fn addresses(listeners: &[Listener]) -> Vec<String> {
     listeners.iter().map(address).collect()
 }
 
-/// These are etcd's texts.
+/// This is etcd's message.
 const REMOVED: &str = "the member has been permanently removed from the cluster";
 const REMOVED_ADVICE: &str = "remove this member's data directory; to rejoin, add it to the cluster as a new member \
                               and start it with initial-cluster-state 'existing', which must be set in the \
                               configuration file if you use one";
 
-/// Says how the process ends after its first core has stopped.
+/// Decides how the process exits after its first core has stopped.
 fn ended<I: HostIo>(config: &Config, stopped: Stopped, mut core: Loop<I>) -> Stop {
     if let Some(marker) = core.sequencer().node.repair_marker() {
         if let Err(error) = repair::request(config, &files(config), &marker) {
@@ -615,7 +613,7 @@ fn ended<I: HostIo>(config: &Config, stopped: Stopped, mut core: Loop<I>) -> Sto
         restart::for_repair(&format!("the checkpoint is corrupt at {name}: {corruption}"));
     }
     if core.sequencer().node.status().is_installing() {
-        // Dropping it would wait for the thread that loads the snapshot. The next start finishes the install.
+        // Dropping it would wait for the thread that loads the snapshot. The next startup finishes the install.
         std::mem::forget(core);
     }
     match stopped {
@@ -657,8 +655,8 @@ fn set_up_memory(config: &Config) {
     }
 }
 
-/// The stop for a fatal error. Its text contains etcd's own if there is one, because operators search for
-/// that.
+/// Converts a fatal error to a [`Stop`]. The message includes etcd's wording if there is any, because operators
+/// search for it.
 fn fatal_stop(invalid: &FatalError) -> Stop {
     let (what, advice) = match invalid {
         FatalError::Corrupt { name, corruption } => {

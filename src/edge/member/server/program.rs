@@ -1,4 +1,4 @@
-//! The program `etchd` as a server: arguments in, exit code out.
+//! The server's entry point: from arguments to an exit code.
 
 use std::ffi::OsString;
 use std::io::{IsTerminal as _, Write as _};
@@ -18,7 +18,7 @@ use etchd_platform::os::{system, systemd};
 use etchd_stdx::limits::shard::MAPPED_BLOCK_BYTES_MIN;
 use etchd_stdx::text::wrapped;
 
-/// Exit code after a failed write or sync of the log (EX_IOERR of sysexits.h).
+/// The exit code after a failed WAL write or fsync (`EX_IOERR` in `sysexits.h`).
 pub const EXIT_LOG_FAILED: i32 = etchd_platform::os::mapped::EXIT_DISK_FAILED;
 
 /// How the process has to end after [`run_with`].
@@ -26,17 +26,17 @@ pub const EXIT_LOG_FAILED: i32 = etchd_platform::os::mapped::EXIT_DISK_FAILED;
 pub enum Exit {
     /// The process exits with this code.
     Code(i32),
-    /// The process ends by this signal.
+    /// The process terminates with this signal.
     Signal(signals::Signal),
 }
 
 /// The commit that the program is built from. Tests run without one.
 static COMMIT: OnceLock<&str> = OnceLock::new();
 
-/// The word with which the program was started, such as `bin/etchd`.
+/// The name that the program was invoked by, such as `bin/etchd`.
 static NAME: OnceLock<String> = OnceLock::new();
 
-/// The word that starts this program once more in the shell that has started it.
+/// The command that runs this program again from the same shell.
 pub(super) fn name() -> &'static str {
     NAME.get().map_or("etchd", String::as_str)
 }
@@ -46,7 +46,7 @@ pub(super) fn build() -> String {
     format!("etchd-{}-{}", env!("CARGO_PKG_VERSION"), COMMIT.get().unwrap_or(&"unknown"))
 }
 
-/// Runs the program with its arguments, the first of which is its name, and with this server. Returns the
+/// Runs the program with `arguments`, the first of which is its name, and with `serve` as the server. Returns the
 /// exit code.
 pub fn run(
     arguments: Vec<OsString>,
@@ -57,7 +57,7 @@ pub fn run(
     system::map_blocks_from(MAPPED_BLOCK_BYTES_MIN);
     let environment = std::env::vars_os().collect();
     let exit = run_with(arguments, environment, serve);
-    // Lines that an output does not take now are lost.
+    // Log lines that an output does not accept now are lost.
     log::flush();
     match exit {
         Exit::Code(code) => code,
@@ -65,14 +65,14 @@ pub fn run(
     }
 }
 
-/// Runs the program with a given environment. `serve` gets the configuration once the log is set up. When it
-/// is ready, it has to call `announce::ready`, [`signals::Signals::install`] and `announce_to_init`.
+/// Runs the program with a given environment. `serve` gets the configuration once logging is set up. When it is
+/// ready, it must call `announce::ready`, [`signals::Signals::install`] and `announce_to_init`.
 pub fn run_with(
     arguments: Vec<OsString>,
     environment: Vec<(OsString, OsString)>,
     serve: impl FnOnce(Config) -> Result<Stop, StartError>,
 ) -> Exit {
-    // This comes first, so that clients do not wait for a server whose flags are wrong.
+    // Take the held sockets first, so that clients do not wait on a server whose flags are invalid.
     let held = systemd::take_held();
     NAME.get_or_init(|| {
         arguments.first().map(|name| name.to_string_lossy().into_owned()).unwrap_or_default()
@@ -90,8 +90,7 @@ pub fn run_with(
         .collect();
     let mut given = Options::default();
     let command = options::parse_into(&mut given, &arguments, &environment, &Files::of_this_machine());
-    // Whoever calls the program etcd, reads its log from a pipe, or has set something about the log, expects
-    // etcd's form.
+    // Keep etcd's log format if the program is invoked as `etcd`, logs to a pipe, or has any logging setting.
     if Path::new(name()).ends_with("etchd")
         && std::io::stderr().is_terminal()
         && !config::log::has_setting(&given, &arguments, &environment)
@@ -139,7 +138,7 @@ pub fn run_with(
     }
 }
 
-/// Makes the configuration. If the options are refused, this is logged.
+/// Builds the configuration, and logs the errors if the options are invalid.
 fn configure(options: &Options, notices: &mut Vec<Notice>) -> Result<Config, Exit> {
     system::look_names_up_without_modules();
     match Config::new(options, &Host::of_this_machine()) {
@@ -193,8 +192,7 @@ fn start(
     }
 }
 
-/// Tells the init daemon that the server is ready. For the server to call once, after
-/// [`announce::ready`].
+/// Notifies the init daemon that the server is ready. Call it once, after [`announce::ready`].
 pub(crate) fn announce_to_init() {
     match systemd::notify_ready() {
         // etcd logs this line even if nothing listens for the notification. Scripts wait for it.
@@ -214,27 +212,26 @@ fn reject(texts: impl Iterator<Item = impl std::fmt::Display>, what_to_do: Optio
     Exit::Code(1)
 }
 
-/// Refuses a flag. The list of all flags is left out, because it would push the error off the screen.
+/// Reports a usage error. The flags are not listed, because they would push the error off the screen.
 fn usage(text: &str) -> Exit {
     let text = format!("{text}\nUsage: etchd [flags]; etchd --help lists the flags and the commands.\n");
     print_error(&if log::is_for_people() { wrapped(&format!("error: {text}"), 2) } else { text });
     Exit::Code(2)
 }
 
-/// Writes to standard error. If that fails, nobody can be told, and the exit code has to be enough.
+/// Writes to standard error. A failure cannot be reported anywhere, so the exit code has to suffice.
 fn print_error(text: &str) {
     drop(std::io::stderr().write_all(text.as_bytes()));
 }
 
 pub(super) fn print(text: &str) -> Exit {
     let mut output = std::io::stdout().lock();
-    // Nobody is left to tell when standard output is closed.
+    // If standard output is closed, only the exit code reports that.
     let written = output.write_all(text.as_bytes()).and_then(|()| output.flush());
     Exit::Code(if written.is_ok() { 0 } else { 1 })
 }
 
-/// What `--version` prints: etcd's four lines, of which scripts read the first. Where etcd has its commit,
-/// there is that of etchd.
+/// The output of `--version`: etcd's four lines, of which scripts read the first. etchd's commit replaces etcd's.
 fn version() -> String {
     format!(
         "etcd Version: {ETCD_VERSION}\nGit SHA: {}\nGo Version: none (etchd, Rust)\nGo OS/Arch: linux/{}\n",

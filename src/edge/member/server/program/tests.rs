@@ -1,4 +1,4 @@
-//! Exit codes and what reaches the server.
+//! Tests of the exit codes, and of the configuration passed to the server.
 
 use std::cell::RefCell;
 

@@ -1,5 +1,5 @@
-//! Learns the URLs of peers from their requests, for a member whose data no longer names them. Its flags need
-//! not either: the first member of a kubeadm cluster lists only itself.
+//! Learns peer URLs from incoming peer requests, for a member whose data no longer lists them. Its flags may not
+//! either: the first member of a kubeadm cluster lists only itself.
 
 use std::io::{ErrorKind, Read, Write};
 use std::net::{TcpListener, TcpStream};
@@ -25,7 +25,7 @@ use etchd_stdx::slab::{Key, Slab};
 
 /// The time between two polls of the sockets.
 const PAUSE: Duration = Duration::from_millis(5);
-/// The most peers that are remembered.
+/// The maximum number of peers to remember.
 const PEERS_MAX: usize = 16;
 
 /// Reads one request from each connection, and closes it without a response.
