@@ -1,9 +1,9 @@
-//! What an operator is told about data that does not fit into the memory.
+//! Messages for the operator about data that does not fit in memory.
 
 use etchd_platform::os::mapped;
 use etchd_sequencer::node::MemoryUse;
 
-/// What an operator can do about it.
+/// The advice for a memory shortage.
 pub fn advice() -> &'static str {
     match mapped::is_possible() {
         true => "etchd keeps all keys in memory: raise the memory limit",
@@ -13,7 +13,7 @@ pub fn advice() -> &'static str {
     }
 }
 
-/// Returns a warning if data up to the quota could not fit into the memory, and has to.
+/// Returns a warning if all data must stay in memory, but data up to the quota would not fit.
 pub fn quota_warning(quota: Option<u64>, memory: MemoryUse) -> Option<String> {
     let quota =
         quota.filter(|quota| memory.budget.is_none() && MemoryUse { used: *quota, ..memory }.is_short())?;

@@ -1,4 +1,4 @@
-//! The reasons for which a server stops or does not start, with texts for the operator.
+//! The reasons why a server stops or fails to start, with messages for the operator.
 
 use std::fmt;
 use std::io;
@@ -12,9 +12,9 @@ use etchd_platform::os::signals::Signal;
 use etchd_platform::reactor::pick::Kind;
 use etchd_stdx::limits::shard::RESERVED_DESCRIPTORS;
 
-/// etcd's message for any failed start.
+/// etcd's message for any startup failure.
 const FAILED: &str = "discovery failed";
-/// etcd's text for a limit of open files that leaves none for clients.
+/// etcd's message for an open file limit that leaves no descriptors for clients.
 const FEW_DESCRIPTORS: &str = "file descriptor limit of etcd process is too low; please set higher";
 
 /// The flags that set where clients reach a member.
@@ -24,8 +24,8 @@ pub const PEER_ADDRESS: &str = "--listen-peer-urls";
 
 pub use etchd_platform::os::mapped::CORRUPTION_ADVICE;
 
-/// What to do about a list of members that lacks a vote. The member may have committed entries alone, so its
-/// data can't be trusted.
+/// The advice for a member list that lacks a voter. The member may have committed entries alone, so its data can't
+/// be trusted.
 pub const WRONG_LIST_ADVICE: &str = "replace this member: run `etcdctl member remove` and `etcdctl member add` against \
     another member, and start this member with an empty data directory. Do not start an earlier release with this \
     data, because that can lose writes";
@@ -39,9 +39,9 @@ pub(crate) const ROLLBACK_ADVICE: &str =
 pub enum Stop {
     /// The server stopped by itself, for example after it was removed from its cluster.
     Finished,
-    /// A signal asked for it. The same signal has to end the process.
+    /// A signal requested the stop. The process must terminate with the same signal.
     Signal(Signal),
-    /// A write or a sync of the log failed. Nothing was acknowledged after that, and the exit code is 74.
+    /// A WAL write or fsync failed. Nothing was acknowledged after that, and the exit code is 74.
     LogFailed {
         /// What happened, and to which object.
         what: String,
@@ -87,7 +87,7 @@ pub enum StartError {
         /// The kernel's reason.
         error: io::Error,
     },
-    /// The limit of open files leaves none for clients.
+    /// The open file limit leaves no descriptors for clients.
     FewDescriptors {
         /// The limit, after it was raised as far as allowed.
         limit: u64,
@@ -96,7 +96,7 @@ pub enum StartError {
     },
     /// A reactor of this kind can't be set up.
     SetUp(Kind, SetupError),
-    /// The start would lock peers or clients out, or endanger the cluster's data. Nothing was changed, so this is
+    /// Starting would lock peers or clients out, or endanger the cluster's data. Nothing was changed, so this is
     /// never logged as fatal.
     Preflight {
         /// The cause.
@@ -157,8 +157,8 @@ impl StartError {
         }
     }
 
-    /// Writes the error to the log, with etcd's message for this error if it has one, and otherwise with its
-    /// message for any failed start. `has_data` is true if the directory holds data now.
+    /// Logs the error with etcd's specific message if there is one, and otherwise with its generic one. `has_data`
+    /// is true if the directory holds data now.
     pub fn log(&self, has_data: bool) {
         if has_data && !matches!(self, StartError::Corrupt(_)) || matches!(self, StartError::Preflight { .. })
         {

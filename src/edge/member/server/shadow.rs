@@ -1,4 +1,4 @@
-//! The start of a shadow: its verdict is read from its file.
+//! Starts a shadow, and loads its persisted verdict.
 
 use std::io;
 
@@ -9,7 +9,7 @@ use etchd_platform::os::clock::Clock;
 use etchd_sequencer::node::ShadowConfig;
 use etchd_state::shadow::Verdict;
 
-/// The times and the verdict of the member, if it is a shadow.
+/// The comparison schedule and the stored verdict, if the member is a shadow.
 ///
 /// # Errors
 /// The verdict can't be read.

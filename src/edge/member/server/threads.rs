@@ -1,4 +1,4 @@
-//! The threads of the other cores: set up, given their parts, run.
+//! Starts the threads of all cores except the first, passes them their parts, and runs them.
 //!
 //! Always true: a thread that panics ends the process, because its clients would otherwise wait forever. A
 //! server starts either with all its threads or not at all.
@@ -35,7 +35,7 @@ enum Failed {
     SetUp(SetupError),
 }
 
-/// Ends the process if its thread panics.
+/// A guard that aborts the process if its thread panics.
 struct EndsWithItsThread;
 
 impl Drop for EndsWithItsThread {
@@ -47,8 +47,8 @@ impl Drop for EndsWithItsThread {
 }
 
 impl CoreThreads {
-    /// Starts the threads of all cores except the first, with this `kind` of interface to the kernel. `cpus`
-    /// has a processor for each core if the threads are to be pinned.
+    /// Starts the threads of all cores except the first, with the I/O backend `kind`. `cpus` has a CPU for each
+    /// core if the threads are to be pinned.
     ///
     /// # Errors
     /// Why a thread could not be set up.
@@ -95,12 +95,12 @@ impl CoreThreads {
 fn set_up<I: HostIo>(cpu: Option<usize>, receive_buffers: u16) -> Result<I, Failed> {
     let options = HostOptions { receive_buffers, ..HostOptions::new(Vec::new(), None) };
     let io = I::set_up(options).map_err(Failed::SetUp)?;
-    // The thread is pinned after this, so that threads which it starts are not pinned, too.
+    // Pin after the setup, so that threads started by it do not inherit the affinity.
     cpu.map_or(Ok(()), |cpu| system::run_thread_on(&[cpu])).map_err(Failed::Pin)?;
     Ok(io)
 }
 
-/// The life of another core's thread.
+/// The main function of another core's thread.
 fn run_core<I: HostIo>(
     cpu: Option<usize>,
     receive_buffers: u16,
@@ -113,8 +113,8 @@ fn run_core<I: HostIo>(
         Err(failed) => return say.send(Ready::No(failed)).expect("the first core waits"),
     };
     say.send(Ready::Yes(io.waker())).expect("the first core waits");
-    // Without parts the server did not start.
+    // The channel is closed if startup failed.
     let Ok((parts, wakers)) = received.recv() else { return };
-    // Another core stops only because the first one said so.
+    // Other cores stop only at the first core's request.
     let _stopped = Loop::new(io, parts, wakers).run();
 }

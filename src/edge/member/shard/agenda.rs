@@ -1,8 +1,8 @@
-//! Decides which parts of a core take part in a turn.
+//! Decides which parts of a core run in a turn of its event loop.
 //!
-//! A replicated put takes about five turns on each member, and most of them concern only one part. On a
-//! processor that has just woken, a part needs several microseconds to find out that it has nothing to do. So
-//! a shard and a sequencer that share a core each wait for their own events, as they do on separate cores.
+//! A replicated put takes about five turns on each member, and most of them concern only one part. On a CPU that
+//! has just woken, a part needs several microseconds just to find that it is idle. So a shard and a sequencer that
+//! share a core each run only on their own events, as they do on separate cores.
 
 use std::ops::BitOr;
 
@@ -22,8 +22,8 @@ impl Agenda {
     pub(super) const ALL: Agenda = Agenda { shard: true, sequencer: true, links: true };
     const NONE: Agenda = Agenda { shard: false, sequencer: false, links: false };
 
-    /// The parts that these completions concern. `is_link` is true for a connection of another member. Rare
-    /// events concern all parts, and so does a wait that has ended without a completion.
+    /// The parts that these completions concern. `is_link` is true for a peer connection. Rare events concern all
+    /// parts, and so does a wait that ended without a completion.
     pub(super) fn of<S>(completions: &[Completion<S>], is_link: impl Fn(ConnId) -> bool) -> Agenda {
         let of_one = |completion: &Completion<S>| match completion {
             Completion::Received { conn, .. } | Completion::Sent { conn } if !is_link(*conn) => {

@@ -1,5 +1,4 @@
-//! Connects the cores of a member: makes their mailboxes, the published view, and the parts that each core
-//! takes to its thread.
+//! Wires a member's cores together: creates their mailboxes, the published view, and each core's parts.
 
 use std::sync::Arc;
 
@@ -21,7 +20,7 @@ use etchd_stdx::limits;
 use etchd_stdx::mesh::{mailbox, published};
 use etchd_stdx::prng::Prng;
 
-/// The parts that a core takes to its thread. The first core stays on the thread where it was made.
+/// The parts that move to a core's thread. Those of the first core stay on the thread that created them.
 pub struct CoreParts<S> {
     pub(super) core: usize,
     /// Only for a core that serves clients.
@@ -40,26 +39,26 @@ pub struct Wiring {
     pub cores: usize,
     /// True if the loops poll instead of sleeping.
     pub polls: bool,
-    /// True if the memory of the process is this member's, which is not so in a test that runs several.
+    /// True if this member has the process's memory to itself, unlike in a test that runs several members.
     pub measures_memory: bool,
-    /// The most client connections on all cores together.
+    /// The maximum number of client connections across all cores.
     pub connections_max: u64,
     /// Only if clients can use TLS.
     pub secure: Option<tls::Secure>,
     /// The connections to other members. A member that will always be alone has none.
     pub links: Option<Links>,
-    /// The first listeners of the first core, up to this number, are for other members.
+    /// How many of the first core's listeners are peer listeners, which come first.
     pub peer_listeners: usize,
-    /// Asked each time the first core was woken.
+    /// Checked each time the first core is woken. Returning true starts the shutdown.
     pub has_to_stop: Option<Condition>,
     /// The feature gates, for the metrics.
     pub features: Vec<Feature>,
-    /// The times at which certificates end, for the metrics.
+    /// The certificates' expiry times, for the metrics.
     pub certificate_ends: Arc<tls::CertificateEnds>,
 }
 
-/// Makes the parts of all cores, beginning with those of the first core. `front` is the configuration of the
-/// first core. The other cores differ in their seeds.
+/// Builds the parts of all cores, the first core's first. `front` is the first core's configuration. The other
+/// cores get different seeds.
 pub fn assemble<S: Send>(
     log: Log,
     raft: Raft,

@@ -1,10 +1,9 @@
-//! Messages between cores other than requests and replies: connections, counters, the numbers for metrics,
-//! and the stop.
+//! Control messages between cores, as opposed to requests and replies: new connections, metrics and shutdown.
 //!
-//! The first core has a line to each other core.
-//! Owns: the lines, and counters that are being collected.
-//! Always true: there is reserved room for every message that must arrive. Only a connection can find a line
-//! full.
+//! The first core has a control channel, called a line, to each other core.
+//! Owns: the lines, and the counters that are being gathered.
+//! Always true: capacity is reserved for every message that must be delivered. Only a new connection can find a
+//! line full.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,25 +14,25 @@ use etchd_stdx::mesh::{Receiver, Sender, mailbox};
 
 /// A message from the first core to another one.
 pub(crate) enum ToOther<S> {
-    /// Asks the core to serve this client.
+    /// A new client connection for the core to serve.
     Connection {
         /// The socket, which the core adopts.
         socket: S,
-        /// The position in the table of listeners.
+        /// The index of its listener.
         listener: usize,
     },
-    /// Asks the core for its counters.
+    /// Requests the core's counters.
     Report,
-    /// The numbers for the metrics that the core has asked for.
+    /// The metrics data that the core requested.
     Metrics(Arc<Sources>),
-    /// Asks the core to let its clients finish, and then to stop.
+    /// Requests that the core drain its clients and stop.
     Stop(Stop),
 }
 
 /// How the cores stop.
 #[derive(Clone, Copy, Default)]
 pub(crate) struct Stop {
-    /// The connections that are left after this time are closed.
+    /// The grace period, after which the remaining connections are closed.
     pub within: Duration,
     /// True if the cluster has no other member.
     pub is_alone: bool,
@@ -41,15 +40,15 @@ pub(crate) struct Stop {
 
 /// A message from another core to the first one.
 pub(crate) enum ToFirst {
-    /// The counters that the first core has asked for.
+    /// The counters that the first core requested.
     Counts(Box<ShardCounts>),
     /// A client of the core has requested metrics.
     WantMetrics,
-    /// All clients of the core are gone. These are its last counters, and no message follows.
+    /// All of the core's clients have disconnected. These are its final counters, and no message follows.
     Drained(Box<ShardCounts>),
 }
 
-/// The most messages, other than connections, that can be on a line at once in one direction.
+/// The maximum number of messages, other than connections, in flight on a line in one direction.
 const RESERVED: usize = 4;
 
 /// Another core's end of its line to the first one.
@@ -70,13 +69,13 @@ impl<S> ControlChannel<S> {
 pub(crate) struct Line<S> {
     sender: Sender<ToOther<S>>,
     receiver: Receiver<ToFirst>,
-    /// True if the other core was asked for its counters and has not sent them yet.
+    /// True while a request for the other core's counters is outstanding.
     owes: bool,
-    /// The last counters of the core, after its clients were gone. It does not answer any more.
+    /// The core's final counters, once it has drained. It no longer replies then.
     last: Option<Box<ShardCounts>>,
 }
 
-/// Makes both ends of a line.
+/// Creates both ends of a line.
 pub(crate) fn line<S: Send>() -> (Line<S>, ControlChannel<S>) {
     let (to_other, from_first) = mailbox(limits::shard::CONNECTIONS_ON_THEIR_WAY_MAX + RESERVED);
     let (to_first, from_other) = mailbox(RESERVED);
@@ -90,12 +89,12 @@ impl<S> Line<S> {
         self.receiver.receive()
     }
 
-    /// True once the clients of the other core are gone.
+    /// True once the other core has drained its clients.
     pub(crate) fn is_drained(&self) -> bool {
         self.last.is_some()
     }
 
-    /// Returns the last counters of a core that has stopped. Asks any other core for its counters.
+    /// Returns a stopped core's final counters, or requests the counters from a running core.
     fn send_request(&mut self) -> Option<&ShardCounts> {
         if self.last.is_none() {
             self.owes = true;
@@ -104,13 +103,12 @@ impl<S> Line<S> {
         self.last.as_deref()
     }
 
-    /// Sends a message for which there is reserved room.
+    /// Sends a message that has reserved capacity.
     pub(crate) fn send(&mut self, message: ToOther<S>) {
         assert!(self.sender.send(message).is_ok(), "a line keeps room for what is no connection");
     }
 
-    /// Sends a connection if the line has room for it. Otherwise the connection is dropped, and the result is
-    /// false.
+    /// Sends a connection if the line has spare capacity. Otherwise drops it and returns false.
     #[must_use]
     pub(crate) fn send_connection(&mut self, socket: S, listener: usize) -> bool {
         let has_space = self.sender.spare_capacity() > RESERVED;
@@ -118,12 +116,12 @@ impl<S> Line<S> {
     }
 }
 
-/// Collects the counters of all cores for one text of metrics.
+/// Collects the counters of all cores for a metrics scrape.
 #[derive(Default)]
 pub(crate) struct Gathering {
-    /// The cores that wait for the text that is being made.
+    /// The cores that are waiting for the current round.
     waiting: Vec<usize>,
-    /// The cores that have asked since then. What they did before may be missing in that text, so they wait
+    /// The cores that requested metrics after the round began. It may miss their earlier activity, so they wait
     /// for the next one.
     requested: Vec<usize>,
     /// The number of cores whose counters are missing.
@@ -132,7 +130,7 @@ pub(crate) struct Gathering {
 }
 
 impl Gathering {
-    /// Notes that a core wants metrics.
+    /// Records that a core wants metrics.
     pub(crate) fn want(&mut self, core: usize) {
         self.requested.push(core);
     }
@@ -143,8 +141,8 @@ impl Gathering {
         self.waiting.is_empty() && !self.requested.is_empty()
     }
 
-    /// Begins a round, and asks all cores that still serve clients. Returns true for each line whose core has
-    /// to be woken.
+    /// Begins a round by requesting counters from all running cores. Returns, for each line, whether its core must
+    /// be woken.
     pub(crate) fn begin<S>(&mut self, own: ShardCounts, lines: &mut [Line<S>]) -> Vec<bool> {
         assert!(self.is_due());
         self.waiting = std::mem::take(&mut self.requested);
@@ -163,7 +161,7 @@ impl Gathering {
         self.missing -= 1;
     }
 
-    /// Notes that another core has stopped. If it was asked for its counters, its last ones are the answer.
+    /// Records that another core has stopped. Its final counters serve as the reply to any outstanding request.
     pub(crate) fn drained<S>(&mut self, line: &mut Line<S>, last: Box<ShardCounts>) {
         if line.owes {
             self.add(line, &last);
@@ -217,7 +215,7 @@ mod tests {
         assert_eq!(gathering.begin(counts(), &mut lines), [false, true, true]);
         gathering.add(&mut lines[1], &counts());
         assert!(gathering.finish().is_none());
-        // This core stops before it has read the question.
+        // This core stops before it has read the request.
         gathering.drained(&mut lines[2], Box::new(counts()));
         assert_eq!(gathering.finish().map(|(sum, _)| sum.held_bytes), Some(4 * 7));
         assert!(lines[0].is_drained() && !lines[1].is_drained() && lines[2].is_drained());

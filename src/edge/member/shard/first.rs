@@ -1,5 +1,5 @@
-//! What only the first core does: it runs the sequencer, accepts connections, gathers the metrics, and tells
-//! the other cores to stop.
+//! The first core's extra duties: it runs the sequencer, accepts connections, gathers the metrics, and stops the
+//! other cores.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,14 +14,13 @@ use etchd_stdx::limits;
 use etchd_stdx::mesh::Reader;
 use etchd_stdx::time::Monotonic;
 
-/// Milliseconds that leases get beyond a late turn, in which the keepalives that wait in sockets are read.
+/// The extra time that leases get after a late turn, in which to read the keepalives queued in sockets.
 const CATCH_UP_MILLISECONDS: u64 = 100;
-/// Nanoseconds from which on a write that the loop made itself is added to the deadlines of all leases,
-/// because keepalives that came in time were not handled meanwhile. Leases last for seconds, so that
-/// shorter writes do not matter.
+/// A blocking write by the loop that takes at least this long extends all lease deadlines, because timely
+/// keepalives were not handled meanwhile. Leases last for seconds, so shorter writes do not matter.
 const BLOCKED_NANOSECONDS_MIN: u64 = 10_000_000;
 
-/// A question that the first core asks the program around it.
+/// A predicate that the surrounding program supplies to the first core.
 pub type Condition = Box<dyn FnMut() -> bool + Send>;
 
 /// The parts that only the first core has.
@@ -31,12 +30,12 @@ pub struct FirstCore<S> {
     /// The published view, for the metrics.
     pub views: Reader<View>,
     pub(super) acceptor: Acceptor,
-    /// The first listeners, up to this number, are for other members.
+    /// How many of the listeners are peer listeners, which come first.
     pub(super) peer_listeners: usize,
     /// A line to each other core.
     pub(super) lines: Vec<Line<S>>,
     pub(super) gathering: Gathering,
-    /// The numbers that all shards announce.
+    /// The slots of all shards.
     pub(super) slots: Arc<[ShardSlot]>,
     pub(super) has_to_stop: Option<Condition>,
     pub(super) features: Vec<Feature>,
@@ -44,7 +43,7 @@ pub struct FirstCore<S> {
 }
 
 impl<S> FirstCore<S> {
-    /// Passes a new client to a shard, or turns it away. Returns its socket if this core has to serve it.
+    /// Assigns a new client to a shard, or rejects it. Returns the socket if this core is to serve it.
     pub(super) fn place(
         &mut self,
         socket: S,
@@ -74,14 +73,14 @@ impl<S> FirstCore<S> {
         }
     }
 
-    /// Asks the other cores to send their clients away, and to end.
+    /// Requests that the other cores drain their clients and stop.
     pub(super) fn stop_others(&mut self, stop: super::control::Stop, to_wake: &mut [bool]) {
         self.lines.iter_mut().for_each(|line| line.send(ToOther::Stop(stop)));
         to_wake[1..].fill(true);
     }
 
-    /// Asks the other cores for their counters if a core wants metrics, and sends all numbers to those that
-    /// wait for them. Returns them if this core is one of these. `own` gives the counters of this core.
+    /// Starts a gathering round if a core wants metrics, and sends a finished round's data to the waiting cores.
+    /// Returns the data if this core is one of them. `own` supplies this core's counters.
     pub(super) fn gather_metrics(
         &mut self,
         own: impl FnOnce() -> ShardCounts,
@@ -100,8 +99,8 @@ impl<S> FirstCore<S> {
         cores.contains(&FIRST).then_some(sources)
     }
 
-    /// Tells the node if this core could not listen to clients: it was `blocked` by a log write of its own,
-    /// or its turn begins `late`, because the last one took long or the thread did not get a processor.
+    /// Reports to the node that this core could not read from clients: it was `blocked` in its own WAL write, or
+    /// this turn began `late` because the previous one was long or the thread was descheduled.
     pub(super) fn report_if_blocked(&mut self, mut blocked: Duration, late: Duration, now: Monotonic) {
         if late >= Duration::from_millis(limits::shares::DEAF_MILLISECONDS_MIN) {
             blocked = blocked.max(late + Duration::from_millis(CATCH_UP_MILLISECONDS));
@@ -111,7 +110,7 @@ impl<S> FirstCore<S> {
         }
     }
 
-    /// Copies the numbers for a scrape. `shards` is the sum of the counters of all cores.
+    /// Copies the data for a scrape. `shards` is the sum of all cores' counters.
     pub(super) fn sources(&mut self, shards: ShardCounts) -> Sources {
         let Sequencer { node, links, disk, .. } = &self.sequencer;
         let view = self.views.enter().load().clone();

@@ -22,30 +22,30 @@ use etchd_stdx::time::Monotonic;
 #[derive(Default)]
 pub(crate) struct Http {
     health: HealthCounters,
-    /// Requests for metrics or variables that have come since these were last asked for.
+    /// Requests for metrics or variables that are waiting for the next gathering round.
     wanting: Vec<(PendingHttpRequest, Form)>,
-    /// Requests that get the metrics or variables that were asked for last.
+    /// Requests that the current round will serve.
     requested: Vec<(PendingHttpRequest, Form)>,
-    /// The answers to these requests, while they are rendered.
+    /// The responses to those requests, while they are being rendered.
     scrape: Option<Scrape>,
     /// Requests that wait for a CPU profile.
     profiles: Vec<(PendingHttpRequest, Recording)>,
     /// Wakes the loop when a profile or a scrape is ready. It is set before the first request.
     pub(super) waker: Option<Waker>,
-    /// The member's figures about clients. It is set before the first request.
+    /// The member's usage statistics. It is set before the first request.
     pub(super) board: Arc<UsageStats>,
     /// Requests that wait for ReadIndex, in order.
     reading: VecDeque<(PendingHttpRequest, Waiting)>,
 }
 
-/// A request that waits for its answer.
+/// A request that is waiting for its response.
 struct PendingHttpRequest {
     from: HttpOrigin,
     origin: AllowedOrigin,
 }
 
 impl Http {
-    /// Answers all HTTP requests of the shard's clients, except that those for metrics have to wait.
+    /// Handles the shard's HTTP requests. Those that need metrics, a profile or a read index are queued.
     pub(super) fn respond(&mut self, front: &mut Front, view: &View, now: Monotonic) {
         while let Some((from, request)) = front.poll_http() {
             let (origin, served) = front.check_http(&request, &from);
@@ -82,7 +82,7 @@ impl Http {
                         }
                     }
                 }
-                // The state of a member without others is always the newest.
+                // The state of a member without peers is always current.
                 Step::NeedsRead(waiting) if view.local_read_ok => {
                     self.send(front, &requester, now, &waiting.finish(Ok(())));
                 }
@@ -112,8 +112,8 @@ impl Http {
         }
     }
 
-    /// Sends the profiles that are ready, and ends those whose clients have gone. As in Go, a client that has
-    /// only closed its own side of the connection gets what was recorded until then.
+    /// Sends the finished profiles, and ends those whose clients have disconnected. As in Go, a client that has
+    /// only half-closed the connection gets what was recorded until then.
     fn give_profiles(&mut self, front: &mut Front, now: Monotonic) {
         self.profiles.retain_mut(|(requester, recording)| {
             if !front.is_awaited(requester.from) {
@@ -135,11 +135,11 @@ impl Http {
         self.requested.is_empty() && !self.wanting.is_empty()
     }
 
-    /// True if metrics have to be asked for now. [`Http::render`] has to follow.
+    /// True if metrics must be gathered now. [`Http::render`] has to follow.
     pub(super) fn take_want(&mut self) -> bool {
         let is_due = self.has_want();
         if is_due {
-            // Those that get the same text are answered together.
+            // Only requests that get the same text share a round.
             let may_see_usage = self.wanting[0].0.from.may_see_usage;
             let wanting = std::mem::take(&mut self.wanting).into_iter();
             (self.requested, self.wanting) =
@@ -148,7 +148,7 @@ impl Http {
         is_due
     }
 
-    /// Has the metrics and variables rendered that were asked for. They are sent in a later turn.
+    /// Starts rendering the gathered metrics and variables. They are sent in a later turn.
     pub(super) fn render(&mut self, sources: Arc<Sources>, now: Monotonic) {
         let has_names = self.requested.iter().all(|(requester, _)| requester.from.may_see_usage);
         let forms = self.requested.iter().map(|(_, form)| *form).collect();

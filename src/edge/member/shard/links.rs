@@ -1,7 +1,7 @@
 //! The connections to other members, which belong to the first core.
 //!
-//! Owns: the sockets to and from other members, and the connections that are being made. It passes their
-//! messages and answers to the node, and sends what the node wants to be sent.
+//! Owns: the peer sockets, and dials in progress. It passes incoming messages and responses to the node, and sends
+//! the node's messages.
 //! Not here: the protocol between members (`consensus::peers`), the meaning of messages (`sequencer::node`),
 //! and snapshots (`snapshots`).
 
@@ -31,31 +31,30 @@ use etchd_stdx::slab::Key;
 use etchd_stdx::time::Monotonic;
 use etchd_store::files::{FileJob, JobToken};
 
-/// Members that were removed are still sent committed entries for this time, so that they learn of their own
-/// removal.
+/// How long a removed member is still sent committed entries, so that it learns of its removal.
 const LEAVING: Duration = Duration::from_secs(1);
 
 /// The connections between this member and all others.
 pub struct Links {
     peers: Peers,
-    /// The URLs of the connections that are being made, until the end of their handshakes.
+    /// The URLs of outgoing connections, until their handshakes complete.
     dials: BTreeMap<ConnectionId, String>,
     /// The sockets of connections by their ids in `peers`, and the ids by socket.
     sockets: BTreeMap<ConnectionId, ConnId>,
     names: BTreeMap<Key, ConnectionId>,
-    /// The questions that other members were asked.
+    /// The queries to other members that are in flight.
     requested: BTreeMap<QueryId, (MemberId, QueryOrigin)>,
-    /// Messages that the node wants to be sent.
+    /// The node's outgoing messages.
     messages: Vec<Message>,
-    /// Connections with TLS that other members have made, with the rules that decide about them.
+    /// Incoming TLS connections, with the rules for accepting them.
     accepted: Clients,
     /// `None` if there is no certificate.
     secure: Option<Members>,
-    /// Checks the signed tokens that other members pass on. `None` if there are no signed tokens.
+    /// Verifies the JWTs that other members forward. `None` with simple tokens.
     jwt: Option<Arc<Jwt>>,
-    /// Connections with TLS to other members.
+    /// Outgoing TLS connections.
     tunnels: BTreeMap<Key, Tunnel>,
-    /// Connections that are closed as soon as the reason was sent to the other side.
+    /// Failed TLS connections, which are closed once their alert has been sent.
     rejected: BTreeSet<Key>,
     /// Counts failed TLS connections, so that the log does not repeat each one.
     failures: Repeats,
@@ -73,8 +72,8 @@ pub struct Links {
 pub(super) struct Removed;
 
 impl Links {
-    /// `secure` is for connections with TLS to other members, and `accepted` for those from them. `outputs`
-    /// has the results of the jobs that install a snapshot.
+    /// `secure` is for outgoing TLS connections, and `accepted` for incoming ones. `outputs` receives the results
+    /// of the jobs that install a snapshot.
     pub fn new(
         config: peers::Config,
         secure: Option<Members>,
@@ -124,7 +123,7 @@ impl Links {
         self.name(conn, connection);
     }
 
-    /// Handles the events of connections with TLS that other members have made.
+    /// Handles the events of incoming TLS connections.
     fn carry_out_accepted(&mut self, io: &mut impl Io, now: Monotonic) {
         while let Some(event) = self.accepted.poll() {
             match event {
@@ -148,7 +147,7 @@ impl Links {
                 Event::Pause(key) => io.pause_receive(ConnId(key)),
                 Event::Resume(key) => io.resume_receive(ConnId(key)),
                 Event::Close(key) => io.close(ConnId(key)),
-                // The connection was given up just before.
+                // The connection has just been closed here.
                 Event::Ended(..) => {}
             }
         }
@@ -190,7 +189,7 @@ impl Links {
             Err(Failure { error, advice }) => {
                 self.reachability.ended(connection, &error, &self.members, now);
                 let remote_addr = io.peer_address(conn).map(|remote| remote.to_string()).unwrap_or_default();
-                // The connection is tried again several times a second.
+                // Rate-limit the warning, because the connection is retried several times a second.
                 if let Some(repeated) = self.failures.count(format!("{remote_addr} {error}"), now) {
                     let repeated = (repeated > 0).then_some(repeated);
                     tracing::warn!(%remote_addr, error, repeated, what_to_do = advice, "TLS connection to a peer failed");
@@ -225,7 +224,7 @@ impl Links {
         }
     }
 
-    /// Handles a socket that has ended or, if `is_broken` is set, cannot be used any more. It is closed here.
+    /// Closes a socket that has reached EOF or, with `is_broken`, has failed.
     pub(super) fn closed(&mut self, io: &mut impl Io, conn: ConnId, is_broken: bool, now: Monotonic) {
         if !self.accepted.has(conn.0)
             || self.accepted.ended(conn.0, is_broken) && self.names.contains_key(&conn.0)
@@ -265,14 +264,13 @@ impl Links {
         self.messages.push(message);
     }
 
-    /// True if messages are queued, and all of them are appends without entries, as those are that announce a
-    /// commit.
+    /// True if messages are queued and all of them are empty appends, which is how a commit is announced.
     pub(super) fn has_only_commits(&self) -> bool {
         let is_empty = |message: &Message| message.kind == MessageKind::Append && message.entries.is_empty();
         !self.messages.is_empty() && self.messages.iter().all(is_empty)
     }
 
-    /// Queues a question of the node to another member.
+    /// Queues a query from the node to another member.
     pub(super) fn send_request(
         &mut self,
         member: MemberId,
@@ -283,7 +281,7 @@ impl Links {
         self.requested.insert(self.peers.send_request(now, member, query), (member, requester));
     }
 
-    /// Gives up the questions to a former leader.
+    /// Cancels the queries to a previous leader.
     pub(super) fn withdraw_queries(&mut self, now: Monotonic) {
         self.peers.withdraw_queries(now);
     }
@@ -297,7 +295,7 @@ impl Links {
         now: Monotonic,
     ) {
         let connection = ConnectionId(token);
-        // The attempt may have been given up.
+        // The attempt may have been cancelled.
         let Some(url) = self.dials.get(&connection).cloned() else { return };
         match result {
             Ok(socket) => {
@@ -330,7 +328,7 @@ impl Links {
         }
     }
 
-    /// Queues the node's answer to a question of another member.
+    /// Queues the node's response to another member's query.
     pub(super) fn respond(&mut self, request: PeerRequest, response: &PeerResponse, now: Monotonic) {
         self.peers.respond(now, request, response);
     }
@@ -345,7 +343,7 @@ impl Links {
         self.snapshots.handle_stored(result, &mut self.peers, node, now)
     }
 
-    /// The counters about the other members.
+    /// The per-peer counters.
     pub(super) fn counts(&self) -> Vec<Peer> {
         let peers = self.peers.counts();
         peers.map(|(id, counts, is_active)| Peer { id: id.0, is_active, counts: counts.clone() }).collect()
@@ -357,19 +355,18 @@ impl Links {
         self.peers.queues()
     }
 
-    /// Lowers the bound of the streams to other members.
+    /// Lowers the byte limit of the peer streams.
     #[cfg(any(test, feature = "testing"))]
     pub fn set_stream_bytes_max(&mut self, bytes: usize) {
         self.peers.set_stream_bytes_max(bytes);
     }
 
-    /// Adds members that others have named. A member that has just joined knows the cluster only from there.
+    /// Adds members that peers have reported. A member that has just joined knows no others.
     pub fn add_reported(&mut self, members: &[Member]) {
         members.iter().map(contact).for_each(|reported| self.peers.add_reported(&reported));
     }
 
-    /// Does everything that is due, and passes received messages to the node. Returns true if the node has
-    /// something to do then.
+    /// Runs all due work, and passes received messages to the node. Returns true if that gives the node work.
     ///
     /// # Errors
     /// Returns an error if this member was removed from the cluster.
@@ -399,8 +396,8 @@ impl Links {
         Ok(has_updates || is_busy || may_forward)
     }
 
-    /// Tells a follower how much the stream to its leader takes. Returns true if proposals have waited for
-    /// this room.
+    /// Reports to a follower how many bytes the stream to its leader can take. Returns true if proposals were
+    /// waiting for that budget.
     fn report_forwarding_budget(&self, node: &mut Node, now: Monotonic) -> bool {
         let Some(leader) = node.status().leader() else { return false };
         if node.status().leads() {
@@ -411,10 +408,10 @@ impl Links {
         bytes > 0 && node.status().holds_proposals()
     }
 
-    /// Begins to connect to new members, and ends the connections to removed ones after a while.
+    /// Starts connecting to new members, and disconnects from removed ones after [`LEAVING`].
     fn follow_members(&mut self, node: &Node, now: Monotonic) {
         let has_left = self.leaving.first().is_some_and(|(until, _)| *until <= now);
-        // A member that only the snapshot names may need this one's vote.
+        // A member that only the snapshot lists may need this one's vote.
         let announced = self.snapshots.members.as_ref().filter(|_| node.status().is_installing());
         let members = announced.map_or(node.status().members(), |(members, _)| members);
         if Arc::ptr_eq(&self.members, members) && !has_left {
@@ -428,13 +425,13 @@ impl Links {
         self.leaving.extend(gone.map(|member| (now + LEAVING, contact(member))));
         let leaving = self.leaving.iter().map(|(_, contact)| contact.clone());
         let mut contacts: Vec<Contact> = self.members.iter().map(contact).chain(leaving).collect();
-        // Raft's configuration of an etcd can have a member that its list lacks.
+        // An etcd's Raft configuration can have a member that its member list lacks.
         contacts.retain(|contact| !contact.urls.is_empty());
         removed.retain(|id| !contacts.iter().any(|contact| contact.id == *id));
         self.peers.set_members(now, &contacts, &removed);
     }
 
-    /// Tells the node which members are connected, and what the other voters have said about themselves.
+    /// Notifies the node of the connected members, and of the other voters' capabilities.
     fn notify_of_members(&self, node: &mut Node, now: Monotonic) {
         let ids = self.members.iter().map(|member| MemberId(member.id));
         let connected = ids.filter_map(|id| Some((id, self.peers.connected_since(id)?))).collect();
@@ -551,7 +548,7 @@ impl Links {
             return send(&mut self.pieces, io, conn, records);
         }
         match self.tunnels.get_mut(&conn.0) {
-            // A tunnel that has failed takes no data. It is closed when its alert has left.
+            // A failed tunnel accepts no data. It is closed once its alert has been sent.
             Some(_) if self.rejected.contains(&conn.0) => {}
             Some(tunnel) => match tunnel.write_pieces(&plain) {
                 Ok(records) => send(&mut self.pieces, io, conn, records),
@@ -567,7 +564,7 @@ impl Links {
         }
     }
 
-    /// The time of the next call of [`Links::turn`].
+    /// When [`Links::turn`] must next be called.
     pub(super) fn next_timeout(&self) -> Monotonic {
         let left = self.leaving.first().map(|(until, _)| *until);
         [left, self.accepted.next_timeout()]

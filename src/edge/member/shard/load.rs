@@ -1,4 +1,4 @@
-//! Measures what a core has done between its reports to the member's board.
+//! Measures a core's load between its reports to the member's usage statistics.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,8 +12,8 @@ use etchd_stdx::time::Monotonic;
 pub(super) struct Load {
     pub(super) board: Arc<UsageStats>,
     reported_at: Monotonic,
-    /// `None` before the first report. That one is made at once and has no time, so that clients are not
-    /// charged for the start.
+    /// The CPU time, or `None` before the first report. That report is immediate and counts no CPU time, so that
+    /// clients are not charged for startup.
     cpu: Option<Duration>,
     log: LogLoad,
 }
@@ -27,8 +27,8 @@ impl Load {
         self.cpu.is_none() || now >= self.reported_at + REPORT_INTERVAL
     }
 
-    /// Returns what the core, and the log if this core writes it, have done since the last call. `cpu` is the
-    /// CPU time of the core's thread so far.
+    /// Returns the CPU time since the last call, and the WAL load if this core writes the WAL. `cpu` is the
+    /// thread's total CPU time.
     pub(super) fn take(
         &mut self,
         cpu: Duration,

@@ -1,11 +1,11 @@
-//! The event loop of a core. Each turn waits for completions, passes them to `pure`, sends what `pure` wants
-//! to be sent, and wakes other cores. It decides nothing.
+//! A core's event loop. Each turn waits for completions, passes them to `pure`, sends its output, and wakes other
+//! cores. It makes no decisions.
 //!
 //! Owns: one `Io`, the parts of this core (a shard, the sequencer, or both), and its ends of the lines to
 //! other cores.
-//! Always true: a view is loaded after the bytes that it answers were received. A failed log write ends the
-//! process before any further completion is handled. A core is woken after something was left for it, never
-//! before.
+//! Always true: the view that serves a request is loaded after the request's bytes were received. A failed WAL
+//! write ends the process before any further completion is handled. A core is woken after its message was queued,
+//! never before.
 //! Not here: the meaning of bytes, and of Raft's terms.
 
 mod agenda;
@@ -64,8 +64,8 @@ use etchd_stdx::limits;
 use etchd_stdx::mesh::{Reader, Receiver, Sender};
 use etchd_stdx::time::Monotonic;
 
-/// Sends to clients that may leave before the news of a commit. More would delay the clients of the other
-/// members.
+/// How many sends to clients may precede a commit's announcement to the peers. More would delay the other members'
+/// clients.
 const SENDS_BEFORE_COMMITS: usize = 2;
 
 /// A shard: its clients, and its connection to the sequencer.
@@ -74,13 +74,13 @@ pub struct Shard {
     pub front: Front,
     /// The published view, with the epoch slot of this shard.
     pub views: Reader<View>,
-    /// Requests to the sequencer. There is room for all credits of the shard.
+    /// Requests to the sequencer. Its capacity covers all of the shard's credits.
     requests: Sender<ToSequencer>,
-    /// Replies from the sequencer. There is room for all credits of the shard.
+    /// Replies from the sequencer. Its capacity covers all of the shard's credits.
     replies: Receiver<FromSequencer>,
-    /// The numbers that this shard announces.
+    /// The slot in which this shard announces its state.
     slot: ShardSlot,
-    /// The numbers that all shards announce.
+    /// The slots of all shards.
     slots: Arc<[ShardSlot]>,
     /// The number of watches that was announced last.
     watches: usize,
@@ -92,7 +92,7 @@ pub struct Shard {
     memory: Option<Gauge>,
 }
 
-/// What a core is to the others.
+/// Whether this is the first core or another one.
 enum Role<S> {
     First(Box<FirstCore<S>>),
     Other(ControlChannel<S>),
@@ -110,13 +110,13 @@ impl<S> Role<S> {
 /// Why an event loop has ended.
 #[derive(Debug)]
 pub enum Stopped {
-    /// It was asked to stop, and its clients are gone.
+    /// A stop was requested, and its clients are drained.
     Requested,
     /// The other members report that this one was removed from the cluster.
     Removed,
     /// The member cannot continue, because of its data or its version.
     Fatal(FatalError),
-    /// A write to the log failed. The exit code is 74.
+    /// A WAL write failed. The exit code is 74.
     LogFailed(std::io::Error),
     /// A snapshot that Raft has accepted could not be installed. The exit code is 74.
     InstallFailed(std::io::Error),
@@ -131,8 +131,8 @@ pub struct Loop<I: Io> {
     role: Role<I::Socket>,
     /// The TLS layer between the sockets and the sessions of this core's clients.
     secure: tls::Clients,
-    /// The wakers of all cores, and whether each core has to be woken. With the flag of this core, its shard
-    /// and its sequencer give each other a turn.
+    /// The wakers of all cores, and whether each core must be woken. This core's own flag lets its shard and its
+    /// sequencer schedule each other.
     wakers: Vec<Waker>,
     to_wake: Vec<bool>,
     completions: Vec<Completion<I::Socket>>,
@@ -150,11 +150,11 @@ pub struct Loop<I: Io> {
     polls: bool,
 }
 
-/// The time that clients have to end their connections before a stop.
+/// The grace period in which clients can close their connections at shutdown.
 const DRAIN: Duration = Duration::from_secs(limits::http2::DRAIN_SECONDS);
 
 impl<I: Io> Loop<I> {
-    /// Makes the loop of a core. `wakers` are those of all cores, including this one.
+    /// Creates a core's loop. `wakers` are those of all cores, including this one.
     pub fn new(io: I, parts: CoreParts<I::Socket>, wakers: Vec<Waker>) -> Loop<I> {
         let CoreParts { core, mut shard, role, secure, board, polls } = parts;
         if let Some(shard) = &mut shard {
@@ -183,7 +183,7 @@ impl<I: Io> Loop<I> {
         }
     }
 
-    /// The interface to the kernel.
+    /// The I/O backend.
     pub fn io(&mut self) -> &mut I {
         &mut self.io
     }
@@ -212,7 +212,7 @@ impl<I: Io> Loop<I> {
         crate::status::metrics::render(&self.role.first().sources(counts), None)
     }
 
-    /// Runs until the core is asked to stop or the log fails.
+    /// Runs until a stop is requested or the member fails.
     pub fn run(&mut self) -> Stopped {
         let mut busy = true;
         let turns = || loop {
@@ -268,7 +268,7 @@ impl<I: Io> Loop<I> {
             self.read_machine(now);
         }
         if agenda.shard {
-            // The disk and the other cores begin their work while this shard has its turn.
+            // Start the disk and the other cores first, so that they work during this shard's turn.
             self.wake_others();
             self.io.submit();
             busy |= self.turn_shard(now);
@@ -300,8 +300,8 @@ impl<I: Io> Loop<I> {
         );
     }
 
-    /// Passes on what the shard has for others, and continues its long reads. Returns true if it has more to
-    /// do at once.
+    /// Passes on the shard's requests and responses, and continues its long reads. Returns true if more work is
+    /// ready.
     fn end_turn_of_shard(&mut self, now: Monotonic) -> bool {
         self.gather_metrics(now);
         let mut busy = self.shard.as_ref().is_some_and(|shard| shard.http.has_want());
@@ -318,7 +318,7 @@ impl<I: Io> Loop<I> {
         busy
     }
 
-    /// Ends the loop if the member has to stop. Returns true if the first core has more to do at once.
+    /// Ends the loop if the member has to stop. Returns true if the first core has more work ready.
     fn end_turn_of_first(&mut self) -> Result<bool, Stopped> {
         let Role::First(first) = &mut self.role else { return Ok(false) };
         if first.sequencer.is_removed {
@@ -330,7 +330,7 @@ impl<I: Io> Loop<I> {
         Ok(first.sequencer.has_requests())
     }
 
-    /// Asks the parts that have had this turn when they need the next one.
+    /// Updates the deadlines of the parts that ran in this turn.
     fn note_timeouts(&mut self, agenda: Agenda, now: Monotonic) {
         if agenda.shard {
             let front = self.shard.as_ref().and_then(|shard| shard.front.next_timeout());
@@ -366,7 +366,7 @@ impl<I: Io> Loop<I> {
             Completion::Dialled { token, result } => {
                 self.with_links(|links, io| links.dialled(io, token, result, now));
             }
-            // A core without clients gets these for a connection of another member that was just closed.
+            // A core without clients gets these for a peer connection that was just closed.
             Completion::Received { .. } | Completion::Closed { .. } | Completion::Sent { .. }
                 if self.shard.is_none() => {}
             Completion::Received { conn, bytes } if self.secure.has(conn.0) => {
@@ -407,7 +407,7 @@ impl<I: Io> Loop<I> {
                     && first.has_to_stop.as_mut().is_some_and(|has_to_stop| has_to_stop())
                 {
                     let is_alone = first.sequencer.node.status().stops_alone();
-                    // The clients of a member that has others have to be refused, so that they move on.
+                    // With peers, close the listeners, so that clients fail over.
                     if is_alone && first.sequencer.keeps_listeners {
                         self.io.keep_listeners();
                     } else {
@@ -433,7 +433,7 @@ impl<I: Io> Loop<I> {
         self.shard.as_mut().expect("only a serving core has connections")
     }
 
-    /// Takes a connection of another member, or passes a new client to a shard.
+    /// Accepts a peer connection, or passes a new client to a shard.
     fn accept(&mut self, socket: I::Socket, listener: usize, now: Monotonic) {
         let first = self.role.first();
         let Some(listener) = listener.checked_sub(first.peer_listeners) else {
@@ -468,7 +468,7 @@ impl<I: Io> Loop<I> {
         }
     }
 
-    /// Asks the clients of all cores to end their connections.
+    /// Starts draining the clients of all cores.
     fn begin_to_stop(&mut self, now: Monotonic, stop: Stop) {
         self.stop_by = Some(now + stop.within);
         if let Some(shard) = &mut self.shard {
@@ -508,7 +508,7 @@ impl<I: Io> Loop<I> {
         self.to_wake[FIRST] = true;
     }
 
-    /// Adds what this core has done to the member's board.
+    /// Adds this core's load to the member's usage statistics.
     fn report_usage(&mut self, now: Monotonic) {
         let disk = if let Role::First(first) = &self.role { Some(&first.sequencer.disk) } else { None };
         let (core, (cpu, log)) = (self.core, self.load.take(self.io.cpu_time(), disk, now));
@@ -557,8 +557,8 @@ impl<I: Io> Loop<I> {
         busy || (!is_interested && shard.front.follows_revisions())
     }
 
-    /// Tells the other members of a commit after its first answers have left, because each send takes tens of
-    /// microseconds on a core that has just woken. Returns true if the sequencer has more to do.
+    /// Announces a commit to the peers after the first client responses have been sent, because each send takes
+    /// tens of microseconds on a CPU that has just woken. Returns true if the sequencer has more work.
     fn announce_commits(&mut self, now: Monotonic) -> bool {
         let Role::First(first) = &mut self.role else { return false };
         if !std::mem::take(&mut first.sequencer.owes_commits) {
@@ -570,7 +570,7 @@ impl<I: Io> Loop<I> {
         self.role.first().sequencer.turn_links(&mut self.io, now)
     }
 
-    /// Metrics are sums over all cores. A core that wants them asks the first core, which asks the others.
+    /// Metrics are sums over all cores. A core requests them from the first core, which queries the others.
     fn gather_metrics(&mut self, now: Monotonic) {
         let wants = self.shard.as_mut().is_some_and(|shard| shard.http.take_want());
         let Role::First(first) = &mut self.role else {
@@ -591,7 +591,7 @@ impl<I: Io> Loop<I> {
         self.shard.as_ref().is_some_and(|shard| shard.front.is_reading())
     }
 
-    /// Continues long reads after short answers were sent. Returns true if some are not finished.
+    /// Continues long reads after sending the short responses. Returns true if some are unfinished.
     fn read(&mut self) -> bool {
         if !self.is_reading() {
             return false;
@@ -603,13 +603,13 @@ impl<I: Io> Loop<I> {
         shard.front.is_reading()
     }
 
-    /// Sends short answers, and about `budget` bytes of long ones. Returns true if there is more to send in
-    /// the next turn.
+    /// Sends short responses, and about `budget` bytes of long ones. Returns true if there is more to send in the
+    /// next turn.
     fn submit_sends(&mut self, budget: usize) -> bool {
         self.submit_some_sends(usize::MAX, budget)
     }
 
-    /// Does so for at most `count` sends.
+    /// Like [`Loop::submit_sends`], for at most `count` sends.
     fn submit_some_sends(&mut self, count: usize, mut budget: usize) -> bool {
         let Some(shard) = &mut self.shard else { return false };
         for _ in 0..count {
@@ -651,7 +651,7 @@ impl<I: Io> Loop<I> {
                     return false;
                 }
                 first.sequencer.node.handle_event(Event::Stopped, now);
-                // The last write shows the next start that the log is complete.
+                // A final write proves to the next startup that the WAL is complete.
                 if !is_late && first.sequencer.proves_end(&mut self.io, now, &mut self.to_wake) {
                     return false;
                 }
@@ -660,22 +660,21 @@ impl<I: Io> Loop<I> {
                 let last = counts(self.shard.as_ref(), &self.turn_seconds);
                 self.report_first(ToFirst::Drained(Box::new(last)));
                 self.wake_others();
-                // This submits the notice that wakes the first core.
+                // This submits the wakeup for the first core.
                 self.io.wait(Some(Duration::ZERO), &mut Vec::new());
             }
         }
         true
     }
 
-    /// True while there are clients that were asked to leave. The first core includes the clients of other
-    /// cores.
+    /// True while clients are still draining. On the first core, this includes the other cores' clients.
     fn has_clients(&self) -> bool {
         matches!(&self.role, Role::First(first) if !first.lines.iter().all(Line::is_drained))
             || self.shard.as_ref().is_some_and(|shard| !shard.front.is_empty())
             || self.secure.is_informative()
     }
 
-    /// Wakes the cores for which this turn has left something. They see it when they wake.
+    /// Wakes the cores for which this turn has queued something.
     fn wake_others(&mut self) {
         for (core, wake) in self.to_wake.iter_mut().enumerate() {
             if std::mem::take(wake) && core != self.core {
@@ -686,8 +685,8 @@ impl<I: Io> Loop<I> {
 }
 
 impl Shard {
-    /// Lets the clients of the shard see the newest view. A read that continues in a later turn pins its
-    /// revision before the epoch is left, because cleaning may begin then.
+    /// Runs `handle` on the front with the newest view. A read that continues in a later turn pins its revision
+    /// before the epoch is left, because cleaning may begin then.
     fn with_front<T>(&mut self, handle: impl FnOnce(&mut Front, &View) -> T) -> T {
         let views = self.views.enter();
         let result = handle(&mut self.front, views.load());
@@ -695,14 +694,12 @@ impl Shard {
         result
     }
 
-    /// Handles a client that sends nothing more, or whose connection is broken. Returns true if the
-    /// connection has to be closed now.
+    /// Handles a client connection that is half-closed or broken. Returns true if it must be closed now.
     fn handle_closed(&mut self, conn: ConnId, at_once: bool, now: Monotonic) -> bool {
         self.with_front(|front, view| front.handle_closed(conn.0, at_once, view, now))
     }
 
-    /// Passes on replies and events of watches, and answers HTTP requests. Returns true if there is more to
-    /// do.
+    /// Delivers replies and watch events, and handles HTTP requests. Returns true if there is more to do.
     fn drain(&mut self, now: Monotonic) -> bool {
         let views = self.views.enter();
         let front = &mut self.front;
@@ -723,8 +720,8 @@ impl Shard {
         self.slot.announce_pinned(front.oldest_pinned());
         let watches = front.gauges().watch.watchers;
         if watches != self.watches {
-            // The numbers of other shards are read only after a change. Otherwise, puts would read them all
-            // the time even if a million watches are idle.
+            // Read the other shards' counts only after a change. Otherwise every put would read them, even with a
+            // million idle watches.
             self.watches = watches;
             front.set_watches_elsewhere(self.slot.announce_watches(watches, &self.slots));
         }
@@ -732,15 +729,14 @@ impl Shard {
     }
 }
 
-/// Waits without sleeping until something has completed or `due` has come. That saves the time in which a
-/// processor wakes up.
+/// Busy-polls until there is a completion or `due` is reached, which avoids the CPU's wakeup latency.
 fn poll<I: Io>(io: &mut I, due: Option<Monotonic>, completions: &mut Vec<Completion<I::Socket>>) {
     loop {
         io.wait(Some(Duration::ZERO), completions);
         if !completions.is_empty() || due.is_some_and(|due| due <= io.now()) {
             return;
         }
-        // On a core that is not spare after all, others must not wait for the end of a time slice.
+        // If the CPU is shared after all, other threads must not wait for the end of a time slice.
         std::thread::yield_now();
     }
 }
@@ -755,7 +751,7 @@ fn counts(shard: Option<&Shard>, turn_seconds: &Histogram) -> ShardCounts {
     }
 }
 
-/// A piece of shared memory, as bytes that the kernel can read.
+/// A range of shared memory, viewed as bytes for a send.
 struct Referenced(SharedBytes, Range<usize>);
 
 impl AsRef<[u8]> for Referenced {
@@ -764,7 +760,7 @@ impl AsRef<[u8]> for Referenced {
     }
 }
 
-/// Moves what a session wants to send to the pieces of a send. `transmit` is empty afterwards.
+/// Moves a session's output into the pieces of a send, and leaves `transmit` empty.
 fn fill(pieces: &mut SendPieces, transmit: &mut Transmit) {
     let (copied, parts) = transmit.take();
     let copied = Bytes::from(copied);

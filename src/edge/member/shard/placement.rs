@@ -6,11 +6,10 @@ use super::slot::ShardSlot;
 use etchd_stdx::limits;
 use etchd_stdx::time::Monotonic;
 
-/// Cores up to which the first one serves clients beside the work of the sequencer. With more cores it
-/// only runs the sequencer.
+/// Up to this many cores, the first one serves clients as well as running the sequencer. With more, it only runs
+/// the sequencer.
 const SERVING_FIRST_CORES_MAX: usize = 4;
-/// Seconds between two warnings that clients are turned away. In between, they are turned away without
-/// a warning.
+/// The minimum interval between warnings about rejected connections.
 const TURNED_AWAY_WARNING_SECONDS: u64 = 60;
 
 /// The core that runs the sequencer, accepts connections and handles signals.
@@ -23,19 +22,18 @@ pub(crate) fn serves(core: usize, cores: usize) -> bool {
 
 /// Chooses a shard for each new connection: the one with the fewest clients.
 ///
-/// Always true: no more than `connections_max` connections are open or on their way to a shard.
+/// Always true: at most `connections_max` connections are open or in transit to a shard.
 pub(crate) struct Acceptor {
     /// The load of each core, `None` for a core that serves no clients.
     shards: Vec<Option<Load>>,
     connections_max: u64,
-    /// The time of the last warning that clients are turned away.
+    /// The time of the last warning about rejected connections.
     warned: Option<Monotonic>,
 }
 
 struct Load {
     slot: ShardSlot,
-    /// The number of connections that were ever given to the shard. Those that it has not adopted yet are on
-    /// their way.
+    /// The total number of connections assigned to the shard. Those that it has not adopted yet are in transit.
     given: u64,
 }
 
@@ -47,7 +45,7 @@ impl Load {
 }
 
 impl Acceptor {
-    /// Makes an acceptor for the cores with these slots.
+    /// Creates an acceptor for the cores with these slots.
     pub(crate) fn new(slots: &[ShardSlot], connections_max: u64) -> Acceptor {
         let load = |slot: &ShardSlot| Load { slot: slot.clone(), given: 0 };
         let cores = slots.len();
@@ -56,10 +54,9 @@ impl Acceptor {
         Acceptor { shards, connections_max, warned: None }
     }
 
-    /// The core for one more connection. If several have the fewest clients, it is the first of them.
-    /// Returns `None` if there are too many connections, and logs a warning from time to time.
-    /// `links` of the first core's connections belong to other members. They count for the limit, but not for
-    /// the choice.
+    /// Chooses the core with the fewest clients, or the first such core. At the connection limit it returns
+    /// `None`, and logs a rate-limited warning. `links` is the number of the first core's peer connections, which
+    /// count towards the limit but not for the choice.
     pub(crate) fn choose(&mut self, links: u64, now: Monotonic) -> Option<usize> {
         let loads = self.shards.iter().enumerate();
         let loads = loads.filter_map(|(core, load)| Some((load.as_ref()?.connections(), core)));
@@ -77,7 +74,7 @@ impl Acceptor {
         Some(core)
     }
 
-    /// Logs a warning that a client is turned away, unless there was one recently.
+    /// Warns that a connection was rejected, unless there was such a warning recently.
     fn warn(&mut self, now: Monotonic) {
         if !self.may_warn(now) {
             return;

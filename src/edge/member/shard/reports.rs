@@ -1,4 +1,4 @@
-//! Writes the node's reports to the log, with the texts that etcd has for the same events.
+//! Logs the node's reports, with etcd's messages for the same events.
 
 use std::path::PathBuf;
 use std::sync::Once;
@@ -27,8 +27,8 @@ pub(super) fn log_link(events: &PeerEvent, own: &Identity, now: Monotonic) {
     match events {
         PeerEvent::Heard(member) => {
             let peer = format!("{:x}", member.0);
-            // Start scripts wait for this line. A member that can be heard has accepted this one as a member
-            // of its cluster.
+            // Startup scripts wait for this line. Hearing from a peer means that it has accepted this member as
+            // part of its cluster.
             tracing::info!(
                 local_member_id = own,
                 remote_peer_id = peer,
@@ -82,7 +82,7 @@ pub(super) fn log_link(events: &PeerEvent, own: &Identity, now: Monotonic) {
     }
 }
 
-/// The folders that reports about a disk name.
+/// The directories that disk reports refer to.
 #[derive(Default)]
 pub(crate) struct DiskDirectories {
     log: PathBuf,
@@ -435,7 +435,7 @@ pub(super) fn log(report: &Report, own: &Identity, directories: &DiskDirectories
     }
 }
 
-/// The version without its last number, as etcd logs it.
+/// The version without its patch number, as etcd logs it.
 fn minor(version: &str) -> &str {
     version.rsplit_once('.').map_or(version, |(minor, _)| minor)
 }
@@ -506,8 +506,8 @@ pub(super) fn log_warning(warning: &Warning, now: Monotonic) {
     }
 }
 
-/// Logs a write of the log that took more than a second, with the line for which operators of etcd search.
-/// Returns true if it did.
+/// Logs a WAL write that took more than a second, with the message that etcd operators search for. Returns true if
+/// it did.
 pub(super) fn log_slow_sync(took: Duration) -> bool {
     let is_slow = took > Duration::from_secs(1);
     if is_slow {
@@ -524,7 +524,7 @@ pub(super) fn log_unknown_host(host: &str, now: Monotonic) {
     tracing::warn!(host, repeated, "rejecting HTTP request to prevent DNS rebinding attacks");
 }
 
-/// Counts clients that use TLS on an address without it, and how many of them were already reported.
+/// Rate-limits the warning about clients that send TLS to a plaintext listener.
 #[derive(Default)]
 pub(super) struct ForeignClients {
     reported: u64,
@@ -532,8 +532,7 @@ pub(super) struct ForeignClients {
 }
 
 impl ForeignClients {
-    /// Logs the number of new clients of this kind, but not more often than every 10 seconds, because they
-    /// keep trying.
+    /// Logs the number of new such clients, at most every 10 seconds, because they keep retrying.
     pub(super) fn notify(&mut self, clients: u64, now: Monotonic) {
         const INTERVAL: Duration = Duration::from_secs(10);
         if clients == self.reported || self.reported_at.is_some_and(|at| now.since(at) < INTERVAL) {
@@ -556,16 +555,16 @@ fn period(kept: AutoCompaction) -> String {
     go_duration(period)
 }
 
-/// The time since which no leader is known, and the term. It is `None` when there is a leader, or when the
-/// log has the warning.
+/// Since when no leader is known, and the term. It is `None` while there is a leader, and once the warning has
+/// been logged.
 #[derive(Default)]
 pub(super) struct Leaderless(Option<(Monotonic, Term)>);
 
 impl Leaderless {
-    /// After a hand-over the next leader follows within milliseconds, which is no reason for a warning.
+    /// After a leadership transfer the next leader follows within milliseconds, which needs no warning.
     const LEADER_TRANSFER: Duration = Duration::from_millis(100);
 
-    /// Takes note of a report about a leader.
+    /// Records a report of a leader change.
     pub(super) fn note(&mut self, report: &Report, now: Monotonic) {
         if let Report::LeaderChanged { leader, term } = report {
             self.0 = leader.is_none().then_some((now, *term));

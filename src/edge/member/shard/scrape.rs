@@ -17,7 +17,7 @@ use etchd_platform::os::background;
 use etchd_state::usage::UsageStats;
 use etchd_stdx::time::Monotonic;
 
-/// What a request gets of the numbers that the first core collects.
+/// The form in which a request gets the data that the first core gathers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Form {
     Metrics,
@@ -25,12 +25,12 @@ pub(super) enum Form {
     Vars,
 }
 
-/// Answers that are being rendered.
+/// Responses that are being rendered.
 pub(super) struct Scrape(Receiver<BTreeMap<Form, Response>>);
 
 impl Scrape {
-    /// Begins to render the answers in these forms, and wakes the loop when they are ready. `has_names` is
-    /// true if the metrics may name clients and prefixes.
+    /// Starts rendering the responses in these forms, and wakes the loop when they are ready. `has_names` is true
+    /// if the metrics may include client names and prefixes.
     pub(super) fn begin(
         sources: Arc<Sources>,
         board: Arc<UsageStats>,
@@ -57,20 +57,19 @@ impl Scrape {
         Scrape(responses)
     }
 
-    /// The answer in each form, once all are ready.
+    /// The response in each form, once all are ready.
     pub(super) fn poll(&self) -> Option<BTreeMap<Form, Response>> {
         self.0.try_recv().ok()
     }
 }
 
 fn compress(text: &[u8]) -> Bytes {
-    // The fastest level makes the text of metrics about an eighth larger than the usual one, in a third of
-    // the time.
+    // The fastest level's output is about an eighth larger than the default level's, in a third of the time.
     let mut encoder = GzEncoder::new(Vec::new(), Compression::fast());
     encoder.write_all(text).and_then(|()| encoder.finish()).expect("memory takes all").into()
 }
 
-/// True if a client accepts answers in gzip, by its field `Accept-Encoding`.
+/// True if this `Accept-Encoding` header accepts gzip.
 pub(super) fn accepts_gzip(accepted: &[u8]) -> bool {
     accepted.split(|byte| *byte == b',').any(|coding| {
         let mut parts = coding.split(|byte| *byte == b';').map(<[u8]>::trim_ascii);

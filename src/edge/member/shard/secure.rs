@@ -13,7 +13,7 @@ impl<I: Io> Loop<I> {
         self.carry_out(now);
     }
 
-    /// Handles the end of such a connection's socket.
+    /// Handles the closing of a TLS connection's socket.
     pub(super) fn close_secure(&mut self, conn: ConnId, at_once: bool, now: Monotonic) {
         if self.secure.ended(conn.0, at_once) && self.serving().handle_closed(conn, at_once, now) {
             self.secure.end(conn.0);
@@ -32,7 +32,7 @@ impl<I: Io> Loop<I> {
         while let Some(event) = self.secure.poll() {
             match event {
                 Event::Accepted { key, listener, common_name } => {
-                    // A client without TLS is already forgotten there, if the listener accepts both.
+                    // On a listener that accepts both, the TLS layer has already dropped a plaintext client.
                     let is_encrypted = self.secure.has(key);
                     let peer = self.peer(ConnId(key), common_name, is_encrypted);
                     self.serving().front.handle_accepted(key, listener, peer, now);

@@ -1,4 +1,4 @@
-//! The sequencer of the first core: the node, its log writes, its mailboxes, and its published views.
+//! The first core's sequencer: the node, its WAL writes, its mailboxes, and its published views.
 
 use std::time::Duration;
 
@@ -32,7 +32,7 @@ const PINNED_RETRY: Duration = Duration::from_millis(20);
 /// The number of turns with applied entries between two turns that are timed.
 const TURNS_UNTIMED: u32 = 63;
 
-/// The parts of a view whose change gives watchers events, ends streams, or lets waiting requests begin.
+/// The parts of a view whose change gives watchers events, ends streams, or unblocks waiting requests.
 #[derive(Clone, Copy, Default, PartialEq)]
 struct Watched {
     revision: Revision,
@@ -53,16 +53,16 @@ pub struct Sequencer {
     pub links: Option<Links>,
     /// Measures the memory. A member that shares its process with others has none.
     memory: Option<Gauge>,
-    /// Where the member's files are, for the log.
+    /// The member's directories, for log messages.
     pub(crate) directories: DiskDirectories,
     /// `None` for a member without a real data directory.
     pub(crate) housekeeping: Option<Housekeeping>,
-    /// True if a lone member keeps its listeners open when it stops, because systemd holds them for the next
-    /// start.
+    /// True if a single member keeps its listeners open at shutdown, because systemd holds them for the next
+    /// process.
     pub(crate) keeps_listeners: bool,
     pub(super) is_removed: bool,
-    /// True if this turn has left the news of a commit to a further [`Sequencer::turn_links`], so that its
-    /// replies leave first.
+    /// True if this turn deferred a commit's announcement to another [`Sequencer::turn_links`], so that the
+    /// replies are sent first.
     pub(super) owes_commits: bool,
     leaderless: Leaderless,
     publisher: Publisher<View, Box<dyn Send>>,
@@ -76,22 +76,22 @@ pub struct Sequencer {
     next_slice: Option<Monotonic>,
     /// The value of `published` when watchers were last woken.
     announced: Watched,
-    /// What the last view shows.
+    /// The watched parts of the last published view.
     published: Watched,
     /// The number of orphaned segments for which the shards were woken.
     orphans_announced: u64,
     write_began: Monotonic,
     /// The number of turns with applied entries until the next one that is timed.
     untimed_turns: u32,
-    /// The bytes of records after the last compaction. It is `u64::MAX` at first, so that the first
-    /// compaction returns what a large load has left.
+    /// The size of the records after the last compaction. It starts at `u64::MAX`, so that the first compaction
+    /// releases the memory that a large load has left allocated.
     bytes_in_use: u64,
     /// The measurements of the disk, for the metrics.
     pub(super) disk: DiskCounts,
 }
 
 impl Sequencer {
-    /// Makes a sequencer. There is one pair of mailboxes for each shard.
+    /// Creates a sequencer, with one pair of mailboxes per shard.
     pub fn new(
         node: Node,
         links: Option<Links>,
@@ -126,8 +126,8 @@ impl Sequencer {
         }
     }
 
-    /// Runs one turn: takes requests, carries out the effects of the node, and begins the next log write.
-    /// Marks the shards that have to be woken. Returns true if there is more to do at once.
+    /// Runs one turn: takes requests, carries out the node's effects, and starts the next WAL write. Marks the
+    /// shards that must be woken. Returns true if more work is ready.
     pub fn turn(
         &mut self,
         io: &mut impl Io,
@@ -152,21 +152,20 @@ impl Sequencer {
             busy |= self.turn_links(io, now);
         }
         self.is_removed |= self.node.is_removed(now);
-        // The write begins before the following work, so that the disk is busy in the meantime.
+        // Start the write first, so that it overlaps with the work below.
         self.begin_write(io, now);
         let may_clean = self.next_slice.is_none_or(|at| at <= now);
         if may_clean {
             self.next_slice = None;
         }
         if may_clean && self.node.wants_cleaning(None) && self.publisher.has_passed(self.compacted.1) {
-            // From here on, all revisions are visible that shards pinned before they left the epoch.
+            // Every revision that a shard pinned before leaving the epoch is now visible.
             let sent = self.links.as_ref().and_then(|links| links.snapshots.oldest_pinned());
             let oldest_pinned = slots.iter().filter_map(ShardSlot::oldest_pinned).chain(sent).min();
             if self.node.wants_cleaning(oldest_pinned) {
-                // Without a pause between slices, the loop would never sleep, and the scheduler would make it
-                // wait for a processor. The time is set after the last slice, too, so that another turn
-                // follows for everything that waited for the end of cleaning, such as a checkpoint or
-                // requests without room.
+                // Without a pause between slices the loop would never sleep, and the scheduler would make it wait
+                // for a CPU. The timer is also set after the last slice, so that another turn follows for whatever
+                // waited for cleaning to end, such as a checkpoint or requests that lacked space.
                 let pause = if self.node.clean(oldest_pinned) {
                     Duration::ZERO
                 } else {
@@ -182,8 +181,8 @@ impl Sequencer {
         busy
     }
 
-    /// Runs the node's turn, and times it now and then. Reading the clock takes as long as applying a small
-    /// entry.
+    /// Runs the node's turn, and times only a sample of turns, because reading the clock takes as long as applying
+    /// a small entry.
     fn turn_node(&mut self, now: Monotonic) -> bool {
         // `now` does not change within a turn, so the clock is read again. This time is used only for the
         // metrics.
@@ -214,11 +213,11 @@ impl Sequencer {
         })
     }
 
-    /// Wakes the shards for which a view has news. A revision concerns only those with watchers; see
+    /// Wakes the shards that a new view affects. A new revision affects only those with watchers; see
     /// [`ShardSlot::announce_interest`].
     fn wake_shards(&mut self, slots: &[ShardSlot], to_wake: &mut [bool]) {
         let (new, old) = (self.published, std::mem::replace(&mut self.announced, self.published));
-        // A shard whose clients have all stalled has no other reason to look at what they pin.
+        // A shard whose clients have all stalled would otherwise never check what they pin.
         let orphans = self.node.orphans_created();
         let has_new_orphans = std::mem::replace(&mut self.orphans_announced, orphans) != orphans;
         // Stalled and held watchers follow no revisions, but compactions and permissions concern them.
@@ -260,8 +259,7 @@ impl Sequencer {
                 Effect::Report(report) => {
                     let compacting = io.now().since(self.compacted_at);
                     if let Report::Compacted { bytes_in_use, .. } = &report {
-                        // Searching the allocator's memory takes time, which is worth it only when there is
-                        // much to return.
+                        // Scanning the allocator's memory is slow, so do it only when there is much to release.
                         if *bytes_in_use < std::mem::replace(&mut self.bytes_in_use, *bytes_in_use) / 2 {
                             heap::empty_free_lists();
                             background::run(system::return_freed_memory);
@@ -330,7 +328,7 @@ impl Sequencer {
         self.links.as_mut().expect("a member with others has links to them")
     }
 
-    /// Writes to the log that it is complete; see [`Node::prove_end`]. Returns true while this takes.
+    /// Marks the WAL as complete; see [`Node::prove_end`]. Returns true while that write is in progress.
     pub(super) fn proves_end(&mut self, io: &mut impl Io, now: Monotonic, to_wake: &mut [bool]) -> bool {
         let is_writing = self.node.prove_end();
         self.carry_out(io, to_wake);
@@ -400,8 +398,8 @@ impl Sequencer {
         self.requests.iter().any(|mailbox| !mailbox.is_empty())
     }
 
-    /// The time of the next turn, apart from the links. Shards do not report that they leave an epoch or
-    /// unpin a revision, so the sequencer checks that again a little later.
+    /// When the next turn is due, ignoring the links. Shards do not report leaving an epoch or unpinning a
+    /// revision, so the sequencer polls for that.
     pub fn next_timeout(&self, now: Monotonic) -> Option<Monotonic> {
         let wants_cleaning = self.node.wants_cleaning(None);
         let waits_for_epoch = self.publisher.retired_count() > 0
@@ -415,7 +413,7 @@ impl Sequencer {
     }
 }
 
-/// Lends a pooled buffer of the reactor to the writer of the log.
+/// Lends one of the reactor's pooled buffers to the WAL writer.
 struct Lend<'a, I> {
     io: &'a mut I,
     buffer: Option<AlignedBuffer>,

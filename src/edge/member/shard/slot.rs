@@ -1,11 +1,11 @@
-//! The numbers that one shard shows to others. Only that shard writes them.
+//! The state that a shard shares with other cores. Only that shard writes it.
 
 use std::sync::Arc;
 
 use etchd_stdx::sync::{AtomicBool, AtomicI64, AtomicU64, Ordering, fence};
 use etchd_stdx::types::Revision;
 
-/// The numbers that one shard announces. All clones share them.
+/// A handle to the atomics in which one shard announces its state. All clones share them.
 #[derive(Clone)]
 pub struct ShardSlot(Arc<Numbers>);
 
@@ -42,15 +42,14 @@ impl ShardSlot {
         self.0.oldest_pinned.store(pinned.unwrap_or(Revision::MAX), Ordering::Release);
     }
 
-    /// The pinned revision that was announced last. Nothing that reads at or above it need is cleaned away.
+    /// The last announced pinned revision. Cleaning keeps everything that reads at or above it need.
     pub fn oldest_pinned(&self) -> Option<Revision> {
         Some(self.0.oldest_pinned.load(Ordering::Acquire)).filter(|pinned| *pinned != Revision::MAX)
     }
 
-    /// Announces if a new view has to wake the shard. This has to be called before the shard enters the epoch
-    /// in which it loads its last view before it sleeps. The fence of that entry and the one in
-    /// [`mark_interested`] form a Dekker pair: either this shard sees the new view, or the sequencer sees the
-    /// interest and wakes the shard.
+    /// Announces whether a new view must wake the shard. Call this before the shard enters the epoch in which it
+    /// loads its last view before sleeping. The fence of that entry and the one in [`mark_interested`] form a
+    /// Dekker pair: either this shard sees the new view, or the sequencer sees the interest and wakes the shard.
     pub(super) fn announce_interest(&self, interest: bool) {
         self.0.interest.store(interest, Ordering::Relaxed);
     }

@@ -1,7 +1,7 @@
-//! Snapshots between members: those that are read from this member's state in slices, and the one that
-//! arrives.
+//! Snapshot transfers between members: outgoing ones, read from this member's state in slices, and the incoming
+//! one.
 //!
-//! The header of the crate `sequencer` tells the whole course of an installation.
+//! The documentation of the `sequencer` crate describes the whole install procedure.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -25,23 +25,23 @@ use etchd_stdx::time::Monotonic;
 use etchd_stdx::types::Revision;
 use etchd_stdx::work::Work;
 
-/// The snapshots that are under way in both directions.
+/// The snapshots in flight in both directions.
 #[derive(Default)]
 pub(super) struct Snapshots {
-    /// Requests for snapshots that were not begun yet, and snapshots that are being sent.
+    /// Requests for snapshots that have not started yet. Those being sent are in `outgoing`.
     pub(super) wanted: Vec<Message>,
     outgoing: BTreeMap<MemberId, Outgoing>,
     /// The connection on which a snapshot arrives, and the message that Raft gets when it is complete.
     incoming: Option<(ConnectionId, Message)>,
-    /// What the message of the last snapshot says about its database.
+    /// The metadata from the message of the last incoming snapshot.
     described: Option<snap::Snapshot>,
-    /// The members and the removed members that it names, if any.
+    /// The members and the removed members that it lists, if any.
     pub(super) members: Option<(Arc<Vec<Member>>, Vec<MemberId>)>,
     /// The bytes of its database that have arrived.
     bytes: u64,
     pub(super) receiver: Receiver,
     outputs: SharedOutputs,
-    /// Counts refused snapshots, so that the log does not repeat each one.
+    /// Counts rejected snapshots, so that the log does not repeat each one.
     failures: Repeats,
 }
 
@@ -50,7 +50,7 @@ impl Snapshots {
         Snapshots { outputs, ..Snapshots::default() }
     }
 
-    /// Handles an event of a transfer. Returns true if the node has something to do then.
+    /// Handles a transfer event. Returns true if that gives the node work.
     pub(super) fn handle(
         &mut self,
         event: SnapshotEvent,
@@ -83,7 +83,7 @@ impl Snapshots {
                 self.incoming = None;
                 self.receiver.give_up();
             }
-            // These belong to a snapshot that was given up.
+            // These belong to an abandoned snapshot.
             SnapshotEvent::Part { .. } | SnapshotEvent::Ends(_) | SnapshotEvent::Lost(_) => {}
         }
         false
@@ -103,7 +103,7 @@ impl Snapshots {
         InstallMark { identity, term, vote, message: self.described.clone(), keeps_wal: false }
     }
 
-    /// Continues with snapshots that are sent. Returns true if there is more to do at once.
+    /// Advances the outgoing snapshots. Returns true if more work is ready.
     pub(super) fn turn(
         &mut self,
         io: &mut impl FileIo,
@@ -113,8 +113,8 @@ impl Snapshots {
     ) -> bool {
         self.wanted.retain(|message| {
             let Some((message, view)) = node.state_for(message) else { return true };
-            // A member that was just added is not running yet, and measuring a snapshot reads all records. Raft
-            // asks again when the member responds.
+            // Skip a silent peer: a newly added member is not running yet, and measuring a snapshot reads all
+            // records. Raft retries when the member responds.
             let is_sending = self.outgoing.get(&message.to).is_some_and(|former| former.head.is_none());
             if is_sending || !peers.has_heard(message.to) {
                 node.handle_event(Event::SnapshotSent { member: message.to, has_arrived: false }, now);
@@ -153,7 +153,7 @@ impl Snapshots {
             (Ok(_), Some((connection, message))) => {
                 let taken = node.handle_snapshot(message, self.bytes, now);
                 if node.status().is_installing() {
-                    // They read the old state, and this member no longer leads.
+                    // Outgoing snapshots read the old state, and this member is no longer the leader.
                     self.wanted.clear();
                     self.outgoing.clear();
                     peers.abort_snapshots(now);
@@ -190,8 +190,8 @@ impl Snapshots {
         Ok(())
     }
 
-    /// Begins to receive a snapshot. An earlier one that is incomplete is given up, because its sender is no
-    /// longer the leader, or has lost its connection.
+    /// Starts receiving a snapshot. An incomplete earlier one is abandoned, because its sender is no longer the
+    /// leader, or has lost its connection.
     fn begin_incoming(
         &mut self,
         peers: &mut Peers,
@@ -231,11 +231,11 @@ impl Snapshots {
 struct Outgoing {
     /// The revision that the snapshot pins.
     pinned: Revision,
-    /// The message and the v2 store with which the transfer begins, until the snapshot is measured. That
-    /// reads all records, and the other member would give up a connection that is silent for so long.
+    /// The message and the v2 store that begin the transfer, held back until the snapshot is measured. Measuring
+    /// reads all records, and the peer would time out a connection that is idle for so long.
     head: Option<(Message, Vec<u8>)>,
     parts: Parts,
-    /// True if there is room to send the next part.
+    /// True if the connection can take the next part.
     is_wanted: bool,
     wait: Wait,
 }
@@ -258,7 +258,7 @@ impl Outgoing {
         (self.is_wanted || self.head.is_some()) && self.wait.is_over()
     }
 
-    /// Works for a slice. Returns false if the transfer can't begin.
+    /// Does one slice of work. Returns false if the transfer can't begin.
     fn step(
         &mut self,
         to: MemberId,

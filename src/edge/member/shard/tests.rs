@@ -1,4 +1,4 @@
-//! Tests credits and wakes between two cores that sleep whenever they can, with the rings of the product.
+//! Tests credits and wakeups between two cores that sleep whenever they can, on the production rings.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -11,22 +11,21 @@ use etchd_platform::reactor::host::HostOptions;
 use etchd_platform::reactor::ring::Ring;
 use etchd_stdx::mesh::{Receiver, Sender, mailbox};
 
-/// The number of a core's requests that may be unanswered. It is low, so that both sides often have nothing
-/// to do and sleep.
+/// How many requests a core may have in flight. It is low, so that both sides are often idle and sleep.
 const CREDITS: usize = 3;
 /// The number of requests from each core. With the replies, each test passes a million messages.
 const REQUESTS: u64 = 250_000;
 /// A test has failed if nothing arrives for this time.
 const WAIT_MAX: Duration = Duration::from_secs(20);
 
-/// The way in which the other core is woken.
+/// How the other core is woken.
 #[derive(Clone, Copy, Debug)]
 enum By {
     /// By a message from ring to ring.
     Message,
-    /// By its eventfd, as threads without a ring do it.
+    /// By its eventfd, as threads without a ring do.
     Event,
-    /// In both ways by turns.
+    /// Alternately in both ways.
     Both,
 }
 
@@ -58,8 +57,8 @@ fn pair() -> (Ends, Ends) {
     (a, b)
 }
 
-/// The loop of a core, in the same order as `Loop::turn`: it waits, takes what is there, leaves messages, and
-/// wakes the other core. It waits without a timeout, so that a lost wake is not hidden.
+/// A core's loop, in the same order as `Loop::turn`: it waits, receives, sends, and wakes the other core. It waits
+/// without a timeout, so that a lost wakeup is not hidden.
 fn run(mut ring: Ring, other: &Waker, mut ends: Ends, by: By, arrived: &AtomicU64) -> u64 {
     let (mut requested, mut responded, mut served, mut turns) = (0, 0, 0, 0);
     let mut completions = Vec::new();
@@ -100,7 +99,7 @@ fn run(mut ring: Ring, other: &Waker, mut ends: Ends, by: By, arrived: &AtomicU6
     }
 }
 
-/// Runs both cores until all requests are answered. Fails if there is no progress.
+/// Runs both cores until every request has its reply. Fails if there is no progress.
 fn two_cores(by: By) {
     let (a, b) = pair();
     let arrived = [(); 2].map(|()| Arc::new(AtomicU64::new(0)));

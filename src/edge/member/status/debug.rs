@@ -1,4 +1,4 @@
-//! The answers at `/debug/vars` and `/debug/pprof/`, which exist where etcd has them: for clients, but not at
+//! The `/debug/vars` and `/debug/pprof/` endpoints. As in etcd, they are served on the client URLs, but not on
 //! `--listen-metrics-urls`.
 
 use std::time::Duration;
@@ -10,9 +10,9 @@ use super::metrics::Process;
 use etchd_consensus::raft::RaftStatus;
 use etchd_platform::profile;
 
-/// Seconds of a profile for which the client has not asked for another time, as in Go.
+/// The default duration of a profile, as in Go.
 const PROFILE_SECONDS_DEFAULT: u64 = 30;
-/// Seconds of the longest profile.
+/// The maximum duration of a profile.
 const PROFILE_SECONDS_MAX: u64 = 600;
 
 const TEXT: (&str, &str) = ("Content-Type", "text/plain; charset=utf-8");
@@ -35,7 +35,7 @@ the result with <code>go tool pprof</code>.</li>
 </html>
 ";
 
-/// Decides about a request with a path below `/debug/`; `None` if there is nothing at this path.
+/// Routes a request under `/debug/`. Returns `None` for an unknown path.
 pub(super) fn decide(method: &str, path: &str, query: &str) -> Option<Step> {
     if path == "/debug/vars" {
         return Some(if method == "GET" {
@@ -64,9 +64,9 @@ pub(super) fn decide(method: &str, path: &str, query: &str) -> Option<Step> {
             }
             seconds => Some(Step::NeedsProfile(Duration::from_secs(seconds))),
         },
-        // As in Go, the arguments are separated by zeros.
+        // As in Go, the arguments are separated by NUL bytes.
         "cmdline" => text(200, arguments().join("\0")),
-        // Profiles of this server have the names of functions, so there is nothing to look up.
+        // This server's profiles are already symbolized.
         "symbol" => text(200, "num_symbols: 0\n".to_owned()),
         name if PROFILES_OF_GO.contains(&name) => text(
             501,
@@ -78,7 +78,7 @@ pub(super) fn decide(method: &str, path: &str, query: &str) -> Option<Step> {
     }
 }
 
-/// The time in the query. As in Go, the default replaces what is no positive number.
+/// The `seconds` parameter of the query. As in Go, anything but a positive number means the default.
 fn seconds(query: &str) -> u64 {
     let given = query.split('&').find_map(|pair| pair.strip_prefix("seconds="));
     given
@@ -87,7 +87,7 @@ fn seconds(query: &str) -> u64 {
         .unwrap_or(PROFILE_SECONDS_DEFAULT)
 }
 
-/// The answer with a profile, or with the reason why there is none.
+/// The response with a profile, or with the reason why there is none.
 pub fn profile(result: Result<Vec<u8>, String>) -> Response {
     match result {
         Ok(profile) => {
@@ -102,7 +102,7 @@ pub fn profile(result: Result<Vec<u8>, String>) -> Response {
     }
 }
 
-/// The answer to `/debug/vars`.
+/// The response to `/debug/vars`.
 pub fn vars(text: String) -> Response {
     Response::new(200, vec![("Content-Type", "application/json; charset=utf-8")], text.into_bytes())
 }
@@ -113,7 +113,7 @@ pub fn render(process: Option<&Process>, raft: &RaftStatus) -> String {
     let mut vars = vec![("cmdline", json!(arguments()))];
     if let Some(process) = process {
         vars.push(("file_descriptor_limit", json!(process.descriptors_max)));
-        // The memory that the process has, and the part of it that holds data. There is no garbage collector.
+        // The resident memory, and its anonymous part as the heap. There is no garbage collector.
         let (all, data) = (process.resident_bytes, process.data_bytes);
         let memory = json!({"Alloc": data, "Sys": all, "HeapAlloc": data, "HeapSys": data, "NumGC": 0, "PauseTotalNs": 0});
         vars.push(("memstats", memory));
@@ -143,13 +143,13 @@ fn raft_status(raft: &RaftStatus) -> Value {
     })
 }
 
-/// The arguments of this process without what is secret in them.
+/// The arguments of this process, with secrets redacted.
 fn arguments() -> Vec<String> {
     let all = std::env::args_os().map(|argument| argument.to_string_lossy().into_owned());
     without_secrets(all)
 }
 
-/// Replaces the values of flags that are secret, and user names with passwords in URLs.
+/// Redacts the values of secret flags, and credentials in URLs.
 fn without_secrets(arguments: impl Iterator<Item = String>) -> Vec<String> {
     const SECRETS: [&str; 2] = ["discovery-password", "discovery-token"];
     const HIDDEN: &str = "[hidden]";

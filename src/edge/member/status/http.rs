@@ -1,8 +1,8 @@
-//! The answers to HTTP requests on the client port: `/version`, `/health`, `/livez`, `/readyz`, `/metrics`,
-//! and etcd's 404 for other paths.
+//! The responses to HTTP requests on the client port: `/version`, `/health`, `/livez`, `/readyz`, `/metrics`, and
+//! etcd's 404 for other paths.
 //!
-//! This code does no I/O: it converts a request line and a [`Status`] to a [`Step`]. If the answer depends on
-//! a linearizable read, the step says so, and the caller returns with the result of the read.
+//! This code does no I/O: it converts a request line and a [`Status`] to a [`Step`]. If the response depends on a
+//! linearizable read, the step says so, and the caller continues with the result of the read.
 
 use std::time::Duration;
 
@@ -25,7 +25,7 @@ use etchd_stdx::time::timestamp;
 pub enum Alarm {
     /// A member's data has reached its quota.
     NoSpace,
-    /// The data of members differ.
+    /// The members' data differs.
     Corrupt,
     /// An alarm of a kind that only later versions know.
     Unknown,
@@ -51,7 +51,7 @@ impl Alarm {
     }
 }
 
-/// The state of the member that answers depend on.
+/// The member state that responses depend on.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Status {
     /// The cluster version, such as `3.7.0`. `None` until it is decided.
@@ -62,7 +62,7 @@ pub struct Status {
     pub has_leader: bool,
     /// True if this member is a learner that does not serve clients.
     pub is_learner: bool,
-    /// True if it is one that does, and its data is too old.
+    /// True if this member is a learner that serves clients, but its data is too old.
     pub is_stale_learner: bool,
     /// True if the member has dropped its data to load a snapshot.
     pub has_no_data: bool,
@@ -72,7 +72,7 @@ pub struct Status {
     pub is_repairing: bool,
 }
 
-/// Why the member is not ready then.
+/// Why the member is not ready during a repair.
 pub const REPAIRING: &str = "the member is repairing corrupt data from its peers";
 
 /// Why a read fails while the member has no data.
@@ -82,7 +82,7 @@ pub const NO_DATA: &str = "the member is installing a snapshot from a peer";
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[must_use]
 pub enum Step {
-    /// Send this answer.
+    /// Send this response.
     Response(Response),
     /// Collect the metrics, and send [`metrics`] with their text.
     NeedsMetrics,
@@ -105,7 +105,7 @@ enum StatusQuery {
 }
 
 impl Waiting {
-    /// Returns the answer for the result of the read. An error is the text of its gRPC status, such as
+    /// Returns the response for the result of the read. An error is the text of its gRPC status, such as
     /// `etcdserver: request timed out`.
     pub fn finish(self, read: Result<(), &str>) -> Response {
         match self.0 {
@@ -117,20 +117,20 @@ impl Waiting {
     }
 }
 
-/// An answer, without the header lines that every answer has.
+/// A response, without the headers that all responses share.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Response {
     /// The status code, such as 200.
     pub code: u16,
-    /// The names and values of the header lines that not every answer has.
+    /// The headers specific to this response.
     pub headers: Vec<(&'static str, &'static str)>,
-    /// Where the client has to ask again.
+    /// The target of a redirect.
     location: Option<String>,
-    /// The body of the answer.
+    /// The response body.
     pub body: Bytes,
-    /// The result if this answers `/health`, for [`HealthCounters::record`].
+    /// The result if this is a `/health` response, for [`HealthCounters::record`].
     health: Option<bool>,
-    /// The kind, name and result of each check that was made, for [`HealthCounters::record`].
+    /// The kind, name and result of each check that ran, for [`HealthCounters::record`].
     checks: Vec<(&'static str, &'static str, bool)>,
 }
 
@@ -147,13 +147,13 @@ const NON_LEARNER: &str = "non_learner";
 const READYZ_CHECKS: [&str; 4] = [DATA_CORRUPTION, SERIALIZABLE_READ, LINEARIZABLE_READ, NON_LEARNER];
 const LIVEZ_CHECKS: [&str; 1] = [SERIALIZABLE_READ];
 
-/// Decides about a request. `target` is the path and the query from the request's first line.
+/// Routes a request. `target` is the path and query from the request line.
 pub fn handle(method: &str, target: &str, status: &Status) -> Step {
     let (path, query) = target.split_once('?').unwrap_or((target, ""));
     debug::decide(method, path, query).unwrap_or_else(|| handle_path(method, target, status))
 }
 
-/// Decides about a request on a listener that serves only monitoring (`--listen-metrics-urls`).
+/// Routes a request on a metrics-only listener (`--listen-metrics-urls`).
 pub fn handle_monitoring(method: &str, target: &str, status: &Status) -> Step {
     match target {
         "/version" => not_found(),
@@ -191,17 +191,17 @@ fn handle_path(method: &str, target: &str, status: &Status) -> Step {
     only_get(method, || checks(kind, names, query, status))
 }
 
-/// The answer to `/metrics`.
+/// The response to `/metrics`.
 pub fn metrics(text: impl Into<Bytes>) -> Response {
     Response::new(200, vec![("Content-Type", CONTENT_TYPE)], text)
 }
 
-/// The answer to `/metrics` for a client that accepts gzip.
+/// The response to `/metrics` for a client that accepts gzip.
 pub fn compressed_metrics(gzip: Bytes) -> Response {
     Response::new(200, vec![("Content-Encoding", "gzip"), ("Content-Type", CONTENT_TYPE)], gzip)
 }
 
-/// The answer to a request that is not served, whatever it asks for.
+/// The response to a request that is not routed: a CORS preflight, a disallowed host, or a redirect.
 pub fn not_served(reason: NotServed, method: &str) -> Response {
     let location = match reason {
         NotServed::Preflight => return Response::new(200, vec![], Vec::new()),
@@ -216,7 +216,7 @@ pub fn not_served(reason: NotServed, method: &str) -> Response {
     response
 }
 
-/// A page with a link, for browsers that do not follow the field `Location`.
+/// A page with a link, for browsers that do not follow the `Location` header.
 fn page_about(location: &str) -> String {
     let escapes = [("&", "&amp;"), ("<", "&lt;"), (">", "&gt;"), ("\"", "&#34;"), ("'", "&#39;")];
     let link = escapes.iter().fold(location.to_owned(), |text, (from, to)| text.replace(from, to));
@@ -236,7 +236,7 @@ fn unknown_host(host: &str) -> String {
     )
 }
 
-/// The answer of a member that is not ready to a question that only a ready one can answer.
+/// The response to a request that the member cannot serve until it is ready.
 pub fn not_ready(why: &str) -> Response {
     error(503, &format!("not ready: {why}"))
 }
@@ -331,9 +331,9 @@ fn checks_response(
                 Some(SPLIT_BRAIN)
             }
             LINEARIZABLE_READ => read.err(),
-            // A restart would only make the install begin again, so liveness passes.
+            // A restart would only restart the install, so liveness passes.
             SERIALIZABLE_READ if status.has_no_data && kind == READYZ => Some(NO_DATA),
-            // A serializable read only needs memory, so a server that answers can do it.
+            // A serializable read needs only memory, so any server that responds can do it.
             _ => None,
         };
         match failure {
@@ -379,7 +379,7 @@ impl Response {
         Response { code, headers, location: None, body: body.into(), health: None, checks: Vec::new() }
     }
 
-    /// The answer to a method that the path does not have.
+    /// The response to a method that the path does not support.
     pub(super) fn not_allowed(allowed: &'static str) -> Response {
         let mut response = error(405, "Method Not Allowed");
         response.headers.insert(0, ("Allow", allowed));
@@ -387,7 +387,7 @@ impl Response {
     }
 }
 
-/// The header lines with which a browser lets a web page read an answer.
+/// The CORS headers that let a web page read a response.
 pub fn cors_fields(origin: &AllowedOrigin) -> Vec<(&'static str, &str)> {
     let Some(origin) = origin else { return Vec::new() };
     vec![
@@ -453,7 +453,7 @@ impl HealthCounters {
         }
     }
 
-    /// Counts the results in an answer.
+    /// Counts the results in a response.
     pub fn record(&mut self, response: &Response) {
         match response.health {
             Some(true) => self.good += 1,
@@ -488,7 +488,7 @@ impl HealthCounters {
     }
 }
 
-/// Decides about a request on a listener of this kind.
+/// Routes a request on a listener of this kind.
 pub fn decide(request: &HttpRequest, serves: Serves, status: &Status) -> Step {
     let path = request.origin_path();
     let target = if request.query.is_empty() { path.to_owned() } else { format!("{path}?{}", request.query) };
@@ -496,7 +496,7 @@ pub fn decide(request: &HttpRequest, serves: Serves, status: &Status) -> Step {
     handler(&request.method, &target, status)
 }
 
-/// The header lines of an answer that pages of this origin may read.
+/// The headers of a response, including the CORS headers for `origin`.
 pub fn fields<'a>(
     response: &'a Response,
     origin: &'a AllowedOrigin,
@@ -528,8 +528,8 @@ mod tests {
         );
     }
 
-    /// Returns the code, content type and body of the answer. `read` is the result of a linearizable read if
-    /// one is needed.
+    /// Returns the response's code, content type and body. `read` is the result of the linearizable read, if one
+    /// is needed.
     fn send_request(
         method: &str,
         target: &str,
@@ -632,7 +632,7 @@ mod tests {
         assert_eq!(send_request("POST", "/metrics", &good(), Ok(())).1, CONTENT_TYPE);
     }
 
-    /// A real etcd 3.7.4 answers the same.
+    /// A real etcd 3.7.4 gives the same responses.
     #[test]
     fn requests_that_are_not_served() {
         let request = |reason, method| {
@@ -655,7 +655,7 @@ mod tests {
         assert!(text.contains("  - e.g. etcd --host-whitelist \"ev\\\"il\"\n\nThis requirement"), "{text}");
     }
 
-    /// A real etcd answers the same on `--listen-metrics-urls`.
+    /// A real etcd gives the same responses on `--listen-metrics-urls`.
     #[test]
     fn monitoring_alone() {
         let request = |method, target| match handle_monitoring(method, target, &good()) {
@@ -671,7 +671,7 @@ mod tests {
         assert_eq!((request("OPTIONS", "/health"), request("POST", "/metrics")), (405, 200));
     }
 
-    /// A real etcd answers the same.
+    /// A real etcd gives the same response.
     #[test]
     fn other_paths_are_etcds_404() {
         let Step::Response(response) = handle("GET", "/nope", &good()) else { panic!("no answer") };

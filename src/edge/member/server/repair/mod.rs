@@ -28,12 +28,12 @@ use etchd_platform::os::clock::Clock;
 use etchd_platform::os::{restart, system};
 use etchd_stdx::limits::import::FREE_SPACE_BYTES;
 
-/// The repairs within [`DAY`] after which a disk counts as failing.
+/// The number of repairs within [`DAY`] after which a disk counts as failing.
 const REPAIRS_MAX: usize = 2;
 const DAY: Duration = Duration::from_secs(24 * 3_600);
-/// Election timeouts for which a member listens for peers if its member list is unreadable.
+/// How many election timeouts a member listens for peers if its member list is unreadable.
 const LISTEN_ELECTIONS: u32 = 5;
-/// The first and the longest time between two verifications of the files, while the member waits.
+/// The initial and the maximum interval between rechecks of the files while the member waits.
 const RECHECK_MIN: Duration = Duration::from_secs(2);
 const RECHECK_MAX: Duration = Duration::from_secs(60);
 /// The time between two requests to the same peer.
@@ -56,7 +56,7 @@ pub(super) fn open(
         Waiter { config, data, listeners, heard: Vec::new(), recheck: RECHECK_MIN, has_begun: false };
     let mut stop = None;
     let opened = recovery::open(config, data, |diagnosis| {
-        // The waiter needs the peer addresses for itself.
+        // The waiter has to bind the peer addresses itself.
         drop(early.take().map(EarlyListener::finish));
         waiter.decide(diagnosis).unwrap_or_else(|error| {
             stop = Some(error);
@@ -79,14 +79,14 @@ pub(super) fn open(
     Ok((log, marker))
 }
 
-/// True if corrupt data may be replaced by that of whoever has the same cluster ID. After a restore, that may
-/// be the rest of the old cluster.
+/// True if corrupt data may be replaced from any peer with the same cluster ID. Not after a restore, when such
+/// peers may be the rest of the old cluster.
 pub(super) fn is_allowed(config: &Config, data: &DataDirectory) -> bool {
     let is_restored = config.cluster.force_new_cluster || data.restored_note().path().exists();
     data.evidence().has_marker() || config.sequencer.self_repair && !is_restored
 }
 
-/// Writes the marker for a member that has stopped because it found its data wrong.
+/// Writes the repair marker for a member that stopped because it detected corrupt data.
 ///
 /// # Errors
 /// The repair must not begin.
@@ -155,7 +155,7 @@ pub(super) fn check_disk_health(config: &Config, data: &DataDirectory) -> Result
     })
 }
 
-/// A start that has found corrupt data.
+/// Waits at startup for the peers to confirm a repair.
 struct Waiter<'a> {
     config: &'a Config,
     data: &'a DataDirectory,
@@ -176,7 +176,7 @@ impl Waiter<'_> {
             bootstrap.members.iter().filter(|member| member.id != bootstrap.member_id).cloned()
         });
         let flags: Vec<Member> = flags.collect();
-        // The flags may be outdated, so they alone are a reason to wait only if the data names nobody.
+        // The flags may be outdated, so they justify waiting only if the data lists no members.
         let has_peers = marker.peers().next().is_some() || marker.members.is_empty() && !flags.is_empty();
         if !is_allowed(config, self.data) || *has_all_members && !has_peers {
             return Ok(Decision::Stop);

@@ -1,4 +1,4 @@
-//! Runs a shard's announcements against the sequencer, in every order in which the two can take turns.
+//! Checks a shard's announcements against the sequencer, in every interleaving.
 
 use std::sync::Arc;
 
@@ -31,12 +31,11 @@ fn a_watcher_sees_the_view_or_is_woken() {
     });
 }
 
-/// When all shards have left the epochs before the view of a compaction, every read of a revision below it is
-/// announced, and the records that it needs are still there in its following turns.
+/// Once all shards have left the epochs before a compaction's view, every read below the compact revision has
+/// announced its pin, and its records survive its later turns.
 #[test]
 fn the_cleaner_sees_the_pinned_revisions_of_all_who_saw_an_older_view() {
-    // The compact revision takes the place of the view. The store has one record below it, which cleaning
-    // would free.
+    // The compact revision stands in for the view. The store has one record below it, which cleaning would free.
     check(3, || {
         let slot = ShardSlot::new();
         let record = Arc::new(Life::new());

@@ -1,4 +1,4 @@
-//! The metrics about data that is larger than the memory.
+//! The metrics for data sets that are larger than memory.
 
 use prometheus::proto::MetricType;
 

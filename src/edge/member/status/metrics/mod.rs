@@ -82,14 +82,13 @@ pub struct Feature {
     pub is_on: bool,
 }
 
-/// A copy of the numbers in a scrape, which any thread can render. Totals are counted since the process
-/// began.
+/// A copy of the data for a scrape, which any thread can render. Totals count from the start of the process.
 pub struct Sources {
     /// The id of this member.
     pub member_id: u64,
     /// The feature gates.
     pub features: Vec<Feature>,
-    /// The flags that name certificates, and the Unix time in seconds at which each of these ends.
+    /// Each certificate's flag, and its expiry as Unix time in seconds.
     pub certificate_ends: Vec<(String, u64)>,
     /// The sum of the counters of all shards.
     pub shards: ShardCounts,
@@ -99,9 +98,9 @@ pub struct Sources {
     pub data_age: Option<std::time::Duration>,
     /// The counters of the sequencer.
     pub counters: Counters,
-    /// True while a snapshot of the leader takes the place of this member's state.
+    /// True while a snapshot from the leader is being installed.
     pub is_installing: bool,
-    /// What the member knows of its Raft group.
+    /// The member's Raft status.
     pub raft: RaftStatus,
     /// The measurements of the disk.
     pub disk: DiskCounts,
@@ -109,14 +108,14 @@ pub struct Sources {
     pub peers: Vec<Peer>,
 }
 
-/// The measurements of the disk that the first core makes.
+/// The first core's disk measurements.
 #[derive(Clone, Debug)]
 pub struct DiskCounts {
-    /// The duration of each log write, in seconds.
+    /// The duration of each WAL write, in seconds.
     pub sync_seconds: Histogram,
     /// The duration of each durable write to a checkpoint, in seconds.
     pub commit_seconds: Histogram,
-    /// The bytes that were written to the log.
+    /// The bytes written to the WAL.
     pub log_bytes_written: u64,
     /// The time from each compaction until its space was reclaimed.
     pub compaction_milliseconds: Histogram,
@@ -139,7 +138,7 @@ impl Default for DiskCounts {
     }
 }
 
-/// The buckets for syncs and commits, from 1 ms to 8.192 s.
+/// The buckets for fsyncs and commits, from 1 ms to 8.192 s.
 fn disk_histogram() -> Histogram {
     Histogram::doubling(0.001, 14)
 }

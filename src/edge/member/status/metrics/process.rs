@@ -7,10 +7,10 @@ use prometheus::proto::MetricType;
 
 use super::{Families, counter_value, number};
 
-/// The kernel's numbers about this process.
+/// The kernel's statistics for this process.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub struct Process {
-    /// The processor time that was used.
+    /// The CPU time used.
     pub cpu_seconds: f64,
     /// The start of the process in Unix time.
     pub start_time_seconds: f64,
@@ -22,9 +22,9 @@ pub struct Process {
     pub virtual_bytes: u64,
     /// The limit of mapped memory, or `None` if there is no limit.
     pub virtual_bytes_max: Option<u64>,
-    /// The bytes that the process's network (that of the machine or of the container) has received.
+    /// The bytes received in the process's network namespace.
     pub received_bytes: u64,
-    /// The bytes that this network has sent.
+    /// The bytes sent in that namespace.
     pub sent_bytes: u64,
     /// The number of open file descriptors.
     pub open_descriptors: u64,
@@ -78,8 +78,8 @@ impl Process {
         machine: &str,
         open_descriptors: u64,
     ) -> Option<Process> {
-        // The name of the program may contain blanks and brackets. The fields after its last bracket begin
-        // with number 3.
+        // The program name may contain spaces and parentheses. The field after its closing parenthesis is number
+        // 3.
         let fields: Vec<&str> = stat.rsplit_once(')')?.1.split_whitespace().collect();
         let field = |number: usize| fields.get(number - 3)?.parse::<u64>().ok();
         let line = |text: &str, name: &str| {
@@ -102,7 +102,7 @@ impl Process {
             cpu_seconds: (field(14)? + field(15)?) as f64 / PROC_TICKS_PER_SECOND,
             start_time_seconds: boot + field(22)? as f64 / PROC_TICKS_PER_SECOND,
             resident_bytes: line(status, "VmRSS:")?.parse::<u64>().ok()? * 1024,
-            // Old kernels do not tell.
+            // Old kernels do not report this.
             data_bytes: line(status, "RssAnon:")
                 .and_then(|data| data.parse::<u64>().ok())
                 .unwrap_or_default()

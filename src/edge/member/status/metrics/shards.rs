@@ -24,25 +24,25 @@ pub struct ShardCounts {
     pub received_bytes: u64,
     /// The bytes of messages to clients.
     pub sent_bytes: u64,
-    /// The number of times that clients have reached each bound, in the order of [`Bound::ALL`].
+    /// How often clients have reached each limit, in the order of [`Bound::ALL`].
     pub bounds_reached: [u64; Bound::ALL.len()],
-    /// The bytes that are held for clients: requests in progress, and unsent answers.
+    /// The bytes held for clients: requests in progress, and unsent responses.
     pub held_bytes: usize,
-    /// The number of proposals that were not answered yet.
+    /// The number of proposals in flight.
     pub outstanding: usize,
     /// The number of proposals that have failed.
     pub proposals_failed: u64,
-    /// The number of requests and watches that a limit for clients has refused.
+    /// The number of requests and watches rejected by a per-client limit.
     pub over_limits: u64,
-    /// The sum of the pauses of greedy clients.
+    /// The total time for which greedy clients were throttled.
     pub paused: Duration,
     /// The counters of watches.
     pub watch: watch::Counts,
     /// The results of health requests.
     pub health: HealthCounters,
-    /// The lengths of the turns of the loop.
+    /// The durations of the event loop's turns.
     pub turn_seconds: Histogram,
-    /// The times that the cores have waited for the disk because they touched a page that was not in memory.
+    /// The number of major page faults on the cores' threads.
     pub major_faults: u64,
 }
 

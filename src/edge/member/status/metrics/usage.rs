@@ -1,7 +1,7 @@
 //! The metrics about the heaviest clients and prefixes of the last minute.
 //!
-//! Each family has a few series, which are told apart by their rank. Only a scraper that may see names gets
-//! them as labels.
+//! Each family has a few series, distinguished by a `rank` label. Names are added as labels only for a scraper
+//! that may see them.
 
 use prometheus::proto::MetricType;
 
@@ -11,10 +11,10 @@ use etchd_state::usage::{Measure, UsageStats, Window, prefixes, printable};
 use etchd_stdx::limits::usage::NAMES_KEPT;
 use etchd_stdx::time::Monotonic;
 
-/// Clients and prefixes that `/metrics` shows for each measure.
+/// How many clients and prefixes `/metrics` shows for each measure.
 const NAMES_IN_METRICS: usize = 5;
 
-/// The end of the name of a measure's families, and what they count.
+/// The name suffix and the description of a measure's families.
 fn describe(measure: Measure) -> (&'static str, &'static str) {
     match measure {
         Measure::Requests => ("requests_per_second", "Requests per second"),
