@@ -38,7 +38,7 @@ impl From<Obstacle> for StartError {
     }
 }
 
-/// The TLS reasons for which a takeover of etcd's data must be refused. This only reads files.
+/// Lists the TLS problems that block a takeover of etcd's data. This only reads files.
 pub fn takeover_obstacles(config: &Config) -> Vec<Obstacle> {
     let mut found = Vec::new();
     for (flag, settings) in
@@ -113,7 +113,7 @@ pub(crate) fn is_alone(config: &Config) -> bool {
     config.cluster.force_new_cluster || import::etcd_member_count(&config.storage.layout) == Some(1)
 }
 
-/// A text for each trusted CA that can verify nothing. Others in its file may be all that is needed.
+/// Returns a warning for each unusable trusted CA. This is not fatal: the other CAs in the file may suffice.
 pub(crate) fn warnings(config: &Config) -> Vec<String> {
     let mut found = Vec::new();
     for (flag, settings) in
@@ -136,7 +136,7 @@ fn peer_settings(config: &Config) -> Option<&Settings> {
     provided(config.security.peers.as_ref()).filter(|_| is_used)
 }
 
-/// Nobody verifies a generated certificate.
+/// The settings, unless the certificate is auto-generated and therefore never verified.
 fn provided(tls: Option<&Tls>) -> Option<&Settings> {
     tls.filter(|tls| tls.generated.is_none()).map(|tls| &tls.settings)
 }

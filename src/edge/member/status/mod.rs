@@ -1,6 +1,6 @@
-//! What the server shows of its state: metrics, and answers to HTTP/1 requests about its health and version.
+//! The server's status: metrics, and the HTTP/1 health and version endpoints.
 //!
-//! Owns: the names and texts of metrics, and the answers for the HTTP/1 paths that are not RPCs.
+//! Owns: metric names and help texts, and the responses for the HTTP/1 paths that are not RPCs.
 //! Always true: a metric that etcd has keeps its name, type and labels.
 //! Not here: connections, and the counters themselves.
 

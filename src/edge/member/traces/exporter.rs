@@ -1,4 +1,4 @@
-//! The thread that sends spans in batches, and treats the collector's answers as OTLP's specification says.
+//! The thread that exports spans in batches, and handles the collector's responses as OTLP specifies.
 
 use std::collections::VecDeque;
 use std::sync::atomic::Ordering;
@@ -16,45 +16,45 @@ use etchd_protocol::wire::otlp::{self, EXPORT, Span};
 use etchd_stdx::limits::traces::BATCH_BYTES;
 use etchd_stdx::time::Monotonic;
 
-/// Milliseconds between two looks at the spans that wait.
+/// How often the span queue is polled.
 const INTERVAL_MILLISECONDS: u64 = 200;
-/// Milliseconds until a collector that can't be reached is tried again.
+/// The delay before reconnecting to an unreachable collector.
 const PAUSE_MILLISECONDS: u64 = 5_000;
-/// Seconds for which a batch is sent again that the collector does not take, as in OpenTelemetry's exporters.
-/// It is dropped then, so that later spans get their turn. No pause that the collector asks for is longer.
+/// How long a failing batch is retried, as in OpenTelemetry's exporters. It is then dropped, so that it does not
+/// block later spans. Also caps the retry delay that the collector requests.
 const RETRY_SECONDS_MAX: u64 = 60;
 
 const INTERVAL: Duration = Duration::from_millis(INTERVAL_MILLISECONDS);
 const RETRY_MAX: Duration = Duration::from_secs(RETRY_SECONDS_MAX);
 
-/// The state of the thread.
+/// The state of the exporter thread.
 pub(super) struct Exporter {
     settings: Settings,
     connection: Option<Connection>,
-    /// Spans that were taken from the queue. They still count as waiting.
+    /// Spans taken from the queue. They still count towards `Queue::waiting`.
     pending: VecDeque<Span>,
     /// The first batch of `pending`, if it has failed.
     retry: Option<Retry>,
-    /// False after a failure that the log has reported.
+    /// False from a logged failure until the next successful export.
     is_well: bool,
-    /// The number of dropped spans that the log has reported, or explained by the collector's answers.
+    /// The number of dropped spans that were logged, or that the collector's responses account for.
     reported: u64,
     repeats: Repeats,
 }
 
-/// A batch that is sent again. It does not grow, so that later spans do not share its fate.
+/// A batch being retried. It does not grow, so that later spans are not dropped with it.
 struct Retry {
     spans: usize,
     since: Monotonic,
 }
 
-/// Why spans were not taken.
+/// Why an export failed.
 enum Failure {
-    /// There is no connection, which is not the fault of these spans.
+    /// There is no connection, so the attempt does not count against the batch.
     Unreachable(String),
-    /// They may be taken after this time.
+    /// A transient error: retry after this delay.
     Passing(String, Duration),
-    /// They will never be taken.
+    /// A permanent error.
     Rejected(String),
 }
 
@@ -91,8 +91,7 @@ impl Exporter {
         }
     }
 
-    /// Sends the pending spans in batches, as far as the collector takes them. Returns the time until the
-    /// next attempt.
+    /// Sends the pending spans in batches until one has to be retried. Returns the delay until the next attempt.
     fn send_all(&mut self, queue: &Queue) -> Duration {
         while !self.pending.is_empty() {
             let batch = self.batch();
@@ -100,15 +99,14 @@ impl Exporter {
             let sent = self.send(&otlp::request(&self.settings.resource, batch));
             self.report(&sent);
             if let Some(pause) = self.settle(queue, count, &sent, Clock.now()) {
-                // Members that have failed together do not come back together.
+                // Add jitter, so that members that failed together do not retry together.
                 return pause + pause * u32::from(Clock.entropy_u64() as u8) / 1_024;
             }
         }
         INTERVAL
     }
 
-    /// Keeps or removes the first `count` spans, by the result of sending them. Returns the pause that has to
-    /// follow.
+    /// Keeps or removes the first `count` spans, depending on the export's result. Returns the backoff, if any.
     fn settle(&mut self, queue: &Queue, count: usize, sent: &Sent, now: Monotonic) -> Option<Duration> {
         let (dropped, pause) = match sent {
             Ok(partial) => (partial.as_ref().map_or(0, |(rejected, _)| (count as u64).min(*rejected)), None),
@@ -116,7 +114,7 @@ impl Exporter {
             Err(Failure::Unreachable(_)) => return Some(Duration::from_millis(PAUSE_MILLISECONDS)),
             Err(Failure::Passing(_, note_request)) => {
                 let tried = now.since(self.retry.get_or_insert(Retry { spans: count, since: now }).since);
-                // A pause as long as all before it doubles each time.
+                // Pausing for the total time spent so far gives exponential backoff.
                 let pause =
                     tried.clamp(Duration::from_secs(1), RETRY_MAX / 4).max(RETRY_MAX.min(*note_request));
                 if tried + pause < RETRY_MAX {
@@ -133,7 +131,7 @@ impl Exporter {
         pause
     }
 
-    /// Logs when the collector begins or ceases to take spans, and what it says about those that it takes.
+    /// Logs when exports start or stop failing, and any partial success.
     fn report(&mut self, sent: &Sent) {
         let (settings, address) = (&self.settings, &self.settings.address);
         let is_due = |kind: &str| self.repeats.count(kind.to_owned(), Clock.now()).is_some();
@@ -158,7 +156,7 @@ impl Exporter {
         }
     }
 
-    /// The first pending spans, as many as fit into one request, in their format.
+    /// Encodes as many of the oldest pending spans as fit into one request.
     fn batch(&self) -> Vec<Vec<u8>> {
         let (now, unix) = (Clock.now(), Clock.unix_time());
         let unix_nanos = |at: Monotonic| {
@@ -178,8 +176,7 @@ impl Exporter {
     }
 
     fn send(&mut self, request: &[u8]) -> Sent {
-        // The collector may have closed a connection that was idle for long, so the first failure is no
-        // reason to wait.
+        // The collector may have closed an idle connection, so retry at once on a new one.
         let known = self.connection.take().and_then(|mut connection| {
             let response = connection.call(EXPORT, request).ok()?;
             Some((connection, response))
@@ -203,8 +200,8 @@ impl Exporter {
         })
     }
 
-    /// Reads the certificates for each connection, so that renewed ones are used. If they can't be read,
-    /// nothing is sent.
+    /// Rereads the certificates for each connection, to pick up renewed ones. If they can't be read, nothing is
+    /// sent.
     fn connect(&self) -> Result<Connection, String> {
         let Settings { url, access, headers, .. } = &self.settings;
         let opened = Connection::open(access, &tls::Client::new(&access.security)?, url);
@@ -216,8 +213,7 @@ impl Exporter {
     }
 }
 
-/// The result of a request. If the collector has taken it with objections, it has the number of rejected
-/// spans and the reason.
+/// The result of an export. A partial success carries the number of rejected spans and the reason.
 type Sent = Result<Option<(u64, String)>, Failure>;
 
 #[cfg(test)]
@@ -230,8 +226,7 @@ mod tests {
     fn a_batch_is_given_up_after_a_minute_unless_the_collector_is_away() {
         let ((queue, spans), mut exporter) = (queue(), Exporter::new(read(&[]).0));
         let mut now = Monotonic(0);
-        // Each attempt finds one more span. Returns the seconds of the pause, and the number of dropped
-        // spans.
+        // Each attempt queues one more span. Returns the pause in seconds and the total of dropped spans.
         let mut attempt = |sent: Sent| {
             queue.push(vec![span()]);
             exporter.pending.extend(spans.try_iter().flatten());

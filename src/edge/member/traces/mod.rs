@@ -1,9 +1,9 @@
-//! Sends the spans of requests to OpenTelemetry's collector (`--enable-distributed-tracing`).
+//! Exports request spans to an OpenTelemetry collector (`--enable-distributed-tracing`).
 //!
-//! Owns: the queue of finished spans, the thread that sends them, and OpenTelemetry's variables.
-//! Always true: the thread looks for spans some times a second, so no shard ever wakes it or waits for it.
-//! Spans that find no room in the queue, or that no collector takes, are dropped and counted. No value of a
-//! header reaches the log.
+//! Owns: the queue of finished spans, the exporter thread, and the `OTEL_*` environment variables.
+//! Always true: the thread polls the queue several times a second, so no shard ever wakes it or waits for it.
+//! Spans that do not fit in the queue, or that the collector does not accept, are dropped and counted. Header
+//! values are never logged.
 //! Not here: which requests have a span (`clients::front::record`), and the format of spans
 //! (`protocol::wire::otlp`).
 
@@ -22,17 +22,17 @@ use crate::config::traces::Traces;
 use etchd_protocol::wire::otlp::Span;
 use etchd_stdx::limits::traces::WAITING_BYTES_MAX;
 
-/// Seconds that the last spans have when the server stops.
+/// How long shutdown waits for the remaining spans to be exported.
 const STOP_SECONDS: u64 = 2;
 
 /// The shards' end of the queue.
 struct Queue {
     sender: Sender<Box<[Span]>>,
-    /// The bytes of memory that the spans in the queue take.
+    /// The memory used by queued spans, in bytes.
     waiting: AtomicUsize,
     /// The number of spans that were dropped.
     dropped: AtomicU64,
-    /// Tells the thread to send what is left. Its end of the second channel is closed when it is done.
+    /// Dropping the sender makes the thread flush and exit. The receiver disconnects once it has.
     stop: Mutex<Option<(Sender<()>, Receiver<()>)>>,
 }
 
@@ -44,8 +44,8 @@ impl Queue {
             self.dropped.fetch_add(spans.len() as u64, Ordering::Relaxed);
             return;
         }
-        // A list of exact size keeps no spare capacity in the queue. The thread has ended if the server
-        // stops, and the spans of its last moments are lost.
+        // A boxed slice keeps no spare capacity in the queue. The send fails only during shutdown, after the
+        // thread has exited, and those last spans are lost.
         drop(self.sender.send(spans.into_boxed_slice()));
     }
 }
@@ -53,7 +53,7 @@ impl Queue {
 /// Empty unless requests are traced.
 static QUEUE: OnceLock<Queue> = OnceLock::new();
 
-/// Starts the thread that sends spans. It does not matter whether the collector can be reached.
+/// Starts the exporter thread. The collector need not be reachable.
 ///
 /// # Errors
 /// No thread can be started.
@@ -106,8 +106,7 @@ pub fn dropped() -> u64 {
     QUEUE.get().map_or(0, |queue| queue.dropped.load(Ordering::Relaxed))
 }
 
-/// Sends the spans that wait, before the process ends. A collector that does not take them delays the end
-/// only a little.
+/// Flushes the queued spans before the process exits, waiting at most `STOP_SECONDS` for the collector.
 pub fn finish() {
     let Some(queue) = QUEUE.get() else { return };
     let stop = queue.stop.lock().unwrap_or_else(PoisonError::into_inner).take();

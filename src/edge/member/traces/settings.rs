@@ -1,5 +1,4 @@
-//! Where spans go and what goes with them: the flags, and those of OpenTelemetry's variables that etcd's
-//! exporter reads.
+//! The exporter's settings, from the flags and from the `OTEL_*` environment variables that etcd's exporter reads.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -12,14 +11,14 @@ use etchd_protocol::wire::client::{binary_value, plain};
 use etchd_protocol::wire::otlp::Resource;
 use etchd_stdx::percent;
 
-/// Seconds that the collector has for an answer, unless `OTEL_EXPORTER_OTLP_TIMEOUT` is set.
+/// The export timeout, unless `OTEL_EXPORTER_OTLP_TIMEOUT` is set.
 const RESPONSE_SECONDS: u64 = 10;
-/// Characters of a collector's message that are logged.
+/// A collector's message is truncated to this length in the log.
 const REASON_CHARACTERS_MAX: usize = 512;
 
-/// The settings of the exporter. They have secrets, and therefore no `Debug`.
+/// The exporter's settings. They contain secrets, so they do not implement `Debug`.
 pub(super) struct Settings {
-    /// The collector's address as the flag has it.
+    /// The collector's address as given in the flag.
     pub(super) address: String,
     /// That address as a URL.
     pub(super) url: String,
@@ -30,15 +29,15 @@ pub(super) struct Settings {
 }
 
 impl Settings {
-    /// Also returns the places of what can't be read. As in etcd, that is left out and does not stop the
-    /// start.
+    /// Also returns the names of invalid variables and entries. As in etcd, these are ignored and do not prevent
+    /// startup.
     pub(super) fn new(config: &Traces, variable: &dyn Fn(&str) -> Option<String>) -> (Settings, Vec<String>) {
         let mut ignored = Vec::new();
         let set = |name: String| {
             let value = variable(&name)?.trim().to_owned();
             (!value.is_empty()).then_some((name, value))
         };
-        // The variable for traces replaces the one for all signals.
+        // The trace-specific variable overrides the one for all signals.
         let of_exporter = |end: &str| {
             set(format!("OTEL_EXPORTER_OTLP_TRACES_{end}"))
                 .or_else(|| set(format!("OTEL_EXPORTER_OTLP_{end}")))
@@ -55,7 +54,8 @@ impl Settings {
         let mut timeout = Duration::from_secs(RESPONSE_SECONDS);
         if let Some((name, value)) = of_exporter("TIMEOUT") {
             match value.parse::<u32>() {
-                // This means no limit, but a silent collector must not hold the thread for ever.
+                // 0 means no timeout. Keep the default, so that a silent collector cannot block the thread
+                // forever.
                 Ok(0) => {}
                 Ok(milliseconds) => timeout = Duration::from_millis(milliseconds.into()),
                 Err(_) => ignored.push(name),
@@ -65,7 +65,7 @@ impl Settings {
         let (authorities, identity) =
             (path("CERTIFICATE"), path("CLIENT_CERTIFICATE").zip(path("CLIENT_KEY")));
         let is_secure = authorities.is_some() || identity.is_some() || config.address.starts_with("https://");
-        // Without TLS there is no reason to read the authorities of the system.
+        // Without TLS, do not load the system's CAs.
         let security = ClientSettings {
             identity: identity.unwrap_or_default().into(),
             authorities,
@@ -90,8 +90,8 @@ impl Settings {
         (settings, ignored)
     }
 
-    /// A collector's message for the log. It may quote a key that it has refused, also without the `Bearer`
-    /// before it.
+    /// Redacts header values from a collector's message before it is logged. The message may quote a rejected key,
+    /// with or without its `Bearer` prefix.
     pub(super) fn without_secrets(&self, message: &str) -> String {
         let mut is_secret = vec![false; message.len()];
         for secret in self.headers.values().flat_map(|value| value.split_whitespace()) {
@@ -109,8 +109,8 @@ impl Settings {
     }
 }
 
-/// Reads a variable with a list such as `a=1,b=2`. Of equal keys the last one counts. An entry that `read`
-/// does not take is named by its number only, because any part of it may be secret.
+/// Parses a variable with a list such as `a=1,b=2`. The last duplicate key wins. An entry that `read` rejects is
+/// reported only by its position, because any part of it may be secret.
 fn pairs(
     variable: Option<(String, String)>,
     read: impl Fn(&str, &str) -> Option<(String, String)>,
@@ -128,7 +128,7 @@ fn pairs(
     pairs
 }
 
-/// A header as gRPC sends it; `None` if gRPC or HTTP/2 does not allow it.
+/// Encodes a header as gRPC metadata, or returns `None` if gRPC or HTTP/2 does not allow it.
 fn header(name: &str, value: &str) -> Option<(String, String)> {
     const RESERVED: [&str; 9] = [
         "connection",
@@ -153,12 +153,12 @@ fn header(name: &str, value: &str) -> Option<(String, String)> {
     text.bytes().all(|byte| (b' '..=b'~').contains(&byte)).then(|| (name, text.to_owned()))
 }
 
-/// The URL of a target of gRPC, such as `host:4317`, `dns:///host:4317` or `unix:///run/collector`.
+/// Converts a gRPC target, such as `host:4317`, `dns:///host:4317` or `unix:///run/collector`, to a URL.
 fn url(target: &str, is_secure: bool) -> String {
     let secure = if is_secure { "s" } else { "" };
     let address = match target.split_once(':') {
         Some(("unix", path)) => return format!("unix{secure}://{}", path.strip_prefix("//").unwrap_or(path)),
-        // A name server between the slashes is not asked; the system's resolver is.
+        // A name server between the slashes is ignored in favour of the system's resolver.
         Some(("dns" | "passthrough", rest)) if rest.parse::<u16>().is_err() => {
             rest.rsplit('/').next().unwrap_or(rest)
         }

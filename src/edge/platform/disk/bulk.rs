@@ -16,15 +16,15 @@ use crate::os::system::{self, Writeback};
 use etchd_stdx::limits::files::{WRITE_BYTES, WRITE_BYTES_MAX};
 use etchd_stdx::limits::log::BLOCK_BYTES;
 
-/// A tail of up to this size is not worth a round trip to the disk of its own.
+/// A tail of up to this size is not worth a separate round trip to the disk.
 const TAIL_BYTES_MAX: usize = WRITE_BYTES / 4;
 
-/// What the write of a file does with the kernel's page cache.
+/// How writing a file uses the page cache.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum PageCache {
-    /// The content is copied there, so that a start need not read it from the disk.
+    /// Write through the page cache, so that startup need not read the file from disk.
     Fill,
-    /// The content goes to the disk with O_DIRECT if the file system allows that.
+    /// Write with O_DIRECT if the file system allows it.
     Bypass,
 }
 
@@ -58,12 +58,12 @@ impl BulkFile {
         &self.file
     }
 
-    /// The bytes that were appended.
+    /// The number of bytes appended.
     pub(super) fn len(&self) -> u64 {
         self.len
     }
 
-    /// Appends bytes, and returns how long each chunk took without its pause.
+    /// Appends bytes, and returns how long each chunk took, excluding the throttle's pause.
     pub(super) fn append(&mut self, mut bytes: &[u8], throttle: &Throttle) -> io::Result<Vec<Duration>> {
         let mut times = Vec::new();
         while !bytes.is_empty() {
@@ -77,7 +77,7 @@ impl BulkFile {
         Ok(times)
     }
 
-    /// Appends parts of any size. Small ones are joined, so that each does not wait for the disk.
+    /// Appends parts of any size. Small ones are coalesced, so that each does not wait for the disk.
     pub(super) fn append_parts(&mut self, parts: &[Bytes], throttle: &Throttle) -> io::Result<()> {
         let mut joined = Vec::new();
         for piece in parts.iter().flat_map(|part| part.chunks(TAIL_BYTES_MAX)) {
@@ -140,7 +140,7 @@ pub(super) fn sync_together(files: &[BulkFile]) -> io::Result<()> {
     files().try_for_each(|file| file.file.sync_all())
 }
 
-/// Returns true if an error says that the file system does not allow O_DIRECT, or not with our alignment.
+/// Returns true if the error means that O_DIRECT is unsupported, at least with our alignment.
 pub(super) fn rejects_direct(error: &io::Error) -> bool {
     matches!(error.raw_os_error(), Some(libc::EINVAL | libc::EOPNOTSUPP))
 }

@@ -1,4 +1,4 @@
-//! The data directory: how it is opened and checked, its notes, and the errors with their advice.
+//! The data directory: opening and validation, its note files, and errors with advice for the operator.
 
 use std::error::Error;
 use std::fmt;
@@ -30,7 +30,7 @@ use etchd_store::files::FileName;
 pub struct DiskOptions {
     /// The data directory, `--data-dir`.
     pub data_dir: PathBuf,
-    /// The directory of the log's files, in the place of `<data>/member/etchd/log`: [`Layout::wal_dir`].
+    /// The WAL directory, if it is not `<data>/member/etchd/log`: [`Layout::wal_dir`].
     pub wal_dir: Option<PathBuf>,
     /// `Off` with `--unsafe-no-fsync`.
     pub syncs: Syncs,
@@ -45,11 +45,11 @@ pub enum Syncs {
     Off,
 }
 
-/// Name of the file that [`DataDirectory::former_log`] reads.
+/// The file that [`DataDirectory::former_log`] reads.
 const LOG_NOTE: &str = "log-path";
-/// The file that names the directory in which an import has written the WAL, if that is a separate one.
+/// The file that records where an import wrote the WAL, if that is a separate directory.
 const IMPORTED_LOG_NOTE: &str = "imported-log-path";
-/// Name of the file that [`DataDirectory::has_checked_members`] looks for.
+/// The file that [`DataDirectory::has_checked_members`] tests for.
 const MEMBERS_NOTE: &str = "members-checked";
 /// Name of [`DataDirectory::restored_note`].
 const RESTORED_NOTE: &str = "restored";
@@ -57,14 +57,14 @@ const RESTORED_NOTE: &str = "restored";
 /// An opened and locked data directory.
 #[derive(Debug)]
 pub struct DataDirectory {
-    /// The lock of the data directory, and that of a log directory elsewhere.
+    /// The locks of the data directory and of a separate WAL directory.
     locks: Vec<File>,
     log: LogFiles,
     files: DataFiles,
     received: ReceivedFiles,
     installer: Option<Arc<dyn Install>>,
     pub(super) verdict: NoteFile,
-    /// The file that says where the log is, once there is one.
+    /// The file that records the WAL's path, once there is a WAL.
     log_note: PathBuf,
     mirror: Option<Mirror>,
     warnings: Vec<String>,
@@ -73,15 +73,15 @@ pub struct DataDirectory {
 /// Why the data directory can't be used.
 #[derive(Debug)]
 pub enum DiskError {
-    /// The directory holds the data of etcd itself. Nothing was changed.
+    /// The directory holds etcd's own data. Nothing was changed.
     ForeignData(PathBuf),
     /// An import into the directory is not complete.
     UnfinishedImport(PathBuf),
     /// A rollback to etcd was interrupted after it had retired etchd's data.
     UnfinishedRollback(PathBuf),
-    /// The directory has different data below `member` and beside it. Nothing was changed.
+    /// `member/etchd` and `etchd` hold conflicting data. Nothing was changed.
     TwoStates(PathBuf),
-    /// This `--wal-dir` has a log from before the import that has made the data. Nothing was changed.
+    /// This `--wal-dir` holds a WAL that predates the imported data. Nothing was changed.
     OutdatedLog(PathBuf),
     /// Another process holds the lock.
     Locked {
@@ -152,7 +152,7 @@ impl DiskError {
         matches!(error.raw_os_error(), Some(libc::ENOSPC | libc::EDQUOT))
     }
 
-    /// True if a file is missing or ends early, or if the disk or the file system could not deliver it.
+    /// True if a file is missing or truncated, or if the disk or the file system failed to read it.
     pub fn is_unreadable(&self) -> bool {
         matches!(self, DiskError::Failed { error, .. } if is_unreadable(error))
     }
@@ -184,8 +184,7 @@ pub fn outlives_placeholder(data_dir: &Path) -> bool {
     placeholder::is_deleted(data_dir) && is_there(&own_directory(data_dir).join(LOG_NOTE))
 }
 
-/// Returns true if the directory has data of etcd or etchd, or cannot be read. A member that has failed to
-/// join leaves none.
+/// Returns true if the directory has etcd or etchd data, or cannot be read. A failed join leaves no data.
 pub fn may_have_data(data_dir: &Path) -> bool {
     let data = DataDirectory::unlocked(data_dir, None);
     has_data_of_etcd(data_dir)
@@ -197,8 +196,8 @@ pub fn may_have_data(data_dir: &Path) -> bool {
 }
 
 impl DataDirectory {
-    /// Makes the missing directories and takes the lock. It retries for a while, because a killed process may
-    /// still hold the lock.
+    /// Creates missing directories and takes the lock. It retries for a while, because a killed process may still
+    /// hold the lock.
     pub fn open(options: &DiskOptions) -> Result<DataDirectory, DiskError> {
         DataDirectory::open_within(options, Duration::from_millis(LOCK_RETRY_MILLISECONDS))
     }
@@ -222,7 +221,7 @@ impl DataDirectory {
             return Err(DiskError::UnfinishedImport((*place).clone()));
         }
         make_private_directory(data_dir, &mut data.warnings)?;
-        // The permissions of `member` do not matter, because the folders in it and around it are checked.
+        // The permissions of `member` do not matter, because its parent and its subdirectories are checked.
         make_private_directory(&home, &mut Vec::new())?;
         data.make_and_lock(&home, options, timeout)?;
         data.reject_outdated_log()?;
@@ -254,7 +253,7 @@ impl DataDirectory {
         Ok(data)
     }
 
-    /// Opens the folder in which an import makes new data. `options` names it as the data directory.
+    /// Opens the staging directory of an import, which `options` names as the data directory.
     pub fn open_unfinished(options: &DiskOptions) -> Result<DataDirectory, DiskError> {
         let mut data = DataDirectory::at(&options.data_dir, options);
         make_private_directory(&options.data_dir, &mut data.warnings)?;
@@ -262,7 +261,7 @@ impl DataDirectory {
         Ok(data)
     }
 
-    /// Returns a directory that is only read. It is neither created nor locked.
+    /// Returns a directory for reading only. It is neither created nor locked.
     pub fn unlocked(data_dir: &Path, wal_dir: Option<&Path>) -> DataDirectory {
         let Layout { data_dir, wal_dir, .. } = Layout::resolve(data_dir, wal_dir);
         let options = DiskOptions { data_dir, wal_dir, syncs: Syncs::On };
@@ -273,7 +272,7 @@ impl DataDirectory {
         data
     }
 
-    /// The usual place of the log, if the directory was never served.
+    /// The WAL in its default location, if the directory was never served.
     fn unserved_log(&self) -> Option<LogFiles> {
         let inner = LogFiles { path: self.log_note.with_file_name("log"), ..self.log.clone() };
         (!is_there(&self.log_note)).then_some(inner)
@@ -281,16 +280,16 @@ impl DataDirectory {
 
     /// True if an import has written the data, and no server has run with it.
     fn is_fresh_import(&self) -> bool {
-        // 0.1 served a directory without a note of its log, but it did not note its members either.
+        // 0.1 served a directory without writing `LOG_NOTE`, but it did not write `MEMBERS_NOTE` either.
         self.has_checked_members() && self.unserved_log().is_some()
     }
 
-    /// That log, if a start would move it to `--wal-dir`.
+    /// The unserved WAL, if startup would move it to `--wal-dir`.
     fn imported_log(&self) -> Option<LogFiles> {
         self.unserved_log().filter(|inner| imported_log::is_due(inner, &self.log))
     }
 
-    /// Makes sure that no other log takes the place of the one that an import has left.
+    /// Checks that no other WAL is used instead of the one that an import wrote.
     ///
     /// # Errors
     /// [`DiskError::OutdatedLog`].
@@ -362,14 +361,13 @@ impl DataDirectory {
         &self.warnings
     }
 
-    /// Returns where the log was when the directory was last served, or `None` if it never was. The data is
-    /// not complete without that log, and before the first checkpoint nothing else would reveal that the log
-    /// is missing.
+    /// Returns the WAL's path when the directory was last served, or `None` if it never was. The data is
+    /// incomplete without that WAL, and before the first checkpoint nothing else would reveal that it is missing.
     pub fn former_log(&self) -> Result<Option<PathBuf>, DiskError> {
         read_path(&self.log_note)
     }
 
-    /// Returns where the server last had its WAL, if that is another directory and still has one.
+    /// Returns the previous WAL directory, if it differs from the current one and still holds a WAL.
     pub fn other_log(&self) -> Result<Option<PathBuf>, DiskError> {
         let inner = self.log_note.with_file_name("log");
         // The default location moves with the data directory.
@@ -378,23 +376,23 @@ impl DataDirectory {
         Ok(imported_log::are_two(&former, &self.log).then_some(former.path))
     }
 
-    /// Notes the place of the log. From here on the directory is not served without that log.
+    /// Records the WAL's path. From then on the directory is not served without that WAL.
     pub fn note_log(&self) -> Result<(), DiskError> {
         self.write_log_path(&self.log_note)
     }
 
-    /// Returns true if the list of members in this data is known to be right about who votes.
+    /// Returns true if this data's member list is known to have the correct voters.
     pub fn has_checked_members(&self) -> bool {
         self.log_note.with_file_name(MEMBERS_NOTE).exists()
     }
 
-    /// Notes that.
+    /// Records that the member list has the correct voters.
     pub fn note_checked_members(&self) -> Result<(), DiskError> {
         let path = self.log_note.with_file_name(MEMBERS_NOTE);
         write_file(&path, "").map_err(|error| DiskError::Failed { action: "write", path, error })
     }
 
-    /// Removes that note durably.
+    /// Durably undoes [`DataDirectory::note_checked_members`].
     pub fn forget_checked_members(&self) -> Result<(), DiskError> {
         let path = self.log_note.with_file_name(MEMBERS_NOTE);
         let removed = remove_if_there(&path).and_then(|()| sync_parent(&path));
@@ -407,29 +405,29 @@ impl DataDirectory {
         NoteFile(self.log_note.with_file_name(RESTORED_NOTE))
     }
 
-    /// Writes that note.
+    /// Writes [`DataDirectory::restored_note`].
     pub fn note_restored(&self) -> Result<(), DiskError> {
         let NoteFile(path) = self.restored_note();
         write_file(&path, "").map_err(|error| DiskError::Failed { action: "write", path, error })
     }
 
-    /// Returns the log's files.
+    /// Returns the WAL files.
     pub fn log(&self) -> &LogFiles {
         &self.log
     }
 
-    /// Returns the files of checkpoints.
+    /// Returns the checkpoint files.
     pub fn files(&self) -> &DataFiles {
         &self.files
     }
 
-    /// Returns the corrupt data that is kept, and the marker of a repair.
+    /// Returns the preserved corrupt data and the repair marker.
     pub fn evidence(&self) -> Evidence {
         let home = self.log_note.ancestors().nth(2).expect("it is in etchd's own directory");
         Evidence::new(home, self.files.path(), self.log.path())
     }
 
-    /// Returns the folder for snapshots from peers.
+    /// Returns the directory for snapshots from peers.
     pub fn received(&self) -> &ReceivedFiles {
         &self.received
     }
@@ -459,7 +457,7 @@ impl DataDirectory {
         Some(Incoming::new(self, self.installer.clone()?))
     }
 
-    /// Returns a function that makes an error about a file of a checkpoint.
+    /// Returns a function that wraps an I/O error on a checkpoint file.
     pub fn file_failed<E: Into<io::Error>>(
         &self,
         action: &'static str,
@@ -469,23 +467,23 @@ impl DataDirectory {
         move |error| DiskError::Failed { action, path, error: error.into() }
     }
 
-    /// Sets the [`Mirror`] that receives the log's writes from here on.
+    /// Sets the [`Mirror`] that receives all later WAL writes.
     pub fn set_mirror(&mut self, mirror: Mirror) {
         self.mirror = Some(mirror);
     }
 
-    /// Writes to the mirror, if there is one, what the log is about to receive.
+    /// Writes a batch to the mirror, if there is one, before it is written to the WAL.
     pub(super) fn mirror(&mut self, batch: &[u8]) -> io::Result<()> {
         self.mirror.as_mut().map_or(Ok(()), |mirror| mirror.write(batch))
     }
 
-    /// Behaves from here on as if the file system refused O_DIRECT. This is for tests and measurements.
+    /// Simulates a file system that rejects O_DIRECT, for tests and benchmarks.
     #[cfg(any(test, feature = "internals"))]
     pub fn write_through_cache(&mut self) {
         self.log.rejects_direct = true;
     }
 
-    /// Behaves from here on as if the log's file system were of this kind.
+    /// Simulates a WAL file system of this type.
     #[cfg(test)]
     pub(super) fn assume_file_system(&mut self, kind: i64) {
         self.log.assumed_kind = Some(kind);
@@ -499,7 +497,7 @@ impl DataDirectory {
     }
 }
 
-/// Makes a directory with mode 0700, or adds a warning if it exists with wider permissions.
+/// Creates a directory with mode 0700, or adds a warning if it exists with other permissions.
 fn make_private_directory(path: &Path, warnings: &mut Vec<String>) -> Result<(), DiskError> {
     let failed = |action, error| DiskError::Failed { action, path: path.to_owned(), error };
     match fs::metadata(path) {
@@ -525,7 +523,7 @@ fn make_private_directory(path: &Path, warnings: &mut Vec<String>) -> Result<(),
         .mode(0o700)
         .create(path)
         .map_err(|error| failed("create directory", error))?;
-    // The new name has to survive a crash before anything in the directory counts.
+    // Nothing in the directory is durable until its own name is.
     sync_parent(path).map_err(|error| failed("sync the parent directory of", error))
 }
 
@@ -540,7 +538,7 @@ pub fn sync_parent(path: &Path) -> io::Result<()> {
     sync_directory(parent.unwrap_or(Path::new(".")))
 }
 
-/// Writes a file atomically and durably. After a crash it has either the whole new content or its former one.
+/// Writes a file atomically and durably. After a crash it has either the whole new content or the old one.
 ///
 /// # Errors
 /// The disk is full or has failed.
@@ -579,7 +577,7 @@ fn mode_text(mode: u32) -> String {
     std::iter::once('d').chain(letters).collect()
 }
 
-/// Returns what an operator can do about a file that can't be used, or an empty text if there is no advice.
+/// Returns advice for the operator about a file error, or an empty string if there is none.
 pub fn advice_on(error: &io::Error) -> &'static str {
     match error.raw_os_error() {
         Some(libc::ENOSPC | libc::EDQUOT) => "Free space on that file system, then start again",
@@ -598,7 +596,7 @@ pub(super) fn no_space(error: io::Error) -> FileError {
     }
 }
 
-/// Ignores the result of a clean-up that follows a failure, because that failure is reported.
+/// Ignores the result of cleanup after a failure, because the original failure is reported.
 pub(super) fn ignore_failed_cleanup(_result: io::Result<()>) {}
 
 #[cfg(test)]
@@ -645,7 +643,7 @@ mod tests {
         drop(DataDirectory::open(&options).expect("opens"));
         let lock = options.data_dir.join("member/etchd/LOCK");
         fs::remove_file(&lock).expect("is there");
-        // Each write to this file fails because there is no space.
+        // Every write to `/dev/full` fails with `ENOSPC`.
         std::os::unix::fs::symlink("/dev/full", &lock).expect("makes a link");
         let data = DataDirectory::open(&options).expect("needs no room");
         DataDirectory::open_within(&options, Duration::ZERO).expect_err("is locked all the same");

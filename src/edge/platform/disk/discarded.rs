@@ -1,5 +1,5 @@
-//! A folder for folders that are not needed any more. Removing a large one takes seconds, and the server can
-//! serve clients meanwhile.
+//! A trash directory for obsolete directories. Removing a large one takes seconds, so it happens in the background
+//! while the server serves clients.
 
 use std::fs::{self, DirBuilder};
 use std::io;
@@ -10,23 +10,23 @@ use std::thread;
 use super::layout::DISCARDED;
 use super::paths::remove_if_there;
 
-/// The folder for discarded folders.
+/// The trash directory.
 pub(super) struct Discarded {
     directory: PathBuf,
 }
 
 impl Discarded {
-    /// The folder in `home`, which has the folders of etchd. It need not exist.
+    /// The trash directory in `home`, the parent of etchd's directories. It need not exist.
     pub(super) fn new(home: &Path) -> Discarded {
         Discarded { directory: home.join(DISCARDED) }
     }
 
-    /// Moves a folder or a file here if it exists. Its content may be removed at once.
+    /// Moves a directory or file here if it exists, or deletes it at once if the move fails.
     pub(super) fn add(&self, directory: &Path) -> io::Result<()> {
         if !directory.exists() {
             return Ok(());
         }
-        // A full disk may have no space for another folder.
+        // A full disk may have no space for another directory.
         self.take(directory).or_else(|_| remove_if_there(directory))
     }
 
@@ -37,8 +37,7 @@ impl Discarded {
         fs::rename(directory, places.find(is_free).expect("numbers do not end"))
     }
 
-    /// Removes the whole content on a thread of its own. If the process ends before that is done, the next
-    /// start removes the rest.
+    /// Empties the trash on a background thread. If the process exits first, the next start removes the rest.
     pub(super) fn remove(&self) {
         let directory = self.directory.clone();
         if directory.exists() {
@@ -46,14 +45,14 @@ impl Discarded {
                 if let Err(error) = remove_content(&directory) {
                     tracing::warn!(folder = %directory.display(), %error, "failed to remove obsolete files");
                 }
-                // This fails if more folders were added meanwhile. Another call removes those.
+                // This fails if more directories were added meanwhile. Another call removes those.
                 drop(fs::remove_dir(&directory));
             });
         }
     }
 }
 
-/// Removes everything in the folder. Another thread may be removing the same files.
+/// Removes everything in the directory. Another thread may be removing the same files.
 fn remove_content(directory: &Path) -> io::Result<()> {
     for entry in fs::read_dir(directory)? {
         match remove_if_there(&entry?.path()) {

@@ -1,7 +1,7 @@
 //! The file with the WAL's [`EndMark`].
 //!
-//! A file-by-file copy of a running member can have a newer mark than its segments, and is not corrupt for that.
-//! So the file names its own inode until the member stops, by which such a copy is recognized.
+//! A file-by-file copy of a running member can have a newer mark than its segments without being corrupt. To
+//! recognize such a copy, the file records its own inode until the member stops.
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, Read};
@@ -12,10 +12,10 @@ use super::directory::{Syncs, sync_directory};
 use super::segments::LogFiles;
 use etchd_consensus::wal::{END_MARK_FILE, EndMark};
 
-/// The identity in the last mark before a stop. It fits every copy.
+/// The identity written at shutdown. It matches every copy.
 const ANY_FILE: [u8; 24] = [0; 24];
 
-/// The inode's number and its creation time, without which a reused number would match.
+/// The inode number, plus the creation time because inode numbers are reused.
 fn identity(file: &File) -> io::Result<Vec<u8>> {
     let metadata = file.metadata()?;
     let created = metadata.created().unwrap_or(UNIX_EPOCH).duration_since(UNIX_EPOCH).unwrap_or_default();

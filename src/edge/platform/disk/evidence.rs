@@ -1,4 +1,4 @@
-//! Keeps corrupt data for an operator, and the marker of the repair that replaces it.
+//! Preserves corrupt data for the operator, and stores the marker of the repair that replaces it.
 //!
 //! ```text
 //! member/repair                      the marker; the WAL directory has a copy as segment 0
@@ -6,8 +6,8 @@
 //! member/corrupt.N/member/etchd/     `data` and `log`, so that `corrupt.N` can be read as a data directory
 //! ```
 //!
-//! Files are only renamed or linked. If `data` or `log` is on another file system, they go to `corrupt.N` in
-//! that directory, and a symlink leads there.
+//! Files are only renamed or linked. If `data` or `log` is on another file system, its files move to a `corrupt.N`
+//! inside that directory, and a symlink points there.
 
 use std::fs::{self, File};
 use std::io;
@@ -31,14 +31,14 @@ const REPORT: &str = "report";
 const KEEP: &str = "keep: ";
 /// The value of a `keep:` line after a hash mismatch, when this copy may be the right one.
 const EVERYTHING: &str = "everything";
-/// Evidence has values that were deleted since, so it does not stay for good.
+/// Evidence contains values that clients have since deleted, so it is not kept forever.
 const KEPT_FOR: Duration = Duration::from_secs(30 * 24 * 3_600);
 
 /// The evidence and the marker in one data directory. Clones refer to the same files.
 #[derive(Clone, Debug)]
 pub struct Evidence {
     home: PathBuf,
-    /// The member's own directories of checkpoints and of the WAL.
+    /// The member's checkpoint directory and WAL directory.
     sources: [PathBuf; 2],
 }
 
@@ -47,7 +47,7 @@ fn is_data(name: &str) -> bool {
     is_wal || FileName::parse(name).is_some()
 }
 
-/// The directories of checkpoints and of the WAL in one piece of evidence.
+/// The checkpoint directory and WAL directory inside one `corrupt.N`.
 fn parts(evidence: &Path) -> [PathBuf; 2] {
     [CHECKPOINTS, "log"].map(|name| evidence.join(MEMBER).join(OWN).join(name))
 }
@@ -62,7 +62,7 @@ fn is_mismatch(evidence: &Path) -> bool {
     kept(evidence).is_some_and(|kept| kept == [EVERYTHING])
 }
 
-/// The files that go once the repair is complete.
+/// The files that are deleted once the repair is complete.
 fn intact_files(evidence: &Path) -> Vec<PathBuf> {
     let Some(kept) = kept(evidence).filter(|kept| *kept != [EVERYTHING]) else { return Vec::new() };
     let is_small =
@@ -91,7 +91,7 @@ impl Evidence {
         self.marker_paths().iter().any(|path| is_there(path))
     }
 
-    /// Reads the copies of the marker that exist. One that the disk cannot deliver is empty.
+    /// Reads the existing copies of the marker. An unreadable copy is returned as empty.
     pub fn read_markers(&self) -> io::Result<Vec<Vec<u8>>> {
         let read = |path| match fs::read(path) {
             Err(error) if is_unreadable(&error) => Ok(Vec::new()),
@@ -108,12 +108,12 @@ impl Evidence {
         })
     }
 
-    /// Gives up the space that is reserved for a full disk. A member that serves reserves it again.
+    /// Frees the space reserved for a full disk. The member reserves it again once it serves.
     pub fn free_reserve(&self) -> io::Result<()> {
         remove_if_there(&self.sources[0].join(RESERVE))
     }
 
-    /// All evidence, the newest last.
+    /// All evidence directories, oldest first.
     pub fn directories(&self) -> Vec<PathBuf> {
         self.numbered().into_iter().map(|(_, path)| path).collect()
     }
@@ -155,7 +155,7 @@ impl Evidence {
             return Ok(());
         }
         let evidence = self.open()?;
-        // This comes first, or the next start would install it.
+        // Move the snapshot first, or the next start would install it.
         if is_there(&received) {
             fs::rename(&received, evidence.join(RECEIVED))?;
             sync_directory(&evidence).and_then(|()| sync_directory(&self.home))?;
@@ -185,8 +185,8 @@ impl Evidence {
         fs::hard_link(self.sources[which].join(&name), parts(&evidence)[which].join(name))
     }
 
-    /// Unless a repair is in progress, deletes evidence that is too old, all but the newest, and the intact
-    /// files of that. The evidence of a hash mismatch stays whole until it is too old.
+    /// Deletes expired evidence, all but the newest directory, and the intact files in the newest. Evidence of a
+    /// hash mismatch stays whole until it expires. Does nothing during a repair.
     pub fn prune(&self, unix_time: Duration) -> io::Result<()> {
         let all = if self.has_marker() { Vec::new() } else { self.directories() };
         for evidence in &all {
@@ -201,7 +201,7 @@ impl Evidence {
         Ok(())
     }
 
-    /// The intact revision files, which may make space for a snapshot that has been verified.
+    /// The intact revision files, which may be deleted to free space for a verified snapshot.
     pub fn intact_records(&self) -> Vec<PathBuf> {
         let files = self.directories().into_iter().flat_map(|evidence| intact_files(&evidence));
         files.filter(|path| path.extension().is_some_and(|extension| extension == "records")).collect()
@@ -219,7 +219,7 @@ impl Evidence {
         }
     }
 
-    /// The bytes that the member's checkpoints and WAL take.
+    /// The size of the member's checkpoints and WAL, in bytes.
     pub fn data_bytes(&self) -> u64 {
         let files = self.sources.iter().flat_map(|source| entries(source, is_data));
         files.filter_map(|path| fs::metadata(path).ok()).map(|metadata| metadata.len()).sum()

@@ -1,4 +1,4 @@
-//! The files of checkpoints.
+//! Checkpoint files.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Read};
@@ -72,19 +72,18 @@ impl DataFiles {
         fs::read(&path).map_err(|error| DiskError::Failed { action: "read", path, error })
     }
 
-    /// Reads and scans the next segments of a checkpoint on several threads, and returns them in their order,
-    /// up to the first that is damaged. Calls `on_read` with the bytes that this call has read so far.
+    /// Reads and scans a checkpoint's next segments on several threads, and returns them in order, ending with the
+    /// first corrupt one. Calls `on_read` with the number of bytes that this call has read so far.
     ///
     /// # Errors
-    /// A segment can't be read, and none before it is damaged.
+    /// A segment can't be read, and none before it is corrupt.
     pub fn read_segments(
         &self,
         restore: &Restore,
         on_read: &mut (dyn FnMut(u64) + Send),
     ) -> Result<Vec<Result<ScannedSegment, CorruptionKind>>, DiskError> {
         let (progress, first_failed) = (Mutex::new((0_u64, on_read)), AtomicUsize::new(usize::MAX));
-        // Each thread uses a buffer again. None outlives this call, because the running member would lack its
-        // memory.
+        // The threads reuse buffers, but only within this call, because the running member needs that memory.
         let buffers = Mutex::new(Vec::<Vec<u8>>::new());
         let buffers = || buffers.lock().unwrap_or_else(PoisonError::into_inner);
         let files = restore.next_segments().into_iter();
@@ -115,9 +114,9 @@ impl DataFiles {
         Ok(segments)
     }
 
-    /// Reads a segment of records into the kind of memory from which it was written, or maps it if there is a
-    /// buffer for its scan. Reads `bytes` bytes, or one more if the file is longer. `scan` gets each part
-    /// while it is in the processor's cache.
+    /// Reads a record segment into the same kind of memory that it was written from, or maps it if `maps_with`
+    /// provides a scan buffer. Reads `bytes` bytes, or one more if the file is longer. `scan` sees each chunk
+    /// while it is still in the CPU cache.
     fn read_image(
         &self,
         name: FileName,
@@ -148,8 +147,8 @@ impl DataFiles {
         read().map_err(|error| DiskError::Failed { action: "read", path: path.clone(), error })
     }
 
-    /// Maps the file of a segment over its memory, unless the file is missing or has another size. The memory
-    /// has to come from [`STORE_PAGES`].
+    /// Maps a segment's file over its memory, unless the file is missing or differs in size. The memory must come
+    /// from [`STORE_PAGES`].
     ///
     /// # Errors
     /// The file can't be opened.
@@ -197,7 +196,7 @@ impl DataFiles {
         written.map_err(no_space)
     }
 
-    /// Fails if `folder` is on the file system of these files, and that has less than `bytes` bytes free.
+    /// Fails if `directory` shares a file system with these files, and fewer than `bytes` bytes are free there.
     pub(super) fn check_space_beside(&self, directory: &Path, bytes: u64) -> Result<(), FileError> {
         let has_space = || {
             let own = File::open(&self.path)?;
@@ -207,20 +206,20 @@ impl DataFiles {
         if has_space().map_err(no_space)? { Ok(()) } else { Err(FileError::NoSpace) }
     }
 
-    /// Makes the file that reserves space on the disk, unless it exists.
+    /// Creates the file that reserves disk space, unless it exists.
     pub(super) fn make_reserve(&self, bytes: u64) -> Result<(), FileError> {
         let path = self.path.join(RESERVE);
         let make = || {
             let file = OpenOptions::new().write(true).create(true).truncate(false).mode(0o600).open(&path)?;
             match system::preallocate(file.as_fd(), bytes) {
-                // Where space can't be reserved without writing to it, none is reserved.
+                // Reserve nothing if the file system cannot preallocate.
                 Err(error) if error.raw_os_error() == Some(libc::EOPNOTSUPP) => Ok(()),
                 made => made,
             }
         };
         let made = make();
         if made.is_err() {
-            // A part of the reserve would only take space from others.
+            // A partial reserve would only take space from other files.
             ignore_failed_cleanup(fs::remove_file(&path));
         }
         made.map_err(no_space)
@@ -228,13 +227,13 @@ impl DataFiles {
 
     pub(super) fn free_reserve(&self) -> Result<(), FileError> {
         match fs::remove_file(self.path.join(RESERVE)) {
-            // A start without free space does not know whether the reserve exists.
+            // A member that started on a full disk does not know whether the reserve exists.
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
             removed => removed.map_err(FileError::Failed),
         }
     }
 
-    /// Gives a file another name, which is not durable yet.
+    /// Renames a file. The new name is not durable yet.
     pub fn rename(&self, source: FileName, target: FileName) -> Result<(), FileError> {
         fs::rename(self.path_of(source), self.path_of(target)).map_err(no_space)
     }
@@ -242,8 +241,7 @@ impl DataFiles {
     /// Makes the names of all files durable.
     pub fn sync_names(&self) -> Result<(), FileError> {
         match self.syncs {
-            // Every error counts as a failure, even a full disk, because it is unknown what is on the disk
-            // now.
+            // Even `ENOSPC` counts as a failure, because the on-disk state is unknown after a failed fsync.
             Syncs::On => sync_directory(&self.path).map_err(FileError::Failed),
             Syncs::Off => Ok(()),
         }
@@ -252,7 +250,7 @@ impl DataFiles {
     /// Removes a file, if it exists.
     pub fn remove(&self, name: FileName) -> Result<(), FileError> {
         match fs::remove_file(self.path_of(name)) {
-            // The file belongs to a checkpoint that was given up before the file was made.
+            // Its checkpoint was abandoned before the file was created.
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
             removed => removed.map_err(no_space),
         }
@@ -265,8 +263,8 @@ impl DataFiles {
     }
 }
 
-/// Passes a file to its scan through a buffer. That is cheaper than its mapping, and an error of the disk is
-/// no signal.
+/// Scans a file through a buffer. That is cheaper than reading its mapping, and a disk error does not raise
+/// `SIGBUS`.
 fn scan_file(mut file: &File, bytes: usize, buffer: &mut Vec<u8>, scan: &mut Scan<'_>) -> io::Result<()> {
     buffer.resize(buffer.len().max(bytes), 0);
     for at in (0..bytes).step_by(READ_BYTES) {
@@ -298,7 +296,7 @@ mod tests {
             let contents = [Content::Image, Content::Uncached].map(|content| content(Arc::clone(&image)));
             let batch = (1..).map(FileName::Records).zip(contents).collect();
             assert!(files.write(batch, &Throttle::default()).is_ok());
-            // O_DIRECT rejects unaligned memory, which then has to go through the cache.
+            // O_DIRECT rejects unaligned memory, so the write falls back to the page cache.
             let path = files.path_of(FileName::Records(3));
             let mut unaligned = BulkFile::create(&path, PageCache::Bypass, Syncs::On).expect("creates");
             unaligned.append(&image.bytes()[1..], &Throttle::default()).expect("writes");

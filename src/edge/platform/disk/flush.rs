@@ -1,17 +1,17 @@
-//! Decides how a log write is made durable: by the faster of two ways in the machine's present state.
+//! Chooses how to make a WAL write durable: `RWF_DSYNC` or `fdatasync`, whichever is currently faster.
 //!
 //! Owns: which of the recent writes were slow.
 //! Takes: the duration of each write.
-//! Gives: the way of the next write. It also carries out a write for a caller that waits for it.
-//! Always true: the flag `RWF_DSYNC` is used, except in three cases: the file system refuses or ignores it,
-//! it was slow more often than the other way, or the loop is busy. Each pause from using the flag ends.
+//! Gives: the method for the next write. It also performs blocking writes.
+//! Always true: `RWF_DSYNC` is used unless the file system rejects or ignores it, it was slow more often than
+//! `fdatasync`, or the loop is busy. Every pause in its use ends.
 //! Not here: clocks and the order of the writes (`writes`).
 //!
-//! `RWF_DSYNC` saves one sleep compared with a write and an `fdatasync`. But for an asynchronous write, the
-//! kernel leaves the flush to a worker that is bound to one processor. If a program computes on that
-//! processor without a break, the worker waits until the next tick: 4 ms (at 250 Hz) instead of 0.2 ms. A
-//! worker that carries out an `fdatasync` of the ring may run on any processor, and inherits the short time
-//! slices of its loop. It therefore also ends sooner if the loop does not sleep (decision 0009).
+//! `RWF_DSYNC` saves one sleep compared with a write and an `fdatasync`. But for an asynchronous write, the kernel
+//! leaves the flush to a worker that is pinned to one CPU. If a CPU-bound program runs there, the worker waits
+//! until the next tick: 4 ms (at 250 Hz) instead of 0.2 ms. The io_uring worker that runs an `fdatasync` may use
+//! any CPU, and inherits its loop's short time slices. So it also finishes sooner if the loop does not sleep
+//! (decision 0009).
 
 use std::fs::File;
 use std::io;
@@ -20,17 +20,16 @@ use std::time::Duration;
 
 use crate::os::system;
 
-/// Nanoseconds from which on a durable write counts as slow.
+/// A durable write that takes at least this long counts as slow.
 const DSYNC_SLOW_NANOSECONDS_MIN: u64 = 3_000_000;
-/// Slow writes among the last 64 that begin a pause from the flag `RWF_DSYNC`.
+/// This many slow writes among the last 64 pause the use of `RWF_DSYNC`.
 const DSYNC_SLOW_WRITES: u32 = 2;
-/// Writes without the flag in the first pause. Pauses start at this length again after as many quick
-/// writes with the flag in a row.
+/// The length of the first pause. The length resets to this after as many consecutive fast `RWF_DSYNC` writes.
 const DSYNC_PAUSE_WRITES_MIN: u32 = 1_024;
-/// Writes without the flag in the longest pause. Each pause is twice as long as the one before.
+/// The length of the longest pause. Each pause is twice as long as the one before.
 const DSYNC_PAUSE_WRITES_MAX: u32 = 65_536;
-/// Writes with the flag that are judged by the disk's own share of slow writes, after that share has ended a
-/// pause.
+/// If a pause ends because `fdatasync` is slow too, this many `RWF_DSYNC` writes are measured against the disk's
+/// own rate of slow writes.
 const DSYNC_TOLERATED_WRITES: u32 = 4_096;
 
 /// How a write is made durable.
@@ -45,8 +44,7 @@ pub(crate) enum Durability {
 }
 
 impl Durability {
-    /// Writes, and returns when the data is durable in this way. The write may be short; it is not durable
-    /// then.
+    /// Writes, and blocks until the data is durable by this method. A short write is not durable.
     pub(crate) fn write(self, file: &File, bytes: &[u8], offset: u64) -> io::Result<usize> {
         loop {
             let result = system::write_at(file.as_fd(), bytes, offset, self.write_flags());
@@ -72,10 +70,10 @@ impl Durability {
     }
 }
 
-/// The number of recent writes by which a way is judged.
+/// The window of recent writes over which a method is evaluated.
 const CHECKED_WRITES: u32 = u64::BITS;
 
-/// The writes since the way last changed.
+/// The writes since the method last changed.
 #[derive(Clone, Copy, Default)]
 struct Tally {
     writes: u32,
@@ -89,23 +87,22 @@ impl Tally {
     }
 }
 
-/// The state of the decision for one log.
+/// Chooses the [`Durability`] for one WAL.
 pub(super) struct Flush {
     /// Whether `RWF_DSYNC` works here. `None` before the first write.
     flag_works: Option<bool>,
-    /// One bit for each recent write in the present way, which is set if it was slow. The lowest is the
-    /// newest.
+    /// One bit per recent write with the current method, set if it was slow. The lowest bit is the newest.
     slow: u64,
     tally: Tally,
-    /// During a pause from the flag: the writes with the flag since the pause before.
+    /// `Some` during a pause: the `RWF_DSYNC` writes since the previous pause.
     paused_after: Option<Tally>,
-    /// Number of writes in the present pause, or else in the next one.
+    /// The length of the current or next pause, in writes.
     pause: u32,
-    /// Number of quick writes with the flag since the last slow one.
+    /// The number of fast `RWF_DSYNC` writes since the last slow one.
     quick: u32,
-    /// How many of the recent writes were slow without the flag, when that ended a pause.
+    /// How many recent `fdatasync` writes were slow, when that ended a pause.
     slow_anyway: u32,
-    /// For how many more writes with the flag that number holds.
+    /// For how many more `RWF_DSYNC` writes `slow_anyway` applies.
     tolerated: u32,
 }
 
@@ -123,8 +120,8 @@ impl Flush {
         }
     }
 
-    /// Returns the way of the next write for a loop that sleeps until the write has ended. `is_busy` is true
-    /// if the loop has been busy with other work for a long time.
+    /// Returns the method for the next asynchronous write. `is_busy` is true if the loop has been busy with other
+    /// work for a long time.
     pub(super) fn way(&self, is_busy: bool) -> Durability {
         match self.flag_works {
             Some(works) if !works || self.paused_after.is_some() || is_busy => Durability::Sync,
@@ -132,24 +129,23 @@ impl Flush {
         }
     }
 
-    /// Returns the way for a caller that waits for the write in the system call, without a worker. `None`
-    /// before the first write.
+    /// Returns the method for a blocking write, which needs no kernel worker. `None` before the first write.
     pub(super) fn inline_durability(&self) -> Option<Durability> {
         self.flag_works.map(|works| if works { Durability::Write } else { Durability::Sync })
     }
 
-    /// Returns true until the first write with the flag has ended.
+    /// Returns true until the first `RWF_DSYNC` write has completed.
     pub(super) fn is_untried(&self) -> bool {
         self.flag_works.is_none()
     }
 
-    /// Notes whether the flag works. This is found out before any other write.
+    /// Records whether `RWF_DSYNC` works. This is probed before any other write.
     pub(super) fn tried(&mut self, works: bool) {
         assert!(self.is_untried(), "the flag is looked at once");
         self.flag_works = Some(works);
     }
 
-    /// Notes the duration of a successful write. No other write was in progress when it began.
+    /// Records the duration of a successful write that began while no other was in flight.
     pub(super) fn took(&mut self, way: Durability, time: Duration) {
         let is_slow = time >= Duration::from_nanos(DSYNC_SLOW_NANOSECONDS_MIN);
         match (way, self.paused_after) {
@@ -185,14 +181,13 @@ impl Flush {
     fn sync_took(&mut self, is_slow: bool, flagged: Tally) {
         let slow = self.count(is_slow);
         if self.tally.writes >= CHECKED_WRITES && self.tally.is_about_as_slow_as(flagged) {
-            // The disk is slow in both ways, as one is that others share, or that limits its operations for
-            // each second.
+            // Both methods are slow, as on a shared or IOPS-limited disk.
             self.slow_anyway = slow;
             self.tolerated = DSYNC_TOLERATED_WRITES;
             self.slow = 0;
             self.pause = DSYNC_PAUSE_WRITES_MIN;
         } else if self.tally.writes >= self.pause {
-            // The pause has helped, so a single slow write soon after it begins the next one.
+            // The pause helped, so a single slow write soon after it starts the next one.
             self.slow = 1;
             self.pause = (2 * self.pause).min(DSYNC_PAUSE_WRITES_MAX);
         } else {
@@ -217,8 +212,7 @@ mod tests {
         flush
     }
 
-    /// Makes this many writes on a machine where the two ways take the given times. Returns how many of the
-    /// writes used the flag.
+    /// Simulates writes with the given latency for each method. Returns how many of them used `RWF_DSYNC`.
     fn with_flag(flush: &mut Flush, writes: u32, flag: Duration, sync: Duration) -> u32 {
         let mut count = 0;
         for _ in 0..writes {
@@ -264,7 +258,7 @@ mod tests {
         assert_eq!(with_flag(&mut flush, 7 * pause + 2, SLOW, QUICK), 2, "1, 1 + 1, 2 + 1, 4 pauses");
         with_flag(&mut flush, 20 * DSYNC_PAUSE_WRITES_MAX, SLOW, QUICK);
         assert_eq!(with_flag(&mut flush, 10 * (DSYNC_PAUSE_WRITES_MAX + 1), SLOW, QUICK), 10);
-        // The processor is free again. This takes effect after the current pause.
+        // The CPU is free again. This takes effect after the current pause.
         while flush.way(false) == Durability::Sync {
             flush.took(Durability::Sync, QUICK);
         }
@@ -293,7 +287,7 @@ mod tests {
         let round = DSYNC_PAUSE_WRITES_MIN + DSYNC_TOLERATED_WRITES;
         let flagged = with_flag(&mut flush, 10 * round, SLOW, SLOW);
         assert!((9 * round..10 * round).contains(&flagged), "both ways are looked at: {flagged}");
-        // The disk is quick again, but the worker still waits for its processor.
+        // The disk is fast again, but the worker still waits for its CPU.
         with_flag(&mut flush, round, SLOW, QUICK);
         assert!(with_flag(&mut flush, 10 * round, SLOW, QUICK) < 10);
     }
@@ -307,14 +301,13 @@ mod tests {
             flush.took(way, if turn % 50 == 0 { SLOW } else { QUICK });
         }
         assert!(flagged > writes / 100 * 95, "{flagged} of {writes}");
-        // A flag that is slow much more often than the disk is given up at once.
+        // `RWF_DSYNC` is paused at once if it is slow much more often than the disk.
         assert!(with_flag(&mut flush, 1_000, SLOW, QUICK) < 10);
     }
 
     #[test]
     fn only_stalls_that_the_flag_causes_are_a_reason() {
-        // Of so many writes in a thousand that are slow with the flag and without it: the percentage that
-        // uses the flag.
+        // Given the slow writes per thousand with and without `RWF_DSYNC`, returns the percentage that use it.
         let percent_flagged = |with: u64, without: u64| {
             let (mut flush, mut random) = (tried(), Prng::new(7));
             let mut time = |slow| if random.below(1_000) < slow { SLOW } else { QUICK };

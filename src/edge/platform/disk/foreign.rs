@@ -15,7 +15,8 @@ fn is_data(name: &str) -> bool {
     [".snap", ".snap.db", ".wal"].iter().any(|suffix| name.ends_with(suffix))
 }
 
-/// True for the names of etcd's files, except for its database. Its temporary files can have values in them, too.
+/// True for the names of etcd's files, except its database. Temporary files count, because they can contain
+/// values.
 pub(super) fn is_of_etcd(name: &str) -> bool {
     is_data(name.strip_suffix(".broken").unwrap_or(name))
         || name.starts_with("db.tmp")
@@ -38,7 +39,7 @@ pub fn files_of_etcd(data_dir: &Path) -> Vec<PathBuf> {
     files
 }
 
-/// Returns true if an etcd has left data there, or may have done so in a directory that cannot be read.
+/// Returns true if the directory contains etcd data, or might because a subdirectory is unreadable.
 pub fn has_data_of_etcd(data_dir: &Path) -> bool {
     let is_unreadable = |directory| {
         fs::read_dir(directory)
@@ -48,17 +49,17 @@ pub fn has_data_of_etcd(data_dir: &Path) -> bool {
         || [snap_dir(data_dir), default_wal_dir(data_dir)].into_iter().any(is_unreadable)
 }
 
-/// True if the directory has WAL files of etcd.
+/// True if the directory contains etcd WAL files.
 pub fn has_wal_of_etcd(directory: &Path) -> bool {
     !entries(directory, |name| name.ends_with(".wal")).is_empty()
 }
 
-/// Those of the layout's WAL directories that have files of etcd.
+/// The layout's WAL directories that contain etcd WAL files.
 pub fn wals_of_etcd(layout: &Layout) -> Vec<PathBuf> {
     layout.etcd_wal_dirs().into_iter().filter(|directory| has_wal_of_etcd(directory)).collect()
 }
 
-/// Waits until no other process takes over this directory, and keeps others waiting while the result lives.
+/// Blocks until no other process is taking over this directory, and excludes others until the result is dropped.
 /// The locks in etchd's own directories can't do that, because a takeover moves them. Returns `None` if the
 /// directory can't be locked.
 pub fn lock_for_take_over(data_dir: &Path) -> Option<File> {

@@ -1,11 +1,11 @@
-//! Notices an older copy of a member that was unpacked over its newer data.
+//! Detects that an older copy of a member was unpacked over its newer data.
 //!
-//! Unpacking overwrites files with equal names and leaves the others. So one number is kept twice, in the file
-//! `generation` and in the name of the empty file `generation-NUMBER`, and it rises at every start and stop. A
-//! separate WAL directory has the file, too.
+//! Unpacking overwrites files with equal names and leaves the others. So the generation number is stored twice: in
+//! the file `generation` and in the name of the empty file `generation-NUMBER`. It increases at every start and
+//! stop. A separate WAL directory has the file, too.
 //!
-//! Always true: the number is durable first in the WAL directory, then in the file, and then in the name. So only
-//! an older copy leaves one behind the next.
+//! Always true: the number becomes durable first in the WAL directory, then in the file, and then in the name. So
+//! one of these lags behind the next only if it comes from an older copy.
 
 use std::fs::{self, File};
 use std::io;
@@ -32,7 +32,7 @@ pub fn overwritten_by_older_copy(data_dir: &Path) -> Option<PathBuf> {
     let own = own_directory(data_dir);
     // The names are read first, because a running server may raise the number meanwhile.
     let (newest, proof) = names(&own).into_iter().max()?;
-    // A copy from a release without the number brings only its marker.
+    // A copy from a release without generations is recognizable only by its marker.
     (has_earlier_marker(data_dir) || read(&own).is_some_and(|number| number < newest)).then_some(proof)
 }
 
@@ -49,8 +49,8 @@ pub fn has_generation(data_dir: &Path) -> bool {
     read(&own_directory(data_dir)).is_some()
 }
 
-/// Raises the number. The caller holds the lock. The number follows the clock where it can, so that data which a
-/// restore or a snapshot has replaced counts as older, too.
+/// Increases the generation. The caller holds the lock. The number follows the clock where it can, so that data
+/// replaced by a restore or a snapshot also counts as older.
 ///
 /// # Errors
 /// The disk is full or has failed. The directory is valid anyway.

@@ -7,7 +7,8 @@
 //! ```
 //!
 //! Always true: only files are moved, because a directory may be a mount point or in the lower layer of an
-//! overlay. The database goes first and leaves the placeholder, so etcd finds all of its data or does not start.
+//! overlay. The database is moved first and replaced by the placeholder, so etcd either finds all of its data or
+//! does not start.
 
 use std::fs::{self, File};
 use std::io;
@@ -24,7 +25,7 @@ use crate::os::system;
 /// An empty file that allows the deletion of its directory.
 const EXPENDABLE: &str = "expendable";
 
-/// Where the files of one of etcd's directories go.
+/// Where the files of one etcd directory are moved.
 struct Destination {
     from: PathBuf,
     /// The directory called `imported`.
@@ -52,18 +53,19 @@ fn destinations(layout: &Layout) -> Vec<Destination> {
     std::iter::once((snap_dir(data_dir), "snap")).chain(wals).map(destination).collect()
 }
 
-/// Moves etcd's files to where no etcd looks for them, and returns the directory that has the database. Those
-/// of an earlier takeover are renamed. `is_expendable` is false if they may have v2 keys that nobody gave up.
+/// Moves etcd's files to where etcd does not find them, and returns the directory with the database. The copies
+/// from an earlier takeover are renamed. `is_expendable` is false if the files may contain v2 keys that the
+/// operator has not agreed to discard.
 ///
 /// # Errors
-/// The disk has failed. Another call continues.
+/// The disk has failed. Calling this again resumes the move.
 pub fn retire_etcd_files(layout: &Layout, is_expendable: bool) -> io::Result<PathBuf> {
     let all = destinations(layout);
     let snap = &all[0];
     if has_database_of_etcd(&layout.data_dir) {
         let (database, kept) = (snap.from.join(DATABASE), snap.to.join(DATABASE));
         if is_placeholder(&kept) {
-            // An interrupted takeover has prepared it. Only empty directories are removed after it.
+            // Left by an interrupted takeover. The loop below removes only empty directories.
             remove_if_there(&kept)?;
         }
         for directory in snap.to.ancestors().take_while(|directory| directory.starts_with(&snap.root)) {
@@ -117,8 +119,8 @@ pub struct OldCopy {
 }
 
 impl OldCopy {
-    /// Finds what takeovers have left, and what rollbacks before them have left. Symlinks and mount points are
-    /// the operator's, and so is a directory that only has such a name.
+    /// Finds the copies left by takeovers, and by rollbacks before them. Symlinks, mount points and directories
+    /// that merely have a matching name belong to the operator, and are skipped.
     pub fn find(layout: &Layout) -> Vec<OldCopy> {
         let is_named = |name: &str, stem: &str| {
             let suffix = name.strip_prefix(stem).map(|suffix| suffix.strip_suffix(".part").unwrap_or(suffix));

@@ -1,6 +1,6 @@
-//! Moves the log that an import has left in the data directory to the `--wal-dir` of the first start.
+//! Moves an imported WAL from the data directory to the `--wal-dir` of the first start.
 //!
-//! The log leaves its place only when all copies are durable, so a start after a kill goes on with the move.
+//! The source is removed only when all copies are durable, so the next start resumes an interrupted move.
 
 use std::fs::{self, File};
 use std::io;
@@ -11,7 +11,7 @@ use super::directory::{sync_directory, sync_parent};
 use super::paths::{is_inside, move_directory};
 use super::segments::LogFiles;
 
-/// True if `source` has a log, and `target` is another place with no segments but copies of it.
+/// True if `source` has a WAL, and `target` is a different directory whose segments, if any, are copies of it.
 pub(super) fn is_due(source: &LogFiles, target: &LogFiles) -> bool {
     let is_copy = |number| -> io::Result<bool> {
         let [original, copy] = [source, target].map(|log| log.segment_path(number));
@@ -24,7 +24,7 @@ pub(super) fn is_due(source: &LogFiles, target: &LogFiles) -> bool {
         && (!target.path.exists() || target.segments().is_ok_and(has_only_copies))
 }
 
-/// True if these are two places, and each has a log.
+/// True if these are different directories, and each has a WAL.
 pub(super) fn are_two(source: &LogFiles, target: &LogFiles) -> bool {
     has_segments(source) && has_segments(target) && identity(&source.path).ok() != identity(&target.path).ok()
 }
@@ -33,7 +33,7 @@ pub(super) fn has_segments(log: &LogFiles) -> bool {
     log.segments().is_ok_and(|segments| !segments.is_empty())
 }
 
-/// The device and the inode, which are the same by way of every link and mount.
+/// The device and inode, which are the same through every link and mount.
 fn identity(path: &Path) -> io::Result<(u64, u64)> {
     fs::metadata(path).map(|file| (file.dev(), file.ino()))
 }

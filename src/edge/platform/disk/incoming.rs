@@ -1,6 +1,6 @@
 //! Stores a snapshot while a peer sends it.
 //!
-//! A snapshot that fits stays in memory, and only its converted form is written. Any other goes to a file.
+//! A snapshot that fits stays in memory, and only its converted form is written. A larger one goes to a file.
 //! Either way, it needs free disk space for one copy (decision 0033).
 
 use std::fs::{self, File};
@@ -29,7 +29,7 @@ use etchd_stdx::limits::peers::SNAPSHOT_BYTES_AHEAD;
 use etchd_stdx::limits::shard::{RECEIVE_BUFFER_BYTES, RECEIVE_BUFFERS};
 use etchd_store::files::ReceiveJob;
 
-/// Bytes of memory that a transfer can take. Reading pauses only after the turn that has reached
+/// The peak memory use of a transfer. Reading pauses only after the loop turn that reaches
 /// [`SNAPSHOT_BYTES_AHEAD`], and that turn may fill all receive buffers and copy them.
 const TRANSFER_BYTES: u64 =
     (2 * RECEIVE_BUFFERS as usize * RECEIVE_BUFFER_BYTES + SNAPSHOT_BYTES_AHEAD) as u64;
@@ -66,7 +66,7 @@ impl Transient {
     }
 }
 
-/// The steps that turn a received database into the member's state. `mark` is the text of the job.
+/// The steps that turn a received database into the member's state. `mark` is the text that the job carries.
 pub trait Install: Send + Sync {
     /// Checks a database that is converted only after Raft has accepted it, when the old WAL is gone.
     ///
@@ -83,13 +83,13 @@ pub trait Install: Send + Sync {
     /// Frees the memory that the last conversion has kept.
     fn discard(&self);
 
-    /// Carries out [`ReceiveJob::Accept`].
+    /// Performs [`ReceiveJob::Accept`].
     ///
     /// # Errors
     /// The disk is full or has failed.
     fn accept(&self, mark: &str) -> io::Result<()>;
 
-    /// Carries out [`ReceiveJob::Install`].
+    /// Performs [`ReceiveJob::Install`].
     ///
     /// # Errors
     /// The database is corrupt, or the disk is full or has failed.
@@ -112,7 +112,7 @@ enum Buffer {
     File(BulkFile),
 }
 
-/// Carries out the [`ReceiveJob`]s of one snapshot at a time.
+/// Runs the [`ReceiveJob`]s of one snapshot at a time.
 pub struct Incoming {
     files: ReceivedFiles,
     evidence: Evidence,
@@ -123,13 +123,13 @@ pub struct Incoming {
 }
 
 impl Incoming {
-    /// Receives into the folder `files`.
+    /// Receives into [`DataDirectory::received`].
     pub fn new(data: &DataDirectory, installer: Arc<dyn Install>) -> Incoming {
         let (files, evidence) = (data.received().clone(), data.evidence());
         Incoming { files, evidence, installer, buffer: Buffer::Empty, outgrown: 0 }
     }
 
-    /// Does a job, and returns when it is complete.
+    /// Runs a job to completion.
     ///
     /// # Errors
     /// The snapshot is corrupt or does not fit, or the disk failed. It is discarded, unless Raft has accepted it.
@@ -177,7 +177,7 @@ impl Incoming {
                 parts.iter().for_each(|part| database.extend_from_slice(part));
                 Ok(())
             }
-            // The database is longer than it has announced.
+            // The database is longer than announced.
             Buffer::Memory(database) => {
                 let received = mem::take(database);
                 self.buffer = self.choose_buffer(None)?;
@@ -238,8 +238,8 @@ impl Incoming {
         Ok(Some(Transient::File(database, file)))
     }
 
-    /// Rejects a database that is unreadable, or with which every startup would be OOM-killed. One that would
-    /// only leave the memory short is accepted.
+    /// Rejects a database that is unreadable, or with which every startup would be OOM-killed. One that would only
+    /// leave the member low on memory is accepted.
     fn check(&mut self, database: &[u8], memory: MemoryUse) -> io::Result<()> {
         let source = Source::of_database(database);
         let source = source.map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error.to_string()))?;
@@ -262,7 +262,7 @@ mod tests {
     use crate::disk::{MEMBER, Scratch};
     use etchd_sequencer::etcd::samples::long_database;
 
-    /// Keeps the database that it is to convert.
+    /// Stores the database instead of converting it.
     impl Install for Mutex<Vec<u8>> {
         fn check(&self, _: &[u8], _: &str) -> io::Result<()> {
             Ok(())

@@ -1,58 +1,54 @@
-//! Decides whether the loop makes a log write itself and waits for it, because there is nobody else whom it
-//! could serve meanwhile.
+//! Decides whether the loop writes the WAL inline, with a blocking call, because it has no other client to serve
+//! meanwhile.
 //!
-//! Owns: how many writes in a row have ended while nothing else arrived.
-//! Takes: what arrived while a write was in progress.
+//! Owns: how many consecutive writes completed while nothing else arrived.
+//! Takes: what arrived while a write was in flight.
 //! Gives: the decision.
-//! Always true: of the writes that the loop waits for, at most one in [`INLINE_WRITE_THRESHOLD`] delays a
-//! request, and for no longer than that write takes. After such a write the loop waits for none until as many
-//! have again ended while nothing else arrived. So a client that sends requests more often than that is never
-//! delayed.
+//! Always true: at most one in [`INLINE_WRITE_THRESHOLD`] inline writes delays a request, and only for the
+//! duration of that write. After such a write, none is inline until that many have again completed while nothing
+//! else arrived. So a client that sends requests more often than that is never delayed.
 //! Not here: clocks and the writes themselves (`writes`).
 //!
-//! If a worker of the kernel makes the write for the loop, the disk's interrupt first wakes the worker, which
-//! then wakes the loop. A loop that waits in the system call is woken at once. For a client with one request
-//! at a time, this saves a third of the time that the server adds to the disk's (decision 0009). If the disk
-//! hangs meanwhile, others lose time; leases get that time back (`Event::Blocked`).
+//! If a kernel worker performs the write, the disk's interrupt first wakes the worker, which then wakes the loop.
+//! A loop that blocks in the system call is woken directly. For a client with one request at a time, this saves a
+//! third of the latency that the server adds to the disk's (decision 0009). If the disk hangs during an inline
+//! write, other clients wait too; leases are credited that time (`Event::Blocked`).
 
 use std::time::Duration;
 
 use etchd_stdx::limits::log::INLINE_WRITE_THRESHOLD;
 
-/// Nanoseconds of a write after which the loop stops making writes itself for a while, because other
-/// requests would wait too long.
+/// A write that takes this long suspends inline writes for a while, because other requests would wait too long.
 const INLINE_WRITE_NANOSECONDS_MAX: u64 = 1_000_000;
-/// Quick writes that have to follow a slow one before the loop makes writes itself again. They are few
-/// because disks are slow now and then: with a larger number, one slow write in a hundred would turn the
-/// method off most of the time.
+/// The fast writes that must follow a slow one before inline writes resume. Disks are slow now and then: with a
+/// larger number, one slow write in a hundred would disable inline writes most of the time.
 const INLINE_WRITE_THRESHOLD_AFTER_SLOW: u32 = 32;
 
-/// The counter of one log.
+/// The counter for one WAL.
 #[derive(Default)]
 pub(super) struct InlineWrites {
-    /// Number of quick writes since something last arrived while a write was in progress. A slow write
-    /// reduces it.
+    /// The number of fast writes since something last arrived during a write. A slow write reduces it.
     writes: u32,
 }
 
 impl InlineWrites {
-    /// Makes a counter that has already seen enough quick writes.
+    /// Creates a counter that has already seen enough fast writes.
     #[cfg(test)]
     pub(super) fn assumed() -> InlineWrites {
         InlineWrites { writes: INLINE_WRITE_THRESHOLD }
     }
 
-    /// Returns true if the loop may wait for the next write.
+    /// Returns true if the next write may be inline.
     pub(super) fn is_likely(&self) -> bool {
         self.writes >= INLINE_WRITE_THRESHOLD
     }
 
-    /// Notes that something arrived while a write was in progress, or that several writes were.
+    /// Records that something arrived during a write, or that several writes were in flight.
     pub(super) fn has_company(&mut self) {
         self.writes = 0;
     }
 
-    /// Notes how long a write took.
+    /// Records how long a write took.
     pub(super) fn took(&mut self, time: Duration) {
         let is_quick = time < Duration::from_nanos(INLINE_WRITE_NANOSECONDS_MAX);
         self.writes = if is_quick {

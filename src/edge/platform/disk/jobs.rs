@@ -1,10 +1,10 @@
-//! Threads for work on files that takes longer than a turn of the loop may take.
+//! Threads for file I/O that is too slow for a turn of the event loop.
 //!
 //! Owns: the threads, a bounded queue to them, and a bounded queue back.
 //! Takes: jobs.
 //! Gives: their results; the threads wake the loop for each one.
 //! Always true: each job has one result. The threads end with their [`FileThreads`].
-//! Not here: writes of the running log, and the purpose of the jobs (`store::files`).
+//! Not here: appends to the WAL, and the purpose of the jobs (`store::files`).
 
 use std::collections::BTreeSet;
 use std::io;
@@ -27,9 +27,9 @@ type JobDone = (JobToken, Result<(), FileError>, Vec<Duration>);
 
 /// The handle of the threads.
 pub(crate) struct FileThreads {
-    /// `None` once the threads were told to end.
+    /// `None` during shutdown, which makes the threads exit.
     jobs: Option<SyncSender<(JobToken, FileJob, Throttle)>>,
-    /// `None` once the threads were told to end, so that no thread waits for space in this queue.
+    /// `None` during shutdown, so that no thread blocks on this queue.
     results: Option<Receiver<JobDone>>,
     threads: Vec<JoinHandle<()>>,
     pub(super) pacer: Pacer,
@@ -117,7 +117,7 @@ fn carry_out(
         FileJob::MakeLogSegment { number, recycled: Some(old), .. } => log.recycle_segment(old, number),
         FileJob::RemoveLogSegment { number } => log.remove_segment(number),
         FileJob::WriteEndMark { mark, is_last } => {
-            // A full disk has a report of its own.
+            // A full disk is reported elsewhere.
             if let Err(FileError::Failed(error)) = log.write_end_mark(&mark, is_last).map_err(no_space) {
                 tracing::warn!(directory = %log.path().display(), %error, "failed to record where the WAL ends");
             }
@@ -173,8 +173,7 @@ fn check(
     })
 }
 
-/// Fails with those of the files that are not there. If a directory cannot be listed, the next write reports
-/// that.
+/// Fails with the files that are missing. If a directory cannot be listed, the next write reports that.
 fn find(data: &DataDirectory, mut files: BTreeSet<StoredFile>) -> Result<(), FileError> {
     let (Ok(names), Ok(segments)) = (data.files().names(), data.log().segments()) else { return Ok(()) };
     let segments = segments.into_iter().map(|(number, _)| StoredFile::Wal(number));

@@ -10,12 +10,12 @@
 //! imported/member/              the data of the etcd that was taken over
 //! ```
 //!
-//! Runbooks copy, replace or delete `member`, so everything that a member serves has to lie below it. If
+//! Runbooks copy, replace or delete `member`, so everything that a member serves must be stored below it. If
 //! `member/snap` or `member/wal` is a symlink or a mount point, it may be all that outlives a container. etchd's
 //! directories are then in `member/snap`, and its WAL is in `member/wal`, where etcd would have its own.
 //!
-//! The *former layout* of releases up to 0.3 has etchd's directories in the data directory itself, and
-//! `relocate` ends it.
+//! The *former layout* of releases up to 0.3 has etchd's directories directly in the data directory. `relocate`
+//! migrates it.
 
 use std::fs;
 use std::os::unix::fs::MetadataExt;
@@ -24,28 +24,27 @@ use std::path::{Path, PathBuf, absolute};
 use super::paths::{is_apart, is_mount_point, is_there};
 use super::segments::has_segments;
 
-/// etcd's folder in its data directory.
+/// etcd's subdirectory of its data directory.
 pub const MEMBER: &str = "member";
 /// The name of etcd's database in `member/snap`.
 pub(super) const DATABASE: &str = "db";
-/// The folder with the lock, the log and the checkpoints.
+/// The directory with the lock, the WAL and the checkpoints.
 pub const OWN: &str = "etchd";
-/// The folder in it with the checkpoints.
+/// The checkpoint directory inside [`OWN`].
 pub(super) const CHECKPOINTS: &str = "data";
-/// The folder that keeps the unchanged data of an etcd.
+/// The directory that preserves etcd's unchanged data.
 pub const IMPORTED: &str = "imported";
-/// A folder that an import creates in the directory that it fills, and that stays there until the import is
-/// complete.
+/// A directory that an import creates inside its target, and that exists until the import is complete.
 pub const UNFINISHED_IMPORT: &str = "unfinished-import";
-/// The directory in which a takeover keeps the imported data until etcd's files have left.
+/// The directory in which a takeover stages the imported data until etcd's files have been moved away.
 pub const UNFINISHED_TAKEOVER: &str = "unfinished-takeover";
-/// Where releases up to 0.6 keep the data that a snapshot replaces, in the folder of the unfinished import.
+/// Where releases up to 0.6 keep the data that a snapshot replaces, inside [`UNFINISHED_IMPORT`].
 pub(super) const REPLACED: &str = "former";
-/// The folder for the state that another member sends.
+/// The directory for a snapshot from another member.
 pub(super) const RECEIVED: &str = "received-snapshot";
-/// The file in that folder which marks the state as complete and valid, and says which member it is for.
+/// The file in [`RECEIVED`] that marks the snapshot as complete and valid, and names the member it is for.
 pub(super) const RECEIVED_MARK: &str = "ready";
-/// The folder for folders that are not needed any more.
+/// The trash directory for obsolete directories.
 pub(super) const DISCARDED: &str = "to-be-removed";
 /// The directory in `member/snap` and in the WAL directory where a rollback stages etcd's files.
 pub(super) const UNFINISHED_ROLLBACK: &str = "unfinished-rollback";
@@ -64,7 +63,7 @@ pub struct Layout {
 }
 
 impl Layout {
-    /// Looks at the directories without changing them. `flag` is the value of `--wal-dir`.
+    /// Inspects the directories without changing them. `flag` is the value of `--wal-dir`.
     pub fn resolve(data_dir: &Path, flag: Option<&Path>) -> Layout {
         let member = data_dir.join(MEMBER);
         let wal = flag.map_or_else(|| default_wal_dir(data_dir), Path::to_owned);
@@ -86,7 +85,7 @@ impl Layout {
         std::iter::once(self.etcd_wal_dir.clone()).chain(other).collect()
     }
 
-    /// The database, if it is a symlink or a mount point. No placeholder could take its place for good.
+    /// The database, if it is a symlink or a mount point, which a placeholder could not replace permanently.
     pub fn detached_database(&self) -> Option<PathBuf> {
         let snap = snap_dir(&self.data_dir);
         Some(snap.join(DATABASE)).filter(|database| database.is_symlink() || is_mount_point(database, &snap))
@@ -103,12 +102,12 @@ pub fn default_wal_dir(data_dir: &Path) -> PathBuf {
     data_dir.join(MEMBER).join("wal")
 }
 
-/// The directories that [`home`] chooses from in the current layout. A volume comes before what is around it.
+/// The candidates for [`home`] in the current layout, innermost first.
 pub(super) fn homes(data_dir: &Path) -> [PathBuf; 2] {
     [snap_dir(data_dir), data_dir.join(MEMBER)]
 }
 
-/// Returns the directory that has etchd's directories, or will have them.
+/// Returns the parent of etchd's directories, whether or not they exist yet.
 pub fn home(data_dir: &Path) -> PathBuf {
     if has_former_layout(data_dir) {
         return data_dir.to_owned();
@@ -119,7 +118,7 @@ pub fn home(data_dir: &Path) -> PathBuf {
     if is_used(&snap) || !is_used(&member) && is_apart(&snap, &member) { snap } else { member }
 }
 
-/// Returns the folder with the lock, the log and the checkpoints. It need not exist.
+/// Returns the directory with the lock, the WAL and the checkpoints. It need not exist.
 pub fn own_directory(data_dir: &Path) -> PathBuf {
     home(data_dir).join(OWN)
 }
@@ -129,7 +128,7 @@ pub fn has_former_layout(data_dir: &Path) -> bool {
     let former = data_dir.join(OWN);
     let is_data =
         is_there(&former) && !is_own_link(&former) && !is_same(&former, &data_dir.join(link_target()));
-    // An earlier release puts a state that it receives beside the link, and then in the place of the link.
+    // An earlier release stores a received snapshot beside the link, and then replaces the link with it.
     let is_received = || {
         let directory = data_dir.join(RECEIVED);
         let has_member = former.exists() || is_there(&data_dir.join(UNFINISHED_IMPORT).join(REPLACED));

@@ -1,4 +1,4 @@
-//! The threads with which a start loads a checkpoint.
+//! The threads that load a checkpoint at startup.
 
 use std::thread;
 
@@ -6,11 +6,11 @@ use crate::os::huge_pages::load_into_huge_pages;
 use etchd_stdx::limits::mvcc::HUGE_PAGES_FROM_BYTES;
 use etchd_stdx::workers::Workers;
 
-/// Threads that read the segments of records at a start, and make the index of them. With more of them the
-/// disk and the memory would be the limit.
+/// The most threads that read and index record segments at startup. With more, the disk and memory would be the
+/// bottleneck.
 const READ_THREADS_MAX: usize = 4;
 
-/// Runs `work` on this thread and on others, so many in all. If the system refuses a thread, there are fewer.
+/// Runs `work` on `threads` threads, including this one, or on fewer if spawning fails.
 fn on_threads(threads: usize, work: &(dyn Fn() + Sync)) {
     thread::scope(|scope| {
         for _ in 1..threads {
@@ -20,9 +20,9 @@ fn on_threads(threads: usize, work: &(dyn Fn() + Sync)) {
     });
 }
 
-/// The threads for loading a checkpoint with so many bytes of records.
+/// The threads for loading a checkpoint with `bytes` bytes of records.
 pub fn load_workers(bytes: u64) -> Workers {
-    // Even with one processor, a second thread can compute while the first waits for the disk.
+    // Even with one CPU, a second thread can compute while the first waits for the disk.
     let threads = thread::available_parallelism().map_or(2, |count| count.get().clamp(2, READ_THREADS_MAX));
     if bytes < HUGE_PAGES_FROM_BYTES as u64 {
         return Workers::new(threads, on_threads);
@@ -30,7 +30,8 @@ pub fn load_workers(bytes: u64) -> Workers {
     Workers::new(threads, |threads, work| on_threads(threads, &|| load_into_huge_pages(work)))
 }
 
-/// Runs `load`, which builds about so many bytes of records on this thread, with the pages that suit them.
+/// Runs `load`, which builds about `bytes` bytes of records on this thread, with huge pages if that is large
+/// enough.
 pub fn while_loading<T>(bytes: u64, load: impl FnOnce() -> T) -> T {
     if bytes < HUGE_PAGES_FROM_BYTES as u64 { load() } else { load_into_huge_pages(load) }
 }

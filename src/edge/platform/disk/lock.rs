@@ -1,4 +1,4 @@
-//! The lock by which only one process at a time uses a data directory.
+//! The lock that gives one process exclusive use of a data directory.
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, Read};
@@ -12,14 +12,13 @@ use super::DiskError;
 use super::layout::{MEMBER, own_directory};
 use crate::os::system;
 
-/// Milliseconds for which programs that only read the directory retry, before they say that a server runs
-/// with it.
+/// How long read-only tools retry the lock before they report that a server is using the directory.
 const SHARED_LOCK_RETRY_MILLISECONDS: u64 = 500;
 
 /// Name of the file that a server locks.
 pub(super) const LOCK: &str = "LOCK";
 
-/// Returns true if a server runs with this data directory, or an etcd.
+/// Returns true if etchd or etcd is running with this data directory.
 pub fn is_in_use(data_dir: &Path) -> bool {
     let is_locked = |path: PathBuf| {
         let lock = File::open(path);
@@ -28,13 +27,13 @@ pub fn is_in_use(data_dir: &Path) -> bool {
     is_locked(own_directory(data_dir).join(LOCK)) || is_locked(data_dir.join("member/snap/db"))
 }
 
-/// Takes a lock for reading, or returns false if a server has it. One that has just ended holds it for a
-/// moment longer.
+/// Takes a shared lock, or returns false if a server holds the lock. It retries, because a server that has just
+/// exited holds it a moment longer.
 pub fn share_lock(lock: &File) -> io::Result<bool> {
     retry(Duration::from_millis(SHARED_LOCK_RETRY_MILLISECONDS), || system::try_lock_shared(lock.as_fd()))
 }
 
-/// Returns true as soon as `attempt` does, and false when the patience is over.
+/// Returns true as soon as `attempt` does, or false after `timeout`.
 fn retry(timeout: Duration, attempt: impl Fn() -> io::Result<bool>) -> io::Result<bool> {
     const PAUSE: Duration = Duration::from_millis(2);
     let mut waited = Duration::ZERO;

@@ -1,15 +1,14 @@
-//! A second copy of the log in etcd's format: `--mirror-wal`, for test suites that read a member's
-//! `member/wal`.
+//! A second copy of the WAL in etcd's format (`--mirror-wal`), for test suites that read a member's `member/wal`.
 //!
 //! ```text
-//! member/etchd-mirror     says what this is; made first
-//! member/wal/0-0.wal      all entries from the first on; gets this name when its head is complete
+//! member/etchd-mirror     says what this is; created first
+//! member/wal/0-0.wal      all entries from the first on; gets this name once its header is complete
 //! ```
 //!
-//! Each batch is written here before it is written to the log, so nothing is missing after the process was
-//! killed. If the log did not receive the last entries, the next ones replace them, in the way in which a
-//! leader replaces the entries of an earlier one. Nothing is synced, because that would take longer than the
-//! log's own write. After a power failure entries may therefore be missing, and then the next start refuses.
+//! Each batch is written here before it is written to the WAL, so nothing is missing after the process is killed.
+//! If the last entries did not reach the WAL, later ones override them, just as a new leader's entries override an
+//! old one's. Nothing is synced, because that would take longer than the WAL write itself. After a power failure
+//! entries may therefore be missing, and the next start then fails.
 
 use std::fs::{self, DirBuilder, File, OpenOptions};
 use std::io::{self, Write};
@@ -26,7 +25,7 @@ use etchd_sequencer::etcd::wal::{Log, Segment, SegmentName};
 use etchd_sequencer::etcd::wal_writer::Writer;
 use etchd_stdx::types::LogIndex;
 
-/// Name of the note. `placeholder` writes one with another text.
+/// The note's file name. `placeholder` writes the same file with a different text.
 pub(super) const MIRROR_NOTE: &str = "etchd-mirror";
 const NOTE_TEXT: &str = "\
 wal/ holds a copy of etchd's log in etcd's format, made by --mirror-wal. Etchd itself does not need it.
@@ -34,7 +33,7 @@ wal/ holds a copy of etchd's log in etcd's format, made by --mirror-wal. Etchd i
 /// The only file. The mirror never begins a second one.
 const NAME: SegmentName = SegmentName::FIRST;
 
-/// The open mirror of a log.
+/// The open mirror of a WAL.
 #[derive(Debug)]
 pub struct Mirror {
     path: PathBuf,
@@ -44,17 +43,17 @@ pub struct Mirror {
     records: Vec<u8>,
 }
 
-/// Returns true if the folder looks like the data of an etcd but is a mirror.
+/// Returns true if the directory looks like etcd's data but is a mirror.
 pub fn is_mirrored(data_dir: &Path) -> bool {
     let note = read_note(&data_dir.join("member").join(MIRROR_NOTE));
     note.is_ok_and(|text| text.is_some_and(|text| text.starts_with("wal/ holds a copy of etchd")))
 }
 
 impl Mirror {
-    /// Continues the mirror of a log that ends with entry `last`, or begins a new one.
+    /// Continues the mirror of a WAL that ends with entry `last`, or begins a new one.
     ///
     /// # Errors
-    /// The log has entries that were never mirrored, or the files can't be read or written.
+    /// The WAL has entries that were never mirrored, or the files can't be read or written.
     pub fn open(data_dir: &Path, identity: Identity, last: LogIndex) -> Result<Mirror, DiskError> {
         let path = data_dir.join("member").join("wal").join(NAME.to_string());
         let failed = |error| DiskError::Failed { action: "mirror the WAL to", path: path.clone(), error };
@@ -88,7 +87,7 @@ impl Mirror {
         Ok(Mirror { path, file, writer, records: Vec::new() })
     }
 
-    /// Writes a batch that the log is about to receive.
+    /// Writes a batch that is about to be written to the WAL.
     pub(super) fn write(&mut self, batch: &[u8]) -> io::Result<()> {
         let Some((entries, hard_state)) = contents(batch) else { return Ok(()) };
         self.records.clear();
@@ -99,7 +98,7 @@ impl Mirror {
     }
 }
 
-/// Makes the file with its head.
+/// Creates the file with its header.
 fn begin(path: &Path, identity: Identity) -> io::Result<(File, Writer)> {
     let directory = path.parent().expect("it is in a folder");
     let member = directory.parent().expect("and that in another");
@@ -137,7 +136,7 @@ mod tests {
         HardState { term: Term(term), vote: MemberId(7), commit: LogIndex(1) }
     }
 
-    /// Returns the batch of a log with one more entry.
+    /// Appends an entry to the WAL, and returns the resulting batch.
     fn batch(log: &mut wal::Writer, ticket: u64, term: u64, index: u64) -> Vec<u8> {
         log.append(Ticket(ticket), Some(state(term)), vec![entry(term, index)]);
         let mut batch = Vec::new();
@@ -160,7 +159,7 @@ mod tests {
             mirror.write(&batch(&mut log, index, 1, index)).expect("writes");
         }
         let path = mirror.path.clone();
-        // The process was killed during the fourth write, and the log received nothing of the third one.
+        // The process was killed during the fourth write, and the third never reached the WAL.
         let whole = fs::read(&path).expect("reads");
         mirror.write(&batch(&mut log, 4, 1, 4)).expect("writes");
         mirror.file.set_len(whole.len() as u64 + 20).expect("cuts");

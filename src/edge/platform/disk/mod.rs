@@ -1,13 +1,12 @@
-//! The data directory: the files of the log and those of checkpoints.
+//! The data directory: WAL and checkpoint files.
 //!
-//! Owns: the directory's layout and its lock, the names of segment files, the order of the log's writes, the
-//! threads for blocking work on files and for loading a checkpoint, and the log's mirror for tests.
-//! Takes: paths and options, numbers and sizes of segments, and the bytes that recovery writes.
-//! Gives: the content of segments, segments that are ready for writes, and errors that say what to do.
-//! Always true: a file gets a name of the form `*.log` only when it is complete, filled with zeros and
-//! synced, and its directory is synced then. A directory with etcd's own data is not changed. Only one
-//! process at a time uses a directory.
-//! Not here: what a segment holds, and how a write is carried out (`platform::reactor::ring`,
+//! Owns: the directory's layout and lock, segment file names, the order of WAL writes, the threads for blocking
+//! file I/O and for loading a checkpoint, and the WAL mirror for tests.
+//! Takes: paths and options, segment numbers and sizes, and the bytes that recovery writes.
+//! Gives: segment contents, segments that are ready for writes, and errors that say what to do.
+//! Always true: a file is named `*.log` only once it is complete, zero-filled and synced, and its directory is
+//! then synced. A directory with etcd's own data is not changed. Only one process at a time uses a directory.
+//! Not here: the segment format, and how a write is executed (`platform::reactor::ring`,
 //! `platform::reactor::epoll`).
 
 mod bulk;

@@ -1,4 +1,4 @@
-//! Small text files about a member. They lie beside etchd's own directory, which a snapshot from the leader
+//! Small text files about a member. They are stored beside etchd's own directory, which a snapshot from the leader
 //! replaces.
 
 use std::io;
@@ -8,14 +8,14 @@ use super::directory::{read_note, sync_parent, write_file};
 use super::layout::home;
 use super::paths::{is_there, remove_if_there};
 
-/// What a file says. `schema/disk/directory.md` has the formats.
+/// The kinds of note. `schema/disk/directory.md` has the formats.
 #[derive(Clone, Copy, Debug)]
 pub enum Note {
     /// The verdict of a shadow.
     Verdict,
     /// The last start had `--force-new-cluster`.
     ForcedStart,
-    /// The quota of the flags, and one that `etchd set` has raised.
+    /// The quota from the flags, and the higher one from `etchd set`.
     Quota,
     /// When old copies of the data are deleted.
     Expiry,
@@ -24,7 +24,7 @@ pub enum Note {
 }
 
 impl Note {
-    /// The notes that describe one stretch of running etchd. A rollback or a takeover ends it.
+    /// The notes that are valid only until the next rollback or takeover.
     pub(super) const ALL: [Note; 5] =
         [Note::Verdict, Note::ForcedStart, Note::Quota, Note::Expiry, Note::Repairs];
 

@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use super::directory::{sync_directory, sync_parent};
 use crate::os::system;
 
-/// Returns true if something has this name, even a link that leads nowhere.
+/// Returns true if the path exists, even as a dangling symlink.
 pub fn is_there(path: &Path) -> bool {
     fs::symlink_metadata(path).is_ok()
 }
@@ -18,7 +18,7 @@ pub fn is_there(path: &Path) -> bool {
 fn resolved(path: &Path) -> PathBuf {
     let path = std::path::absolute(path).unwrap_or_else(|_| path.to_owned());
     let real = |known: &Path| Some(known.canonicalize().ok()?.join(path.strip_prefix(known).ok()?));
-    // An empty rest leaves a trailing slash, with which a file cannot be opened.
+    // Joining an empty remainder leaves a trailing slash, with which a file cannot be opened.
     path.ancestors().find_map(real).unwrap_or_else(|| path.clone()).components().collect()
 }
 
@@ -45,7 +45,7 @@ pub(super) fn is_apart(path: &Path, directory: &Path) -> bool {
         || mount_of(path) != mount_of(directory)
 }
 
-/// True if a file in `directory` is a mount point. The device says nothing here: on overlayfs it is the layer's.
+/// True if a file in `directory` is a mount point. The device is ignored, because on overlayfs it is the layer's.
 pub(super) fn is_mount_point(file: &Path, directory: &Path) -> bool {
     mount_of(file).map(|(_, id)| id) != mount_of(directory).map(|(_, id)| id)
 }
@@ -69,7 +69,7 @@ pub fn create_directory(path: &Path) -> io::Result<()> {
     sync_parent(path)
 }
 
-/// Removes a file, a link or a directory with its content, if it is there.
+/// Removes a file, a link or a directory tree, if it exists.
 pub fn remove_if_there(path: &Path) -> io::Result<()> {
     match fs::symlink_metadata(path) {
         Ok(metadata) if metadata.is_dir() => fs::remove_dir_all(path),
@@ -124,15 +124,15 @@ fn move_content(from: &Path, to: &Path) -> io::Result<()> {
     sync_parent(from)
 }
 
-/// Frees a directory's name by giving it the first free one of `NAME.1`, `NAME.2` and so on, which is returned.
+/// Renames a directory to the first free name of `NAME.1`, `NAME.2` and so on, and returns that.
 pub(super) fn set_aside(path: &Path) -> io::Result<PathBuf> {
     let mut names = (1_u64..).map(|number| with_suffix(path, &format!(".{number}")));
     let aside = names.find(|name| !is_there(name)).expect("numbers do not end");
     move_directory(path, &aside).map(|()| aside)
 }
 
-/// Puts `new` in the place of `path`, where one may be a file and the other a directory. `path` is missing for
-/// a moment only if the file system cannot swap the two.
+/// Replaces `path` with `new`, even if one is a file and the other a directory. `path` is briefly missing only if
+/// the file system cannot swap the two atomically.
 pub(super) fn replace(new: &Path, path: &Path) -> io::Result<()> {
     if is_there(path) && new.is_dir() != path.is_dir() {
         if system::exchange(new, path)? {

@@ -1,4 +1,4 @@
-//! What an etchd data directory has in the place of etcd's files.
+//! The placeholders that an etchd data directory has instead of etcd's files.
 //!
 //! ```text
 //! member/etchd-mirror     makes earlier releases ignore `snap` and `wal`
@@ -20,10 +20,10 @@ use super::layout::{DATABASE, MEMBER, default_wal_dir, snap_dir};
 use super::mirror::{MIRROR_NOTE, is_mirrored};
 use super::paths::{create_directory, entries, is_there, remove_if_there, replace};
 
-/// The text with which each note begins, also in older releases.
+/// The prefix of every note, including those of older releases.
 const BELONGS: &str = "The data here belongs to etchd";
 
-/// The text with which the notes begin that releases with the former layout have written.
+/// The prefix of the notes from releases with the former layout.
 const EARLIER: &str = "The data here belongs to etchd and lies in";
 
 const NOTE: &str = "\
@@ -43,11 +43,11 @@ If the data directory has a subdirectory called etchd, rather than a symlink, th
 
 /// The note's name in the directory.
 const README: &str = "README";
-/// A placeholder in `snap` that is about to get its name.
+/// The temporary name of a placeholder in `snap`.
 const UNFINISHED: &str = "placeholder.tmp";
 
-/// Releases up to 0.6.0 would take a directory at `db` for etcd's data, unless the marker begins with these
-/// five words. They then leave the marker and the placeholder as they are.
+/// Releases up to 0.6.0 would mistake a directory at `db` for etcd's data, unless the marker begins with the first
+/// five words of this text. They then leave the marker and the placeholder alone.
 const MARK: &str = "\
 wal/ holds a copy of the WAL only with --mirror-wal. No data of etcd is in this directory: see snap/db.
 ";
@@ -82,8 +82,8 @@ pub(super) fn has_earlier_marker(data_dir: &Path) -> bool {
     text.is_ok_and(|text| text.starts_with("No data of etcd"))
 }
 
-/// True if there was a placeholder, and somebody has deleted it. Earlier releases wrote the marker even where they
-/// failed to write the placeholder.
+/// True if a placeholder existed and was deleted. Earlier releases wrote the marker even if they failed to write
+/// the placeholder.
 pub(super) fn is_deleted(data_dir: &Path) -> bool {
     is_there(&data_dir.join(MEMBER).join(MIRROR_NOTE))
         && !is_mirrored(data_dir)
@@ -98,7 +98,7 @@ pub(super) fn is_placeholder(path: &Path) -> bool {
     path.is_dir() || begins_with(path, BELONGS)
 }
 
-/// The files that somebody has put into a placeholder.
+/// The foreign files inside a placeholder directory.
 pub(super) fn added_files(placeholder: &Path) -> Vec<PathBuf> {
     entries(placeholder, |name| !name.starts_with(README))
 }
@@ -119,10 +119,10 @@ fn write_if_different(path: &Path, text: &str) -> io::Result<()> {
     if fs::read(path).is_ok_and(|found| found == text.as_bytes()) { Ok(()) } else { write_file(path, text) }
 }
 
-/// Writes whatever is missing or outdated. A database of etcd, a mirror and a foreign file are left alone.
+/// Writes whatever is missing or outdated. An etcd database, a mirror and a foreign file are left alone.
 ///
 /// # Errors
-/// The disk is full or has failed. Another call continues.
+/// The disk is full or has failed. Calling this again resumes the work.
 pub fn write_placeholder(data_dir: &Path, kind: PlaceholderKind) -> io::Result<()> {
     let (member, path) = (data_dir.join(MEMBER), path_in(data_dir));
     let is_foreign = |path: &Path| path.is_file() && !is_placeholder(path);

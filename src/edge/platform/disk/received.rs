@@ -1,4 +1,4 @@
-//! The folder for the state that another member sends.
+//! The directory for a snapshot received from another member.
 
 use std::fs::{self, DirBuilder, File};
 use std::io;
@@ -14,10 +14,10 @@ use crate::os::system;
 use etchd_stdx::limits::import::FREE_SPACE_BYTES;
 use etchd_store::files::FileName;
 
-/// Name of the database in the folder.
+/// The file name of the received database.
 const DATABASE: &str = "db";
 
-/// The folder. Clones are cheap and refer to the same files.
+/// The directory of a received snapshot. Clones are cheap and refer to the same files.
 #[derive(Clone, Debug)]
 pub struct ReceivedFiles {
     directory: PathBuf,
@@ -28,12 +28,12 @@ fn records_in(own: &Path) -> Vec<PathBuf> {
 }
 
 impl ReceivedFiles {
-    /// The folder in this data directory. It need not exist.
+    /// Locates the directory within `data_dir`. It need not exist.
     pub fn new(data_dir: &Path) -> ReceivedFiles {
         ReceivedFiles { directory: home(data_dir).join(RECEIVED) }
     }
 
-    /// Returns the path of the folder.
+    /// Returns the path of the directory.
     pub fn directory(&self) -> &Path {
         &self.directory
     }
@@ -57,7 +57,7 @@ impl ReceivedFiles {
             fs::rename(&converted, &own)?;
             return sync_parent(&own).and_then(|()| sync_parent(&converted));
         }
-        // No rename leads to another volume.
+        // A rename cannot cross file systems, so copy the files.
         let is_checkpoint = |name: &str| FileName::parse(name).is_some();
         entries(&own, is_checkpoint).iter().try_for_each(fs::remove_file)?;
         for source in entries(&converted, is_checkpoint) {
@@ -81,7 +81,7 @@ impl ReceivedFiles {
         }
     }
 
-    /// Removes the folder and what it has replaced, mostly in the background.
+    /// Removes the directory and the data that it replaced, mostly in the background.
     pub fn clear(&self) -> io::Result<()> {
         let discarded = self.discarded();
         discarded.add(&self.directory)?;
@@ -101,7 +101,7 @@ impl ReceivedFiles {
         DirBuilder::new().mode(0o700).create(&self.directory)
     }
 
-    /// Fails with both figures unless so many bytes are free.
+    /// Fails unless `bytes` bytes are free. The error states the needed and the free space.
     pub(super) fn require_space(&self, bytes: u64) -> io::Result<()> {
         let available = self.available_bytes()?;
         if available >= bytes {
@@ -118,7 +118,7 @@ impl ReceivedFiles {
         system::available_bytes(File::open(&self.directory)?.as_fd())
     }
 
-    /// The disk space that is lacking to convert the rest of the database.
+    /// The additional disk space needed to convert the rest of the database.
     ///
     /// # Errors
     /// The database is missing, or free space can't be measured.
@@ -145,18 +145,18 @@ impl ReceivedFiles {
         write_file(&self.directory.join(MARK), text)
     }
 
-    /// Returns the text of the mark, if there is one.
+    /// Returns the text of the marker, if there is one.
     pub fn mark(&self) -> io::Result<Option<String>> {
         read_note(&self.directory.join(MARK))
     }
 
-    /// Removes the mark. The database does not count any more, whatever happens from here on.
+    /// Durably removes the marker, so that the database is ignored from then on.
     pub fn unmark(&self) -> io::Result<()> {
         fs::remove_file(self.directory.join(MARK))?;
         sync_directory(&self.directory)
     }
 
-    /// Removes the folder, if it exists.
+    /// Removes the directory, if it exists.
     pub(super) fn remove(&self) -> io::Result<()> {
         if self.directory.exists() { fs::remove_dir_all(&self.directory) } else { Ok(()) }
     }

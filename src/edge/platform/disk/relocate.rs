@@ -1,21 +1,21 @@
-//! Moves the data of a directory with the former layout below `member` (see `layout`).
+//! Migrates a directory from the former layout, by moving its data below `member` (see `layout`).
 //!
 //! ```text
-//! the note in member/ is rewritten               the former one tells people to empty that folder
-//! etchd/imported/   => imported/                 a backup of member/ should not carry it along
+//! the note in member/ is rewritten               the old one tells people to empty that directory
+//! etchd/imported/   => imported/                 a backup of member/ should not include it
 //! etchd/            => member/etchd/             from here on the directory has the new layout
 //! ```
 //!
-//! If `member` is on another file system, these steps take the place of the last:
+//! If `member` is on another file system, these steps replace the last one:
 //!
 //! ```text
-//! etchd/ is copied to member/unfinished-move/, synced, and compared with what the disk gives back
+//! etchd/ is copied to member/unfinished-move/, synced, read back from disk and compared
 //! member/unfinished-move/ => member/etchd/
 //! etchd/                  => etchd.moved/        from here on the directory has the new layout
 //! ```
 //!
-//! Always true: the lock is held. After a kill at any step one complete folder counts, and the next start
-//! goes on. Data is removed only if an equal copy exists.
+//! Always true: the lock is held. After a kill at any step, one complete directory is authoritative, and the next
+//! start resumes the move. Data is removed only if an identical copy exists.
 
 use std::fs::{self, DirBuilder, File, OpenOptions};
 use std::io::{self, ErrorKind, Read, Write};
@@ -39,10 +39,10 @@ use etchd_stdx::limits::log::LOCK_RETRY_MILLISECONDS;
 const NEW_LINK: &str = "etchd.link";
 /// The original, after it was copied to another file system.
 const COPIED: &str = "etchd.moved";
-/// A copy in `member` that does not count.
+/// A copy in `member` that may be incomplete, and is never served.
 const UNFINISHED: &str = "unfinished-move";
 
-/// What has become of a directory.
+/// The outcome of a relocation.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Relocated {
     /// The data is below `member` now.
@@ -60,21 +60,21 @@ pub struct Relocation {
     lock: File,
 }
 
-/// Is told of each step that was done. Tests end the move there.
+/// Called after each completed step. Tests abort the move from it.
 type OnStep<'a> = &'a mut dyn FnMut(&'static str);
 
 impl Relocation {
     /// Takes the lock of a directory. Returns `None` if there is nothing to move.
     ///
     /// # Errors
-    /// A server runs with the directory, or it has two different states (see [`two_states`]).
+    /// A server is using the directory, or it has two different states (see [`two_states`]).
     pub fn begin(data_dir: &Path) -> Result<Option<Relocation>, DiskError> {
         let (member, from) = (data_dir.join(MEMBER), data_dir.join(OWN));
         if !has_former_layout(data_dir) {
             return Ok(None);
         }
         let lock = take_lock(&from.join(LOCK), Duration::from_millis(LOCK_RETRY_MILLISECONDS))?;
-        // The former holder of the lock may have moved the data.
+        // The previous holder of the lock may have moved the data.
         if !has_former_layout(data_dir) {
             return Ok(None);
         }
@@ -92,7 +92,7 @@ impl Relocation {
     /// Moves the data.
     ///
     /// # Errors
-    /// The data has left its former place, and a later step has failed. The next start goes on.
+    /// The data has left its old location, and a later step failed. The next start resumes the move.
     pub fn carry_out(self) -> Result<Relocated, DiskError> {
         self.carry_out_in_steps(&mut |step| tracing::debug!(step, "moving the data to member/etchd"))
     }
@@ -108,15 +108,13 @@ impl Relocation {
             sync_directory(directory).map_err(|error| failed("sync", directory, error))?;
         }
         if is_there(&self.data_dir.join(COPIED)) {
-            // A process that waits for the lock of the original must not get it, because it would go on with
-            // the copy.
+            // Never release the original's lock: a process waiting for it would go on to use the copy.
             std::mem::forget(self.lock);
         }
         Ok(Relocated::Moved)
     }
 
-    /// Frees the new place. This comes before the note is rewritten, which tells which of two states is the
-    /// newer one.
+    /// Clears the destination. This must precede rewriting the note, which shows which of two states is newer.
     fn clear_the_way(&self) -> Result<(), DiskError> {
         if !is_there(&self.to) {
             return Ok(());
@@ -147,14 +145,14 @@ impl Relocation {
         let unfinished = self.member.join(UNFINISHED);
         remove_if_there(&unfinished)?;
         if is_there(&self.to) {
-            // A folder that is half removed would look like another state.
+            // A half-removed directory would look like a second state.
             move_directory(&self.to, &unfinished)?;
             sync_directory(&self.member)?;
         }
         remove_if_there(&unfinished)
     }
 
-    /// Does everything that leaves the data where it is.
+    /// Runs the steps that do not move the member's data.
     fn prepare(&self, on_step: OnStep<'_>) -> io::Result<()> {
         // An operator who put the data on a separate disk may have left `member` on a small or temporary one.
         for directory in [self.from.clone(), self.from.join("log"), self.from.join("data")] {
@@ -168,7 +166,7 @@ impl Relocation {
         write_placeholder(&self.data_dir, PlaceholderKind::Directory)?;
         on_step("the note is rewritten");
         let (imported, kept) = (self.from.join(IMPORTED), self.data_dir.join(IMPORTED));
-        // Earlier releases leave an empty folder if the data of etcd stays in `member`.
+        // Earlier releases leave an empty directory if etcd's data stays in `member`.
         if is_there(&imported) && fs::remove_dir(&imported).is_err() {
             if is_there(&kept) {
                 set_aside(&kept)?;
@@ -181,7 +179,7 @@ impl Relocation {
         remove_leftovers(&self.data_dir)
     }
 
-    /// Takes the data from its former place with one rename. After an error it is still there.
+    /// Moves the data out of its old location, committing with one rename. After an error it is still there.
     fn leave(&self, on_step: OnStep<'_>) -> io::Result<()> {
         match fs::rename(&self.from, &self.to) {
             Err(error) if error.kind() == ErrorKind::CrossesDevices => {}
@@ -214,9 +212,9 @@ impl Relocation {
     }
 }
 
-/// Returns true if a directory has different data in both places, and nothing says which of them counts.
-/// Somebody has put one of them there. If an earlier release has written the note, it was the last to run
-/// here, and it serves only the former place.
+/// Returns true if the old and the new location hold different data, and it is unknown which is current. That
+/// happens only if one was put there by hand. If the note is from an earlier release, that release ran last, and
+/// it serves only the old location.
 pub fn two_states(data_dir: &Path) -> bool {
     let (from, to) = (data_dir.join(OWN), data_dir.join(MEMBER).join(OWN));
     has_former_layout(data_dir)
@@ -231,13 +229,13 @@ pub fn outlives_member(data_dir: &Path) -> bool {
     has_former_layout(data_dir) && !has_note(data_dir) && !is_there(&data_dir.join(MEMBER))
 }
 
-/// Removes what a move or an earlier release has left beside `member`. The caller has the lock, and no
-/// received state waits there.
+/// Removes what a move or an earlier release has left beside `member`. The caller holds the lock, and no received
+/// snapshot is pending there.
 pub(super) fn remove_leftovers(data_dir: &Path) -> io::Result<()> {
     [NEW_LINK, COPIED, RECEIVED, DISCARDED].iter().try_for_each(|name| remove_if_there(&data_dir.join(name)))
 }
 
-/// Returns the bytes of all files in a folder and below it. Files that can't be read count as empty.
+/// Returns the total size of the files in a directory tree. Unreadable files count as empty.
 pub fn bytes_below(directory: &Path) -> u64 {
     let entries = fs::read_dir(directory).into_iter().flatten().flatten();
     let bytes = entries.map(|entry| match entry.metadata() {
@@ -256,8 +254,7 @@ fn failed(action: &'static str, path: &Path, error: io::Error) -> DiskError {
     DiskError::Failed { action, path: path.to_owned(), error }
 }
 
-/// Returns the names in a folder, sorted. The lock is left out, because it only names the last process that
-/// has held it.
+/// Returns the sorted names in a directory, except the lock file, which only names its last holder.
 fn names(directory: &Path) -> io::Result<Vec<PathBuf>> {
     let names = fs::read_dir(directory)?.map(|entry| Ok(PathBuf::from(entry?.file_name())));
     let mut names = names.collect::<io::Result<Vec<_>>>()?;
@@ -272,9 +269,9 @@ fn read_part(file: &File, part: &mut Vec<u8>) -> io::Result<bool> {
     Ok(file.take(SYNC_BYTES as u64).read_to_end(part)? > 0)
 }
 
-/// Copies a file or a folder durably, and drops the copy from the page cache, so that a comparison reads the
-/// disk. Every byte is written, because a log segment that shared its blocks with the original would need
-/// room for later writes.
+/// Copies a file or directory durably, and drops the copy from the page cache, so that a comparison reads the
+/// disk. Every byte is written, because a WAL segment that shared its blocks with the original would need new
+/// space for later writes.
 fn copy(from: &Path, to: &Path, on_step: OnStep<'_>) -> io::Result<()> {
     let kind = fs::symlink_metadata(from)?.file_type();
     if kind.is_dir() {
@@ -299,7 +296,7 @@ fn copy(from: &Path, to: &Path, on_step: OnStep<'_>) -> io::Result<()> {
     system::forget_cached(target.as_fd())
 }
 
-/// Returns true if two files, or two folders with everything below them, have the same bytes.
+/// Returns true if two files or directory trees have identical contents.
 fn are_equal(one: &Path, other: &Path) -> io::Result<bool> {
     let (of_one, of_other) = (fs::metadata(one)?, fs::metadata(other)?);
     if of_one.is_dir() && of_other.is_dir() {

@@ -2,9 +2,9 @@
 //!
 //! ```text
 //! step                                                 etchd      etcd       a second run
-//! etcd's files are staged in unfinished-rollback/      starts     refuses    starts over
-//! member/etchd/ => member/rolled-back/                 refuses    refuses    continues
-//! the WAL and the Raft snapshot are installed          refuses    refuses    continues
+//! etcd's files are staged in unfinished-rollback/      starts     fails      starts over
+//! member/etchd/ => member/rolled-back/                 fails      fails      continues
+//! the WAL and the Raft snapshot are installed          fails      fails      continues
 //! the database replaces the placeholder snap/db        imports    starts     has nothing to do
 //! ```
 //!
@@ -34,7 +34,7 @@ use crate::os::system;
 use etchd_sequencer::etcd::wal::SegmentName;
 use etchd_stdx::limits::log::LOCK_RETRY_MILLISECONDS;
 
-/// What etcd needs to get going: one WAL file of 64 MB, and the next one, which it preallocates.
+/// The space that etcd needs to start: one 64 MB WAL file, and the next one, which it preallocates.
 const WAL_SPACE_BYTES: u64 = 128 << 20;
 /// bbolt grows its file in steps of this size.
 const DATABASE_SPACE_BYTES: u64 = 16 << 20;
@@ -222,7 +222,7 @@ impl RollbackDirectory {
     }
 }
 
-/// Moves etchd's directory to where no server looks for it, or finishes such a move.
+/// Moves etchd's directory to where no server finds it, or finishes such a move.
 fn retire(home: &Path) -> Result<(), DiskError> {
     let own = home.join(OWN);
     move_directory(&own, &home.join(ROLLED_BACK)).map_err(failed("move", &own))
@@ -238,7 +238,7 @@ impl Owner {
 
     fn adopt(&self, file: &File) -> io::Result<()> {
         let (wanted, found) = (&self.0, file.metadata()?);
-        // Only root can give files away.
+        // Only root can change a file's owner.
         if found.uid() == 0 && (wanted.uid(), wanted.gid()) != (0, found.gid()) {
             fchown(file, Some(wanted.uid()), Some(wanted.gid()))?;
         }

@@ -10,12 +10,12 @@ use crate::os::clock::Clock;
 pub struct Scratch(pub PathBuf);
 
 impl Scratch {
-    /// Makes one among the temporary files of the machine.
+    /// Creates one in the system's temporary directory.
     pub fn new(name: &str) -> Scratch {
         Scratch::below(&std::env::temp_dir(), name)
     }
 
-    /// Makes one in this folder.
+    /// Creates one in `directory`.
     pub fn below(directory: &Path, name: &str) -> Scratch {
         let path = directory.join(format!("etchd-test-{name}-{:016x}", Clock.entropy_u64()));
         fs::create_dir(&path).expect("makes a scratch directory");

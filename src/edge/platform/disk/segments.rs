@@ -1,4 +1,4 @@
-//! The files of the log's segments: how they are named, made, read, opened for writes, and used again.
+//! WAL segment files: naming, creating, reading, opening for writes, and recycling.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Read};
@@ -20,26 +20,25 @@ use etchd_stdx::limits::files::WRITE_BYTES_MAX;
 use etchd_stdx::limits::log::BLOCK_BYTES;
 use etchd_store::files::StoredFile;
 
-/// The log's directory, with the names and files of the segments. Clones are cheap and refer to the same
-/// files.
+/// The WAL directory and its segment files. Clones are cheap and refer to the same files.
 #[derive(Clone, Debug)]
 pub struct LogFiles {
     pub(super) path: PathBuf,
     pub(super) syncs: Syncs,
-    /// Behaves as if the file system refused O_DIRECT.
+    /// Simulates a file system that rejects O_DIRECT.
     pub(super) rejects_direct: bool,
-    /// Tests set this to pretend that the file system is of this kind.
+    /// Overrides the file system type in tests.
     pub(super) assumed_kind: Option<i64>,
 }
 
-/// A segment that is open for the running log's writes.
+/// A segment that is open for WAL writes.
 #[derive(Debug)]
 pub(crate) struct SegmentFile {
     pub(crate) file: Arc<File>,
     /// True if the file is open with O_DIRECT. Otherwise writes go through the page cache, one at a time (see
     /// `writes`).
     pub(crate) direct: bool,
-    /// True if a write with the flag `RWF_DSYNC` is durable as soon as it has ended.
+    /// True if a write with `RWF_DSYNC` is durable as soon as it completes.
     pub(crate) keeps_flag: bool,
 }
 
@@ -55,7 +54,7 @@ fn fill(segment: &mut BulkFile, bytes: u64, throttle: &Throttle) -> io::Result<(
 }
 
 impl LogFiles {
-    /// Returns the log's directory.
+    /// Returns the WAL directory.
     pub fn path(&self) -> &Path {
         &self.path
     }
@@ -112,7 +111,7 @@ impl LogFiles {
         }
     }
 
-    /// Makes a segment of `bytes` zeros. When this returns, the segment is durable and has its name.
+    /// Creates a segment of `bytes` zeros. On return, both its content and its name are durable.
     pub fn create_segment(&self, number: u64, bytes: u64) -> Result<(), DiskError> {
         self.make_segment(number, bytes, &Throttle::default()).map_err(|error| DiskError::Failed {
             action: "create WAL segment",
@@ -132,8 +131,8 @@ impl LogFiles {
         write().map_err(|error| DiskError::Failed { action: "write WAL segment", path: path.clone(), error })
     }
 
-    /// Makes all segments durable in the state in which they are read from here on. Data that a failed write
-    /// has left only in the cache is discarded.
+    /// Syncs all segments and drops them from the page cache, so that later reads see only durable data. This
+    /// discards data that a failed write left only in the cache.
     pub fn settle(&self) -> Result<(), DiskError> {
         for (number, _) in self.segments()? {
             let path = self.segment_path(number);
@@ -151,7 +150,7 @@ impl LogFiles {
         Ok(())
     }
 
-    /// Makes a segment like [`LogFiles::create_segment`], but leaves time for the writes of the running log.
+    /// Like [`LogFiles::create_segment`], but throttled to leave the disk free for WAL writes.
     pub(super) fn make_segment(&self, number: u64, bytes: u64, throttle: &Throttle) -> Result<(), FileError> {
         let path = self.segment_path(number);
         let unfinished = path.with_extension("tmp");
@@ -164,8 +163,8 @@ impl LogFiles {
         result.map_err(no_space)
     }
 
-    /// Renames a segment that is not needed any more to another number. Its old content, including the
-    /// header, names the old number and is therefore ignored.
+    /// Renames an obsolete segment to a new number. Its old content, including the header, carries the old number
+    /// and is therefore ignored.
     pub fn recycle_segment(&self, old: u64, number: u64) -> Result<(), FileError> {
         let recycle = || {
             fs::rename(self.segment_path(old), self.segment_path(number))?;
@@ -174,7 +173,7 @@ impl LogFiles {
         recycle().map_err(no_space)
     }
 
-    /// Does the work of `recycle_segment` for a start, which needs another type of error.
+    /// Like `recycle_segment`, but with the error type that startup needs.
     pub fn reuse_segment(&self, old: u64, number: u64) -> Result<(), DiskError> {
         self.recycle_segment(old, number).map_err(|error| DiskError::Failed {
             action: "use WAL segment",
@@ -202,8 +201,7 @@ impl LogFiles {
             if self.rejects_direct || self.syncs == Syncs::Off { PageCache::Fill } else { PageCache::Bypass };
         let mut segment = BulkFile::create(unfinished, cache, self.syncs)?;
         let file = segment.file();
-        // The free space is checked first, because an attempt that fails would take the last free bytes from
-        // everybody.
+        // Check the free space first, because a failing attempt would take the last free bytes from other writers.
         if system::available_bytes(file.as_fd())? < bytes {
             return Err(io::Error::from_raw_os_error(libc::ENOSPC));
         }
@@ -213,7 +211,7 @@ impl LogFiles {
             Err(error) if error.raw_os_error() == Some(libc::EOPNOTSUPP) => {
                 fill(&mut segment, bytes, throttle)?
             }
-            // Written blocks only spare each later fsync a journal commit.
+            // Writing the zeros would only save each later fsync a journal commit.
             Ok(()) if self.syncs == Syncs::Off => file.set_len(bytes)?,
             other => other.and_then(|()| fill(&mut segment, bytes, throttle))?,
         }
@@ -222,7 +220,7 @@ impl LogFiles {
         self.sync(&File::open(&self.path)?)
     }
 
-    /// Opens a segment for the running log's writes, with O_DIRECT if the file system supports it.
+    /// Opens a segment for WAL writes, with O_DIRECT if the file system supports it.
     pub(crate) fn open_segment(&self, number: u64) -> io::Result<SegmentFile> {
         let path = self.segment_path(number);
         let open = |flags| OpenOptions::new().read(true).write(true).custom_flags(flags).open(&path);
@@ -242,8 +240,8 @@ impl LogFiles {
             Err(error) if rejects_direct(&error) => return buffered(),
             other => other?,
         };
-        // Some file systems refuse O_DIRECT only at the first transfer, because of the alignment that they
-        // require.
+        // Some file systems reject O_DIRECT only at the first read or write, because of their alignment
+        // requirements.
         let mut probe = AlignedBuffer::new(BLOCK_BYTES);
         match file.read_at(probe.spare_capacity(), 0) {
             Err(error) if rejects_direct(&error) => buffered(),
@@ -293,8 +291,8 @@ impl LogFiles {
     }
 }
 
-/// Makes writes to an empty file of the log stay in its blocks. btrfs copies on write, so that each write
-/// would need new space, although space was reserved for it.
+/// Disables copy-on-write for an empty WAL file on btrfs. Otherwise each write would need new space, despite the
+/// preallocation.
 pub(super) fn keep_space_for_writes(file: &File) -> io::Result<()> {
     if system::file_system_kind(file.as_fd())? == BTRFS
         && let Err(error) = system::write_in_place(file.as_fd())

@@ -35,7 +35,7 @@ impl Pacer {
         }
     }
 
-    /// The throttle for a job that becomes urgent after so many more bytes of WAL.
+    /// The throttle for a job that becomes urgent after `urgent_after` more bytes of WAL.
     pub(super) fn throttle(&self, urgent_after: u64) -> Throttle {
         let urgent_at = self.pacing.wal_bytes().saturating_add(urgent_after);
         Throttle { shared: Arc::clone(&self.shared), urgent_at }

@@ -41,7 +41,7 @@ pub(super) fn verify(
 }
 
 /// Reads in small chunks with pauses. O_DIRECT avoids read-ahead, behind which a WAL write would queue, and
-/// leaves the page cache to those who need it.
+/// does not pollute the page cache.
 struct UncachedReader {
     file: File,
     chunk: AlignedBuffer,

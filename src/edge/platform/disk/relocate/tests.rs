@@ -18,7 +18,7 @@ fn write(path: &Path, content: &str) {
     fs::write(path, content).expect("writes a file");
 }
 
-/// Makes the directory that an earlier release has taken over from an etcd.
+/// Creates a directory as an earlier release leaves it after a takeover from etcd.
 fn unmoved(data_dir: &Path) {
     for (name, content) in [(SEGMENT, "log"), (RECORDS, "records"), ("imported/member/snap/db", "bolt")] {
         write(&data_dir.join(OWN).join(name), content);
@@ -26,7 +26,7 @@ fn unmoved(data_dir: &Path) {
     write(&data_dir.join("member/snap/db"), EARLIER_NOTE);
 }
 
-/// What a release serves that looks into this folder.
+/// The data that a server would serve from this directory.
 fn served_from(own: &Path) -> Option<[String; 2]> {
     let read = |name| fs::read_to_string(own.join(name)).ok();
     Some([read(SEGMENT)?, read(RECORDS)?])
@@ -36,7 +36,7 @@ fn whole() -> Option<[String; 2]> {
     Some(["log", "records"].map(str::to_owned))
 }
 
-/// Does what a start does with the directory.
+/// Runs the startup steps on the directory.
 fn start(data_dir: &Path) -> Result<Option<Relocated>, DiskError> {
     let relocated = Relocation::begin(data_dir)?.map(Relocation::carry_out).transpose()?;
     DataDirectory::open(&DiskOptions { data_dir: data_dir.to_owned(), wal_dir: None, syncs: Syncs::On })?;
@@ -57,8 +57,8 @@ fn assert_moved(data_dir: &Path) {
     assert_eq!(fs::read_to_string(data_dir.join("imported/member/snap/db")).expect("is kept"), "bolt");
 }
 
-/// Kills the move after each of its steps in turn, and returns these steps. `volume` is where `member` leads
-/// to.
+/// Kills the move after each of its steps in turn, and returns the steps. With `volume`, `member` is a symlink
+/// into it.
 fn kill_at_each_step(volume: Option<&Path>) -> Vec<&'static str> {
     let mut steps = Vec::new();
     loop {
@@ -161,14 +161,14 @@ fn data_in_both_places_is_distinguished() {
     start(data_dir).expect("takes either");
     assert_moved(data_dir);
 
-    // Somebody has put a backup into one of the places.
+    // An operator has put a backup into one of the two locations.
     duplicate();
     write(&former.join(SEGMENT), "gol");
     assert!(two_states(data_dir));
     assert!(matches!(start(data_dir), Err(DiskError::TwoStates(_))));
     assert_eq!(served_from(&moved), whole(), "nothing was changed");
 
-    // An earlier release has put the state of its leader in the place of the link.
+    // An earlier release has replaced the link with a snapshot from its leader.
     fs::remove_dir_all(data_dir.join("member/snap/db")).expect("removes");
     write(&data_dir.join("member/snap/db"), EARLIER_NOTE);
     assert!(!two_states(data_dir));
