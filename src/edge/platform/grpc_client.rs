@@ -1,7 +1,7 @@
-//! Calls to other gRPC servers by programs that have nothing else to do meanwhile, such as `etchd set`.
+//! A blocking gRPC client, for programs such as `etchd set` that have nothing else to do meanwhile.
 //!
 //! Owns: one connection, on which the user has logged in.
-//! Always true: every call has a time limit, and a stream ends if its server falls silent.
+//! Always true: every call has a timeout, and a stream ends if its server stops responding.
 //! Not here: the client's side of HTTP/2 (`protocol::wire::client`), and the meaning of messages.
 
 use std::fmt;
@@ -20,20 +20,20 @@ use etchd_protocol::wire::client::{CallResult, Client};
 use etchd_state::api::login;
 use etchd_state::api::status::{AUTH_FAILED, AUTH_NOT_ENABLED};
 
-/// The name of the metadata with the token of a user.
+/// The metadata key of the auth token.
 pub const TOKEN: &str = "token";
-/// The reason if nobody listens at an address.
+/// The error text if nothing listens at an address.
 pub const REFUSED: &str = "connection refused";
-/// The reason if a name is unknown, or an address is out of reach.
+/// The error text if a name does not resolve, or an address is unreachable.
 pub const NOT_CONNECTED: &str = "no connection";
 const AUTHENTICATE: &str = "/etcdserverpb.Auth/Authenticate";
 
-/// How a server is reached, whatever its address.
+/// Connection settings that apply to every endpoint.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Access {
-    /// The time for a connection.
+    /// The timeout for connecting.
     pub dial_timeout: Duration,
-    /// The time for an answer.
+    /// The timeout for a response.
     pub request_timeout: Duration,
     /// The user that logs in, if the server needs one.
     pub login: Option<Login>,
@@ -58,7 +58,7 @@ fn has_scheme(endpoint: &str) -> bool {
     endpoint.contains("://") || endpoint.starts_with("unix:")
 }
 
-/// As in Go, a port without a host is one of this machine.
+/// As in Go, a port without a host means localhost.
 fn url_of(endpoint: &str) -> Result<urls::Url, urls::UrlError> {
     let url = if has_scheme(endpoint) { endpoint.to_owned() } else { format!("http://{endpoint}") };
     let url = if url.starts_with("http") { url.replacen("://:", "://127.0.0.1:", 1) } else { url };
@@ -81,11 +81,11 @@ impl fmt::Debug for Login {
     }
 }
 
-/// Why there is no connection.
+/// Why a connection could not be opened.
 pub enum OpenError {
-    /// The server refuses the user or the password, with this text.
+    /// The server rejected the user or the password, with this text.
     LoginRejected(String),
-    /// The settings for TLS do not fit the server. The text says what has happened.
+    /// The TLS settings do not match the server's. The text says what happened.
     Tls(Mismatch, String),
     /// A later attempt may succeed.
     Failed(String),
@@ -97,7 +97,7 @@ enum Stream {
 }
 
 impl Stream {
-    /// The stream, whose reads and writes fail from `end` on.
+    /// Returns the stream, with `end` as the deadline of its reads and writes.
     fn until(&mut self, end: Deadline) -> &mut dyn ReadWrite {
         match self {
             Stream::Plain(stream) => {
@@ -111,7 +111,7 @@ impl Stream {
         }
     }
 
-    /// Explains an error that has come before the server's first bytes.
+    /// Explains an error that occurred before the server's first bytes arrived.
     fn explain(&self, error: &io::Error) -> OpenError {
         let (mismatch, text) = match self {
             Stream::Plain(_) => ((!is_over(error)).then_some(Mismatch::ServerIsEncrypted), None),
@@ -146,17 +146,17 @@ pub struct Connection {
     stream: Stream,
     /// `None` for a unix socket.
     address: Option<SocketAddr>,
-    /// The names and values that each call sends, such as the user's token.
+    /// The metadata of each call, such as the auth token.
     metadata: Vec<(String, String)>,
     timeout: Duration,
 }
 
 impl Connection {
-    /// Connects to an endpoint, such as `127.0.0.1:2379` or `https://example.com:2379`, and logs in. `tls`
-    /// was made from the settings of `access`. Each address of a name gets the whole time limits.
+    /// Connects to an endpoint, such as `127.0.0.1:2379` or `https://example.com:2379`, and logs in. `tls` must be
+    /// built from the settings in `access`. The timeouts apply separately to each address of a name.
     ///
     /// # Errors
-    /// Returns the reason why there is no connection.
+    /// Connecting or logging in failed.
     pub fn open(access: &Access, tls: &tls::Client, endpoint: &str) -> Result<Connection, OpenError> {
         let failed = |why: &dyn ToString| OpenError::Failed(why.to_string());
         let url = url_of(endpoint).map_err(|error| failed(&error))?;
@@ -187,8 +187,7 @@ impl Connection {
             Connection::first_to_respond(authority, access.dial_timeout, greet)?
         };
         if let Some(login) = &access.login {
-            // etcd's client counts the login as a part of the connection, so its users raise that limit for
-            // it.
+            // etcd's client counts the login as part of connecting, so its users raise the dial timeout for it.
             connection.timeout = access.request_timeout.max(access.dial_timeout);
             connection.log_in(login)?;
             connection.timeout = access.request_timeout;
@@ -196,8 +195,8 @@ impl Connection {
         Ok(connection)
     }
 
-    /// Tries the addresses of a name in turn. The kernel accepts connections for a process that hangs, so
-    /// only a greeting counts.
+    /// Tries the addresses of a name in turn. The kernel accepts connections even for a hung process, so an
+    /// address counts only once the server has sent its first bytes.
     fn first_to_respond(
         authority: &str,
         dial_timeout: Duration,
@@ -212,11 +211,11 @@ impl Connection {
             }
             addresses::note_failure(address);
         }
-        // An address at which somebody listens says more about what is wrong.
+        // The error from an address that accepted the connection is more informative.
         Err(of_greeting.unwrap_or_else(|| not_dialled(of_dial)))
     }
 
-    /// Sends these names and values with each further call.
+    /// Adds metadata to all later calls.
     pub fn add_metadata(&mut self, metadata: impl IntoIterator<Item = (String, String)>) {
         self.metadata.extend(metadata);
     }
@@ -226,7 +225,7 @@ impl Connection {
         self.metadata.iter().find(|(name, _)| name == TOKEN).map(|(_, token)| &token[..])
     }
 
-    /// The message `google.rpc.Status` that came with the last refusal; empty if there was none.
+    /// The `google.rpc.Status` message of the last error response; empty if there was none.
     pub fn details(&self) -> Vec<u8> {
         self.client.details()
     }
@@ -236,10 +235,10 @@ impl Connection {
         matches!(self.stream, Stream::Tls(_))
     }
 
-    /// Sends the preface of HTTP/2 and waits for the server's first bytes. Only these show that both sides
-    /// agree about TLS, because in TLS 1.3 a server refuses a client after the handshake.
+    /// Sends the HTTP/2 preface and waits for the server's first bytes. Only these prove that both sides agree
+    /// about TLS, because a TLS 1.3 server rejects a client after the handshake.
     fn greet(&mut self) -> Result<(), OpenError> {
-        /// The first bytes of a record of TLS with an alert. No frame of HTTP/2 is that long.
+        /// The first bytes of a TLS alert record. Read as an HTTP/2 frame length, they would be too large.
         const ALERT: [u8; 2] = [21, 3];
         let (preface, mut first) = (self.client.take_output(), [0; 5]);
         let stream = self.stream.until(Deadline::after(self.timeout));
@@ -269,7 +268,7 @@ impl Connection {
             Ok(response) => {
                 self.add_metadata(login::read_token(&response).map(|token| (TOKEN.to_owned(), token)))
             }
-            // Authentication is off, so the server accepts everybody.
+            // Authentication is off, so no token is needed.
             Err(rejection) if rejection.text == AUTH_NOT_ENABLED.message => {}
             Err(rejection) if rejection.text == AUTH_FAILED.message => {
                 return Err(OpenError::LoginRejected(rejection.text));
@@ -288,13 +287,13 @@ impl Connection {
         self.wait(self.timeout).inspect_err(|_| self.note_failure())
     }
 
-    /// Changes the bound on the bytes of an answer, which is 1 MiB at first.
+    /// Sets the maximum size of a response. The default is 1 MiB.
     pub fn set_response_bytes_max(&mut self, bytes_max: usize) {
         self.client.set_response_bytes_max(bytes_max);
     }
 
-    /// Makes a call that has a stream of answers, and waits for the first one. The server ends the stream
-    /// with a refusal if it loses its leader, because it may hear of no more changes then.
+    /// Starts a streaming call, and waits for the first response. The server ends the stream with an error if it
+    /// loses its leader, because it might then miss changes.
     ///
     /// # Errors
     /// Returns the reason why the connection can't be used any more.
@@ -305,7 +304,7 @@ impl Connection {
         self.wait(self.timeout).inspect_err(|_| self.note_failure())
     }
 
-    /// Makes a call without arguments that has a stream of answers, and waits for the first one as
+    /// Starts a server-streaming call with an empty request, and waits for the first response as
     /// [`Connection::next_message`] does.
     ///
     /// # Errors
@@ -315,7 +314,7 @@ impl Connection {
         self.next_message(quiet)
     }
 
-    /// Another handle of the socket, by which another thread can end the connection.
+    /// A duplicate of the socket, with which another thread can shut down the connection.
     ///
     /// # Errors
     /// The process has no more descriptors.
@@ -326,8 +325,8 @@ impl Connection {
         }
     }
 
-    /// Waits for the next answer of the stream, for as long as the server lives. Whenever there was none for
-    /// the time `quiet`, the server is pinged, and has the time of a call to react.
+    /// Waits for the stream's next response for as long as the server is alive. After each `quiet` period without
+    /// one, it pings the server, which must react within the request timeout.
     ///
     /// # Errors
     /// Returns the reason why the connection can't be used any more.
@@ -351,7 +350,7 @@ impl Connection {
         }
     }
 
-    /// A member that is cut off from the others still greets, so the next connection prefers another address.
+    /// Makes the next connection prefer another address, because a partitioned member still accepts connections.
     fn note_failure(&self) {
         self.address.into_iter().for_each(addresses::note_failure);
     }

@@ -1,11 +1,11 @@
-//! The interface between a shard's loop and the outside: sockets, the log's disk, files, time and wakes.
+//! The interface between a shard's loop and the outside: sockets, the WAL, files, time and wakeups.
 //!
 //! Owns: the traits [`SocketIo`], [`LogIo`], [`FileIo`], [`CredentialIo`] and [`Io`], and the values that
 //! they exchange.
 //! Takes: commands of the loop, which are queued and submitted by the next [`Io::wait`].
-//! Gives: [`Completion`]s, in the order in which they happened for each connection and for the log.
-//! Always true: memory that was passed out belongs to the operation until its completion. After
-//! [`SocketIo::close`] no completion names that connection again. An error of the log's disk is final.
+//! Gives: [`Completion`]s, in order for each connection and for the WAL.
+//! Always true: a buffer passed to an operation belongs to it until its completion. After [`SocketIo::close`] no
+//! completion names that connection again. A WAL disk error is final.
 //! Not here: the implementations (`platform::reactor::ring`, `platform::reactor::epoll`, the simulator), and
 //! the meaning of the bytes.
 
@@ -30,8 +30,7 @@ use etchd_store::files::{FileJob, JobToken, StoredFile};
 pub use crate::os::buffer::{AlignedBuffer, ReceivedBytes};
 use crate::os::clock::Clock;
 
-/// A connection of this shard. It contains a generation, so that the id of a closed connection never finds
-/// another one.
+/// A connection of this shard. It contains a generation, so that a closed connection's id never matches another.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ConnId(pub Key);
 
@@ -39,7 +38,7 @@ pub struct ConnId(pub Key);
 #[derive(Debug)]
 pub enum Completion<S> {
     /// A client has connected. Pass the socket to [`SocketIo::adopt`] here, or send it to another core.
-    /// Dropping it refuses the client.
+    /// Dropping it closes the connection.
     Incoming {
         /// The socket, which belongs to no loop yet.
         socket: S,
@@ -54,9 +53,9 @@ pub enum Completion<S> {
         /// The bytes, never empty.
         bytes: ReceivedBytes,
     },
-    /// Nothing more will be received, or a send has failed. The loop has to call [`SocketIo::close`]: at
-    /// once, or after [`CloseCause::EndOfStream`] when its last answers are sent. A failed send may follow as
-    /// a second completion of this kind.
+    /// Nothing more will be received, or a send has failed. The loop must call [`SocketIo::close`]: at once, or
+    /// after [`CloseCause::EndOfStream`] when its last responses are sent. A failed send may follow as a second
+    /// completion of this kind.
     Closed {
         /// The connection that has ended.
         conn: ConnId,
@@ -68,18 +67,18 @@ pub enum Completion<S> {
         /// The connection that may send again.
         conn: ConnId,
     },
-    /// A log write is complete and durable (unless syncs are off).
+    /// A WAL write is complete and durable (unless syncs are off).
     LogWritten {
         /// The token that was passed to [`LogIo::log_write`].
         token: u64,
         /// The buffer of the write, which can be reused.
         buffer: AlignedBuffer,
     },
-    /// A log write has failed or was short. This is final: nothing more may be acknowledged.
+    /// A WAL write failed or was short. This is final: nothing more may be acknowledged.
     LogFailed {
         /// The token that was passed to [`LogIo::log_write`].
         token: u64,
-        /// The error of the disk.
+        /// The disk error.
         error: io::Error,
     },
     /// A file job has ended.
@@ -153,7 +152,7 @@ pub enum FileError {
     NoSpace,
     /// A file does not hold what was written. The text describes the difference.
     Corrupt(String),
-    /// These files are not there.
+    /// These files are missing.
     Missing(BTreeSet<StoredFile>),
     /// Any other error. It is final, because what is on the disk is unknown.
     Failed(io::Error),
@@ -220,7 +219,7 @@ impl SendPieces {
 #[derive(Clone)]
 pub struct Waker(Arc<dyn Wake>);
 
-/// The part of a [`Waker`] that depends on the kind of [`Io`].
+/// The backend-specific part of a [`Waker`].
 pub trait Wake: Send + Sync {
     /// Makes the current wait, or else the next one, return with [`Completion::Woken`].
     fn wake(&self);
@@ -233,14 +232,14 @@ pub trait Wake: Send + Sync {
         None
     }
 
-    /// Wakes the loop in any state, for a caller whose message did not arrive.
+    /// Wakes the loop unconditionally, for a caller whose ring message was not delivered.
     fn wake_now(&self) {
         self.wake();
     }
 }
 
 impl Waker {
-    /// Makes a waker of the given kind.
+    /// Wraps a backend's [`Wake`].
     pub fn new(wake: Arc<dyn Wake>) -> Waker {
         Waker(wake)
     }
@@ -274,7 +273,7 @@ pub trait SocketIo {
     /// reports the result, however long that takes.
     fn dial(&mut self, token: u64, url: &str);
 
-    /// Ends an attempt to connect. A result that was already on its way is still reported.
+    /// Cancels a connection attempt. A result that is already queued is still reported.
     fn cancel_dial(&mut self, token: u64);
 
     /// Sends `pieces`, which must not be empty, and leaves the argument empty, ready to be filled again. Each
@@ -282,8 +281,7 @@ pub trait SocketIo {
     /// is ignored if the connection is closed.
     fn send(&mut self, conn: ConnId, pieces: &mut SendPieces);
 
-    /// Stops receiving. Data that was already in progress may still arrive, at most as much as the receive
-    /// buffers hold.
+    /// Stops receiving. Data already in flight may still arrive, at most as much as the receive buffers hold.
     fn pause_receive(&mut self, conn: ConnId);
 
     /// Starts to receive again.
@@ -299,7 +297,7 @@ pub trait SocketIo {
         None
     }
 
-    /// Lets a TCP connection break when bytes that were sent on it stay unacknowledged for this long.
+    /// Makes a TCP connection fail when sent bytes stay unacknowledged for this long.
     fn limit_unacknowledged(&mut self, conn: ConnId, time: Duration);
 
     /// True if the other end of a connection is on the same machine.
@@ -322,19 +320,18 @@ pub trait SocketIo {
     fn keep_listeners(&mut self) {}
 }
 
-/// The writes of the log. Only the loop that owns the log uses them.
+/// WAL writes. Only the loop that owns the WAL uses them.
 pub trait LogIo {
     /// Returns an empty buffer of at least `capacity` bytes for [`LogIo::log_write`]. It is a pooled one
     /// if such a buffer is free.
     fn log_buffer(&mut self, capacity: usize) -> AlignedBuffer;
 
-    /// Writes the buffer at `offset` of the segment, durably and in one write. The offset and the length are
-    /// multiples of [`limits::log::BLOCK_BYTES`], and the segment exists. If the caller does not wait for one
-    /// write before it starts the next, both may be in progress at the same time. Their completions arrive in
-    /// the order of the calls.
+    /// Writes the buffer at `offset` of the segment, durably and in one write. The offset and the length must be
+    /// multiples of [`limits::log::BLOCK_BYTES`], and the segment must exist. Several writes may be in flight.
+    /// Their completions arrive in call order.
     fn log_write(&mut self, token: u64, segment: u64, offset: u64, buffer: AlignedBuffer);
 
-    /// Returns for how long in the last turn the loop could serve nobody, because it made a log write itself.
+    /// Returns how long an inline WAL write blocked the loop in the last turn.
     fn blocked(&self) -> Duration {
         Duration::ZERO
     }
@@ -344,10 +341,10 @@ pub trait LogIo {
     fn log_skip_sync(&mut self) {}
 }
 
-/// Work on files that takes longer than a turn of the loop may take.
+/// File I/O that is too slow for a turn of the loop.
 pub trait FileIo {
-    /// Starts a job outside of the loop. [`Completion::FileDone`] reports its end. Jobs that are in progress
-    /// together may be done in any order.
+    /// Starts a job outside of the loop. [`Completion::FileDone`] reports its result. Concurrent jobs may run in
+    /// any order.
     fn file_job(&mut self, token: JobToken, job: FileJob);
 
     /// Fetches records from their files outside of the loop. Any loop may call this. When the fetch has
@@ -355,20 +352,20 @@ pub trait FileIo {
     fn fetch(&mut self, fetch: Fetch);
 }
 
-/// Work on passwords and tokens, which takes longer than a turn of the loop may take.
+/// Password and token operations, which are too slow for a turn of the loop.
 pub trait CredentialIo {
     /// Starts a job outside of the loop. [`Completion::CredentialDone`] reports its result. The jobs of all
     /// loops of the process begin in the order in which they were requested.
     fn credential_job(&mut self, token: u64, job: CredentialJob);
 }
 
-/// Everything that one shard's loop needs from outside. Each loop has one thread and one `Io`, which is made
-/// on the thread that uses it.
+/// Everything that one shard's loop needs from outside. Each loop has one thread and one `Io`, which is created on
+/// that thread.
 pub trait Io: SocketIo + LogIo + FileIo + CredentialIo {
     /// Returns the time at which the last [`Io::wait`] returned.
     fn now(&self) -> Monotonic;
 
-    /// Returns the time that has passed since then.
+    /// Returns the time since the last [`Io::wait`] returned.
     fn since_wait(&self) -> Duration {
         Clock.now().since(self.now())
     }
@@ -376,7 +373,7 @@ pub trait Io: SocketIo + LogIo + FileIo + CredentialIo {
     /// Returns the CPU time that the loop's thread has used.
     fn cpu_time(&self) -> Duration;
 
-    /// Returns how long the loop's thread has waited for a processor. That takes some microseconds.
+    /// Returns how long the loop's thread has waited for a CPU. The call takes a few microseconds.
     fn processor_waits(&self) -> ProcessorWaits;
 
     /// Returns the wall clock time since 1970.
@@ -401,12 +398,12 @@ pub trait Io: SocketIo + LogIo + FileIo + CredentialIo {
 /// Why a reactor can't be used on this machine. The text says what to do.
 #[derive(Debug)]
 pub enum SetupError {
-    /// EPERM or EACCES, with the step that failed. io_uring or one of its calls is disabled, or a container's
-    /// filter refuses it.
+    /// EPERM or EACCES, with the step that failed. io_uring or one of its calls is disabled, or a seccomp filter
+    /// blocks it.
     Forbidden(&'static str, io::Error),
     /// ENOSYS: the kernel has no io_uring, or a filter hides it or one of its calls.
     Absent,
-    /// ENOMEM, usually because of the limit of locked memory.
+    /// ENOMEM, usually because of the locked memory limit.
     Memory(io::Error),
     /// EMFILE or ENFILE.
     Descriptors(io::Error),
@@ -425,7 +422,7 @@ impl SetupError {
         }
     }
 
-    /// Classifies the error of a step that calls io_uring. A filter may refuse each of these calls.
+    /// Classifies the error of a step that calls io_uring. A seccomp filter may block any of these calls.
     pub(crate) fn of_uring(step: &'static str, error: io::Error) -> SetupError {
         match error.raw_os_error() {
             Some(libc::EPERM | libc::EACCES) => SetupError::Forbidden(step, error),

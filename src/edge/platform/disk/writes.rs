@@ -1,18 +1,17 @@
-//! The log's writes: their order, their state and their files, independent of how they are carried out.
+//! Tracks the order, state and files of WAL writes, independent of the I/O backend.
 //!
-//! Owns: the data directory with its lock, the open segments, the writes whose completion was not returned
-//! yet, and the threads for work on files.
-//! Takes: aligned buffers with the places to write them to, and results.
+//! Owns: the data directory with its lock, the open segments, the writes whose completion has not been returned
+//! yet, and the file I/O threads.
+//! Takes: aligned buffers with their segment and offset, and the results of writes.
 //! Gives: [`Submission`]s and completions.
-//! Always true: completions are returned in the order of the writes. After a failure every write fails. While
-//! a write is in progress that is not direct, or of which it is not known yet that it is durable by itself,
-//! no other write is.
+//! Always true: completions are returned in write order. After a failure every write fails. A write that is
+//! buffered, or not yet known to be durable by itself, is the only one in flight.
 //! Not here: system calls, and what is written.
 //!
 //! The reason for the last rule: suppose that two writes are in the page cache, and the pages of the first
 //! can't be written. The error may then be reported by the sync of the second write, while the sync of the
 //! first one reports success. After a failed sync the pages count as clean, so another sync proves nothing. A
-//! failure is therefore final, and only what recovery reads from the disk is true.
+//! failure is therefore final, and only what recovery reads from the disk can be trusted.
 
 use std::collections::VecDeque;
 use std::fs::File;
@@ -31,17 +30,16 @@ use etchd_stdx::limits::log::{BLOCK_BYTES, LARGE_BUFFER_BYTES, POOLED_BUFFER_BYT
 use etchd_stdx::time::Monotonic;
 use etchd_store::files::{FileJob, JobToken};
 
-/// Times that a write is repeated because it was interrupted or cancelled. After that it has failed, and the
-/// server stops.
+/// How often an interrupted or cancelled write is retried. After that it fails, and the server stops.
 const INTERRUPTIONS_MAX: u32 = 100;
-/// Turns in a row without sleep after which a loop makes its writes durable with an `fdatasync` instead
-/// of the flag. By then it has more work than the writes themselves cause.
+/// After this many consecutive turns without sleeping, a loop uses `fdatasync` instead of `RWF_DSYNC`. By then it
+/// has more work than the writes themselves cause.
 const DSYNC_BUSY_TURNS: u32 = 64;
 /// Once a write has taken this long, a busy loop runs for as long between two yields. On a slow disk a write
 /// is always in flight, and each yield can hand a whole time slice to another program.
 const YIELD_INTERVAL: Duration = Duration::from_millis(1);
 
-/// A write that has to be carried out now.
+/// A write that the backend must start now.
 pub(crate) struct Submission<'a> {
     /// Identifies the write in [`LogWrites::completed`].
     pub(crate) number: u64,
@@ -52,40 +50,40 @@ pub(crate) struct Submission<'a> {
     pub(crate) durability: Durability,
 }
 
-/// The writes of one log.
+/// The writes of one WAL.
 pub(crate) struct LogWrites {
     data: DataDirectory,
     files: FileThreads,
     /// Open segments, oldest first.
     segments: VecDeque<(u64, SegmentFile)>,
-    /// Writes whose completion was not returned yet, in order.
+    /// Writes whose completion has not been returned yet, in order.
     writes: VecDeque<LogWrite>,
     /// Number of the first of `writes`.
     first: u64,
-    /// How many writes may be in progress at the same time.
+    /// The maximum number of writes in flight.
     depth: usize,
     pool: Pool,
-    /// One buffer for batches that are too large for `pool`. New memory for each would cost more than the
-    /// copy into it.
+    /// One reused buffer for batches that are too large for `pool`. Allocating one per batch would cost more than
+    /// the copy into it.
     large: Pool,
     flush: Flush,
     inline_writes: InlineWrites,
-    /// How long the loop spent in a write of its own in this turn.
+    /// How long the loop was blocked in an inline write in this turn.
     blocked: Duration,
-    /// True if writes waited or were in progress when the turn began.
+    /// True if writes were queued or in flight when the turn began.
     was_writing: bool,
-    /// Number of turns since the loop last slept. Always 0 if the log has a thread of its own.
+    /// The number of turns since the loop last slept. Always 0 if the WAL has its own thread.
     busy_turns: u32,
     yielded_at: Monotonic,
     failed: bool,
 }
 
-/// What has to be done with a write that was left for the loop.
+/// What to do with a write that was held back to be written inline.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Left {
     /// There is no such write.
     Nothing,
-    /// The loop makes the write itself, with [`LogWrites::write_alone`].
+    /// The loop writes it inline, with [`LogWrites::write_alone`].
     ToLoop,
     /// The loop has other work, so the write is submitted like all others.
     ToOthers,
@@ -103,14 +101,13 @@ struct LogWrite {
 
 enum WriteState {
     Waiting,
-    /// How the write is made durable, and when it began if no other write was in progress then.
+    /// How the write is made durable, and its start time if no other write was in flight then.
     InFlight(Durability, Option<Monotonic>),
     Done(Result<(), io::Error>),
 }
 
 impl LogWrites {
-    /// `nudger` wakes the loop when a thread for work on files has a result. At most `depth` writes are in
-    /// progress at the same time.
+    /// `nudger` wakes the loop when a file I/O thread has a result. At most `depth` writes are in flight.
     pub(crate) fn new(data: DataDirectory, nudger: Waker, depth: usize) -> Result<LogWrites, SetupError> {
         let files = FileThreads::start(&data, &nudger)
             .map_err(|error| SetupError::of_step("start the file I/O threads", error))?;
@@ -145,12 +142,12 @@ impl LogWrites {
         pooled.unwrap_or_else(|| AlignedBuffer::new(capacity))
     }
 
-    /// Notes the beginning of a turn of the loop. `may_sleep` is false if the loop continues at once.
+    /// Counts a turn of the loop. `may_sleep` is false if the loop continues at once.
     pub(crate) fn note_turn(&mut self, may_sleep: bool) {
         self.busy_turns = if may_sleep { 0 } else { self.busy_turns.saturating_add(1) };
     }
 
-    /// Begins a turn of the loop, and returns what has to be done with a write that was left for the loop.
+    /// Begins a turn of the loop, and returns what to do with a write that was held back to be written inline.
     pub(crate) fn begin_turn(&mut self, may_sleep: bool) -> Left {
         self.was_writing = !self.writes.is_empty();
         self.blocked = Duration::ZERO;
@@ -178,13 +175,13 @@ impl LogWrites {
         self.writes.push_back(LogWrite { token, segment, offset, buffer, state, interruptions: 0 });
     }
 
-    /// Returns the next write that may start. It counts as in progress from here on.
+    /// Returns the next write that may start, and marks it as in flight.
     pub(crate) fn submit(&mut self) -> Option<Submission<'_>> {
         let durability = match self.data.log().syncs() {
             Syncs::Off => Durability::None,
             Syncs::On => self.flush.way(self.busy_turns >= DSYNC_BUSY_TURNS),
         };
-        // Such a write is durable by itself, whatever else is in progress.
+        // A write may overlap others only if its durability does not depend on them.
         let overlaps = |durability| match durability {
             Durability::None => true,
             Durability::Write => !self.flush.is_untried(),
@@ -197,7 +194,7 @@ impl LogWrites {
             match write.state {
                 WriteState::Done(_) => {}
                 WriteState::Waiting if self.failed => return None,
-                // A write that is submitted again has to be the only one, and later ones may be in progress.
+                // A retried write must be the only one in flight, but later ones may have started already.
                 WriteState::Waiting if write.interruptions > 0 && self.is_busy() => return None,
                 WriteState::Waiting => {
                     if in_flight > 0 {
@@ -222,7 +219,7 @@ impl LogWrites {
         self.writes.iter().any(|write| matches!(write.state, WriteState::InFlight(..)))
     }
 
-    /// Returns true if the loop should make the only write itself, with [`LogWrites::write_alone`] (see
+    /// Returns true if the only queued write should be written inline, with [`LogWrites::write_alone`] (see
     /// `inline_writes`).
     pub(crate) fn is_alone(&self) -> bool {
         let is_only = self.writes.len() == 1 && matches!(self.writes[0].state, WriteState::Waiting);
@@ -236,7 +233,7 @@ impl LogWrites {
         }
     }
 
-    /// Makes the only write, and returns when it has ended. Tests can change the result with `pass`.
+    /// Performs the only queued write, blocking until it completes. Tests can change the result with `pass`.
     pub(crate) fn write_alone(&mut self, pass: impl FnOnce(io::Result<usize>) -> io::Result<usize>) {
         assert!(self.is_alone(), "the loop makes no write itself but the only one");
         let durability = self.inline_durability().expect("just looked at");
@@ -250,19 +247,19 @@ impl LogWrites {
         self.completed(number, result);
     }
 
-    /// Behaves from here on as after many quick writes during which nothing else arrived.
+    /// Enables inline writes, as if many fast writes had completed while nothing else arrived.
     #[cfg(test)]
     pub(crate) fn assume_alone(&mut self) {
         self.inline_writes = InlineWrites::assumed();
     }
 
-    /// Returns how long the loop was in a write of its own in this turn, and so could not serve anybody.
+    /// Returns how long an inline write blocked the loop in this turn.
     pub(crate) fn blocked(&self) -> Duration {
         self.blocked
     }
 
-    /// Checks at the beginning of a turn, after all completions were collected, whether anybody waits for
-    /// more than a write.
+    /// Suspends inline writes if other work arrived during a write. Call this at the start of a turn, after
+    /// collecting all completions.
     pub(crate) fn look_for_company<S>(&mut self, came: &[Completion<S>]) {
         let waits = |completion: &Completion<S>| match completion {
             Completion::Incoming { .. }
@@ -293,7 +290,7 @@ impl LogWrites {
         }
     }
 
-    /// Returns the file and the buffer of a write in progress, and how it is made durable.
+    /// Returns the file, buffer and durability method of an in-flight write.
     pub(crate) fn in_flight(&mut self, number: u64) -> (&Arc<File>, &mut AlignedBuffer, Durability) {
         let index = usize::try_from(number - self.first).expect("still in the list");
         let write = &mut self.writes[index];
@@ -303,8 +300,7 @@ impl LogWrites {
         (&file(&self.segments, write.segment).file, &mut write.buffer, durability)
     }
 
-    /// Handles the end of a write: the number of bytes, which are durable in the way that its submission
-    /// named, or an error.
+    /// Handles a write's result: the number of bytes made durable by the submitted method, or an error.
     pub(crate) fn completed(&mut self, number: u64, result: io::Result<usize>) {
         let index = usize::try_from(number - self.first).expect("still in the list");
         let write = &mut self.writes[index];
@@ -326,8 +322,8 @@ impl LogWrites {
             Err(error) => Err(error),
         };
         if durability == Durability::Write && self.flush.is_untried() {
-            // This concerns only the very first write, which is alone in progress. The kernel checks the flag
-            // before it writes any byte.
+            // Only the very first write gets here, and no other is in flight. The kernel checks the flag before it
+            // writes any byte.
             let rejected = |error: &io::Error| error.raw_os_error() == Some(libc::EOPNOTSUPP);
             if result.as_ref().is_err_and(rejected) {
                 tracing::warn!(
@@ -351,9 +347,9 @@ impl LogWrites {
         write.state = WriteState::Done(result);
     }
 
-    /// Yields the processor if a write is in progress. A loop that continues without sleeping calls this,
-    /// because the thread that finishes the write may need this processor. The kernel's worker may even be
-    /// bound to it (see `flush`), and would wait up to the next tick. Returns true if it yielded.
+    /// Yields the CPU if a write is in flight. A loop that continues without sleeping calls this, because the
+    /// thread that finishes the write may need this CPU. The kernel's worker may even be pinned to it (see
+    /// `flush`), and would wait until the next tick. Returns true if it yielded.
     pub(crate) fn give_way(&mut self) -> bool {
         let Some(write) = self.writes.front() else { return false };
         let now = Clock.now();
@@ -367,20 +363,19 @@ impl LogWrites {
         true
     }
 
-    /// Passes a job to the threads for work on files.
+    /// Passes a job to the file I/O threads.
     pub(crate) fn file_job(&mut self, token: JobToken, job: FileJob) {
         self.files.submit(token, job);
     }
 
-    /// Collects the results of those threads.
+    /// Collects the results of the file I/O threads.
     pub(crate) fn take_files_done<S>(&mut self, out: &mut Vec<Completion<S>>) {
         while let Some((token, result, writes)) = self.files.next() {
             out.push(Completion::FileDone { token, result, writes });
         }
     }
 
-    /// Collects the completed writes from the front. After a failure, it collects everything that is not in
-    /// progress.
+    /// Collects the completed writes from the front of the queue. After a failure, it also fails the queued ones.
     pub(crate) fn give_out<S>(&mut self, out: &mut Vec<Completion<S>>) {
         while let Some(write) = self.writes.front() {
             let is_over = match &write.state {
@@ -534,7 +529,7 @@ mod tests {
         push(&mut writes, 1..=3);
         for number in 0..3 {
             assert!(writes.give_way(), "while a write is under way");
-            // The clock decides in which of the two ways the write is made durable.
+            // The durability method depends on timing, so it is not checked.
             let numbers: Vec<u64> = submitted(&mut writes).into_iter().map(|(number, _)| number).collect();
             assert_eq!(numbers, [number]);
             writes.completed(number, Ok(BLOCK_BYTES));
@@ -651,7 +646,7 @@ mod tests {
         assert_eq!(last, [(3, Durability::Write)]);
     }
 
-    /// Makes one write after the other until the loop would make the next one itself.
+    /// Completes writes one by one until the next would be inline.
     fn until_alone(writes: &mut LogWrites) {
         while !writes.is_alone() {
             while let [(number, _), ..] = submitted(writes)[..] {

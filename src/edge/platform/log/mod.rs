@@ -1,10 +1,8 @@
-//! The server's log. Its lines have the form that etcd gives them with the library zap, or one for people at
-//! a terminal.
+//! The server's log. Lines use etcd's zap formats, or a human-readable format for terminals.
 //!
-//! Owns: the form of a line, the outputs of the log with their queues and threads, and the display of
-//! progress.
-//! Always true: a line that can't be written is lost, and the server continues. Only the threads of this
-//! module wait for an output.
+//! Owns: the line format, the log outputs with their queues and threads, and the progress display.
+//! Always true: a line that can't be written is lost, and the server continues. Only this module's threads block
+//! on an output.
 //! Not here: what is logged, and when.
 //!
 //! A field `data_dir` is written as `data-dir`, like etcd's own fields. A list that is given as `?list`
@@ -47,17 +45,16 @@ pub const FATAL: &str = "fatal";
 /// `error`, because Bitnami's scripts delete the data directory after a `fatal` line.
 pub const REJECTION: &str = "refusal";
 
-/// The target of steps of a start that a person at a terminal need not read, and that no program waits for.
+/// The target of routine startup steps, which a person at a terminal need not read and no program waits for.
 pub const ROUTINE: &str = "routine";
 
-/// The target of the lines that end a start in a terminal. They are written as they are, and only if
-/// [`is_for_people`].
+/// The target of the startup summary in a terminal. Its lines are written verbatim, and only if [`is_for_people`].
 pub const SUMMARY: &str = "summary";
 
-/// The state of the log, if it has the form for people.
+/// Set if the log uses the human-readable format.
 static TERMINAL: OnceLock<Terminal> = OnceLock::new();
 
-/// From now on the log has the form for people at a terminal, whatever its settings say.
+/// Switches to the human-readable format, regardless of the log settings.
 pub fn write_for_people() {
     TERMINAL.get_or_init(Terminal::default);
 }
@@ -72,20 +69,20 @@ pub fn is_for_people() -> bool {
 pub struct LogConfig {
     /// The least important level that is written.
     pub level: LogLevel,
-    /// The form of the lines.
+    /// The line format.
     pub format: LogFormat,
     /// The outputs. Without any, the log goes to standard error.
     pub outputs: Vec<LogOutput>,
-    /// The rotation of the file among the outputs (`--enable-log-rotation`).
+    /// The rotation settings of the file output (`--enable-log-rotation`).
     pub rotation: Option<Rotation>,
 }
 
-/// Form of a log line.
+/// The format of a log line.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LogFormat {
     /// One JSON object.
     Json,
-    /// Columns with tabs.
+    /// Tab-separated columns.
     Console,
 }
 
@@ -99,7 +96,7 @@ impl LogConfig {
 /// start several servers.
 ///
 /// # Errors
-/// Returns an error if an output can't be opened. There is no log yet then.
+/// An output can't be opened. Logging is then not set up.
 pub fn set_up(config: &LogConfig) -> Result<(), String> {
     let outputs = Outputs::open(&config.outputs, config.rotation)?;
     if tracing::dispatcher::has_been_set() {
@@ -109,8 +106,7 @@ pub fn set_up(config: &LogConfig) -> Result<(), String> {
     begin(config, outputs.queued()?);
     let print = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |panic| {
-        // If an output takes nothing, standard error may not either, and printing would keep the process from
-        // ending.
+        // If an output is stuck, standard error may be too, and printing would keep the process from exiting.
         if flush() {
             print(panic);
         }
@@ -118,16 +114,15 @@ pub fn set_up(config: &LogConfig) -> Result<(), String> {
     Ok(())
 }
 
-/// Logs to standard error until the options are known, or for as long as a program runs that is no server.
-/// Each line is written at once, without a queue.
+/// Logs to standard error until the options are known, or throughout a subcommand that is not a server. Each line
+/// is written at once, without a queue.
 pub fn set_up_early() {
     if !tracing::dispatcher::has_been_set() {
         begin(&LogConfig::EARLY, std::io::stderr);
     }
 }
 
-/// Waits until all lines are written, which has to be done before the process ends. Returns false if an
-/// output takes nothing.
+/// Waits until all lines are written. Call this before the process exits. Returns false if an output is stuck.
 pub fn flush() -> bool {
     outputs::flush_queues()
 }
@@ -136,16 +131,16 @@ fn begin(config: &LogConfig, writer: impl for<'a> MakeWriter<'a> + Send + Sync +
     let (filter, handle) = reload::Layer::new(filter(config.level));
     let lines = tracing_subscriber::fmt::layer()
         .with_writer(writer)
-        // The library would complain to standard error, and panic where that can't be written.
+        // The library would report errors to standard error, and panic if that can't be written.
         .log_internal_errors(false)
         .event_format(Lines { format: config.format });
-    // Among tests, another thread may have begun the log since the caller has looked.
+    // In tests, another thread may have set up logging since the caller checked.
     if tracing_subscriber::registry().with(filter).with(lines).try_init().is_ok() {
         FILTER.get_or_init(|| handle);
     }
 }
 
-/// Changes the filter of the log while it is written.
+/// The handle for changing the log filter at run time.
 static FILTER: OnceLock<reload::Handle<Filter, Registry>> = OnceLock::new();
 
 /// Changes the least important level that is written.
@@ -157,7 +152,7 @@ pub fn set_level(level: LogLevel) {
     }
 }
 
-/// Passes on the events that are written.
+/// Selects the events that are written.
 type Filter = FilterFn<fn(&Metadata<'_>) -> bool>;
 
 fn filter(level: LogLevel) -> Filter {
@@ -210,7 +205,7 @@ fn level_name(metadata: &Metadata<'_>) -> &'static str {
     }
 }
 
-/// The folder, file and line of an event, such as `server/mod.rs:42`.
+/// The directory, file and line of an event, such as `server/mod.rs:42`.
 fn caller(metadata: &Metadata<'_>) -> String {
     let file = metadata.file().unwrap_or_default();
     let start = file.rmatch_indices('/').nth(1).map_or(0, |(position, _)| position + 1);
@@ -257,7 +252,8 @@ impl Visit for Fields {
 
     fn record_debug(&mut self, field: &Field, value: &dyn fmt::Debug) {
         let text = format!("{value:?}");
-        // A list of texts is printed as JSON prints it. If it has unusual characters, it stays a text.
+        // The `Debug` form of a list of strings is valid JSON, unless it has unusual characters. Then it stays a
+        // string.
         let value = match serde_json::from_str::<Vec<String>>(&text) {
             Ok(list) if field.name() != "message" => Value::from(list),
             _ => Value::from(text),

@@ -1,9 +1,8 @@
 //! The outputs of the log (`--log-outputs`): standard error, standard output, files, and the journal of
 //! systemd.
 //!
-//! A line that can't be written is lost, because a full disk below the log is no reason to stop serving. Each
-//! output of a server's log has a queue and a thread, so that an output that takes nothing delays neither the
-//! server nor the other outputs.
+//! A line that can't be written is lost, because a full log disk is no reason to stop serving. Each output of a
+//! server's log has a queue and a thread, so that a stuck output delays neither the server nor the other outputs.
 
 use std::fmt;
 use std::fs::File;
@@ -48,11 +47,11 @@ enum Open {
     Rotated(Mutex<RotatedFile>),
 }
 
-/// All outputs of a log, which are open.
+/// All outputs of a log, opened.
 pub(crate) struct Outputs(Vec<Open>);
 
 impl LogOutput {
-    /// Reads `--log-outputs`.
+    /// Parses `--log-outputs`.
     ///
     /// # Errors
     /// Returns an error in etcd's words if the default or the journal is given together with other outputs,
@@ -103,8 +102,8 @@ impl LogOutput {
     }
 }
 
-/// A copy of standard output or standard error without the standard library's lock, which a thread would hold
-/// for as long as it waits for the output.
+/// Duplicates standard output or standard error to bypass the standard library's lock, which a thread would hold
+/// while it blocks on the output.
 fn duplicate(stream: &impl AsFd) -> Result<Open, String> {
     let duplicate = stream.as_fd().try_clone_to_owned();
     duplicate
@@ -163,7 +162,7 @@ const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 /// Waits until all lines are written. Returns false if an output is stuck.
 pub(super) fn flush_queues() -> bool {
     let queues = QUEUES.get().into_iter().flatten();
-    // Every queue gets its time, even if the one before it is stuck.
+    // Flush every queue, even if an earlier one is stuck.
     queues.filter(|queue| !queue.flush(FLUSH_TIMEOUT)).count() == 0
 }
 
@@ -232,7 +231,7 @@ impl Open {
     }
 }
 
-/// A line in the form that the journal expects.
+/// Encodes a line in the journal's native protocol.
 fn entry(priority: u8, line: &[u8]) -> Vec<u8> {
     let mut entry = format!("PRIORITY={priority}\nSYSLOG_IDENTIFIER=etchd\nMESSAGE=").into_bytes();
     entry.extend_from_slice(line.strip_suffix(b"\n").unwrap_or(line));

@@ -1,7 +1,7 @@
-//! Shows the progress of a long start or import. The operator gets a bar on a terminal, or else lines in the
-//! log. systemd is told, too, because it ends a start that takes too long without a word.
+//! Shows the progress of a long startup or import: as a bar on a terminal, otherwise as log lines. It also
+//! notifies systemd, which kills a startup that stays silent for too long.
 //!
-//! Work of less than two seconds is not mentioned.
+//! Work that takes less than two seconds is not shown.
 
 use std::io::{IsTerminal, Write, stderr};
 use std::sync::mpsc::{RecvTimeoutError, Sender, channel};
@@ -22,7 +22,7 @@ const BAR_EVERY: Duration = Duration::from_millis(100);
 pub enum Unit {
     /// Bytes, shown as MiB.
     Bytes,
-    /// Entries of the log.
+    /// WAL entries.
     Entries,
     /// Objects of a backup.
     Objects,
@@ -50,9 +50,9 @@ pub struct Progress {
     from: u64,
     shown: Option<Monotonic>,
     on_terminal: bool,
-    /// True if lines in the log take the place of the bar where there is no terminal.
+    /// True if progress is logged when there is no terminal.
     is_logged: bool,
-    /// The time of the last message to systemd, and how much was done then.
+    /// The time of the last notification to systemd, and how much was done then.
     reported: (Monotonic, u64),
 }
 
@@ -98,15 +98,15 @@ impl Progress {
             return;
         }
         let figures = format!("{percent:>3} %, {per_second}/s, {seconds_left} s left ");
-        // A line that the terminal has to break can't be written over.
+        // A line that wraps can't be overwritten.
         let width = (COLUMNS - 1).saturating_sub(what.len() + " [] ".len() + figures.len());
         let bar = "#".repeat(width * percent as usize / 100);
         let bar = format!("\r{what} [{bar:<width$}] {figures}");
-        // A terminal that is gone is no reason not to start.
+        // A closed terminal must not prevent startup.
         drop(stderr().write_all(bar.as_bytes()));
     }
 
-    /// Shows that the work waits for other members, so that there is nothing to count.
+    /// Shows that the work is waiting for other members, and so has nothing to count.
     pub fn wait(&mut self, what: &'static str) {
         let now = Clock.now();
         if self.is_due(what, 0, now, LINE_EVERY) {
@@ -116,8 +116,7 @@ impl Progress {
         self.notify_systemd(what, 0, now);
     }
 
-    /// Tells systemd that the start continues. A start that hangs sends no such message, so that systemd
-    /// restarts the server.
+    /// Notifies systemd that startup is progressing. A hung startup sends nothing, so systemd restarts the server.
     fn notify_systemd(&mut self, what: &str, done: u64, now: Monotonic) {
         if now.since(self.reported.0) >= SILENT {
             self.reported = (now, done);
@@ -149,15 +148,15 @@ fn notify_systemd(what: &str) {
     }
 }
 
-/// Tells systemd that the start continues, until this value is dropped. This is for blocking requests to
-/// other machines, each of which has a timeout.
+/// Keeps notifying systemd that startup is progressing, until dropped. This is for blocking requests to other
+/// machines, each of which has a timeout.
 pub struct Waiting {
     working: Option<Sender<()>>,
     thread: Option<JoinHandle<()>>,
 }
 
 impl Waiting {
-    /// Begins to tell systemd that the start waits for `what`.
+    /// Starts notifying systemd that startup is waiting for `what`.
     pub fn begin(what: &'static str) -> Waiting {
         let (working, over) = channel::<()>();
         let report = move || {
@@ -187,7 +186,7 @@ struct Estimate {
     seconds_left: u64,
 }
 
-/// The estimate assumes that the rest goes as fast as the work since `from`.
+/// Extrapolates from the rate since `from`.
 fn estimate(taken: Duration, from: u64, done: u64, total: u64) -> Estimate {
     let total = total.max(1);
     let done = done.min(total);

@@ -1,8 +1,8 @@
 //! The queue of lines for one output of the log.
 //!
-//! A thread takes the lines out and writes them. An output that takes nothing, such as a pipe without a
-//! reader or a disk that hangs, therefore blocks no loop. If the queue is full, further lines are counted and
-//! dropped, and the log reports their number later.
+//! A thread drains the queue. A stuck output, such as a pipe that is not being read or a hung disk, therefore
+//! blocks no loop. If the queue is full, further lines are counted and dropped, and the log reports their number
+//! later.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
@@ -10,17 +10,17 @@ use std::time::Duration;
 
 use etchd_stdx::limits::logging::QUEUE_BYTES_MAX;
 
-/// A complete line with its priority in syslog.
+/// A complete line with its syslog priority.
 #[derive(Clone)]
 pub(super) struct Line {
     pub priority: u8,
     pub text: Arc<[u8]>,
 }
 
-/// The priority in syslog of events that end the process.
+/// The syslog priority of fatal events.
 pub(super) const CRITICAL: u8 = 2;
 
-/// The lines that wait for one output.
+/// The lines queued for one output.
 #[derive(Default)]
 pub(super) struct Queue {
     state: Mutex<State>,
@@ -42,7 +42,7 @@ struct State {
 }
 
 impl Queue {
-    /// Adds a line if there is room for it. A line that ends the process is always added.
+    /// Adds a line unless the queue is full. A fatal line is always added.
     pub(super) fn push(&self, line: Line) {
         let mut state = self.lock();
         if state.bytes >= QUEUE_BYTES_MAX && line.priority > CRITICAL {
@@ -54,8 +54,8 @@ impl Queue {
         self.has_lines.notify_one();
     }
 
-    /// Waits for the next line and passes it to `write`, which may block for any time. When there is room
-    /// again, `tell` gets the number of lines that were dropped.
+    /// Waits for the next line and passes it to `write`, which may block indefinitely. Once the queue is at most
+    /// half full, `report` gets the number of dropped lines.
     pub(super) fn write_next(&self, write: impl FnOnce(&Line), report: impl FnOnce(u64)) {
         let state = self.lock();
         let is_empty = |state: &mut State| state.lines.is_empty();
@@ -77,7 +77,7 @@ impl Queue {
         self.has_written.notify_all();
     }
 
-    /// Waits until all lines are written. Returns false if no line was written for the time `patience`.
+    /// Waits until all lines are written. Returns false if no line was written for `wait_max`.
     pub(super) fn flush(&self, wait_max: Duration) -> bool {
         let mut state = self.lock();
         while state.is_writing || !state.lines.is_empty() {
@@ -109,8 +109,8 @@ mod tests {
         Line { priority, text: format!("{number:>1023}\n").into_bytes().into() }
     }
 
-    /// At first the output takes nothing. Later all lines that had room come out in their order, and so does
-    /// the line that ends the process.
+    /// The output is stuck at first. Later all lines that fitted in the queue come out in order, and so does the
+    /// fatal line.
     #[test]
     fn a_place_that_takes_nothing_holds_nobody_up() {
         const MORE: usize = 100;

@@ -1,6 +1,6 @@
-//! Limits warnings that are repeated for the same reason. The first one is logged at once. After that there
-//! is at most one in ten seconds, with the number of warnings that were left out. That number
-//! is lost if the reason does not occur again, or has to make room for others.
+//! Rate-limits warnings with the same reason. The first is logged at once. After that there is at most one every
+//! ten seconds, with the number of suppressed warnings. That number is lost if the reason does not occur again, or
+//! is evicted by others.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};
@@ -8,25 +8,22 @@ use std::time::Duration;
 
 use etchd_stdx::time::Monotonic;
 
-/// The number of reasons for which repeated warnings are counted instead of logged. If there are more
-/// reasons within ten seconds, every warning for a further reason is logged.
+/// The maximum number of tracked reasons. If more occur within ten seconds, the others are not rate-limited.
 const REASONS_MAX: usize = 64;
 
 const INTERVAL: Duration = Duration::from_secs(10);
 
-/// The reasons of recent warnings. Each has the time when it was last logged, and the number of warnings that
-/// were left out since.
+/// The reasons of recent warnings, each with the time it was last logged and the number suppressed since.
 #[derive(Default)]
 pub struct Repeats(Mutex<BTreeMap<String, (Monotonic, u64)>>);
 
 impl Repeats {
-    /// No warning has been logged yet.
+    /// Creates an empty table.
     pub const fn new() -> Repeats {
         Repeats(Mutex::new(BTreeMap::new()))
     }
 
-    /// Returns the number of warnings for this reason that were left out before this one, or `None` if this
-    /// one has to be left out, too.
+    /// Returns how many warnings with this reason were suppressed before this one, or `None` to suppress it too.
     pub fn count(&self, reason: String, now: Monotonic) -> Option<u64> {
         let mut reasons = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some((logged, left_out)) = reasons.get_mut(&reason) {

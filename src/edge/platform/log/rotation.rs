@@ -17,7 +17,7 @@ use etchd_stdx::time::timestamp;
 /// When to rotate the file, and which old files to keep (`--log-rotation-config-json`).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Rotation {
-    /// The most bytes of a file.
+    /// The maximum size of a file.
     pub bytes_max: u64,
     /// The number of old files to keep. 0 keeps all of them.
     pub old_max: usize,
@@ -31,7 +31,7 @@ const MEBIBYTES_DEFAULT: u64 = 100;
 const DAY_MILLISECONDS: u64 = 86_400_000;
 
 impl Rotation {
-    /// Reads the setting.
+    /// Parses `--log-rotation-config-json`.
     ///
     /// # Errors
     /// Returns an error if the text is not JSON, or if a field has the wrong type.
@@ -63,7 +63,7 @@ impl Rotation {
     }
 }
 
-/// The file that is written now, and its rotation.
+/// The current log file and its rotation settings.
 pub(crate) struct RotatedFile {
     path: PathBuf,
     file: File,
@@ -72,21 +72,21 @@ pub(crate) struct RotatedFile {
 }
 
 impl RotatedFile {
-    /// Continues the file with this name, or creates it.
+    /// Opens the file for appending, or creates it.
     ///
     /// # Errors
-    /// Returns the error of the kernel.
+    /// The file can't be opened.
     pub(crate) fn open(path: &Path, rotation: Rotation) -> io::Result<RotatedFile> {
         let file = open(path)?;
         let bytes = file.metadata()?.len();
         Ok(RotatedFile { path: path.to_path_buf(), file, bytes, rotation })
     }
 
-    /// Writes a line. If the file has no room for it, the line goes to a new file. If no new file can be
-    /// created, the old one grows. `now` is in milliseconds since 1970.
+    /// Writes a line, rotating first if it would not fit. If rotation fails, the old file grows. `now` is in
+    /// milliseconds since 1970.
     ///
     /// # Errors
-    /// Returns the error of the kernel.
+    /// The write failed.
     pub(crate) fn write(&mut self, line: &[u8], now: u64) -> io::Result<()> {
         let length = line.len() as u64;
         if self.bytes > 0 && self.bytes + length > self.rotation.bytes_max {
@@ -101,7 +101,7 @@ impl RotatedFile {
         self.file = open(&self.path)?;
         self.bytes = 0;
         let (path, rotation) = (self.path.clone(), self.rotation);
-        // Compressing takes a while, so a thread does it. If it fails, it is tried again with the next file.
+        // Compression is slow, so it runs on its own thread. After a failure, the next rotation retries it.
         let tidy = move || drop(tidy(&path, rotation, now));
         thread::Builder::new().name("log-rotation".to_owned()).spawn(tidy).map(drop)
     }
@@ -112,7 +112,7 @@ fn open(path: &Path) -> io::Result<File> {
     File::options().append(true).create(true).mode(0o600).open(path)
 }
 
-/// The parts of an old file's name before and after its time.
+/// The parts of a rotated file's name before and after its timestamp.
 fn around_time(path: &Path) -> (String, String) {
     let text = |part: Option<&std::ffi::OsStr>| part.unwrap_or_default().to_string_lossy().into_owned();
     let extension = path.extension().map_or(String::new(), |_| format!(".{}", text(path.extension())));
@@ -124,12 +124,12 @@ fn old_path(path: &Path, unix_milliseconds: u64) -> PathBuf {
     path.with_file_name(format!("{before}{}{behind}", stamp(unix_milliseconds)))
 }
 
-/// A time such as `2026-12-17T14-05-04.123`. The order of these texts is the order of the times.
+/// A timestamp such as `2026-12-17T14-05-04.123`. These sort chronologically.
 fn stamp(unix_milliseconds: u64) -> String {
     timestamp(std::time::Duration::from_millis(unix_milliseconds)).strftime("%FT%H-%M-%S%.3f").to_string()
 }
 
-/// Removes old files that are too many or too old, and compresses the others if `compress` is set.
+/// Removes surplus and expired files, and compresses the others if `compress` is set.
 fn tidy(path: &Path, rotation: Rotation, now: u64) -> io::Result<()> {
     const COMPRESSED: &str = ".gz";
     let (before, behind) = around_time(path);

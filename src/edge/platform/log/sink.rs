@@ -1,15 +1,14 @@
-//! Reads the name of a file in `--log-outputs` as zap does, which is etcd's library for logs: an absolute
-//! path, or a URL with the scheme `file` or with none.
+//! Parses a file name in `--log-outputs` as zap, etcd's logging library, does: an absolute path, or a URL with the
+//! scheme `file` or with none.
 
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStringExt;
 use std::path::PathBuf;
 
-/// The path that a name stands for. A relative name that is no valid URL is a path as it is, although zap
-/// refuses it.
+/// Resolves a name to a path. A relative name that is not a valid URL is used verbatim, although zap rejects it.
 ///
 /// # Errors
-/// Returns zap's text for a URL that names no file of this machine, and what is expected.
+/// The URL does not name a local file. The error has zap's text, followed by the expected forms.
 pub(super) fn path_of(name: &str) -> Result<PathBuf, String> {
     let rejected = |why: String| {
         format!(
@@ -32,7 +31,7 @@ pub(super) fn path_of(name: &str) -> Result<PathBuf, String> {
     }
 }
 
-/// The path in what follows the scheme of a URL.
+/// Extracts the path from the part of a URL after the scheme.
 fn path_of_url(url: &str) -> Result<PathBuf, &'static str> {
     let (url, fragment) = url.split_once('#').unwrap_or((url, ""));
     let (url, query) = url.split_once('?').unwrap_or((url, ""));

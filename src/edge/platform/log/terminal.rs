@@ -1,8 +1,8 @@
-//! The form of the log for a person who has started the server in a terminal.
+//! The human-readable log format, for a server that was started in a terminal.
 //!
-//! While the server starts, a line that only informs is its bare message, and [`ROUTINE`] ones are left out.
-//! After the [`SUMMARY`], every line has its time and its fields. Warnings and errors always have their
-//! fields. Messages keep their words, because programs wait for them on terminals, too.
+//! During startup, an info line is just its message, and [`ROUTINE`] lines are omitted. After the [`SUMMARY`],
+//! every line has its time and fields. Warnings and errors always have their fields. Messages keep their wording,
+//! because programs wait for them on terminals, too.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -21,11 +21,11 @@ pub(super) struct Terminal {
 }
 
 impl Terminal {
-    /// The lines of an event, which may be none. `time` is a [`timestamp`](super::timestamp).
+    /// Formats an event as zero or more lines. `time` is a [`timestamp`](super::timestamp).
     pub(super) fn lines(&self, time: &str, level: &str, target: &str, fields: &Fields) -> String {
         if target == SUMMARY {
             self.has_started.store(true, Ordering::Relaxed);
-            // These lines have commands, which could not be copied if they were broken.
+            // Do not wrap these lines: they contain commands to copy.
             return fields.message.split('\n').map(|line| visible(line) + "\n").collect();
         }
         let has_started = self.has_started.load(Ordering::Relaxed);
@@ -38,7 +38,7 @@ impl Terminal {
             Some(others.remove(position).1)
         };
         let advice = take("what-to-do");
-        // etcd's message is the same for every failed start, and blames the discovery.
+        // etcd's message blames discovery for every failed start, so show the error instead.
         if level == "fatal" || target == super::REJECTION {
             message = take("error").unwrap_or(message);
         }

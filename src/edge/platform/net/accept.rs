@@ -20,7 +20,7 @@ pub(crate) struct Acceptors(Vec<Acceptor>);
 struct Acceptor {
     /// `None` once the listener is closed.
     listener: Option<Listener>,
-    /// True if an accept of the ring is in progress, or if clients may be waiting.
+    /// True if an io_uring accept is in flight, or if clients may be waiting.
     busy: bool,
     stopped: bool,
     /// The listener stays open when it is stopped, and is used again after the member has restarted in the
@@ -108,8 +108,8 @@ impl Acceptors {
         next
     }
 
-    /// Stops accepting. New connections are refused from here on, although an accept of a ring may still keep
-    /// the socket open. Returns false if the listener was stopped before.
+    /// Stops accepting. New connections fail from here on, even if an io_uring accept still keeps the socket open.
+    /// Returns false if the listener was already stopped.
     pub(crate) fn stop(&mut self, index: usize) -> bool {
         let acceptor = &mut self.0[index];
         acceptor.paused_until = None;

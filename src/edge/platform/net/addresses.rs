@@ -6,14 +6,14 @@
 use std::net::{SocketAddr, ToSocketAddrs};
 use std::sync::{Mutex, PoisonError};
 
-/// The addresses that are remembered. Those of pods change without end.
+/// The most failed addresses to remember. Pod addresses keep changing, so the list needs a limit.
 const FAILED_MAX: usize = 64;
 
 /// The latest failure is last.
 static FAILED: Mutex<Vec<SocketAddr>> = Mutex::new(Vec::new());
 
-/// The addresses of `HOST:PORT`, or none if it is unknown. Those that have failed come last, in the order of
-/// their failures.
+/// Resolves `HOST:PORT`; empty if the lookup fails. Addresses that have failed come last, in the order of their
+/// failures.
 pub(crate) fn of(authority: &str) -> Vec<SocketAddr> {
     let mut addresses = authority.to_socket_addrs().map(Vec::from_iter).unwrap_or_default();
     let failed = FAILED.lock().unwrap_or_else(PoisonError::into_inner);
@@ -21,7 +21,7 @@ pub(crate) fn of(authority: &str) -> Vec<SocketAddr> {
     addresses
 }
 
-/// Puts an address behind the others of its name.
+/// Makes `address` the last one that is tried for its name.
 pub(crate) fn note_failure(address: SocketAddr) {
     let mut failed = FAILED.lock().unwrap_or_else(PoisonError::into_inner);
     failed.retain(|other| *other != address);

@@ -1,4 +1,4 @@
-//! Connections whose reads and writes share one time limit, and calls of other servers on them.
+//! Connections whose reads and writes share one deadline, and blocking gRPC calls on them.
 
 use std::io::{self, IoSlice, Read, Write};
 use std::net::TcpStream;
@@ -9,12 +9,12 @@ use crate::os::clock::Clock;
 use etchd_protocol::wire::client::{CallResult, Client};
 use etchd_stdx::time::Monotonic;
 
-/// The time at which the limit ends.
+/// The time at which an operation times out.
 #[derive(Clone, Copy)]
 pub struct Deadline(Monotonic);
 
 impl Deadline {
-    /// The limit that ends this long from now.
+    /// The deadline `time` from now.
     pub fn after(time: Duration) -> Deadline {
         Deadline(Clock.now() + time)
     }
@@ -28,7 +28,7 @@ impl Deadline {
         if rest.is_zero() { Err(io::ErrorKind::TimedOut.into()) } else { Ok(rest) }
     }
 
-    /// Calls `attempt` with the time that is left, until it is not interrupted.
+    /// Calls `attempt` with the remaining time, and retries it if it is interrupted.
     ///
     /// The kernel never restarts a call on a socket that has a timeout. Signals interrupt such a call, and so
     /// does the clean-up of an io_uring that the thread has closed some milliseconds before.
@@ -64,8 +64,8 @@ impl Write for DeadlineStream {
         self.write_vectored(&[IoSlice::new(bytes)])
     }
 
-    /// Sends the records of a TLS handshake together. If the server refuses the first one and closes, a
-    /// second write would fail before its alert is read.
+    /// Sends the records of a TLS handshake together. If the server rejects the first and closes, a second write
+    /// would fail before its alert is read.
     fn write_vectored(&mut self, parts: &[IoSlice<'_>]) -> io::Result<usize> {
         self.end.wait(|rest| {
             self.stream.set_write_timeout(Some(rest))?;
@@ -78,17 +78,17 @@ impl Write for DeadlineStream {
     }
 }
 
-/// True for the errors by which a read or write reports that its time is over.
+/// True if a read or write failed because it timed out.
 pub fn is_over(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::TimedOut | io::ErrorKind::WouldBlock)
 }
 
-/// The error of [`finish_call`] if the time is over. After this error alone, the wait for the answer can be
-/// continued.
+/// The error of [`finish_call`] after a timeout. It is the only error after which the caller can keep waiting for
+/// the response.
 pub const NO_RESPONSE: &str = "timed out waiting for a response";
 
-/// Sends a call that `client` has begun, and waits for its answer. An error means that the connection cannot
-/// be used any more.
+/// Sends a call that `client` has begun, and waits for its response. After any error but [`NO_RESPONSE`], the
+/// connection is unusable.
 pub fn finish_call(
     client: &mut Client,
     stream: &mut (impl Read + Write + ?Sized),

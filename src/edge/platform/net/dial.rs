@@ -1,8 +1,8 @@
 //! Opens connections to other members.
 //!
-//! No attempt waits for another one. One thread connects without blocking, and each host name is looked up by
-//! a thread of its own. They have no timeouts: `consensus::peers` decides how many attempts there are and
-//! when they end. The sockets that go to an event loop stay non-blocking.
+//! No attempt waits for another. One thread connects without blocking, and each host name is resolved on its own
+//! thread. There are no timeouts: `consensus::peers` decides how many attempts there are and when they end. The
+//! sockets passed to an event loop stay non-blocking.
 
 use std::collections::{HashMap, VecDeque};
 use std::io;
@@ -23,8 +23,7 @@ use etchd_consensus::cluster::urls;
 use etchd_consensus::peers::DialFailed;
 use etchd_stdx::time::Monotonic;
 
-/// Milliseconds for which one address of a host name may be silent before the next one is tried beside it
-/// (RFC 8305).
+/// How long one address of a host may stay silent before the next is tried in parallel (RFC 8305).
 const NEXT_ADDRESS_MILLISECONDS: u64 = 250;
 
 /// A process is one member, so this covers its peer requests during startup as well as the event loop's.
@@ -37,10 +36,10 @@ pub fn set_peer_source(address: IpAddr) {
 
 type Dialled = (u64, Result<OwnedFd, DialError>);
 
-/// Finds the addresses of a host name with a port. It may block for a long time.
+/// Resolves `HOST:PORT`. It may block for a long time.
 type LookUp = fn(&str) -> io::Result<Vec<SocketAddr>>;
 
-/// What the connecting thread is told.
+/// A message to the connecting thread.
 enum Order {
     Dial(u64, String),
     Cancel(u64),
@@ -49,7 +48,7 @@ enum Order {
     Stop,
 }
 
-/// The way to the connecting thread.
+/// The channel to the connecting thread.
 #[derive(Clone)]
 struct Orders {
     queue: Sender<Order>,
@@ -58,14 +57,14 @@ struct Orders {
 
 impl Orders {
     fn send(&self, order: Order) {
-        // The thread is gone only after `Order::Stop`.
+        // The thread exits only after `Order::Stop`.
         if self.queue.send(order).is_ok() {
             self.waker.wake().expect("an eventfd can be written to");
         }
     }
 }
 
-/// A loop's handle of its connecting thread, which starts with the first connection.
+/// A loop's handle to its connecting thread, which starts with the first dial.
 pub(crate) struct Dialler {
     orders: Option<Orders>,
     report: Sender<Dialled>,
@@ -75,7 +74,7 @@ pub(crate) struct Dialler {
 }
 
 impl Dialler {
-    /// Makes the handle without starting a thread.
+    /// Creates the handle without starting a thread.
     pub(crate) fn new(nudger: Waker) -> Dialler {
         let (report, done) = channel();
         let look_up = |name: &str| name.to_socket_addrs().map(Vec::from_iter);
@@ -148,7 +147,7 @@ struct Attempt {
     /// The time at which the next address is tried, although the earlier ones have not failed.
     next_at: Monotonic,
     connecting: Vec<(SocketAddr, mio::net::TcpStream)>,
-    /// The result if no address takes the connection.
+    /// The result if no address accepts the connection.
     failure: Option<DialError>,
 }
 
@@ -176,7 +175,7 @@ impl Connector {
                     Order::Stop => return,
                 }
             }
-            // There are few attempts, so all of them are looked at.
+            // There are few attempts, so check them all.
             for (token, mut attempt) in std::mem::take(&mut self.attempts) {
                 match attempt.advance(&self.poll, token) {
                     Some(result) => self.finish(token, result),
@@ -192,7 +191,7 @@ impl Connector {
                 .finish(token, Err(DialError { kind: DialFailed::Other, reason: "invalid URL".to_owned() }));
         };
         if url.scheme.is_unix() {
-            // Such a connection is made at once or not at all.
+            // A unix socket connects or fails immediately.
             let made = mio::net::UnixStream::connect(url.socket_path()).map(OwnedFd::from);
             return self.finish(token, made.map_err(|error| failure("dial unix", &error)));
         }
@@ -205,7 +204,7 @@ impl Connector {
             let work = move || orders.send(Order::Found(name.clone(), look_up(&name)));
             match Builder::new().name("etchd-lookup".into()).spawn(work) {
                 Ok(_) => drop(self.lookups.insert(url.authority, vec![token])),
-                // A slow lookup is better than none.
+                // Without a thread, a blocking lookup is better than none.
                 Err(_) => self.resolved(token, &url.authority, &look_up(&url.authority)),
             }
         }
@@ -217,7 +216,7 @@ impl Connector {
             Err(error) => {
                 let host = authority.rsplit_once(':').map_or(authority, |(host, _)| host);
                 let reason = format!("dial tcp: lookup {host}: {}", super::reason(error));
-                // A refusal by the name server says nothing about the peer's process.
+                // A name server's rejection says nothing about the peer's process.
                 self.finish(token, Err(DialError { kind: DialFailed::Other, reason }));
             }
         }
@@ -236,7 +235,7 @@ impl Attempt {
         Attempt { untried, next_at: Monotonic::default(), connecting: Vec::new(), failure: None }
     }
 
-    /// Looks at the sockets, and tries further addresses that are due. Returns the result once there is one.
+    /// Checks the sockets, and tries further addresses that are due. Returns the result once there is one.
     fn advance(&mut self, poll: &Poll, token: u64) -> Option<Result<OwnedFd, DialError>> {
         for (address, mut stream) in std::mem::take(&mut self.connecting) {
             match stream.take_error().unwrap_or_else(Some) {
@@ -273,7 +272,8 @@ impl Attempt {
             .then(|| Err(self.failure.take().unwrap_or_else(|| DialFailed::Other.into())))
     }
 
-    /// Notes the failure of one address. The host counts as refusing only if all of its addresses do.
+    /// Records the failure of one address. The result is `DialFailed::Rejected` only if that is so for all
+    /// addresses.
     fn fail(&mut self, address: SocketAddr, error: &io::Error) {
         self.next_at = Monotonic::default();
         if self.failure.as_ref().is_none_or(|earlier| earlier.kind == DialFailed::Rejected) {
@@ -286,7 +286,7 @@ impl Attempt {
 /// result.
 ///
 /// # Errors
-/// Nobody listens there, or nobody answered in time.
+/// The connection failed or timed out.
 pub fn dial(url: &str, timeout: Duration) -> Result<OwnedFd, DialFailed> {
     let url = urls::parse(url).map_err(|_| DialFailed::Other)?;
     if url.scheme.is_unix() {
@@ -341,7 +341,7 @@ fn failure(operation: &str, error: &io::Error) -> DialError {
 
 fn reason(error: &io::Error) -> DialFailed {
     match error.kind() {
-        // The file of the unix socket is missing, or its process is gone.
+        // `NotFound` means that a unix socket's file is missing. Either way, nothing listens there.
         io::ErrorKind::ConnectionRefused | io::ErrorKind::NotFound => DialFailed::Rejected,
         _ => DialFailed::Other,
     }
@@ -378,7 +378,7 @@ mod tests {
         ((listener, (0..8).map_while(connect).collect::<Vec<_>>()), address)
     }
 
-    /// Never finds `slow:1`. Other names are lists of ports at 127.0.0.1, as in `p2380-2381:1`.
+    /// Hangs on `slow:1`. Other names are lists of ports at 127.0.0.1, as in `p2380-2381:1`.
     fn look_up(name: &str) -> io::Result<Vec<SocketAddr>> {
         if name == "slow:1" {
             std::thread::sleep(2 * LONG);

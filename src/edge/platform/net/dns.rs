@@ -15,10 +15,10 @@ const PORT: u16 = 53;
 /// Encodes the query with this ID for one record type of a name.
 type Query = fn(u16, &str) -> Option<Vec<u8>>;
 
-/// The services that the records of a name describe. There is at least one.
+/// Looks up the SRV records of a name. The result is never empty.
 ///
 /// # Errors
-/// There is none, or no server gave a usable answer. The texts are those of Go.
+/// There is no record, or no server gave a usable response. The error texts are Go's.
 pub fn services(name: &str) -> Result<Vec<Service>, String> {
     let settings = settings();
     let mut failed = format!("lookup {name}: no such host");
@@ -73,12 +73,12 @@ fn reverse_name(address: IpAddr) -> String {
 }
 
 fn settings() -> Settings {
-    // A machine without this file has a name server of its own.
+    // Without this file, the name server on localhost is used.
     Settings::read(&fs::read_to_string("/etc/resolv.conf").unwrap_or_default())
 }
 
-/// Asks the servers for one complete name until one of them knows it. The error has the last server and
-/// its fault.
+/// Queries the servers in turn for a fully qualified name, until one gives a definite result. The error has the
+/// last server and the reason.
 fn query_all(settings: &Settings, name: &str, query: Query) -> Result<Answer, (String, String)> {
     let mut failed = None;
     for server in settings.servers.iter().cycle().take(settings.servers.len() * settings.attempts as usize) {
@@ -96,10 +96,9 @@ fn query_all(settings: &Settings, name: &str, query: Query) -> Result<Answer, (S
 }
 
 fn query_server(settings: &Settings, server: &str, name: &str, query: Query) -> io::Result<Answer> {
-    // The address may have a suffix with the name of a network interface, as link-local addresses do, so that
-    // it is not parsed here.
+    // `to_socket_addrs` also handles the interface suffix that link-local addresses have.
     let server = (server, PORT).to_socket_addrs()?.next().ok_or(io::ErrorKind::InvalidInput)?;
-    // The number is random, so only somebody who sees the question can forge an answer.
+    // The ID is random, so that only an attacker who sees the query can forge a response.
     let number = Clock.entropy_u64() as u16;
     let Some(question) = query(number, name) else { return Ok(Answer::None) };
     if !settings.uses_tcp {
@@ -114,7 +113,7 @@ fn query_server(settings: &Settings, server: &str, name: &str, query: Query) -> 
     Ok(dns::read_answer(number, name, &message, false))
 }
 
-/// Asks by UDP and gives the first answer that belongs to this question.
+/// Queries over UDP, and returns the first response that matches the query.
 fn query_by_datagram(
     server: SocketAddr,
     question: &[u8],
@@ -132,14 +131,14 @@ fn query_by_datagram(
         let length =
             end.wait(|rest| socket.set_read_timeout(Some(rest)).and_then(|()| socket.recv(&mut message)))?;
         match read(&message[..length]) {
-            // The message answers an earlier question or is forged.
+            // A response to an earlier query, or a forgery.
             Answer::Foreign => {}
             answer => return Ok(answer),
         }
     }
 }
 
-/// Asks by TCP, where each message follows its length (RFC 1035, section 4.2.2).
+/// Queries over TCP, where each message has a length prefix (RFC 1035, section 4.2.2).
 fn query_by_stream(server: SocketAddr, question: &[u8], timeout: Duration) -> io::Result<Vec<u8>> {
     let end = Deadline::after(timeout);
     let mut server = DeadlineStream { stream: TcpStream::connect_timeout(&server, timeout)?, end };

@@ -46,7 +46,7 @@ pub enum ListenAddress {
     Unix(PathBuf),
 }
 
-/// Why it is not possible to listen on an address. The text is etcd's.
+/// A failure to listen on an address. The text is etcd's.
 #[derive(Debug)]
 pub struct ListenError {
     /// The address.
@@ -97,9 +97,8 @@ impl Listener {
         Listener::bind_within(address, false, timeout)
     }
 
-    /// Listens at an address. While it is in use, this tries again, and gives up after `patience`. With
-    /// `shares_port`, other processes of the same user may listen on the port, too, if all of them ask for
-    /// it.
+    /// Listens on an address, retrying for up to `timeout` while it is in use. With `shares_port`, other processes
+    /// of the same user may listen on the port too, if all of them set `SO_REUSEPORT`.
     pub fn bind_within(
         address: &ListenAddress,
         shares_port: bool,
@@ -122,14 +121,14 @@ impl Listener {
         Ok(listener)
     }
 
-    /// Takes a listening socket of an earlier process, if it is bound to one of the addresses that are
-    /// `wanted`. Otherwise it is closed.
+    /// Adopts a listening socket from an earlier process if it is bound to one of the `wanted` addresses, and
+    /// closes it otherwise.
     pub fn inherit(socket: OwnedFd, wanted: &[ListenAddress]) -> Option<Listener> {
         system::socket_option(socket.as_fd(), libc::SOL_SOCKET, libc::SO_ACCEPTCONN)
             .ok()
             .filter(|it| *it != 0)?;
         let socket = TcpListener::from(socket);
-        // A ring would get EAGAIN instead of clients.
+        // On a non-blocking socket, an io_uring accept would return EAGAIN.
         socket.set_nonblocking(false).ok()?;
         let (bound, socket) = (socket.local_addr().ok(), UnixListener::from(OwnedFd::from(socket)));
         let is_bound = |address: &&ListenAddress| match (address, bound) {
@@ -137,7 +136,7 @@ impl Listener {
                 bound.ip().is_unspecified() && bound.port() == address.port()
             }
             (ListenAddress::Tcp(address), _) => bound == Some(*address),
-            // The file is gone if it was in a folder that systemd empties.
+            // The file is gone if it was in a directory that systemd empties.
             (ListenAddress::Unix(path), _) => {
                 socket.local_addr().is_ok_and(|bound| bound.as_pathname() == Some(path)) && path.exists()
             }
@@ -156,13 +155,12 @@ impl Listener {
         self.socket.as_fd()
     }
 
-    /// Makes accepts return instead of waiting. This must not be used with a ring, which would get EAGAIN
-    /// instead of clients.
+    /// Makes accepts non-blocking. Do not use this with io_uring, whose accepts would return EAGAIN.
     pub fn set_nonblocking(&self) -> io::Result<()> {
         system::with_socket(self.socket(), |socket: &TcpListener| socket.set_nonblocking(true))
     }
 
-    /// Returns another descriptor of the same socket, which does not remove the file of a unix socket.
+    /// Duplicates the socket. Dropping the duplicate does not remove the file of a unix socket.
     pub fn another(&self) -> io::Result<TcpListener> {
         self.socket.try_clone().map(TcpListener::from)
     }
@@ -221,15 +219,14 @@ fn bind(address: &ListenAddress, shares_port: bool) -> io::Result<OwnedFd> {
     }
 }
 
-/// Finds out whether a start could listen on an address. Nobody can connect there in the meantime, and no
-/// file is changed.
+/// Checks whether startup could listen on an address, without accepting connections or changing any file.
 pub fn try_address(address: &ListenAddress, shares_port: bool) -> Result<(), ListenError> {
     let result = match address {
         ListenAddress::Tcp(_) => bind(address, shares_port).map(drop),
         ListenAddress::Unix(path) => {
             let directory = path.parent().filter(|directory| !directory.as_os_str().is_empty());
             match fs::symlink_metadata(path) {
-                // A start finds out whether somebody listens there, and removes the file if nobody does.
+                // An existing socket file is fine: startup removes it if it is stale.
                 Ok(metadata) if !metadata.file_type().is_socket() => Err(io::ErrorKind::AlreadyExists.into()),
                 _ => system::may_write(directory.unwrap_or(Path::new("."))),
             }
@@ -244,8 +241,7 @@ fn lacks_ipv6(error: &io::Error) -> bool {
     error.raw_os_error().is_some_and(|number| without.contains(&number))
 }
 
-/// Removes the file of a socket on which nobody listens. Other files are kept, and the bind fails because of
-/// them.
+/// Removes a socket file on which nothing listens. Other files are kept, and make the bind fail.
 fn remove_stale_socket(path: &Path) -> io::Result<()> {
     let is_socket = fs::symlink_metadata(path).is_ok_and(|metadata| metadata.file_type().is_socket());
     if !is_socket {
@@ -268,10 +264,10 @@ pub fn local_address(socket: BorrowedFd<'_>) -> Option<SocketAddr> {
     canonical(system::with_socket(socket, TcpStream::local_addr))
 }
 
-/// Lets a TCP connection break when bytes that were sent on it stay unacknowledged for this long.
+/// Makes a TCP connection fail when sent bytes stay unacknowledged for this long.
 pub(crate) fn limit_unacknowledged(socket: BorrowedFd<'_>, time: std::time::Duration) {
     let milliseconds = i32::try_from(time.as_millis()).unwrap_or(i32::MAX);
-    // A unix socket refuses the option, and loses no bytes.
+    // A unix socket rejects the option, but cannot lose bytes anyway.
     _ = system::set_socket_option(socket, libc::IPPROTO_TCP, libc::TCP_USER_TIMEOUT, milliseconds);
 }
 
@@ -285,7 +281,7 @@ fn canonical(address: io::Result<SocketAddr>) -> Option<SocketAddr> {
 pub fn is_local(socket: BorrowedFd<'_>) -> bool {
     match (peer_address(socket), local_address(socket)) {
         (Some(peer), Some(own)) => peer.ip().is_loopback() || peer.ip() == own.ip(),
-        // Addresses of socket files are none of the internet.
+        // No IP address: it is local if it is a unix socket.
         _ => system::with_socket(socket, UnixStream::peer_addr).is_ok(),
     }
 }
@@ -337,7 +333,7 @@ mod tests {
         }
     }
 
-    /// A real etcd 3.7.4 gives a vanished client up after the same time.
+    /// etcd 3.7.4 drops a vanished client after the same time.
     #[test]
     fn a_vanished_client_is_given_up_after_165_seconds() {
         let listener =

@@ -4,8 +4,7 @@ use bytes::Bytes;
 
 use crate::io::SendPieces;
 
-/// The send of one connection, which is reused. It keeps the memory of the pieces until everything is sent or
-/// given up.
+/// The reusable send state of one connection. It keeps the pieces alive until they are sent or abandoned.
 #[derive(Debug, Default)]
 pub(crate) struct SendProgress {
     pieces: SendPieces,
@@ -26,7 +25,7 @@ impl SendProgress {
         self.remaining = self.pieces.bytes();
     }
 
-    /// Notes that bytes were sent. Returns true when everything is sent; the pieces are released then.
+    /// Records that bytes were sent. Returns true, and releases the pieces, once everything is sent.
     pub(crate) fn advance(&mut self, sent: usize) -> bool {
         assert!(sent <= self.remaining, "the kernel sent more than it was given");
         self.remaining -= sent;
@@ -42,7 +41,7 @@ impl SendProgress {
         false
     }
 
-    /// Gives up the bytes that are not sent yet.
+    /// Discards the unsent bytes.
     pub(crate) fn abandon(&mut self) {
         self.remaining = 0;
         self.pieces.clear();

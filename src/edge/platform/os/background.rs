@@ -1,10 +1,8 @@
-//! A thread for work that would make a turn of a loop long: unmapping and preparing memory, and rendering
-//! metrics.
+//! A thread for work that would stall an event loop: unmapping and preparing memory, and rendering metrics.
 //!
 //! Owns: the thread and its queue.
-//! Always true: each job is done once. The jobs of one loop are done in their order, unless the queue is
-//! full.
-//! Not here: work on files (`disk`), which can wait for a disk.
+//! Always true: each job runs once. The jobs of one loop run in order, unless the queue is full.
+//! Not here: file I/O (`disk`), which can block on a disk.
 
 use std::cell::Cell;
 use std::io;
@@ -13,7 +11,7 @@ use std::sync::mpsc::{SyncSender, TrySendError, sync_channel};
 
 use crate::os::system;
 
-/// Jobs that wait for the background thread, most of which unmap a segment. A loop does further ones itself.
+/// The queue's capacity. Most jobs unmap a segment. When the queue is full, a loop runs its jobs itself.
 const BACKGROUND_JOBS_MAX: usize = 4_096;
 
 type Job = Box<dyn FnOnce() + Send>;
@@ -24,23 +22,23 @@ thread_local! {
     static IS_LOOP: Cell<bool> = const { Cell::new(false) };
 }
 
-/// Starts the thread, which inherits the processors of the caller. Without it, loops do such work themselves.
+/// Starts the thread, which inherits the caller's CPU affinity. Without it, loops do such work themselves.
 ///
 /// # Errors
 /// No thread can be started.
 pub fn start() -> io::Result<()> {
     let (jobs, requested) = sync_channel::<Job>(BACKGROUND_JOBS_MAX);
     std::thread::Builder::new().name("etchd-backgr".into()).spawn(move || {
-        // Where the system refuses this, the thread may interrupt a loop when it wakes.
+        // If this fails, the thread may preempt a loop when it wakes.
         let _ = system::never_preempt();
         requested.into_iter().for_each(|job| job());
     })?;
-    // A second thread ends at once, because its queue is dropped.
+    // If this is called twice, the second thread exits at once, because its queue is dropped.
     JOBS.get_or_init(|| jobs);
     Ok(())
 }
 
-/// Runs a loop, whose jobs go to the background meanwhile.
+/// Runs an event loop on this thread. Meanwhile, this thread's jobs go to the background thread.
 pub fn with_loop<T>(run: impl FnOnce() -> T) -> T {
     IS_LOOP.set(true);
     let result = run();
@@ -48,8 +46,8 @@ pub fn with_loop<T>(run: impl FnOnce() -> T) -> T {
     result
 }
 
-/// Leaves a job to the background if the calling thread runs a loop. Other threads do it at once, and so does
-/// a loop that finds the queue full.
+/// Queues a job for the background thread if the caller is an event loop. On other threads, or if the queue is
+/// full, the job runs at once.
 pub fn run(job: impl FnOnce() + Send + 'static) {
     let Some(jobs) = JOBS.get() else { return job() };
     if !IS_LOOP.get() {
